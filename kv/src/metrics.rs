@@ -80,6 +80,14 @@ pub static SPLIT_SCANS: LazyLock<IntCounter> =
     LazyLock::new(|| counter("rutile_kv_split_scans_total", "Regions scanned to find split keys"));
 
 /// Lock waits aborted because of a deadlock across several stores.
+pub static LOCK_WAITS: LazyLock<IntCounter> =
+    LazyLock::new(|| counter("rutile_kv_lock_waits_total", "Lock requests that had to queue"));
+pub static RANGE_LOCK_EXPIRIES: LazyLock<IntCounter> = LazyLock::new(|| {
+    counter(
+        "rutile_kv_range_lock_expiries_total",
+        "Times that a transaction's range locks in a region expired",
+    )
+});
 pub static CROSS_STORE_DEADLOCKS: LazyLock<IntCounter> = LazyLock::new(|| {
     counter("rutile_kv_deadlocks_over_stores_total", "Deadlocks detected across several stores")
 });
@@ -160,6 +168,8 @@ pub fn render() -> String {
         &SNAPSHOTS_SENT,
         &SNAPSHOTS_APPLIED,
         &FILES_INGESTED,
+        &LOCK_WAITS,
+        &RANGE_LOCK_EXPIRIES,
         &CROSS_STORE_DEADLOCKS,
         &UNCONFIRMED_DEADLOCKS,
     ];

@@ -12,6 +12,7 @@ pub mod changes;
 pub mod export;
 pub mod key;
 pub mod lock;
+pub mod newest_scanner;
 pub mod pair;
 pub mod point_getter;
 pub mod reader;

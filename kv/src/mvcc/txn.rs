@@ -66,8 +66,8 @@ pub struct TxnChanges {
     /// Shared lock changes, replicated after they are merged with the other locks on their keys.
     pub shared: Vec<SharedLockChange>,
     pub memory: Vec<MemoryLockChange>,
-    /// Keys on which a lock is released.
-    pub released: Vec<Key>,
+    /// Keys on which a lock is released, with its transaction.
+    pub released: Vec<(Key, Timestamp)>,
     /// Whether the command adds data and is therefore rejected when the disk is full. Other commands only
     /// finish existing transactions.
     pub adds_data: bool,
@@ -159,7 +159,7 @@ impl MvccTxn {
         } else {
             self.delete(Cf::Lock, Bytes::copy_from_slice(key.encoded()));
         }
-        self.changes.released.push(key.clone());
+        self.changes.released.push((key.clone(), lock.start_ts));
     }
 
     /// Writes a value that is too long to inline to the `default` CF.

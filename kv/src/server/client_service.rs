@@ -194,6 +194,9 @@ impl ClientService<'_> {
         require!(check_keys(&TXN_KEYS, req.mutations.iter().map(|mutation| &mutation.key)));
         require!(check_keys(&TXN_KEYS, req.secondaries.iter().chain([&req.primary_lock])));
         require!(check_range_locks(&req.range_locks));
+        if !req.range_locks.is_empty() {
+            require!(self.check_timestamps(&[req.min_commit_ts.saturating_sub(1)]).await);
+        }
         require!(self.check_timestamps(&[req.start_version, req.for_update_ts]).await);
         self.0.kv_prewrite(req).await
     }

@@ -218,6 +218,7 @@ impl StoreNode {
                 let interval = config.resolved_ts.advance_interval.0;
                 tasks.push(tokio::spawn(scheduler.clone().advance_resolved_ts(interval, stop.subscribe())));
             }
+            tasks.push(tokio::spawn(scheduler.clone().run_range_lock_sweeps(stop.subscribe())));
             let gc_worker = GcWorker::new(scheduler, Arc::clone(&raft), pd, config.gc.poll_interval.0)
                 .run(stop.subscribe());
             tasks.push(tokio::spawn(gc_worker));

@@ -156,8 +156,6 @@ impl Service {
         kv_check_secondary_locks(CheckSecondaryLocksRequest) -> CheckSecondaryLocksResponse = check_secondary_locks;
         /// Extends the TTL of a transaction's primary lock.
         kv_txn_heart_beat(TxnHeartBeatRequest) -> TxnHeartBeatResponse = txn_heart_beat;
-        /// Locks keys or a range and returns the newest committed values.
-        kv_lock_read(LockReadRequest) -> LockReadResponse = lock_read;
         /// Releases, validates or renews a transaction's locks.
         kv_update_locks(UpdateLocksRequest) -> UpdateLocksResponse = update_locks;
         /// Scans the locks of old transactions.
@@ -202,6 +200,22 @@ impl Service {
         match self.0.scheduler.prewrite(req).await {
             Ok(response) => response,
             Err(e) => with_errors!(PrewriteResponse, e),
+        }
+    }
+
+    /// Locks keys or a range and returns the newest committed values.
+    pub async fn kv_lock_read(&self, req: LockReadRequest) -> LockReadResponse {
+        match &req.scan {
+            Some(scan) => self.0.samples.record(KeyAccess::Read, [&scan.start_key]),
+            None if req.key_only => {}
+            None => self.0.samples.record(KeyAccess::Read, req.keys.iter().map(|key| &key.key)),
+        }
+        match self.0.scheduler.lock_read(&req).await {
+            Ok(response) => response,
+            Err(e) => match e.split() {
+                Ok(error) => LockReadResponse { error: Some(error), ..Default::default() },
+                Err(error) => LockReadResponse { region_error: Some(error), ..Default::default() },
+            },
         }
     }
 

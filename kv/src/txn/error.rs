@@ -68,6 +68,12 @@ pub enum Error {
     /// A pessimistic lock was lost and cannot be restored. The client should roll back.
     #[error("pessimistic lock of transaction {start_ts} not found: {reason}")]
     PessimisticLockNotFound { start_ts: Timestamp, key: Bytes, reason: &'static str },
+    /// A lock was lost, and a key that it protected has changed. The client should roll back.
+    #[error("a lock of transaction {start_ts} was lost, and another transaction has written under it")]
+    LockLost { start_ts: Timestamp, key: Bytes },
+    /// The store has no memory left for range locks.
+    #[error("the total number of range locks exceeds the lock table size")]
+    LockTableFull,
     /// The transaction's own lock has a different type than the command expects.
     #[error("lock of transaction {start_ts} has an unexpected type")]
     LockTypeNotMatch { start_ts: Timestamp, key: Bytes, pessimistic: bool },
@@ -178,11 +184,16 @@ impl Error {
             Error::PrimaryMismatch(info) => {
                 e.primary_mismatch = Some(kvrpcpb::PrimaryMismatch { lock_info: Some(*info) });
             }
+            Error::LockLost { key, .. }
+            | Error::PessimisticLockNotFound { key, .. }
+            | Error::PessimisticLockRolledBack { key, .. } => {
+                e.lock_lost = Some(kvrpcpb::LockLost { key });
+                e.abort = text;
+            }
             Error::Region(_)
             | Error::Mvcc(_)
-            | Error::PessimisticLockNotFound { .. }
+            | Error::LockTableFull
             | Error::LockTypeNotMatch { .. }
-            | Error::PessimisticLockRolledBack { .. }
             | Error::Committed { .. }
             | Error::BelowSafePoint { .. }
             | Error::InvalidRequest(_) => e.abort = text,

@@ -4,8 +4,8 @@
 //! [`actions`], replicates one write, releases the latches and wakes lock waiters. A read command raises
 //! `max_ts`, checks the in-flight locks, takes a snapshot and reads.
 //!
-//! Lock order: latches (in ascending slot order), then the short-lived mutexes of [`memory_locks`],
-//! [`concurrency`] or [`lock_wait`]. Two of those mutexes are never held together, and none is held across an
+//! Lock order: key latches (in ascending slot order), the range latch, then the short-lived mutexes of
+//! [`lock_wait`], [`memory_locks`] and [`concurrency`], in that order. None of those mutexes is held across an
 //! await.
 //!
 //! [`memory_locks`]: lock_manager::memory_locks

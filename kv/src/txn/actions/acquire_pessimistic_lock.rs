@@ -4,13 +4,16 @@ use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::write_conflict::Reason;
 
+use super::conflict::Claim;
 use super::reader::{CommandReader, FoundLock};
-use super::{check_not_exists, is_rollback_of, partition_locks};
+use super::{check_not_exists, is_rollback_of, own_lock_and_conflict};
 use crate::mvcc::key::Key;
-use crate::mvcc::lock::{Lock, LockType, to_lock_info};
+use crate::mvcc::lock::{Lock, LockType};
 use crate::mvcc::txn::MvccTxn;
 use crate::mvcc::write::{Write, WriteType};
 use crate::txn::error::{Error, Result, WriteConflictInfo};
+use crate::txn::lock_manager::lock_wait::WaitHandle;
+use crate::txn::lock_manager::mode::LockMode;
 
 /// Parameters shared by all keys of a lock request.
 #[derive(Debug, Clone)]
@@ -47,7 +50,7 @@ pub struct KeyLockResult {
     pub conflict_ts: Option<Timestamp>,
 }
 
-/// Acquires a pessimistic lock on a key.
+/// Acquires a pessimistic lock on a key. `place` is the request's place in a wait queue, if it has one.
 ///
 /// # Errors
 ///
@@ -58,18 +61,17 @@ pub fn acquire_pessimistic_lock(
     reader: &mut CommandReader,
     props: &LockProps,
     request: &KeyLockRequest,
+    place: Option<&WaitHandle>,
 ) -> Result<KeyLockResult> {
     let key = &request.key;
     if props.lock_only_if_exists && !props.return_value {
         return Err(Error::InvalidRequest("lock_only_if_exists without return_values".into()));
     }
-    let (own_lock, blocking) = partition_locks(reader, key, props.start_ts, request.shared)?;
-    match own_lock {
-        Some(found) if !found.lock.shared || blocking.is_empty() => {
-            return relock(txn, reader, props, request, found);
-        }
-        _ if !blocking.is_empty() => return Err(Error::locked(to_lock_info(&blocking, key.raw()))),
-        _ => {}
+    let claim = Claim { start_ts: props.start_ts, mode: LockMode::key(request.shared), place };
+    match own_lock_and_conflict(reader, key, claim)? {
+        (_, Some(conflict)) => return Err(Error::locked(conflict)),
+        (Some(found), None) => return relock(txn, reader, props, request, found),
+        (None, None) => {}
     }
     let newest = if request.shared {
         // Lock records do not conflict with a shared lock, which only needs the value to stay unchanged.

@@ -5,40 +5,36 @@ pub mod acquire_pessimistic_lock;
 pub mod check_secondary_locks;
 pub mod check_txn_status;
 pub mod commit;
+pub mod conflict;
 pub mod gc;
+pub mod lock_key;
+pub mod lock_scan;
 pub mod pessimistic_rollback;
 pub mod prewrite;
 pub mod reader;
 pub mod resolve_lock;
 pub mod rollback;
 pub mod txn_heart_beat;
+pub mod validate_locks;
 
 use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::LockInfo;
 
+use self::conflict::{Claim, find_conflict};
 use self::reader::{CommandReader, FoundLock};
 use super::error::{Error, Result};
 use crate::mvcc::key::Key;
-use crate::mvcc::lock::Lock;
 use crate::mvcc::write::{Write, WriteType};
 
-/// Returns the transaction's own lock on `key`, and other transactions' locks that conflict with the
-/// requested mode.
-fn partition_locks(
-    reader: &CommandReader,
+/// Returns the transaction's own lock on `key`, and what blocks its claim.
+fn own_lock_and_conflict(
+    reader: &mut CommandReader,
     key: &Key,
-    start_ts: Timestamp,
-    is_shared: bool,
-) -> Result<(Option<FoundLock>, Vec<Lock>)> {
-    let mut own_lock = None;
-    let mut blocking = Vec::new();
-    for found in reader.locks(key)? {
-        if found.lock.start_ts == start_ts {
-            own_lock = Some(found);
-        } else if !(is_shared && found.lock.shared) {
-            blocking.push(found.lock);
-        }
-    }
-    Ok((own_lock, blocking))
+    claim: Claim<'_>,
+) -> Result<(Option<FoundLock>, Option<LockInfo>)> {
+    let locks = reader.locks(key)?;
+    let conflict = find_conflict(reader, key, &locks, None, claim)?;
+    Ok((locks.into_iter().find(|found| found.lock.start_ts == claim.start_ts), conflict))
 }
 
 /// Fails with `AlreadyExists` if the key exists. `newest` is its newest write record.

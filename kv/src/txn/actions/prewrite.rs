@@ -4,18 +4,20 @@ use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use rutile_proto::kvrpcpb::write_conflict::Reason;
-use rutile_proto::kvrpcpb::{Assertion, AssertionLevel, Op};
+use rutile_proto::kvrpcpb::{Assertion, AssertionLevel, LockInfo, Op};
 
 use super::commit::put_commit_record;
+use super::conflict::Claim;
 use super::reader::{CommandReader, FoundLock};
-use super::{check_not_exists, is_rollback_of, partition_locks};
+use super::{check_not_exists, is_rollback_of, own_lock_and_conflict};
 use crate::mvcc::SHORT_VALUE_LEN_MAX;
 use crate::mvcc::key::Key;
-use crate::mvcc::lock::{Lock, LockType, to_lock_info};
+use crate::mvcc::lock::{Lock, LockType};
 use crate::mvcc::txn::MvccTxn;
 use crate::mvcc::write::{Write, WriteType};
 use crate::txn::error::{Error, Result, WriteConflictInfo};
 use crate::txn::lock_manager::concurrency::InFlightLocks;
+use crate::txn::lock_manager::mode::LockMode;
 
 /// The commit protocol of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,11 +118,15 @@ pub fn prewrite(
     if props.is_pessimistic() && mutation.op == Op::CheckNotExists {
         return Err(Error::InvalidRequest("CheckNotExists in a pessimistic transaction".into()));
     }
-    let (own_lock, blocking) = partition_locks(reader, &mutation.key, props.start_ts, mutation.is_shared())?;
-    let status = match own_lock {
-        Some(found) => check_own_lock(props, mutation, found, &blocking)?,
-        None if !blocking.is_empty() => return Err(blocked_error(props, mutation, &blocking)),
-        None => {
+    let mode = match mutation.op {
+        Op::CheckNotExists => LockMode::read(false),
+        _ => LockMode::key(mutation.is_shared()),
+    };
+    let claim = Claim { start_ts: props.start_ts, mode, place: None };
+    let status = match own_lock_and_conflict(reader, &mutation.key, claim)? {
+        (Some(found), conflict) => check_own_lock(props, mutation, found, conflict)?,
+        (None, Some(conflict)) => return Err(blocked_error(props, mutation, conflict)),
+        (None, None) => {
             if props.is_pessimistic() && mutation.action == PessimisticAction::DoPessimisticCheck {
                 amend_pessimistic_lock(reader, props, mutation)?;
             }
@@ -151,28 +157,26 @@ pub fn prewrite(
     write_lock(out, props, mutation, replaced)
 }
 
-/// Builds the error for a key that is locked only by other transactions.
-fn blocked_error(props: &PrewriteProps, mutation: &Mutation, blocking: &[Lock]) -> Error {
-    let key = mutation.key.raw();
-    if !props.is_pessimistic() {
-        return Error::locked(to_lock_info(blocking, key));
+/// Builds the error for a blocked key on which the transaction has no lock. A prewrite never waits.
+fn blocked_error(props: &PrewriteProps, mutation: &Mutation, mut conflict: LockInfo) -> Error {
+    if props.is_pessimistic() && mutation.action == PessimisticAction::DoPessimisticCheck {
+        return pessimistic_lock_not_found(props, mutation.key.raw(), "another transaction holds the lock");
     }
-    if mutation.action == PessimisticAction::DoPessimisticCheck {
-        return pessimistic_lock_not_found(props, key, "another transaction holds the lock");
+    if props.is_pessimistic() && !conflict.unresolvable {
+        // A pessimistic transaction has already done its waiting. A zero TTL makes the client resolve the locks
+        // immediately.
+        conflict.lock_ttl = 0;
+        conflict.shared_lock_infos.iter_mut().for_each(|info| info.lock_ttl = 0);
     }
-    // A pessimistic transaction has already done its waiting. A zero TTL makes the client resolve the locks
-    // immediately.
-    let blocking: Vec<Lock> = blocking.iter().map(|lock| Lock { ttl: 0, ..lock.clone() }).collect();
-    Error::locked(to_lock_info(&blocking, key))
+    Error::locked(conflict)
 }
 
-/// Checks the transaction's own lock. `blocking` holds the conflicting locks that coexist with it because it
-/// is shared.
+/// Checks the transaction's own lock. There can be a `conflict` only if that lock is shared.
 fn check_own_lock(
     props: &PrewriteProps,
     mutation: &Mutation,
     found: FoundLock,
-    blocking: &[Lock],
+    conflict: Option<LockInfo>,
 ) -> Result<LockStatus> {
     let lock = &found.lock;
     let key = mutation.key.raw();
@@ -187,8 +191,8 @@ fn check_own_lock(
         if mutation.expected_for_update_ts.is_some_and(|ts| ts != lock.for_update_ts) {
             return Err(pessimistic_lock_not_found(props, key, "for_update_ts is not the expected one"));
         }
-        if !blocking.is_empty() {
-            return Err(Error::locked(to_lock_info(blocking, key)));
+        if let Some(conflict) = conflict {
+            return Err(Error::locked(conflict));
         }
         return Ok(LockStatus::Replace(found));
     }

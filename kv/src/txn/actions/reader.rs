@@ -1,15 +1,19 @@
-//! The reader of a write command: a region snapshot combined with the in-memory pessimistic locks.
+//! The reader of a write command: a region snapshot combined with the in-memory locks and the wait queues.
 
 use std::ops::{Deref, DerefMut};
 
 use rutile_proto::ids::Timestamp;
 use smallvec::SmallVec;
 
+use crate::engine::{Cf, IterOptions};
 use crate::mvcc::key::Key;
-use crate::mvcc::lock::Lock;
+use crate::mvcc::lock::{Lock, parse_locks};
 use crate::mvcc::reader::MvccReader;
+use crate::mvcc::write::WriteType;
 use crate::txn::error::Result;
+use crate::txn::lock_manager::lock_wait::LockWaitQueues;
 use crate::txn::lock_manager::memory_locks::RegionView;
+use crate::txn::lock_manager::span::KeySpan;
 
 /// A lock and its location.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,13 +27,67 @@ pub struct FoundLock {
 pub struct CommandReader {
     mvcc: MvccReader,
     memory: RegionView,
+    waiters: LockWaitQueues,
 }
 
 impl CommandReader {
     /// Combines a snapshot reader with the in-memory locks of the same region and term.
     #[must_use]
-    pub fn new(mvcc: MvccReader, memory: RegionView) -> Self {
-        CommandReader { mvcc, memory }
+    pub fn new(mvcc: MvccReader, memory: RegionView, waiters: LockWaitQueues) -> Self {
+        CommandReader { mvcc, memory, waiters }
+    }
+
+    /// Returns the region's in-memory locks.
+    #[must_use]
+    pub fn memory(&self) -> &RegionView {
+        &self.memory
+    }
+
+    /// Returns the store's wait queues.
+    #[must_use]
+    pub fn waiters(&self) -> &LockWaitQueues {
+        &self.waiters
+    }
+
+    /// Returns whether the newest committed version of `key` has a value.
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read or a record is corrupt.
+    pub fn exists(&mut self, key: &Key) -> Result<bool> {
+        let newest = self.mvcc.visible_write(key, Timestamp::MAX)?;
+        Ok(newest.is_some_and(|(_, write)| write.write_type == WriteType::Put))
+    }
+
+    /// Returns keys of an encoded span that have a lock which passes `filter`: the first `limit` in the given
+    /// direction from memory, followed by the first `limit` from storage.
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read or a lock record is corrupt.
+    pub fn locked_keys(
+        &self,
+        span: &KeySpan,
+        reverse: bool,
+        limit: usize,
+        filter: impl Fn(&Lock) -> bool,
+    ) -> crate::mvcc::Result<Vec<Key>> {
+        let mut keys = Vec::new();
+        for encoded in self.memory.locked_keys(span, reverse, limit, &filter) {
+            keys.push(Key::from_encoded(&encoded)?);
+        }
+        let len_max = keys.len() + limit;
+        let bounds =
+            IterOptions { lower: span.start.to_vec(), upper: span.end.to_vec(), ..IterOptions::default() };
+        let mut cursor = self.mvcc.snapshot().iter(Cf::Lock, bounds);
+        let mut valid = if reverse { cursor.seek_to_last()? } else { cursor.seek_to_first()? };
+        while valid && keys.len() < len_max {
+            if parse_locks(cursor.value())?.iter().any(&filter) {
+                keys.push(Key::from_encoded(cursor.key())?);
+            }
+            valid = if reverse { cursor.prev()? } else { cursor.next()? };
+        }
+        Ok(keys)
     }
 
     /// Returns all locks on `key`, in memory and persisted: either one exclusive lock or several shared ones.

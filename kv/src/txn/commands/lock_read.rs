@@ -1,17 +1,274 @@
-//! The `KvLockRead` command.
+//! The `KvLockRead` command: locks keys or a range and returns the newest committed values.
 
-use rutile_proto::kvrpcpb::{LockReadRequest, LockReadResponse};
+use std::time::Duration;
 
+use bytes::Bytes;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::lock_read_request::{AbsentKey, OnConflict, Scan};
+use rutile_proto::kvrpcpb::lock_read_response::Entry;
+use rutile_proto::kvrpcpb::{Context, LockInfo, LockReadRequest, LockReadResponse, RangeLock};
+
+use super::read::bytes_max;
+use crate::mvcc::key::Key;
+use crate::mvcc::txn::MvccTxn;
+use crate::txn::actions::lock_key::{KeyLockProps, KeyRead, lock_key, requested_mode};
+use crate::txn::actions::lock_scan::{ScanProps, lock_scan, read_page};
+use crate::txn::actions::reader::CommandReader;
 use crate::txn::error::{Error, Result};
+use crate::txn::lock_manager::lock_wait::{WAIT_MS_MAX, WaitHandle, WaitRequest};
+use crate::txn::lock_manager::mode::LockMode;
+use crate::txn::lock_manager::span::KeySpan;
 use crate::txn::scheduler::Scheduler;
+use crate::txn::scheduler::locking::RangeLocks;
+
+/// Time for which a waiter keeps its place between two requests.
+const PARK_DURATION: Duration = Duration::from_millis(300);
+
+/// A request with the state that it keeps across attempts.
+struct LockRead<'a> {
+    req: &'a LockReadRequest,
+    ctx: Context,
+    start_ts: Timestamp,
+    keys: Vec<Key>,
+    /// The part of the scan that is not locked yet.
+    rest: Option<KeySpan>,
+    /// Set while the request waits.
+    place: Option<WaitHandle>,
+    response: LockReadResponse,
+}
+
+/// The result of locking the leading keys of a request.
+#[derive(Default)]
+struct LockedKeys {
+    txn: MvccTxn,
+    entries: Vec<Entry>,
+    gaps: Vec<RangeLock>,
+    /// The obstacle at the key after the last entry.
+    blocked_by: Option<LockInfo>,
+    skipped_locks: Vec<LockInfo>,
+    newest_ts: Timestamp,
+}
+
+impl<'a> LockRead<'a> {
+    fn new(req: &'a LockReadRequest) -> Result<Self> {
+        let invalid = |reason: &str| Err(Error::InvalidRequest(reason.into()));
+        if req.scan.is_some() && !req.keys.is_empty() {
+            return invalid("a locking read has either keys or a scan");
+        }
+        if req.scan.as_ref().is_some_and(|scan| scan.limit == 0) && req.on_conflict() == OnConflict::Skip {
+            return invalid("a scan that returns nothing cannot skip keys");
+        }
+        Ok(LockRead {
+            req,
+            ctx: req.context.clone().unwrap_or_default(),
+            start_ts: Timestamp(req.start_version),
+            keys: req.keys.iter().map(|request| Key::from_raw(&request.key)).collect(),
+            rest: req.scan.as_ref().and_then(|scan| KeySpan::new(&scan.start_key, &scan.end_key)),
+            place: None,
+            response: LockReadResponse::default(),
+        })
+    }
+
+    /// Returns whether the request could wait for a raw key.
+    fn wants(&self, key: &Bytes) -> bool {
+        self.keys.first().is_some_and(|first| first.raw() == key)
+            || self.rest.as_ref().is_some_and(|rest| rest.contains(key))
+    }
+
+    fn range_lock(&self, span: KeySpan) -> RangeLock {
+        RangeLock { id: self.req.range_lock_id, start_key: span.start, end_key: span.end }
+    }
+
+    fn wait_request(&self, mode: LockMode) -> WaitRequest {
+        WaitRequest {
+            start_ts: self.start_ts,
+            mode,
+            primary: self.req.primary_lock.clone(),
+            ttl: self.req.lock_ttl,
+        }
+    }
+
+    fn lock_keys(&self, reader: &mut CommandReader) -> Result<LockedKeys> {
+        let req = self.req;
+        let mut props = KeyLockProps {
+            start_ts: self.start_ts,
+            primary: req.primary_lock.clone(),
+            ttl: req.lock_ttl,
+            for_update_ts: Timestamp(req.for_update_ts).max(self.start_ts),
+            durable: req.durable,
+        };
+        let (mut locked, mut bytes) = (LockedKeys::default(), 0);
+        for (key, request) in self.keys.iter().zip(&req.keys) {
+            let KeyRead { put, newest_ts, conflict } =
+                lock_key(&mut locked.txn, reader, &mut props, key, request, self.place.as_ref())?;
+            let (exists, skipped) = (put.is_some(), conflict.is_some());
+            if skipped && req.on_conflict() != OnConflict::Skip {
+                locked.blocked_by = conflict;
+                break;
+            }
+            locked.skipped_locks.extend(conflict.filter(|info| !info.unresolvable));
+            if !exists && !skipped && request.absent() == AbsentKey::Gap {
+                locked.gaps.push(self.range_lock(KeySpan::point(key.raw())));
+            }
+            let value = match put {
+                Some(put) if !req.key_only => reader.load_value(key, &put)?.unwrap_or_default(),
+                _ => Bytes::new(),
+            };
+            bytes += value.len();
+            locked.newest_ts = locked.newest_ts.max(newest_ts);
+            locked.entries.push(Entry { key: Bytes::new(), value, exists, skipped });
+            if bytes >= bytes_max(req.max_bytes) {
+                break;
+            }
+        }
+        reader.snapshot().count_read(locked.entries.len(), bytes);
+        Ok(locked)
+    }
+
+    /// Adds the ranges that a scan has locked to the response, merging those that adjoin.
+    fn report_ranges(&mut self, locks: Vec<RangeLock>) {
+        for lock in locks {
+            match self.response.range_locks.last_mut() {
+                Some(last) if !last.end_key.is_empty() && last.end_key == lock.start_key => {
+                    last.end_key = lock.end_key
+                }
+                Some(last) if !lock.end_key.is_empty() && lock.end_key == last.start_key => {
+                    last.start_key = lock.start_key
+                }
+                _ => self.response.range_locks.push(lock),
+            }
+        }
+    }
+}
 
 impl Scheduler {
-    /// Refuses the request.
+    /// Locks keys or a range and returns the newest committed values. The request stops before the first key
+    /// that it cannot lock, and waits there only if it has nothing to return.
     ///
     /// # Errors
     ///
-    /// Always fails with `InvalidRequest`.
-    pub async fn lock_read(&self, _: &LockReadRequest) -> Result<LockReadResponse> {
-        Err(Error::InvalidRequest("LockRead is not supported".into()))
+    /// Fails with `Deadlock`, `LockLost` or another lock error, or on a region or storage error. If a scan has
+    /// already locked a gap, the response reports that gap instead, with the error unless it is a region error.
+    pub async fn lock_read(&self, req: &LockReadRequest) -> Result<LockReadResponse> {
+        let mut read = LockRead::new(req)?;
+        self.check_safe_point(read.start_ts)?;
+        self.observe_ts(Timestamp(req.for_update_ts).max(read.start_ts)).await?;
+        read.place = self.lock_wait().resume(read.start_ts, req.wait_ticket, |key| read.wants(key));
+        let result = self.lock_or_wait(&mut read).await;
+        let LockRead { rest, place, mut response, .. } = read;
+        let reverse = req.scan.as_ref().is_some_and(|scan| scan.reverse);
+        response.resume_key = rest.map(|rest| if reverse { rest.end } else { rest.start });
+        let Err(error) = result else {
+            if let Some(place) = place {
+                if let Some(info) = &mut response.blocked_by {
+                    info.duration_to_last_update_ms = place.holder_age_ms().max(1);
+                }
+                if req.wait_timeout_ms > WAIT_MS_MAX {
+                    response.wait_ticket = place.park(PARK_DURATION, true);
+                }
+            }
+            return Ok(response);
+        };
+        if let (Error::Region(_), Some(place)) = (&error, place) {
+            // After a split or merge, the retry returns to this store.
+            place.park(PARK_DURATION, false);
+        }
+        if response.range_locks.is_empty() {
+            return Err(error);
+        }
+        Ok(LockReadResponse { error: error.split().ok(), blocked_by: None, ..response })
+    }
+
+    /// Repeats the request until it has a result or its time is up. It is still queued only in the latter case.
+    async fn lock_or_wait(&self, read: &mut LockRead<'_>) -> Result<()> {
+        let req = read.req;
+        let deadline =
+            tokio::time::Instant::now() + Duration::from_millis(req.wait_timeout_ms.min(WAIT_MS_MAX));
+        loop {
+            match &req.scan {
+                Some(scan) => self.try_lock_scan(read, scan).await?,
+                None => self.try_lock_keys(read).await?,
+            }
+            let Some(place) = &read.place else { return Ok(()) };
+            if !place.wait(deadline).await.map_err(Error::Deadlock)? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Makes one attempt to lock the keys, and queues the request if it must wait.
+    async fn try_lock_keys(&self, read: &mut LockRead<'_>) -> Result<()> {
+        let req = read.req;
+        let mut latched = self.start(&read.ctx, read.keys.iter()).await?;
+        let locked = read.lock_keys(&mut latched.reader);
+        latched.reader.memory().check_current()?;
+        let LockedKeys { txn, entries, gaps, blocked_by, skipped_locks, newest_ts } = locked?;
+        if blocked_by.is_some() && entries.is_empty() && req.on_conflict() == OnConflict::Wait {
+            read.response.blocked_by = blocked_by;
+            let request = read.wait_request(requested_mode(&req.keys[0]));
+            return self.enqueue(&mut latched.reader, &read.keys[0], request, &mut read.place);
+        }
+        // The mode of a lock on an absent key makes no difference.
+        let ranges = RangeLocks::new(read.start_ts, &gaps);
+        self.lock_ranges(&latched, &ranges, true, req.lock_ttl)?;
+        let view = latched.reader.memory().clone();
+        self.finish(&read.ctx, latched, txn, None)
+            .await
+            .inspect_err(|_| self.release_ranges(&view, &ranges))?;
+        read.place = None;
+        read.response = LockReadResponse {
+            entries,
+            blocked_by,
+            range_locks: gaps,
+            newest_commit_ts: newest_ts.0,
+            skipped_locks,
+            ..LockReadResponse::default()
+        };
+        Ok(())
+    }
+
+    /// Makes one attempt to lock a page of the scan, and queues the request if it must wait.
+    async fn try_lock_scan(&self, read: &mut LockRead<'_>, scan: &Scan) -> Result<()> {
+        let Some(range) = read.rest.clone() else { return Ok(()) };
+        let req = read.req;
+        let props = ScanProps {
+            start_ts: read.start_ts,
+            reverse: scan.reverse,
+            shared: scan.shared,
+            limit: scan.limit as usize,
+            bytes_max: bytes_max(req.max_bytes),
+            key_only: req.key_only || scan.limit == 0,
+            on_conflict: req.on_conflict(),
+        };
+        // A latch that has to wait also delays later writers, so it should cover only what will be read.
+        let mut last = None;
+        if props.limit > 0 && self.is_range_busy(&range) {
+            let reader = self.unlatched_reader(&read.ctx).await?;
+            last = read_page(&reader, &props, &range)?.last;
+        }
+        let extent = props.through(&range, last.as_ref());
+        let mut latched = self.start_with_range(&read.ctx, read.keys.iter(), Some(extent)).await?;
+        latched.check_range(&range)?;
+        let outcome = lock_scan(&mut latched.reader, &props, &range, last, read.place.as_ref())?;
+        latched.reader.memory().check_current()?;
+        let locks: Vec<RangeLock> = outcome.locked.into_iter().map(|span| read.range_lock(span)).collect();
+        self.lock_ranges(&latched, &RangeLocks::new(read.start_ts, &locks), scan.shared, req.lock_ttl)?;
+        read.report_ranges(locks);
+        read.rest = outcome.rest;
+        match &outcome.blocked {
+            Some((key, _)) if outcome.entries.is_empty() && props.on_conflict == OnConflict::Wait => {
+                let request = read.wait_request(LockMode::read(scan.shared));
+                self.enqueue(&mut latched.reader, key, request, &mut read.place)?;
+            }
+            _ => read.place = None,
+        }
+        let bytes = outcome.entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum();
+        latched.reader.snapshot().count_read(outcome.entries.len(), bytes);
+        let response = &mut read.response;
+        response.entries = outcome.entries;
+        response.blocked_by = outcome.blocked.map(|(_, info)| info);
+        response.skipped_locks = outcome.skipped_locks;
+        response.newest_commit_ts = response.newest_commit_ts.max(outcome.newest_ts.0);
+        Ok(())
     }
 }

@@ -9,30 +9,30 @@ use rutile_proto::kvrpcpb::{
 };
 
 use crate::mvcc::key::Key;
-use crate::mvcc::lock::{Lock, to_lock_info};
 use crate::mvcc::txn::MvccTxn;
 use crate::txn::actions::acquire_pessimistic_lock::{
     KeyLockRequest, KeyLockResult, LockProps, acquire_pessimistic_lock,
 };
-use crate::txn::actions::reader::CommandReader;
 use crate::txn::error::{Error, Result};
-use crate::txn::lock_manager::lock_wait::{WAIT_MS_MAX, WaitHandle, WaitRequest, WakeReason, WakeToken};
+use crate::txn::lock_manager::lock_wait::{WAIT_MS_MAX, WaitHandle, WaitRequest};
+use crate::txn::lock_manager::mode::LockMode;
 use crate::txn::scheduler::Scheduler;
+
+/// Time for which a woken request that fails with a write conflict keeps its place for the client's retry.
+const RETRY_PARK_DURATION: Duration = Duration::from_millis(5);
 
 /// A parsed lock request.
 struct LockCommand {
     ctx: Context,
     props: LockProps,
     keys: Vec<KeyLockRequest>,
-    /// False for a transaction's first lock.
-    detect_deadlock: bool,
 }
 
 /// The outcome of one lock attempt.
 enum Attempt {
     Locked(Vec<KeyLockResult>),
     /// The request is queued behind the given lock.
-    Waiting(WaitHandle, LockInfo),
+    Waiting(Box<LockInfo>),
     /// The request does not wait; holds all conflicting locks.
     Blocked(Vec<KeyError>),
 }
@@ -52,141 +52,71 @@ impl Scheduler {
         if command.props.return_value || force {
             self.observe_ts(command.props.for_update_ts).await?;
         }
-        let mut token: Option<WakeToken> = None;
-        let mut position: Option<(usize, u64)> = None;
+        let wants = |key: &bytes::Bytes| command.keys.iter().any(|request| request.key.raw() == key);
+        let mut place = self.lock_wait().resume(command.props.start_ts, 0, wants);
         loop {
-            match self.try_lock(&command, deadline.is_some(), &mut position).await {
-                Ok(Attempt::Locked(locked)) => {
-                    for (key_request, result) in command.keys.iter().zip(&locked) {
-                        if result.exists || !command.props.lock_only_if_exists {
-                            self.lock_wait().on_lock_acquired(
-                                &key_request.key,
-                                command.props.start_ts,
-                                key_request.shared,
-                            );
-                        }
-                    }
-                    match token {
-                        // The next waiter may be able to share the lock.
-                        Some(token) if command.keys.iter().any(|key_request| key_request.shared) => {
-                            drop(token)
-                        }
-                        Some(token) => token.consume(),
-                        None => {}
-                    }
-                    return Ok(build_response(&command.props, locked));
-                }
+            let info = match self.try_lock(&command, deadline.is_some(), &mut place).await {
+                Ok(Attempt::Locked(locked)) => return Ok(build_response(&command.props, locked)),
                 Ok(Attempt::Blocked(errors)) => {
                     return Ok(PessimisticLockResponse { errors, ..PessimisticLockResponse::default() });
                 }
-                Ok(Attempt::Waiting(mut handle, info)) => {
-                    if let Some(token) = token.take() {
-                        token.consume();
+                Ok(Attempt::Waiting(info)) => info,
+                Err(error) => {
+                    if let (Error::WriteConflict(_), Some(place)) = (&error, place)
+                        && self.lock_wait().waiter_count() > 1
+                    {
+                        place.park(RETRY_PARK_DURATION, false);
                     }
-                    let deadline = deadline.unwrap_or_else(tokio::time::Instant::now);
-                    match handle.wait(deadline).await {
-                        Some(WakeReason::Released(woken)) => token = Some(woken),
-                        Some(WakeReason::Deadlock(deadlock)) => return Err(Error::Deadlock(deadlock)),
-                        None => {
-                            let duration_to_last_update_ms = handle.holder_age_ms().max(1);
-                            return Err(Error::locked(LockInfo { duration_to_last_update_ms, ..info }));
-                        }
-                    }
+                    return Err(error);
                 }
-                Err(e) => {
-                    if let Some(token) = token {
-                        match e {
-                            Error::WriteConflict(_) => token.wake_next_delayed(),
-                            _ => drop(token),
-                        }
-                    }
-                    return Err(e);
-                }
+            };
+            let (handle, deadline) = place.as_ref().zip(deadline).expect("a waiting request is queued");
+            if !handle.wait(deadline).await.map_err(Error::Deadlock)? {
+                let duration_to_last_update_ms = handle.holder_age_ms().max(1);
+                return Err(Error::locked(LockInfo { duration_to_last_update_ms, ..*info }));
             }
         }
     }
 
-    /// Returns an earlier exclusive waiter that a new shared request must queue behind to avoid starving it,
-    /// together with the locks that it waits for.
-    fn exclusive_ahead(
-        &self,
-        reader: &CommandReader,
-        key: &Key,
-        start_ts: Timestamp,
-        ticket: Option<u64>,
-    ) -> Result<Option<(LockInfo, Timestamp)>> {
-        let ahead = self.lock_wait().exclusive_ahead(key, ticket).filter(|waiter| *waiter != start_ts);
-        let Some(waiter) = ahead else { return Ok(None) };
-        let locks: Vec<Lock> = reader.locks(key)?.into_iter().map(|found| found.lock).collect();
-        let joins_shared_locks =
-            locks.first().is_some_and(|lock| lock.shared) && locks.iter().all(|l| l.start_ts != start_ts);
-        Ok(joins_shared_locks.then(|| (to_lock_info(&locks, key.raw()), waiter)))
-    }
-
-    /// Makes one attempt. On a conflicting lock, queues (if `may_wait`) before the latches are released.
+    /// Makes one attempt. On a conflict, queues (if `may_wait`) before the latches are released.
     async fn try_lock(
         &self,
         command: &LockCommand,
         may_wait: bool,
-        position: &mut Option<(usize, u64)>,
+        place: &mut Option<WaitHandle>,
     ) -> Result<Attempt> {
-        let LockCommand { ctx, props, keys, detect_deadlock } = command;
+        let LockCommand { ctx, props, keys } = command;
         let mut latched = self.start(ctx, keys.iter().map(|w| &w.key)).await?;
         let mut txn = MvccTxn::new();
         let mut locked = Vec::with_capacity(keys.len());
         let mut blocked = Vec::new();
-        for (i, key_request) in keys.iter().enumerate() {
-            let ticket = position.filter(|(index, _)| *index == i).map(|(_, ticket)| ticket);
-            let ahead = if may_wait && key_request.shared {
-                self.exclusive_ahead(&latched.reader, &key_request.key, props.start_ts, ticket)?
-            } else {
-                None
-            };
-            let (info, holders) = match ahead {
-                Some((info, waiter)) => (info, vec![waiter]),
-                None => match acquire_pessimistic_lock(&mut txn, &mut latched.reader, props, key_request) {
+        for request in keys {
+            let error =
+                match acquire_pessimistic_lock(&mut txn, &mut latched.reader, props, request, place.as_ref())
+                {
                     Ok(result) => {
                         locked.push(result);
                         continue;
                     }
-                    Err(e) => match e.lock_info() {
-                        Some(info) if may_wait => (info.clone(), holders(info)),
-                        Some(_) => {
-                            blocked.push(e.split()?);
-                            continue;
-                        }
-                        None => return Err(e),
-                    },
-                },
-            };
-            let request = WaitRequest {
-                key: &key_request.key,
-                start_ts: props.start_ts,
-                holders: &holders,
-                shared: key_request.shared,
-                ticket,
-                detect_deadlock: *detect_deadlock,
-            };
-            let handle = self.lock_wait().enqueue(&request).map_err(|d| Error::Deadlock(Box::new(d)))?;
-            *position = Some((i, handle.ticket()));
-            return Ok(Attempt::Waiting(handle, info));
+                    Err(error) => error,
+                };
+            match error.lock_info() {
+                Some(info) if may_wait => {
+                    let (start_ts, mode) = (props.start_ts, LockMode::key(request.shared));
+                    let wait = WaitRequest { start_ts, mode, primary: props.primary.clone(), ttl: props.ttl };
+                    self.enqueue(&mut latched.reader, &request.key, wait, place)?;
+                    return Ok(Attempt::Waiting(Box::new(info.clone())));
+                }
+                Some(_) => blocked.push(error.split()?),
+                None => return Err(error),
+            }
         }
         if !blocked.is_empty() {
             return Ok(Attempt::Blocked(blocked));
         }
-        if !txn.is_empty() {
-            self.finish(ctx, latched, txn, None).await?;
-        }
+        self.finish(ctx, latched, txn, None).await?;
         Ok(Attempt::Locked(locked))
     }
-}
-
-/// Returns the transactions that hold the given lock.
-fn holders(info: &LockInfo) -> Vec<Timestamp> {
-    if info.shared_lock_infos.is_empty() {
-        return vec![Timestamp(info.lock_version)];
-    }
-    info.shared_lock_infos.iter().map(|shared| Timestamp(shared.lock_version)).collect()
 }
 
 /// Returns the deadline for a request's wait timeout, or `None` if it must not wait.
@@ -218,7 +148,6 @@ fn parse_request(req: PessimisticLockRequest) -> Result<LockCommand> {
     }
     Ok(LockCommand {
         keys: req.mutations.iter().map(key_lock_request).collect(),
-        detect_deadlock: !req.is_first_lock,
         props: LockProps {
             start_ts: Timestamp(req.start_version),
             primary: req.primary_lock,

@@ -14,7 +14,8 @@ use crate::txn::actions::prewrite::{
 use crate::txn::actions::reader::CommandReader;
 use crate::txn::error::{Error, Result};
 use crate::txn::lock_manager::concurrency::InFlightLocks;
-use crate::txn::scheduler::Scheduler;
+use crate::txn::scheduler::locking::RangeLocks;
+use crate::txn::scheduler::{LatchedCommand, Scheduler};
 
 /// The outcome of a whole prewrite request.
 enum PrewriteOutcome {
@@ -33,31 +34,42 @@ impl Scheduler {
     ///
     /// # Errors
     ///
-    /// Fails with `WriteConflict`, `AlreadyExists`, `AssertionFailed`, `PessimisticLockNotFound` or
-    /// `BelowSafePoint`, or on a region error. Conflicting locks are returned in the response.
+    /// Fails with `WriteConflict`, `AlreadyExists`, `AssertionFailed`, `PessimisticLockNotFound`, `LockLost`
+    /// or `BelowSafePoint`, or on a region error. Conflicting locks are returned in the response.
     pub async fn prewrite(&self, req: PrewriteRequest) -> Result<PrewriteResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let use_async_commit = req.use_async_commit;
+        let ranges = RangeLocks::new(Timestamp(req.start_version), &req.range_locks);
         let (mut props, mutations) = parse_request(&ctx, req)?;
         if mutations.iter().any(|m| m.checks_absence()) {
             self.observe_ts(props.start_ts).await?;
         }
         self.check_safe_point(props.start_ts)?;
-        let mut latched = self.start(&ctx, mutations.iter().map(|m| &m.key)).await?;
-        if props.kind != CommitKind::TwoPhase {
-            self.sync_max_ts(&latched).await?;
+        if ranges.hull.is_some() {
+            // Whatever is written into the ranges after their validation must not commit earlier.
+            self.observe_ts(props.min_commit_ts.prev().max(props.for_update_ts)).await?;
         }
-        let mut outcome = self.prewrite_all(&mut latched.reader, &props, &mutations)?;
-        if matches!(outcome, PrewriteOutcome::FallBack) {
-            props.kind = CommitKind::TwoPhase;
-            outcome = self.prewrite_all(&mut latched.reader, &props, &mutations)?;
-        }
+        let mut is_range_latched = false;
+        let (mut latched, outcome) = loop {
+            let keys = mutations.iter().map(|m| &m.key);
+            let mut latched = self.start_with_range_locks(&ctx, keys, &ranges, is_range_latched).await?;
+            if props.kind != CommitKind::TwoPhase {
+                self.sync_max_ts(&latched).await?;
+            }
+            let outcome = self.try_prewrite(&mut latched, &mut props, &mutations, &ranges, is_range_latched);
+            latched.reader.memory().check_current()?;
+            match outcome? {
+                Some(outcome) => break (latched, outcome),
+                None => is_range_latched = true,
+            }
+        };
         let mut response = PrewriteResponse::default();
         match outcome {
             PrewriteOutcome::Prewritten(txn, in_flight, min_commit_ts) => {
-                if !txn.is_empty() {
-                    self.finish(&ctx, latched, txn, Some(in_flight)).await?;
+                if props.kind == CommitKind::OnePhase {
+                    latched.release_on_finish(ranges);
                 }
+                self.finish(&ctx, latched, txn, Some(in_flight)).await?;
                 if props.kind == CommitKind::OnePhase {
                     response.one_pc_commit_ts = min_commit_ts.0;
                 }
@@ -70,6 +82,7 @@ impl Scheduler {
                 response.min_commit_ts = commit_ts.0;
                 if props.kind == CommitKind::OnePhase {
                     response.one_pc_commit_ts = commit_ts.0;
+                    self.release_ranges(latched.reader.memory(), &ranges);
                 }
             }
             PrewriteOutcome::Locked(errors) => response.errors = errors,
@@ -78,6 +91,35 @@ impl Scheduler {
             }
         }
         Ok(response)
+    }
+
+    /// Prewrites all keys, falling back to two-phase commit if necessary, and validates the range locks of a
+    /// one-phase commit. Returns `None` if one is lost, and its range must be latched to validate it.
+    fn try_prewrite(
+        &self,
+        latched: &mut LatchedCommand,
+        props: &mut PrewriteProps,
+        mutations: &[Mutation],
+        ranges: &RangeLocks,
+        is_range_latched: bool,
+    ) -> Result<Option<PrewriteOutcome>> {
+        let mut outcome = self.prewrite_all(&mut latched.reader, props, mutations)?;
+        if matches!(outcome, PrewriteOutcome::FallBack) {
+            props.kind = CommitKind::TwoPhase;
+            outcome = self.prewrite_all(&mut latched.reader, props, mutations)?;
+        }
+        // The commit timestamp is already chosen, so a lock that expires after this check has done its job.
+        if let (Some(hull), PrewriteOutcome::Prewritten(..)) = (&ranges.hull, &outcome)
+            && props.kind == CommitKind::OnePhase
+        {
+            latched.check_range(hull)?;
+            let lost = ranges.lost(latched);
+            if !lost.is_empty() && !is_range_latched {
+                return Ok(None);
+            }
+            self.validate_lost(latched, props.start_ts, &lost)?;
+        }
+        Ok(Some(outcome))
     }
 
     fn prewrite_all(
@@ -147,6 +189,9 @@ fn may_be_committed(error: &Error) -> bool {
 fn parse_request(ctx: &Context, req: PrewriteRequest) -> Result<(PrewriteProps, Vec<Mutation>)> {
     let kind = match (req.try_one_pc, req.use_async_commit) {
         (true, _) => CommitKind::OnePhase,
+        (false, _) if !req.range_locks.is_empty() => {
+            return Err(Error::InvalidRequest("range locks in a prewrite without one-phase commit".into()));
+        }
         (false, true) => CommitKind::Async,
         (false, false) => CommitKind::TwoPhase,
     };

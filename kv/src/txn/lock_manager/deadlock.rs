@@ -13,7 +13,8 @@ use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb;
 
-/// Edges older than this are ignored. No wait lasts this long, so their removal must have been lost.
+/// Edges older than this are ignored. A longer wait spans several requests, each of which adds its edges anew, so
+/// their removal must have been lost.
 const EDGE_TTL: Duration = Duration::from_secs(10);
 
 /// One transaction waiting for another.
@@ -32,6 +33,8 @@ pub struct Edge {
 #[derive(Debug, Default)]
 pub struct WaitForGraph {
     edges: HashMap<Timestamp, Vec<Edge>>,
+    /// The number of edges that lead to each transaction.
+    incoming: HashMap<Timestamp, usize>,
 }
 
 /// Returns the 64-bit key hash used in deadlock reports.
@@ -52,6 +55,7 @@ impl WaitForGraph {
         if let Some(path) = self.path(edge.holder, waiter, edge.reported_at) {
             return Err(deadlock(waiter, edge.holder, &edge.key, &path));
         }
+        *self.incoming.entry(edge.holder).or_default() += 1;
         self.edges.entry(waiter).or_default().push(edge);
         Ok(())
     }
@@ -62,6 +66,7 @@ impl WaitForGraph {
             let same = |e: &Edge| e.session_id == session_id && e.holder == holder && e.key == key;
             if let Some(index) = edges.iter().position(same) {
                 edges.swap_remove(index);
+                remove_incoming(&mut self.incoming, holder);
             }
             if edges.is_empty() {
                 self.edges.remove(&waiter);
@@ -71,13 +76,17 @@ impl WaitForGraph {
 
     /// Removes all edges of a waiting transaction.
     pub fn remove_waiter(&mut self, waiter: Timestamp) {
-        self.edges.remove(&waiter);
+        for edge in self.edges.remove(&waiter).unwrap_or_default() {
+            remove_incoming(&mut self.incoming, edge.holder);
+        }
     }
 
     /// Removes all edges reported by `session_id`, and all expired edges.
     pub fn remove_session(&mut self, session_id: u64, now: Instant) {
         self.edges.retain(|_, edges| {
-            edges.retain(|e| e.session_id != session_id && !is_expired(e, now));
+            for edge in edges.extract_if(.., |e| e.session_id == session_id || is_expired(e, now)) {
+                remove_incoming(&mut self.incoming, edge.holder);
+            }
             !edges.is_empty()
         });
     }
@@ -86,6 +95,10 @@ impl WaitForGraph {
     fn path(&self, from: Timestamp, to: Timestamp, now: Instant) -> Option<Vec<(Timestamp, Edge)>> {
         if from == to {
             return Some(Vec::new());
+        }
+        // This spares the last waiter of a long queue the walk along it.
+        if !self.incoming.contains_key(&to) {
+            return None;
         }
         let mut visited = HashSet::from([from]);
         let mut predecessors: HashMap<Timestamp, (Timestamp, Edge)> = HashMap::new();
@@ -115,6 +128,13 @@ impl WaitForGraph {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.edges.is_empty()
+    }
+}
+
+fn remove_incoming(incoming: &mut HashMap<Timestamp, usize>, holder: Timestamp) {
+    match incoming.get_mut(&holder) {
+        Some(count) if *count > 1 => *count -= 1,
+        _ => drop(incoming.remove(&holder)),
     }
 }
 

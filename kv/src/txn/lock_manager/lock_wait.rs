@@ -1,10 +1,17 @@
-//! Wait queues for pessimistic locks, one per key.
+//! Lock wait queues, one per key, served first in, first out.
 //!
-//! The longest waiter is woken first and retries while the others keep waiting. A wakeup is a token: unless
-//! the woken waiter acquires the lock or queues again, dropping the token wakes the next one. No wakeup is
-//! therefore lost when a waiter is cancelled.
+//! A waiter keeps its place until it holds the lock or gives up, and later requests that conflict with it queue
+//! behind it. Whenever a lock on the key is released or a waiter leaves, the *front* waiters, which no earlier
+//! waiter blocks, are woken. Each repeats its request under the key's latch, and either acquires the lock or
+//! records the key's current holders here.
 //!
-//! A waiter for a shared lock waits for all of its holders.
+//! The wait-for edges are derived from the queue after every change. A released lock is forgotten before its
+//! transaction can wait for anything else, so no edge is stale, and a new holder is recorded as soon as a front
+//! waiter sees it. A waiter behind an exclusive waiter needs no edges to what that one waits for, so a queue of
+//! n writers has n edges.
+//!
+//! Between two requests of one wait, a waiter is *parked*. It keeps its place for a short time, but takes no
+//! part in deadlock detection, because its client may have given up.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -16,40 +23,81 @@ use parking_lot::Mutex;
 use rutile_proto::deadlock::{DeadlockRequest, DeadlockRequestType};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{Deadlock, WaitForEntry};
-use tokio::sync::{mpsc, oneshot};
+use smallvec::SmallVec;
+use tokio::sync::{Notify, mpsc};
 
 use super::deadlock::{Edge, WaitForGraph, key_hash};
+use super::mode::{Access, Holder, LockMode};
+use super::span::KeySpan;
+use crate::metrics;
 use crate::mvcc::key::Key;
+use crate::raftstore::{RegionEvent, RegionObserver};
 
 /// Maximum wait per request. It is below the 2 s after which some clients abandon a request.
 pub const WAIT_MS_MAX: u64 = 1000;
-/// When a woken transaction fails with a write conflict, its retry gets this head start before the next
-/// waiter is woken.
-const WAKE_UP_DELAY: Duration = Duration::from_millis(5);
 
-/// The reason why a waiter is woken.
-pub enum WakeReason {
-    /// The lock was released; retry.
-    Released(WakeToken),
-    /// Another transaction acquired the lock, and waiting for it would deadlock.
-    Deadlock(Box<Deadlock>),
+type Txns = SmallVec<[Timestamp; 2]>;
+
+/// A request to wait for a lock.
+#[derive(Debug, Clone)]
+pub struct WaitRequest {
+    pub start_ts: Timestamp,
+    pub mode: LockMode,
+    /// The primary key and TTL of the requested lock, which are reported to the requests that it blocks.
+    pub primary: Bytes,
+    pub ttl: u64,
+}
+
+/// The channel from a queue to one waiting request.
+#[derive(Default)]
+struct Signal {
+    woken: Notify,
+    /// Set when the waiter is removed as a deadlock victim.
+    deadlock: Mutex<Option<Box<Deadlock>>>,
 }
 
 struct Waiter {
-    start_ts: Timestamp,
-    holders: Vec<Timestamp>,
-    /// Time at which the holders last changed.
-    holder_since: Instant,
-    /// Whether the waiter requests a shared lock.
-    shared: bool,
-    /// Whether the wait is an edge in the graph.
-    in_graph: bool,
-    sender: oneshot::Sender<WakeReason>,
+    request: WaitRequest,
+    queued_at: Instant,
+    /// The transactions that it waits for in the graph, and since when.
+    edges: SmallVec<[(Timestamp, Instant); 1]>,
+    /// `None` while the waiter is parked.
+    signal: Option<Arc<Signal>>,
+}
+
+struct Queue {
+    key: Key,
+    /// Whether the key existed when a waiter last examined it.
+    exists: bool,
+    /// The holders that a waiter last saw, without those that have released a lock since.
+    holders: Vec<Holder>,
+    holders_changed_at: Instant,
+    /// The waiters, by ticket.
+    waiters: BTreeMap<u64, Waiter>,
+}
+
+/// What one waiter waits for.
+struct Blockers {
+    /// No earlier waiter blocks it.
+    is_front: bool,
+    /// Its edges in the wait-for graph.
+    txns: Txns,
+}
+
+/// The place of a parked waiter.
+struct Parked {
+    key: Key,
+    ticket: u64,
+    /// Whether only a request that presents the ticket may take the place.
+    needs_ticket: bool,
+    expires_at: tokio::time::Instant,
 }
 
 #[derive(Default)]
 struct WaitState {
-    queues: HashMap<Vec<u8>, BTreeMap<u64, Waiter>>,
+    /// The queues, by encoded key.
+    queues: BTreeMap<Vec<u8>, Queue>,
+    parked: HashMap<Timestamp, Parked>,
     graph: WaitForGraph,
     next_ticket: u64,
 }
@@ -57,7 +105,7 @@ struct WaitState {
 #[derive(Default)]
 struct Inner {
     state: Mutex<WaitState>,
-    /// Number of waiters in all queues. Lets a release skip the mutex.
+    /// Number of waiters in all queues. Lets other commands skip the mutex.
     waiting: AtomicUsize,
     /// Channel to the cluster-wide deadlock detector.
     detector: OnceLock<mpsc::Sender<DeadlockRequest>>,
@@ -69,173 +117,331 @@ struct Inner {
 #[derive(Clone, Default)]
 pub struct LockWaitQueues(Arc<Inner>);
 
-/// The obligation to wake the next waiter of a key. Dropping it does so.
-pub struct WakeToken {
-    queue: Option<(LockWaitQueues, Vec<u8>)>,
-}
-
-/// A position in a wait queue. Dropping it leaves the queue.
+/// A place in a wait queue. Dropping it leaves the queue.
 pub struct WaitHandle {
     lock_wait: LockWaitQueues,
     key: Key,
     ticket: u64,
-    receiver: oneshot::Receiver<WakeReason>,
+    signal: Arc<Signal>,
+    is_parked: bool,
 }
 
-/// A request to wait for a lock.
-pub struct WaitRequest<'a> {
-    pub key: &'a Key,
-    pub start_ts: Timestamp,
-    /// The transactions that hold the lock or are queued ahead for it.
-    pub holders: &'a [Timestamp],
-    /// Whether a shared lock is requested.
-    pub shared: bool,
-    /// The queue position from an earlier wait of the same request.
-    pub ticket: Option<u64>,
-    /// False if the transaction holds no lock yet, so that it cannot be part of a cycle.
-    pub detect_deadlock: bool,
+/// The waiters to wake after a queue has changed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wake {
+    /// Those that nothing blocks. The recorded holders are up to date.
+    Unblocked,
+    /// The front waiters. The key may have holders that are not recorded.
+    Front,
+    All,
 }
 
-impl WaitState {
-    fn waits(&self, filter: fn(&Waiter) -> bool) -> Vec<WaitForEntry> {
-        let waiters = self.queues.iter().flat_map(|(encoded, queue)| {
-            let raw = Bytes::from(rutile_proto::codec::decode_bytes_exact(encoded).unwrap_or_default());
-            queue.values().filter(|w| filter(w)).flat_map(move |waiter| {
-                let raw = raw.clone();
-                waiter.holders.iter().map(move |holder| WaitForEntry {
-                    wait_time: waiter.holder_since.elapsed().as_millis() as u64,
-                    ..entry(waiter.start_ts, *holder, &raw)
-                })
-            })
-        });
-        waiters.collect()
+impl Queue {
+    fn blocking_holders(&self, waiter: &WaitRequest) -> impl Iterator<Item = Timestamp> + use<'_> {
+        let (start_ts, access) = (waiter.start_ts, waiter.mode.access(self.exists));
+        let others = self.holders.iter().filter(move |holder| holder.start_ts != start_ts);
+        others.filter(move |holder| holder.blocks(access, self.exists)).map(|holder| holder.start_ts)
+    }
+
+    /// Returns the blockers of each waiter, in queue order.
+    fn blockers(&self) -> Vec<Blockers> {
+        // Two distinct transactions are enough to tell whether one other than a given one is ahead.
+        let (mut any_ahead, mut exclusive_ahead) = (Txns::new(), Txns::new());
+        // The last exclusive waiter that is not parked, and the others since.
+        let (mut last_exclusive, mut since_exclusive) = (None, Vec::new());
+        let mut all = Vec::with_capacity(self.waiters.len());
+        for waiter in self.waiters.values() {
+            let start_ts = waiter.request.start_ts;
+            let access = waiter.request.mode.access(self.exists);
+            let is_other = |txn: &Timestamp| *txn != start_ts;
+            let is_holder = self.holders.iter().any(|holder| holder.start_ts == start_ts);
+            let behind_exclusive = !is_holder && access.queues_behind(Access::Exclusive);
+            let behind_any = !is_holder && access.queues_behind(Access::Shared);
+            let is_behind = (behind_exclusive && exclusive_ahead.iter().any(is_other))
+                || (behind_any && any_ahead.iter().any(is_other));
+            let mut txns = Txns::new();
+            if waiter.signal.is_some() {
+                match last_exclusive.filter(|txn| behind_exclusive && is_other(txn)) {
+                    Some(txn) => txns.push(txn),
+                    None => txns.extend(self.blocking_holders(&waiter.request)),
+                }
+                if behind_any {
+                    txns.extend(since_exclusive.iter().copied().filter(is_other));
+                }
+                txns.sort_unstable();
+                txns.dedup();
+                if access == Access::Exclusive {
+                    last_exclusive = Some(start_ts);
+                    since_exclusive.clear();
+                } else {
+                    since_exclusive.push(start_ts);
+                }
+            }
+            let note = |ahead: &mut Txns| {
+                if ahead.len() < 2 && !ahead.contains(&start_ts) {
+                    ahead.push(start_ts);
+                }
+            };
+            note(&mut any_ahead);
+            if access == Access::Exclusive {
+                note(&mut exclusive_ahead);
+            }
+            all.push(Blockers { is_front: !is_behind, txns });
+        }
+        all
     }
 }
 
 impl LockWaitQueues {
-    /// Adds a waiter. Call this while holding the key's latch and after seeing the lock, so that its release
-    /// cannot be missed.
+    /// Queues a request for `key`, or keeps its `place` if it already waits there. A deadlock is reported by
+    /// [`WaitHandle::wait`].
     ///
-    /// # Errors
-    ///
-    /// Returns the deadlock if the wait would close a cycle on this store.
-    pub fn enqueue(&self, request: &WaitRequest<'_>) -> Result<WaitHandle, Deadlock> {
-        let raw: &Bytes = request.key.raw();
-        let mut state = self.0.state.lock();
-        if request.detect_deadlock {
-            for (i, holder) in request.holders.iter().enumerate() {
-                if let Err(deadlock) = state.graph.add(request.start_ts, edge(*holder, raw)) {
-                    for added in &request.holders[..i] {
-                        state.graph.remove(0, request.start_ts, *added, raw);
-                    }
-                    return Err(deadlock);
-                }
-            }
-            for holder in request.holders {
-                self.report(DeadlockRequestType::Detect, entry(request.start_ts, *holder, raw));
-            }
-        }
-        let ticket = request.ticket.unwrap_or_else(|| {
+    /// The caller must hold a latch on the key, so that the release of a key lock cannot be missed. Range locks
+    /// are released without latches, so `holders` must read them anew. It runs while the queues cannot change.
+    pub fn enqueue(
+        &self,
+        place: &mut Option<WaitHandle>,
+        key: &Key,
+        request: WaitRequest,
+        exists: bool,
+        holders: impl FnOnce() -> Vec<Holder>,
+    ) {
+        drop(place.take_if(|handle| handle.key != *key));
+        let mut guard = self.0.state.lock();
+        let state = &mut *guard;
+        if let Some(handle) = place.as_ref() {
+            let queue = state.queues.get_mut(key.encoded());
+            // A deadlock victim has already been removed.
+            let Some(waiter) = queue.and_then(|queue| queue.waiters.get_mut(&handle.ticket)) else { return };
+            waiter.request = request;
+        } else {
+            metrics::LOCK_WAITS.inc();
+            self.0.waiting.fetch_add(1, Ordering::SeqCst);
             state.next_ticket += 1;
-            state.next_ticket
-        });
-        let (sender, receiver) = oneshot::channel();
-        let waiter = Waiter {
-            start_ts: request.start_ts,
-            holders: request.holders.to_vec(),
-            holder_since: Instant::now(),
-            shared: request.shared,
-            in_graph: request.detect_deadlock,
-            sender,
-        };
-        let queue = state.queues.entry(request.key.encoded().to_vec()).or_default();
-        let previous = queue.insert(ticket, waiter);
-        assert!(previous.is_none(), "a request waits twice for one key");
-        self.0.waiting.fetch_add(1, Ordering::SeqCst);
-        Ok(WaitHandle { lock_wait: self.clone(), key: request.key.clone(), ticket, receiver })
+            let (ticket, now, signal) = (state.next_ticket, Instant::now(), Arc::<Signal>::default());
+            let queue = state.queues.entry(key.encoded().to_vec()).or_insert_with(|| Queue {
+                key: key.clone(),
+                exists,
+                holders: Vec::new(),
+                holders_changed_at: now,
+                waiters: BTreeMap::new(),
+            });
+            let waiter =
+                Waiter { request, queued_at: now, edges: SmallVec::new(), signal: Some(Arc::clone(&signal)) };
+            queue.waiters.insert(ticket, waiter);
+            *place = Some(WaitHandle {
+                lock_wait: self.clone(),
+                key: key.clone(),
+                ticket,
+                signal,
+                is_parked: false,
+            });
+        }
+        if let Some(queue) = state.queues.get_mut(key.encoded()) {
+            let holders = holders();
+            if !holders.iter().map(|new| new.start_ts).eq(queue.holders.iter().map(|old| old.start_ts)) {
+                queue.holders_changed_at = Instant::now();
+            }
+            (queue.exists, queue.holders) = (exists, holders);
+        }
+        self.refresh(state, key.encoded(), Wake::Unblocked);
     }
 
-    /// Wakes the longest waiter of an encoded key whose lock was released.
-    pub fn wake(&self, encoded: &[u8]) {
-        if self.0.waiting.load(Ordering::SeqCst) == 0 {
+    /// Returns the place that a transaction has parked, if the request `wants` its raw key and presents the
+    /// ticket where one is needed.
+    pub fn resume(
+        &self,
+        start_ts: Timestamp,
+        ticket: u64,
+        wants: impl FnOnce(&Bytes) -> bool,
+    ) -> Option<WaitHandle> {
+        if self.waiter_count() == 0 {
+            return None;
+        }
+        let mut state = self.0.state.lock();
+        if !wants(state.parked.get(&start_ts)?.key.raw()) {
+            return None;
+        }
+        let parked = state.parked.remove(&start_ts)?;
+        if parked.needs_ticket && parked.ticket != ticket {
+            self.leave(&mut state, parked.key.encoded(), parked.ticket);
+            return None;
+        }
+        let Parked { key, ticket, .. } = parked;
+        let signal = Arc::<Signal>::default();
+        state.queues.get_mut(key.encoded())?.waiters.get_mut(&ticket)?.signal = Some(Arc::clone(&signal));
+        self.refresh(&mut state, key.encoded(), Wake::Unblocked);
+        Some(WaitHandle { lock_wait: self.clone(), key, ticket, signal, is_parked: false })
+    }
+
+    /// Returns whether any request waits for `key`.
+    #[must_use]
+    pub fn has_waiters(&self, key: &Key) -> bool {
+        self.waiter_count() > 0 && self.0.state.lock().queues.contains_key(key.encoded())
+    }
+
+    /// Returns the keys in an encoded span for which requests wait.
+    #[must_use]
+    pub fn keys_in(&self, span: &KeySpan) -> Vec<Key> {
+        if self.waiter_count() == 0 {
+            return Vec::new();
+        }
+        let state = self.0.state.lock();
+        state.queues.range::<[u8], _>(span.bounds()).map(|(_, queue)| queue.key.clone()).collect()
+    }
+
+    /// Returns the first waiter for `key` that is ahead of `place` and satisfies `blocks`.
+    pub fn first_ahead(
+        &self,
+        key: &Key,
+        place: Option<&WaitHandle>,
+        blocks: impl Fn(&WaitRequest) -> bool,
+    ) -> Option<WaitRequest> {
+        let ticket = place.filter(|handle| handle.key == *key).map_or(u64::MAX, |handle| handle.ticket);
+        let state = self.0.state.lock();
+        let mut ahead = state.queues.get(key.encoded())?.waiters.range(..ticket).map(|(_, w)| &w.request);
+        ahead.find(|request| blocks(request)).cloned()
+    }
+
+    /// Wakes the waiters of keys on which the given transactions have released a lock.
+    pub fn on_keys_released(&self, released: &[(Key, Timestamp)]) {
+        if released.is_empty() || self.waiter_count() == 0 {
             return;
         }
-        // Send outside the mutex: a cancelled waiter drops the token, which re-enters this function.
-        let woken = {
-            let mut state = self.0.state.lock();
-            let first = state.queues.get(encoded).and_then(|q| q.keys().next().copied());
-            first.and_then(|ticket| self.remove_waiter(&mut state, encoded, ticket))
-        };
-        if let Some(waiter) = woken {
-            let queue = Some((self.clone(), encoded.to_vec()));
-            // If the send fails, dropping the token wakes the next waiter.
-            let _ = waiter.sender.send(WakeReason::Released(WakeToken { queue }));
+        let mut state = self.0.state.lock();
+        for (key, start_ts) in released {
+            if let Some(queue) = state.queues.get_mut(key.encoded()) {
+                queue.holders.retain(|holder| holder.start_ts != *start_ts);
+                self.refresh(&mut state, key.encoded(), Wake::Front);
+            }
         }
     }
 
-    /// Updates the waiters of `key` to wait for its new `holder`. A shared lock does not block waiters that
-    /// also request a shared lock.
-    pub fn on_lock_acquired(&self, key: &Key, holder: Timestamp, shared: bool) {
-        if self.0.waiting.load(Ordering::SeqCst) == 0 {
+    /// Wakes the waiters in an encoded span on which a transaction has taken or released a range lock. Those
+    /// that it blocks record it as a holder.
+    pub fn on_range_changed(&self, start_ts: Timestamp, span: &KeySpan) {
+        self.wake_span(span, Wake::Front, |holder| holder.start_ts != start_ts);
+    }
+
+    /// Wakes all waiters in an encoded span whose locks may have been dropped or moved.
+    pub fn wake_all(&self, span: &KeySpan) {
+        self.wake_span(span, Wake::All, |_| false);
+    }
+
+    fn wake_span(&self, span: &KeySpan, wake: Wake, still_holds: impl Fn(&Holder) -> bool) {
+        if self.waiter_count() == 0 {
             return;
         }
-        let mut deadlocked = Vec::new();
-        {
-            let mut guard = self.0.state.lock();
-            let state = &mut *guard;
-            let Some(queue) = state.queues.get_mut(key.encoded()) else { return };
-            let is_affected = |w: &Waiter| {
-                if shared { !w.shared && !w.holders.contains(&holder) } else { w.holders != [holder] }
+        let mut state = self.0.state.lock();
+        let mut keys = Vec::new();
+        for (encoded, queue) in state.queues.range_mut::<[u8], _>(span.bounds()) {
+            queue.holders.retain(&still_holds);
+            keys.push(encoded.clone());
+        }
+        for encoded in keys {
+            self.refresh(&mut state, &encoded, wake);
+        }
+    }
+
+    /// Brings the edges of a queue up to date, removes the waiters whose new edges would close a cycle, and
+    /// wakes others.
+    fn refresh(&self, state: &mut WaitState, encoded: &[u8], wake: Wake) {
+        let Some(queue) = state.queues.get_mut(encoded) else { return };
+        let blockers = loop {
+            let blockers = queue.blockers();
+            match self.update_edges(&mut state.graph, queue, &blockers) {
+                Ok(()) => break blockers,
+                Err((ticket, deadlock)) => self.abort(&mut state.graph, queue, ticket, deadlock),
+            }
+        };
+        for (waiter, blockers) in queue.waiters.values().zip(&blockers) {
+            let is_woken = match wake {
+                Wake::Unblocked => blockers.is_front && blockers.txns.is_empty(),
+                Wake::Front => blockers.is_front,
+                Wake::All => true,
             };
-            for (ticket, waiter) in queue.iter_mut().filter(|(_, w)| is_affected(w)) {
-                let previous_holders = if shared { Vec::new() } else { std::mem::take(&mut waiter.holders) };
-                waiter.holders.push(holder);
-                waiter.holder_since = Instant::now();
-                if waiter.in_graph {
-                    for old in previous_holders {
-                        state.graph.remove(0, waiter.start_ts, old, key.raw());
-                        self.report(
-                            DeadlockRequestType::CleanUpWaitFor,
-                            entry(waiter.start_ts, old, key.raw()),
-                        );
-                    }
-                    match state.graph.add(waiter.start_ts, edge(holder, key.raw())) {
-                        Ok(()) => {
-                            self.report(
-                                DeadlockRequestType::Detect,
-                                entry(waiter.start_ts, holder, key.raw()),
-                            );
-                        }
-                        Err(deadlock) => {
-                            waiter.holders.pop();
-                            deadlocked.push((*ticket, deadlock));
-                        }
-                    }
-                }
-            }
-            for (ticket, deadlock) in deadlocked {
-                if let Some(waiter) = self.remove_waiter(state, key.encoded(), ticket) {
-                    let _ = waiter.sender.send(WakeReason::Deadlock(Box::new(deadlock)));
-                }
+            if is_woken && let Some(signal) = &waiter.signal {
+                signal.woken.notify_one();
             }
         }
-    }
-
-    fn remove_waiter(&self, state: &mut WaitState, encoded: &[u8], ticket: u64) -> Option<Waiter> {
-        let queue = state.queues.get_mut(encoded)?;
-        let waiter = queue.remove(&ticket)?;
-        if queue.is_empty() {
+        if queue.waiters.is_empty() {
             state.queues.remove(encoded);
         }
-        self.0.waiting.fetch_sub(1, Ordering::SeqCst);
-        if waiter.in_graph {
-            let raw = Bytes::from(rutile_proto::codec::decode_bytes_exact(encoded).unwrap_or_default());
-            for holder in &waiter.holders {
-                state.graph.remove(0, waiter.start_ts, *holder, &raw);
-                self.report(DeadlockRequestType::CleanUpWaitFor, entry(waiter.start_ts, *holder, &raw));
+    }
+
+    /// Replaces the edges of a queue. Fails with the ticket of a waiter that would close a cycle.
+    fn update_edges(
+        &self,
+        graph: &mut WaitForGraph,
+        queue: &mut Queue,
+        blockers: &[Blockers],
+    ) -> Result<(), (u64, Deadlock)> {
+        let raw = queue.key.raw();
+        // Remove all outdated edges first, so that they cannot be part of a cycle.
+        for (waiter, blockers) in queue.waiters.values_mut().zip(blockers) {
+            let start_ts = waiter.request.start_ts;
+            waiter.edges.retain(|(txn, _)| {
+                let is_current = blockers.txns.binary_search(txn).is_ok();
+                if !is_current {
+                    self.remove_edge(graph, start_ts, *txn, raw);
+                }
+                is_current
+            });
+        }
+        for ((ticket, waiter), blockers) in queue.waiters.iter_mut().zip(blockers) {
+            if waiter.edges.len() == blockers.txns.len() {
+                continue;
+            }
+            let (start_ts, now) = (waiter.request.start_ts, Instant::now());
+            for txn in &blockers.txns {
+                if waiter.edges.iter().all(|(old, _)| old != txn) {
+                    let edge = Edge { holder: *txn, key: raw.clone(), session_id: 0, reported_at: now };
+                    graph.add(start_ts, edge).map_err(|deadlock| (*ticket, deadlock))?;
+                    self.report(DeadlockRequestType::Detect, entry(start_ts, *txn, raw));
+                    waiter.edges.push((*txn, now));
+                }
             }
         }
+        Ok(())
+    }
+
+    fn remove_edge(&self, graph: &mut WaitForGraph, waiter: Timestamp, holder: Timestamp, raw: &Bytes) {
+        graph.remove(0, waiter, holder, raw);
+        self.report(DeadlockRequestType::CleanUpWaitFor, entry(waiter, holder, raw));
+    }
+
+    fn remove_waiter(&self, graph: &mut WaitForGraph, queue: &mut Queue, ticket: u64) -> Option<Waiter> {
+        let waiter = queue.waiters.remove(&ticket)?;
+        self.0.waiting.fetch_sub(1, Ordering::SeqCst);
+        for (txn, _) in &waiter.edges {
+            self.remove_edge(graph, waiter.request.start_ts, *txn, queue.key.raw());
+        }
         Some(waiter)
+    }
+
+    /// Removes a deadlock victim and tells its request.
+    fn abort(&self, graph: &mut WaitForGraph, queue: &mut Queue, ticket: u64, deadlock: Deadlock) {
+        if let Some(signal) = self.remove_waiter(graph, queue, ticket).and_then(|waiter| waiter.signal) {
+            *signal.deadlock.lock() = Some(Box::new(deadlock));
+            signal.woken.notify_one();
+        }
+    }
+
+    fn leave(&self, state: &mut WaitState, encoded: &[u8], ticket: u64) {
+        let Some(queue) = state.queues.get_mut(encoded) else { return };
+        if self.remove_waiter(&mut state.graph, queue, ticket).is_some() {
+            self.refresh(state, encoded, Wake::Front);
+        }
+    }
+
+    /// Removes the parked waiter of a transaction if its time is up.
+    fn expire_parked(&self, start_ts: Timestamp) {
+        let mut state = self.0.state.lock();
+        if state.parked.get(&start_ts).is_some_and(|parked| parked.expires_at <= tokio::time::Instant::now())
+            && let Some(parked) = state.parked.remove(&start_ts)
+        {
+            self.leave(&mut state, parked.key.encoded(), parked.ticket);
+        }
     }
 
     /// Sends all future wait-for updates to `detector`, in order. Use `edges` for the waits that already
@@ -259,19 +465,45 @@ impl LockWaitQueues {
         self.0.updates_dropped.swap(false, Ordering::SeqCst)
     }
 
-    /// Returns this store's wait-for edges with their wait times. `under_lock` runs while the queues cannot
-    /// change.
+    /// Returns this store's wait-for edges with their ages. `under_lock` runs while the queues cannot change.
     #[must_use]
     pub fn edges(&self, under_lock: impl FnOnce()) -> Vec<WaitForEntry> {
         let state = self.0.state.lock();
         under_lock();
-        state.waits(|waiter| waiter.in_graph)
+        let mut edges = Vec::new();
+        for queue in state.queues.values() {
+            for waiter in queue.waiters.values() {
+                let start_ts = waiter.request.start_ts;
+                edges.extend(
+                    waiter.edges.iter().map(|(txn, since)| aged_entry(start_ts, *txn, &queue.key, *since)),
+                );
+            }
+        }
+        edges
     }
 
-    /// Returns all waits, including those of transactions that hold no lock.
+    /// Returns what every waiter waits for: the holders that block it or, if there are none, earlier waiters.
     #[must_use]
     pub fn all_waits(&self) -> Vec<WaitForEntry> {
-        self.0.state.lock().waits(|_| true)
+        let state = self.0.state.lock();
+        let mut waits = Vec::new();
+        for queue in state.queues.values() {
+            for (ticket, waiter) in &queue.waiters {
+                let WaitRequest { start_ts, mode, .. } = waiter.request;
+                let mut txns: Txns = queue.blocking_holders(&waiter.request).collect();
+                txns.sort_unstable();
+                txns.dedup();
+                if txns.is_empty() && queue.holders.iter().all(|holder| holder.start_ts != start_ts) {
+                    let access = mode.access(queue.exists);
+                    let earlier = queue.waiters.range(..*ticket).map(|(_, earlier)| &earlier.request);
+                    let blocking =
+                        earlier.filter(|other| access.queues_behind(other.mode.access(queue.exists)));
+                    txns.extend(blocking.map(|other| other.start_ts).find(|txn| *txn != start_ts));
+                }
+                waits.extend(txns.iter().map(|txn| aged_entry(start_ts, *txn, &queue.key, waiter.queued_at)));
+            }
+        }
+        waits
     }
 
     /// Reports a wait to the detector again, if it still exists.
@@ -284,35 +516,31 @@ impl LockWaitQueues {
 
     /// Fails a wait that closes a cross-store cycle. Returns false if the wait has already ended.
     pub fn fail(&self, wait: &WaitForEntry, deadlock: Deadlock) -> bool {
-        let woken = {
-            let mut state = self.0.state.lock();
-            let Some((encoded, ticket)) = find_ticket(&state, wait) else { return false };
-            self.remove_waiter(&mut state, &encoded, ticket)
-        };
-        woken.is_some_and(|waiter| waiter.sender.send(WakeReason::Deadlock(Box::new(deadlock))).is_ok())
+        let mut guard = self.0.state.lock();
+        let state = &mut *guard;
+        let Some((encoded, ticket)) = find_ticket(state, wait) else { return false };
+        let Some(queue) = state.queues.get_mut(&encoded) else { return false };
+        self.abort(&mut state.graph, queue, ticket, deadlock);
+        self.refresh(state, &encoded, Wake::Front);
+        true
     }
 
-    /// Returns the first exclusive waiter for `key` that is ahead of `ticket`.
-    #[must_use]
-    pub fn exclusive_ahead(&self, key: &Key, ticket: Option<u64>) -> Option<Timestamp> {
-        if self.0.waiting.load(Ordering::SeqCst) == 0 {
-            return None;
-        }
-        let state = self.0.state.lock();
-        let queue = state.queues.get(key.encoded())?;
-        let mut ahead = queue.iter().take_while(|(other, _)| ticket.is_none_or(|ticket| **other < ticket));
-        ahead.find(|(_, waiter)| !waiter.shared).map(|(_, waiter)| waiter.start_ts)
-    }
-
-    /// Returns the number of waiters.
+    /// Returns the number of waiters, including parked ones.
     #[must_use]
     pub fn waiter_count(&self) -> usize {
         self.0.waiting.load(Ordering::SeqCst)
     }
 }
 
-fn edge(holder: Timestamp, key: &Bytes) -> Edge {
-    Edge { holder, key: key.clone(), session_id: 0, reported_at: Instant::now() }
+/// Wakes the waiters of a region whose leadership or range has changed, so that their clients retry at once.
+impl RegionObserver for LockWaitQueues {
+    fn on_region_event(&self, event: &RegionEvent) {
+        if let RegionEvent::Split { regions, .. } = event {
+            regions.iter().for_each(|region| self.wake_all(&KeySpan::of_region(region)));
+        } else if let RegionEvent::LostLeader { region, .. } | RegionEvent::Destroyed { region } = event {
+            self.wake_all(&KeySpan::of_region(region));
+        }
+    }
 }
 
 fn entry(waiter: Timestamp, holder: Timestamp, key: &Bytes) -> WaitForEntry {
@@ -325,78 +553,73 @@ fn entry(waiter: Timestamp, holder: Timestamp, key: &Bytes) -> WaitForEntry {
     }
 }
 
+fn aged_entry(waiter: Timestamp, holder: Timestamp, key: &Key, since: Instant) -> WaitForEntry {
+    WaitForEntry { wait_time: since.elapsed().as_millis() as u64, ..entry(waiter, holder, key.raw()) }
+}
+
 /// Returns the encoded key and ticket of a wait.
 fn find_ticket(state: &WaitState, wait: &WaitForEntry) -> Option<(Vec<u8>, u64)> {
     let encoded = rutile_proto::codec::encoded_bytes(&wait.key);
     let same = |w: &Waiter| {
-        w.in_graph && w.start_ts.0 == wait.txn && w.holders.contains(&Timestamp(wait.wait_for_txn))
+        w.request.start_ts.0 == wait.txn && w.edges.iter().any(|(txn, _)| txn.0 == wait.wait_for_txn)
     };
-    let ticket = state.queues.get(&encoded)?.iter().find(|(_, w)| same(w)).map(|(ticket, _)| *ticket)?;
+    let ticket = *state.queues.get(&encoded)?.waiters.iter().find(|(_, w)| same(w))?.0;
     Some((encoded, ticket))
 }
 
 impl WaitHandle {
-    /// Returns the queue position, for a later wait of the same request on the same key.
-    #[must_use]
-    pub fn ticket(&self) -> u64 {
-        self.ticket
-    }
-
-    /// Waits until woken, or returns `None` at `deadline`. Cancel-safe.
-    pub async fn wait(&mut self, deadline: tokio::time::Instant) -> Option<WakeReason> {
-        match tokio::time::timeout_at(deadline, &mut self.receiver).await {
-            Ok(Ok(wake)) => Some(wake),
-            // The sender is only dropped together with this handle.
-            Ok(Err(_)) | Err(_) => None,
+    /// Waits until the request should be repeated, which it should once more at `deadline`. Returns false if
+    /// the deadline has already passed. Cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// Returns the deadlock if the waiter was chosen as its victim.
+    pub async fn wait(&self, deadline: tokio::time::Instant) -> Result<bool, Box<Deadlock>> {
+        let is_in_time = tokio::time::Instant::now() < deadline;
+        if is_in_time {
+            let _ = tokio::time::timeout_at(deadline, self.signal.woken.notified()).await;
         }
+        let deadlock = self.signal.deadlock.lock().take();
+        deadlock.map_or(Ok(is_in_time), Err)
     }
 
-    /// Returns for how many milliseconds the current holder has been observed holding the lock.
+    /// Keeps the place for the transaction's next request, for at most `grace`. With `needs_ticket`, that
+    /// request must present the returned ticket.
+    pub fn park(mut self, grace: Duration, needs_ticket: bool) -> u64 {
+        self.is_parked = true;
+        let (lock_wait, ticket) = (self.lock_wait.clone(), self.ticket);
+        let expires_at = tokio::time::Instant::now() + grace;
+        let mut state = self.lock_wait.0.state.lock();
+        let queue = state.queues.get_mut(self.key.encoded());
+        let Some(waiter) = queue.and_then(|queue| queue.waiters.get_mut(&ticket)) else { return ticket };
+        waiter.signal = None;
+        let start_ts = waiter.request.start_ts;
+        let parked = Parked { key: self.key.clone(), ticket, needs_ticket, expires_at };
+        if let Some(earlier) = state.parked.insert(start_ts, parked) {
+            lock_wait.leave(&mut state, earlier.key.encoded(), earlier.ticket);
+        }
+        lock_wait.refresh(&mut state, self.key.encoded(), Wake::Unblocked);
+        drop(state);
+        tokio::spawn(async move {
+            tokio::time::sleep_until(expires_at).await;
+            lock_wait.expire_parked(start_ts);
+        });
+        ticket
+    }
+
+    /// Returns for how many milliseconds the current holders have been observed holding the lock.
     #[must_use]
     pub fn holder_age_ms(&self) -> u64 {
         let state = self.lock_wait.0.state.lock();
-        let waiter = state.queues.get(self.key.encoded()).and_then(|q| q.get(&self.ticket));
-        waiter.map_or(0, |w| w.holder_since.elapsed().as_millis() as u64)
+        let queue = state.queues.get(self.key.encoded());
+        queue.map_or(0, |queue| queue.holders_changed_at.elapsed().as_millis() as u64)
     }
 }
 
 impl Drop for WaitHandle {
     fn drop(&mut self) {
-        // A token that was already sent is dropped with the receiver and wakes the next waiter.
-        let removed = {
-            let mut state = self.lock_wait.0.state.lock();
-            self.lock_wait.remove_waiter(&mut state, self.key.encoded(), self.ticket)
-        };
-        // This waiter may have been the only thing blocking shared waiters behind it.
-        if removed.is_some_and(|waiter| !waiter.shared) {
-            self.lock_wait.wake(self.key.encoded());
-        }
-    }
-}
-
-impl WakeToken {
-    /// Consumes the token, because the woken waiter acquired the lock or queued again.
-    pub fn consume(mut self) {
-        self.queue = None;
-    }
-
-    /// Wakes the next waiter after a delay, because the woken one failed and will probably retry with a newer
-    /// timestamp.
-    pub fn wake_next_delayed(mut self) {
-        let Some((lock_wait, key)) = self.queue.take() else { return };
-        if lock_wait.waiter_count() > 0 {
-            tokio::spawn(async move {
-                tokio::time::sleep(WAKE_UP_DELAY).await;
-                lock_wait.wake(&key);
-            });
-        }
-    }
-}
-
-impl Drop for WakeToken {
-    fn drop(&mut self) {
-        if let Some((lock_wait, key)) = self.queue.take() {
-            lock_wait.wake(&key);
+        if !self.is_parked {
+            self.lock_wait.leave(&mut self.lock_wait.0.state.lock(), self.key.encoded(), self.ticket);
         }
     }
 }
@@ -404,50 +627,61 @@ impl Drop for WakeToken {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt;
 
     fn key(k: &'static str) -> Key {
         Key::from_raw(&Bytes::from_static(k.as_bytes()))
     }
 
-    fn request(key: &Key, waiter: u64, holder: u64) -> WaitRequest<'_> {
-        let holders = Box::leak(Box::new([Timestamp(holder)]));
-        WaitRequest {
-            key,
+    /// Queues an exclusive request that has seen `holder`.
+    fn requeue(waits: &LockWaitQueues, place: &mut Option<WaitHandle>, key: &Key, waiter: u64, holder: u64) {
+        let request = WaitRequest {
             start_ts: Timestamp(waiter),
-            holders,
-            shared: false,
-            ticket: None,
-            detect_deadlock: true,
-        }
+            mode: LockMode::key(false),
+            primary: Bytes::new(),
+            ttl: 0,
+        };
+        let holder = Holder { start_ts: Timestamp(holder), ttl: 0, shared: false, is_range: false };
+        waits.enqueue(place, key, request, true, || vec![holder]);
     }
 
-    fn deadline() -> tokio::time::Instant {
-        tokio::time::Instant::now() + Duration::from_secs(5)
+    fn enqueue(waits: &LockWaitQueues, key: &Key, waiter: u64, holder: u64) -> WaitHandle {
+        let mut place = None;
+        requeue(waits, &mut place, key, waiter, holder);
+        place.unwrap()
+    }
+
+    /// Returns `None` if the waiter is not woken, and otherwise whether it may retry.
+    fn poll(handle: &WaitHandle) -> Option<bool> {
+        let deadline = tokio::time::Instant::now() + Duration::from_secs(3600);
+        handle.wait(deadline).now_or_never().map(|result| result.is_ok())
+    }
+
+    fn edges(waits: &LockWaitQueues) -> Vec<(u64, u64)> {
+        waits.edges(|| ()).iter().map(|edge| (edge.txn, edge.wait_for_txn)).collect()
     }
 
     #[tokio::test]
     async fn waiters_wake_in_order_and_unused_wakeups_propagate() {
-        let waits = LockWaitQueues::default();
-        let k = key("k");
-        let mut first = waits.enqueue(&request(&k, 2, 1)).unwrap();
-        let second = waits.enqueue(&request(&k, 3, 1)).unwrap();
-        let mut third = waits.enqueue(&request(&k, 4, 1)).unwrap();
-        waits.wake(k.encoded());
-        let Some(WakeReason::Released(token)) = first.wait(deadline()).await else { panic!("not woken") };
-        token.consume();
+        let (waits, k) = (LockWaitQueues::default(), key("k"));
+        let [first, second, third] = [2, 3, 4].map(|waiter| enqueue(&waits, &k, waiter, 1));
+        assert_eq!(edges(&waits), [(2, 1), (3, 2), (4, 3)]);
+        assert!(waits.all_waits().iter().all(|wait| wait.wait_for_txn == 1));
+        waits.on_keys_released(&[(k.clone(), Timestamp(1))]);
+        assert_eq!([poll(&first), poll(&second), poll(&third)], [Some(true), None, None]);
         drop(first);
-        waits.wake(k.encoded());
+        assert_eq!(poll(&third), None);
         drop(second);
-        assert!(matches!(third.wait(deadline()).await, Some(WakeReason::Released(_))));
+        assert_eq!(poll(&third), Some(true));
+        drop(third);
         assert_eq!(waits.waiter_count(), 0);
     }
 
     #[tokio::test]
     async fn wait_ends_at_deadline() {
         let waits = LockWaitQueues::default();
-        let k = key("k");
-        let mut waiter = waits.enqueue(&request(&k, 2, 1)).unwrap();
-        assert!(waiter.wait(tokio::time::Instant::now()).await.is_none());
+        let waiter = enqueue(&waits, &key("k"), 2, 1);
+        assert!(!waiter.wait(tokio::time::Instant::now()).await.unwrap());
         drop(waiter);
         assert_eq!(waits.waiter_count(), 0);
         assert!(waits.0.state.lock().graph.is_empty());
@@ -457,12 +691,34 @@ mod tests {
     async fn deadlocks_are_detected_on_enqueue_and_on_holder_change() {
         let waits = LockWaitQueues::default();
         let (a, b, c) = (key("a"), key("b"), key("c"));
-        let _one = waits.enqueue(&request(&a, 1, 2)).unwrap();
-        assert!(waits.enqueue(&request(&b, 2, 1)).is_err());
-        // 3 waits on c for 9; 2 waits for 3; then 2 gets c: 3 must fail.
-        let mut three = waits.enqueue(&request(&c, 3, 9)).unwrap();
-        let _two = waits.enqueue(&request(&b, 2, 3)).unwrap();
-        waits.on_lock_acquired(&c, Timestamp(2), false);
-        assert!(matches!(three.wait(deadline()).await, Some(WakeReason::Deadlock(_))));
+        let _one = enqueue(&waits, &a, 1, 2);
+        assert_eq!(poll(&enqueue(&waits, &b, 2, 1)), Some(false));
+        // 3 waits on c for 9; 2 waits for 3; then 3 sees that 2 has c, and must fail.
+        let mut three = Some(enqueue(&waits, &c, 3, 9));
+        let two = enqueue(&waits, &b, 2, 3);
+        requeue(&waits, &mut three, &c, 3, 2);
+        assert_eq!((poll(&three.unwrap()), poll(&two)), (Some(false), None));
+    }
+
+    #[tokio::test]
+    async fn released_lock_is_not_part_of_a_cycle() {
+        let (waits, a) = (LockWaitQueues::default(), key("a"));
+        let _two = enqueue(&waits, &a, 2, 1);
+        waits.on_keys_released(&[(a, Timestamp(1))]);
+        assert_eq!(poll(&enqueue(&waits, &key("b"), 1, 2)), None);
+    }
+
+    #[tokio::test]
+    async fn parked_waiter_keeps_its_place_until_the_grace_period_ends() {
+        let (waits, k) = (LockWaitQueues::default(), key("k"));
+        let [first, second] = [2, 3].map(|waiter| enqueue(&waits, &k, waiter, 1));
+        let ticket = first.park(Duration::from_secs(3600), true);
+        assert_eq!(edges(&waits), [(3, 1)], "a parked waiter is not in the graph");
+        waits.on_keys_released(&[(k.clone(), Timestamp(1))]);
+        let first = waits.resume(Timestamp(2), ticket, |_| true).unwrap();
+        assert_eq!([poll(&first), poll(&second)], [Some(true), None]);
+        first.park(Duration::ZERO, true);
+        assert!(second.wait(tokio::time::Instant::now() + Duration::from_secs(60)).await.unwrap());
+        assert_eq!(waits.waiter_count(), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! In-memory pessimistic locks. They exist only on the leader and need neither replication nor fsync.
+//! In-memory pessimistic key locks and range locks. They exist only on the leader and need neither replication nor fsync.
 //!
 //! They are replicated before a planned leader transfer. Otherwise they are lost with the leadership, and
 //! prewrite then checks that the key was not written in the meantime (see the amend rule in
@@ -17,16 +17,22 @@ use std::time::{Duration, Instant};
 use dashmap::DashMap;
 use parking_lot::Mutex;
 use rutile_proto::ids::{RegionId, Timestamp};
-use rutile_proto::{key::in_range, metapb};
+use rutile_proto::{errorpb, key::in_range, metapb};
 use smallvec::SmallVec;
 
-use crate::raftstore::{FIRST_TERM, RegionEvent, RegionObserver};
-
+use super::mode::Holder;
+use super::range_locks::RangeLockTable;
+use super::span::KeySpan;
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::{KeyLocks, Lock, locks_to_bytes, parse_locks};
+use crate::raftstore::{FIRST_TERM, RegionEvent, RegionObserver};
+use crate::txn::error::{Error, Result};
 
 /// Memory quota. Above it, new pessimistic locks are replicated instead.
 const MEMORY_BYTES_MAX: usize = 256 << 20;
+/// Memory above which range locks are refused. They cannot be replicated instead, so key locks must not be able to
+/// use up their share.
+const RANGE_MEMORY_BYTES_MAX: usize = MEMORY_BYTES_MAX + (256 << 20);
 /// Time for which a region accepts no in-memory locks. A leader transfer that takes longer has failed.
 const CLOSE_DURATION: Duration = Duration::from_secs(5);
 /// Approximate memory overhead per key, in bytes.
@@ -43,6 +49,7 @@ struct RegionLocks {
     term: u64,
     version: u64,
     locks: Locks,
+    ranges: RangeLockTable,
     /// A leader transfer is pending; until this time, new locks are replicated.
     closed_until: Option<Instant>,
 }
@@ -61,8 +68,7 @@ pub struct MemoryLocks(Arc<Inner>);
 #[derive(Clone)]
 pub struct RegionView {
     inner: Arc<Inner>,
-    locks: Option<Arc<Mutex<RegionLocks>>>,
-    region_id: RegionId,
+    state: Arc<Mutex<RegionLocks>>,
     term: u64,
     version: u64,
 }
@@ -82,31 +88,38 @@ impl MemoryLocks {
     #[must_use]
     pub fn view(&self, region: &metapb::Region, term: u64) -> RegionView {
         let version = region.region_epoch.as_ref().map_or(0, |e| e.version);
-        let locks = self.0.regions.get(&region.id()).map(|l| l.value().clone());
-        if let Some(locks) = &locks {
-            let mut state = locks.lock();
-            if state.term < term {
-                self.0.release(std::mem::take(&mut state.locks));
-                state.term = term;
-                state.version = version;
-            } else if state.term == term && state.version < version {
-                let (keep, removed) = std::mem::take(&mut state.locks)
-                    .into_iter()
-                    .partition(|(k, _)| in_range(k, &region.start_key, &region.end_key));
-                state.locks = keep;
-                state.version = version;
-                self.0.release(removed);
-            }
+        let shared = self.0.region(region.id());
+        let mut state = shared.lock();
+        if state.term < term {
+            self.0.clear(&mut state);
+            state.term = term;
+            state.version = version;
+        } else if state.term == term && state.version < version {
+            let (keep, removed) = std::mem::take(&mut state.locks)
+                .into_iter()
+                .partition(|(k, _)| in_range(k, &region.start_key, &region.end_key));
+            state.locks = keep;
+            state.version = version;
+            self.0.release(removed);
+            self.0.change_ranges(&mut state.ranges, |ranges| {
+                *ranges = ranges.split_off(&KeySpan::of_region(region))
+            });
         }
-        RegionView { inner: self.0.clone(), locks, region_id: region.id(), term, version }
+        drop(state);
+        RegionView { inner: self.0.clone(), state: shared, term, version }
     }
 
     /// Moves the locks of a region that this store leads in `term` to the regions that it was split into.
     fn split(&self, region_id: RegionId, regions: &[Arc<metapb::Region>], term: u64) {
-        let Some(parent) = self.0.regions.get(&region_id).map(|l| Arc::clone(l.value())) else { return };
+        // The new version is recorded even without locks, so that commands from before the split add none.
+        let parent = self.0.region(region_id);
         let mut parent = parent.lock();
-        if parent.term != term {
+        if parent.term > term {
             return;
+        }
+        if parent.term < term {
+            self.0.clear(&mut parent);
+            parent.term = term;
         }
         for region in regions {
             let version = region.region_epoch.as_ref().map_or(0, |e| e.version);
@@ -118,8 +131,12 @@ impl MemoryLocks {
                 .into_iter()
                 .partition::<Locks, _>(|(k, _)| in_range(k, &region.start_key, &region.end_key));
             parent.locks = remaining;
-            if !moved.is_empty() {
-                let state = RegionLocks { term: FIRST_TERM, version, locks: moved, closed_until: None };
+            let ranges =
+                self.0.change_ranges(&mut parent.ranges, |all| all.split_off(&KeySpan::of_region(region)));
+            self.0.bytes.fetch_add(ranges.bytes(), Ordering::Relaxed);
+            if !moved.is_empty() || !ranges.is_empty() {
+                let state =
+                    RegionLocks { term: FIRST_TERM, version, locks: moved, ranges, closed_until: None };
                 self.0.regions.insert(region.id(), Arc::new(Mutex::new(state)));
             }
         }
@@ -131,11 +148,21 @@ impl MemoryLocks {
             let mut state = locks.lock();
             // Prevent existing views from adding locks.
             state.term = u64::MAX;
-            self.0.release(std::mem::take(&mut state.locks));
+            self.0.clear(&mut state);
         }
     }
 
-    /// Drops the locks in `[start, end)` (encoded keys; an empty end means unbounded) in all regions.
+    /// Removes the range locks that have expired at the physical time `now_ms`, and returns their transactions.
+    #[must_use]
+    pub fn expire_ranges(&self, now_ms: u64) -> Vec<Timestamp> {
+        let mut expired = Vec::new();
+        for region in self.0.all_regions() {
+            expired.extend(self.0.change_ranges(&mut region.lock().ranges, |ranges| ranges.expire(now_ms)));
+        }
+        expired
+    }
+
+    /// Drops the key locks in `[start, end)` (encoded keys; an empty end means unbounded) in all regions.
     pub fn remove_range(&self, start: &[u8], end: &[u8]) {
         for region in self.0.all_regions() {
             let locks = &mut region.lock().locks;
@@ -167,6 +194,33 @@ impl RegionObserver for MemoryLocks {
 }
 
 impl Inner {
+    /// Returns the lock table of a region, creating an empty one if necessary.
+    fn region(&self, region_id: RegionId) -> Arc<Mutex<RegionLocks>> {
+        let existing = self.regions.get(&region_id).map(|state| Arc::clone(state.value()));
+        existing.unwrap_or_else(|| Arc::clone(self.regions.entry(region_id).or_default().value()))
+    }
+
+    /// Drops all locks of a region.
+    fn clear(&self, state: &mut RegionLocks) {
+        self.release(std::mem::take(&mut state.locks));
+        self.bytes.fetch_sub(std::mem::take(&mut state.ranges).bytes(), Ordering::Relaxed);
+    }
+
+    /// Changes a table of range locks and accounts for its new size.
+    fn change_ranges<R>(
+        &self,
+        ranges: &mut RangeLockTable,
+        change: impl FnOnce(&mut RangeLockTable) -> R,
+    ) -> R {
+        let before = ranges.bytes();
+        let result = change(ranges);
+        if ranges.bytes() != before {
+            self.bytes.fetch_add(ranges.bytes(), Ordering::Relaxed);
+            self.bytes.fetch_sub(before, Ordering::Relaxed);
+        }
+        result
+    }
+
     /// Returns the lock tables of all regions. A split inserts into the map while holding the parent's mutex,
     /// so a region must never be locked while the map is being accessed.
     fn all_regions(&self) -> Vec<Arc<Mutex<RegionLocks>>> {
@@ -216,27 +270,124 @@ fn remove_lock(locks: &mut Locks, encoded: &[u8], start_ts: Timestamp) -> Option
     Some(before - cost(encoded, stored))
 }
 
+/// Returns the retryable error for a command whose region has changed since its snapshot.
+fn stale_view() -> Error {
+    let message = "the region changed during the command".to_owned();
+    errorpb::Error { message, stale_command: Some(errorpb::StaleCommand {}), ..errorpb::Error::default() }
+        .into()
+}
+
 impl RegionView {
-    fn with_locks<R>(&self, f: impl FnOnce(&mut Locks) -> R) -> Option<R> {
-        let mut state = self.locks.as_ref()?.lock();
-        (state.term == self.term && state.version == self.version).then(|| f(&mut state.locks))
+    /// Runs `f` on the region's locks, unless the view is stale.
+    fn with_state<R>(&self, f: impl FnOnce(&mut RegionLocks) -> R) -> Option<R> {
+        let mut state = self.state.lock();
+        (state.term == self.term && state.version == self.version).then(|| f(&mut state))
     }
 
-    fn state(&mut self) -> &Mutex<RegionLocks> {
-        let fresh = || {
-            Arc::new(Mutex::new(RegionLocks {
-                term: self.term,
-                version: self.version,
-                ..RegionLocks::default()
-            }))
+    fn with_locks<R>(&self, f: impl FnOnce(&mut Locks) -> R) -> Option<R> {
+        self.with_state(|state| f(&mut state.locks))
+    }
+
+    fn with_ranges<R>(&self, f: impl FnOnce(&mut RangeLockTable) -> R) -> Option<R> {
+        self.with_state(|state| self.inner.change_ranges(&mut state.ranges, f))
+    }
+
+    /// Returns whether the region still has the view's term and epoch. A stale view shows no locks, and never
+    /// becomes current again.
+    #[must_use]
+    pub fn is_current(&self) -> bool {
+        self.with_state(|_| ()).is_some()
+    }
+
+    /// Confirms everything that was read through the view. A command must call this before it returns a result
+    /// that no replicated write confirms.
+    ///
+    /// # Errors
+    ///
+    /// Fails with a region error if the view is stale.
+    pub fn check_current(&self) -> Result<()> {
+        if self.is_current() { Ok(()) } else { Err(stale_view()) }
+    }
+
+    /// Returns the transactions that have a range lock over an encoded key.
+    #[must_use]
+    pub fn range_holders(&self, encoded: &[u8]) -> Vec<Holder> {
+        self.with_ranges(|ranges| ranges.holders(encoded)).unwrap_or_default()
+    }
+
+    /// Returns whether another transaction's range lock would block a scan of an encoded span if a key existed
+    /// under it.
+    #[must_use]
+    pub fn ranges_may_block(&self, start_ts: Timestamp, span: &KeySpan, shared: bool) -> bool {
+        self.with_ranges(|ranges| ranges.may_block(start_ts, span, shared)).unwrap_or_default()
+    }
+
+    /// Returns the parts of an encoded span that a transaction's range lock does not cover.
+    #[must_use]
+    pub fn missing_range(&self, start_ts: Timestamp, id: u64, span: &KeySpan) -> Vec<KeySpan> {
+        self.with_ranges(|ranges| ranges.missing(start_ts, id, span)).unwrap_or_else(|| vec![span.clone()])
+    }
+
+    /// Adds range locks, given by id and encoded span.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockTableFull`, or with a region error if the view is stale.
+    pub fn put_ranges(&self, holder: Holder, locks: &[(u64, KeySpan)]) -> Result<()> {
+        if self.inner.bytes.load(Ordering::Relaxed) > RANGE_MEMORY_BYTES_MAX {
+            return Err(Error::LockTableFull);
+        }
+        let insert = |ranges: &mut RangeLockTable| {
+            locks.iter().for_each(|(id, span)| ranges.insert(holder, *id, span.clone()));
         };
-        self.locks
-            .get_or_insert_with(|| self.inner.regions.entry(self.region_id).or_insert_with(fresh).clone())
+        self.with_ranges(insert).ok_or_else(stale_view)
+    }
+
+    /// Releases range locks, given by id and encoded span, from whichever regions they have moved to.
+    pub fn remove_ranges(&self, start_ts: Timestamp, locks: &[(u64, KeySpan)]) {
+        let remove = |ranges: &mut RangeLockTable| {
+            locks.iter().for_each(|(id, span)| ranges.remove(start_ts, *id, span));
+        };
+        if self.with_ranges(remove).is_none() {
+            for region in self.inner.all_regions() {
+                self.inner.change_ranges(&mut region.lock().ranges, remove);
+            }
+        }
+    }
+
+    /// Raises the TTL of a transaction's range locks.
+    pub fn renew_ranges(&self, start_ts: Timestamp, ttl: u64) {
+        self.with_ranges(|ranges| ranges.renew(start_ts, ttl));
+    }
+
+    /// Removes the expired range locks and returns their transactions. Reads the physical time only if there
+    /// are locks.
+    pub fn expire_ranges(&self, now_ms: impl FnOnce() -> u64) -> Vec<Timestamp> {
+        let expired = self.with_ranges(|ranges| (!ranges.is_empty()).then(|| ranges.expire(now_ms())));
+        expired.flatten().unwrap_or_default()
+    }
+
+    /// Returns the first `limit` encoded keys of a span, in either direction, that have a lock which passes
+    /// `filter`.
+    pub fn locked_keys(
+        &self,
+        span: &KeySpan,
+        reverse: bool,
+        limit: usize,
+        filter: impl Fn(&Lock) -> bool,
+    ) -> Vec<Vec<u8>> {
+        self.with_locks(|locks| {
+            let range = locks.range::<[u8], _>(span.bounds());
+            let keys =
+                range.filter(|(_, stored)| decode(stored).iter().any(&filter)).map(|(key, _)| key.to_vec());
+            if reverse { keys.rev().take(limit).collect() } else { keys.take(limit).collect() }
+        })
+        .unwrap_or_default()
     }
 
     /// Stops accepting in-memory locks for a while, and returns the encoded keys that are locked.
-    pub fn close(&mut self) -> Vec<Vec<u8>> {
-        let mut state = self.state().lock();
+    pub fn close(&self) -> Vec<Vec<u8>> {
+        let mut state = self.state.lock();
         state.closed_until = Some(Instant::now() + CLOSE_DURATION);
         state.locks.keys().map(|key| key.to_vec()).collect()
     }
@@ -250,13 +401,13 @@ impl RegionView {
     /// Sets or replaces a transaction's lock on a key. Returns false if the lock must be replicated instead:
     /// the quota is exceeded, the view is stale, or a leader transfer is pending.
     #[must_use]
-    pub fn put(&mut self, key: &Key, lock: Lock) -> bool {
+    pub fn put(&self, key: &Key, lock: Lock) -> bool {
         if self.inner.bytes.load(Ordering::Relaxed) + ENTRY_OVERHEAD_BYTES > MEMORY_BYTES_MAX {
             return false;
         }
         // Check and insert under one mutex, so that the region cannot be closed in between.
         let (term, version) = (self.term, self.version);
-        let mut state = self.state().lock();
+        let mut state = self.state.lock();
         if (state.term, state.version) != (term, version)
             || state.closed_until.is_some_and(|until| Instant::now() < until)
         {
@@ -281,8 +432,7 @@ impl RegionView {
         match self.with_locks(|locks| remove_lock(locks, encoded, start_ts)) {
             Some(Some(freed)) => drop(self.inner.bytes.fetch_sub(freed, Ordering::Relaxed)),
             Some(None) => {}
-            None if self.locks.is_some() => self.inner.remove_moved(encoded, start_ts),
-            None => {}
+            None => self.inner.remove_moved(encoded, start_ts),
         }
     }
 
@@ -320,7 +470,7 @@ mod tests {
         let table = MemoryLocks::default();
         let key = Key::from_raw(&Bytes::from_static(b"k"));
         let lock = Lock::new(LockType::Pessimistic, Bytes::from_static(b"k"), Timestamp(1), 10);
-        let mut old = table.view(&region(1, b""), 5);
+        let old = table.view(&region(1, b""), 5);
         assert!(old.put(&key, lock.clone()));
         assert_eq!(table.view(&region(1, b""), 5).get(key.encoded())[..], *std::slice::from_ref(&lock));
         assert_eq!(table.view(&region(1, b""), 5).scan(b"", b"", |_| true).len(), 1);
@@ -335,7 +485,7 @@ mod tests {
         let table = MemoryLocks::default();
         let (a, z) = (Key::from_raw(&Bytes::from_static(b"a")), Key::from_raw(&Bytes::from_static(b"z")));
         let lock = Lock::new(LockType::Pessimistic, Bytes::from_static(b"a"), Timestamp(1), 10);
-        let mut view = table.view(&region(1, b""), 5);
+        let view = table.view(&region(1, b""), 5);
         assert!(view.put(&a, lock.clone()) && view.put(&z, lock));
         let view = table.view(&region(2, b"m"), 5);
         assert_eq!(view.get(a.encoded()).len(), 1);
@@ -349,7 +499,7 @@ mod tests {
         let table = MemoryLocks::default();
         let (a, z) = (Key::from_raw(&Bytes::from_static(b"a")), Key::from_raw(&Bytes::from_static(b"z")));
         let lock = Lock::new(LockType::Pessimistic, Bytes::from_static(b"a"), Timestamp(1), 10);
-        let mut old = table.view(&region(1, b""), 9);
+        let old = table.view(&region(1, b""), 9);
         assert!(old.put(&a, lock.clone()) && old.put(&z, lock.clone()));
         let left = Arc::new(metapb::Region { id: 2, ..region(2, b"m") });
         let right = Arc::new(metapb::Region { start_key: Bytes::from_static(b"m"), ..region(2, b"") });
@@ -371,7 +521,7 @@ mod tests {
         old.remove(a.encoded(), Timestamp(1));
         assert!(table.view(&left, FIRST_TERM).get(a.encoded()).is_empty());
         // Another leader may have granted the key to another transaction.
-        let mut view = table.view(&left, FIRST_TERM);
+        let view = table.view(&left, FIRST_TERM);
         assert!(view.put(&a, lock));
         assert!(table.view(&left, FIRST_TERM + 1).get(a.encoded()).is_empty());
         table.on_region_event(&RegionEvent::LostLeader { region: right, term: 10 });

@@ -1,8 +1,12 @@
-//! In-memory concurrency control: latches, in-flight and pessimistic lock tables, lock wait queues, and
-//! deadlock detection.
+//! In-memory concurrency control: latches, the tables of in-flight, pessimistic and range locks, lock wait
+//! queues, and deadlock detection.
 
 pub mod concurrency;
 pub mod deadlock;
 pub mod latch;
 pub mod lock_wait;
 pub mod memory_locks;
+pub mod mode;
+pub mod range_latch;
+pub mod range_locks;
+pub mod span;

@@ -2,6 +2,7 @@
 //! Counterpart of TiKV's `TxnScheduler`.
 
 pub(crate) mod detached;
+pub mod locking;
 pub mod pd_clock;
 pub mod resolved_ts;
 pub mod store_rpc;
@@ -16,6 +17,7 @@ use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::{errorpb, kvrpcpb, metapb};
 
 use self::detached::Detached;
+use self::locking::RangeLocks;
 use self::pd_clock::PdClock;
 use self::resolved_ts::ResolvedTs;
 use self::store_rpc::StoreRpc;
@@ -25,6 +27,8 @@ use super::lock_manager::concurrency::{ConcurrencyManager, InFlightLocks};
 use super::lock_manager::latch::{LatchGuard, Latches};
 use super::lock_manager::lock_wait::LockWaitQueues;
 use super::lock_manager::memory_locks::{MemoryLocks, RegionView};
+use super::lock_manager::range_latch::{RangeLatchGuard, RangeLatches};
+use super::lock_manager::span::KeySpan;
 use crate::engine::Cf;
 use crate::mvcc::key::Key;
 use crate::mvcc::reader::MvccReader;
@@ -66,6 +70,7 @@ struct Inner {
     pd_clock: PdClock,
     concurrency: ConcurrencyManager,
     latches: Latches,
+    range_latches: RangeLatches,
     lock_wait: LockWaitQueues,
     memory_locks: MemoryLocks,
     /// For each region, the term and epoch version at which `max_ts` was raised above all reads served
@@ -103,9 +108,10 @@ impl RegionObserver for LockReplicator {
 
 /// A write command that holds its latches and snapshot but has not yet written.
 pub struct LatchedCommand {
-    latches: LatchGuard,
+    latches: (RangeLatchGuard, LatchGuard),
     view: RegionView,
     snapshot: RegionSnapshot,
+    released_ranges: RangeLocks,
     /// The command's reader.
     pub reader: CommandReader,
 }
@@ -146,13 +152,16 @@ impl Scheduler {
     pub fn new(raft: Arc<dyn RaftKv>, timestamps: Arc<dyn TimestampSource>) -> Self {
         let memory_locks = MemoryLocks::default();
         raft.observe(Arc::new(memory_locks.clone()));
+        let lock_wait = LockWaitQueues::default();
+        raft.observe(Arc::new(lock_wait.clone()));
         let inner = Arc::new(Inner {
             raft,
             timestamps,
             pd_clock: PdClock::default(),
             concurrency: ConcurrencyManager::default(),
             latches: Latches::default(),
-            lock_wait: LockWaitQueues::default(),
+            range_latches: RangeLatches::default(),
+            lock_wait,
             memory_locks,
             max_ts_synced: DashMap::default(),
             safe_point: AtomicU64::new(0),
@@ -337,7 +346,51 @@ impl Scheduler {
         ctx: &kvrpcpb::Context,
         keys: impl Iterator<Item = &'a Key> + Clone + Send,
     ) -> Result<LatchedCommand> {
-        let latches = self.0.latches.acquire(keys.clone().map(Key::encoded)).await;
+        self.latch(ctx, keys, None, None).await
+    }
+
+    /// Like `start`, but also excludes all other commands from a raw `range`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with a region error if no leader snapshot can be taken or a key is outside the region.
+    pub async fn start_with_range<'a>(
+        &self,
+        ctx: &kvrpcpb::Context,
+        keys: impl Iterator<Item = &'a Key> + Clone + Send,
+        range: Option<KeySpan>,
+    ) -> Result<LatchedCommand> {
+        self.latch(ctx, keys, range, None).await
+    }
+
+    /// Starts a command that releases, renews or validates range locks. It latches their whole range only to
+    /// validate lost ones. Otherwise it does not wait for writers, but a latch on the region still excludes it.
+    ///
+    /// # Errors
+    ///
+    /// Fails with a region error if no leader snapshot can be taken or a key is outside the region.
+    pub async fn start_with_range_locks<'a>(
+        &self,
+        ctx: &kvrpcpb::Context,
+        keys: impl Iterator<Item = &'a Key> + Clone + Send,
+        locks: &RangeLocks,
+        are_lost: bool,
+    ) -> Result<LatchedCommand> {
+        let first_key = locks.hull.as_ref().map(|hull| hull.start.clone());
+        self.latch(ctx, keys, locks.hull.clone().filter(|_| are_lost), first_key).await
+    }
+
+    /// Takes the latches and the snapshot. `extra_key` conflicts only with range latches.
+    async fn latch<'a>(
+        &self,
+        ctx: &kvrpcpb::Context,
+        keys: impl Iterator<Item = &'a Key> + Clone + Send,
+        range: Option<KeySpan>,
+        extra_key: Option<bytes::Bytes>,
+    ) -> Result<LatchedCommand> {
+        let key_latches = self.0.latches.acquire(keys.clone().map(Key::encoded)).await;
+        let raw_keys = keys.clone().map(Key::raw).cloned().chain(extra_key).collect();
+        let latches = (self.0.range_latches.acquire(raw_keys, range).await, key_latches);
         let snapshot = self.snapshot(ctx).await?;
         for key in keys {
             if !snapshot.contains(key.encoded()) {
@@ -345,11 +398,19 @@ impl Scheduler {
             }
         }
         let view = self.0.memory_locks.view(snapshot.region(), snapshot.term());
+        self.expire_ranges(&view);
         let cache = self.0.version_caches.get(ctx.region_id());
         let cache = cache.filter(|known| self.0.raft.check_cached_read(ctx, &**known).is_some());
         let cache = cache.inspect(|known| known.observe_epoch(ctx));
-        let reader = CommandReader::new(MvccReader::new(snapshot.clone()).with_cache(cache), view.clone());
-        Ok(LatchedCommand { latches, view, snapshot, reader })
+        let mvcc = MvccReader::new(snapshot.clone()).with_cache(cache);
+        let reader = CommandReader::new(mvcc, view.clone(), self.0.lock_wait.clone());
+        Ok(LatchedCommand { latches, view, snapshot, released_ranges: RangeLocks::default(), reader })
+    }
+
+    /// Returns whether a command is in flight in a raw range.
+    #[must_use]
+    pub fn is_range_busy(&self, range: &KeySpan) -> bool {
+        self.0.range_latches.is_busy(range)
     }
 
     /// Returns a reader without acquiring latches, for commands that scan first and latch later.
@@ -360,7 +421,7 @@ impl Scheduler {
     pub async fn unlatched_reader(&self, ctx: &kvrpcpb::Context) -> Result<CommandReader> {
         let snapshot = self.snapshot(ctx).await?;
         let view = self.0.memory_locks.view(snapshot.region(), snapshot.term());
-        Ok(CommandReader::new(MvccReader::new(snapshot), view))
+        Ok(CommandReader::new(MvccReader::new(snapshot), view, self.0.lock_wait.clone()))
     }
 
     /// Writes the command's changes.
@@ -381,7 +442,7 @@ impl Scheduler {
         txn: MvccTxn,
         in_flight: Option<InFlightLocks>,
     ) -> Result<()> {
-        let LatchedCommand { latches, mut view, snapshot, reader } = latched;
+        let LatchedCommand { latches, view, snapshot, released_ranges, reader } = latched;
         let TxnChanges { mut modifies, mut shared, memory, released, adds_data } = txn.into_changes();
         let mut added = Vec::new();
         let mut removed = Vec::new();
@@ -413,12 +474,11 @@ impl Scheduler {
                 view.remove(key.encoded(), *start_ts);
             }
             drop(in_flight);
-            drop(latches);
             if written {
-                for key in &released {
-                    this.0.lock_wait.wake(key.encoded());
-                }
+                this.release_ranges(&view, &released_ranges);
+                this.0.lock_wait.on_keys_released(&released);
             }
+            drop(latches);
         };
         match merged {
             Ok(merged) => modifies.extend(merged),
@@ -474,7 +534,9 @@ impl Scheduler {
     ) -> Result<R> {
         let mut latched = self.start(ctx, keys.iter()).await?;
         let mut txn = MvccTxn::new();
-        let reply = action(&mut txn, &mut latched.reader)?;
+        let reply = action(&mut txn, &mut latched.reader);
+        latched.view.check_current()?;
+        let reply = reply?;
         if !txn.is_empty() {
             self.finish(ctx, latched, txn, None).await?;
         }

@@ -25,6 +25,12 @@ impl PdClock {
         self.0.lock().is_some_and(|(latest, _)| ts <= latest)
     }
 
+    /// Returns the estimate of PD's physical time, or zero if no timestamp was observed yet.
+    #[must_use]
+    pub fn now_ms(&self) -> u64 {
+        self.0.lock().map_or(0, |(latest, at)| estimate_ms(latest.physical_ms(), at))
+    }
+
     /// Returns whether PD's clock has reached `ts` or will within `tolerance`. False may only mean that the
     /// bound is too low.
     #[must_use]

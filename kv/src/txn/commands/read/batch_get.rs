@@ -47,6 +47,9 @@ impl Scheduler {
         let ctx = req.context.clone().unwrap_or_default();
         let options = ReadOptions::from_context(&ctx, Timestamp(req.version));
         let keys = keys(&req.keys);
+        if ctx.report_locks {
+            self.report_locks(&ctx, options.ts, &keys).await?;
+        }
         let mut cached = self.begin_cached_read(&ctx, &options, ReadScope::Keys(&keys)).await?;
         if let (Some(cached_entry), [first, ..]) = (&mut cached, &keys[..])
             && let Some(pairs) = cached_entry

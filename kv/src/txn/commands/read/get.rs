@@ -20,6 +20,9 @@ impl Scheduler {
         let ctx = req.context.clone().unwrap_or_default();
         let options = ReadOptions::from_context(&ctx, Timestamp(req.version));
         let key = Key::from_raw(&req.key);
+        if ctx.report_locks {
+            self.report_locks(&ctx, options.ts, std::slice::from_ref(&key)).await?;
+        }
         let scope = || ReadScope::Keys(std::slice::from_ref(&key));
         let mut cached = self.begin_cached_read(&ctx, &options, scope()).await?;
         let cache_hit = cached.as_mut().and_then(|cached_entry| {

@@ -11,6 +11,6 @@ mod scan_lock;
 const INLINE_SCAN_LIMIT: u32 = 512;
 
 /// Converts a request's `max_bytes` to a limit. Zero means unlimited.
-fn bytes_max(max_bytes: u64) -> usize {
+pub(super) fn bytes_max(max_bytes: u64) -> usize {
     if max_bytes == 0 { usize::MAX } else { usize::try_from(max_bytes).unwrap_or(usize::MAX) }
 }

@@ -1,0 +1,107 @@
+//! Decides whether a request for one key must wait. Every command that locks or writes a key asks here; see
+//! [`mode`](crate::txn::lock_manager::mode) for the compatibility table.
+
+use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::write_conflict::Reason;
+use rutile_proto::kvrpcpb::{LockInfo, Op};
+
+use super::reader::{CommandReader, FoundLock};
+use crate::mvcc::key::Key;
+use crate::mvcc::lock::{Lock, to_lock_info};
+use crate::txn::error::{Error, Result, WriteConflictInfo};
+use crate::txn::lock_manager::lock_wait::WaitHandle;
+use crate::txn::lock_manager::mode::{Holder, LockMode};
+
+/// A transaction's request for access to a key.
+#[derive(Clone, Copy)]
+pub struct Claim<'a> {
+    pub start_ts: Timestamp,
+    pub mode: LockMode,
+    /// The request's place in a wait queue, if it has waited before.
+    pub place: Option<&'a WaitHandle>,
+}
+
+/// Returns what blocks `claim`: the key locks of other transactions, or else a range lock, or else an earlier
+/// waiter. `locks` are the locks on `key`, and `exists` is its state if the caller knows it.
+///
+/// A transaction that already has a lock on or over the key does not queue, because the waiters wait for it.
+///
+/// # Errors
+///
+/// Fails if storage cannot be read.
+pub fn find_conflict(
+    reader: &mut CommandReader,
+    key: &Key,
+    locks: &[FoundLock],
+    exists: Option<bool>,
+    claim: Claim<'_>,
+) -> Result<Option<LockInfo>> {
+    let own_lock = locks.iter().find(|found| found.lock.start_ts == claim.start_ts);
+    if own_lock.is_some_and(|found| !found.lock.shared) {
+        return Ok(None);
+    }
+    let ranges = reader.memory().range_holders(key.encoded());
+    let has_waiters = reader.waiters().has_waiters(key);
+    if locks.is_empty() && ranges.is_empty() && !has_waiters {
+        return Ok(None);
+    }
+    let exists = exists.map_or_else(|| reader.exists(key), Ok)?;
+    let access = claim.mode.access(exists);
+    let blocks = |holder: &Holder| holder.start_ts != claim.start_ts && holder.blocks(access, exists);
+    let key_locks = locks.iter().map(|found| &found.lock);
+    let blocking: Vec<Lock> = key_locks.filter(|lock| blocks(&Holder::of_key_lock(lock))).cloned().collect();
+    if !blocking.is_empty() {
+        return Ok(Some(to_lock_info(&blocking, key.raw())));
+    }
+    if let Some(holder) = ranges.iter().find(|holder| blocks(holder)) {
+        return Ok(Some(unresolvable(key, holder.start_ts, holder.ttl)));
+    }
+    if !has_waiters || own_lock.is_some() || ranges.iter().any(|holder| holder.start_ts == claim.start_ts) {
+        return Ok(None);
+    }
+    let ahead = reader.waiters().first_ahead(key, claim.place, |waiter| {
+        waiter.start_ts != claim.start_ts && access.queues_behind(waiter.mode.access(exists))
+    });
+    Ok(ahead.map(|waiter| {
+        let info = unresolvable(key, waiter.start_ts, waiter.ttl);
+        if waiter.primary.is_empty() { info } else { LockInfo { primary_lock: waiter.primary, ..info } }
+    }))
+}
+
+/// Checks that an exclusive locking read of `key` would return at once what a read at `start_ts` returns.
+///
+/// # Errors
+///
+/// Fails with `KeyIsLocked` or `WriteConflict` if it would not, or if storage cannot be read.
+pub fn check_uncontended(reader: &mut CommandReader, key: &Key, start_ts: Timestamp) -> Result<()> {
+    let (locks, claim) = (reader.locks(key)?, Claim { start_ts, mode: LockMode::read(false), place: None });
+    if let Some(info) = find_conflict(reader, key, &locks, None, claim)? {
+        return Err(Error::locked(info));
+    }
+    match reader.visible_write(key, Timestamp::MAX)? {
+        Some((commit_ts, write)) if commit_ts > start_ts => {
+            Err(Error::WriteConflict(Box::new(WriteConflictInfo {
+                start_ts,
+                conflict_start_ts: write.start_ts,
+                conflict_commit_ts: commit_ts,
+                key: key.raw().clone(),
+                primary: key.raw().clone(),
+                reason: Reason::Optimistic,
+            })))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Describes a range lock or a waiter. To a TiKV client it looks like a live pessimistic lock, so it retries.
+fn unresolvable(key: &Key, start_ts: Timestamp, ttl: u64) -> LockInfo {
+    LockInfo {
+        primary_lock: key.raw().clone(),
+        lock_version: start_ts.0,
+        key: key.raw().clone(),
+        lock_ttl: ttl,
+        lock_type: Op::PessimisticLock as i32,
+        unresolvable: true,
+        ..LockInfo::default()
+    }
+}

@@ -1,0 +1,129 @@
+//! Locks one key of a locking read and returns its newest committed value.
+
+use bytes::Bytes;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::LockInfo;
+use rutile_proto::kvrpcpb::lock_read_request::{self, AbsentKey};
+
+use super::conflict::{Claim, find_conflict};
+use super::is_rollback_of;
+use super::reader::{CommandReader, FoundLock};
+use crate::mvcc::key::Key;
+use crate::mvcc::lock::{Lock, LockType};
+use crate::mvcc::txn::MvccTxn;
+use crate::mvcc::write::{Write, WriteType};
+use crate::txn::error::{Error, Result};
+use crate::txn::lock_manager::lock_wait::WaitHandle;
+use crate::txn::lock_manager::mode::{Access, LockMode};
+
+/// Parameters shared by all keys of a locking read.
+#[derive(Debug, Clone)]
+pub struct KeyLockProps {
+    pub start_ts: Timestamp,
+    /// If empty, it becomes the first key that is locked.
+    pub primary: Bytes,
+    pub ttl: u64,
+    pub for_update_ts: Timestamp,
+    /// Replicate the locks.
+    pub durable: bool,
+}
+
+/// The outcome of locking one key.
+pub struct KeyRead {
+    /// The newest version, if the key exists.
+    pub put: Option<Write>,
+    /// Timestamp of the key's newest record of any type.
+    pub newest_ts: Timestamp,
+    /// The obstacle, if the key could not be locked.
+    pub conflict: Option<LockInfo>,
+}
+
+/// Returns the lock mode that a key of a request asks for.
+#[must_use]
+pub fn requested_mode(request: &lock_read_request::Key) -> LockMode {
+    let mode = LockMode::read(request.shared);
+    match request.absent() {
+        AbsentKey::WriteIntent => LockMode { if_absent: Access::Exclusive, ..mode },
+        AbsentKey::Gap | AbsentKey::Ignore => mode,
+    }
+}
+
+/// Takes the key lock that `request` needs, unless something blocks it. The caller locks gaps.
+///
+/// # Errors
+///
+/// Fails with `LockLost`, `PessimisticLockRolledBack` or `LockTypeNotMatch`, or if storage cannot be read.
+pub fn lock_key(
+    txn: &mut MvccTxn,
+    reader: &mut CommandReader,
+    props: &mut KeyLockProps,
+    key: &Key,
+    request: &lock_read_request::Key,
+    place: Option<&WaitHandle>,
+) -> Result<KeyRead> {
+    let start_ts = props.start_ts;
+    let mut record = reader.seek_write(key, Timestamp::MAX)?;
+    let newest_ts = record.as_ref().map_or(Timestamp::ZERO, |(commit_ts, _)| *commit_ts);
+    while record.as_ref().is_some_and(|(_, write)| !write.is_data()) {
+        record = reader.next_write(key)?;
+    }
+    let locks = reader.locks(key)?;
+    let own_lock = locks.iter().find(|found| found.lock.start_ts == start_ts);
+    if own_lock.is_some_and(|found| !found.lock.is_pessimistic()) {
+        return Err(Error::LockTypeNotMatch { start_ts, key: key.raw().clone(), pessimistic: false });
+    }
+    let has_changed = record.as_ref().is_some_and(|(commit_ts, _)| *commit_ts > start_ts);
+    if request.relock && own_lock.is_none() && has_changed {
+        return Err(Error::LockLost { start_ts, key: key.raw().clone() });
+    }
+    let put = record.map(|(_, write)| write).filter(|write| write.write_type == WriteType::Put);
+    let (mode, exists) = (requested_mode(request), put.is_some());
+    let conflict = find_conflict(reader, key, &locks, Some(exists), Claim { start_ts, mode, place })?;
+    let access = mode.access(exists);
+    if conflict.is_some() || (access == Access::Gap && !(request.relock && own_lock.is_some())) {
+        return Ok(KeyRead { put, newest_ts, conflict });
+    }
+    if own_lock.is_none()
+        && newest_ts >= start_ts
+        && let Some((commit_ts, write)) = reader.seek_write(key, start_ts)?
+        && is_rollback_of(start_ts, commit_ts, &write)
+    {
+        return Err(Error::PessimisticLockRolledBack { start_ts, key: key.raw().clone() });
+    }
+    if props.primary.is_empty() {
+        props.primary = key.raw().clone();
+    }
+    let mut lock = Lock::new(LockType::Pessimistic, props.primary.clone(), start_ts, props.ttl);
+    // Prewrite derives the commit timestamp from these, so it exceeds that of the version that was read.
+    lock.for_update_ts = props.for_update_ts.max(newest_ts);
+    lock.min_commit_ts = lock.for_update_ts.next();
+    lock.shared = access != Access::Exclusive;
+    match own_lock {
+        Some(found) => update_own_lock(txn, key, found, lock, request.relock, props.durable),
+        None => txn.update_lock(key, &lock, !props.durable),
+    }
+    Ok(KeyRead { put, newest_ts, conflict: None })
+}
+
+/// Merges a request into the lock that the transaction already holds. The lock is never weakened.
+fn update_own_lock(txn: &mut MvccTxn, key: &Key, found: &FoundLock, new: Lock, relock: bool, durable: bool) {
+    let old = &found.lock;
+    let is_needed = (old.shared && !new.shared)
+        || old.primary != new.primary
+        || ((relock || durable) && old.ttl < new.ttl);
+    // Rewriting a replicated lock is costly, so it is not done for newer timestamps alone.
+    if !is_needed && !found.in_memory {
+        return;
+    }
+    let lock = Lock {
+        shared: old.shared && new.shared,
+        ttl: old.ttl.max(new.ttl),
+        for_update_ts: old.for_update_ts.max(new.for_update_ts),
+        min_commit_ts: old.min_commit_ts.max(new.min_commit_ts),
+        ..new
+    };
+    if found.in_memory && durable {
+        txn.replace_memory_lock(key, lock.start_ts);
+    }
+    txn.update_lock(key, &lock, found.in_memory && !durable);
+}

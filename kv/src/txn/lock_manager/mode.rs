@@ -1,0 +1,82 @@
+//! Lock modes and their compatibility. Every conflict is decided at one key.
+//!
+//! | Requested | Key lock S | Key lock X | Range lock S | Range lock X | Waiter S or gap | Waiter X |
+//! |---|---|---|---|---|---|---|
+//! | `Shared` | | waits | | waits if the key exists | | waits |
+//! | `Exclusive` | waits | waits | waits | waits | waits | waits |
+//! | `Gap` | | waits | | | | |
+
+use rutile_proto::ids::Timestamp;
+
+use crate::mvcc::lock::Lock;
+
+/// The access that a request needs to one key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// The key must not change.
+    Shared,
+    /// The key may be written. On an absent key, this is a write intent.
+    Exclusive,
+    /// The key is absent and must stay so.
+    Gap,
+}
+
+/// The access that a request needs, depending on whether the key exists when the lock is granted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LockMode {
+    pub if_exists: Access,
+    pub if_absent: Access,
+}
+
+/// A transaction that holds a key lock on a key or a range lock over it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Holder {
+    pub start_ts: Timestamp,
+    /// TTL in milliseconds, measured from the physical part of `start_ts`.
+    pub ttl: u64,
+    pub shared: bool,
+    pub is_range: bool,
+}
+
+impl Access {
+    /// Returns whether a request for this access queues behind an earlier waiter.
+    #[must_use]
+    pub fn queues_behind(self, earlier: Access) -> bool {
+        self == Access::Exclusive || (self == Access::Shared && earlier == Access::Exclusive)
+    }
+}
+
+impl LockMode {
+    /// Returns the mode of a key lock that is taken whether or not the key exists.
+    #[must_use]
+    pub fn key(shared: bool) -> Self {
+        let access = if shared { Access::Shared } else { Access::Exclusive };
+        LockMode { if_exists: access, if_absent: access }
+    }
+
+    /// Returns the mode of a locking read, for which an absent key is a gap.
+    #[must_use]
+    pub fn read(shared: bool) -> Self {
+        LockMode { if_absent: Access::Gap, ..LockMode::key(shared) }
+    }
+
+    /// Returns the access to a key in the given state.
+    #[must_use]
+    pub fn access(self, exists: bool) -> Access {
+        if exists { self.if_exists } else { self.if_absent }
+    }
+}
+
+impl Holder {
+    /// Returns the holder of a key lock.
+    #[must_use]
+    pub fn of_key_lock(lock: &Lock) -> Self {
+        Holder { start_ts: lock.start_ts, ttl: lock.ttl, shared: lock.shared, is_range: false }
+    }
+
+    /// Returns whether the lock blocks another transaction's access to the key.
+    #[must_use]
+    pub fn blocks(&self, access: Access, exists: bool) -> bool {
+        access == Access::Exclusive || (!self.shared && (exists || !self.is_range))
+    }
+}

@@ -1,0 +1,330 @@
+//! The range locks of one region, on encoded keys.
+//!
+//! Each transaction's locks are stored twice: by id, to release and validate them, and as a step function that
+//! counts the locks over each key. A conflict check therefore takes one lookup for each transaction, however
+//! many locks it holds and however they overlap.
+//!
+//! The table decides no conflicts and reads no clock.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included, Unbounded};
+
+use bytes::Bytes;
+use rutile_proto::ids::Timestamp;
+
+use super::mode::Holder;
+use super::span::KeySpan;
+
+/// Approximate memory overhead per lock, in bytes.
+const LOCK_OVERHEAD_BYTES: usize = 320;
+const EXCLUSIVE: usize = 0;
+const SHARED: usize = 1;
+
+/// The number of locks over a key, by mode.
+type Counts = [u32; 2];
+
+/// The range locks of one transaction.
+#[derive(Debug, Default)]
+struct TxnLocks {
+    /// TTL in milliseconds, measured from the physical part of the start timestamp.
+    ttl: u64,
+    /// The end of each lock, by id, mode and start. Locks with the same id and mode never touch each other.
+    locks: BTreeMap<(u64, usize, Bytes), Bytes>,
+    /// The counts from each key up to the next one. Consecutive entries differ.
+    coverage: BTreeMap<Bytes, Counts>,
+    bytes: usize,
+}
+
+/// The range locks of one region, by transaction.
+#[derive(Debug, Default)]
+pub struct RangeLockTable {
+    txns: BTreeMap<Timestamp, TxnLocks>,
+    /// No lock expires before this physical time.
+    next_expiry_ms: u64,
+    bytes: usize,
+}
+
+fn cost(span: &KeySpan) -> usize {
+    LOCK_OVERHEAD_BYTES + span.start.len() + span.end.len()
+}
+
+fn expiry_ms(start_ts: Timestamp, ttl: u64) -> u64 {
+    start_ts.physical_ms().saturating_add(ttl)
+}
+
+impl TxnLocks {
+    /// Returns the locks with this id and mode that overlap or adjoin `span`, in key order.
+    fn touching(&self, id: u64, mode: usize, span: &KeySpan) -> Vec<KeySpan> {
+        let upper = if span.end.is_empty() {
+            Excluded((id, mode + 1, Bytes::new()))
+        } else {
+            Included((id, mode, span.end.clone()))
+        };
+        let candidates = self.locks.range((Included((id, mode, Bytes::new())), upper)).rev();
+        let mut found: Vec<KeySpan> = candidates
+            .take_while(|(_, end)| end.is_empty() || **end >= span.start)
+            .map(|((_, _, start), end)| KeySpan { start: start.clone(), end: end.clone() })
+            .collect();
+        found.reverse();
+        found
+    }
+
+    fn link(&mut self, id: u64, mode: usize, span: KeySpan) {
+        self.bytes += cost(&span);
+        self.locks.insert((id, mode, span.start), span.end);
+    }
+
+    fn unlink(&mut self, id: u64, mode: usize, span: &KeySpan) {
+        self.bytes -= cost(span);
+        self.locks.remove(&(id, mode, span.start.clone()));
+    }
+
+    fn counts_at(&self, key: &[u8]) -> Counts {
+        let step = self.coverage.range::<[u8], _>((Unbounded, Included(key))).next_back();
+        step.map_or([0; 2], |(_, counts)| *counts)
+    }
+
+    fn add_coverage(&mut self, span: &KeySpan, mode: usize, delta: i32) {
+        let steps = [Some(&span.start), Some(&span.end).filter(|end| !end.is_empty())];
+        for key in steps.into_iter().flatten() {
+            let counts = self.counts_at(key);
+            self.coverage.insert(key.clone(), counts);
+        }
+        for (_, counts) in self.coverage.range_mut::<[u8], _>(span.bounds()) {
+            counts[mode] = counts[mode].checked_add_signed(delta).expect("only counted locks are removed");
+        }
+        for key in steps.into_iter().flatten() {
+            let previous = self.coverage.range::<[u8], _>((Unbounded, Excluded(&key[..]))).next_back();
+            if previous.map_or([0; 2], |(_, counts)| *counts) == self.counts_at(key) {
+                self.coverage.remove(key);
+            }
+        }
+    }
+
+    fn insert(&mut self, id: u64, mode: usize, mut span: KeySpan) {
+        let touching = self.touching(id, mode, &span);
+        for added in span.subtract(&touching) {
+            self.add_coverage(&added, mode, 1);
+        }
+        for old in &touching {
+            self.unlink(id, mode, old);
+            span = span.hull(old);
+        }
+        self.link(id, mode, span);
+    }
+
+    fn remove(&mut self, id: u64, mode: usize, span: &KeySpan) {
+        for old in self.touching(id, mode, span) {
+            let Some(removed) = old.intersection(span) else { continue };
+            self.add_coverage(&removed, mode, -1);
+            self.unlink(id, mode, &old);
+            for kept in old.subtract(&[removed]) {
+                self.link(id, mode, kept);
+            }
+        }
+    }
+}
+
+impl RangeLockTable {
+    /// Returns whether the table holds no lock.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.txns.is_empty()
+    }
+
+    /// Returns the memory used by the locks, in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the holder, id and range of every lock.
+    pub fn locks(&self) -> impl Iterator<Item = (Holder, u64, KeySpan)> {
+        self.txns.iter().flat_map(|(start_ts, txn)| {
+            txn.locks.iter().map(move |((id, mode, start), end)| {
+                let holder =
+                    Holder { start_ts: *start_ts, ttl: txn.ttl, shared: *mode == SHARED, is_range: true };
+                (holder, *id, KeySpan { start: start.clone(), end: end.clone() })
+            })
+        })
+    }
+
+    /// Adds a lock, merging it with the holder's locks that have the same id and mode and touch it. All locks of
+    /// a transaction share the largest TTL.
+    pub fn insert(&mut self, holder: Holder, id: u64, span: KeySpan) {
+        let txn = self.txns.entry(holder.start_ts).or_default();
+        txn.ttl = txn.ttl.max(holder.ttl);
+        self.next_expiry_ms = self.next_expiry_ms.min(expiry_ms(holder.start_ts, txn.ttl));
+        self.bytes -= txn.bytes;
+        txn.insert(id, if holder.shared { SHARED } else { EXCLUSIVE }, span);
+        self.bytes += txn.bytes;
+    }
+
+    /// Releases the part of a transaction's lock that lies in `span`.
+    pub fn remove(&mut self, start_ts: Timestamp, id: u64, span: &KeySpan) {
+        let Some(txn) = self.txns.get_mut(&start_ts) else { return };
+        self.bytes -= txn.bytes;
+        txn.remove(id, EXCLUSIVE, span);
+        txn.remove(id, SHARED, span);
+        self.bytes += txn.bytes;
+        if txn.locks.is_empty() {
+            self.txns.remove(&start_ts);
+        }
+    }
+
+    /// Moves the parts of all locks that lie in `span` to a new table.
+    #[must_use]
+    pub fn split_off(&mut self, span: &KeySpan) -> RangeLockTable {
+        let inside: Vec<_> = self
+            .locks()
+            .filter_map(|(holder, id, lock)| Some((holder, id, lock.intersection(span)?)))
+            .collect();
+        let mut moved = RangeLockTable::default();
+        for (holder, id, part) in inside {
+            self.remove(holder.start_ts, id, &part);
+            moved.insert(holder, id, part);
+        }
+        moved
+    }
+
+    /// Raises the TTL of a transaction's locks.
+    pub fn renew(&mut self, start_ts: Timestamp, ttl: u64) {
+        if let Some(txn) = self.txns.get_mut(&start_ts) {
+            txn.ttl = txn.ttl.max(ttl);
+        }
+    }
+
+    /// Removes the locks that have expired at the physical time `now_ms`, and returns their transactions.
+    pub fn expire(&mut self, now_ms: u64) -> Vec<Timestamp> {
+        let mut expired = Vec::new();
+        if now_ms <= self.next_expiry_ms {
+            return expired;
+        }
+        self.next_expiry_ms = u64::MAX;
+        self.txns.retain(|start_ts, txn| {
+            let expiry_ms = expiry_ms(*start_ts, txn.ttl);
+            if expiry_ms < now_ms {
+                self.bytes -= txn.bytes;
+                expired.push(*start_ts);
+                return false;
+            }
+            self.next_expiry_ms = self.next_expiry_ms.min(expiry_ms);
+            true
+        });
+        expired
+    }
+
+    /// Returns the transactions that have a lock over `key`, each with its strongest mode.
+    #[must_use]
+    pub fn holders(&self, key: &[u8]) -> Vec<Holder> {
+        let holder = |(start_ts, txn): (&Timestamp, &TxnLocks)| {
+            let counts = txn.counts_at(key);
+            let shared = counts[EXCLUSIVE] == 0;
+            (counts != [0; 2]).then_some(Holder { start_ts: *start_ts, ttl: txn.ttl, shared, is_range: true })
+        };
+        self.txns.iter().filter_map(holder).collect()
+    }
+
+    /// Returns whether another transaction's lock would block a scan of `span` if a key existed under it.
+    #[must_use]
+    pub fn may_block(&self, start_ts: Timestamp, span: &KeySpan, shared: bool) -> bool {
+        let blocks = |counts: Counts| counts[EXCLUSIVE] > 0 || (!shared && counts[SHARED] > 0);
+        self.txns.iter().filter(|(other, _)| **other != start_ts).any(|(_, txn)| {
+            blocks(txn.counts_at(&span.start))
+                || txn.coverage.range::<[u8], _>(span.bounds()).any(|(_, counts)| blocks(*counts))
+        })
+    }
+
+    /// Returns the parts of `span` that a transaction's lock does not cover.
+    #[must_use]
+    pub fn missing(&self, start_ts: Timestamp, id: u64, span: &KeySpan) -> Vec<KeySpan> {
+        let Some(txn) = self.txns.get(&start_ts) else { return vec![span.clone()] };
+        let not_exclusive = span.subtract(&txn.touching(id, EXCLUSIVE, span));
+        not_exclusive.iter().flat_map(|part| part.subtract(&txn.touching(id, SHARED, part))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// The keys are the single bytes below this. As an end, it means unbounded.
+    const KEYS: u8 = 8;
+
+    fn span(start: u8, end: u8) -> KeySpan {
+        KeySpan { start: vec![start].into(), end: if end == KEYS { Bytes::new() } else { vec![end].into() } }
+    }
+
+    fn holder(start_ts: u64, shared: bool) -> Holder {
+        Holder { start_ts: Timestamp(start_ts), ttl: 100, shared, is_range: true }
+    }
+
+    #[test]
+    fn contiguous_locks_with_one_id_merge() {
+        let mut table = RangeLockTable::default();
+        for start in [0, 2, 1] {
+            table.insert(holder(1, false), 7, span(start, start + 1));
+        }
+        table.insert(holder(1, false), 8, span(3, 4));
+        let locks: Vec<_> = table.locks().map(|(_, id, span)| (id, span)).collect();
+        assert_eq!(locks, [(7, span(0, 3)), (8, span(3, 4))]);
+    }
+
+    #[test]
+    fn locks_expire_unless_renewed() {
+        let mut table = RangeLockTable::default();
+        table.insert(holder(1, true), 1, span(0, 4));
+        table.insert(holder(2, true), 1, span(0, 4));
+        assert!(table.expire(100).is_empty());
+        table.renew(Timestamp(2), 200);
+        assert_eq!(table.expire(101), [Timestamp(1)]);
+        assert_eq!(table.expire(201), [Timestamp(2)]);
+        assert_eq!((table.is_empty(), table.bytes()), (true, 0));
+    }
+
+    proptest! {
+        #[test]
+        fn table_matches_a_set_of_keys(
+            steps in prop::collection::vec((0..4u8, 1..3u64, 1..3u64, 0..KEYS, 1..=KEYS), 0..40),
+        ) {
+            let mut table = RangeLockTable::default();
+            // The key, transaction, id and mode of everything that is locked.
+            let mut model: BTreeSet<(u8, u64, u64, bool)> = BTreeSet::new();
+            for (action, txn, id, start, len) in steps {
+                let end = (start + len).min(KEYS);
+                let (keys, range) = (start..end, span(start, end));
+                let missing = table.missing(Timestamp(txn), id, &range);
+                for key in keys.clone() {
+                    let is_held = model.iter().any(|lock| (lock.0, lock.1, lock.2) == (key, txn, id));
+                    prop_assert_eq!(missing.iter().any(|part| part.contains(&[key])), !is_held);
+                }
+                let blocks = model.iter().any(|lock| keys.contains(&lock.0) && lock.1 != txn && !lock.3);
+                prop_assert_eq!(table.may_block(Timestamp(txn), &range, true), blocks);
+                match action {
+                    0 | 1 => {
+                        table.insert(holder(txn, action == 1), id, range);
+                        model.extend(keys.map(|key| (key, txn, id, action == 1)));
+                    }
+                    2 => {
+                        table.remove(Timestamp(txn), id, &range);
+                        model.retain(|lock| !(keys.contains(&lock.0) && (lock.1, lock.2) == (txn, id)));
+                    }
+                    _ => {
+                        table = table.split_off(&range);
+                        model.retain(|lock| keys.contains(&lock.0));
+                    }
+                }
+                for key in 0..KEYS {
+                    let modes = |txn| model.iter().filter(|lock| (lock.0, lock.1) == (key, txn)).map(|lock| lock.3).min();
+                    let expected: Vec<_> = (1..3).filter_map(|txn| Some(holder(txn, modes(txn)?))).collect();
+                    prop_assert_eq!(table.holders(&[key]), expected);
+                }
+                prop_assert_eq!(table.bytes() == 0, model.is_empty());
+            }
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! The scheduler's part in locking: queues blocked requests, and takes, releases, validates and expires range
+//! locks.
+
+use std::time::Duration;
+
+use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::{Context, RangeLock};
+use tokio::sync::watch;
+
+use super::{LatchedCommand, Scheduler, key_not_in_region};
+use crate::metrics;
+use crate::mvcc::key::Key;
+use crate::txn::actions::conflict::check_uncontended;
+use crate::txn::actions::reader::CommandReader;
+use crate::txn::actions::validate_locks::validate_lost_range;
+use crate::txn::error::Result;
+use crate::txn::lock_manager::lock_wait::{WaitHandle, WaitRequest};
+use crate::txn::lock_manager::memory_locks::RegionView;
+use crate::txn::lock_manager::mode::Holder;
+use crate::txn::lock_manager::span::KeySpan;
+
+/// Interval at which expired range locks are removed from regions that receive no commands.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Range locks of one transaction, as named by a request.
+#[derive(Default)]
+pub struct RangeLocks {
+    start_ts: Timestamp,
+    /// The id and encoded range of each lock.
+    locks: Vec<(u64, KeySpan)>,
+    /// The smallest raw range that includes all locks, if there are any.
+    pub hull: Option<KeySpan>,
+}
+
+impl RangeLocks {
+    /// Parses the locks of a request. Empty ranges are dropped.
+    #[must_use]
+    pub fn new(start_ts: Timestamp, locks: &[RangeLock]) -> Self {
+        let mut parsed = RangeLocks { start_ts, ..RangeLocks::default() };
+        for lock in locks {
+            let Some(raw) = KeySpan::new(&lock.start_key, &lock.end_key) else { continue };
+            parsed.locks.push((lock.id, raw.encoded()));
+            parsed.hull = Some(parsed.hull.map_or_else(|| raw.clone(), |hull| hull.hull(&raw)));
+        }
+        parsed
+    }
+
+    /// Returns the encoded parts of the locks that lie in the command's region but are no longer held.
+    #[must_use]
+    pub fn lost(&self, latched: &LatchedCommand) -> Vec<KeySpan> {
+        let region = KeySpan::of_region(latched.snapshot.region());
+        let inside = self.locks.iter().filter_map(|(id, span)| Some((*id, span.intersection(&region)?)));
+        inside.flat_map(|(id, span)| latched.view.missing_range(self.start_ts, id, &span)).collect()
+    }
+}
+
+impl LatchedCommand {
+    /// Checks that a raw range lies in the command's region.
+    ///
+    /// # Errors
+    ///
+    /// Fails with a region error if it does not.
+    pub fn check_range(&self, range: &KeySpan) -> Result<()> {
+        let (region, encoded) = (self.snapshot.region(), range.encoded());
+        if encoded.intersection(&KeySpan::of_region(region)).as_ref() == Some(&encoded) {
+            return Ok(());
+        }
+        let outside = if self.snapshot.contains(&encoded.start) { &range.end } else { &range.start };
+        Err(key_not_in_region(outside, region).into())
+    }
+
+    /// Makes [`Scheduler::finish`] release range locks once the command's write has succeeded.
+    pub fn release_on_finish(&mut self, locks: RangeLocks) {
+        self.released_ranges = locks;
+    }
+}
+
+impl Scheduler {
+    /// Queues a request that `key` blocks, or keeps its `place`. The caller must hold a latch on the key.
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read.
+    pub fn enqueue(
+        &self,
+        reader: &mut CommandReader,
+        key: &Key,
+        request: WaitRequest,
+        place: &mut Option<WaitHandle>,
+    ) -> Result<()> {
+        let (exists, locks) = (reader.exists(key)?, reader.locks(key)?);
+        self.0.lock_wait.enqueue(place, key, request, exists, || {
+            let mut holders = reader.memory().range_holders(key.encoded());
+            holders.extend(locks.iter().map(|found| Holder::of_key_lock(&found.lock)));
+            // If the region has changed since the snapshot, its waiters were woken without this one.
+            if reader.memory().is_current() { holders } else { Vec::new() }
+        });
+        Ok(())
+    }
+
+    /// Takes range locks. The command must hold latches on them and have found no conflict.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockTableFull`, or with a region error if the region has changed since the snapshot.
+    pub fn lock_ranges(
+        &self,
+        latched: &LatchedCommand,
+        locks: &RangeLocks,
+        shared: bool,
+        ttl: u64,
+    ) -> Result<()> {
+        if !locks.locks.is_empty() {
+            let holder = Holder { start_ts: locks.start_ts, ttl, shared, is_range: true };
+            latched.view.put_ranges(holder, &locks.locks)?;
+            self.on_ranges_changed(locks);
+        }
+        Ok(())
+    }
+
+    /// Releases range locks and wakes the waiters in them.
+    pub fn release_ranges(&self, view: &RegionView, locks: &RangeLocks) {
+        if !locks.locks.is_empty() {
+            view.remove_ranges(locks.start_ts, &locks.locks);
+            self.on_ranges_changed(locks);
+        }
+    }
+
+    fn on_ranges_changed(&self, locks: &RangeLocks) {
+        for (_, span) in &locks.locks {
+            self.0.lock_wait.on_range_changed(locks.start_ts, span);
+        }
+    }
+
+    /// Validates the `lost` parts of a transaction's range locks. The command must hold a range latch on them.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockLost` or `BelowSafePoint`, or if storage cannot be read.
+    pub fn validate_lost(
+        &self,
+        latched: &LatchedCommand,
+        start_ts: Timestamp,
+        lost: &[KeySpan],
+    ) -> Result<()> {
+        lost.iter().try_for_each(|span| {
+            self.check_safe_point(start_ts)?;
+            validate_lost_range(&latched.reader, span, start_ts)
+        })
+    }
+
+    /// Serves `Context.report_locks` for a read of `keys` by transaction `start_ts`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `KeyIsLocked` if an exclusive locking read of a key would have to wait, with `WriteConflict` if it
+    /// would return a version newer than `start_ts`, or on a region or storage error.
+    pub async fn report_locks(&self, ctx: &Context, start_ts: Timestamp, keys: &[Key]) -> Result<()> {
+        self.run(ctx, keys, |_, reader| {
+            keys.iter().try_for_each(|key| check_uncontended(reader, key, start_ts))
+        })
+        .await
+    }
+
+    /// Removes the expired range locks of one region.
+    pub(super) fn expire_ranges(&self, view: &RegionView) {
+        self.on_ranges_expired(view.expire_ranges(|| self.0.pd_clock.now_ms()));
+    }
+
+    /// Removes the expired range locks of all regions.
+    pub fn sweep_range_locks(&self) {
+        self.on_ranges_expired(self.0.memory_locks.expire_ranges(self.0.pd_clock.now_ms()));
+    }
+
+    /// Sweeps the range locks periodically until it is stopped.
+    pub async fn run_range_lock_sweeps(self, mut stop: watch::Receiver<bool>) {
+        loop {
+            tokio::select! {
+                _ = stop.wait_for(|stop| *stop) => return,
+                () = tokio::time::sleep(SWEEP_INTERVAL) => {}
+            }
+            self.sweep_range_locks();
+        }
+    }
+
+    fn on_ranges_expired(&self, txns: Vec<Timestamp>) {
+        for start_ts in txns {
+            metrics::RANGE_LOCK_EXPIRIES.inc();
+            self.0.lock_wait.on_range_changed(start_ts, &KeySpan::default());
+        }
+    }
+}
