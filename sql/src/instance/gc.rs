@@ -10,7 +10,7 @@
 //! 3. Advances the GC safe point.
 //!
 //! The stores then remove the versions that can no longer be read, and the leader deletes the data of tables
-//! dropped before the safe point.
+//! dropped before the safe point, and the named locks of dead servers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +19,7 @@ use rand::Rng;
 use rutile_client::{Client, Timestamp};
 use tokio_util::sync::CancellationToken;
 
+use super::named_locks::NamedLockManager;
 use rutile_catalog::{Catalog, gc};
 use rutile_error::Result;
 use rutile_error::panic::catch_panic;
@@ -39,6 +40,7 @@ const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct GcWorker {
     client: Client,
     catalog: Arc<Catalog>,
+    named_locks: Arc<NamedLockManager>,
     life_time: Duration,
     tick: Duration,
     id: u64,
@@ -47,10 +49,10 @@ pub(crate) struct GcWorker {
 }
 
 impl GcWorker {
-    pub fn new(catalog: Arc<Catalog>, life_time: Duration) -> Self {
+    pub fn new(catalog: Arc<Catalog>, named_locks: Arc<NamedLockManager>, life_time: Duration) -> Self {
         let tick = (life_time / TICKS_PER_LIFE_TIME).clamp(TICK_MIN, TICK_MAX);
         let client = catalog.client().clone();
-        GcWorker { client, catalog, life_time, tick, id: rand::rng().random(), last_run_ms: 0 }
+        GcWorker { client, catalog, named_locks, life_time, tick, id: rand::rng().random(), last_run_ms: 0 }
     }
 
     /// Runs until the server stops.
@@ -87,6 +89,7 @@ impl GcWorker {
             if let Err(error) = gc::delete_dropped_data(&self.catalog, safe_point).await {
                 tracing::warn!(%error, "failed to delete data of dropped tables; retrying in the next round");
             }
+            self.named_locks.delete_expired().await?;
         }
         Ok(())
     }

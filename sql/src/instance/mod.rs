@@ -4,6 +4,7 @@
 pub mod account_usage;
 pub mod connection;
 pub(crate) mod gc;
+pub mod named_locks;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use self::account_usage::AccountLimiter;
 use self::connection::ConnectionActivity;
 use self::connection::ConnectionHandle;
+use self::named_locks::NamedLockManager;
 use super::variables::lookup;
 use super::variables::value_in;
 use super::variables::{VariableValue, VariableValues};
@@ -47,6 +49,8 @@ pub struct Instance {
     pub client: Client,
     /// Databases and tables, reloaded as the schema changes.
     pub catalog: Arc<Catalog>,
+    /// The locks of `GET_LOCK()`.
+    pub named_locks: Arc<NamedLockManager>,
     /// Table statistics for the optimizer.
     pub statistics: Arc<Statistics>,
     /// Non-prepared plan cache.
@@ -119,6 +123,7 @@ impl Instance {
         let globals = initial_globals(&config);
         let instance = Arc::new(Instance {
             client,
+            named_locks: NamedLockManager::new(Arc::clone(&catalog)),
             catalog,
             statistics: Arc::default(),
             plan_cache: Arc::default(),

@@ -148,6 +148,8 @@ impl Conn {
                 () = shutdown.cancelled() => return self.send_final_error(&Error::ServerShutdown).await,
             };
             let outcome = match payload {
+                // After a stall, a command can arrive before the lease task has closed the connection.
+                Ok(_) if self.session.has_lost_named_locks() => return,
                 Ok(payload) => {
                     let result = AssertUnwindSafe(self.dispatch(payload)).catch_unwind().await;
                     result.unwrap_or_else(|panic| {

@@ -123,7 +123,8 @@ impl Server {
             ];
             let instance = &shared.instance;
             let life_time = Duration::from_secs(instance.config.gc_life_time_seconds);
-            let gc_worker = GcWorker::new(Arc::clone(&instance.catalog), life_time);
+            let gc_worker =
+                GcWorker::new(Arc::clone(&instance.catalog), Arc::clone(&instance.named_locks), life_time);
             let gc_worker = tokio::spawn(gc_worker.run(instance.shutdown.clone()));
             let ended = CancellationToken::new();
             let worker = StatsWorker {

@@ -130,7 +130,7 @@ impl Session {
             dropped_warnings: AtomicU64::new(0),
         });
         state.set_account(login.account);
-        let named_locks = Arc::new(SessionLocks::new(instance.client.clone(), connection.id));
+        let named_locks = Arc::new(SessionLocks::new(&instance, Arc::clone(&connection)));
         let (client, temporary) = TemporaryTables::new(&instance.client, Arc::clone(&instance.memory));
         let frame = Frame {
             state,
@@ -186,6 +186,11 @@ impl Session {
     /// Returns whether the connection must be closed after the current response.
     pub fn is_released(&self) -> bool {
         self.released || self.txn.is_undetermined
+    }
+
+    /// Returns whether the session has lost its named locks, in which case it must not run another command.
+    pub fn has_lost_named_locks(&self) -> bool {
+        self.named_locks.are_lost()
     }
 
     /// Returns a runner for the session's frame.

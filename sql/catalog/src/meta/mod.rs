@@ -91,6 +91,9 @@ pub struct ServerEntry {
     /// The oldest versions in use, per table.
     #[serde(default)]
     pub in_use: Option<VersionsInUse>,
+    /// The server's release. Releases up to 0.2.0 do not write it.
+    #[serde(default)]
+    pub release: Option<String>,
 }
 
 /// A dropped table or index whose data has not been deleted yet.

@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, RwLock};
 use rutile_client::{Client, Timestamp, TxnOptions};
 use rutile_expr::ExecutionStage;
+use rutile_proto::release::{Feature, Release};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
@@ -457,6 +458,18 @@ impl Catalog {
     /// Fails if the server registry cannot be read or updated.
     pub async fn live_servers(&self) -> Result<Vec<u64>> {
         Ok(self.membership.live().await?.into_iter().map(|(id, _)| id).collect())
+    }
+
+    /// Returns whether every SQL server with a valid lease supports a feature. [`Client::supports`] answers for
+    /// PD and the stores.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server registry cannot be read or updated.
+    pub async fn all_servers_support(&self, feature: Feature) -> Result<bool> {
+        let release = |entry: &meta::ServerEntry| entry.release.as_deref().and_then(Release::parse);
+        let servers = self.membership.live().await?;
+        Ok(servers.iter().all(|(_, entry)| release(entry).is_some_and(|release| release.supports(feature))))
     }
 
     /// Returns the IDs of the servers that have renewed their lease recently.

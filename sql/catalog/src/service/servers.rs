@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use rutile_client::{Client, Timestamp, TxnMode, TxnOptions};
 use rutile_expr::{ExecutionStage, StageGuard};
+use rutile_proto::release::Release;
 use tokio::sync::watch;
 
 use crate::meta;
@@ -138,7 +139,8 @@ impl Membership {
             return Ok(None);
         }
         let until_ms = client.timestamp().await?.physical_ms() + LEASE_MS;
-        let entry = ServerEntry { version: in_use.oldest(), until_ms, in_use: Some(in_use) };
+        let release = Some(Release::current().to_string());
+        let entry = ServerEntry { version: in_use.oldest(), until_ms, in_use: Some(in_use), release };
         let txn = client.begin(optimistic()).await?;
         Meta::new(&txn).await?.put_server(self.id, &entry)?;
         let committed = txn.commit().await?;

@@ -1,0 +1,174 @@
+//! The user-level locks (`GET_LOCK()`) that a session holds. A session may acquire a lock several times, and
+//! must then release it as often. `crate::instance::named_locks` stores the locks in the cluster.
+
+mod legacy;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rutile_client::Client;
+use rutile_expr::context::NamedLocks;
+
+use self::legacy::LegacyLocks;
+use crate::instance::Instance;
+use crate::instance::connection::ConnectionHandle;
+use crate::instance::named_locks::{Acquisition, LockRequest, NamedLock, NamedLockManager};
+use rutile_error::{Error, Result};
+
+/// The named locks of one session.
+pub struct SessionLocks {
+    client: Client,
+    manager: Arc<NamedLockManager>,
+    connection: Arc<ConnectionHandle>,
+    /// Each lock with the number of times that it was acquired.
+    held: Mutex<HashMap<String, (NamedLock, u64)>>,
+    /// Also serializes the session's acquisitions and releases, which parallel operators may attempt at once.
+    legacy: tokio::sync::Mutex<LegacyLocks>,
+}
+
+impl std::fmt::Debug for SessionLocks {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "named locks of connection {}", self.connection.id)
+    }
+}
+
+impl SessionLocks {
+    pub fn new(instance: &Instance, connection: Arc<ConnectionHandle>) -> SessionLocks {
+        SessionLocks {
+            client: instance.client.clone(),
+            manager: Arc::clone(&instance.named_locks),
+            connection,
+            held: Mutex::default(),
+            legacy: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Returns whether the session has lost its locks. They share one lease, so it loses all or none.
+    pub fn are_lost(&self) -> bool {
+        self.held.lock().values().next().is_some_and(|(lock, _)| lock.is_lost())
+    }
+
+    /// Releases all locks, and returns the number of acquisitions that this undoes.
+    pub async fn reset(&self) -> u64 {
+        let mut legacy = self.legacy.lock().await;
+        let held = std::mem::take(&mut *self.held.lock());
+        let mut total = 0;
+        for (name, (lock, count)) in held {
+            lock.release().await;
+            legacy.release(&name).await;
+            total += count;
+        }
+        total
+    }
+
+    async fn acquire_lock(
+        &self,
+        name: &str,
+        wait: Option<Duration>,
+        killed: &AtomicBool,
+    ) -> Result<Acquisition<()>> {
+        let mut legacy = self.legacy.lock().await;
+        if let Some((_, count)) = self.held.lock().get_mut(name) {
+            *count += 1;
+            return Ok(Acquisition::Granted(()));
+        }
+        let holds = || -> Vec<(String, u64)> {
+            self.held.lock().iter().map(|(name, (lock, _))| (name.clone(), lock.ticket())).collect()
+        };
+        let deadline = wait.and_then(|wait| Instant::now().checked_add(wait));
+        let request = LockRequest { name, connection: &self.connection, holds: &holds, deadline, killed };
+        let result = self.acquire_new(&request, &mut legacy).await;
+        if !matches!(result, Ok(Acquisition::Granted(()))) {
+            legacy.release(name).await;
+        }
+        result
+    }
+
+    async fn acquire_new(
+        &self,
+        request: &LockRequest<'_>,
+        legacy: &mut LegacyLocks,
+    ) -> Result<Acquisition<()>> {
+        if self.manager.has_legacy_peers().await? {
+            match legacy.acquire(&self.client, request).await? {
+                Acquisition::Granted(()) => {}
+                refusal => return Ok(refusal),
+            }
+        }
+        Ok(match self.manager.acquire(request).await? {
+            Acquisition::Granted(lock) => {
+                self.held.lock().insert(request.name.to_owned(), (lock, 1));
+                Acquisition::Granted(())
+            }
+            Acquisition::TimedOut => Acquisition::TimedOut,
+            Acquisition::Killed => Acquisition::Killed,
+            Acquisition::Deadlock => Acquisition::Deadlock,
+        })
+    }
+
+    async fn release_lock(&self, name: &str) -> Result<Option<bool>> {
+        let mut legacy = self.legacy.lock().await;
+        let held = self.held.lock().remove_entry(name);
+        match held {
+            Some((_, (lock, 1))) => {
+                lock.release().await;
+                legacy.release(name).await;
+            }
+            Some((name, (lock, count))) => drop(self.held.lock().insert(name, (lock, count - 1))),
+            None => return Ok(self.find_holder(name).await?.map(|_| false)),
+        }
+        Ok(Some(true))
+    }
+
+    async fn find_holder(&self, name: &str) -> Result<Option<u64>> {
+        if self.held.lock().contains_key(name) {
+            return Ok(Some(self.connection.id));
+        }
+        let holder = self.manager.holder(name).await?;
+        if holder.is_none() && self.manager.has_legacy_peers().await? {
+            return Ok(legacy::holder(&self.client, name).await?);
+        }
+        Ok(holder)
+    }
+}
+
+/// Runs a lock operation from a function call. The statement's task cannot yield here, so the operation must not
+/// depend on the task's cooperative budget, which only a yield refills.
+fn block_on<F: Future>(operation: F) -> F::Output {
+    futures::executor::block_on(tokio::task::coop::unconstrained(operation))
+}
+
+fn to_eval_error(error: &Error) -> rutile_expr::Error {
+    rutile_expr::Error::Unreachable { message: error.to_string() }
+}
+
+impl NamedLocks for SessionLocks {
+    fn acquire(
+        &self,
+        name: &str,
+        wait: Option<Duration>,
+        killed: &AtomicBool,
+    ) -> rutile_expr::Result<Option<bool>> {
+        match block_on(self.acquire_lock(name, wait, killed)).map_err(|error| to_eval_error(&error))? {
+            Acquisition::Granted(()) => Ok(Some(true)),
+            Acquisition::TimedOut => Ok(Some(false)),
+            Acquisition::Killed => Ok(None),
+            Acquisition::Deadlock => Err(rutile_expr::Error::LockDeadlock),
+        }
+    }
+
+    fn release(&self, name: &str) -> rutile_expr::Result<Option<bool>> {
+        block_on(self.release_lock(name)).map_err(|error| to_eval_error(&error))
+    }
+
+    fn release_all(&self) -> rutile_expr::Result<u64> {
+        Ok(block_on(self.reset()))
+    }
+
+    fn holder(&self, name: &str) -> rutile_expr::Result<Option<u64>> {
+        block_on(self.find_holder(name)).map_err(|error| to_eval_error(&error))
+    }
+}
