@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use rutile_proto::ids::{RegionId, StoreId, Timestamp};
 use rutile_proto::{errorpb, kvrpcpb, metapb};
 
@@ -88,6 +89,16 @@ pub enum RegionEvent {
         /// The leader's term, if this store leads the region that was split.
         term: Option<u64>,
     },
+    /// The leader took over keys whose previous leader left a [`Handover`], after a leader transfer or a merge.
+    /// Delivered before it serves any request for those keys.
+    Inherited {
+        /// The current region metadata.
+        region: Arc<metapb::Region>,
+        /// The leader's term.
+        term: u64,
+        /// The previous leader's [`Handover::state`].
+        state: Bytes,
+    },
     /// The region's membership changed.
     MembersChanged {
         /// The current region metadata.
@@ -100,16 +111,28 @@ pub enum RegionEvent {
     },
 }
 
+/// A leader's in-memory state of a region, frozen for a planned leader transfer or merge.
+pub struct Handover {
+    /// The term in which the state was read.
+    pub term: u64,
+    /// The serialized state. It must be empty unless all stores support
+    /// [`Feature::RangeLocks`](rutile_proto::release::Feature::RangeLocks), which introduced its log entry.
+    pub state: Bytes,
+    /// Keeps the state from changing until it is dropped.
+    pub guard: Box<dyn Send + Sync>,
+}
+
 /// Observer of region events. Called on the store's threads, so it must be fast and must not block.
 pub trait RegionObserver: Send + Sync {
     /// Called for every event, in order for each region.
     fn on_region_event(&self, event: &RegionEvent);
 
-    /// Returns work that should complete before the region's leadership is transferred.
-    fn before_leader_transfer(
+    /// Freezes the state that the next leader of the region's keys should inherit. Only the first observer that
+    /// returns a future is used.
+    fn prepare_handover(
         &self,
         _region: &kvrpcpb::Context,
-    ) -> Option<futures::future::BoxFuture<'static, ()>> {
+    ) -> Option<BoxFuture<'static, RegionResult<Handover>>> {
         None
     }
 }

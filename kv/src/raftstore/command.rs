@@ -27,6 +27,7 @@ const KIND_VERIFY_HASH: u8 = 7;
 pub(crate) const KIND_INGEST: u8 = 8;
 /// First byte of a GC write, whose effect depends on the engine's contents.
 pub(crate) const KIND_GC: u8 = 9;
+const KIND_HANDOVER: u8 = 10;
 const OP_PUT: u8 = 1;
 const OP_DELETE: u8 = 2;
 const OP_DELETE_RANGE: u8 = 3;
@@ -54,6 +55,8 @@ pub(crate) enum RaftCommand<'a> {
     VerifyHash { index: u64, hash: u64 },
     /// Every peer ingests its store's copies of the SST files.
     Ingest { version: u64, ingest: IngestCommand },
+    /// The leader's in-memory state for its successor. An empty state revokes the previous one.
+    Handover { version: u64, state: &'a [u8] },
 }
 
 /// One change of a write, borrowed from the entry. Keys are encoded.
@@ -233,6 +236,14 @@ pub(crate) fn encode_ingest(version: u64, ingest: &IngestCommand) -> Vec<u8> {
     encode_message(KIND_INGEST, version, ingest)
 }
 
+/// Encodes a handover proposed at the given epoch version.
+pub(crate) fn encode_handover(version: u64, state: &[u8]) -> Vec<u8> {
+    let mut out = vec![KIND_HANDOVER];
+    put_varint(&mut out, version);
+    out.extend_from_slice(state);
+    out
+}
+
 /// Encodes the entry at which every peer computes a checksum of its data.
 pub(crate) fn encode_compute_hash(safe_point: Timestamp) -> Vec<u8> {
     let mut out = vec![KIND_COMPUTE_HASH];
@@ -280,6 +291,7 @@ pub(crate) fn decode(data: &[u8]) -> Result<RaftCommand<'_>, MalformedEntry> {
             let ingest = IngestCommand::decode(rest).map_err(|_| MalformedEntry)?;
             Ok(RaftCommand::Ingest { version, ingest })
         }
+        KIND_HANDOVER => Ok(RaftCommand::Handover { version, state: rest }),
         _ => Err(MalformedEntry),
     }
 }

@@ -24,6 +24,9 @@ use super::storage::snapshot::{self, SnapshotSource};
 use crate::config::RaftConfig;
 use crate::engine::{Cf, Engine, RaftLog, WeakEngine};
 
+/// The observers of region events, shared by the store and apply threads.
+pub(crate) type Observers = Arc<RwLock<Vec<Arc<dyn RegionObserver>>>>;
+
 /// Sends Raft messages to other stores. May drop messages, but must not block.
 pub trait RaftTransport: Send + Sync {
     /// Called once before any message is sent. `router` receives incoming messages and delivery reports.
@@ -116,7 +119,7 @@ pub(crate) struct StoreContext {
     pub(crate) appliers: Vec<Sender<ApplyMsg>>,
     pub(crate) region_tasks: Sender<RegionTask>,
     pub(crate) pd: UnboundedSender<PdEvent>,
-    pub(crate) observers: RwLock<Vec<Arc<dyn RegionObserver>>>,
+    pub(crate) observers: Observers,
     pub(crate) clock: MonotonicClock,
     /// Seed for the peers' randomized election timeouts.
     pub(crate) seed: u64,

@@ -190,6 +190,8 @@ pub(crate) enum ExecResult {
     MergeCommitted {
         region: Arc<metapb::Region>,
         source: Arc<metapb::Region>,
+        /// The term of the `CommitMerge` entry.
+        term: u64,
         callback: Option<AdminCallback>,
     },
 }

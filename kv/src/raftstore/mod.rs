@@ -58,8 +58,8 @@ pub(crate) mod worker;
 pub use self::region::change_journal::ChangeJournal;
 pub use admin::split::split_bound;
 pub use api::{
-    LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionEvent, RegionObserver, RegionResult,
-    WriteCallback, WriteData,
+    Handover, LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionEvent, RegionObserver,
+    RegionResult, WriteCallback, WriteData,
 };
 pub use context::{NoopTransport, RaftRouter, RaftTransport};
 pub use region::dirty_keys::{DirtyKeyTracker, RegionChanges};

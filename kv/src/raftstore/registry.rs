@@ -62,6 +62,8 @@ pub(crate) struct RegionHandle {
     pub(crate) merged: Mutex<Option<Box<RemoteMerge>>>,
     /// Lagging or unresponsive followers, as seen by the leader.
     pub(crate) followers: Mutex<FollowerHealth>,
+    /// The state of the applied handover entry while that is in effect, otherwise empty.
+    pub(crate) handover: Mutex<bytes::Bytes>,
     /// Observer of lock changes.
     pub(crate) lock_observer: RwLock<Option<Arc<dyn LockObserver>>>,
     /// Observer of record changes.
@@ -127,6 +129,7 @@ impl RegionHandle {
             hibernating: AtomicBool::new(false),
             merged: Mutex::default(),
             followers: Mutex::default(),
+            handover: Mutex::default(),
             lock_observer: RwLock::default(),
             record_observer: RwLock::default(),
         }

@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use fs2::FileExt;
+use futures::StreamExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rutile_net::{AccessPolicy, Vitals};
@@ -61,8 +62,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const PD_SYNC_TIMEOUT: Duration = Duration::from_millis(500);
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 const LEADER_TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Number of transfer attempts before another target peer is tried.
-const TRANSFER_ATTEMPTS_PER_PEER: usize = 10;
+/// Maximum number of leader transfers in progress. Each holds a range latch, which every command must check.
+const CONCURRENT_TRANSFERS_MAX: usize = 1024;
 const PD_SYNC_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// An error that prevents a store from starting or serving. Displays as one line for the user.
@@ -324,14 +325,17 @@ impl StoreNode {
     pub async fn transfer_leaders(&self) {
         let deadline = Instant::now() + LEADER_TRANSFER_TIMEOUT;
         for round in 0.. {
-            let candidates = self.raft.transfer_candidates(round / TRANSFER_ATTEMPTS_PER_PEER);
+            let candidates = self.raft.transfer_candidates(round);
             if candidates.is_empty() || Instant::now() > deadline {
                 return tracing::info!(remaining = candidates.len(), "leader transfer finished");
             }
-            futures::future::join_all(
-                candidates.iter().map(|(region, peer)| self.raft.transfer_leader_gracefully(region, *peer)),
-            )
-            .await;
+            let transfers: Vec<_> = candidates
+                .iter()
+                .map(|(region, peer)| self.raft.transfer_leader_gracefully(region, *peer))
+                .collect();
+            let time_left = deadline.saturating_duration_since(Instant::now());
+            let transfers = futures::stream::iter(transfers).buffer_unordered(CONCURRENT_TRANSFERS_MAX);
+            let _ = tokio::time::timeout(time_left, transfers.count()).await;
             tokio::time::sleep(LEADER_TRANSFER_POLL_INTERVAL).await;
         }
     }

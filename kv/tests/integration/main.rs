@@ -9,6 +9,7 @@ mod grpc_cluster;
 mod hibernation;
 mod ingest;
 mod linearizability;
+mod lock_handover;
 mod many_regions;
 mod merge;
 mod raftstore;

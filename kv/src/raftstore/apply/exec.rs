@@ -33,6 +33,7 @@ impl Applier {
             command,
             Ok(RaftCommand::Write { .. }
                 | RaftCommand::Noop
+                | RaftCommand::Handover { .. }
                 | RaftCommand::ComputeHash { .. }
                 | RaftCommand::VerifyHash { .. })
         ) {
@@ -63,7 +64,7 @@ impl Applier {
                 }
             }
             Ok(RaftCommand::CommitMerge { commit, .. }) => {
-                self.exec_commit_merge(delegate, &commit, callback)
+                self.exec_commit_merge(delegate, entry.term, &commit, callback)
             }
             Ok(RaftCommand::RollbackMerge { version }) => {
                 if self.check_epoch(delegate, version, callback).is_some() {
@@ -73,6 +74,12 @@ impl Applier {
             Ok(RaftCommand::Ingest { version, ingest }) => {
                 if let Some(callback) = self.check_epoch(delegate, version, callback) {
                     self.exec_ingest(delegate, entry.index, &ingest, callback);
+                }
+            }
+            Ok(RaftCommand::Handover { version, state }) => {
+                if let Some(callback) = self.check_epoch(delegate, version, callback) {
+                    delegate.set_handover(state);
+                    self.pending_callbacks.extend(callback.and_then(into_write));
                 }
             }
             // The batch must be written first; see `Applier::schedule_hash`.
@@ -182,6 +189,7 @@ impl Applier {
                 self.batch.put(Cf::Raft, &keys::apply_state(region.id()), &state.encode_to_vec());
             }
         }
+        delegate.set_handover(&[]);
         let regions: Vec<_> = regions.into_iter().map(Arc::new).collect();
         delegate.region = Arc::clone(regions.last().expect("a split has at least the original region"));
         let callback = match callback {

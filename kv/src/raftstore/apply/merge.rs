@@ -72,6 +72,7 @@ impl Applier {
         let region = Arc::new(region);
         delegate.region = Arc::clone(&region);
         delegate.merging = false;
+        delegate.set_handover(&[]);
         metrics::MERGE_ROLLBACKS.inc();
         delegate.results.push(ExecResult::MergeAborted { region: Some(region) });
     }
@@ -80,6 +81,7 @@ impl Applier {
     pub(super) fn exec_commit_merge(
         &mut self,
         delegate: &mut ApplyDelegate,
+        term: u64,
         commit: &CommitMergeCommand,
         callback: Option<Callback>,
     ) {
@@ -100,7 +102,8 @@ impl Applier {
         self.batch.delete(Cf::Raft, &keys::apply_state(source.id()));
         let (region, source) = (Arc::new(region), Arc::new(source));
         delegate.region = Arc::clone(&region);
-        delegate.results.push(ExecResult::MergeCommitted { region, source, callback });
+        delegate.set_handover(&[]);
+        delegate.results.push(ExecResult::MergeCommitted { region, source, term, callback });
     }
 
     /// Returns whether the local source peer is ready for the merge to commit, or `None` if the engine

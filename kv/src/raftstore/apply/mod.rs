@@ -8,6 +8,7 @@
 mod backlog;
 pub(crate) mod conf_change;
 mod exec;
+mod handover;
 pub(super) mod ingest;
 mod locks;
 pub(super) mod merge;
@@ -30,6 +31,7 @@ pub(crate) use self::backlog::{Backlog, BacklogGuard};
 use self::locks::LockChanges;
 use self::records::RecordChanges;
 use super::api::WriteCallback;
+use super::context::{Observers, StoreContext};
 use super::messages::{Callback, ClearTask, ExecResult, HashTask, RegionTask, SnapshotTask, StoreMsg};
 use super::registry::RegionHandle;
 use super::storage::ingest::IngestedFiles;
@@ -121,35 +123,32 @@ pub(crate) struct Applier {
     pending_callbacks: Vec<WriteCallback>,
     key_buffer: Vec<u8>,
     ingested: IngestedFiles,
+    observers: Observers,
     /// An entry could not be applied, so nothing more is written.
     failed: bool,
 }
 
 impl Applier {
     pub(crate) fn new(
-        engine: Engine,
+        ctx: &StoreContext,
         rx: Receiver<ApplyMsg>,
-        stores: Vec<Sender<StoreMsg>>,
         size_checks: tokio::sync::mpsc::UnboundedSender<RegionId>,
-        split_check_diff: u64,
-        region_tasks: Sender<RegionTask>,
-        ingested: IngestedFiles,
     ) -> Self {
-        let batch = engine.batch();
         Self {
-            engine,
+            engine: ctx.engine.clone(),
             rx,
-            stores,
+            stores: ctx.stores.clone(),
             size_checks,
-            split_check_diff,
-            region_tasks,
+            split_check_diff: ctx.config.split_check_diff.bytes(),
+            region_tasks: ctx.region_tasks.clone(),
             delegates: AHashMap::new(),
-            batch,
+            batch: ctx.engine.batch(),
             dirty: Vec::new(),
             oldest_queued_at: None,
             pending_callbacks: Vec::new(),
             key_buffer: Vec::with_capacity(256),
-            ingested,
+            ingested: ctx.ingested.clone(),
+            observers: Arc::clone(&ctx.observers),
             failed: false,
         }
     }
@@ -232,6 +231,8 @@ impl Applier {
             records: RecordChanges::default(),
             paused_tasks: None,
         });
+        // A snapshot may have skipped the entry that ended a handover.
+        delegate.set_handover(&[]);
         self.delegates.insert(delegate.handle.region_id, delegate);
     }
 
@@ -274,6 +275,9 @@ impl Applier {
                 callbacks.next_if(|(index, _)| *index == entry.index).map(|(_, callback)| callback);
             #[cfg(test)]
             super::sim_hooks::on_apply(region_id, &entry);
+            if entry.term != ready.applied_term {
+                self.on_new_term(&ready, entry.term);
+            }
             self.exec(&mut ready, &entry, callback);
             (ready.applied_index, ready.applied_term) = (entry.index, entry.term);
             if !ready.dirty {

@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 use async_trait::async_trait;
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use raft::eraftpb::ConfChangeType;
 use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::import_sstpb::SstMeta;
@@ -20,8 +20,7 @@ use rutile_proto::{key, kvrpcpb, metapb};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use self::load::load_peers;
-use super::admin::split;
-use super::admin::transfer_leader::transfer_leader_gracefully;
+use super::admin::{handover, split};
 use super::api::{
     LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionEvent, RegionObserver, RegionResult,
     WriteCallback, WriteData,
@@ -134,7 +133,7 @@ impl RaftStore {
             appliers,
             region_tasks,
             pd: pd_tx,
-            observers: RwLock::default(),
+            observers: Arc::default(),
             clock,
             seed,
             raft_logger: slog::Logger::root(slog::Discard, slog::o!()),
@@ -218,13 +217,11 @@ impl RaftStore {
     ///
     /// Returns a region error if this peer is not the leader or the regions cannot be merged now.
     pub async fn merge(&self, region_id: RegionId, target: metapb::Region) -> RegionResult<metapb::Region> {
-        let (tx, rx) = oneshot::channel();
-        let callback = Box::new(move |result| drop(tx.send(result)));
-        let merge = StoreMsg::PrepareMerge { region_id, epoch: None, target, callback };
-        let _ = self.ctx.store_sender(region_id).send(merge);
-        let regions =
-            rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))?;
-        regions.into_iter().next().ok_or_else(|| region_error::other("no region"))
+        let handle =
+            self.ctx.registry.get(region_id).ok_or_else(|| region_error::region_not_found(region_id))?;
+        let merge =
+            handover::spawn_merge(Arc::clone(&self.ctx), Arc::clone(&handle.delegate().region), target);
+        merge.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))
     }
 
     /// Makes every peer of a region ingest its store's copies of the SST files. Files from another epoch are
@@ -278,14 +275,15 @@ impl RaftStore {
         let _ = self.ctx.store_sender(message.region_id()).send(StoreMsg::Raft(Box::new(message)));
     }
 
-    /// Transfers a region's leadership to another peer.
+    /// Transfers a region's leadership to another peer, without its in-memory state.
     pub fn transfer_leader(&self, region_id: RegionId, peer: metapb::Peer) {
         let _ = self.ctx.store_sender(region_id).send(StoreMsg::TransferLeader { region_id, peer });
     }
 
-    /// Transfers a region's leadership after giving the observers time to prepare.
+    /// Transfers a region's leadership together with its in-memory state. The transfer continues if the future is
+    /// dropped.
     pub async fn transfer_leader_gracefully(&self, region: &metapb::Region, peer: metapb::Peer) {
-        transfer_leader_gracefully(&self.ctx, region, peer).await;
+        let _ = handover::spawn_transfer(Arc::clone(&self.ctx), Arc::new(region.clone()), peer).await;
     }
 
     /// Returns the locally led regions whose leadership can be transferred, each with a target peer.
@@ -387,18 +385,7 @@ fn build_appliers(
     rxs: Vec<Receiver<ApplyMsg>>,
     checks: &mpsc::UnboundedSender<RegionId>,
 ) -> Vec<Applier> {
-    let new_applier = |rx| {
-        Applier::new(
-            ctx.engine.clone(),
-            rx,
-            ctx.stores.clone(),
-            checks.clone(),
-            ctx.config.split_check_diff.bytes(),
-            ctx.region_tasks.clone(),
-            ctx.ingested.clone(),
-        )
-    };
-    rxs.into_iter().map(new_applier).collect()
+    rxs.into_iter().map(|rx| Applier::new(ctx, rx, checks.clone())).collect()
 }
 
 /// Starts the store threads and waits for their first round.

@@ -57,9 +57,19 @@ impl StoreLoop {
         region_id: RegionId,
         region: Arc<metapb::Region>,
         source: &metapb::Region,
+        term: u64,
         callback: Option<AdminCallback>,
     ) {
         if let Some(peer) = self.peers.get(region_id) {
+            let state = self.ctx.registry.get(source.id()).map(|source| source.handover.lock().clone());
+            // In a later term, another leader may already have served the source's keys.
+            if let Some(state) = state.filter(|state| !state.is_empty())
+                && peer.is_leader()
+                && peer.term() == term
+            {
+                let region = Arc::clone(&region);
+                self.ctx.notify_then_publish(&RegionEvent::Inherited { region, term, state }, || ());
+            }
             peer.on_merge_committed(&self.ctx, Arc::clone(&region));
         }
         if let Some(handle) = self.ctx.registry.get(source.id()) {

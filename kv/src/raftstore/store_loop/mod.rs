@@ -417,8 +417,8 @@ impl StoreLoop {
                         peer.on_merge_aborted(&self.ctx, region);
                     }
                 }
-                ExecResult::MergeCommitted { region, source, callback } => {
-                    self.on_merge_committed(region_id, region, &source, callback);
+                ExecResult::MergeCommitted { region, source, term, callback } => {
+                    self.on_merge_committed(region_id, region, &source, term, callback);
                 }
             }
         }

@@ -16,8 +16,7 @@ use tokio::sync::mpsc::{self, UnboundedReceiver};
 use super::split_check;
 use crate::metrics;
 use crate::pd_client::PdClient;
-use crate::raftstore::admin::split;
-use crate::raftstore::admin::transfer_leader;
+use crate::raftstore::admin::{handover, split};
 use crate::raftstore::api::RegionResult;
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::{PdEvent, StoreMsg};
@@ -240,10 +239,7 @@ fn execute_step(
         return;
     }
     if let Some(peer) = response.transfer_leader.as_ref().and_then(|t| t.peer) {
-        let ctx = Arc::clone(ctx);
-        tokio::spawn(async move {
-            transfer_leader::transfer_leader_gracefully(&ctx, &delegate.region, peer).await
-        });
+        handover::spawn_transfer(Arc::clone(ctx), Arc::clone(&delegate.region), peer);
     } else if let Some(step) = response.split_region.clone() {
         let (ctx, pd) = (Arc::clone(ctx), Arc::clone(pd));
         tokio::spawn(async move {
@@ -263,14 +259,12 @@ fn execute_step(
         let _ =
             ctx.store_sender(region_id).send(StoreMsg::ChangePeers { region_id, epoch, changes, callback });
     } else if let Some(target) = response.merge.take().and_then(|m| m.target) {
-        let (region_id, epoch) = (response.region_id(), response.region_epoch);
-        let callback = Box::new(move |result: RegionResult<_>| {
-            if let Err(error) = result {
-                tracing::info!(%region_id, ?error, "the requested merge failed to start");
+        let merge = handover::spawn_merge(Arc::clone(ctx), Arc::clone(&delegate.region), target);
+        tokio::spawn(async move {
+            if let Ok(Err(error)) = merge.await {
+                tracing::info!(region_id = %delegate.region.id(), ?error, "the requested merge failed to start");
             }
         });
-        let _ =
-            ctx.store_sender(region_id).send(StoreMsg::PrepareMerge { region_id, epoch, target, callback });
     }
 }
 

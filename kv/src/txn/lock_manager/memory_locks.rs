@@ -1,8 +1,9 @@
-//! In-memory pessimistic key locks and range locks. They exist only on the leader and need neither replication nor fsync.
+//! In-memory pessimistic key locks and range locks. They exist only on the leader and need neither replication
+//! nor fsync.
 //!
-//! They are replicated before a planned leader transfer. Otherwise they are lost with the leadership, and
-//! prewrite then checks that the key was not written in the meantime (see the amend rule in
-//! `actions::prewrite`).
+//! They are handed over in a planned leader transfer or a merge (see `scheduler::handover`). Otherwise they are
+//! lost with the leadership, and the commit then checks that nothing they protected was written in the meantime
+//! (see `actions::validate_locks`).
 //!
 //! A region's locks are valid for one term. When the leader's region splits, locks move with their keys and
 //! are valid in the new region's first term, which no other leader can precede. Access to a key is serialized
@@ -33,7 +34,7 @@ const MEMORY_BYTES_MAX: usize = 256 << 20;
 /// Memory above which range locks are refused. They cannot be replicated instead, so key locks must not be able to
 /// use up their share.
 const RANGE_MEMORY_BYTES_MAX: usize = MEMORY_BYTES_MAX + (256 << 20);
-/// Time for which a region accepts no in-memory locks. A leader transfer that takes longer has failed.
+/// Time for which a region accepts no in-memory key locks while a handover is being prepared.
 const CLOSE_DURATION: Duration = Duration::from_secs(5);
 /// Approximate memory overhead per key, in bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 112;
@@ -50,7 +51,7 @@ struct RegionLocks {
     version: u64,
     locks: Locks,
     ranges: RangeLockTable,
-    /// A leader transfer is pending; until this time, new locks are replicated.
+    /// A handover is being prepared; until this time, new key locks are replicated.
     closed_until: Option<Instant>,
 }
 
@@ -142,6 +143,15 @@ impl MemoryLocks {
         }
     }
 
+    /// Adds the range locks that an earlier leader of the region's keys has handed over. The memory quota does not
+    /// apply, because they were already granted.
+    fn inherit(&self, region: &metapb::Region, term: u64, encoded: &[u8]) {
+        if let Some(Err(error)) = self.view(region, term).with_ranges(|ranges| ranges.insert_encoded(encoded))
+        {
+            tracing::error!(region_id = %region.id(), %error, "inherited range locks are malformed");
+        }
+    }
+
     /// Drops all locks of a region.
     fn remove_region(&self, region_id: RegionId) {
         if let Some((_, locks)) = self.0.regions.remove(&region_id) {
@@ -185,6 +195,7 @@ impl RegionObserver for MemoryLocks {
             RegionEvent::Split { region_id, regions, term: Some(term) } => {
                 self.split(*region_id, regions, *term);
             }
+            RegionEvent::Inherited { region, term, state } => self.inherit(region, *term, state),
             RegionEvent::LostLeader { region, .. } | RegionEvent::Destroyed { region } => {
                 self.remove_region(region.id());
             }
@@ -355,6 +366,15 @@ impl RegionView {
         }
     }
 
+    /// Serializes the range locks for a handover.
+    ///
+    /// # Errors
+    ///
+    /// Fails with a region error if the view is stale.
+    pub fn encode_ranges(&self) -> Result<bytes::Bytes> {
+        self.with_ranges(|ranges| ranges.encode()).ok_or_else(stale_view)
+    }
+
     /// Raises the TTL of a transaction's range locks.
     pub fn renew_ranges(&self, start_ts: Timestamp, ttl: u64) {
         self.with_ranges(|ranges| ranges.renew(start_ts, ttl));
@@ -399,7 +419,7 @@ impl RegionView {
     }
 
     /// Sets or replaces a transaction's lock on a key. Returns false if the lock must be replicated instead:
-    /// the quota is exceeded, the view is stale, or a leader transfer is pending.
+    /// the quota is exceeded, the view is stale, or a handover is being prepared.
     #[must_use]
     pub fn put(&self, key: &Key, lock: Lock) -> bool {
         if self.inner.bytes.load(Ordering::Relaxed) + ENTRY_OVERHEAD_BYTES > MEMORY_BYTES_MAX {

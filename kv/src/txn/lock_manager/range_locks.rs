@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use bytes::Bytes;
+use prost::Message as _;
 use rutile_proto::ids::Timestamp;
 
 use super::mode::Holder;
@@ -42,6 +43,29 @@ pub struct RangeLockTable {
     /// No lock expires before this physical time.
     next_expiry_ms: u64,
     bytes: usize,
+}
+
+/// The serialized form of a table, which is part of a Raft log entry.
+#[derive(prost::Message)]
+struct TableRecord {
+    #[prost(message, repeated, tag = "1")]
+    locks: Vec<LockRecord>,
+}
+
+#[derive(prost::Message)]
+struct LockRecord {
+    #[prost(uint64, tag = "1")]
+    start_ts: u64,
+    #[prost(uint64, tag = "2")]
+    ttl: u64,
+    #[prost(bool, tag = "3")]
+    shared: bool,
+    #[prost(uint64, tag = "4")]
+    id: u64,
+    #[prost(bytes = "bytes", tag = "5")]
+    start: Bytes,
+    #[prost(bytes = "bytes", tag = "6")]
+    end: Bytes,
 }
 
 fn cost(span: &KeySpan) -> usize {
@@ -147,6 +171,33 @@ impl RangeLockTable {
                 (holder, *id, KeySpan { start: start.clone(), end: end.clone() })
             })
         })
+    }
+
+    /// Serializes the locks. The result is empty if there are none.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let record = |(holder, id, KeySpan { start, end }): (Holder, u64, KeySpan)| LockRecord {
+            start_ts: holder.start_ts.0,
+            ttl: holder.ttl,
+            shared: holder.shared,
+            id,
+            start,
+            end,
+        };
+        TableRecord { locks: self.locks().map(record).collect() }.encode_to_vec().into()
+    }
+
+    /// Adds the locks that [`RangeLockTable::encode`] has serialized.
+    ///
+    /// # Errors
+    ///
+    /// Fails, without adding any lock, if the bytes are malformed.
+    pub fn insert_encoded(&mut self, encoded: &[u8]) -> Result<(), prost::DecodeError> {
+        for LockRecord { start_ts, ttl, shared, id, start, end } in TableRecord::decode(encoded)?.locks {
+            let holder = Holder { start_ts: Timestamp(start_ts), ttl, shared, is_range: true };
+            self.insert(holder, id, KeySpan { start, end });
+        }
+        Ok(())
     }
 
     /// Adds a lock, merging it with the holder's locks that have the same id and mode and touch it. All locks of

@@ -2,6 +2,7 @@
 //! Counterpart of TiKV's `TxnScheduler`.
 
 pub(crate) mod detached;
+mod handover;
 pub mod locking;
 pub mod pd_clock;
 pub mod resolved_ts;
@@ -17,6 +18,7 @@ use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::{errorpb, kvrpcpb, metapb};
 
 use self::detached::Detached;
+use self::handover::LockHandover;
 use self::locking::RangeLocks;
 use self::pd_clock::PdClock;
 use self::resolved_ts::ResolvedTs;
@@ -35,13 +37,11 @@ use crate::mvcc::reader::MvccReader;
 use crate::mvcc::txn::{MemoryLockChange, MvccTxn, SharedLockChange, TxnChanges, merge_shared_locks};
 use crate::mvcc::version_cache::VersionCaches;
 use crate::pd_client::{self, PdClient};
-use crate::raftstore::{Modify, RaftKv, RegionEvent, RegionObserver, RegionSnapshot, WriteData};
+use crate::raftstore::{Modify, RaftKv, RegionSnapshot, WriteData};
 
 /// Maximum amount by which a client's timestamp may exceed the estimate of PD's clock, which can lag by this
 /// much.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
-
-const LOCKS_PER_WRITE: usize = 4096;
 
 /// A source of fresh timestamps.
 #[async_trait]
@@ -86,25 +86,6 @@ struct Inner {
 /// Runs transactional commands on a store. Cheap to clone.
 #[derive(Clone)]
 pub struct Scheduler(Arc<Inner>);
-
-/// Replicates in-memory locks before a leader transfer, so that none is lost.
-struct LockReplicator(std::sync::Weak<Inner>);
-
-impl RegionObserver for LockReplicator {
-    fn on_region_event(&self, _: &RegionEvent) {}
-
-    fn before_leader_transfer(
-        &self,
-        region: &kvrpcpb::Context,
-    ) -> Option<futures::future::BoxFuture<'static, ()>> {
-        let (scheduler, region) = (Scheduler(self.0.upgrade()?), region.clone());
-        Some(Box::pin(async move {
-            if let Err(error) = scheduler.replicate_locks(&region).await {
-                tracing::debug!(region_id = %region.region_id(), %error, "failed to replicate in-memory locks before the leader transfer");
-            }
-        }))
-    }
-}
 
 /// A write command that holds its latches and snapshot but has not yet written.
 pub struct LatchedCommand {
@@ -169,7 +150,7 @@ impl Scheduler {
             store_rpc: OnceLock::new(),
             version_caches: VersionCaches::default(),
         });
-        inner.raft.observe(Arc::new(LockReplicator(Arc::downgrade(&inner))));
+        inner.raft.observe(Arc::new(LockHandover::new(&inner)));
         Scheduler(inner)
     }
 
@@ -502,23 +483,6 @@ impl Scheduler {
             result
         });
         Ok(write.await?)
-    }
-
-    /// Before a leader transfer, replicates the in-memory locks and makes new locks replicated for a short
-    /// time.
-    async fn replicate_locks(&self, ctx: &kvrpcpb::Context) -> Result<()> {
-        let snapshot = self.snapshot(ctx).await?;
-        let locked = self.0.memory_locks.view(snapshot.region(), snapshot.term()).close();
-        for encoded in locked.chunks(LOCKS_PER_WRITE) {
-            let keys: Vec<Key> = encoded.iter().filter_map(|key| Key::from_encoded(key).ok()).collect();
-            let (latched, mut txn) = (self.start(ctx, keys.iter()).await?, MvccTxn::new());
-            for key in &keys {
-                latched.view.get(key.encoded()).into_iter().for_each(|lock| txn.put_memory_lock(key, lock));
-            }
-
-            self.finish(ctx, latched, txn, None).await?;
-        }
-        Ok(())
     }
 
     /// Runs a simple command: acquires latches, takes a snapshot, calls `action` and writes its changes.
