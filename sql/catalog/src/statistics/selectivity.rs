@@ -31,14 +31,15 @@ const ROWS_MIN: f64 = 0.5;
 const FACTORS_MAX: usize = 4;
 
 /// Estimates the fraction of rows that pass all `filters`. `offset_of` maps a column id to its offset in the
-/// table.
+/// table. Constants such as `NOW()` take their values from `eval`.
 pub fn estimate(
     stats: &TableStats,
     table: &TableInfo,
     offset_of: &dyn Fn(usize) -> Option<usize>,
     filters: &[Expr],
+    eval: &EvalContext,
 ) -> f64 {
-    let conjunction = Conjunction::new(Estimator { stats, table, offset_of }, filters);
+    let conjunction = Conjunction::new(Estimator { stats, table, offset_of, eval }, filters);
     conjunction.selectivity().max((ROWS_MIN / stats.rows.max(1.0)).min(1.0)).min(1.0)
 }
 
@@ -48,6 +49,7 @@ struct Estimator<'a> {
     stats: &'a TableStats,
     table: &'a TableInfo,
     offset_of: &'a dyn Fn(usize) -> Option<usize>,
+    eval: &'a EvalContext,
 }
 
 /// The conditions on one column.
@@ -233,6 +235,15 @@ impl Estimator<'_> {
             Expr::Column { index, .. } => {
                 (self.offset_of)(*index).filter(|offset| *offset < self.table.columns.len())
             }
+            // The conversions that comparisons apply to numbers and to ENUM and SET values.
+            Expr::Call(call) if call.func.name == "cast" => {
+                let column = call.args.first()?;
+                match (column.field_type().family(), call.field_type.family()) {
+                    (Family::Int | Family::Decimal, Family::Decimal | Family::Double)
+                    | (Family::Enum, Family::String) => self.offset(column),
+                    _ => None,
+                }
+            }
             _ => None,
         }
     }
@@ -244,7 +255,7 @@ impl Estimator<'_> {
     /// Encodes a constant as a key of the column, or returns `None` if its value is not known yet.
     fn key(&self, value: &Expr, offset: usize) -> Option<Vec<u8>> {
         self.column(offset)?;
-        let datum = constant_value(value)?;
+        let datum = constant_value(value, self.eval)?;
         column_key(&datum, value.field_type(), &self.table.columns[offset].ty)
     }
 
@@ -258,7 +269,7 @@ impl Estimator<'_> {
                     (None, Some(offset)) => (offset, left),
                     _ => return None,
                 };
-                if call.func.name == "<=>" && constant_value(value) == Some(Datum::Null) {
+                if call.func.name == "<=>" && constant_value(value, self.eval) == Some(Datum::Null) {
                     return Some((offset, self.null_selectivity(offset), true));
                 }
                 Some((offset, self.equal_selectivity(offset, value), true))
@@ -358,7 +369,7 @@ impl Estimator<'_> {
         let Some(column) = self.column(offset) else { return 1.0 / self.stats.ndv(self.table, offset) };
         let selectivity = match self.key(value, offset) {
             Some(key) => column.equal_fraction(&key),
-            None if constant_value(value) == Some(Datum::Null) => 0.0,
+            None if constant_value(value, self.eval) == Some(Datum::Null) => 0.0,
             None => column.average_fraction(),
         };
         selectivity / self.stats.growth(column)
@@ -382,7 +393,9 @@ impl Estimator<'_> {
 
     fn like_selectivity(&self, offset: usize, pattern: &Expr) -> f64 {
         let not_null = self.not_null_selectivity(offset);
-        let Some(text) = constant_value(pattern) else { return CLOSED_RANGE_SELECTIVITY * not_null };
+        let Some(text) = constant_value(pattern, self.eval) else {
+            return CLOSED_RANGE_SELECTIVITY * not_null;
+        };
         let Some(text) = text.as_str() else { return 0.0 };
         let literal: String = text.chars().take_while(|c| !matches!(c, '%' | '_' | '\\')).collect();
         if literal.is_empty() {
@@ -405,7 +418,7 @@ impl Estimator<'_> {
 }
 
 /// Evaluates a constant expression that contains no parameter.
-fn constant_value(expr: &Expr) -> Option<Datum> {
+fn constant_value(expr: &Expr, eval: &EvalContext) -> Option<Datum> {
     if let Expr::Literal { value, .. } = expr {
         return Some(value.clone());
     }
@@ -417,7 +430,7 @@ fn constant_value(expr: &Expr) -> Option<Datum> {
     if has_param || !expr.is_constant() {
         return None;
     }
-    expr.eval_scalar(&EvalContext::default()).ok()
+    expr.eval_scalar(&eval.for_folding()).ok()
 }
 
 /// Converts a value to the column's type and encodes it as a key. Rounding is harmless for estimates.
@@ -500,7 +513,7 @@ mod tests {
     }
 
     fn selectivity(stats: &TableStats, table: &TableInfo, filters: &[Expr]) -> f64 {
-        estimate(stats, table, &|id| Some(id), filters)
+        estimate(stats, table, &|id| Some(id), filters, &EvalContext::default())
     }
 
     fn assert_near(actual: f64, expected: f64) {
@@ -538,6 +551,15 @@ mod tests {
         assert_near(selectivity(&stats, &table, &[between]), 0.041);
         // A range beyond all values is estimated at no more than one row.
         assert!(selectivity(&stats, &table, &[compare(">", 5000)]) <= 1e-6);
+    }
+
+    #[test]
+    fn current_time_comes_from_the_statement() {
+        let table = table();
+        let stats = sample_stats(&table);
+        let filters = [call(">", vec![column(0), call("unix_timestamp", Vec::new())])];
+        let eval = EvalContext { now_micros: 500_000_000, ..EvalContext::default() };
+        assert_near(estimate(&stats, &table, &|id| Some(id), &filters, &eval), 0.2);
     }
 
     #[test]

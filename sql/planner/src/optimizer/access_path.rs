@@ -3,11 +3,13 @@
 //!
 //! The unit of cost is one scanned row. A row read through an index costs `LOOKUP_COST_PER_ROW` units, or
 //! less if the index order correlates with the table order. Row counts come from the table's statistics.
+//! A locking read is ranked by the rows that it locks instead; see `locking::path`.
 
 use std::sync::Arc;
 
 use rutile_expr::Expr;
 
+use super::locking;
 use super::ranges::{KeyColumn, KeyMatch, lookup_value, match_key};
 use super::rules::factor_or::split_or;
 use super::rules::push_down::split_and;
@@ -53,9 +55,22 @@ pub struct AccessPath {
     pub cost: f64,
 }
 
-/// Returns the cheapest access path. `order` is the order that the parent needs, and `limited` says that it
-/// needs only a few rows.
-pub fn choose(scan: &LogicalScan, order: &[SortKey], limited: bool) -> AccessPath {
+impl AccessPath {
+    /// Returns whether `other` is at least as good in every respect and its ranges come from more filters.
+    /// Estimates cannot be trusted to tell such paths apart.
+    pub fn is_dominated_by(&self, other: &AccessPath, covering_matters: bool, order_matters: bool) -> bool {
+        let (used, other_used) = (&self.key_match.used, &other.key_match.used);
+        !used.is_empty()
+            && used.len() < other_used.len()
+            && used.iter().all(|filter| other_used.contains(filter))
+            && (other.covering || !self.covering || !covering_matters)
+            && (other.ordered || !self.ordered || !order_matters)
+    }
+}
+
+/// Returns the best access path. `order` is the order that the parent needs, and `wanted` the number of rows
+/// after which it stops reading.
+pub fn choose(scan: &LogicalScan, order: &[SortKey], wanted: Option<f64>) -> AccessPath {
     let mut paths = vec![table_path(scan, order)];
     for index in &scan.table.indexes {
         if index.state.is_public()
@@ -68,14 +83,25 @@ pub fn choose(scan: &LogicalScan, order: &[SortKey], limited: bool) -> AccessPat
     }
     paths.extend(index_merge_path(scan));
     let forced = scan.hints.iter().any(|hint| hint.kind == IndexHintKind::Force && !hint.indexes.is_empty());
-    if forced && paths.len() > 1 {
+    // As in MySQL, a locking read scans the table rather than all of an index that does not help it.
+    let is_usable = |path: &AccessPath| {
+        scan.lock.is_none() || path.ordered || path.covering || !path.key_match.conditions.is_full()
+    };
+    if forced && !is_handle_allowed_by_hints(scan) && paths[1..].iter().any(is_usable) {
         paths.remove(0);
     }
     for path in &mut paths {
-        path.cost = cost(scan, path, order, limited);
+        path.cost = cost(scan, path, order, wanted.is_some());
     }
-    let best = paths.into_iter().min_by(|a, b| a.cost.total_cmp(&b.cost));
-    best.unwrap_or_else(|| table_path(scan, order))
+    let best = if scan.lock.is_some() {
+        locking::path::choose(scan, &paths, order, wanted)
+    } else {
+        let is_dominated =
+            |path: &AccessPath| paths.iter().any(|other| path.is_dominated_by(other, true, true));
+        let candidates = (0..paths.len()).filter(|i| !is_dominated(&paths[*i]));
+        candidates.min_by(|a, b| paths[*a].cost.total_cmp(&paths[*b].cost))
+    };
+    best.map_or_else(|| table_path(scan, order), |best| paths.swap_remove(best))
 }
 
 fn cost(scan: &LogicalScan, path: &AccessPath, order: &[SortKey], limited: bool) -> f64 {
@@ -114,6 +140,11 @@ fn is_allowed_by_hints(scan: &LogicalScan, index: &IndexInfo) -> bool {
         && (!has_allow_list || is_hinted(IndexHintKind::Use) || is_hinted(IndexHintKind::Force))
 }
 
+fn is_handle_allowed_by_hints(scan: &LogicalScan) -> bool {
+    let mut clustered = scan.table.indexes.iter().filter(|index| scan.table.is_clustered(index));
+    clustered.any(|primary| is_allowed_by_hints(scan, primary))
+}
+
 fn column_id(scan: &LogicalScan, offset: usize) -> Option<ColumnId> {
     let position = scan.offsets.iter().position(|read| *read == offset)?;
     Some(scan.schema.columns[position].id)
@@ -131,11 +162,30 @@ pub fn key_columns(scan: &LogicalScan, index: &IndexInfo) -> Vec<KeyColumn> {
     columns.collect()
 }
 
+/// Returns the columns by which the entries of an index are ordered: its own, then those of the handle. For
+/// `None`, returns those of the table's rows.
+pub fn ordering_columns(scan: &LogicalScan, index: Option<&IndexInfo>) -> Vec<KeyColumn> {
+    let mut columns = index.map_or_else(Vec::new, |index| key_columns(scan, index));
+    columns.extend(handle_columns(scan));
+    columns
+}
+
 /// Returns the range conditions that the scan's filters put on one column.
 pub fn conditions_on(scan: &LogicalScan, offset: usize) -> Vec<RangeExpr> {
+    match_column(scan, offset).conditions.columns.pop().unwrap_or_default()
+}
+
+fn match_column(scan: &LogicalScan, offset: usize) -> KeyMatch {
     let ty = scan.table.columns[offset].ty.clone();
     let column = KeyColumn { id: column_id(scan, offset), ty, prefix: false, desc: false, multi: false };
-    match_key(&[column], &scan.filters).conditions.columns.pop().unwrap_or_default()
+    match_key(&[column], &scan.filters)
+}
+
+/// Returns the handle's columns, or none if the hints of a locking read exclude the primary key. The key that
+/// is read decides which gaps are locked; a snapshot read is free to use the primary key anyway.
+fn usable_handle_columns(scan: &LogicalScan) -> Vec<KeyColumn> {
+    let is_usable = scan.lock.is_none() || scan.hints.is_empty() || is_handle_allowed_by_hints(scan);
+    if is_usable { handle_columns(scan) } else { Vec::new() }
 }
 
 fn handle_columns(scan: &LogicalScan) -> Vec<KeyColumn> {
@@ -152,7 +202,7 @@ fn handle_columns(scan: &LogicalScan) -> Vec<KeyColumn> {
 }
 
 fn table_path(scan: &LogicalScan, order: &[SortKey]) -> AccessPath {
-    let columns = handle_columns(scan);
+    let columns = usable_handle_columns(scan);
     let key_match = match_key(&columns, &scan.filters);
     let unique = !columns.is_empty() && key_match.points == columns.len();
     build_path(scan, None, columns, key_match, order, true, unique)
@@ -160,13 +210,15 @@ fn table_path(scan: &LogicalScan, order: &[SortKey]) -> AccessPath {
 
 /// Builds the path through `index`, or returns `None` if the index does not contain all required rows.
 fn index_path(scan: &LogicalScan, index: &Arc<IndexInfo>, order: &[SortKey]) -> Option<AccessPath> {
-    let columns = key_columns(scan, index);
-    let key_match = match_key(&columns, &scan.filters);
+    let columns = ordering_columns(scan, Some(&**index));
+    // The entries of a unique index hold the handle in their value.
+    let in_key = if index.unique || index.is_multi_valued() { index.columns.len() } else { columns.len() };
+    let key_match = match_key(&columns[..in_key], &scan.filters);
     if let Some(position) = columns.iter().position(|column| column.multi) {
         let path = |found| build_path(scan, Some(Arc::clone(index)), columns, found, &[], false, false);
         return (key_match.conditions.columns.len() > position).then(|| path(key_match));
     }
-    let unique = index.unique && key_match.points == columns.len();
+    let unique = index.unique && key_match.points == in_key;
     let covering = covers(&scan.table, index, &scan.offsets);
     Some(build_path(scan, Some(Arc::clone(index)), columns, key_match, order, covering, unique))
 }
@@ -181,7 +233,7 @@ fn build_path(
     unique: bool,
 ) -> AccessPath {
     let rows = if unique { 1.0 } else { estimate_range_rows(scan, &key_match) };
-    let direction = scan_direction(&columns, &key_match, order);
+    let direction = scan_direction(scan, &columns, order);
     let ordered = direction.is_some() && !scan.is_virtual;
     let desc = ordered && direction == Some(true);
     AccessPath { index, key_match, merged_reads: Vec::new(), covering, ordered, desc, rows, cost: 0.0 }
@@ -224,7 +276,7 @@ fn key_read(scan: &LogicalScan, condition: Expr) -> Option<(KeyRead, f64)> {
         let usable = index.state.is_public() && !index.invisible && !index.is_multi_valued();
         usable && !scan.table.is_clustered(index) && is_allowed_by_hints(scan, index)
     });
-    let keys = std::iter::once((None, handle_columns(scan)))
+    let keys = std::iter::once((None, usable_handle_columns(scan)))
         .chain(indexes.map(|index| (Some(Arc::clone(index)), key_columns(scan, index))));
     let reads = keys.filter_map(|(index, columns)| {
         let key_match = match_key(&columns, &filters);
@@ -248,28 +300,31 @@ fn estimate_range_rows(scan: &LogicalScan, key_match: &KeyMatch) -> f64 {
 }
 
 /// Returns whether scanning the key forwards (`Some(false)`) or backwards (`Some(true)`) provides `order`.
-/// Columns fixed to one value may be skipped.
-fn scan_direction(columns: &[KeyColumn], key_match: &KeyMatch, order: &[SortKey]) -> Option<bool> {
+/// Columns that the filters fix to one value are skipped, both in the key and in the order.
+fn scan_direction(scan: &LogicalScan, columns: &[KeyColumn], order: &[SortKey]) -> Option<bool> {
     if order.is_empty() {
         return None;
     }
+    let is_fixed =
+        |id: ColumnId| scan.offset_of(id).is_some_and(|offset| match_column(scan, offset).points == 1);
+    // A column can occur twice, as the handle may repeat one of the index's columns.
+    let mut seen = Vec::with_capacity(order.len());
+    let mut remaining = columns.iter();
     let mut backwards = None;
-    let mut keys = order.iter().peekable();
-    for (position, column) in columns.iter().enumerate() {
-        let Some(key) = keys.peek() else { break };
-        let is_same_column =
-            matches!((&key.expr, column.id), (Expr::Column { index, .. }, Some(id)) if *index == id);
-        let reversed = key.desc != column.desc;
-        if is_same_column && !column.prefix && backwards.is_none_or(|backwards| backwards == reversed) {
-            backwards = Some(reversed);
-            keys.next();
-        } else if position < key_match.points {
+    for key in order {
+        let Expr::Column { index: id, .. } = key.expr else { return None };
+        let is_decided = |id: ColumnId| seen.contains(&id) || is_fixed(id);
+        if is_decided(id) {
             continue;
-        } else {
+        }
+        let column = remaining.find(|column| !column.id.is_some_and(is_decided))?;
+        seen.push(id);
+        let reversed = key.desc != column.desc;
+        if column.id != Some(id) || column.prefix || *backwards.get_or_insert(reversed) != reversed {
             return None;
         }
     }
-    if keys.peek().is_none() { backwards } else { None }
+    Some(backwards == Some(true))
 }
 
 /// Returns whether an index covers all these columns, through its non-prefix columns or the integer handle.
@@ -290,6 +345,7 @@ pub fn lookup(scan: &LogicalScan, conditions: &[Expr], outer: &Schema) -> Option
         return None;
     }
     let mut best: Option<(AccessPath, Vec<Expr>)> = None;
+    let mut best_rank = [f64::INFINITY; 3];
     let mut consider = |index: Option<Arc<IndexInfo>>,
                         columns: Vec<KeyColumn>,
                         covering: bool,
@@ -313,9 +369,14 @@ pub fn lookup(scan: &LogicalScan, conditions: &[Expr], outer: &Schema) -> Option
         let per_row = if is_point || (index.is_some() && !covering) { FETCH_COST } else { 1.0 };
         let cost = (per_key + rows * per_row)
             * (scan.stats.rows / LARGE_TABLE_ROWS_MIN).clamp(1.0, LOOKUP_PENALTY_MAX);
-        if best.as_ref().is_some_and(|(path, _)| path.cost <= cost) {
+        let rank = match scan.lock {
+            Some(_) => locking::path::lookup_rank(scan, index.as_deref(), values.len(), rows, cost),
+            None => [cost, 0.0, 0.0],
+        };
+        if best_rank <= rank {
             return;
         }
+        best_rank = rank;
         let conditions = AccessConditions { keys: Some(Vec::new()), ..AccessConditions::default() };
         let key_match = KeyMatch { conditions, ..KeyMatch::default() };
         let merged_reads = Vec::new();
@@ -324,7 +385,7 @@ pub fn lookup(scan: &LogicalScan, conditions: &[Expr], outer: &Schema) -> Option
             values,
         ));
     };
-    consider(None, handle_columns(scan), true, true);
+    consider(None, usable_handle_columns(scan), true, true);
     for index in &scan.table.indexes {
         if index.state.is_public()
             && !index.invisible
@@ -345,7 +406,7 @@ pub fn point_keys(scan: &LogicalScan) -> Option<(Vec<PointKey>, Vec<usize>)> {
     if scan.is_virtual {
         return None;
     }
-    let handle = handle_columns(scan);
+    let handle = usable_handle_columns(scan);
     let mut candidates: Vec<(Option<Arc<IndexInfo>>, Vec<KeyColumn>)> = Vec::new();
     if !handle.is_empty() {
         candidates.push((None, handle));
@@ -363,7 +424,7 @@ pub fn point_keys(scan: &LogicalScan) -> Option<(Vec<PointKey>, Vec<usize>)> {
     let mut best: Option<(Vec<PointKey>, Vec<usize>)> = None;
     for (index, columns) in candidates {
         let key_match = match_key(&columns, &scan.filters);
-        if key_match.conditions.columns.len() != columns.len() || columns.iter().any(|column| column.prefix) {
+        if key_match.points + key_match.lists != columns.len() {
             continue;
         }
         let Some(keys) = full_keys(&index, &key_match) else { continue };

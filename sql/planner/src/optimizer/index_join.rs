@@ -82,7 +82,7 @@ pub fn find_lookup(schema: &Schema, inner: &LogicalPlan, conditions: &[Expr]) ->
     }
     let (path, keys) = access_path::lookup(scan, &join_conditions, schema)?;
     // The alternative is to scan the table using only its own filters.
-    let scan_cost = access_path::choose(scan, &[], false).cost;
+    let scan_cost = access_path::choose(scan, &[], None).cost;
     let rows_max = scan_cost / path.cost;
     Some(LookupPath { path, keys, rows_max })
 }
@@ -97,13 +97,13 @@ pub fn scan_cost(plan: &LogicalPlan) -> Option<f64> {
     let scan = base_scan(plan).filter(|scan| !scan.is_virtual)?;
     Some(match access_path::point_keys(scan) {
         Some((keys, _)) => keys.len() as f64,
-        None => access_path::choose(scan, &[], false).cost,
+        None => access_path::choose(scan, &[], None).cost,
     })
 }
 
 /// Returns the table below a chain of operators, if a key filter on the chain's output can be pushed down to
 /// it.
-fn base_scan(plan: &LogicalPlan) -> Option<&LogicalScan> {
+pub fn base_scan(plan: &LogicalPlan) -> Option<&LogicalScan> {
     match plan {
         LogicalPlan::Scan(scan) => scan.limit.is_none().then_some(scan),
         LogicalPlan::Filter { input, .. }

@@ -10,10 +10,11 @@
 //! 6. `rules::push_down`: push predicates down.
 //! 7. `rules::generated_columns`: substitute indexed generated columns for their expressions.
 //! 8. `rules::drop_distinct`: remove DISTINCT where rows are already unique.
-//! 9. `join_order`: reorder joins by cost, using the estimates of `cardinality`.
-//! 10. `rules::min_max`: answer MIN and MAX from the ends of an index.
-//! 11. `rules::prune_columns`: remove unused columns.
-//! 12. `rules::push_topn` and `rules::push_limit`: push limits down.
+//! 9. `locking::joins`: plan the joins of locking reads, so that they lock few rows.
+//! 10. `join_order`: reorder the other joins by cost, using the estimates of `cardinality`.
+//! 11. `rules::min_max`: answer MIN and MAX from the ends of an index.
+//! 12. `rules::prune_columns`: remove unused columns.
+//! 13. `rules::push_topn` and `rules::push_limit`: push limits down.
 //!
 //! Then `physical` chooses operators and `access_path` chooses how each table is read. Finally `coprocessor`
 //! pushes operators down to the stores, and `runtime_filters` adds join filters to their scans.
@@ -26,6 +27,7 @@ mod join_graph;
 mod join_key;
 pub mod join_order;
 mod key_order;
+mod locking;
 mod physical;
 pub mod ranges;
 pub mod rules;
@@ -39,7 +41,7 @@ use tokio_util::sync::CancellationToken;
 use crate::plan::dml::{
     Assignment, DeletePlan, InsertPlan, InsertSource, InsertValue, UpdatePlan, ViewCheck,
 };
-use crate::plan::exprs::bind_outer;
+use crate::plan::exprs::{bind_outer, locks_rows};
 use crate::plan::logical::{BoundStatement, LimitClause, LogicalPlan, LogicalStatement, LogicalSubquery};
 use crate::plan::{
     CtePlan, PhysicalNode, PhysicalPlan, Plan, PlanBody, SubqueryKind, SubqueryPlan, SubqueryTiming,
@@ -64,10 +66,12 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
     for LogicalSubquery { kind, mut plan, slot, timing } in bound.subqueries {
         if let SubqueryTiming::OnDemand { bindings } = &timing {
             bind_outer(&mut plan, bindings);
-            if kind == SubqueryKind::Exists {
-                let limit = LimitClause::first(rutile_expr::Expr::int(1));
-                plan = LogicalPlan::Limit { input: Box::new(plan), limit };
-            }
+        }
+        if kind == SubqueryKind::Exists
+            && (matches!(timing, SubqueryTiming::OnDemand { .. }) || locks_rows(&plan))
+        {
+            let limit = LimitClause::first(rutile_expr::Expr::int(1));
+            plan = LogicalPlan::Limit { input: Box::new(plan), limit };
         }
         let plan = Arc::new(optimizer.query(plan)?);
         subqueries.push(SubqueryPlan { kind, plan, slot, timing });
@@ -165,6 +169,7 @@ impl Optimizer<'_> {
         apply(&mut |plan| rules::push_down::push_down(plan, eval))?;
         apply(&mut rules::generated_columns::substitute_generated_columns)?;
         apply(&mut rules::drop_distinct::drop_distinct)?;
+        apply(&mut |plan| locking::joins::plan_joins(plan, eval, next_slot))?;
         apply(&mut join_order::reorder)?;
         apply(&mut |plan| rules::min_max::eliminate_min_max(plan, eval))?;
         apply(&mut rules::prune_columns::prune)?;

@@ -1,15 +1,18 @@
 //! Extracts access conditions: the filters that determine which ranges of a key to scan.
 //!
-//! A filter qualifies if it compares the bare key column, under the column's collation, with values that are
-//! constant during execution. The values remain expressions, and the executor encodes them as keys using each
+//! A filter qualifies if it compares the key column, under the column's collation, with values that are
+//! constant during execution. The column may be wrapped in the conversion that the comparison needs (see
+//! `KeyForm`). The values remain expressions, and the executor encodes them as keys using each
 //! execution's parameters. A filter that the ranges express exactly is not evaluated again; the others remain
 //! as filters.
+
+use std::collections::HashSet;
 
 use rutile_expr::timestamp;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::json;
 use rutile_expr::types::json::Json;
-use rutile_expr::types::{Datum, FieldType, MysqlType};
+use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
 use rutile_expr::{Call, EvalContext, Expr};
 
 use crate::plan::range::{AccessConditions, RangeExpr, RangeOp};
@@ -50,24 +53,42 @@ pub struct KeyMatch {
 /// would exceed it, conditions are evaluated as filters instead.
 const COMBINED_RANGES_MAX: usize = 10_000;
 
+/// Maximum number of ranges from the branches of a disjunction over several key columns.
+const BRANCH_RANGES_MAX: usize = 100_000;
+
+/// Maximum nesting depth of disjunctions over several key columns.
+const BRANCH_DEPTH_MAX: usize = 4;
+
 /// Matches filters with the leading columns of a key.
 pub fn match_key(columns: &[KeyColumn], filters: &[Expr]) -> KeyMatch {
+    let filters: Vec<&Expr> = filters.iter().collect();
+    let mut key_match = match_columns(columns, &filters);
+    let mut budget = BRANCH_RANGES_MAX;
+    if !key_match.conditions.is_full()
+        && let Some((position, alternatives)) = match_branches(columns, &filters, 1, &mut budget)
+    {
+        key_match.conditions.alternatives = alternatives;
+        if !key_match.used.contains(&position) {
+            key_match.used.push(position);
+        }
+    }
+    key_match
+}
+
+/// Matches filters with one key column after the other.
+fn match_columns(columns: &[KeyColumn], filters: &[&Expr]) -> KeyMatch {
     let mut key_match = KeyMatch::default();
     let mut ranges: usize = 1;
-    for column in columns {
-        let Some(id) = column.id else { break };
+    for (position, column) in columns.iter().enumerate() {
         let mut on_column = Vec::new();
-        let (mut point, mut list) = (false, false);
+        let mut extent = Extent::Range;
         let (mut used, mut exact_filters) = (Vec::new(), Vec::new());
         for (i, filter) in filters.iter().enumerate() {
-            let Some((conditions, exact)) = condition_on(filter, id, column) else { continue };
-            for condition in &conditions {
-                point |= is_point(condition);
-                list |= is_list(condition);
-            }
-            on_column.extend(conditions);
+            let Some(found) = condition_on(filter, false, column) else { continue };
+            extent = extent.min(found.extent);
+            on_column.extend(found.conditions);
             used.push(i);
-            if exact && !column.prefix {
+            if found.exact && !column.prefix {
                 exact_filters.push(i);
             }
             if column.multi {
@@ -75,18 +96,25 @@ pub fn match_key(columns: &[KeyColumn], filters: &[Expr]) -> KeyMatch {
                 break;
             }
         }
-        let first = key_match.conditions.columns.is_empty();
         ranges = ranges.saturating_mul(count_ranges(&on_column));
-        if on_column.is_empty() || (!first && ranges > COMBINED_RANGES_MAX) {
+        // The handle at the end of an index key may repeat one of its columns.
+        let is_repeated = columns[..position].iter().any(|earlier| earlier.id == column.id);
+        if on_column.is_empty()
+            || (position > 0 && ranges > COMBINED_RANGES_MAX)
+            || (is_repeated && extent != Extent::Point)
+        {
             break;
         }
-        key_match.used.extend(used);
-        key_match.exact.extend(exact_filters);
+        if !is_repeated {
+            used.retain(|i| !key_match.used.contains(i));
+            key_match.used.extend(used);
+            key_match.exact.extend(exact_filters);
+        }
         key_match.conditions.columns.push(on_column);
         // After a range or a prefix column, the following key columns are not in order.
-        match (point, list) {
-            (true, _) if !column.prefix => key_match.points += 1,
-            (_, true) if !column.prefix => key_match.lists += 1,
+        match extent {
+            Extent::Point if !column.prefix => key_match.points += 1,
+            Extent::List if !column.prefix => key_match.lists += 1,
             _ => {
                 key_match.range = true;
                 break;
@@ -96,10 +124,63 @@ pub fn match_key(columns: &[KeyColumn], filters: &[Expr]) -> KeyMatch {
     key_match
 }
 
+/// Matches each branch of the first disjunction over several key columns, such as a row comparison or a row IN
+/// list. Returns the index of that filter and the conditions of its branches, unless they exceed `budget`.
+fn match_branches(
+    columns: &[KeyColumn],
+    filters: &[&Expr],
+    depth: usize,
+    budget: &mut usize,
+) -> Option<(usize, Vec<Vec<Vec<RangeExpr>>>)> {
+    if columns.len() < 2 || depth > BRANCH_DEPTH_MAX || columns.iter().any(|column| column.multi) {
+        return None;
+    }
+    let spans_columns = |filter: &Expr| {
+        filter.function_name() == Some("or") && {
+            let mut ids = filter.columns().into_iter().filter(|id| columns.iter().any(|c| c.id == Some(*id)));
+            ids.next().is_some_and(|first| ids.any(|id| id != first))
+        }
+    };
+    let position = filters.iter().position(|filter| spans_columns(filter))?;
+    let (mut shared, mut shared_ranges) = (Vec::new(), 0);
+    for filter in filters.iter().filter(|filter| !spans_columns(filter)) {
+        if let Some(found) = columns.iter().find_map(|column| condition_on(filter, false, column)) {
+            shared_ranges += count_ranges(&found.conditions);
+            shared.push(*filter);
+        }
+    }
+    let mut branches = Vec::new();
+    operands(filters[position], "or", &mut branches);
+    *budget = budget.checked_sub(branches.len().saturating_mul(shared_ranges))?;
+    let mut alternatives = Vec::with_capacity(branches.len());
+    for branch in branches {
+        let mut conjuncts = shared.clone();
+        operands(branch, "and", &mut conjuncts);
+        if let Some((_, nested)) = match_branches(columns, &conjuncts, depth + 1, budget) {
+            alternatives.extend(nested);
+            continue;
+        }
+        let matched = match_columns(columns, &conjuncts).conditions.columns;
+        *budget = budget.checked_sub(matched.iter().map(|on_column| count_ranges(on_column)).product())?;
+        alternatives.push(matched);
+    }
+    let is_useful = alternatives.iter().any(|matched| matched.len() > 1);
+    (is_useful && !alternatives.iter().any(Vec::is_empty)).then_some((position, alternatives))
+}
+
+/// Collects the operands of a tree of AND or OR.
+fn operands<'e>(expr: &'e Expr, operator: &str, out: &mut Vec<&'e Expr>) {
+    match expr.function_name() == Some(operator) {
+        true => expr.args().iter().for_each(|arg| operands(arg, operator, out)),
+        false => out.push(expr),
+    }
+}
+
 /// Returns an upper bound on the number of ranges that the conditions on one column produce.
 fn count_ranges(conditions: &[RangeExpr]) -> usize {
     let range_count = |condition: &RangeExpr| match condition {
         RangeExpr::In(list) => list.len(),
+        RangeExpr::NotIn(list) => list.len() + 1,
         RangeExpr::Or(alternatives) => alternatives.iter().map(|conjuncts| count_ranges(conjuncts)).sum(),
         RangeExpr::Cmp { .. } | RangeExpr::IsNull | RangeExpr::IsNotNull | RangeExpr::Like { .. } => 1,
     };
@@ -107,94 +188,196 @@ fn count_ranges(conditions: &[RangeExpr]) -> usize {
     1 + conditions.iter().map(|condition| range_count(condition).saturating_sub(1)).sum::<usize>()
 }
 
-fn is_point(condition: &RangeExpr) -> bool {
-    matches!(condition, RangeExpr::Cmp { op: RangeOp::Eq | RangeOp::NullEq, .. } | RangeExpr::IsNull)
+/// The values of a key column that a condition allows, from narrowest to widest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Extent {
+    Point,
+    List,
+    Range,
 }
 
-fn is_list(condition: &RangeExpr) -> bool {
-    match condition {
-        RangeExpr::In(_) => true,
-        RangeExpr::Or(alternatives) => alternatives
-            .iter()
-            .all(|conjuncts| conjuncts.iter().any(|conjunct| is_point(conjunct) || is_list(conjunct))),
-        other => is_point(other),
+/// The range conditions that a filter puts on one column.
+struct ColumnMatch {
+    conditions: Vec<RangeExpr>,
+    extent: Extent,
+    /// Whether the conditions are equivalent to the filter.
+    exact: bool,
+}
+
+impl ColumnMatch {
+    fn new(condition: RangeExpr, exact: bool) -> ColumnMatch {
+        let extent = match condition {
+            RangeExpr::Cmp { op: RangeOp::Eq | RangeOp::NullEq, .. } | RangeExpr::IsNull => Extent::Point,
+            RangeExpr::In(_) => Extent::List,
+            _ => Extent::Range,
+        };
+        ColumnMatch { conditions: vec![condition], extent, exact }
     }
 }
 
-/// Returns the range conditions that a filter puts on a column, and whether they are equivalent to the
-/// filter.
-fn condition_on(filter: &Expr, id: ColumnId, column: &KeyColumn) -> Option<(Vec<RangeExpr>, bool)> {
-    let Expr::Call(call) = filter else { return None };
+/// Returns the conditions that hold for a column if `filter` is true, or if it is false and `negated` is set.
+fn condition_on(filter: &Expr, negated: bool, column: &KeyColumn) -> Option<ColumnMatch> {
+    let id = column.id?;
     let is_column = |expr: &Expr| matches!(expr, Expr::Column { index, .. } if *index == id);
-    if column.multi && call.func.name != "or" {
-        return elements_condition(call, is_column, column).map(|condition| (vec![condition], false));
-    }
-    if column.ty.is_timestamp()
-        && call.args.iter().any(|arg| timestamp::instant_of(arg).is_some_and(is_column))
-    {
-        return local_time_condition(call, is_column).map(|condition| (vec![condition], false));
-    }
-    match (call.func.name, call.args.as_slice()) {
-        (name, [left, right]) if compare_op(name).is_some() => {
-            let op = compare_op(name)?;
-            let (op, value) = match (is_column(left), is_column(right)) {
-                (true, _) => (op, right),
-                (_, true) => (flip(op), left),
-                _ => return None,
-            };
-            let exact = check_bound(value, call, column)?;
-            Some((vec![RangeExpr::Cmp { op, value: value.clone() }], exact))
+    let Expr::Call(call) = filter else {
+        // An integer that is used as a condition is compared with zero.
+        let condition = match negated {
+            true => RangeExpr::Cmp { op: RangeOp::Eq, value: Expr::int(0) },
+            false => RangeExpr::NotIn(vec![Expr::int(0)]),
+        };
+        let is_integer = is_column(filter) && column.ty.family() == Family::Int && !column.multi;
+        return is_integer.then(|| ColumnMatch::new(condition, true));
+    };
+    let is_local_time = |arg: &Expr| timestamp::instant_of(arg).is_some_and(is_column);
+    match (call.func.name, negated, call.args.as_slice()) {
+        ("not", _, [inner]) => condition_on(inner, !negated, column),
+        ("is_true", false, [inner]) => condition_on(inner, false, column),
+        ("is_false", false, [inner]) => condition_on(inner, true, column),
+        ("and", false, parts) | ("or", true, parts) => conjunction_on(parts, negated, column),
+        ("or", false, parts) | ("and", true, parts) => disjunction_on(parts, negated, column),
+        _ if column.multi => {
+            let condition = elements_condition(call, is_column, column).filter(|_| !negated)?;
+            Some(ColumnMatch::new(condition, false))
         }
-        ("between", [value, low, high]) if is_column(value) => {
-            let exact = check_bound(low, call, column)? & check_bound(high, call, column)?;
-            let low = RangeExpr::Cmp { op: RangeOp::Ge, value: low.clone() };
-            let high = RangeExpr::Cmp { op: RangeOp::Le, value: high.clone() };
-            Some((vec![low, high], exact))
+        (_, false, args) if column.ty.is_timestamp() && args.iter().any(is_local_time) => {
+            Some(ColumnMatch::new(local_time_condition(call, is_column)?, false))
         }
-        ("in", [value, list @ ..]) if is_column(value) => {
-            let mut exact = true;
-            for item in list {
-                exact &= check_bound(item, call, column)?;
+        ("is_null", _, [value]) if is_column(value) => {
+            Some(ColumnMatch::new(if negated { RangeExpr::IsNotNull } else { RangeExpr::IsNull }, true))
+        }
+        ("like", false, [value, pattern, rest @ ..]) if is_column(value) => {
+            Some(ColumnMatch::new(like_condition(call, pattern, rest, column)?, false))
+        }
+        _ => comparison_on(call, negated, column),
+    }
+}
+
+fn conjunction_on(parts: &[Expr], negated: bool, column: &KeyColumn) -> Option<ColumnMatch> {
+    let mut all = ColumnMatch { conditions: Vec::new(), extent: Extent::Range, exact: true };
+    for part in parts {
+        match condition_on(part, negated, column) {
+            Some(found) if !column.multi || all.conditions.is_empty() => {
+                all.conditions.extend(found.conditions);
+                all.extent = all.extent.min(found.extent);
+                all.exact &= found.exact;
             }
-            Some((vec![RangeExpr::In(list.to_vec())], exact))
+            _ => all.exact = false,
         }
-        ("is_null", [value]) if is_column(value) => Some((vec![RangeExpr::IsNull], true)),
-        ("not", [inner]) => match (inner.function_name(), inner.args()) {
-            (Some("is_null"), [value]) if is_column(value) => Some((vec![RangeExpr::IsNotNull], true)),
+    }
+    (!all.conditions.is_empty()).then_some(all)
+}
+
+fn disjunction_on(parts: &[Expr], negated: bool, column: &KeyColumn) -> Option<ColumnMatch> {
+    let (mut disjuncts, mut extent, mut exact) = (Vec::with_capacity(parts.len()), Extent::List, true);
+    for part in parts {
+        let found = condition_on(part, negated, column)?;
+        extent = extent.max(found.extent);
+        exact &= found.exact;
+        disjuncts.push(found.conditions);
+    }
+    Some(ColumnMatch { conditions: vec![RangeExpr::Or(disjuncts)], extent, exact })
+}
+
+/// Matches a comparison or an IN list whose other operands are constants.
+fn comparison_on(call: &Call, negated: bool, column: &KeyColumn) -> Option<ColumnMatch> {
+    let (op, negated) = match call.func.name {
+        "in" => (RangeOp::Eq, negated),
+        "<>" => (RangeOp::Eq, !negated),
+        name => (compare_op(name)?, negated),
+    };
+    let (first, rest) = call.args.split_first()?;
+    let (form, op, values) = match (KeyForm::of(first, call, column), rest) {
+        (Some(form), _) => (form, op, rest),
+        (None, [second]) => (KeyForm::of(second, call, column)?, flip(op), std::slice::from_ref(first)),
+        (None, _) => return None,
+    };
+    let is_null = |value: &Expr| matches!(value, Expr::Literal { value: Datum::Null, .. });
+    let is_bound =
+        |value: &Expr| value.is_constant() && (is_null(value) || form.accepts(value, call, column));
+    let exact = !matches!(form, KeyForm::AmbiguousText | KeyForm::Bytes);
+    let is_equality = matches!(op, RangeOp::Eq | RangeOp::NullEq);
+    let keeps_order = matches!(form, KeyForm::Value | KeyForm::Double | KeyForm::RoundedDouble);
+    if !(is_equality || keeps_order) || !values.iter().all(is_bound) {
+        return None;
+    }
+    let condition = match (op, negated, values) {
+        (RangeOp::Eq, true, _) if exact && !column.prefix => RangeExpr::NotIn(values.to_vec()),
+        (_, true, [value]) => RangeExpr::Cmp { op: negate(op)?, value: value.clone() },
+        (_, true, _) => return None,
+        (_, false, [value]) => RangeExpr::Cmp { op, value: value.clone() },
+        (_, false, _) => RangeExpr::In(values.to_vec()),
+    };
+    let mut found = ColumnMatch::new(condition, exact);
+    if matches!(form, KeyForm::RoundedDouble | KeyForm::AmbiguousText) {
+        found.extent = Extent::Range;
+    }
+    Some(found)
+}
+
+/// The form in which a key column appears in a comparison.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum KeyForm {
+    /// The column itself, or a number that is widened to a DECIMAL.
+    Value,
+    /// An exact number that is converted to DOUBLE without loss, as when it is compared with a string.
+    Double,
+    /// An exact number that is converted to DOUBLE, so that several adjacent values may equal one constant.
+    RoundedDouble,
+    /// The text of an ENUM or SET, which is indexed by its number.
+    Text,
+    /// The text of an ENUM in which several numbers have the same text.
+    AmbiguousText,
+    /// The bytes of a UTF-8 string, as in `c = BINARY 'a'`. Equal bytes are equal under any collation.
+    Bytes,
+}
+
+impl KeyForm {
+    /// Returns the form in which `operand` of the comparison `call` contains the column, if it does.
+    fn of(operand: &Expr, call: &Call, column: &KeyColumn) -> Option<KeyForm> {
+        let is_column = |expr: &Expr| matches!(expr, Expr::Column { index, .. } if Some(*index) == column.id);
+        match (operand.function_name(), operand.args()) {
+            _ if is_column(operand) => return Some(KeyForm::Value),
+            (Some("cast"), [inner]) if is_column(inner) => {}
+            _ => return None,
+        }
+        let (from, to) = (&column.ty, operand.field_type());
+        match (from.family(), to.family()) {
+            (Family::Int | Family::Decimal, Family::Decimal) => {
+                (to.decimals >= from.decimal_scale() && !operand.may_raise()).then_some(KeyForm::Value)
+            }
+            (Family::Int | Family::Decimal, Family::Double) => {
+                let form = match from.tp {
+                    MysqlType::Decimal if from.flen > i128::MAX.ilog10() => return None,
+                    MysqlType::Decimal if from.flen > f64::DIGITS => KeyForm::RoundedDouble,
+                    MysqlType::LongLong | MysqlType::Bit => KeyForm::RoundedDouble,
+                    _ => KeyForm::Double,
+                };
+                (to.tp == MysqlType::Double && to.decimals == FieldType::double().decimals).then_some(form)
+            }
+            (Family::Enum, Family::String) if call.collation == from.collation => {
+                let members = from.elems.as_deref().unwrap_or_default();
+                // Number 0 has the empty text.
+                let texts = members.iter().map(String::as_bytes).chain([&b""[..]]);
+                let distinct: HashSet<Vec<u8>> = texts.map(|text| from.collation.sort_key(text)).collect();
+                match distinct.len() > members.len() {
+                    true => Some(KeyForm::Text),
+                    false => (from.tp == MysqlType::Enum).then_some(KeyForm::AmbiguousText),
+                }
+            }
+            (Family::String, Family::String) if call.collation == Collation::Binary => {
+                from.collation.charset().name().starts_with("utf8").then_some(KeyForm::Bytes)
+            }
             _ => None,
-        },
-        ("like", [value, pattern, rest @ ..]) if is_column(value) => {
-            like_condition(call, pattern, rest, column).map(|condition| (vec![condition], false))
         }
-        ("or", alternatives) => {
-            let mut exact = true;
-            let mut disjuncts = Vec::with_capacity(alternatives.len());
-            for alternative in alternatives {
-                let mut conjuncts = Vec::new();
-                let mut parts = Vec::new();
-                crate::optimizer::rules::push_down::split_and(alternative.clone(), &mut |part| {
-                    parts.push(part)
-                });
-                for part in &parts {
-                    match condition_on(part, id, column) {
-                        Some((conditions, part_exact)) => {
-                            exact &= part_exact;
-                            conjuncts.extend(conditions);
-                        }
-                        None => exact = false,
-                    }
-                }
-                if column.multi {
-                    conjuncts.truncate(1);
-                }
-                if conjuncts.is_empty() {
-                    return None;
-                }
-                disjuncts.push(conjuncts);
-            }
-            Some((vec![RangeExpr::Or(disjuncts)], exact))
+    }
+
+    /// Returns whether the executor can locate `value` among the values of a column in this form.
+    fn accepts(self, value: &Expr, call: &Call, column: &KeyColumn) -> bool {
+        match self {
+            KeyForm::Value => is_comparable(value, call, column),
+            KeyForm::Double | KeyForm::RoundedDouble => value.field_type().family() == Family::Double,
+            KeyForm::Text | KeyForm::AmbiguousText | KeyForm::Bytes => value.field_type().is_string(),
         }
-        _ => None,
     }
 }
 
@@ -298,16 +481,15 @@ fn flip(op: RangeOp) -> RangeOp {
     }
 }
 
-/// Returns `None` if `value` cannot bound a range of the column, and `Some(true)` if the range is equivalent
-/// to the comparison.
-fn check_bound(value: &Expr, call: &Call, column: &KeyColumn) -> Option<bool> {
-    if !value.is_constant() {
-        return None;
+/// Returns the inequality that is true exactly when `op` is false.
+fn negate(op: RangeOp) -> Option<RangeOp> {
+    match op {
+        RangeOp::Lt => Some(RangeOp::Ge),
+        RangeOp::Le => Some(RangeOp::Gt),
+        RangeOp::Gt => Some(RangeOp::Le),
+        RangeOp::Ge => Some(RangeOp::Lt),
+        RangeOp::Eq | RangeOp::NullEq => None,
     }
-    if matches!(value, Expr::Literal { value: Datum::Null, .. }) {
-        return Some(true);
-    }
-    is_comparable(value, call, column).then_some(true)
 }
 
 /// Returns the other side of an equality with a key column, if its values can be looked up in the key.
@@ -325,13 +507,9 @@ pub fn lookup_value<'e>(condition: &'e Expr, column: &KeyColumn) -> Option<&'e E
 
 /// Returns whether `value` is compared with the column in the column's key order.
 fn is_comparable(value: &Expr, call: &Call, column: &KeyColumn) -> bool {
-    // YEAR and BIT have their own conversions.
-    if matches!(column.ty.tp, MysqlType::Year | MysqlType::Bit) {
-        return false;
-    }
     match (column.ty.family(), value.field_type().family()) {
         (Family::Int | Family::Decimal, Family::Int | Family::Decimal) => true,
-        (Family::Double, Family::Double) => true,
+        (Family::Int | Family::Enum, Family::Int | Family::Enum) | (Family::Double, Family::Double) => true,
         (Family::String, Family::String) => call.collation == column.ty.collation,
         (Family::Time, Family::Time) | (Family::Duration, Family::Duration) => true,
         _ => false,
@@ -407,6 +585,29 @@ mod tests {
         let key_match = match_key(&int_key(), &[list(0, 100), list(1, 101)]);
         assert_eq!((key_match.lists, key_match.exact, key_match.used), (1, vec![0], vec![0]));
         assert_eq!(match_key(&int_key(), &[list(0, 20_000)]).lists, 1);
+    }
+
+    #[test]
+    fn row_list_is_matched_branch_by_branch() {
+        let row = |a, b| {
+            call(
+                "and",
+                vec![call("=", vec![column(0), Expr::int(a)]), call("=", vec![column(1), Expr::int(b)])],
+            )
+        };
+        let key_match = match_key(&int_key(), &[call("or", vec![row(1, 2), row(3, 4)])]);
+        let lengths: Vec<usize> = key_match.conditions.alternatives.iter().map(Vec::len).collect();
+        assert_eq!((lengths, key_match.exact), (vec![2, 2], Vec::new()));
+    }
+
+    #[test]
+    fn negated_conjunction_needs_the_column_in_every_part() {
+        let above = |id| call(">", vec![column(id), Expr::int(5)]);
+        let negated = |operator| [call("not", vec![call(operator, vec![above(0), above(2)])])];
+        assert!(match_key(&int_key(), &negated("and")).conditions.is_full());
+        let key_match = match_key(&int_key(), &negated("or"));
+        assert!(matches!(key_match.conditions.columns[0][..], [RangeExpr::Cmp { op: RangeOp::Le, .. }]));
+        assert!(key_match.exact.is_empty());
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use rutile_expr::Expr;
 
 use super::dml::{InsertSource, InsertValue};
-use super::logical::{CteRows, JoinKind, LimitClause, SortKey};
+use super::logical::{CteRows, JoinKind, LimitClause, LockClause, LockWaitPolicy, SortKey};
 use super::physical::{AggregatePhase, PhysicalNode, PhysicalPlan, PointKey, TableAccess};
 use super::range::{AccessConditions, RangeExpr, RangeOp};
 use super::{ApplyKind, Plan, PlanBody, SubqueryKind};
@@ -125,7 +125,10 @@ impl ExplainBuilder<'_> {
     fn node(&mut self, plan: &PhysicalPlan) -> ExplainNode {
         self.serial += 1;
         let (serial, task) = (self.serial, self.task);
-        let (name, mut object, info) = operator_info(plan);
+        let (name, mut object, mut info) = operator_info(plan);
+        if let Some(lock) = plan.access().and_then(|access| access.lock) {
+            info = join_non_empty([info, lock_text(lock)]);
+        }
         if let Some(partitions) = plan.access().and_then(self.partitions) {
             let _ = write!(object, ", partition:{partitions}");
         }
@@ -294,6 +297,20 @@ fn object(access: &TableAccess, index: Option<&IndexInfo>) -> String {
     }
 }
 
+fn lock_text(lock: LockClause) -> String {
+    let mode = match (lock.exclusive, lock.source) {
+        (true, _) => "exclusive",
+        (false, true) => "shared source",
+        (false, false) => "shared",
+    };
+    let wait = match lock.wait {
+        LockWaitPolicy::Default => "",
+        LockWaitPolicy::NoWait => " nowait",
+        LockWaitPolicy::SkipLocked => " skip locked",
+    };
+    format!("lock:{mode}{wait}")
+}
+
 fn join_non_empty<const N: usize>(parts: [String; N]) -> String {
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(", ")
 }
@@ -323,11 +340,16 @@ fn ranges(conditions: &AccessConditions, _index: Option<&IndexInfo>) -> String {
     if conditions.keys.is_some() {
         return "range:[in(outer keys)]".to_owned();
     }
-    let columns = conditions
-        .columns
-        .iter()
-        .map(|conjuncts| conjuncts.iter().map(range).collect::<Vec<_>>().join(" and "));
-    format!("range:[{}]", columns.collect::<Vec<_>>().join("; "))
+    let format_columns = |columns: &Vec<Vec<RangeExpr>>| {
+        let columns =
+            columns.iter().map(|conjuncts| conjuncts.iter().map(range).collect::<Vec<_>>().join(" and "));
+        format!("[{}]", columns.collect::<Vec<_>>().join("; "))
+    };
+    let branches = match conditions.alternatives.as_slice() {
+        [] => std::slice::from_ref(&conditions.columns),
+        alternatives => alternatives,
+    };
+    format!("range:{}", branches.iter().map(format_columns).collect::<Vec<_>>().join(" or "))
 }
 
 fn range(condition: &RangeExpr) -> String {
@@ -344,6 +366,7 @@ fn range(condition: &RangeExpr) -> String {
             format!("{op}{value}")
         }
         RangeExpr::In(list) => format!("in({})", exprs(list)),
+        RangeExpr::NotIn(list) => format!("not in({})", exprs(list)),
         RangeExpr::IsNull => "is null".into(),
         RangeExpr::IsNotNull => "is not null".into(),
         RangeExpr::Like { pattern, .. } => format!("like {pattern}"),

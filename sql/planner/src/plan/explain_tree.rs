@@ -529,7 +529,8 @@ impl TreeBuilder<'_> {
             step.operation.push_str(reverse);
             return step;
         }
-        let names = key_names(&access.table, index);
+        let mut names = key_names(&access.table, index);
+        names.extend(index.into_iter().flat_map(|_| key_names(&access.table, None)));
         let is_point = |conditions: &Vec<RangeExpr>| match &conditions[..] {
             [RangeExpr::Cmp { op: RangeOp::Eq | RangeOp::NullEq, .. }] => true,
             [RangeExpr::In(keys)] => keys.is_empty() && !self.keys.is_empty(),
@@ -573,6 +574,9 @@ impl TreeBuilder<'_> {
                             .collect::<Vec<_>>()
                             .join(") OR ("),
                     );
+                }
+                RangeExpr::NotIn(keys) => {
+                    parts.extend(keys.iter().map(|key| format!("{name} <> {}", value(key))))
                 }
                 RangeExpr::IsNull => parts.push(format!("{name} = NULL")),
                 RangeExpr::IsNotNull => low = Some("NULL < ".to_owned()),

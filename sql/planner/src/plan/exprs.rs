@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use rutile_expr::checkpoint::checkpoint;
 use rutile_expr::{Call, Expr, Volatility};
 
-use super::logical::{CteRows, LogicalCteRead, LogicalPlan, LogicalRecursion};
+use super::logical::{CteRows, LockClause, LogicalCteRead, LogicalPlan, LogicalRecursion};
 use super::schema::{ColumnId, OutputColumn, Schema};
 
 /// Returns whether two expressions compute the same value. Columns are compared by id only.
@@ -222,6 +222,19 @@ pub fn any_expr(plan: &LogicalPlan, test: &dyn Fn(&Expr) -> bool) -> bool {
     let mut found = false;
     for_each_expr(plan, &mut |expr| found = found || test(expr));
     found || children(plan).into_iter().any(|child| any_expr(child, test))
+}
+
+/// Returns whether a plan has a scan whose lock satisfies `test`.
+pub fn any_lock(plan: &LogicalPlan, test: fn(LockClause) -> bool) -> bool {
+    match plan {
+        LogicalPlan::Scan(scan) => scan.lock.is_some_and(test),
+        _ => children(plan).into_iter().any(|child| any_lock(child, test)),
+    }
+}
+
+/// Returns whether a plan has a locking read.
+pub fn locks_rows(plan: &LogicalPlan) -> bool {
+    any_lock(plan, |_| true)
 }
 
 /// Returns whether an expression's value may differ between evaluations for the same row. `LAST_INSERT_ID()`

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rutile_expr::types::{Collation, FieldType};
-use rutile_expr::{Expr, agg, window};
+use rutile_expr::{EvalContext, Expr, agg, window};
 
 use super::physical::PartitionPruning;
 use super::schema::{ColumnId, OutputColumn, Schema, SchemaRef};
@@ -186,6 +186,8 @@ pub struct LogicalScan {
     pub join_method: Option<JoinMethod>,
     /// The table's statistics.
     pub stats: Arc<TableStats>,
+    /// The context in which estimates evaluate constants such as `NOW()`.
+    pub eval: Arc<EvalContext>,
     /// Index of the table's entry in `Plan::uses`.
     pub reference: usize,
 }
@@ -209,7 +211,7 @@ impl LogicalScan {
 
     /// Estimates the fraction of rows that pass `filters`, which may reference only the scan's columns.
     pub fn selectivity(&self, filters: &[Expr]) -> f64 {
-        selectivity::estimate(&self.stats, &self.table, &|id| self.offset_of(id), filters)
+        selectivity::estimate(&self.stats, &self.table, &|id| self.offset_of(id), filters, &self.eval)
     }
 
     /// Estimates the number of rows that pass the scan's filters; at least 1.
@@ -379,10 +381,22 @@ pub struct LimitClause {
     pub counts_skipped: bool,
 }
 
+/// Assumed value of a parameter in `LIMIT`.
+const LIMIT_PARAMETER_ESTIMATE: f64 = 10.0;
+
 impl LimitClause {
     /// `LIMIT count`
     pub fn first(count: Expr) -> LimitClause {
         LimitClause { count: Some(count), ..LimitClause::default() }
+    }
+
+    /// Estimates the number of input rows that the limit consumes, or returns `None` if it has no count.
+    pub fn rows_consumed(&self) -> Option<f64> {
+        let number = |expr: &Expr| match expr {
+            Expr::Literal { value, .. } => value.as_u64().unwrap_or(u64::MAX) as f64,
+            _ => LIMIT_PARAMETER_ESTIMATE,
+        };
+        Some(number(self.count.as_ref()?) + self.offset.as_ref().map_or(0.0, number))
     }
 }
 

@@ -259,7 +259,7 @@ pub struct LoopJoin {
 pub const INDEX_JOIN_OUTER_ROWS_MAX: usize = 4096;
 
 /// An index nested loop join, which looks up the outer rows' keys in batches. The output is as for
-/// [`HashJoin`], with the outer side on the left.
+/// [`HashJoin`], with the outer side on the left. Except in a left join, it has the order of the outer rows.
 #[derive(Debug, Clone)]
 pub struct IndexJoin {
     /// Inner, left, semi or anti.
@@ -378,6 +378,7 @@ impl PhysicalPlan {
                 | PhysicalNode::Union { .. }
                 | PhysicalNode::JsonTable(_)
                 | PhysicalNode::Recursion(_)
+                | PhysicalNode::Apply(PhysicalApply { kind: super::ApplyKind::Rows { .. }, .. })
         );
         joins || self.inputs().into_iter().any(PhysicalPlan::may_repeat_rows)
     }

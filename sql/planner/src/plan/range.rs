@@ -4,11 +4,15 @@
 use rutile_expr::Expr;
 use rutile_expr::types::Datum;
 
-/// Conditions on the leading columns of a key. All columns before the last are fixed to points.
+/// Conditions on the leading columns of a key. All columns before the last are fixed to points. The key of a
+/// non-unique index continues with the columns of the handle.
 #[derive(Debug, Clone, Default)]
 pub struct AccessConditions {
     /// `columns[i]` are the conditions (ANDed) on the i-th key column.
     pub columns: Vec<Vec<RangeExpr>>,
+    /// The branches of a disjunction over several key columns, each in the form of `columns`. If there are
+    /// any, only the keys that also satisfy one of them are scanned.
+    pub alternatives: Vec<Vec<Vec<RangeExpr>>>,
     /// Explicit values of the leading columns, used instead of `columns`. An index join fills them in for
     /// each batch.
     pub keys: Option<Vec<Vec<Datum>>>,
@@ -22,6 +26,8 @@ pub enum RangeExpr {
         value: Expr,
     },
     In(Vec<Expr>),
+    /// `NOT IN`, or `<>` for a single value.
+    NotIn(Vec<Expr>),
     IsNull,
     IsNotNull,
     /// `LIKE` with a constant pattern: its literal prefix gives the range.

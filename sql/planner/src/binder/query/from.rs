@@ -235,6 +235,7 @@ impl Binder<'_> {
             limit: None,
             join_method: None,
             stats: self.ctx.statement.table_statistics(table),
+            eval: Arc::clone(&self.ctx.statement.eval),
             reference: self.uses.add(db, table),
         }
     }

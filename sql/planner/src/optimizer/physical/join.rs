@@ -2,7 +2,7 @@
 
 use rutile_expr::Expr;
 
-use super::{RequiredProperties, node, plan_unordered, resolve_all, resolve_columns};
+use super::{RequiredProperties, node, plan_outer, plan_unordered, resolve_all, resolve_columns};
 use crate::optimizer::access_path::AccessPath;
 use crate::optimizer::cardinality::Estimates;
 use crate::optimizer::index_join::{self, IndexJoinChoice, LOOKUP_ROWS_MAX};
@@ -16,24 +16,30 @@ use rutile_error::{Error, Result};
 /// filter not selective.
 const HASHED_ROWS_MAX: f64 = 1e6;
 
+/// Plans a join. Also returns whether its output has the required order.
 pub(super) fn join_node<'p>(
     join: &'p LogicalJoin,
+    required: &RequiredProperties,
     rows: f64,
     estimates: &Estimates<'p>,
-) -> Result<PhysicalPlan> {
+) -> Result<(PhysicalPlan, bool)> {
     let mark = match join.kind {
         JoinKind::Mark => join.schema.columns.last().cloned(),
         _ => None,
     };
-    let mut plan = pick_join(join, estimates)?;
+    let (mut plan, ordered) = pick_join(join, required, estimates)?;
     plan.rows = rows;
     if mark.is_some() {
         plan.schema = Schema::new(plan.schema.columns.iter().cloned().chain(mark).collect());
     }
-    Ok(plan)
+    Ok((plan, ordered))
 }
 
-fn pick_join<'p>(join: &'p LogicalJoin, estimates: &Estimates<'p>) -> Result<PhysicalPlan> {
+fn pick_join<'p>(
+    join: &'p LogicalJoin,
+    required: &RequiredProperties,
+    estimates: &Estimates<'p>,
+) -> Result<(PhysicalPlan, bool)> {
     let LogicalJoin { kind, left, right, filter, straight, .. } = join;
     let forwards = index_join::choose(*kind, left, right, filter, estimates);
     // An inner join can be swapped to look up in the left table.
@@ -52,11 +58,14 @@ fn pick_join<'p>(join: &'p LogicalJoin, estimates: &Estimates<'p>) -> Result<Phy
     let has_hash_key =
         filter.iter().any(|part| matches!(hash_key(part, outer.schema(), inner.schema()), Some((false, _))));
     if let Some(choice) = best.filter(|choice| has_hash_key && (choice.hinted || choice.saved > 0.0)) {
-        let (inner, outer) =
-            (plan_lookup_side(inner, choice.lookup.path, estimates)?, plan_unordered(outer, estimates)?);
-        return index_join(*kind, outer, inner, &choice.lookup.keys, filter);
+        let inner = plan_lookup_side(inner, choice.lookup.path, estimates)?;
+        let (outer, ordered) = match *kind == JoinKind::Left && !required.order.is_empty() {
+            true => (plan_unordered(outer, estimates)?, false),
+            false => plan_outer(outer, required, estimates)?,
+        };
+        return Ok((index_join(*kind, outer, inner, &choice.lookup.keys, filter)?, ordered));
     }
-    hash_or_loop(join, estimates)
+    Ok((hash_or_loop(join, estimates)?, false))
 }
 
 /// Plans the inner side of a join for lookups through `path`.

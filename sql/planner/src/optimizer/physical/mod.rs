@@ -12,7 +12,7 @@ use super::access_path::{self, AccessPath, TABLE_ROWS_GUESS};
 use super::cardinality::Estimates;
 use super::key_order;
 use crate::plan::ApplyKind;
-use crate::plan::exprs::same_expr;
+use crate::plan::exprs::{locks_rows, same_expr};
 use crate::plan::logical::{
     BoundAggregateCall, LimitClause, LogicalAggregate, LogicalApply, LogicalCteRead, LogicalJsonTable,
     LogicalPlan, LogicalRecursion, LogicalScan, LogicalWindow, SortKey,
@@ -45,8 +45,9 @@ fn plan_unordered<'p>(logical: &'p LogicalPlan, estimates: &Estimates<'p>) -> Re
 struct RequiredProperties {
     order: Vec<SortKey>,
     limit: Option<LimitClause>,
-    /// Whether only a few rows are needed, although their number is not known yet.
-    expects_few_rows: bool,
+    /// For a plan with locking reads: the number of rows after which a limit above stops reading. Unlike
+    /// `limit`, it passes through filters and joins, as every row that is read beyond it would be locked.
+    rows_wanted: Option<f64>,
     /// The access path for the single table below, if it is already chosen.
     path: Option<AccessPath>,
 }
@@ -56,6 +57,27 @@ impl RequiredProperties {
     fn without_order_and_limit(&self) -> RequiredProperties {
         RequiredProperties { path: self.path.clone(), ..RequiredProperties::default() }
     }
+
+    /// Returns the properties for the outer input of a nested loop that keeps the order of its rows.
+    fn for_outer_input(&self, outer: &LogicalPlan) -> RequiredProperties {
+        let is_outer = |key: &SortKey| key.expr.columns().iter().all(|id| outer.schema().contains(*id));
+        match self.rows_wanted.is_some() && self.order.iter().all(is_outer) {
+            true => RequiredProperties { limit: None, path: None, ..self.clone() },
+            false => RequiredProperties::default(),
+        }
+    }
+}
+
+/// Plans the outer input of a nested loop that keeps the order of its rows. Also returns whether they have the
+/// order that is `required` of the loop.
+fn plan_outer<'p>(
+    outer: &'p LogicalPlan,
+    required: &RequiredProperties,
+    estimates: &Estimates<'p>,
+) -> Result<(PhysicalPlan, bool)> {
+    let required = required.for_outer_input(outer);
+    let (plan, ordered) = node(outer, &required, estimates)?;
+    Ok((plan, ordered && !required.order.is_empty()))
 }
 
 /// Plans a node. Also returns whether its output has the required order.
@@ -76,14 +98,12 @@ fn node<'p>(
             return Ok((project(input, exprs, schema.clone())?, ordered));
         }
         LogicalPlan::Limit { input, limit } => return plan_limit(input, limit, required, estimates),
-        LogicalPlan::Sort { input, keys } => {
-            plan_sort(input, keys, None, required.expects_few_rows, estimates)?
-        }
+        LogicalPlan::Sort { input, keys } => plan_sort(input, keys, None, required.rows_wanted, estimates)?,
         LogicalPlan::Values { rows, schema } => {
             let (count, rows) = (rows.len() as f64, rows.clone());
             PhysicalPlan { node: PhysicalNode::Values { rows }, schema: schema.clone(), rows: count }
         }
-        LogicalPlan::Join(join) => join_node(join, estimates.rows(logical), estimates)?,
+        LogicalPlan::Join(join) => return join_node(join, required, estimates.rows(logical), estimates),
         LogicalPlan::Aggregate(aggregate) => {
             let input = node(&aggregate.input, &required.without_order_and_limit(), estimates)?.0;
             aggregate_node(aggregate, input, required, estimates.rows(logical))?
@@ -97,7 +117,7 @@ fn node<'p>(
             let rows = inputs.iter().map(|input| input.rows).sum();
             PhysicalPlan { node: PhysicalNode::Union { inputs }, schema: schema.clone(), rows }
         }
-        LogicalPlan::Apply(apply) => apply_node(apply, estimates.rows(logical), estimates)?,
+        LogicalPlan::Apply(apply) => return apply_node(apply, required, estimates.rows(logical), estimates),
         LogicalPlan::JsonTable(LogicalJsonTable { input, document, table, optional, schema }) => {
             let (input, rows) = (
                 Box::new(node(input, &required.without_order_and_limit(), estimates)?.0),
@@ -192,13 +212,15 @@ fn plan_limit<'p>(
     required: &RequiredProperties,
     estimates: &Estimates<'p>,
 ) -> Result<(PhysicalPlan, bool)> {
+    let rows_wanted = limit.rows_consumed().filter(|_| locks_rows(input));
     if let LogicalPlan::Sort { input, keys } = input {
-        return Ok((plan_sort(input, keys, Some(limit), false, estimates)?, false));
+        return Ok((plan_sort(input, keys, Some(limit), rows_wanted, estimates)?, false));
     }
     let child_required = RequiredProperties {
         order: required.order.clone(),
         limit: Some(limit.clone()),
-        ..RequiredProperties::default()
+        rows_wanted,
+        path: None,
     };
     let (input, ordered) = node(input, &child_required, estimates)?;
     if matches!(input.node, PhysicalNode::PointGet(_)) && limit.offset.is_none() && keeps_first_row(limit) {
@@ -227,7 +249,7 @@ fn plan_sort<'p>(
     input: &'p LogicalPlan,
     keys: &[SortKey],
     limit: Option<&LimitClause>,
-    expects_few_rows: bool,
+    rows_wanted: Option<f64>,
     estimates: &Estimates<'p>,
 ) -> Result<PhysicalPlan> {
     let order = resolve_order(input, keys);
@@ -235,7 +257,7 @@ fn plan_sort<'p>(
     // If the order cannot be passed down, all input rows are needed.
     let child_required = match order.is_empty() {
         true => RequiredProperties::default(),
-        false => RequiredProperties { order, limit: limit.clone(), expects_few_rows, path: None },
+        false => RequiredProperties { order, limit: limit.clone(), rows_wanted, path: None },
     };
     let (input, ordered) = node(input, &child_required, estimates)?;
     if ordered {
@@ -265,7 +287,7 @@ fn window_node<'p>(
         && required.order.iter().zip(&order).all(|(a, b)| a.desc == b.desc && same_expr(&a.expr, &b.expr));
     let input = match order.is_empty() {
         true => plan_unordered(&window.input, estimates)?,
-        false => plan_sort(&window.input, &order, None, false, estimates)?,
+        false => plan_sort(&window.input, &order, None, None, estimates)?,
     };
     let mut calls = window.calls.clone();
     for expr in calls.iter_mut().flat_map(|call| call.function.exprs_mut()) {
@@ -334,8 +356,15 @@ fn aggregate_node(
     Ok(PhysicalPlan { node: PhysicalNode::Aggregate(node), schema: aggregate.schema.clone(), rows })
 }
 
-fn apply_node<'p>(apply: &'p LogicalApply, rows: f64, estimates: &Estimates<'p>) -> Result<PhysicalPlan> {
-    let (outer, inner) = (plan_unordered(&apply.outer, estimates)?, plan_unordered(&apply.inner, estimates)?);
+/// Plans an Apply. Also returns whether its output has the required order.
+fn apply_node<'p>(
+    apply: &'p LogicalApply,
+    required: &RequiredProperties,
+    rows: f64,
+    estimates: &Estimates<'p>,
+) -> Result<(PhysicalPlan, bool)> {
+    let (outer, ordered) = plan_outer(&apply.outer, required, estimates)?;
+    let inner = plan_unordered(&apply.inner, estimates)?;
     let mut bindings = Vec::with_capacity(apply.bindings.len());
     for (id, slot) in &apply.bindings {
         let position = outer
@@ -356,7 +385,7 @@ fn apply_node<'p>(apply: &'p LogicalApply, rows: f64, estimates: &Estimates<'p>)
         kind: apply.kind,
         bindings,
     });
-    Ok(PhysicalPlan { node, schema: Schema::new(columns), rows })
+    Ok((PhysicalPlan { node, schema: Schema::new(columns), rows }, ordered))
 }
 
 fn plan_scan(scan: &LogicalScan, required: &RequiredProperties) -> Result<(PhysicalPlan, bool)> {
@@ -370,7 +399,16 @@ fn plan_scan(scan: &LogicalScan, required: &RequiredProperties) -> Result<(Physi
         let node = PhysicalNode::MemTable(MemTable { access, filter });
         return Ok((PhysicalPlan { node, schema, rows: TABLE_ROWS_GUESS }, false));
     }
-    if let Some((mut keys, exact)) = access_path::point_keys(scan) {
+    let limit = required.limit.as_ref().or(scan.limit.as_ref());
+    let wanted = required.rows_wanted.or_else(|| limit.and_then(LimitClause::rows_consumed));
+    // A batch point get locks all its keys, in ascending order.
+    let needs_range_scan = |keys: usize| {
+        let stops_early = wanted.is_some_and(|rows| rows < keys as f64);
+        scan.lock.is_some() && keys > 1 && (stops_early || required.order.first().is_some_and(|key| key.desc))
+    };
+    if let Some((mut keys, exact)) =
+        access_path::point_keys(scan).filter(|(keys, _)| !needs_range_scan(keys.len()))
+    {
         let filter = resolve_all(residual_filters(&scan.filters, &exact), &schema)?;
         let rows = keys.len() as f64;
         if keys.len() == 1 {
@@ -387,8 +425,7 @@ fn plan_scan(scan: &LogicalScan, required: &RequiredProperties) -> Result<(Physi
         let node = PhysicalNode::BatchPointGet(BatchPointGet { access, keys, filter });
         return Ok((PhysicalPlan { node, schema, rows }, false));
     }
-    let limited = required.limit.is_some() || required.expects_few_rows || scan.limit.is_some();
-    let path = access_path::choose(scan, &required.order, limited);
+    let path = access_path::choose(scan, &required.order, wanted);
     plan_reader(scan, access, path, required)
 }
 

@@ -18,9 +18,9 @@ use rutile_expr::{EvalContext, Expr, registry};
 use super::pull_up::{groupable_key, hashable_key, pull_up};
 use super::push_down::{apply_schema, join_schema, push_down};
 use crate::optimizer::cardinality::{Estimates, equated_columns};
-use crate::optimizer::physical;
+use crate::optimizer::{locking, physical};
 use crate::plan::exprs::{
-    bind_outer, children, children_mut, for_each_expr, free_columns, is_volatile, replace,
+    bind_outer, children, children_mut, for_each_expr, free_columns, is_volatile, locks_rows, replace,
 };
 use crate::plan::logical::{
     JoinKind, LimitClause, LogicalAggregate, LogicalApply, LogicalJoin, LogicalJsonTable, LogicalPlan,
@@ -210,6 +210,14 @@ impl Decorrelate<'_> {
     /// Returns whether running the subquery per outer row is cheaper than scanning its tables.
     fn is_apply_cheaper(&self, apply: &LogicalApply) -> bool {
         let outer = push_down(self.parameterized(&apply.outer), self.eval);
+        if locks_rows(&apply.inner) {
+            // A join can still become an Apply in `locking::joins`, but could not stop at the first row of MIN
+            // or MAX.
+            return locking::joins::probes_few_rows(
+                &outer,
+                &push_down(self.parameterized(&apply.inner), self.eval),
+            );
+        }
         if Estimates::default().rows(&outer) > APPLY_OUTER_ROWS_MAX && reads_one_table(&apply.inner) {
             // An index join batches the lookups.
             return false;

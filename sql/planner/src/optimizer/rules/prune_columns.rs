@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use rutile_expr::Expr;
 
 use crate::optimizer::rules::push_down::{apply_schema, join_schema};
+use crate::plan::ApplyKind;
 use crate::plan::exprs::substitute_column;
 use crate::plan::logical::{JoinKind, LogicalAggregate, LogicalPlan, LogicalScan};
 use crate::plan::schema::{ColumnId, Schema};
@@ -105,7 +106,10 @@ fn prune_node(plan: LogicalPlan, needed: &ColumnSet) -> LogicalPlan {
             child_needed.extend(apply.bindings.iter().map(|(id, _)| *id));
             let output = apply.schema.columns.last().cloned();
             apply.outer = Box::new(prune_node(*apply.outer, &child_needed));
-            apply.inner = Box::new(prune(*apply.inner));
+            apply.inner = Box::new(match apply.kind {
+                ApplyKind::Rows { .. } => prune_node(*apply.inner, needed),
+                ApplyKind::Value(_) => prune(*apply.inner),
+            });
             apply.schema = apply_schema(&apply, output);
             LogicalPlan::Apply(apply)
         }

@@ -38,11 +38,7 @@ pub fn for_table(
     eval: &EvalContext,
 ) -> Result<VecDeque<KeyRange>> {
     let table = &access.table;
-    let parts: Vec<RangeColumn<'_>> = match (&table.handle, table.primary()) {
-        (HandleKind::Int { offset }, _) => vec![RangeColumn { ty: &table.columns[*offset].ty, info: None }],
-        (HandleKind::Common, Some(primary)) => index_parts(table, primary),
-        _ => Vec::new(),
-    };
+    let parts = handle_parts(table);
     let first = match table.handle {
         HandleKind::Int { offset } => Some(offset),
         _ => parts.first().and_then(|part| part.info).map(|info| info.offset),
@@ -65,7 +61,10 @@ pub fn for_index(
     eval: &EvalContext,
 ) -> Result<VecDeque<KeyRange>> {
     let table = &access.table;
-    let (prefix, parts) = (index_prefix(table, index), index_parts(table, index));
+    let (prefix, mut parts) = (index_prefix(table, index), index_parts(table, index));
+    if !index.unique {
+        parts.extend(handle_parts(table));
+    }
     let prefix_len = prefix.len();
     let ranges = ranges(prefix, &parts, conditions, eval)?;
     let first = index.columns.first().filter(|part| part.prefix.is_none() && !part.multi);
@@ -131,7 +130,7 @@ pub fn for_types(
     conditions.truncate(leading);
     let parts: Vec<RangeColumn<'_>> =
         types.iter().map(|ty| RangeColumn { ty, info: Some(&PLAIN_KEY_PART) }).collect();
-    let conditions = AccessConditions { columns: conditions, keys: None };
+    let conditions = AccessConditions { columns: conditions, ..AccessConditions::default() };
     ranges(Vec::new(), &parts, &conditions, eval)
 }
 
@@ -173,21 +172,23 @@ pub fn points(ty: &FieldType, conditions: &[RangeExpr], eval: &EvalContext) -> R
 
 /// Returns the values that one condition allows, if it lists them.
 fn listed_values(condition: &RangeExpr, ty: &FieldType, eval: &EvalContext) -> Result<Option<Vec<Datum>>> {
-    let eval_point =
-        |value: &Expr| -> Result<Option<Datum>> { Ok(point_value(value.eval_scalar(eval)?, ty)) };
-    Ok(match condition {
-        RangeExpr::Cmp { op: RangeOp::Eq, value } => Some(eval_point(value)?.into_iter().collect()),
-        RangeExpr::Cmp { op: RangeOp::NullEq, value } => match value.eval_scalar(eval)? {
-            Datum::Null => Some(vec![Datum::Null]),
-            value => Some(point_value(value, ty).into_iter().collect()),
-        },
-        RangeExpr::In(list) => {
-            let mut values = Vec::with_capacity(list.len());
-            for value in list {
-                values.extend(eval_point(value)?);
+    let listed = |list: &[Expr], null_matches: bool| -> Result<Option<Vec<Datum>>> {
+        let mut values = Vec::with_capacity(list.len());
+        for value in list {
+            match locate_value(value.eval_scalar(eval)?, ty) {
+                ValuePosition::Null if null_matches => values.push(Datum::Null),
+                ValuePosition::Exact(value) => values.push(value),
+                ValuePosition::Span(..) => return Ok(None),
+                _ => {}
             }
-            Some(values)
         }
+        Ok(Some(values))
+    };
+    Ok(match condition {
+        RangeExpr::Cmp { op: op @ (RangeOp::Eq | RangeOp::NullEq), value } => {
+            listed(std::slice::from_ref(value), *op == RangeOp::NullEq)?
+        }
+        RangeExpr::In(list) => listed(list, false)?,
         RangeExpr::IsNull => Some(vec![Datum::Null]),
         RangeExpr::Or(alternatives) => {
             let mut union = Vec::new();
@@ -199,7 +200,7 @@ fn listed_values(condition: &RangeExpr, ty: &FieldType, eval: &EvalContext) -> R
             }
             Some(union)
         }
-        RangeExpr::Cmp { .. } | RangeExpr::IsNotNull | RangeExpr::Like { .. } => None,
+        RangeExpr::Cmp { .. } | RangeExpr::NotIn(_) | RangeExpr::IsNotNull | RangeExpr::Like { .. } => None,
     })
 }
 
@@ -226,6 +227,14 @@ fn enumerate_integers(intervals: &[Interval], ty: &FieldType) -> Option<Vec<Datu
 struct RangeColumn<'a> {
     ty: &'a FieldType,
     info: Option<&'a IndexColumnInfo>,
+}
+
+fn handle_parts(table: &TableInfo) -> Vec<RangeColumn<'_>> {
+    match (&table.handle, table.primary()) {
+        (HandleKind::Int { offset }, _) => vec![RangeColumn { ty: &table.columns[*offset].ty, info: None }],
+        (HandleKind::Common, Some(primary)) => index_parts(table, primary),
+        _ => Vec::new(),
+    }
 }
 
 fn index_parts<'a>(table: &'a TableInfo, index: &'a IndexInfo) -> Vec<RangeColumn<'a>> {
@@ -304,11 +313,31 @@ fn ranges(
     if let Some(keys) = &conditions.keys {
         return prefix_ranges(&prefix, parts, keys);
     }
+    let mut union = Vec::with_capacity(conditions.alternatives.len());
+    for columns in &conditions.alternatives {
+        union.extend(key_intervals(prefix.clone(), parts, columns, eval)?);
+    }
+    let mut intervals = key_intervals(prefix, parts, &conditions.columns, eval)?;
+    if !conditions.alternatives.is_empty() {
+        intervals = intersect(&intervals, &merge_intervals(union));
+    }
+    let ranges = intervals.into_iter().map(|interval| KeyRange::new(key(interval.low), key(interval.high)));
+    // No key lies between two adjacent integers.
+    Ok(ranges.filter(|range| range.end.is_empty() || range.start < range.end).collect())
+}
+
+/// Returns the sorted, disjoint intervals of keys that start with `prefix` and satisfy the conditions on their
+/// leading `columns`.
+fn key_intervals(
+    prefix: Vec<u8>,
+    parts: &[RangeColumn<'_>],
+    columns: &[Vec<RangeExpr>],
+    eval: &EvalContext,
+) -> Result<Vec<Interval>> {
     let mut prefixes = vec![prefix];
-    let mut bounds: Vec<(Edge, Edge)> = Vec::new();
-    let last = conditions.columns.len().min(parts.len());
+    let last = columns.len().min(parts.len());
     for (position, part) in parts.iter().enumerate().take(last) {
-        let mut intervals = part.intersect_conditions(&conditions.columns[position], eval)?;
+        let mut intervals = part.intersect_conditions(&columns[position], eval)?;
         if part.info.is_some_and(|info| info.desc) {
             let invert = |interval: Interval| Interval {
                 low: interval.high.inverted(),
@@ -327,15 +356,19 @@ fn ranges(
             prefixes = prefixes.iter().flat_map(extend).collect();
             continue;
         }
+        let mut bounds = Vec::with_capacity(prefixes.len() * intervals.len());
         for prefix in &prefixes {
             let prefixed =
                 |edge: &Edge| Edge { bytes: [prefix.as_slice(), &edge.bytes].concat(), after: edge.after };
-            bounds
-                .extend(intervals.iter().map(|interval| (prefixed(&interval.low), prefixed(&interval.high))));
+            let prefixed = |interval: &Interval| Interval {
+                low: prefixed(&interval.low),
+                high: prefixed(&interval.high),
+            };
+            bounds.extend(intervals.iter().map(prefixed));
         }
-        return Ok(bounds.into_iter().map(|(low, high)| KeyRange::new(key(low), key(high))).collect());
+        return Ok(bounds);
     }
-    Ok(prefixes.iter().map(|prefix| KeyRange::prefix(prefix)).collect())
+    Ok(prefixes.into_iter().map(Interval::point).collect())
 }
 
 /// Returns the prefix ranges for explicit values of the leading columns.
@@ -420,14 +453,15 @@ impl RangeColumn<'_> {
 
     fn intervals(&self, condition: &RangeExpr, eval: &EvalContext) -> Result<Vec<Interval>> {
         match condition {
-            RangeExpr::Cmp { op, value } => self.comparison(*op, value, eval),
+            RangeExpr::Cmp { op, value } => self.comparison(*op, value.eval_scalar(eval)?),
             RangeExpr::In(list) => {
                 let mut intervals = Vec::with_capacity(list.len());
                 for value in list {
-                    intervals.extend(self.comparison(RangeOp::Eq, value, eval)?);
+                    intervals.extend(self.comparison(RangeOp::Eq, value.eval_scalar(eval)?)?);
                 }
                 Ok(merge_intervals(intervals))
             }
+            RangeExpr::NotIn(list) => self.not_in(list, eval),
             RangeExpr::IsNull => self.null(),
             RangeExpr::IsNotNull => Ok(vec![Interval { low: self.not_null()?, high: Edge::END }]),
             RangeExpr::Like { pattern, escape } => self.like(pattern, *escape, eval),
@@ -448,14 +482,36 @@ impl RangeColumn<'_> {
         }
     }
 
-    fn comparison(&self, op: RangeOp, value: &Expr, eval: &EvalContext) -> Result<Vec<Interval>> {
-        let position = locate_value(value.eval_scalar(eval)?, self.ty);
+    /// Returns the intervals between the listed values, or none if one of them is NULL.
+    fn not_in(&self, list: &[Expr], eval: &EvalContext) -> Result<Vec<Interval>> {
+        let mut excluded = Vec::with_capacity(list.len());
+        for value in list {
+            match value.eval_scalar(eval)? {
+                Datum::Null => return Ok(Vec::new()),
+                value => excluded.extend(self.comparison(RangeOp::Eq, value)?),
+            }
+        }
+        let (mut between, mut low) = (Vec::with_capacity(excluded.len() + 1), self.not_null()?);
+        for interval in merge_intervals(excluded) {
+            between.push(Interval { low: std::mem::replace(&mut low, interval.high), high: interval.low });
+        }
+        between.push(Interval { low, high: Edge::END });
+        Ok(merge_intervals(between))
+    }
+
+    fn comparison(&self, op: RangeOp, value: Datum) -> Result<Vec<Interval>> {
+        let position = locate_value(value, self.ty);
         let is_prefix = self.info.is_some_and(|info| info.prefix.is_some());
         let interval = match (position, op) {
             (ValuePosition::Null, RangeOp::NullEq) => return self.null(),
             (ValuePosition::Null, _) => return Ok(Vec::new()),
             (ValuePosition::Exact(v), RangeOp::Eq | RangeOp::NullEq) => Interval::point(self.encode(&v)?),
+            (ValuePosition::Span(first, last), RangeOp::Eq | RangeOp::NullEq) => {
+                Interval { low: Edge::before(self.encode(&first)?), high: Edge::after(self.encode(&last)?) }
+            }
             (_, RangeOp::Eq | RangeOp::NullEq) => return Ok(Vec::new()),
+            (ValuePosition::Span(v, _), RangeOp::Lt | RangeOp::Ge)
+            | (ValuePosition::Span(_, v), RangeOp::Le | RangeOp::Gt) => return self.comparison(op, v),
             // In a prefix index, values with the same prefix can lie on either side of the bound.
             (ValuePosition::Exact(v), RangeOp::Lt) if !is_prefix => {
                 Interval { low: self.not_null()?, high: Edge::before(self.encode(&v)?) }
@@ -617,6 +673,24 @@ mod tests {
         assert_eq!(int_edges(&[half(RangeOp::Gt)]), [(Some(3), None)]);
         assert_eq!(int_edges(&[half(RangeOp::Le)]), [(None, Some(3))]);
         assert_eq!(int_edges(&[half(RangeOp::Eq)]), []);
+    }
+
+    #[test]
+    fn negated_list_selects_the_gaps() {
+        let list = |last| [RangeExpr::NotIn(vec![Expr::int(5), Expr::int(2), last])];
+        assert_eq!(int_edges(&list(Expr::int(5))), [(None, Some(2)), (Some(3), Some(5)), (Some(6), None)]);
+        assert_eq!(int_edges(&list(Expr::null())), []);
+    }
+
+    #[test]
+    fn large_double_equals_several_integers() {
+        let equal = |value| {
+            let value = Expr::literal(Datum::Double(value), FieldType::double());
+            int_edges(&[RangeExpr::Cmp { op: RangeOp::Eq, value }])
+        };
+        assert_eq!(equal(7.0), [(Some(7), Some(8))]);
+        assert_eq!(equal(7.5), []);
+        assert_eq!(equal(9_007_199_254_740_992.0), [(Some(1 << 53), Some((1 << 53) + 2))]);
     }
 
     #[test]

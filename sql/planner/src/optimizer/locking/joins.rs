@@ -1,0 +1,576 @@
+//! Join planning for locking reads: builds MySQL's left-deep nested loops.
+//!
+//! A hash join reads, and so locks, both of its inputs completely. Here one input drives the join instead, and
+//! each of the others is read only where it can match: with an index join, or else with an Apply whose
+//! parameters give its ranges. Every input is tried as the driver, including the subquery of an `IN`, and the
+//! order that locks the fewest rows wins. The resulting joins are marked as straight, so that `join_order`
+//! leaves them alone.
+//!
+//! A join that takes only shared locks, on very many rows, is left to `join_order`.
+
+use rutile_expr::{EvalContext, Expr, registry};
+
+use super::path::{guessed_fraction, guessed_lookup_fraction, has_reliable_statistics};
+use crate::optimizer::access_path;
+use crate::optimizer::index_join::{base_scan, find_lookup, hinted_method};
+use crate::optimizer::join_graph::{JoinGraph, JoinNode, Mask, NODES_MAX, count_nodes, is_reorderable};
+use crate::optimizer::rules::pull_up::{groupable_key, hashable_key};
+use crate::optimizer::rules::push_down::{apply_schema, join_schema, push_down};
+use crate::plan::exprs::{
+    any_lock, bind_outer, children, children_mut, for_each_expr, locks_rows, replace, varies,
+};
+use crate::plan::logical::{
+    JoinKind, JoinMethod, LimitClause, LogicalApply, LogicalJoin, LogicalPlan, LogicalScan, SortKey,
+};
+use crate::plan::schema::{ColumnId, OutputColumn, Schema};
+use crate::plan::{ApplyKind, SubqueryKind};
+use rutile_catalog::statistics::model::{PSEUDO_ROWS, PSEUDO_ROWS_MIN};
+
+/// Cost of a row that is locked exclusively, relative to one with a shared lock.
+const EXCLUSIVE_COST: f64 = 2.0;
+/// Cost of a row that is read without a lock.
+const UNLOCKED_COST: f64 = 0.01;
+/// Factor on the cost of the driver. Of two orders that lock the same rows, it selects the one that starts
+/// with fewer, as MySQL does.
+const DRIVER_FACTOR: f64 = 1.1;
+/// Maximum fraction of a table that ranges or lookups are assumed to lock. A full scan also locks all gaps.
+const RANGES_FRACTION_MAX: f64 = 0.9;
+/// Minimum number of rows that a range of a non-unique key is assumed to hold.
+const RANGE_ROWS_MIN: f64 = 2.0;
+/// Number of rows read above which speed matters more than shared locks.
+const BULK_ROWS_MIN: f64 = 100_000.0;
+/// Maximum number of outer rows for which an Apply is preferred to an index join, which batches its requests
+/// but cannot stop at a first match.
+const FEW_ROWS_MAX: f64 = 200.0;
+/// Maximum number of outer rows for which an Apply is preferred to a scan.
+const APPLY_RUNS_MAX: f64 = 10_000.0;
+/// Maximum number of drivers that are tried.
+const DRIVERS_MAX: usize = 6;
+
+/// Plans all joins of a tree that contain locking reads. New parameter slots are allocated from `next_slot`.
+pub fn plan_joins(mut plan: LogicalPlan, eval: &EvalContext, next_slot: &mut usize) -> LogicalPlan {
+    if !locks_rows(&plan) {
+        return plan;
+    }
+    let mut next_id = 0;
+    prepare(&mut plan, &mut next_id);
+    JoinPlanner { eval, next_slot, next_id }.visit(plan, None)
+}
+
+/// Returns whether `outer` has few rows, and `inner` reads only ranges for each of them.
+pub fn probes_few_rows(outer: &LogicalPlan, inner: &LogicalPlan) -> bool {
+    footprint(outer).rows <= FEW_ROWS_MAX && footprint(inner).is_restricted()
+}
+
+/// Turns right joins into left joins, and raises `next_id` above all column ids.
+fn prepare(plan: &mut LogicalPlan, next_id: &mut ColumnId) {
+    *next_id = plan.schema().ids().fold(*next_id, |next, id| next.max(id + 1));
+    if let LogicalPlan::Join(join) = plan
+        && join.kind == JoinKind::Right
+    {
+        std::mem::swap(&mut join.left, &mut join.right);
+        join.kind = JoinKind::Left;
+        join.schema = join_schema(join);
+    }
+    children_mut(plan).into_iter().for_each(|child| prepare(child, next_id));
+}
+
+/// The estimated size of one execution of a plan.
+#[derive(Debug, Clone, Copy)]
+struct Footprint {
+    /// Number of rows that are read.
+    read: f64,
+    /// Number of rows that are returned.
+    rows: f64,
+    /// Number of rows that a full scan would read.
+    table_rows: f64,
+    /// Cost of each row that is read.
+    row_cost: f64,
+}
+
+impl Footprint {
+    fn unlocked(rows: f64) -> Footprint {
+        Footprint { read: rows, rows, table_rows: rows, row_cost: UNLOCKED_COST }
+    }
+
+    fn is_restricted(self) -> bool {
+        self.read < self.table_rows
+    }
+}
+
+fn footprint(plan: &LogicalPlan) -> Footprint {
+    let inputs: Vec<Footprint> = children(plan).into_iter().map(footprint).collect();
+    let row_cost = inputs.iter().map(|input| input.row_cost).fold(UNLOCKED_COST, f64::max);
+    match (plan, inputs.as_slice()) {
+        (LogicalPlan::Scan(scan), _) => scan_footprint(scan),
+        (LogicalPlan::Values { rows, .. }, _) => Footprint::unlocked(rows.len() as f64),
+        (LogicalPlan::CteRead(read), _) => Footprint::unlocked(read.rows.min(PSEUDO_ROWS_MIN)),
+        // The smaller side will drive the join.
+        (LogicalPlan::Join(join), [left, right])
+            if join.kind == JoinKind::Inner && right.read < left.read =>
+        {
+            Footprint { row_cost, ..*right }
+        }
+        (LogicalPlan::Union { .. }, _) => {
+            let sum = |part: fn(&Footprint) -> f64| inputs.iter().map(part).sum::<f64>();
+            let (read, rows) = (sum(|input| input.read), sum(|input| input.rows));
+            Footprint { read, rows, table_rows: sum(|input| input.table_rows), row_cost }
+        }
+        (LogicalPlan::Limit { limit, .. }, [input]) => {
+            Footprint { rows: input.rows.min(limit.rows_consumed().unwrap_or(f64::MAX)), ..*input }
+        }
+        (LogicalPlan::Aggregate(aggregate), [input]) if aggregate.group.is_empty() => {
+            Footprint { rows: 1.0, ..*input }
+        }
+        (_, [first, ..]) => Footprint { row_cost, ..*first },
+        (_, []) => Footprint::unlocked(1.0),
+    }
+}
+
+fn scan_footprint(scan: &LogicalScan) -> Footprint {
+    let table_rows = table_rows(scan);
+    let row_cost = scan.lock.map_or(UNLOCKED_COST, |lock| if lock.exclusive { EXCLUSIVE_COST } else { 1.0 });
+    if let Some((keys, _)) = access_path::point_keys(scan) {
+        let read = (keys.len() as f64).min(table_rows * RANGES_FRACTION_MAX);
+        return Footprint { read, rows: read, table_rows, row_cost };
+    }
+    let path = access_path::choose(scan, &[], None);
+    let read = match scan.is_virtual || path.key_match.conditions.is_full() {
+        true => table_rows,
+        false => range_rows(scan, path.rows, guessed_fraction(scan, &path)),
+    };
+    let rows = (read * (scan.rows() / path.rows).min(1.0)).max(1.0);
+    Footprint { read, rows, table_rows, row_cost }
+}
+
+/// Returns the assumed size of a table. A small one may grow at any time.
+fn table_rows(scan: &LogicalScan) -> f64 {
+    let is_unknown = scan.stats.is_pseudo() && scan.stats.rows == PSEUDO_ROWS;
+    if is_unknown { PSEUDO_ROWS_MIN } else { scan.stats.rows.max(PSEUDO_ROWS_MIN) }
+}
+
+/// Returns the assumed number of rows in ranges, from their `estimated` rows or their `guessed` fraction.
+fn range_rows(scan: &LogicalScan, estimated: f64, guessed: f64) -> f64 {
+    let rows = if has_reliable_statistics(scan) { estimated } else { table_rows(scan) * guessed };
+    rows.max(RANGE_ROWS_MIN).min(table_rows(scan) * RANGES_FRACTION_MAX)
+}
+
+/// The rows that a LIMIT above needs: the first `rows` in this `order`.
+#[derive(Clone)]
+struct Demand {
+    order: Vec<SortKey>,
+    rows: f64,
+}
+
+impl Demand {
+    fn is_ordered_by(&self, schema: &Schema) -> bool {
+        self.order.iter().all(|key| matches!(key.expr, Expr::Column { index, .. } if schema.contains(index)))
+    }
+
+    /// Returns whether `plan` returns the needed rows first, without reading all others.
+    fn is_streamed_by(&self, plan: &LogicalPlan) -> bool {
+        match plan {
+            LogicalPlan::Filter { input, .. } | LogicalPlan::Project { input, .. } => {
+                self.is_streamed_by(input)
+            }
+            LogicalPlan::Scan(scan) if !self.order.is_empty() => {
+                self.is_ordered_by(&scan.schema)
+                    && access_path::choose(scan, &self.order, Some(self.rows)).ordered
+            }
+            LogicalPlan::Scan(_) => true,
+            _ => false,
+        }
+    }
+}
+
+/// The way an input is joined to the rows before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Method {
+    /// An index join.
+    Lookup,
+    /// One execution per outer row.
+    Apply,
+    /// One execution, and a hash join or a nested loop join.
+    Scan,
+}
+
+/// The estimated result of joining one more input.
+#[derive(Debug, Clone, Copy)]
+struct Step {
+    method: Method,
+    read: f64,
+    cost: f64,
+    rows: f64,
+}
+
+/// A possible first input of a join.
+struct Driver {
+    node: usize,
+    /// For the subquery of a semi join: its distinct keys, which replace the node, and the join's conditions
+    /// with the nodes that they reference.
+    semi_join: Option<(LogicalPlan, Vec<(Expr, Mask)>)>,
+}
+
+impl Driver {
+    fn plan<'a>(&'a self, graph: &'a JoinGraph) -> &'a LogicalPlan {
+        self.semi_join.as_ref().map_or(&graph.nodes[self.node].plan, |(plan, _)| plan)
+    }
+
+    /// Returns the conditions of the join of the `joined` nodes with one more, and the conditions on its result.
+    fn conditions(&self, graph: &JoinGraph, joined: Mask, index: usize) -> (Vec<Expr>, Vec<Expr>) {
+        let (node, added): (&JoinNode, Mask) = (&graph.nodes[index], 1 << index);
+        let is_dependent = node.kind != JoinKind::Inner;
+        let mut between = graph.conditions_between(joined, added, is_dependent);
+        let of_driver = self.semi_join.iter().flat_map(|(_, conditions)| conditions);
+        let evaluable = of_driver.filter(|(_, mask)| mask & added != 0 && mask & !(joined | added) == 0);
+        between.extend(evaluable.map(|(condition, _)| condition.clone()));
+        if is_dependent { (node.on.clone(), between) } else { (between, Vec::new()) }
+    }
+}
+
+/// A join order: the nodes that follow a driver.
+struct JoinOrder {
+    steps: Vec<(usize, Method)>,
+    read: f64,
+    cost: f64,
+}
+
+struct JoinPlanner<'a> {
+    eval: &'a EvalContext,
+    next_slot: &'a mut usize,
+    next_id: ColumnId,
+}
+
+impl JoinPlanner<'_> {
+    fn visit(&mut self, mut plan: LogicalPlan, demand: Option<&Demand>) -> LogicalPlan {
+        let demand = match &plan {
+            LogicalPlan::Join(_) if !locks_rows(&plan) => return plan,
+            LogicalPlan::Join(join) if is_reorderable(join) && count_nodes(&plan) <= NODES_MAX => {
+                return self.reorder(plan, demand);
+            }
+            LogicalPlan::Limit { limit, .. } => {
+                limit.rows_consumed().map(|rows| Demand { order: Vec::new(), rows })
+            }
+            LogicalPlan::Sort { keys, .. } => {
+                demand.map(|demand| Demand { order: keys.clone(), rows: demand.rows })
+            }
+            LogicalPlan::Filter { .. }
+            | LogicalPlan::Project { .. }
+            | LogicalPlan::Apply(_)
+            | LogicalPlan::Join(_) => demand.cloned(),
+            _ => None,
+        };
+        if let LogicalPlan::Join(join) = plan {
+            return self.join_as_written(join, demand.as_ref());
+        }
+        for (position, child) in children_mut(&mut plan).into_iter().enumerate() {
+            let input = std::mem::replace(child, LogicalPlan::dual());
+            *child = self.visit(input, demand.as_ref().filter(|_| position == 0));
+        }
+        plan
+    }
+
+    /// Plans a join whose left side must be read first.
+    fn join_as_written(&mut self, mut join: LogicalJoin, demand: Option<&Demand>) -> LogicalPlan {
+        let demand = demand.filter(|demand| demand.is_ordered_by(join.left.schema()));
+        let step = self.step(footprint(&join.left).rows, demand, join.kind, &join.right, &join.filter);
+        *join.left = self.visit(*join.left, demand);
+        self.build_join(join, step.method)
+    }
+
+    /// Chooses the order and the methods of a tree of joins.
+    fn reorder(&mut self, plan: LogicalPlan, demand: Option<&Demand>) -> LogicalPlan {
+        let graph = JoinGraph::new(plan.clone(), &mut |input| input);
+        let mut drivers: Vec<(f64, Driver)> = Vec::new();
+        for node in 0..graph.nodes.len() {
+            let Some(driver) = self.driver(&graph, node) else { continue };
+            let size = footprint(driver.plan(&graph));
+            drivers.push((size.read * size.row_cost, driver));
+        }
+        drivers.sort_by(|a, b| a.0.total_cmp(&b.0));
+        let orders = drivers.into_iter().take(DRIVERS_MAX);
+        let orders =
+            orders.filter_map(|(_, driver)| Some((self.join_order(&graph, &driver, demand)?, driver)));
+        match orders.min_by(|a, b| a.0.cost.total_cmp(&b.0.cost)) {
+            Some((order, driver)) if order.read < BULK_ROWS_MIN || any_lock(&plan, |lock| lock.exclusive) => {
+                self.build(&graph, &driver, &order, demand)
+            }
+            _ => plan,
+        }
+    }
+
+    /// Returns the driver for a node that can come first. A semi join on equalities is an inner join with the
+    /// distinct keys of its subquery.
+    fn driver(&mut self, graph: &JoinGraph, index: usize) -> Option<Driver> {
+        let node = &graph.nodes[index];
+        match node.kind {
+            JoinKind::Inner => return Some(Driver { node: index, semi_join: None }),
+            JoinKind::Semi if !node.on.is_empty() => {}
+            _ => return None,
+        }
+        let (mut exprs, mut columns, mut conditions) = (Vec::new(), Vec::new(), Vec::new());
+        for condition in &node.on {
+            let mask = graph.mask_of(condition);
+            let key = groupable_key(condition, &node.plan).filter(|_| mask != 0 && !varies(condition))?;
+            let column = self.new_column(key.field_type().clone());
+            let mut condition = condition.clone();
+            replace(&mut condition, std::slice::from_ref(&key), std::slice::from_ref(&column));
+            conditions.push((condition, mask));
+            exprs.push(key);
+            columns.push(column);
+        }
+        let keys =
+            LogicalPlan::Project { input: Box::new(node.plan.clone()), exprs, schema: Schema::new(columns) };
+        let distinct = LogicalPlan::Distinct { input: Box::new(keys) };
+        Some(Driver { node: index, semi_join: Some((distinct, conditions)) })
+    }
+
+    /// Orders the other nodes after a driver, greedily: first those that can be probed, with the fewest
+    /// resulting rows.
+    fn join_order(&self, graph: &JoinGraph, driver: &Driver, demand: Option<&Demand>) -> Option<JoinOrder> {
+        let first = footprint(driver.plan(graph));
+        let mut demand = demand.filter(|demand| demand.is_streamed_by(driver.plan(graph)));
+        let cost = first.read * first.row_cost * DRIVER_FACTOR;
+        let mut order = JoinOrder { steps: Vec::new(), read: first.read, cost };
+        let (mut joined, mut rows): (Mask, f64) = (1 << driver.node, first.rows);
+        while order.steps.len() + 1 < graph.nodes.len() {
+            let ready = graph.nodes.iter().enumerate();
+            let ready =
+                ready.filter(|(index, node)| joined & (1 << index) == 0 && node.requires & !joined == 0);
+            let steps = ready.map(|(index, node)| {
+                let (conditions, _) = driver.conditions(graph, joined, index);
+                let step = self.step(rows, demand, node.kind, &node.plan, &conditions);
+                let is_product = conditions.is_empty() && step.rows > rows;
+                ((is_product, step.method == Method::Scan, step.rows, step.cost), index, step)
+            });
+            let (_, index, step) = steps.reduce(|best, next| if next.0 < best.0 { next } else { best })?;
+            demand = demand.filter(|_| step.method != Method::Scan);
+            order.steps.push((index, step.method));
+            order.read += step.read;
+            order.cost += step.cost;
+            (joined, rows) = (joined | 1 << index, step.rows);
+        }
+        if let Some(demand) = demand {
+            order.cost *= (demand.rows / rows).min(1.0);
+        }
+        Some(order)
+    }
+
+    /// Chooses how to join `inner` to `outer_rows` rows, which satisfy `demand` if they keep their order.
+    fn step(
+        &self,
+        outer_rows: f64,
+        demand: Option<&Demand>,
+        kind: JoinKind,
+        inner: &LogicalPlan,
+        conditions: &[Expr],
+    ) -> Step {
+        let alone = footprint(inner);
+        let step = |method, read: f64, matches: f64| {
+            let rows = match kind {
+                JoinKind::Inner | JoinKind::Left => outer_rows * matches.max(1.0),
+                _ => outer_rows,
+            };
+            Step { method, read, cost: read * alone.row_cost, rows }
+        };
+        let probed = |method, read_each: f64, matches: f64| {
+            step(method, (outer_rows * read_each).min(alone.table_rows * RANGES_FRACTION_MAX), matches)
+        };
+        let is_ordered =
+            demand.is_some_and(|demand| !demand.order.is_empty() && demand.rows <= APPLY_RUNS_MAX);
+        let apply = || {
+            let (probe, _) = self.probe(kind, inner, conditions)?;
+            let each = footprint(&probe);
+            let is_narrower = each.read < alone.read;
+            let is_affordable = outer_rows <= APPLY_RUNS_MAX && outer_rows * each.read <= BULK_ROWS_MIN;
+            // Unlike a hash join, an Apply reads nothing if there is no outer row, and keeps their order.
+            let is_small =
+                each.is_restricted() && (outer_rows <= 1.0 || (demand.is_some() && each.read <= 1.0));
+            ((is_narrower && (is_affordable || is_ordered)) || is_small).then(|| match is_narrower {
+                true => probed(Method::Apply, each.read, each.rows),
+                false => step(Method::Apply, each.read, each.rows),
+            })
+        };
+        let lookup = || {
+            let read = lookup_rows(kind, inner, conditions).filter(|read| *read <= 2.0 * alone.read)?;
+            Some(probed(Method::Lookup, read, read))
+        };
+        // An index join reads all matches of a semi join, and does not keep the order of a left join.
+        let prefers_apply = match kind {
+            JoinKind::Inner => false,
+            JoinKind::Left => is_ordered,
+            _ => outer_rows <= FEW_ROWS_MAX,
+        };
+        let chosen = match hinted_method(inner) {
+            Some(JoinMethod::Hash | JoinMethod::Merge) => None,
+            None if prefers_apply => apply().or_else(lookup),
+            _ => lookup().or_else(apply),
+        };
+        let matches = if conditions.is_empty() { alone.rows } else { alone.rows / outer_rows.max(1.0) };
+        chosen.unwrap_or_else(|| step(Method::Scan, alone.read, matches))
+    }
+
+    /// Returns the inner side of a join as the inner plan of an Apply, with the bindings of its parameters.
+    /// They start at `next_slot`. Returns `None` if the side must run only once.
+    fn probe(
+        &self,
+        kind: JoinKind,
+        inner: &LogicalPlan,
+        conditions: &[Expr],
+    ) -> Option<(LogicalPlan, Vec<(ColumnId, usize)>)> {
+        if !is_repeatable(inner) || conditions.iter().any(varies) {
+            return None;
+        }
+        let predicates = match (kind, conditions) {
+            (JoinKind::NullAwareAnti, [equality]) => vec![self.equal_or_null(equality, inner)?],
+            (JoinKind::NullAwareAnti, _) => return None,
+            _ => conditions.to_vec(),
+        };
+        let outer = outer_columns(inner, conditions);
+        let bindings: Vec<_> = outer.iter().map(|column| column.id).zip(*self.next_slot..).collect();
+        let mut probe = LogicalPlan::Filter { input: Box::new(inner.clone()), predicates };
+        bind_outer(&mut probe, &bindings);
+        Some((push_down(probe, self.eval), bindings))
+    }
+
+    /// Returns the condition under which a row of `inner` makes `NOT IN` fail, if the outer value is not NULL.
+    fn equal_or_null(&self, equality: &Expr, inner: &LogicalPlan) -> Option<Expr> {
+        let key = hashable_key(equality, inner)?;
+        if !equality.args().iter().any(|arg| arg != key && arg.field_type().not_null) {
+            return None;
+        }
+        let is_null = registry::resolve(self.eval, "is_null", vec![key.clone()]).ok()?;
+        registry::connect(self.eval, "or", vec![equality.clone(), is_null]).ok()
+    }
+
+    fn build(
+        &mut self,
+        graph: &JoinGraph,
+        driver: &Driver,
+        order: &JoinOrder,
+        demand: Option<&Demand>,
+    ) -> LogicalPlan {
+        let mut plan = self.visit(driver.plan(graph).clone(), demand);
+        let mut joined: Mask = 1 << driver.node;
+        for &(index, method) in &order.steps {
+            let (filter, above) = driver.conditions(graph, joined, index);
+            let JoinNode { kind, plan: right, .. } = &graph.nodes[index];
+            let (schema, left, right) = (plan.schema().clone(), Box::new(plan), Box::new(right.clone()));
+            let join = LogicalJoin { kind: *kind, left, right, filter, schema, straight: true };
+            plan = with_filter(self.build_join(join, method), above);
+            joined |= 1 << index;
+        }
+        let constant = graph.conditions.iter().filter(|(_, mask)| *mask == 0);
+        with_filter(plan, constant.map(|(condition, _)| condition.clone()).collect())
+    }
+
+    /// Implements a join whose left side is already planned.
+    fn build_join(&mut self, mut join: LogicalJoin, method: Method) -> LogicalPlan {
+        match method {
+            Method::Lookup => request_index_join(&mut join.right),
+            Method::Apply => match self.probe(join.kind, &join.right, &join.filter) {
+                Some((inner, bindings)) => return self.build_apply(join, inner, bindings),
+                None => *join.right = self.visit(*join.right, None),
+            },
+            Method::Scan => *join.right = self.visit(*join.right, None),
+        }
+        join.straight = true;
+        join.schema = join_schema(&join);
+        LogicalPlan::Join(join)
+    }
+
+    /// Replaces a join by an Apply of `inner`, the result of `probe`.
+    fn build_apply(
+        &mut self,
+        join: LogicalJoin,
+        inner: LogicalPlan,
+        bindings: Vec<(ColumnId, usize)>,
+    ) -> LogicalPlan {
+        *self.next_slot += bindings.len();
+        let LogicalJoin { kind: join_kind, left: outer, schema, .. } = join;
+        let (kind, inner, exists) = if matches!(join_kind, JoinKind::Inner | JoinKind::Left) {
+            (ApplyKind::Rows { optional: join_kind == JoinKind::Left }, inner, None)
+        } else {
+            let exists = match schema.columns.last() {
+                Some(mark) if join_kind == JoinKind::Mark => mark.clone(),
+                _ => self.new_column(rutile_expr::FieldType::boolean().with_not_null(true)),
+            };
+            let first = LogicalPlan::Limit {
+                input: Box::new(project(inner, &[])),
+                limit: LimitClause::first(Expr::int(1)),
+            };
+            (ApplyKind::Value(SubqueryKind::Exists), first, Some(exists))
+        };
+        let outer_schema = outer.schema().clone();
+        let mut apply =
+            LogicalApply { outer, inner: Box::new(self.visit(inner, None)), kind, bindings, schema };
+        apply.schema = apply_schema(&apply, exists.clone());
+        let Some(exists) = exists.filter(|_| join_kind != JoinKind::Mark) else {
+            return LogicalPlan::Apply(apply);
+        };
+        let mut test = Expr::column(exists.id, "exists", exists.ty);
+        if join_kind != JoinKind::Semi {
+            test = registry::resolve(self.eval, "not", vec![test]).expect("NOT accepts a boolean");
+        }
+        project(with_filter(LogicalPlan::Apply(apply), vec![test]), &outer_schema.columns)
+    }
+
+    fn new_column(&mut self, ty: rutile_expr::FieldType) -> OutputColumn {
+        self.next_id += 1;
+        OutputColumn::computed(self.next_id - 1, "", ty)
+    }
+}
+
+/// Returns the assumed number of rows that an index join reads from `inner` per outer row, if it is possible.
+fn lookup_rows(kind: JoinKind, inner: &LogicalPlan, conditions: &[Expr]) -> Option<f64> {
+    let is_supported = matches!(kind, JoinKind::Inner | JoinKind::Left | JoinKind::Semi | JoinKind::Anti);
+    if !is_supported || !conditions.iter().any(|condition| hashable_key(condition, inner).is_some()) {
+        return None;
+    }
+    let scan = base_scan(inner)?;
+    let lookup = find_lookup(&Schema::new(outer_columns(inner, conditions)), inner, conditions)?;
+    let fraction = guessed_lookup_fraction(scan, lookup.path.index.as_deref(), lookup.keys.len());
+    Some(if fraction > 0.0 { range_rows(scan, lookup.path.rows, fraction) } else { 1.0 })
+}
+
+/// Returns the columns that the conditions of a join take from the side other than `inner`.
+fn outer_columns(inner: &LogicalPlan, conditions: &[Expr]) -> Vec<OutputColumn> {
+    let mut columns: Vec<OutputColumn> = Vec::new();
+    for condition in conditions {
+        condition.visit(&mut |part| {
+            if let Expr::Column { index, field_type, .. } = part
+                && !inner.schema().contains(*index)
+                && !columns.iter().any(|column| column.id == *index)
+            {
+                columns.push(OutputColumn::computed(*index, "", field_type.clone()));
+            }
+            true
+        });
+    }
+    columns
+}
+
+/// Returns whether a plan may run several times instead of once.
+fn is_repeatable(plan: &LogicalPlan) -> bool {
+    let mut is_stable = !matches!(plan, LogicalPlan::CteRead(_) | LogicalPlan::Recursion(_));
+    for_each_expr(plan, &mut |expr| is_stable = is_stable && !varies(expr));
+    is_stable && children(plan).into_iter().all(is_repeatable)
+}
+
+/// Marks the table below a chain of operators as the inner side of an index join.
+fn request_index_join(plan: &mut LogicalPlan) {
+    match plan {
+        LogicalPlan::Scan(scan) => scan.join_method = Some(JoinMethod::Index),
+        _ => children_mut(plan).into_iter().for_each(request_index_join),
+    }
+}
+
+fn project(plan: LogicalPlan, columns: &[OutputColumn]) -> LogicalPlan {
+    let exprs =
+        columns.iter().map(|column| Expr::column(column.id, &column.name, column.ty.clone())).collect();
+    LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(columns.to_vec()) }
+}
+
+fn with_filter(plan: LogicalPlan, predicates: Vec<Expr>) -> LogicalPlan {
+    if predicates.is_empty() { plan } else { LogicalPlan::Filter { input: Box::new(plan), predicates } }
+}
