@@ -217,5 +217,5 @@ macro_rules! batched {
 batched! {
     Get, BatchGet, Scan, Prewrite, Commit, BatchRollback, PessimisticLock, PessimisticRollback, TxnHeartBeat,
     CheckTxnStatus, CheckSecondaryLocks, ResolveLock, ScanLock, DeleteRange, Coprocessor, RawGet, RawBatchGet, RawPut,
-    RawBatchPut, RawDelete, RawBatchDelete, RawScan, RawDeleteRange,
+    RawBatchPut, RawDelete, RawBatchDelete, RawScan, RawDeleteRange, LockRead, UpdateLocks,
 }

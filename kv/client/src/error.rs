@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use rutile_proto::ids::{RegionId, StoreId, Timestamp};
+use rutile_proto::kvrpcpb::{KeyError, WriteConflict, write_conflict};
 
 /// Result of a client call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -75,8 +76,7 @@ pub enum Error {
         /// The store's limit.
         limit_bytes: u64,
     },
-    /// A newer version was committed after this transaction's snapshot; restart the transaction
-    /// (optimistic) or the statement (pessimistic).
+    /// A newer version was committed after this transaction's snapshot; restart the transaction.
     #[error("write conflict: start_ts {start_ts}, conflict_commit_ts {conflict_commit_ts}: {reason}")]
     WriteConflict {
         /// The conflicting key.
@@ -90,10 +90,11 @@ pub enum Error {
         /// The store's reason.
         reason: &'static str,
     },
-    /// Another transaction changed data that this serializable transaction had read; restart the transaction.
-    #[error("data read by the transaction has changed")]
-    ReadsChanged {
-        /// A key that was read, or a new key in a range that was read.
+    /// Another transaction has changed something that this one had locked, because a store lost the lock or has
+    /// no range locks; roll the transaction back and restart it.
+    #[error("a lock was lost, and the data that it protected has changed")]
+    LockLost {
+        /// The changed key, or empty if the store did not name it.
         key: Bytes,
     },
     /// Another transaction's lock blocked the request until the backoff budget was exhausted.
@@ -162,6 +163,39 @@ pub enum Error {
 }
 
 impl Error {
+    /// Converts a key error other than a lock to wait for.
+    pub(crate) fn from_key_error(start_ts: Timestamp, error: KeyError) -> Error {
+        match error {
+            KeyError { lock_lost: Some(lost), .. } => Error::LockLost { key: lost.key },
+            KeyError { already_exist: Some(exists), .. } => Error::AlreadyExists { key: exists.key },
+            KeyError { conflict: Some(conflict), .. } => write_conflict_error(&conflict),
+            KeyError { deadlock: Some(deadlock), .. } => {
+                Error::Deadlock { key: deadlock.lock_key, lock_ts: Timestamp(deadlock.lock_ts) }
+            }
+            // TiKV and older stores report a lost key lock only in the message.
+            KeyError { abort, .. }
+                if abort.contains("PessimisticLockNotFound") || abort.starts_with("pessimistic lock of") =>
+            {
+                Error::LockLost { key: Bytes::new() }
+            }
+            KeyError { abort, .. } if !abort.is_empty() => Error::from_abort(start_ts, abort),
+            KeyError { retryable, .. } if !retryable.is_empty() => Error::from_abort(start_ts, retryable),
+            error => Error::Aborted { start_ts, message: format!("{error:?}") },
+        }
+    }
+
+    /// Returns the error of an optimistic transaction that gives up instead of waiting for the transaction with
+    /// start timestamp `lock_ts`.
+    pub(crate) fn would_wait(key: Bytes, start_ts: Timestamp, lock_ts: Timestamp) -> Error {
+        Error::WriteConflict {
+            key,
+            start_ts,
+            conflict_start_ts: lock_ts,
+            conflict_commit_ts: Timestamp::ZERO,
+            reason: "optimistic",
+        }
+    }
+
     /// Converts the `abort` or `retryable` message of a key error. TiKV reports an oversized key only there, as
     /// `KeyTooLarge { size: 9000, limit: 8192 }`.
     pub(crate) fn from_abort(start_ts: Timestamp, message: String) -> Error {
@@ -181,10 +215,29 @@ impl Error {
         matches!(
             self,
             Error::WriteConflict { .. }
-                | Error::ReadsChanged { .. }
+                | Error::LockLost { .. }
                 | Error::KeyIsLocked { .. }
                 | Error::Aborted { .. }
         )
+    }
+}
+
+fn write_conflict_error(c: &WriteConflict) -> Error {
+    let reason = match c.reason() {
+        write_conflict::Reason::Unknown => "unknown",
+        write_conflict::Reason::Optimistic => "optimistic",
+        write_conflict::Reason::PessimisticRetry => "pessimistic retry",
+        write_conflict::Reason::SelfRolledBack => "rolled back by others",
+        write_conflict::Reason::RcCheckTs => "read committed check",
+        write_conflict::Reason::LazyUniquenessCheck => "lazy uniqueness check",
+        _ => "not locked",
+    };
+    Error::WriteConflict {
+        key: c.key.clone(),
+        start_ts: Timestamp(c.start_ts),
+        conflict_start_ts: Timestamp(c.conflict_ts),
+        conflict_commit_ts: Timestamp(c.conflict_commit_ts),
+        reason,
     }
 }
 

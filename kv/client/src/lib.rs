@@ -45,7 +45,7 @@ pub use rutile_proto::ids::Timestamp;
 pub use rutile_proto::release::Feature;
 pub use transport::{PdRequest, PdResponse, StoreRequest, StoreResponse, Transport};
 pub use txn::{
-    CommitGate, CoprPage, CoprRequest, CoprStats, CoprStream, KeyRange, KvPair, LockOptions, LockWait,
-    LockedValue, PrivateKeys, ReadView, Savepoint, ScanOptions, Snapshot, Transaction, TxnMode, TxnOptions,
-    TxnScanner,
+    AbsentKey, CommitGate, CoprPage, CoprRequest, CoprStats, CoprStream, KeyRange, KvPair, LockOptions,
+    LockScanOptions, LockScanner, LockWait, LockedPair, LockedValue, PrivateKeys, ReadView, Savepoint,
+    ScanOptions, Snapshot, Transaction, TxnMode, TxnOptions, TxnScanner,
 };

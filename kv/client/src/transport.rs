@@ -26,6 +26,8 @@ macro_rules! for_each_store_rpc {
             (BatchRollback, kvrpcpb::BatchRollbackRequest, kvrpcpb::BatchRollbackResponse, kv_batch_rollback),
             (PessimisticLock, kvrpcpb::PessimisticLockRequest, kvrpcpb::PessimisticLockResponse, kv_pessimistic_lock),
             (PessimisticRollback, kvrpcpb::PessimisticRollbackRequest, kvrpcpb::PessimisticRollbackResponse, kv_pessimistic_rollback),
+            (LockRead, kvrpcpb::LockReadRequest, kvrpcpb::LockReadResponse, kv_lock_read),
+            (UpdateLocks, kvrpcpb::UpdateLocksRequest, kvrpcpb::UpdateLocksResponse, kv_update_locks),
             (TxnHeartBeat, kvrpcpb::TxnHeartBeatRequest, kvrpcpb::TxnHeartBeatResponse, kv_txn_heart_beat),
             (CheckTxnStatus, kvrpcpb::CheckTxnStatusRequest, kvrpcpb::CheckTxnStatusResponse, kv_check_txn_status),
             (CheckSecondaryLocks, kvrpcpb::CheckSecondaryLocksRequest, kvrpcpb::CheckSecondaryLocksResponse, kv_check_secondary_locks),

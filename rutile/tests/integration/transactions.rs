@@ -87,13 +87,9 @@ async fn conflicts_are_detected() {
         assert!(matches!(first.commit().await, Err(Error::WriteConflict { .. })), "{transport}");
         assert_eq!(read(&client, &key(transport, 1)).await, None);
 
-        // A pessimistic lock either sees commits made after its transaction began or reports a write
-        // conflict.
+        // A pessimistic lock sees commits made after its transaction began.
         let txn = client.begin(pessimistic()).await.unwrap();
         write(&client, optimistic(), std::slice::from_ref(&k), "fourth").await.unwrap();
-        let strict = LockOptions { refresh_on_conflict: false, ..LockOptions::default() };
-        let result = txn.lock_keys(vec![k.clone()], strict).await;
-        assert!(matches!(result, Err(Error::WriteConflict { .. })), "{transport}: {result:?}");
         let current = LockOptions { return_values: true, ..LockOptions::default() };
         let locked = txn.lock_keys(vec![k.clone()], current).await.unwrap();
         assert_eq!(locked[0].value.as_deref(), Some(&b"fourth"[..]), "{transport}");
@@ -107,9 +103,7 @@ async fn conflicts_are_detected() {
         txn.insert(k.clone(), "again").unwrap();
         assert!(matches!(txn.commit().await, Err(Error::AlreadyExists { .. })), "{transport}");
         let txn = client.begin(pessimistic()).await.unwrap();
-        txn.lock_keys(vec![k.clone()], LockOptions { check_existence: true, ..LockOptions::default() })
-            .await
-            .unwrap();
+        txn.lock_keys(vec![k.clone()], LockOptions::default()).await.unwrap();
         assert!(matches!(txn.insert(k.clone(), "again"), Err(Error::AlreadyExists { .. })), "{transport}");
         txn.rollback().await.unwrap();
     }

@@ -473,6 +473,8 @@ errors! {
     // Transactions and execution.
     LockWaitTimeout => 1205u16, "HY000", "Lock wait timeout exceeded; try restarting transaction";
     Deadlock => 1213u16, "40001", "Deadlock found when trying to get lock; try restarting transaction";
+    /// A store lost a lock of the transaction, which is rolled back like a deadlock victim.
+    LockLost => 1213u16, "40001", "Deadlock found when trying to get lock; try restarting transaction";
     QueryInterrupted => 1317u16, "70100", "Query execution was interrupted";
     TransactionInProgress => 1568u16, "25001", "Transaction characteristics can't be changed while a transaction is in progress";
     VariableNotSettableInTransaction { name: String } => 1766u16, "HY000", "The system variable {name} cannot be set when there is an ongoing transaction.";
@@ -628,8 +630,9 @@ impl From<rutile_client::Error> for Error {
             }
             E::WriteConflict { .. } | E::Aborted { .. } => Error::WriteConflict { detail: error.to_string() },
             E::KeyIsLocked { .. } | E::LockWaitTimeout { .. } => Error::LockWaitTimeout,
+            E::LockLost { .. } => Error::LockLost,
             E::LockNoWait { .. } => Error::LockNowait,
-            E::Deadlock { .. } | E::ReadsChanged { .. } => Error::Deadlock,
+            E::Deadlock { .. } => Error::Deadlock,
             E::AlreadyExists { key } => Error::DupEntry { entry: hex::encode(&key), key: "?".to_owned() },
             E::ResultUndetermined(_) => Error::ResultUndetermined,
             E::CommitTsRejected => Error::SchemaChanged,

@@ -7,19 +7,23 @@
 //! | async commit | all prewrites succeed; commit_ts is the largest min_commit_ts | commit all keys |
 //! | 2PC | the primary key is committed | commit the secondary keys |
 //!
+//! Range locks are validated atomically by 1PC if they all lie in its region. Otherwise they rule out both 1PC and
+//! async commit, and are validated at the commit timestamp, before the primary is committed.
+//!
 //! If the response to the deciding request is lost, the result is undetermined. Heartbeats keep the primary
 //! lock alive until the commit is decided.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::prewrite_request::ForUpdateTsConstraint;
 use rutile_proto::kvrpcpb::{
     BatchRollbackRequest, CommitRequest, Context, DiskFullOpt, KeyError, LockInfo, Mutation, Op,
-    PrewriteRequest, PrewriteResponse, WriteConflict, write_conflict,
+    PrewriteRequest, PrewriteResponse, RangeLock,
 };
 
 use crate::backoff::{Backoff, BackoffKind};
@@ -27,11 +31,13 @@ use crate::error::{Error, Result};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
 use crate::txn::gate::CommitGate;
+use crate::txn::heartbeat::keep_alive;
+use crate::txn::locking::{LockOwner, LockSet};
 use crate::txn::mutations::{TxnMutation, build_mutations};
 use crate::txn::read_set::ReadValidator;
-use crate::txn::resolver::{key_is_locked, resolve_request};
+use crate::txn::resolver::{is_surely_held, key_is_locked, resolve_request};
 use crate::txn::transaction::TxnState;
-use crate::txn::{Transaction, TxnCore, TxnMode, pessimistic};
+use crate::txn::{KeyRange, Transaction, TxnCore, TxnMode};
 
 const ASYNC_COMMIT_KEYS_MAX: usize = 256;
 const ASYNC_COMMIT_KEY_BYTES_MAX: usize = 4 << 10;
@@ -42,11 +48,15 @@ const BATCH_SIZE_BYTES_MAX: usize = 1 << 20;
 const ONE_PHASE_BYTES_MAX: usize = 2 << 20;
 /// Maximum number of concurrent prewrite requests. Stores hold each request in memory until it is written.
 const PARALLEL_BATCHES: usize = 8;
+/// Maximum number of concurrent requests that commit secondary keys, for which other transactions may be queued.
+const PARALLEL_COMMITS: usize = 32;
+/// Maximum time for which the result of a commit is held back until its range locks are released.
+const RELEASE_WAIT_MAX: Duration = Duration::from_secs(3);
 const TTL_MS_MIN: u64 = 3_000;
 const TTL_MS_MAX: u64 = 20_000;
 /// Maximum time for which an optimistic commit that holds locks waits for a pessimistic transaction, which
 /// may in turn be waiting for those locks. Readers of the locked keys wait longer than this.
-const WAIT_WHILE_LOCKED_MAX: std::time::Duration = std::time::Duration::from_millis(Backoff::READ_MS / 2);
+const WAIT_WHILE_LOCKED_MAX: Duration = Duration::from_millis(Backoff::READ_MS / 2);
 /// Transaction size up to which the minimum lock TTL is used.
 const SMALL_TXN_BYTES: usize = 16 << 10;
 
@@ -54,19 +64,24 @@ const SMALL_TXN_BYTES: usize = 16 << 10;
 pub(crate) struct Committer {
     core: Arc<TxnCore>,
     start_ts: Timestamp,
+    owner: LockOwner,
     for_update_ts: Timestamp,
     items: Vec<TxnMutation>,
     primary: Bytes,
-    /// Start time of the transaction, from which lock TTLs are measured.
-    started: Instant,
+    range_locks: Vec<RangeLock>,
+    /// Locks whose response was lost, which must be released in any case.
+    uncertain_locks: LockSet,
     /// Time for which a lock stays valid without a heartbeat.
     base_ttl_ms: u64,
     async_commit: bool,
-    autocommit: bool,
+    /// Whether the timestamps that the transaction already has are a sufficient lower bound for its commit.
+    skips_commit_ts_floor: bool,
+    /// Whether the commit fails instead of waiting for a lock.
+    fails_on_locks: bool,
     /// Maximum time to wait for other transactions' locks.
     lock_wait_ms: u64,
     allow_on_almost_full: bool,
-    /// Validation of the read set, for serializable transactions.
+    /// Validation of the ranges that were scanned without range locks.
     reads: Option<ReadValidator>,
     gate: Option<Arc<dyn CommitGate>>,
     /// Whether prewrite used more than one request, so that a failed request may leave the locks of the
@@ -97,14 +112,15 @@ impl PrewriteResult {
 impl Committer {
     pub fn new(
         txn: &Transaction,
-        start_ts: Timestamp,
+        owner: LockOwner,
         state: &TxnState,
         reads: Option<ReadValidator>,
         gate: Option<Arc<dyn CommitGate>>,
     ) -> Self {
         let is_pessimistic = txn.mode() == TxnMode::Pessimistic;
+        let (start_ts, range_locks) = (owner.start_ts, state.locks.range_locks());
         let items = build_mutations(state, is_pessimistic);
-        let is_primary = |i: &&TxnMutation| i.is_locked() && state.primary.as_ref() == Some(&i.key);
+        let is_primary = |i: &&TxnMutation| i.is_locked() && state.locks.primary() == Some(&i.key);
         let primary = items.iter().find(is_primary).or_else(|| items.iter().find(|i| i.is_locked()));
         let primary = primary.or(items.first()).map(|i| i.key.clone()).unwrap_or_default();
         let size: usize = items.iter().map(TxnMutation::size_bytes).sum();
@@ -115,16 +131,23 @@ impl Committer {
             start_ts,
             for_update_ts,
             primary,
-            started: txn.started(),
             base_ttl_ms: base_ttl_ms(size),
             // Async commit is ruled out by shared locks, whose presence cannot be verified during recovery,
-            // and by read validation, which must run after the commit timestamp is known but before the
+            // and by the validation of ranges, which must run after the commit timestamp is known but before the
             // outcome is decided.
             async_commit: reads.is_none()
+                && range_locks.is_empty()
                 && items.len() <= ASYNC_COMMIT_KEYS_MAX
                 && key_bytes <= ASYNC_COMMIT_KEY_BYTES_MAX
                 && items.iter().all(|i| i.op != Op::SharedLock),
-            autocommit: txn.options().autocommit,
+            // A commit timestamp that the transaction has seen may not have been issued by PD, so it cannot serve
+            // as a bound itself.
+            skips_commit_ts_floor: txn.options().autocommit
+                && state.locks.newest_commit_ts <= for_update_ts.max(start_ts),
+            fails_on_locks: txn.fails_on_locks(),
+            uncertain_locks: state.locks.uncertain.clone(),
+            range_locks,
+            owner,
             lock_wait_ms: txn.options().lock_wait_ms.unwrap_or(Backoff::WRITE_MS),
             allow_on_almost_full: txn.options().allow_on_almost_full,
             reads,
@@ -141,25 +164,41 @@ impl Committer {
     ///
     /// Fails on a write conflict, duplicate key, lock timeout or unavailable region. Returns
     /// `Error::ResultUndetermined` if the deciding response was lost.
-    pub async fn run(self) -> Result<Timestamp> {
+    pub async fn run(mut self) -> Result<Timestamp> {
+        let (owner, mut unreleased) = (self.owner.clone(), std::mem::take(&mut self.uncertain_locks));
+        let mut range_locks = self.range_locks.clone();
         let (core, primary) = (self.core.clone(), self.primary.clone());
-        let heartbeat = pessimistic::keep_alive(core, self.start_ts, self.started, primary, self.base_ttl_ms);
-        tokio::select! {
+        let heartbeat = keep_alive(core, self.start_ts, owner.started, primary, self.base_ttl_ms);
+        let result = tokio::select! {
             biased;
-            result = self.execute() => result,
+            result = self.execute(&mut range_locks) => result,
             never = heartbeat => match never {},
+        };
+        unreleased.ranges.append(&mut range_locks);
+        if !unreleased.is_empty() {
+            // Nobody can resolve a range lock, so the session's next statement must not meet it.
+            drop(tokio::time::timeout(RELEASE_WAIT_MAX, owner.release_in_background(unreleased)).await);
         }
+        result
     }
 
-    async fn execute(self) -> Result<Timestamp> {
+    /// Runs the protocol. It clears `held_ranges` if that has released them.
+    async fn execute(self, held_ranges: &mut Vec<RangeLock>) -> Result<Timestamp> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let all_items: Vec<usize> = (0..self.items.len()).collect();
-        let floor = self.min_commit_ts_floor().await?;
-        let prewritten = match self.prewrite(all_items, self.reads.is_none(), floor, &mut backoff).await {
+        let prewritten = match self.min_commit_ts_floor().await {
+            Ok(floor) => self.prewrite(all_items, self.reads.is_none(), floor, &mut backoff).await,
+            Err(error) => Err(error),
+        };
+        let prewritten = match prewritten {
             Ok(prewritten) => prewritten,
             Err(error) => return Err(Box::pin(self.on_prewrite_failure(error, &backoff)).await),
         };
         if prewritten.one_pc_commit_ts > 0 {
+            // The attempt that committed may have been interrupted before it released the range locks.
+            if !backoff.maybe_executed() {
+                held_ranges.clear();
+            }
             return Ok(Timestamp(prewritten.one_pc_commit_ts));
         }
         if !self.items.iter().any(TxnMutation::is_locked) {
@@ -170,13 +209,14 @@ impl Committer {
             self.commit_in_background(commit_ts, None);
             return Ok(commit_ts);
         }
-        Box::pin(self.commit_in_two_phases()).await
+        let may_have_committed = backoff.maybe_executed() && self.prewrite_may_commit.load(Ordering::Relaxed);
+        Box::pin(self.commit_in_two_phases(may_have_committed)).await
     }
 
     /// Returns the lower bound on the commit timestamp that orders this commit after all commits that
-    /// finished before it began. For an autocommit statement, the start timestamp already guarantees this.
+    /// finished before it began. An autocommit statement need only follow its start and what it has read.
     async fn min_commit_ts_floor(&self) -> Result<u64> {
-        if self.autocommit { Ok(0) } else { Ok(self.core.cluster.timestamp().await?.0 + 1) }
+        if self.skips_commit_ts_floor { Ok(0) } else { Ok(self.core.cluster.timestamp().await?.0 + 1) }
     }
 
     /// Prewrites the mutations with the given indexes. `try_one_pc` means that they are the entire
@@ -196,6 +236,7 @@ impl Committer {
             let batches = self.batches(std::mem::take(&mut pending), backoff).await?;
             try_one_pc &= batches.len() == 1;
             if let [(region, items)] = &batches[..] {
+                try_one_pc = try_one_pc && self.has_all_range_locks_in(region);
                 match self.prewrite_batch(region, items, try_one_pc, floor, backoff).await? {
                     Some(part) => total.merge(&part),
                     None => pending.clone_from(items),
@@ -207,6 +248,16 @@ impl Committer {
                 return Ok(total);
             }
         }
+    }
+
+    fn has_all_range_locks_in(&self, region: &Region) -> bool {
+        self.range_locks.is_empty()
+            || region.txn_bounds().is_ok_and(|(start, end)| {
+                self.range_locks.iter().all(|lock| {
+                    let range = KeyRange::new(lock.start_key.clone(), lock.end_key.clone());
+                    range.intersection(&start, &end) == range
+                })
+            })
     }
 
     /// Prewrites several batches concurrently and returns the mutations whose regions moved.
@@ -237,8 +288,7 @@ impl Committer {
                         to_retry.extend_from_slice(items);
                         *backoff = batch_backoff;
                     }
-                    // Prefer a definite rejection over an error with an unknown outcome.
-                    Err(error) if failure.as_ref().is_none_or(|previous| !is_definite(previous)) => {
+                    Err(error) if failure.as_ref().is_none_or(|previous| rank(&error) > rank(previous)) => {
                         failure = Some(error);
                     }
                     Err(_) => {}
@@ -306,7 +356,7 @@ impl Committer {
         let mut is_retry = false;
         let mut lock_backoff = Backoff::new(self.lock_wait_ms);
         let start = Instant::now();
-        let deadline = start + std::time::Duration::from_millis(self.lock_wait_ms);
+        let deadline = start + Duration::from_millis(self.lock_wait_ms);
         loop {
             let retry = is_retry || backoff.maybe_executed();
             let adjust = |context: &mut Context| {
@@ -330,7 +380,7 @@ impl Committer {
     }
 
     fn lock_ttl_ms(&self) -> u64 {
-        self.base_ttl_ms + self.started.elapsed().as_millis() as u64
+        self.base_ttl_ms + self.owner.started.elapsed().as_millis() as u64
     }
 
     fn prewrite_result(&self, response: &PrewriteResponse, items: &[usize], one_pc: bool) -> PrewriteResult {
@@ -358,6 +408,11 @@ impl Committer {
         } else {
             Vec::new()
         };
+        let constraint = |(index, item): (usize, &TxnMutation)| {
+            let expected_for_update_ts = item.expected_for_update_ts.0;
+            (expected_for_update_ts != 0)
+                .then_some(ForUpdateTsConstraint { index: index as u32, expected_for_update_ts })
+        };
         PrewriteRequest {
             mutations: batch().map(mutation).collect(),
             primary_lock: self.primary.clone(),
@@ -377,6 +432,8 @@ impl Committer {
             max_commit_ts: self.gate.as_ref().map_or(0, |gate| gate.max_commit_ts().0.max(1)),
             secondaries,
             try_one_pc: one_pc,
+            for_update_ts_constraints: batch().enumerate().filter_map(constraint).collect(),
+            range_locks: if one_pc { self.range_locks.clone() } else { Vec::new() },
             ..Default::default()
         }
     }
@@ -389,33 +446,41 @@ impl Committer {
         backoff: &mut Backoff,
         lock_backoff: &mut Backoff,
     ) -> Result<()> {
-        let mut locks = Vec::new();
+        let (mut locks, mut duplicate) = (Vec::new(), None);
         for error in errors {
             match error.locked {
                 Some(lock) => locks.push(lock),
+                // The owner of a lock may yet change which key is the duplicate.
+                None if error.already_exist.is_some() => duplicate = duplicate.or(Some(error)),
                 None => return Err(self.key_error(error)),
             }
         }
-        let Some(first) = locks.first().cloned() else { return Ok(()) };
+        let Some(first) = locks.first().cloned() else {
+            return duplicate.map_or(Ok(()), |error| Err(self.key_error(error)));
+        };
+        let give_up = |lock: &LockInfo| {
+            Error::would_wait(lock.key.clone(), self.start_ts, Timestamp(lock.lock_version))
+        };
+        let now = self.owner.estimated_now();
+        if self.fails_on_locks
+            && let Some(lock) = locks.iter().find(|lock| is_surely_held(lock, now))
+        {
+            return Err(give_up(lock));
+        }
         // Two commits that each hold some locks could wait for each other without the deadlock detector
         // knowing. The older one aborts, since it would conflict with the other's commit anyway. A
         // pessimistic transaction never aborts this way, so the wait for one is limited.
         let may_hold_locks = self.for_update_ts.is_zero() && self.multi_batch.load(Ordering::Relaxed);
         let waited_too_long = start.elapsed() > WAIT_WHILE_LOCKED_MAX;
         let has_priority = |lock: &&LockInfo| {
-            lock.lock_version > self.start_ts.0 || waited_too_long && lock.lock_for_update_ts > 0
+            lock.lock_version > self.start_ts.0
+                || waited_too_long && (lock.lock_for_update_ts > 0 || lock.unresolvable)
         };
         let winner = locks.iter().find(has_priority).filter(|_| may_hold_locks).cloned();
         let resolution = Box::pin(self.core.resolver.resolve(locks, Timestamp::ZERO, backoff)).await?;
         if resolution.wait {
-            if let Some(lock) = winner {
-                return Err(write_conflict_error(&WriteConflict {
-                    start_ts: self.start_ts.0,
-                    conflict_ts: lock.lock_version,
-                    key: lock.key,
-                    reason: write_conflict::Reason::Optimistic.into(),
-                    ..WriteConflict::default()
-                }));
+            if let Some(lock) = winner.as_ref().or(self.fails_on_locks.then_some(&first)) {
+                return Err(give_up(lock));
             }
             if self.gate.as_ref().is_some_and(|gate| gate.is_cancelled()) {
                 return Err(key_is_locked(&first));
@@ -426,18 +491,7 @@ impl Committer {
     }
 
     fn key_error(&self, error: KeyError) -> Error {
-        if let Some(exists) = error.already_exist {
-            return Error::AlreadyExists { key: exists.key };
-        }
-        if let Some(c) = &error.conflict {
-            return write_conflict_error(c);
-        }
-        let message = match &error {
-            e if !e.abort.is_empty() => e.abort.clone(),
-            e if !e.retryable.is_empty() => e.retryable.clone(),
-            _ => format!("{error:?}"),
-        };
-        Error::Aborted { start_ts: self.start_ts, message }
+        Error::from_key_error(self.start_ts, error)
     }
 
     /// Cleans up after a failed prewrite, unless the transaction may have committed.
@@ -457,13 +511,13 @@ impl Committer {
         error
     }
 
-    /// Releases pessimistic locks.
+    /// Releases the pessimistic key locks.
     async fn release_locks(&self) -> Result<()> {
         if self.for_update_ts.is_zero() {
             return Ok(());
         }
         let keys = self.locked_items().map(|i| self.items[i].key.clone()).collect();
-        pessimistic::release(&self.core, self.start_ts, keys).await
+        self.owner.release(LockSet { keys, ranges: Vec::new() }).await
     }
 
     async fn roll_back(&self) -> Result<()> {
@@ -489,41 +543,51 @@ impl Committer {
         Ok(())
     }
 
-    async fn commit_in_two_phases(self) -> Result<Timestamp> {
+    /// Runs the second phase. `may_have_committed` means that an earlier prewrite, whose response was lost, may
+    /// have committed the transaction.
+    async fn commit_in_two_phases(self, may_have_committed: bool) -> Result<Timestamp> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
-        let mut commit_ts = self.core.cluster.timestamp().await?;
-        loop {
-            if let Some(reads) = &self.reads
-                && let Err(error) = reads.run(commit_ts).await
-            {
-                return Err(self.abort(error).await);
-            }
-            if let Some(gate) = &self.gate
-                && commit_ts > gate.max_commit_ts()
-                && !gate.allows_commit(commit_ts).await
-            {
-                return Err(self.abort(Error::CommitTsRejected).await);
-            }
+        let commit_ts = loop {
+            let commit_ts = match self.validated_commit_ts().await {
+                Ok(commit_ts) => commit_ts,
+                Err(error) => return Err(self.abort(error, may_have_committed).await),
+            };
             match self.commit_primary(commit_ts, &mut backoff).await {
-                Ok(Some(ts)) => {
-                    commit_ts = ts;
-                    break;
-                }
-                Ok(None) => commit_ts = self.core.cluster.timestamp().await?,
+                Ok(Some(commit_ts)) => break commit_ts,
+                Ok(None) => {}
                 Err(error) if backoff.maybe_executed() && !is_definite(&error) => {
                     return Err(Error::ResultUndetermined(error.to_string()));
                 }
-                Err(error) => return Err(self.abort(error).await),
+                Err(error) => return Err(self.abort(error, may_have_committed).await),
             }
-        }
+        };
         let primary = self.primary.clone();
         self.commit_in_background(commit_ts, Some(primary));
         Ok(commit_ts)
     }
 
-    async fn abort(&self, error: Error) -> Error {
-        if let Err(failure) = self.roll_back().await {
-            tracing::warn!(error = %failure, "locks of a failed commit are left to expire");
+    /// Allocates a commit timestamp, and checks that the transaction may commit at it.
+    async fn validated_commit_ts(&self) -> Result<Timestamp> {
+        let commit_ts = self.core.cluster.timestamp().await?;
+        self.owner.validate(self.range_locks.clone(), commit_ts).await?;
+        if let Some(reads) = &self.reads {
+            reads.run(commit_ts).await?;
+        }
+        if let Some(gate) = &self.gate
+            && commit_ts > gate.max_commit_ts()
+            && !gate.allows_commit(commit_ts).await
+        {
+            return Err(Error::CommitTsRejected);
+        }
+        Ok(commit_ts)
+    }
+
+    /// Rolls back the prewritten keys, and returns the error to report.
+    async fn abort(&self, error: Error, may_have_committed: bool) -> Error {
+        match self.roll_back().await {
+            Ok(()) => {}
+            Err(failure) if may_have_committed => return Error::ResultUndetermined(failure.to_string()),
+            Err(failure) => tracing::warn!(error = %failure, "locks of a failed commit are left to expire"),
         }
         error
     }
@@ -562,33 +626,45 @@ impl Committer {
     async fn commit_keys(&self, mut pending: Vec<usize>, commit_ts: Timestamp) -> Result<()> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         while !pending.is_empty() {
-            for (region, items) in self.batches(std::mem::take(&mut pending), &mut backoff).await? {
-                let keys = self.keys(&items);
-                let sent = if items.iter().any(|i| self.items[*i].op == Op::SharedLock) {
-                    // A retried commit request would require commit records, which shared locks may not
-                    // leave.
-                    let request = resolve_request(self.start_ts.0, commit_ts.0, keys);
-                    self.core
-                        .cluster
-                        .send(&region, request, |_| (), &mut backoff)
-                        .await?
-                        .map(|response| response.error)
-                } else {
-                    let request = self.commit_request(keys, commit_ts);
-                    self.core
-                        .cluster
-                        .send(&region, request, |_| (), &mut backoff)
-                        .await?
-                        .map(|response| response.error)
-                };
-                match sent {
-                    SendOutcome::Relocate => pending.extend(items),
-                    SendOutcome::Response(Some(error)) => return Err(self.key_error(error)),
-                    SendOutcome::Response(None) => {}
+            let batches = self.batches(std::mem::take(&mut pending), &mut backoff).await?;
+            for batches in batches.chunks(PARALLEL_COMMITS) {
+                let calls = batches.iter().map(|(region, items)| {
+                    let mut backoff = backoff.clone();
+                    async move {
+                        (self.commit_batch(region, items, commit_ts, &mut backoff).await, items, backoff)
+                    }
+                });
+                for (sent, items, batch_backoff) in futures::future::join_all(calls).await {
+                    match sent? {
+                        SendOutcome::Relocate => {
+                            pending.extend_from_slice(items);
+                            backoff = batch_backoff;
+                        }
+                        SendOutcome::Response(Some(error)) => return Err(self.key_error(error)),
+                        SendOutcome::Response(None) => {}
+                    }
                 }
             }
         }
         Ok(())
+    }
+
+    async fn commit_batch(
+        &self,
+        region: &Arc<Region>,
+        items: &[usize],
+        commit_ts: Timestamp,
+        backoff: &mut Backoff,
+    ) -> Result<SendOutcome<Option<KeyError>>> {
+        let (cluster, keys) = (&self.core.cluster, self.keys(items));
+        if items.iter().any(|i| self.items[*i].op == Op::SharedLock) {
+            // A retried commit request would require commit records, which shared locks may not leave.
+            let request = resolve_request(self.start_ts.0, commit_ts.0, keys);
+            Ok(cluster.send(region, request, |_| (), backoff).await?.map(|response| response.error))
+        } else {
+            let request = self.commit_request(keys, commit_ts);
+            Ok(cluster.send(region, request, |_| (), backoff).await?.map(|response| response.error))
+        }
     }
 
     fn commit_request(&self, keys: Vec<Bytes>, commit_ts: Timestamp) -> CommitRequest {
@@ -621,6 +697,16 @@ fn base_ttl_ms(size_bytes: usize) -> u64 {
     ((6000.0 * mib.sqrt()) as u64).clamp(TTL_MS_MIN, TTL_MS_MAX)
 }
 
+/// Ranks the errors of parallel prewrites; the highest is reported. A definite rejection beats an unknown outcome, and
+/// a conflict beats a duplicate key, which a retry may no longer find.
+fn rank(error: &Error) -> u8 {
+    match error {
+        Error::AlreadyExists { .. } => 1,
+        error if is_definite(error) => 2,
+        _ => 0,
+    }
+}
+
 /// Returns whether the error proves that nothing was committed.
 fn is_definite(error: &Error) -> bool {
     matches!(
@@ -628,28 +714,10 @@ fn is_definite(error: &Error) -> bool {
         Error::WriteConflict { .. }
             | Error::AlreadyExists { .. }
             | Error::Aborted { .. }
+            | Error::LockLost { .. }
             | Error::EntryTooLarge { .. }
             | Error::CommitTsRejected
     )
-}
-
-pub(crate) fn write_conflict_error(c: &WriteConflict) -> Error {
-    let reason = match c.reason() {
-        write_conflict::Reason::Unknown => "unknown",
-        write_conflict::Reason::Optimistic => "optimistic",
-        write_conflict::Reason::PessimisticRetry => "pessimistic retry",
-        write_conflict::Reason::SelfRolledBack => "rolled back by others",
-        write_conflict::Reason::RcCheckTs => "read committed check",
-        write_conflict::Reason::LazyUniquenessCheck => "lazy uniqueness check",
-        _ => "not locked",
-    };
-    Error::WriteConflict {
-        key: c.key.clone(),
-        start_ts: Timestamp(c.start_ts),
-        conflict_start_ts: Timestamp(c.conflict_ts),
-        conflict_commit_ts: Timestamp(c.conflict_commit_ts),
-        reason,
-    }
 }
 
 #[cfg(test)]

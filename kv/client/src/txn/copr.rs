@@ -87,7 +87,6 @@ pub struct CoprStream {
 
 impl CoprStream {
     pub(crate) fn new(snapshot: Snapshot, mut ranges: Vec<KeyRange>, request: CoprRequest) -> Self {
-        ranges.iter().for_each(|range| snapshot.record_read(range.clone()));
         if request.desc {
             ranges.reverse();
         }

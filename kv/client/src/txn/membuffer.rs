@@ -87,6 +87,37 @@ impl MemBuffer {
         }
     }
 
+    /// Returns the buffered write of `key`, optionally ignoring the writes of the current statement.
+    pub fn visible(&self, key: &[u8], before_statement: bool) -> Option<Option<Bytes>> {
+        if before_statement { self.get_at_statement_start(key) } else { self.get(key) }
+    }
+
+    /// Returns whether `key` was inserted without a check for duplicates.
+    pub fn must_not_exist(&self, key: &[u8]) -> bool {
+        self.entries.get(key).is_some_and(|entry| entry.must_not_exist)
+    }
+
+    /// Examines the first `limit` entries of a non-empty range in scan order. Returns the visible writes among them,
+    /// and the last examined key if there may be more.
+    pub fn page(
+        &self,
+        range: &KeyRange,
+        reverse: bool,
+        limit: usize,
+        before_statement: bool,
+    ) -> (Vec<(Bytes, Option<Bytes>)>, Option<Bytes>) {
+        if before_statement && matches!(self.statement_start, StatementStart::Empty) {
+            return (Vec::new(), None);
+        }
+        let end = if range.end.is_empty() { Bound::Unbounded } else { Bound::Excluded(&range.end[..]) };
+        let keys =
+            self.entries.range::<[u8], _>((Bound::Included(&range.start[..]), end)).map(|(key, _)| key);
+        let keys: Vec<&Bytes> =
+            if reverse { keys.rev().take(limit).collect() } else { keys.take(limit).collect() };
+        let write = |key: &&Bytes| Some(((*key).clone(), self.visible(key, before_statement)?));
+        (keys.iter().filter_map(write).collect(), keys.get(limit - 1).map(|key| (*key).clone()))
+    }
+
     pub fn put(&mut self, key: Bytes, value: Bytes) {
         let must_not_exist = self.entries.get(&key).is_some_and(|e| e.must_not_exist);
         self.write(key, BufferEntry { value: Some(value), must_not_exist });

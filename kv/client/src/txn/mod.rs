@@ -21,10 +21,11 @@ mod copr;
 mod copr_cache;
 mod gate;
 pub(crate) mod gc;
+mod heartbeat;
+mod locking;
 mod membuffer;
 mod mutations;
 mod overlay;
-mod pessimistic;
 mod private;
 mod read_set;
 mod resolver;
@@ -35,10 +36,11 @@ mod view;
 
 pub use self::copr::{CoprPage, CoprRequest, CoprStats, CoprStream};
 pub use gate::CommitGate;
+pub use locking::{AbsentKey, LockOptions, LockScanOptions, LockScanner, LockWait, LockedPair, LockedValue};
 pub use private::PrivateKeys;
 pub use scanner::TxnScanner;
 pub use snapshot::Snapshot;
-pub use transaction::{LockOptions, LockWait, LockedValue, Savepoint, Transaction, TxnMode, TxnOptions};
+pub use transaction::{Savepoint, Transaction, TxnMode, TxnOptions};
 pub use view::ReadView;
 
 /// Size at which a store ends a multi-pair response.

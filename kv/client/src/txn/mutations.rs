@@ -1,9 +1,11 @@
 //! Builds the prewrite mutations of a transaction from its write buffer and locks.
 
 use bytes::Bytes;
+use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::Op;
 use rutile_proto::kvrpcpb::prewrite_request::PessimisticAction;
 
+use crate::txn::locking::HeldLock;
 use crate::txn::transaction::TxnState;
 
 /// The mutation of one key.
@@ -13,6 +15,8 @@ pub(super) struct TxnMutation {
     pub key: Bytes,
     pub value: Bytes,
     pub action: PessimisticAction,
+    /// The `for_update_ts` that the key's pessimistic lock must have, or zero for any.
+    pub expected_for_update_ts: Timestamp,
 }
 
 impl TxnMutation {
@@ -28,12 +32,20 @@ impl TxnMutation {
 
 /// Returns the mutations for all writes and for the keys that were locked but not written.
 pub(super) fn build_mutations(state: &TxnState, pessimistic: bool) -> Vec<TxnMutation> {
-    let action = |key: &Bytes, must_not_exist: bool| match state.locked.get(key) {
-        Some(lock) if pessimistic && !lock.uncertain => PessimisticAction::DoPessimisticCheck,
-        _ if must_not_exist => PessimisticAction::DoConstraintCheck,
-        _ => PessimisticAction::SkipPessimisticCheck,
+    let mutation = |op: Op, key: &Bytes, value: Bytes, lock: Option<&HeldLock>, must_not_exist: bool| {
+        let action = match lock {
+            // A locked key is not checked for existence, so one that is known to exist must ask for that.
+            Some(lock) if pessimistic && !(must_not_exist && lock.exists) => {
+                PessimisticAction::DoPessimisticCheck
+            }
+            _ if must_not_exist => PessimisticAction::DoConstraintCheck,
+            _ => PessimisticAction::SkipPessimisticCheck,
+        };
+        let expected_for_update_ts =
+            lock.filter(|lock| lock.forced).map_or(Timestamp::ZERO, |lock| lock.locked_at);
+        TxnMutation { op, key: key.clone(), value, action, expected_for_update_ts }
     };
-    let mut items = Vec::with_capacity(state.buffer.iter().count() + state.locked.len());
+    let mut items = Vec::with_capacity(state.buffer.iter().count().max(state.locks.keys().len()));
     for (key, entry) in state.buffer.iter() {
         let op = match (&entry.value, entry.must_not_exist) {
             (Some(_), true) => Op::Insert,
@@ -42,21 +54,12 @@ pub(super) fn build_mutations(state: &TxnState, pessimistic: bool) -> Vec<TxnMut
             (None, true) if !pessimistic => Op::CheckNotExists,
             (None, _) => Op::Del,
         };
-        items.push(TxnMutation {
-            op,
-            key: key.clone(),
-            value: entry.value.clone().unwrap_or_default(),
-            action: action(key, entry.must_not_exist),
-        });
+        let value = entry.value.clone().unwrap_or_default();
+        items.push(mutation(op, key, value, state.locks.get(key), entry.must_not_exist));
     }
-    let unwritten = state.locked.iter().filter(|(key, _)| state.buffer.get(key).is_none());
-    for (key, lock) in unwritten {
-        // An uncertain lock on an unwritten key does not need to be acquired now.
-        if !(pessimistic && lock.uncertain) {
-            let action = action(key, false);
-            let op = if lock.shared { Op::SharedLock } else { Op::Lock };
-            items.push(TxnMutation { op, key: key.clone(), value: Bytes::new(), action });
-        }
+    for (key, lock) in state.locks.keys().filter(|(key, _)| state.buffer.get(key).is_none()) {
+        let op = if lock.shared { Op::SharedLock } else { Op::Lock };
+        items.push(mutation(op, key, Bytes::new(), Some(lock), false));
     }
     items
 }
@@ -64,7 +67,6 @@ pub(super) fn build_mutations(state: &TxnState, pessimistic: bool) -> Vec<TxnMut
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::txn::transaction::HeldLock;
 
     #[test]
     fn mutation_ops_match_buffered_writes() {
@@ -74,8 +76,8 @@ mod tests {
         state.buffer.insert(b("insert"), b("v"), false).unwrap();
         state.buffer.insert(b("undone"), b("v"), false).unwrap();
         state.buffer.delete(b("undone"));
-        state.locked.insert(b("locked"), Default::default());
-        state.locked.insert(b("shared"), HeldLock { shared: true, ..Default::default() });
+        state.locks.hold(&b("locked"), Default::default());
+        state.locks.hold(&b("shared"), HeldLock { shared: true, ..Default::default() });
         let ops = |pessimistic| {
             build_mutations(&state, pessimistic).iter().map(|i| (i.key.clone(), i.op)).collect::<Vec<_>>()
         };

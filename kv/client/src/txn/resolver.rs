@@ -92,6 +92,7 @@ impl LockResolver {
         let mut finished: HashMap<u64, (TxnStatus, Vec<LockInfo>)> = HashMap::new();
         for lock in flatten_shared_locks(locks) {
             let txn_status = match finished.get(&lock.lock_version) {
+                _ if lock.unresolvable => TxnStatus::Alive { pushed: false, ttl_ms_left: u64::MAX },
                 Some((status @ (TxnStatus::Committed(_) | TxnStatus::RolledBack), _)) => *status,
                 _ => self.txn_status(&lock, reader_ts, backoff).await?,
             };
@@ -151,7 +152,8 @@ impl LockResolver {
                 let ttl_ms_left = ttl_ms_left(lock.lock_version, lock.lock_ttl, now);
                 if lock.lock_ttl == 0 || ttl_ms_left == 0 {
                     request.rollback_if_not_exist = true;
-                } else if request.resolving_pessimistic_lock {
+                } else if request.resolving_pessimistic_lock || reader_ts.is_zero() {
+                    // A writer may hold the very lock that keeps the primary from being prewritten.
                     return Ok(TxnStatus::Alive { pushed: false, ttl_ms_left });
                 } else {
                     backoff.wait(BackoffKind::TxnLock, key_is_locked(lock)).await?;
@@ -341,6 +343,13 @@ pub(crate) fn flatten_shared_locks(locks: Vec<LockInfo>) -> Vec<LockInfo> {
         shared => shared,
     };
     locks.into_iter().flat_map(expand).collect()
+}
+
+/// Returns whether a lock's transaction is alive at `now`, as far as that is evident without asking its primary. A
+/// prewrite lock may be left over from a transaction that has committed.
+pub(crate) fn is_surely_held(lock: &LockInfo, now: Timestamp) -> bool {
+    lock.unresolvable
+        || (lock.lock_type() == Op::PessimisticLock && ttl_ms_left(lock.lock_version, lock.lock_ttl, now) > 0)
 }
 
 /// Builds the error returned when the wait for a lock is abandoned.

@@ -76,14 +76,7 @@ impl TxnScanner {
             if self.at_end && self.buffered.is_empty() {
                 return Ok(None);
             }
-            let stored = if self.at_end {
-                Vec::new()
-            } else {
-                let before = self.range.clone();
-                let stored = self.fetch().await?;
-                self.record_read(before);
-                stored
-            };
+            let stored = if self.at_end { Vec::new() } else { self.fetch().await? };
             let mut merged = if self.buffered.is_empty() { stored } else { self.merge(stored) };
             merged.truncate(self.limit_left);
             if !merged.is_empty() {
@@ -92,6 +85,13 @@ impl TxnScanner {
             }
         }
         Ok(None)
+    }
+
+    /// Returns up to `size` stored pairs from the first region, and the part of the range that is left.
+    pub(crate) async fn first_page(mut self, size: usize) -> Result<(Vec<KvPair>, Option<KeyRange>)> {
+        self.page_size = size;
+        let pairs = self.fetch().await?;
+        Ok((pairs, (!self.at_end).then_some(self.range)))
     }
 
     /// Converts the scanner into a stream of pages, which keeps a pending request in flight between polls.
@@ -221,16 +221,6 @@ impl TxnScanner {
             follows_changes: self.track_changes,
             ..Default::default()
         }
-    }
-
-    /// Records the part of `before` that the last fetch consumed in the read set.
-    fn record_read(&self, before: KeyRange) {
-        let read = match (self.at_end, self.reverse) {
-            (true, _) => before,
-            (false, false) => KeyRange::new(before.start, self.range.start.clone()),
-            (false, true) => KeyRange::new(self.range.end.clone(), before.end),
-        };
-        self.snapshot.record_read(read);
     }
 
     fn move_past(&mut self, last: &Bytes) {

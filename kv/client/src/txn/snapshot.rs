@@ -18,7 +18,6 @@ use crate::read_from::ReadFrom;
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
 use crate::txn::active_ts::ActiveTsGuard;
-use crate::txn::read_set::ReadSet;
 use crate::txn::resolver::key_is_locked;
 use crate::txn::{KeyRange, RESPONSE_BYTES_MAX, ScanOptions, TxnCore, TxnScanner};
 
@@ -44,8 +43,8 @@ pub struct Snapshot {
     from: ReadFrom,
     /// Start timestamps of live locks whose transactions will commit after `ts`.
     ignored: Arc<Mutex<Vec<u64>>>,
-    /// The read set of a serializable transaction.
-    reads: Option<ReadSet>,
+    /// Whether point reads fail with `WriteConflict` if a locking read of the key would have to wait.
+    reports_locks: bool,
     /// Whether requests are sent at low priority.
     background: bool,
     /// Protects `ts` from GC while any clone is alive, for snapshots outside a transaction.
@@ -55,12 +54,12 @@ pub struct Snapshot {
 impl Snapshot {
     pub(crate) fn new(core: Arc<TxnCore>, ts: Timestamp) -> Self {
         let (from, ignored) = (ReadFrom::Leader, Arc::default());
-        Snapshot { core, ts, from, ignored, reads: None, background: false, _gc_guard: None }
+        Snapshot { core, ts, from, ignored, reports_locks: false, background: false, _gc_guard: None }
     }
 
-    /// Returns a snapshot that records its reads in `reads`.
-    pub(crate) fn with_read_set(self, reads: Option<ReadSet>) -> Self {
-        Snapshot { reads, ..self }
+    /// Returns a snapshot whose point reads fail with `WriteConflict` if another transaction has locked the key.
+    pub(crate) fn reporting_locks(self) -> Self {
+        Snapshot { reports_locks: true, ..self }
     }
 
     /// Returns a snapshot whose requests have low priority and yield to foreground work.
@@ -72,14 +71,6 @@ impl Snapshot {
     /// Returns a snapshot that ignores the locks of the given transaction.
     pub(crate) fn ignoring_locks_of(self, start_ts: Timestamp) -> Self {
         Snapshot { ignored: Arc::new(Mutex::new(vec![start_ts.0])), ..self }
-    }
-
-    pub(crate) fn record_read(&self, range: KeyRange) {
-        if let Some(reads) = &self.reads
-            && self.core.private_keys_for(&range.start).is_none()
-        {
-            reads.add(range);
-        }
     }
 
     /// Returns a snapshot that reads from the given replicas.
@@ -113,9 +104,6 @@ impl Snapshot {
     /// the read. On `None`, call [`Snapshot::get`].
     #[must_use]
     pub fn try_get(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        if self.reads.is_some() {
-            self.record_read(KeyRange::point(key));
-        }
         if let Some(private) = self.core.private_keys_for(key) {
             return Some(private.get(key));
         }
@@ -124,7 +112,7 @@ impl Snapshot {
         }
         let region = self.core.cluster.regions().cached(&txn_pd_key(key))?;
         let request = GetRequest {
-            context: Some(region.context()),
+            context: Some(Context { report_locks: self.reports_locks, ..region.context() }),
             key: Bytes::copy_from_slice(key),
             version: self.ts.0,
             ..Default::default()
@@ -186,9 +174,6 @@ impl Snapshot {
     /// GC safe point.
     pub async fn batch_get_page(&self, keys: Vec<Bytes>) -> Result<(HashMap<Bytes, Bytes>, Vec<Bytes>)> {
         let mut page = BatchGetPage { values: HashMap::with_capacity(keys.len()), unread: Vec::new() };
-        if self.reads.is_some() {
-            keys.iter().for_each(|key| self.record_read(KeyRange::point(key)));
-        }
         let mut backoff = Backoff::new(Backoff::READ_MS);
         let mut pending = keys;
         if let Some(private) = &self.core.private {
@@ -301,6 +286,10 @@ impl Snapshot {
     /// Resolves or waits for locks that block this snapshot.
     pub(crate) async fn on_locks(&self, locks: Vec<LockInfo>, backoff: &mut Backoff) -> Result<()> {
         let Some(first) = locks.first() else { return Ok(()) };
+        if self.reports_locks {
+            // The pessimistic retry resolves the lock, should it be a leftover.
+            return Err(Error::would_wait(first.key.clone(), self.ts, Timestamp(first.lock_version)));
+        }
         let failure = key_is_locked(first);
         let resolution = Box::pin(self.core.resolver.resolve(locks, self.ts, backoff)).await?;
         if !resolution.ignore.is_empty() {
@@ -313,6 +302,7 @@ impl Snapshot {
     }
 
     pub(crate) fn fill_context(&self, context: &mut Context) {
+        context.report_locks = self.reports_locks;
         if self.background {
             context.set_priority(CommandPri::Low);
         }

@@ -152,6 +152,6 @@ impl ReadView {
         {
             return Some(corrected);
         }
-        if self.before_statement { buffer.get_at_statement_start(key) } else { buffer.get(key) }
+        buffer.visible(key, self.before_statement)
     }
 }

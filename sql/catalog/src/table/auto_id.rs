@@ -340,7 +340,9 @@ async fn reserve_range(
     }
     let key = key(table, sequence);
     for _ in 0..ATTEMPTS_MAX {
-        let txn = client.begin(TxnOptions { autocommit: true, ..TxnOptions::default() }).await?;
+        let txn = client
+            .begin(TxnOptions { autocommit: true, waits_for_locks: true, ..TxnOptions::default() })
+            .await?;
         let stored = txn.get(&key).await?;
         let reserved = stored.map_or(Ok(0), |v| codec::decode_u64(&mut &v[..])).map_err(corrupt)?;
         let refilled = range.refilled(reserved, demand);

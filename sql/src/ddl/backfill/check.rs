@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
-use rutile_client::{Client, KeyRange, LockOptions, ReadView, ScanOptions, Snapshot, TxnMode, TxnOptions};
+use rutile_client::{Client, KeyRange, ReadView, ScanOptions, Snapshot, TxnMode, TxnOptions};
 use rutile_expr::EvalContext;
 
 use super::PendingUniqueCheck;
@@ -113,7 +113,7 @@ impl UniqueChecker<'_> {
             Some(entry) => txn.put(key.clone(), entry)?,
             None => txn.delete(key.clone())?,
         }
-        txn.lock_keys(rows, LockOptions::default()).await?;
+        txn.check_at_commit(rows);
         txn.commit().await?;
         Ok(())
     }

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_client::{KeyRange, KvPair, LockOptions, ScanOptions, TxnMode, TxnOptions};
+use rutile_client::{KeyRange, KvPair, ScanOptions, TxnMode, TxnOptions};
 use rutile_expr::types::Datum;
 
 use crate::ddl::job::progress::ProgressTracker;
@@ -137,7 +137,7 @@ impl<'a> TxnBackfill<'a> {
                 _ => txn.put(entry.key, entry.value)?,
             }
         }
-        txn.lock_keys(pairs.iter().map(|pair| pair.key.clone()).collect(), LockOptions::default()).await?;
+        txn.check_at_commit(pairs.iter().map(|pair| pair.key.clone()));
         txn.commit().await?;
         Ok((pairs.len() as u64, KeyRange::point(&last.key).end))
     }

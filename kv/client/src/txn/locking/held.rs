@@ -1,0 +1,368 @@
+//! The client's record of a transaction's key locks and locked ranges, and the heartbeats that keep them alive.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, Shared};
+use parking_lot::Mutex;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::RangeLock;
+use tokio::task::AbortHandle;
+
+use super::update::{LockOwner, LockSet};
+use crate::txn::KeyRange;
+use crate::txn::heartbeat::{LOCK_TTL_MS, keep_alive};
+use crate::txn::membuffer::MemBuffer;
+
+/// Memory overhead of a held lock beyond its keys and value.
+const LOCK_OVERHEAD_BYTES: usize = 128;
+/// Maximum total size of the values that are kept with their locks. Any other is requested again if needed.
+const CACHED_VALUES_BYTES_MAX: usize = 8 << 20;
+/// Interval between renewals of range locks. Several may fail before a lock expires.
+const RENEW_INTERVAL: Duration = Duration::from_millis(LOCK_TTL_MS / 4);
+
+/// A key lock, or a key that an optimistic transaction checks at commit.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HeldLock {
+    /// Whether the key exists in the store, which cannot change while it is locked.
+    pub exists: bool,
+    /// The stored value, if it is cached.
+    pub value: Option<Bytes>,
+    pub shared: bool,
+    /// Whether the lock only protects a write, and can be released if that is rolled back.
+    pub implicit: bool,
+    /// The `for_update_ts` of a lock that was taken with `PessimisticLock`.
+    pub locked_at: Timestamp,
+    /// Whether the lock was taken with `ForceLock`. A delayed duplicate of that request could take it again on
+    /// newer data, so the prewrite must check `locked_at`.
+    pub forced: bool,
+}
+
+/// The means by which a scanned range is kept unchanged.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Protection {
+    /// The range lock with this id.
+    Lock(u64),
+    /// The commit checks that the range has not changed since this timestamp.
+    ReadAt(Timestamp),
+}
+
+/// Identifies a range in [`HeldLocks`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RangeSlot(u64);
+
+type Ranges = BTreeMap<RangeSlot, (KeyRange, Protection)>;
+
+/// A background task that ends when this handle is dropped.
+struct Heartbeat(AbortHandle);
+
+impl Drop for Heartbeat {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// Everything that a transaction has locked.
+#[derive(Default)]
+pub(crate) struct HeldLocks {
+    keys: BTreeMap<Bytes, HeldLock>,
+    /// The key that the pessimistic key locks refer to. It is one of `keys`.
+    primary: Option<Bytes>,
+    primary_heartbeat: Option<Heartbeat>,
+    /// The scanned ranges, shared with the task that renews their locks.
+    ranges: Option<Arc<Mutex<Ranges>>>,
+    range_heartbeat: Option<Heartbeat>,
+    /// The last number given to a range lock or a slot.
+    last_id: u64,
+    /// Locks whose response was lost. They protect nothing, but must be released.
+    pub uncertain: LockSet,
+    /// Tasks that release the locks of cancelled requests.
+    cleanups: Vec<Shared<BoxFuture<'static, ()>>>,
+    /// The keys of implicit locks, each with the latest savepoint whose rollback may undo its write. Sorted by
+    /// savepoint.
+    implicit: Vec<(usize, Bytes)>,
+    /// The keys of implicit locks whose writes were rolled back.
+    undone: Vec<Bytes>,
+    /// The savepoint before which all writes are locked.
+    pub writes_locked_until: usize,
+    pub newest_commit_ts: Timestamp,
+    cached_value_bytes: usize,
+    /// Approximate memory usage of the locks that the current statement has acquired.
+    pub statement_bytes: usize,
+}
+
+impl HeldLocks {
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.ranges.as_ref().is_none_or(|ranges| ranges.lock().is_empty())
+    }
+
+    pub fn get(&self, key: &[u8]) -> Option<&HeldLock> {
+        self.keys.get(key)
+    }
+
+    /// Returns the key locks in key order.
+    pub fn keys(&self) -> impl ExactSizeIterator<Item = (&Bytes, &HeldLock)> {
+        self.keys.iter()
+    }
+
+    pub fn primary(&self) -> Option<&Bytes> {
+        self.primary.as_ref()
+    }
+
+    /// Makes a locked key the primary, and starts its heartbeats.
+    pub(super) fn set_primary(&mut self, key: Bytes, owner: &LockOwner) {
+        let core = Arc::clone(&owner.core);
+        let heartbeats = keep_alive(core, owner.start_ts, owner.started, key.clone(), LOCK_TTL_MS);
+        self.primary_heartbeat = Some(Heartbeat(tokio::spawn(heartbeats).abort_handle()));
+        self.primary = Some(key);
+    }
+
+    /// Records a key lock and returns whether it is new. An existing lock is never downgraded, and keeps its
+    /// timestamp.
+    pub fn hold(&mut self, key: &Bytes, mut lock: HeldLock) -> bool {
+        let value_bytes = lock.value.as_ref().map_or(0, Bytes::len);
+        if self.cached_value_bytes + value_bytes > CACHED_VALUES_BYTES_MAX {
+            lock.value = None;
+        } else {
+            self.cached_value_bytes += value_bytes;
+            self.statement_bytes += value_bytes;
+        }
+        match self.keys.entry(key.clone()) {
+            Entry::Vacant(entry) => {
+                self.statement_bytes += LOCK_OVERHEAD_BYTES + key.len();
+                entry.insert(lock);
+                true
+            }
+            Entry::Occupied(entry) => {
+                let held = entry.into_mut();
+                held.shared &= lock.shared;
+                held.value = lock.value.or(held.value.take());
+                false
+            }
+        }
+    }
+
+    /// Records that a new implicit lock was taken at `savepoint`.
+    pub(super) fn add_implicit(&mut self, key: Bytes, savepoint: usize) {
+        self.implicit.push((savepoint, key));
+    }
+
+    /// Keeps the lock on `key` even if its write is rolled back, because a read depends on it.
+    pub(super) fn make_explicit(&mut self, key: &[u8]) {
+        if let Some(lock) = self.keys.get_mut(key) {
+            lock.implicit = false;
+        }
+    }
+
+    /// Notes that `buffer` has been rolled back to `savepoint`.
+    pub fn on_rollback(&mut self, savepoint: usize, buffer: &MemBuffer) {
+        self.writes_locked_until = self.writes_locked_until.min(savepoint);
+        let first = self.implicit.partition_point(|(taken_at, _)| *taken_at < savepoint);
+        for (_, key) in self.implicit.split_off(first) {
+            match buffer.get(&key) {
+                // The key was written before the savepoint, and only locked after it.
+                Some(_) => self.implicit.push((savepoint.saturating_sub(1), key)),
+                None => self.undone.push(key),
+            }
+        }
+    }
+
+    /// Takes the keys of the implicit locks whose writes were rolled back.
+    pub(super) fn take_undone(&mut self) -> Vec<Bytes> {
+        let mut keys = std::mem::take(&mut self.undone);
+        keys.retain(|key| self.keys.get(key).is_some_and(|lock| lock.implicit));
+        keys
+    }
+
+    /// Forgets key locks, and leaves in `keys` those that must now be released. Returns whether the remaining locks
+    /// need a new primary. Unless `can_repoint` is set, the primary is kept instead.
+    pub(super) fn forget_keys(&mut self, keys: &mut Vec<Bytes>, can_repoint: bool) -> bool {
+        let mut names_primary = false;
+        keys.retain(|key| {
+            let is_primary = self.primary.as_ref() == Some(key);
+            names_primary |= is_primary;
+            !is_primary && self.remove(key)
+        });
+        // Locks are usually given back soon after they were taken.
+        while self.implicit.last().is_some_and(|(_, key)| !self.keys.contains_key(key)) {
+            self.implicit.pop();
+        }
+        if !names_primary || !(can_repoint || self.keys.len() == 1) {
+            return false;
+        }
+        self.primary_heartbeat = None;
+        if let Some(primary) = self.primary.take() {
+            self.remove(&primary);
+            keys.push(primary);
+        }
+        !self.keys.is_empty()
+    }
+
+    fn remove(&mut self, key: &Bytes) -> bool {
+        let Some(lock) = self.keys.remove(key) else { return false };
+        let value_bytes = lock.value.map_or(0, |value| value.len());
+        self.cached_value_bytes -= value_bytes;
+        self.statement_bytes =
+            self.statement_bytes.saturating_sub(LOCK_OVERHEAD_BYTES + key.len() + value_bytes);
+        true
+    }
+
+    pub(super) fn next_range_lock_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    /// Records a scanned range.
+    pub(super) fn hold_range(&mut self, range: KeyRange, protection: Protection) -> RangeSlot {
+        let slot = RangeSlot(self.next_range_lock_id());
+        self.statement_bytes += range_bytes(&range);
+        self.ranges.get_or_insert_default().lock().insert(slot, (range, protection));
+        slot
+    }
+
+    /// Records a range lock that a store has granted, and renews it from now on.
+    pub(super) fn hold_range_lock(&mut self, lock: RangeLock, owner: &LockOwner) -> RangeSlot {
+        if self.range_heartbeat.is_none() {
+            let renewals = renew(owner.clone(), Arc::clone(self.ranges.get_or_insert_default()));
+            self.range_heartbeat = Some(Heartbeat(tokio::spawn(renewals).abort_handle()));
+        }
+        self.hold_range(KeyRange::new(lock.start_key, lock.end_key), Protection::Lock(lock.id))
+    }
+
+    /// Forgets a part of each range. `split` returns the part to keep and the part to forget. Returns the range
+    /// locks to release.
+    pub(super) fn shrink_ranges(
+        &mut self,
+        slots: &[RangeSlot],
+        split: impl Fn(&KeyRange) -> (Option<KeyRange>, Option<KeyRange>),
+    ) -> Vec<RangeLock> {
+        let Some(ranges) = &self.ranges else { return Vec::new() };
+        let (mut ranges, mut released) = (ranges.lock(), Vec::new());
+        for slot in slots {
+            let Some((range, protection)) = ranges.remove(slot) else { continue };
+            let (kept, forgotten) = split(&range);
+            match kept {
+                Some(kept) => drop(ranges.insert(*slot, (kept, protection))),
+                None => self.statement_bytes = self.statement_bytes.saturating_sub(range_bytes(&range)),
+            }
+            released.extend(forgotten.and_then(|range| range_lock(&range, protection)));
+        }
+        released
+    }
+
+    /// Forgets ranges, and returns the range locks to release.
+    pub(super) fn forget_ranges(&mut self, slots: &[RangeSlot]) -> Vec<RangeLock> {
+        self.shrink_ranges(slots, |range| (None, Some(range.clone())))
+    }
+
+    pub fn range_locks(&self) -> Vec<RangeLock> {
+        self.ranges.as_ref().map_or_else(Vec::new, |ranges| range_locks(&ranges.lock()))
+    }
+
+    /// Returns the ranges that were scanned without range locks, each with the timestamp of its scan.
+    pub fn unlocked_ranges(&self) -> Vec<(Timestamp, KeyRange)> {
+        let Some(ranges) = &self.ranges else { return Vec::new() };
+        let read = |(range, protection): &(KeyRange, Protection)| match protection {
+            Protection::ReadAt(ts) => Some((*ts, range.clone())),
+            Protection::Lock(_) => None,
+        };
+        ranges.lock().values().filter_map(read).collect()
+    }
+
+    /// Returns all pessimistic locks that the stores are known to have granted.
+    pub fn certain(&self) -> LockSet {
+        LockSet { keys: self.keys.keys().cloned().collect(), ranges: self.range_locks() }
+    }
+
+    /// Returns all pessimistic locks that the stores may have granted.
+    pub fn into_all(self) -> LockSet {
+        let mut locks = self.certain();
+        locks.append(self.uncertain);
+        locks
+    }
+
+    pub(super) fn add_cleanup(&mut self, cleanup: Shared<BoxFuture<'static, ()>>) {
+        self.cleanups.push(cleanup);
+    }
+
+    /// Returns a cleanup task that has not been awaited to its end.
+    pub(super) fn running_cleanup(&mut self) -> Option<Shared<BoxFuture<'static, ()>>> {
+        self.cleanups.retain(|cleanup| cleanup.peek().is_none());
+        self.cleanups.first().cloned()
+    }
+}
+
+fn range_bytes(range: &KeyRange) -> usize {
+    LOCK_OVERHEAD_BYTES + range.start.len() + range.end.len()
+}
+
+fn range_lock(range: &KeyRange, protection: Protection) -> Option<RangeLock> {
+    match protection {
+        Protection::Lock(id) => {
+            Some(RangeLock { id, start_key: range.start.clone(), end_key: range.end.clone() })
+        }
+        Protection::ReadAt(_) => None,
+    }
+}
+
+fn range_locks(ranges: &Ranges) -> Vec<RangeLock> {
+    ranges.values().filter_map(|(range, protection)| range_lock(range, *protection)).collect()
+}
+
+/// Extends the TTL of the range locks until the task is aborted. Renewals overlap, so that an unavailable region
+/// does not let the locks in the others expire.
+async fn renew(owner: LockOwner, ranges: Arc<Mutex<Ranges>>) {
+    let mut renewals = tokio::task::JoinSet::new();
+    loop {
+        tokio::time::sleep(RENEW_INTERVAL).await;
+        while renewals.try_join_next().is_some() {}
+        let (owner, locks) = (owner.clone(), range_locks(&ranges.lock()));
+        renewals.spawn(async move {
+            if let Err(error) = owner.renew(locks).await {
+                tracing::warn!(%error, start_ts = %owner.start_ts, "range locks were not renewed");
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(name: &'static str) -> Bytes {
+        Bytes::from_static(name.as_bytes())
+    }
+
+    #[test]
+    fn implicit_lock_is_undone_with_its_write() {
+        let (mut locks, mut buffer) = (HeldLocks::default(), MemBuffer::default());
+        for name in ["first", "second", "read"] {
+            buffer.put(key(name), key("value"));
+            locks.hold(&key(name), HeldLock { implicit: true, ..HeldLock::default() });
+            locks.add_implicit(key(name), buffer.savepoint());
+        }
+        locks.make_explicit(b"read");
+        for (savepoint, undone) in [(1, vec![key("second")]), (1, vec![]), (0, vec![key("first")])] {
+            buffer.rollback_to(savepoint);
+            locks.on_rollback(savepoint, &buffer);
+            assert_eq!(locks.take_undone(), undone, "savepoint {savepoint}");
+        }
+    }
+
+    #[test]
+    fn primary_is_kept_while_other_locks_must_refer_to_it() {
+        let mut locks = HeldLocks { primary: Some(key("a")), ..HeldLocks::default() };
+        for name in ["a", "b", "c"] {
+            locks.hold(&key(name), HeldLock::default());
+        }
+        let mut keys = vec![key("a"), key("b"), key("unlocked")];
+        assert!(!locks.forget_keys(&mut keys, false));
+        assert_eq!((keys, locks.primary()), (vec![key("b")], Some(&key("a"))));
+        let mut keys = vec![key("a")];
+        assert!(locks.forget_keys(&mut keys, true));
+        assert_eq!((keys, locks.primary()), (vec![key("a")], None));
+    }
+}

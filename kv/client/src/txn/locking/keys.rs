@@ -1,0 +1,509 @@
+//! Key locks in a given order, without one round trip per key.
+//!
+//! The keys of all regions are requested in parallel, without waiting. After a conflict, the locks on later keys
+//! are given back and the conflicting key is awaited alone. The rest follows in rounds of growing size, so that
+//! little is given back under contention. To other transactions, a waiter thus looks as if it had locked one key
+//! at a time, and two that lock in the same order cannot deadlock.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rutile_proto::codec;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::lock_read_request::{self, OnConflict};
+use rutile_proto::kvrpcpb::{LockInfo, LockReadRequest, LockReadResponse, RangeLock};
+
+use super::held::{HeldLock, RangeSlot};
+use super::tentative::Tentative;
+use super::update::{LockOwner, LockSet, PARALLEL_REQUESTS};
+use super::waiter::{Obstacle, Waiter};
+use super::{AbsentKey, LockOptions, LockedValue, fallback};
+use crate::backoff::Backoff;
+use crate::batch;
+use crate::error::{Error, Result};
+use crate::region_cache::Region;
+use crate::sender::SendOutcome;
+use crate::txn::{KeyRange, Transaction};
+
+/// Maximum number of keys in a round.
+const WINDOW_MAX: usize = 4 * batch::KEYS_MAX;
+/// Factor by which a round without conflicts enlarges the next.
+const WINDOW_GROWTH: usize = 8;
+
+/// The progress of one key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    /// The key must be requested.
+    Pending,
+    /// A store has returned the key. A gap lock on it has the given slot.
+    Returned(Option<RangeSlot>),
+    /// The result was known without a request.
+    Known,
+    /// The key also occurs at this earlier position.
+    Repeats(usize),
+}
+
+/// The response to one request, after the transaction has recorded its locks.
+#[derive(Default)]
+struct BatchResult {
+    /// The results of the leading keys.
+    values: Vec<(LockedValue, Option<RangeSlot>)>,
+    obstacle: Option<Obstacle>,
+    skipped_locks: Vec<LockInfo>,
+}
+
+/// Locks one list of keys for a pessimistic transaction.
+pub(super) struct KeyLocker<'a> {
+    txn: &'a Transaction,
+    keys: &'a [Bytes],
+    options: LockOptions,
+    /// Whether the locks only protect buffered writes.
+    for_writes: bool,
+    results: Vec<LockedValue>,
+    progress: Vec<Progress>,
+    /// The position after the last key that a store has returned.
+    horizon: usize,
+    waiter: Waiter,
+}
+
+impl<'a> KeyLocker<'a> {
+    pub fn new(txn: &'a Transaction, keys: &'a [Bytes], options: LockOptions) -> Self {
+        // `PessimisticLock` cannot choose the mode by whether the key exists.
+        let can_share = txn.uses_range_locks()
+            || (options.absent != AbsentKey::WriteIntent && txn.core().supports(crate::Feature::SharedLocks));
+        KeyLocker {
+            txn,
+            keys,
+            options: LockOptions { shared: options.shared && can_share, ..options },
+            for_writes: false,
+            results: vec![LockedValue::default(); keys.len()],
+            progress: vec![Progress::Pending; keys.len()],
+            horizon: 0,
+            waiter: Waiter::new(options.wait),
+        }
+    }
+
+    /// Marks the new locks as implicit.
+    pub fn for_writes(self) -> Self {
+        KeyLocker { for_writes: true, ..self }
+    }
+
+    /// Locks the keys. The first `required` follow the wait policy, and a conflict at a later one ends the result.
+    pub async fn run(mut self, required: usize) -> Result<Vec<LockedValue>> {
+        self.use_held_locks()?;
+        if self.progress.contains(&Progress::Pending) {
+            let count = self.request_pending(required).await?;
+            self.results.truncate(count);
+        }
+        self.txn.with_state(|state| {
+            for (position, key) in self.keys[..self.results.len()].iter().enumerate() {
+                if let Progress::Repeats(first) = self.progress[position] {
+                    self.results[position] = LockedValue { acquired: false, ..self.results[first].clone() };
+                } else if !self.for_writes {
+                    let write = state.buffer.visible(key, self.options.before_statement);
+                    self.results[position].apply_write(write, self.options);
+                }
+            }
+        });
+        Ok(self.results)
+    }
+
+    /// Fills in the results that need no request.
+    fn use_held_locks(&mut self) -> Result<()> {
+        let (txn, keys, options) = (self.txn, self.keys, self.options);
+        if !keys.is_sorted_by(|a, b| a < b) {
+            let mut first_positions = HashMap::with_capacity(keys.len());
+            for (position, key) in keys.iter().enumerate() {
+                let first = *first_positions.entry(key).or_insert(position);
+                if first != position {
+                    self.progress[position] = Progress::Repeats(first);
+                }
+            }
+        }
+        txn.with_state(|state| {
+            state.check_running()?;
+            for (position, key) in keys.iter().enumerate() {
+                if self.progress[position] != Progress::Pending {
+                    continue;
+                }
+                let (exists, value) = if let Some(private) = txn.core().private_keys_for(key) {
+                    let value = private.get(key);
+                    (value.is_some(), value)
+                } else {
+                    let Some(lock) = state.locks.get(key).cloned() else { continue };
+                    if lock.implicit && !self.for_writes && (lock.exists || options.absent == AbsentKey::Gap)
+                    {
+                        state.locks.make_explicit(key);
+                    }
+                    let lacks_value = options.return_values
+                        && lock.exists
+                        && lock.value.is_none()
+                        && state.buffer.visible(key, options.before_statement).is_none();
+                    if lacks_value || (lock.shared && !options.shared) {
+                        continue;
+                    }
+                    (lock.exists, lock.value)
+                };
+                self.results[position] = LockedValue { exists, value, ..LockedValue::default() };
+                self.progress[position] = Progress::Known;
+            }
+            Ok(())
+        })
+    }
+
+    /// Requests the pending keys, and returns the number of leading keys that have a result.
+    async fn request_pending(&mut self, required: usize) -> Result<usize> {
+        let owner = self.txn.begin_locking().await?;
+        let mut backoff = Backoff::new(Backoff::WRITE_MS);
+        let (mut next, mut window) = (0, WINDOW_MAX);
+        loop {
+            while self.progress.get(next).is_some_and(|progress| *progress != Progress::Pending) {
+                next += 1;
+            }
+            if next == self.keys.len() {
+                return Ok(next);
+            }
+            let batches = self.batches(&owner, next, window, &mut backoff).await?;
+            let may_wait = next < required && batches.len() == 1 && self.horizon <= next;
+            let conflict = self.run_round(&owner, &batches, may_wait, &mut backoff).await?;
+            if self.progress[next] != Progress::Pending {
+                self.waiter.reset();
+            }
+            let Some((position, obstacle)) = conflict else {
+                if self.waiter.key().is_none() {
+                    window = (window * WINDOW_GROWTH).min(WINDOW_MAX);
+                }
+                continue;
+            };
+            // An earlier key may be left over from a region error or a full response.
+            let earlier = self.progress[next..position].iter().filter(|p| **p == Progress::Pending).count();
+            if earlier > 0 {
+                window = earlier;
+                continue;
+            }
+            self.give_back_after(position).await?;
+            if position >= required {
+                return Ok(position);
+            }
+            Box::pin(self.waiter.on_blocked(&owner, obstacle)).await?;
+            window = 1;
+        }
+    }
+
+    /// Groups up to `window` pending keys from `next` on into requests.
+    async fn batches(
+        &self,
+        owner: &LockOwner,
+        next: usize,
+        window: usize,
+        backoff: &mut Backoff,
+    ) -> Result<Vec<(Arc<Region>, Vec<usize>)>> {
+        let keys = self.keys;
+        let pending = (next..keys.len()).filter(|position| self.progress[*position] == Progress::Pending);
+        let positions: Vec<usize> = pending.take(window).collect();
+        let pd_key = |position: &usize, out: &mut Vec<u8>| codec::encode_bytes(out, &keys[*position]);
+        let mut groups = owner.core.cluster.group_by_region(positions, pd_key, backoff).await?;
+        let primary_len = self.txn.with_state(|state| state.locks.primary().map(Bytes::len));
+        if primary_len.is_none() && groups.len() > 1 {
+            // The primary must be locked before other regions refer to it, and must precede their keys, so that it
+            // is not given back without them.
+            let first_elsewhere = groups[1].1[0];
+            groups.truncate(1);
+            groups[0].1.retain(|position| *position < first_elsewhere);
+        }
+        if !owner.uses_range_locks {
+            groups = self.split_by_lock_timestamp(groups);
+        }
+        let entry_bytes = |position: &usize| {
+            let key = &keys[*position];
+            batch::entry_bytes(key, primary_len.unwrap_or(key.len()))
+        };
+        let mut batches = batch::split(groups, entry_bytes);
+        batches.sort_by_key(|(_, positions)| positions[0]);
+        batches.truncate(if primary_len.is_some() { PARALLEL_REQUESTS } else { 1 });
+        Ok(batches)
+    }
+
+    /// Separates keys that are already locked, because `PessimisticLock` must request each at its original
+    /// timestamp.
+    fn split_by_lock_timestamp(
+        &self,
+        groups: Vec<(Arc<Region>, Vec<usize>)>,
+    ) -> Vec<(Arc<Region>, Vec<usize>)> {
+        self.txn.with_state(|state| {
+            let mut split = Vec::with_capacity(groups.len());
+            for (region, positions) in groups {
+                let mut by_timestamp: BTreeMap<Option<Timestamp>, Vec<usize>> = BTreeMap::new();
+                for position in positions {
+                    let locked_at = state.locks.get(&self.keys[position]).map(|lock| lock.locked_at);
+                    by_timestamp.entry(locked_at).or_default().push(position);
+                }
+                split.extend(by_timestamp.into_values().map(|positions| (Arc::clone(&region), positions)));
+            }
+            split
+        })
+    }
+
+    /// Sends requests in parallel and stores their results. Returns the first key that met a conflict.
+    async fn run_round(
+        &mut self,
+        owner: &LockOwner,
+        batches: &[(Arc<Region>, Vec<usize>)],
+        may_wait: bool,
+        backoff: &mut Backoff,
+    ) -> Result<Option<(usize, Obstacle)>> {
+        let this = &*self;
+        let calls = batches.iter().map(|(region, positions)| {
+            let mut backoff = backoff.clone();
+            async move { (this.lock_batch(owner, region, positions, may_wait, &mut backoff).await, backoff) }
+        });
+        let responses = futures::future::join_all(calls).await;
+        let (mut conflict, mut skipped_locks): (Option<(usize, Obstacle)>, _) = (None, Vec::new());
+        for ((_, positions), (result, batch_backoff)) in batches.iter().zip(responses) {
+            let Some(result) = result? else {
+                *backoff = batch_backoff;
+                continue;
+            };
+            if let (Some(&position), Some(obstacle)) = (positions.get(result.values.len()), result.obstacle)
+                && conflict.as_ref().is_none_or(|(first, _)| position < *first)
+            {
+                conflict = Some((position, obstacle));
+            }
+            for (&position, (value, gap)) in positions.iter().zip(result.values) {
+                (self.results[position], self.progress[position]) = (value, Progress::Returned(gap));
+                self.horizon = self.horizon.max(position + 1);
+            }
+            skipped_locks.extend(result.skipped_locks);
+        }
+        if !skipped_locks.is_empty() && Box::pin(self.waiter.remove_leftovers(owner, skipped_locks)).await? {
+            for &position in batches.iter().flat_map(|(_, positions)| positions) {
+                if self.results[position].skipped {
+                    self.progress[position] = Progress::Pending;
+                }
+            }
+        }
+        Ok(conflict)
+    }
+
+    /// Sends one request. Returns `None` after a region error.
+    async fn lock_batch(
+        &self,
+        owner: &LockOwner,
+        region: &Arc<Region>,
+        positions: &[usize],
+        may_wait: bool,
+        backoff: &mut Backoff,
+    ) -> Result<Option<BatchResult>> {
+        let (mut request, locks) = self.request(owner, positions);
+        self.waiter.configure(&mut request, may_wait && (owner.uses_range_locks || positions.len() == 1));
+        let (primary, waits) = (request.primary_lock.clone(), request.on_conflict() == OnConflict::Wait);
+        let mut tentative = Tentative::new(self.txn, owner.clone(), locks);
+        let sent = if owner.uses_range_locks {
+            let sent = tentative.send(region, request, backoff).await;
+            sent.map(|sent| sent.map(|response| (response, HeldLock::default())))
+        } else {
+            Box::pin(fallback::lock_keys(self.txn, owner, &mut tentative, region, request, backoff)).await
+        };
+        let SendOutcome::Response((mut response, template)) = sent? else {
+            tentative.disarm();
+            return Ok(None);
+        };
+        if let Some(error) = response.error.take() {
+            if response.range_locks.is_empty() {
+                tentative.disarm();
+            }
+            return Err(Error::from_key_error(owner.start_ts, error));
+        }
+        if response.entries.len() > positions.len()
+            || (response.entries.is_empty() && response.blocked_by.is_none())
+        {
+            return Err(Error::Protocol("wrong number of values for locked keys".to_owned()));
+        }
+        let (ticket, waited) = (response.wait_ticket, waits && response.entries.is_empty());
+        let obstacle = response.blocked_by.take().map(|lock| Obstacle { lock, ticket, waited });
+        let skipped_locks = std::mem::take(&mut response.skipped_locks);
+        let (values, is_misdirected) = self.record(owner, positions, response, &template, &primary)?;
+        tentative.disarm();
+        if is_misdirected && owner.uses_range_locks {
+            let keys = positions.iter().zip(&values).filter(|(_, (value, _))| value.acquired);
+            let keys: Vec<Bytes> = keys.map(|(position, _)| self.keys[*position].clone()).collect();
+            Box::pin(point_at_primary(self.txn, owner, keys)).await?;
+        }
+        Ok(Some(BatchResult { values, obstacle, skipped_locks }))
+    }
+
+    /// Returns the request for some keys, and the new locks that it may take.
+    fn request(&self, owner: &LockOwner, positions: &[usize]) -> (LockReadRequest, LockSet) {
+        let mut request = self.txn.lock_read_request(owner);
+        let mut locks = LockSet::default();
+        request.key_only = !self.options.return_values;
+        self.txn.with_state(|state| {
+            let key_request = |position: &usize| {
+                let key = &self.keys[*position];
+                let held = state.locks.get(key);
+                if held.is_none() {
+                    locks.keys.push(key.clone());
+                }
+                let absent = match self.options.absent {
+                    AbsentKey::Ignore if held.is_none() => lock_read_request::AbsentKey::Ignore,
+                    AbsentKey::Gap if held.is_none() && owner.uses_range_locks => {
+                        lock_read_request::AbsentKey::Gap
+                    }
+                    _ => lock_read_request::AbsentKey::WriteIntent,
+                };
+                let shared = self.options.shared && held.is_none_or(|lock| lock.shared);
+                lock_read_request::Key {
+                    key: key.clone(),
+                    shared,
+                    absent: absent.into(),
+                    relock: held.is_some(),
+                }
+            };
+            request.keys = positions.iter().map(key_request).collect();
+        });
+        if self.options.absent == AbsentKey::Gap
+            && owner.uses_range_locks
+            && let (Some(first), Some(last)) = (locks.keys.iter().min(), locks.keys.iter().max())
+        {
+            let (start_key, end_key) = (first.clone(), KeyRange::point(last).end);
+            locks.ranges.push(RangeLock { id: request.range_lock_id, start_key, end_key });
+        }
+        (request, locks)
+    }
+
+    /// Records the locks of a response in the transaction. Also returns whether they refer to another key than the
+    /// primary, which a concurrent operation may have changed.
+    fn record(
+        &self,
+        owner: &LockOwner,
+        positions: &[usize],
+        response: LockReadResponse,
+        template: &HeldLock,
+        requested_primary: &Bytes,
+    ) -> Result<(Vec<(LockedValue, Option<RangeSlot>)>, bool)> {
+        let options = self.options;
+        let locks_absent = match options.absent {
+            AbsentKey::WriteIntent => true,
+            AbsentKey::Gap => !owner.uses_range_locks,
+            AbsentKey::Ignore => false,
+        };
+        self.txn.with_state(|state| {
+            state.check_running()?;
+            let (locks, savepoint) = (&mut state.locks, state.buffer.savepoint());
+            locks.newest_commit_ts = locks.newest_commit_ts.max(Timestamp(response.newest_commit_ts));
+            let gap = |lock: RangeLock| (lock.start_key.clone(), locks.hold_range_lock(lock, owner));
+            let gaps: BTreeMap<Bytes, RangeSlot> = response.range_locks.into_iter().map(gap).collect();
+            let mut first_locked = None;
+            let mut values = Vec::with_capacity(response.entries.len());
+            for (position, entry) in positions.iter().zip(response.entries) {
+                let (key, exists) = (&self.keys[*position], entry.exists);
+                let value = (exists && options.return_values).then_some(entry.value);
+                let mut acquired = false;
+                if !entry.skipped && (exists || locks_absent || locks.get(key).is_some()) {
+                    let is_intent = !exists && options.absent == AbsentKey::WriteIntent;
+                    let (shared, implicit) = (options.shared && !is_intent, self.for_writes || is_intent);
+                    let lock =
+                        HeldLock { exists, value: value.clone(), shared, implicit, ..template.clone() };
+                    acquired = locks.hold(key, lock);
+                    if acquired && implicit {
+                        locks.add_implicit(key.clone(), savepoint);
+                    }
+                    first_locked = first_locked.or(Some(key));
+                }
+                values.push((
+                    LockedValue { exists, value, skipped: entry.skipped, acquired },
+                    gaps.get(key).copied(),
+                ));
+            }
+            let Some(first_locked) = first_locked else { return Ok((values, false)) };
+            if locks.primary().is_none() {
+                locks.set_primary(first_locked.clone(), owner);
+            }
+            let referred_to = if requested_primary.is_empty() { first_locked } else { requested_primary };
+            Ok((values, locks.primary() != Some(referred_to)))
+        })
+    }
+
+    /// Releases the new locks on the keys after `position`, which become pending again.
+    async fn give_back_after(&mut self, position: usize) -> Result<()> {
+        let (mut keys, mut gaps) = (Vec::new(), Vec::new());
+        for later in position + 1..self.horizon {
+            if let Progress::Returned(gap) = self.progress[later] {
+                self.progress[later] = Progress::Pending;
+                gaps.extend(gap);
+                if std::mem::take(&mut self.results[later]).acquired {
+                    keys.push(self.keys[later].clone());
+                }
+            }
+        }
+        self.horizon = self.horizon.min(position);
+        if keys.is_empty() && gaps.is_empty() {
+            return Ok(());
+        }
+        let ranges = self.txn.with_state(|state| state.locks.forget_ranges(&gaps));
+        self.txn.give_back(LockSet { keys, ranges }).await
+    }
+}
+
+/// Chooses a new primary among the remaining key locks, and points them at it.
+pub(super) async fn replace_primary(txn: &Transaction) -> Result<()> {
+    let owner = txn.lock_owner().await?;
+    let keys = txn.with_state(|state| {
+        let keys: Vec<Bytes> = state.locks.keys().map(|(key, _)| key.clone()).collect();
+        // A written key is not released before the end.
+        if let Some(primary) = keys.iter().find(|key| state.buffer.get(key).is_some()).or(keys.first()) {
+            state.locks.set_primary(primary.clone(), &owner);
+        }
+        keys
+    });
+    let primary = txn.with_state(|state| state.locks.primary().cloned());
+    // The primary comes first. A lock that leads to a key with another primary is taken for a stale one.
+    let (first, others) = keys.into_iter().partition(|key| Some(key) == primary.as_ref());
+    point_at_primary(txn, &owner, first).await?;
+    point_at_primary(txn, &owner, others).await
+}
+
+/// Locks held keys again, which makes them refer to the current primary.
+async fn point_at_primary(txn: &Transaction, owner: &LockOwner, mut pending: Vec<Bytes>) -> Result<()> {
+    let (cluster, mut backoff) = (&owner.core.cluster, Backoff::new(Backoff::WRITE_MS));
+    while !pending.is_empty() {
+        let pd_key = |key: &Bytes, out: &mut Vec<u8>| codec::encode_bytes(out, key);
+        let groups = cluster.group_by_region(std::mem::take(&mut pending), pd_key, &mut backoff).await?;
+        let template = LockReadRequest { key_only: true, max_bytes: 0, ..txn.lock_read_request(owner) };
+        for (region, keys) in batch::split(groups, |key| batch::entry_bytes(key, template.primary_lock.len()))
+        {
+            let mut request = template.clone();
+            request.set_on_conflict(OnConflict::Stop);
+            request.keys = txn.with_state(|state| {
+                let relock = |key: &Bytes| {
+                    let shared = state.locks.get(key)?.shared;
+                    Some(lock_read_request::Key {
+                        key: key.clone(),
+                        shared,
+                        relock: true,
+                        ..Default::default()
+                    })
+                };
+                keys.iter().filter_map(relock).collect()
+            });
+            let keys: Vec<Bytes> = request.keys.iter().map(|request| request.key.clone()).collect();
+            if keys.is_empty() {
+                continue;
+            }
+            match cluster.send(&region, request, |_| (), &mut backoff).await? {
+                SendOutcome::Relocate => pending.extend(keys),
+                SendOutcome::Response(LockReadResponse { error: Some(error), .. }) => {
+                    return Err(Error::from_key_error(owner.start_ts, error));
+                }
+                SendOutcome::Response(LockReadResponse { blocked_by: Some(lock), .. }) => {
+                    return Err(Error::LockLost { key: lock.key });
+                }
+                SendOutcome::Response(response) => {
+                    pending.extend(keys.into_iter().skip(response.entries.len()))
+                }
+            }
+        }
+    }
+    Ok(())
+}

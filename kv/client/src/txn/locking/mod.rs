@@ -1,0 +1,350 @@
+//! Locking reads: they lock keys or ranges and return the newest committed data, as InnoDB's do.
+//!
+//! | Transaction | Keys | Scans | Checked at commit |
+//! |---|---|---|---|
+//! | Pessimistic | `LockRead` | `LockRead`, which takes range locks | Lost locks |
+//! | Pessimistic, on TiKV | `PessimisticLock` | A fresh snapshot, and key locks | Lost locks, scanned ranges |
+//! | Optimistic | The snapshot | The snapshot | The keys and scanned ranges |
+//!
+//! The second row also applies to a cluster with stores that predate range locks. A transaction chooses its row
+//! when it first locks something, and keeps it if the cluster is upgraded meanwhile.
+//!
+//! Every lock that a store may have granted is either recorded in [`HeldLocks`] or owned by a [`Tentative`]
+//! guard, so all methods are cancel-safe in the sense that they leak no lock.
+
+mod fallback;
+mod held;
+mod keys;
+mod scanner;
+mod tentative;
+mod update;
+mod waiter;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::LockReadRequest;
+
+pub(crate) use self::held::{HeldLock, HeldLocks};
+use self::keys::KeyLocker;
+pub use self::scanner::{LockScanOptions, LockScanner, LockedPair};
+use self::tentative::Tentative;
+pub(crate) use self::update::{LockOwner, LockSet};
+use crate::error::{Error, Result};
+use crate::txn::{KeyRange, Snapshot, Transaction, TxnMode};
+
+/// Policy for waiting on another transaction's lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockWait {
+    /// Fail immediately with `LockNoWait`.
+    NoWait,
+    /// Fail with `LockWaitTimeout` after waiting this many milliseconds for one key.
+    TimeoutMs(u64),
+    /// Skip keys locked by others, and mark them as skipped. Optimistic transactions skip nothing.
+    SkipLocked,
+}
+
+impl Default for LockWait {
+    /// Returns the default of `innodb_lock_wait_timeout`.
+    fn default() -> Self {
+        LockWait::TimeoutMs(50_000)
+    }
+}
+
+/// The lock to take on a key that does not exist.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum AbsentKey {
+    /// An exclusive key lock, in order to insert the key. It waits for the gap locks of others.
+    #[default]
+    WriteIntent,
+    /// A gap lock, which keeps others from inserting the key. Without range locks it is a key lock.
+    Gap,
+    /// No lock.
+    Ignore,
+}
+
+/// Options for locking keys.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LockOptions {
+    /// The lock wait policy.
+    pub wait: LockWait,
+    /// Whether a key that exists gets a shared lock. A holder can upgrade by locking the key again.
+    pub shared: bool,
+    /// The lock on a key that does not exist.
+    pub absent: AbsentKey,
+    /// Whether to return the keys' values.
+    pub return_values: bool,
+    /// Whether to hide the writes made since [`Transaction::begin_statement`].
+    pub before_statement: bool,
+}
+
+/// State of a locked key. The transaction's buffered write takes precedence over the committed value.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LockedValue {
+    /// Whether the key exists.
+    pub exists: bool,
+    /// The key's value, if it exists and [`LockOptions::return_values`] was set.
+    pub value: Option<Bytes>,
+    /// Whether the key was left unlocked because of [`LockWait::SkipLocked`].
+    pub skipped: bool,
+    /// Whether the call took a new key lock, which [`Transaction::unlock_keys`] can give back.
+    pub acquired: bool,
+}
+
+impl Transaction {
+    /// Locks keys in the given order and returns one [`LockedValue`] per key. While it waits for a key, it holds
+    /// the earlier ones and none of the later ones. An optimistic transaction instead reads the keys at its start
+    /// timestamp and adds them to the conflict check at commit.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockNoWait`, `LockWaitTimeout`, `Deadlock` or `LockLost`, if a region stays unavailable, or if
+    /// the transaction has ended. See also [`TxnOptions::autocommit`](crate::TxnOptions::autocommit).
+    pub async fn lock_keys(&self, keys: Vec<Bytes>, options: LockOptions) -> Result<Vec<LockedValue>> {
+        self.lock_in_order(&keys, options, keys.len()).await
+    }
+
+    /// Like [`Transaction::lock_keys`], but never waits: it returns the results of the leading keys up to the
+    /// first conflict.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockLost`, if a region stays unavailable, or if the transaction has ended.
+    pub async fn try_lock_keys(&self, keys: Vec<Bytes>, options: LockOptions) -> Result<Vec<LockedValue>> {
+        self.lock_in_order(&keys, options, 0).await
+    }
+
+    /// Locks `keys`, of which the first `required` follow the wait policy. A conflict at a later one ends the
+    /// result.
+    fn lock_in_order<'a>(
+        &'a self,
+        keys: &'a [Bytes],
+        options: LockOptions,
+        required: usize,
+    ) -> BoxFuture<'a, Result<Vec<LockedValue>>> {
+        match self.mode() {
+            TxnMode::Pessimistic => Box::pin(KeyLocker::new(self, keys, options).run(required)),
+            TxnMode::Optimistic => Box::pin(self.lock_optimistically(keys, options)),
+        }
+    }
+
+    async fn lock_optimistically(&self, keys: &[Bytes], options: LockOptions) -> Result<Vec<LockedValue>> {
+        self.with_state(|state| state.check_running())?;
+        let (core, start_ts) = (self.core(), self.start_ts().await?);
+        let is_stored = |key: &Bytes| core.private_keys_for(key).is_none();
+        let mut snapshot = Snapshot::new(Arc::clone(core), start_ts);
+        if self.fails_on_locks() {
+            // Without range locks, reads cannot report locks.
+            if !self.uses_range_locks()
+                && let Some(key) = keys.iter().find(|key| is_stored(key))
+            {
+                return Err(self.require_pessimistic_retry(key.clone()));
+            }
+            snapshot = snapshot.reporting_locks();
+        }
+        let read = match keys {
+            [key] => snapshot.get(key).await.map(|value| vec![value]),
+            _ => Box::pin(snapshot.batch_get(keys.to_vec()))
+                .await
+                .map(|values| keys.iter().map(|key| values.get(key).cloned()).collect()),
+        };
+        let values = match read {
+            Err(Error::WriteConflict { key, .. }) => return Err(self.require_pessimistic_retry(key)),
+            read => read?,
+        };
+        let shared = options.shared && core.supports(crate::Feature::SharedLocks);
+        self.with_state(|state| {
+            let result = |(key, value): (&Bytes, Option<Bytes>)| {
+                let exists = value.is_some();
+                let shared = shared && (exists || options.absent == AbsentKey::Gap);
+                let acquired = is_stored(key)
+                    && (exists || options.absent != AbsentKey::Ignore)
+                    && state.locks.hold(key, HeldLock { exists, shared, ..HeldLock::default() });
+                let mut locked = LockedValue { exists, value, skipped: false, acquired };
+                locked.apply_write(state.buffer.visible(key, options.before_statement), options);
+                locked
+            };
+            Ok(keys.iter().zip(values).map(result).collect())
+        })
+    }
+
+    /// Rolls back an optimistic autocommit transaction that cannot continue without locks, and returns its error.
+    fn require_pessimistic_retry(&self, key: Bytes) -> Error {
+        drop(self.end());
+        Error::would_wait(key, self.try_start_ts().unwrap_or_default(), Timestamp::ZERO)
+    }
+
+    /// Makes the commit of an optimistic transaction fail if another has written one of `keys` since the start
+    /// timestamp. Unlike [`Transaction::lock_keys`], it reads nothing.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the transaction is pessimistic.
+    pub fn check_at_commit(&self, keys: impl IntoIterator<Item = Bytes>) {
+        assert_eq!(self.mode(), TxnMode::Optimistic, "a pessimistic transaction must lock its keys");
+        self.check_keys_at_commit(keys.into_iter(), false);
+    }
+
+    fn check_keys_at_commit(&self, keys: impl Iterator<Item = Bytes>, shared: bool) {
+        let shared = shared && self.core().supports(crate::Feature::SharedLocks);
+        self.with_state(|state| {
+            for key in keys.filter(|key| self.core().private_keys_for(key).is_none()) {
+                state.locks.hold(&key, HeldLock { shared, ..HeldLock::default() });
+            }
+        });
+    }
+
+    /// Takes exclusive locks on all buffered writes that have none yet, in the order written. Does nothing in an
+    /// optimistic transaction.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Transaction::lock_keys`] does, or with `AlreadyExists` if an inserted key turns out to exist.
+    pub async fn lock_writes(&self, wait: LockWait) -> Result<()> {
+        if self.mode() == TxnMode::Optimistic {
+            return Ok(());
+        }
+        let (keys, savepoint) = self.with_state(|state| {
+            let is_unlocked = |key: &&Bytes| {
+                state.locks.get(key).is_none_or(|lock| lock.shared)
+                    && self.core().private_keys_for(key).is_none()
+            };
+            let written = state.buffer.written_since(state.locks.writes_locked_until);
+            (written.filter(is_unlocked).cloned().collect::<Vec<_>>(), state.buffer.savepoint())
+        });
+        if !keys.is_empty() {
+            self.lock_written_keys(&keys, wait).await?;
+        }
+        self.with_state(|state| state.locks.writes_locked_until = savepoint.min(state.buffer.savepoint()));
+        Ok(())
+    }
+
+    fn lock_written_keys<'a>(&'a self, keys: &'a [Bytes], wait: LockWait) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let wait = if wait == LockWait::SkipLocked { LockWait::NoWait } else { wait };
+            let options = LockOptions { wait, ..LockOptions::default() };
+            KeyLocker::new(self, keys, options).for_writes().run(keys.len()).await?;
+            self.with_state(|state| {
+                let is_duplicate = |key: &&Bytes| {
+                    state.buffer.must_not_exist(key) && state.locks.get(key).is_some_and(|lock| lock.exists)
+                };
+                keys.iter()
+                    .find(is_duplicate)
+                    .map_or(Ok(()), |key| Err(Error::AlreadyExists { key: key.clone() }))
+            })
+        })
+    }
+
+    /// Releases the key locks on those `keys` that were not written.
+    ///
+    /// Without range locks, the primary key stays locked for as long as other locks refer to it, because they
+    /// cannot be pointed at another.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockLost`, or if a region stays unavailable.
+    pub async fn unlock_keys(&self, mut keys: Vec<Bytes>) -> Result<()> {
+        self.with_state(|state| keys.retain(|key| state.buffer.get(key).is_none()));
+        self.give_back(LockSet { keys, ranges: Vec::new() }).await
+    }
+
+    /// Releases the locks that only protected writes that have since been rolled back: the write intents of
+    /// absent keys, and the locks of [`Transaction::lock_writes`]. InnoDB's implicit locks vanish likewise.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Transaction::unlock_keys`] does.
+    pub async fn release_undone_locks(&self) -> Result<()> {
+        let keys = self.with_state(|state| state.locks.take_undone());
+        if keys.is_empty() { Ok(()) } else { self.unlock_keys(keys).await }
+    }
+
+    /// Forgets and releases the key locks of `locks`, and releases its range locks, which the caller has already
+    /// forgotten.
+    fn give_back(&self, mut locks: LockSet) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let can_repoint = self.mode() == TxnMode::Optimistic || self.uses_range_locks();
+            let lost_primary = self.with_state(|state| state.locks.forget_keys(&mut locks.keys, can_repoint));
+            if self.mode() == TxnMode::Optimistic || locks.is_empty() {
+                return Ok(());
+            }
+            let tentative = Tentative::new(self, self.lock_owner().await?, locks);
+            if lost_primary {
+                Box::pin(keys::replace_primary(self)).await?;
+            }
+            tentative.release().await
+        })
+    }
+
+    /// Returns a scanner that locks a range as it reads it, merged with the buffered writes.
+    #[must_use]
+    pub fn lock_scan(&self, range: KeyRange, options: LockScanOptions) -> LockScanner {
+        LockScanner::new(self.clone(), range, options)
+    }
+
+    /// Locks whole ranges without reading them and without waiting, either all of them or none. Afterwards a
+    /// snapshot at a fresh timestamp shows their newest data. Returns `false` after a conflict, and always if
+    /// the transaction is optimistic or the cluster has no range locks; the caller must then scan the ranges.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD or a region stays unavailable, or if the transaction has ended.
+    pub async fn try_lock_ranges(&self, mut ranges: Vec<KeyRange>, shared: bool) -> Result<bool> {
+        ranges.retain(|range| !range.is_empty() && self.core().private_keys_for(&range.start).is_none());
+        if ranges.is_empty() {
+            return Ok(true);
+        }
+        if self.mode() == TxnMode::Optimistic || !self.uses_range_locks() {
+            return Ok(false);
+        }
+        scanner::try_lock_ranges(self, ranges, shared).await
+    }
+
+    /// Returns the largest commit timestamp that a locking read has seen, deletes included. It is an upper bound
+    /// if the stores did not report it.
+    #[must_use]
+    pub fn newest_commit_ts(&self) -> Timestamp {
+        self.with_state(|state| state.locks.newest_commit_ts)
+    }
+
+    fn observe_commit_ts(&self, ts: Timestamp) {
+        self.with_state(|state| state.locks.newest_commit_ts = state.locks.newest_commit_ts.max(ts));
+    }
+
+    /// Prepares for lock requests. It waits for the cleanup of cancelled ones, which could otherwise release a
+    /// lock that the new requests take.
+    async fn begin_locking(&self) -> Result<LockOwner> {
+        while let Some(cleanup) = self.with_state(|state| state.locks.running_cleanup()) {
+            cleanup.await;
+        }
+        self.with_state(|state| state.check_running())?;
+        self.lock_owner().await
+    }
+
+    /// Returns a `LockRead` request without keys or a range.
+    fn lock_read_request(&self, owner: &LockOwner) -> LockReadRequest {
+        self.with_state(|state| LockReadRequest {
+            start_version: owner.start_ts.0,
+            primary_lock: state.locks.primary().cloned().unwrap_or_default(),
+            lock_ttl: owner.lock_ttl_ms(),
+            for_update_ts: state.for_update_ts.max(owner.start_ts).0,
+            range_lock_id: state.locks.next_range_lock_id(),
+            max_bytes: super::RESPONSE_BYTES_MAX,
+            ..Default::default()
+        })
+    }
+}
+
+impl LockedValue {
+    /// Replaces the committed state with the transaction's `write`, if any, and drops an unrequested value.
+    fn apply_write(&mut self, write: Option<Option<Bytes>>, options: LockOptions) {
+        if let Some(value) = write {
+            (self.exists, self.value) = (value.is_some(), value);
+        }
+        if !options.return_values {
+            self.value = None;
+        }
+    }
+}

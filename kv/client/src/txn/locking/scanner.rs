@@ -1,0 +1,577 @@
+//! Locking scans: read a range page by page, locking exactly what has been read.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use rutile_proto::codec;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::lock_read_request::{OnConflict, Scan};
+use rutile_proto::kvrpcpb::{LockInfo, RangeLock};
+
+use super::held::{Protection, RangeSlot};
+use super::tentative::Tentative;
+use super::update::{LockOwner, LockSet, PARALLEL_REQUESTS};
+use super::waiter::{Obstacle, Waiter};
+use super::{AbsentKey, LockOptions, LockWait};
+use crate::backoff::Backoff;
+use crate::error::{Error, Result};
+use crate::sender::SendOutcome;
+use crate::txn::{KeyRange, KvPair, ScanOptions, Snapshot, Transaction, TxnMode};
+
+/// Maximum number of keys per request.
+const REQUEST_KEYS_MAX: usize = 4096;
+/// Factor by which a request grows if the transaction's own writes hid everything that the last one returned.
+const REQUEST_GROWTH: usize = 4;
+
+/// Options of a locking scan.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LockScanOptions {
+    /// The lock wait policy.
+    pub wait: LockWait,
+    /// Whether the keys get shared locks.
+    pub shared: bool,
+    /// Whether to scan in descending key order.
+    pub reverse: bool,
+    /// Whether to omit the values.
+    pub key_only: bool,
+    /// Whether to hide the writes made since [`Transaction::begin_statement`].
+    pub before_statement: bool,
+}
+
+/// A pair that a locking scan has read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LockedPair {
+    /// The key.
+    pub key: Bytes,
+    /// The newest committed value or the transaction's own. Empty in key-only scans.
+    pub value: Bytes,
+    /// Whether the key was left unlocked because of [`LockWait::SkipLocked`].
+    pub skipped: bool,
+}
+
+/// The direction of a scan.
+#[derive(Clone, Copy)]
+struct Direction {
+    reverse: bool,
+}
+
+impl Direction {
+    /// Returns whether the scan reaches `a` before `b`.
+    fn precedes(self, a: &[u8], b: &[u8]) -> bool {
+        if self.reverse { a > b } else { a < b }
+    }
+
+    /// Cuts a range just after `key`, and returns the parts in scan order, unless they are empty.
+    fn cut_after(self, range: &KeyRange, key: &[u8]) -> (Option<KeyRange>, Option<KeyRange>) {
+        let KeyRange { start, end } = KeyRange::point(key);
+        self.cut_at(range, if self.reverse { &start } else { &end })
+    }
+
+    /// Cuts a range just before `key`, and returns the parts in scan order, unless they are empty.
+    fn cut_before(self, range: &KeyRange, key: &[u8]) -> (Option<KeyRange>, Option<KeyRange>) {
+        let KeyRange { start, end } = KeyRange::point(key);
+        self.cut_at(range, if self.reverse { &end } else { &start })
+    }
+
+    /// Cuts a range into the keys below `bound` and the others, and returns the parts in scan order.
+    fn cut_at(self, range: &KeyRange, bound: &Bytes) -> (Option<KeyRange>, Option<KeyRange>) {
+        let unbounded = Bytes::new();
+        let below =
+            Some(range.intersection(&unbounded, bound)).filter(|part| !bound.is_empty() && !part.is_empty());
+        let above = Some(range.intersection(bound, &unbounded)).filter(|part| !part.is_empty());
+        if self.reverse { (above, below) } else { (below, above) }
+    }
+
+    /// Returns what is left of `range` after its first part `read`.
+    fn remainder(self, range: &KeyRange, read: &KeyRange) -> Option<KeyRange> {
+        match self.reverse {
+            true => self.cut_at(range, &read.start).1,
+            false if read.end.is_empty() => None,
+            false => self.cut_at(range, &read.end).1,
+        }
+    }
+}
+
+/// The stored pairs in the first part of a range.
+#[derive(Default)]
+struct Fetched {
+    pairs: Vec<LockedPair>,
+    /// The part of the range that was read, if any.
+    read: Option<KeyRange>,
+    /// Whether a lock has kept the scan from going further.
+    is_blocked: bool,
+    /// That lock, if waiting for it is left to the caller.
+    obstacle: Option<Obstacle>,
+}
+
+/// Reads a range page by page under locks, merged with the transaction's buffered writes. Created by
+/// [`Transaction::lock_scan`].
+///
+/// A scanner must not be used after one of its methods has failed or been cancelled. What it has locked stays
+/// locked until the transaction ends.
+pub struct LockScanner {
+    txn: Transaction,
+    options: LockScanOptions,
+    direction: Direction,
+    range: KeyRange,
+    /// The part of `range` that has not been read.
+    rest: Option<KeyRange>,
+    keeps_gaps: bool,
+    /// The ranges that the last page has locked.
+    page_ranges: Vec<RangeSlot>,
+    /// The key locks that the last page has taken instead of range locks.
+    page_keys: Vec<Bytes>,
+    waiter: Waiter,
+}
+
+impl LockScanner {
+    pub(super) fn new(txn: Transaction, range: KeyRange, options: LockScanOptions) -> Self {
+        LockScanner {
+            txn,
+            options,
+            direction: Direction { reverse: options.reverse },
+            rest: Some(range.clone()).filter(|range| !range.is_empty()),
+            range,
+            keeps_gaps: true,
+            page_ranges: Vec::new(),
+            page_keys: Vec::new(),
+            waiter: Waiter::new(options.wait),
+        }
+    }
+
+    /// Makes the scan hold no gap while it waits or after its end, as under READ COMMITTED. The gaps of each page
+    /// are released by [`LockScanner::release_page`].
+    #[must_use]
+    pub fn without_gaps(self) -> Self {
+        LockScanner { keeps_gaps: false, ..self }
+    }
+
+    /// Locks and returns the next pairs, at least one and at most `limit`, or `None` at the end. It returns a short
+    /// page rather than wait, so it only ever waits for the first key of a page.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Transaction::lock_keys`] does.
+    pub async fn next_page(&mut self, limit: usize) -> Result<Option<Vec<LockedPair>>> {
+        self.page_ranges.clear();
+        self.page_keys.clear();
+        if self.rest.is_none() { Ok(None) } else { self.read_page(limit.clamp(1, REQUEST_KEYS_MAX)).await }
+    }
+
+    fn read_page(&mut self, limit: usize) -> BoxFuture<'_, Result<Option<Vec<LockedPair>>>> {
+        Box::pin(async move {
+            self.waiter.reset();
+            let (mut size, mut is_blocked) = (limit, false);
+            while let Some(rest) = self.rest.clone() {
+                let LockScanOptions { reverse, before_statement, .. } = self.options;
+                let (writes, last_write) =
+                    self.txn.with_buffer(|buffer| buffer.page(&rest, reverse, size, before_statement));
+                let range = last_write.as_ref().and_then(|key| self.direction.cut_after(&rest, key).0);
+                // A buffered row may precede the first locked key, and must then be returned without waiting.
+                let may_wait = is_blocked || writes.iter().all(|(_, value)| value.is_none());
+                let fetched = self.fetch(range.as_ref().unwrap_or(&rest), size, may_wait).await?;
+                if let Some(read) = &fetched.read {
+                    self.rest = self.direction.remainder(&rest, read);
+                    let is_full = fetched.pairs.len() == size || last_write.is_some();
+                    let mut page = self.merge(fetched.pairs, writes, read);
+                    if let Some(last) = page.get(limit - 1).map(|pair| pair.key.clone()) {
+                        page.truncate(limit);
+                        self.rewind_to(&last).await?;
+                    }
+                    if !page.is_empty() {
+                        return Ok(Some(page));
+                    }
+                    if is_full {
+                        size = (size * REQUEST_GROWTH).min(REQUEST_KEYS_MAX);
+                    }
+                }
+                if !self.keeps_gaps {
+                    self.give_back_page(Vec::new()).await?;
+                }
+                is_blocked = fetched.is_blocked;
+                match fetched.obstacle {
+                    Some(obstacle) => {
+                        let owner = self.txn.lock_owner().await?;
+                        Box::pin(self.waiter.on_blocked(&owner, obstacle)).await?;
+                    }
+                    None => self.waiter.reset(),
+                }
+            }
+            Ok(None)
+        })
+    }
+
+    /// Merges those of the buffered `writes` that lie in `read` into the stored pairs.
+    fn merge(
+        &self,
+        stored: Vec<LockedPair>,
+        writes: Vec<(Bytes, Option<Bytes>)>,
+        read: &KeyRange,
+    ) -> Vec<LockedPair> {
+        if writes.is_empty() {
+            return stored;
+        }
+        let mut merged = Vec::with_capacity(stored.len() + writes.len());
+        let mut stored = stored.into_iter().peekable();
+        for (key, value) in writes.into_iter().take_while(|(key, _)| read.contains(key)) {
+            while let Some(pair) = stored.next_if(|pair| self.direction.precedes(&pair.key, &key)) {
+                merged.push(pair);
+            }
+            stored.next_if(|pair| pair.key == key);
+            let value = value.map(|value| if self.options.key_only { Bytes::new() } else { value });
+            merged.extend(value.map(|value| LockedPair { key, value, skipped: false }));
+        }
+        merged.extend(stored);
+        merged
+    }
+
+    /// Locks and reads up to `size` stored pairs at the start of `range`.
+    async fn fetch(&mut self, range: &KeyRange, size: usize, may_wait: bool) -> Result<Fetched> {
+        if self.txn.core().private_keys_for(&range.start).is_some() {
+            return Box::pin(self.read_snapshot(range, size, Timestamp::MAX)).await;
+        }
+        let owner = self.txn.begin_locking().await?;
+        match self.txn.mode() {
+            TxnMode::Pessimistic if owner.uses_range_locks => {
+                self.fetch_locked(&owner, range, size, may_wait).await
+            }
+            TxnMode::Pessimistic => Box::pin(self.fetch_with_key_locks(&owner, range, size, may_wait)).await,
+            TxnMode::Optimistic if self.txn.fails_on_locks() => {
+                Err(self.txn.require_pessimistic_retry(range.start.clone()))
+            }
+            TxnMode::Optimistic => {
+                let fetched = Box::pin(self.read_snapshot(range, size, owner.start_ts)).await?;
+                self.check_at_commit(&fetched, owner.start_ts);
+                Ok(fetched)
+            }
+        }
+    }
+
+    async fn fetch_locked(
+        &mut self,
+        owner: &LockOwner,
+        range: &KeyRange,
+        size: usize,
+        may_wait: bool,
+    ) -> Result<Fetched> {
+        // Without gaps, the scan learns of an obstacle first, and then waits for that key alone.
+        let awaited = self.waiter.key().filter(|key| !self.keeps_gaps && range.contains(key));
+        let target = awaited.map_or_else(|| range.clone(), |key| KeyRange::point(key));
+        let scan = Scan {
+            reverse: self.options.reverse,
+            shared: self.options.shared,
+            limit: size as u32,
+            ..Scan::default()
+        };
+        let request =
+            RangeRequest { scan, key_only: self.options.key_only, may_wait: may_wait && self.keeps_gaps };
+        loop {
+            let (mut fetched, slots, skipped_locks) =
+                request.send(&self.txn, owner, &target, &self.waiter).await?;
+            if !skipped_locks.is_empty()
+                && Box::pin(self.waiter.remove_leftovers(owner, skipped_locks)).await?
+            {
+                let ranges = self.txn.with_state(|state| state.locks.forget_ranges(&slots));
+                self.txn.give_back(LockSet { keys: Vec::new(), ranges }).await?;
+                continue;
+            }
+            self.page_ranges.extend(slots);
+            if !self.keeps_gaps {
+                // The gap before the obstacle counts as read, whether or not it was locked.
+                fetched.read = match (&fetched.obstacle, &fetched.read) {
+                    (Some(obstacle), _) => self.direction.cut_before(range, &obstacle.lock.key).0,
+                    (None, Some(read)) if self.options.reverse => self.direction.cut_at(range, &read.start).0,
+                    (None, Some(read)) => Some(KeyRange::new(range.start.clone(), read.end.clone())),
+                    (None, None) => None,
+                };
+            }
+            return Ok(fetched);
+        }
+    }
+
+    /// Reads a fresh snapshot and locks the keys that it returns. If one has changed meanwhile, it starts again, so
+    /// that the result is the state at a single timestamp, against which the commit can validate the range.
+    async fn fetch_with_key_locks(
+        &mut self,
+        owner: &LockOwner,
+        range: &KeyRange,
+        size: usize,
+        may_wait: bool,
+    ) -> Result<Fetched> {
+        let options = self.key_options();
+        let mut acquired: Vec<Bytes> = Vec::new();
+        loop {
+            let now = self.txn.advance_for_update_ts(owner.core.cluster.timestamp().await?);
+            self.txn.observe_commit_ts(now);
+            let mut fetched = self.read_snapshot(range, size, now).await?;
+            let keys: Vec<Bytes> = fetched.pairs.iter().map(|pair| pair.key.clone()).collect();
+            let locked = self.txn.lock_in_order(&keys, options, usize::from(may_wait)).await?;
+            acquired.extend(
+                keys.iter().zip(&locked).filter(|(_, lock)| lock.acquired).map(|(key, _)| key.clone()),
+            );
+            if self.txn.newest_commit_ts() > now {
+                continue;
+            }
+            if let Some(blocked) = keys.get(locked.len()) {
+                fetched.pairs.truncate(locked.len());
+                (fetched.read, fetched.is_blocked) = (self.direction.cut_before(range, blocked).0, true);
+            }
+            fetched.pairs.iter_mut().zip(locked).for_each(|(pair, lock)| pair.skipped = lock.skipped);
+            let is_beyond = |key: &mut Bytes| fetched.read.as_ref().is_none_or(|read| !read.contains(key));
+            let beyond: Vec<Bytes> = acquired.extract_if(.., is_beyond).collect();
+            self.page_keys.append(&mut acquired);
+            self.check_at_commit(&fetched, now);
+            self.txn.unlock_keys(beyond).await?;
+            return Ok(fetched);
+        }
+    }
+
+    async fn read_snapshot(&self, range: &KeyRange, size: usize, ts: Timestamp) -> Result<Fetched> {
+        let LockScanOptions { reverse, key_only, .. } = self.options;
+        let snapshot = Snapshot::new(Arc::clone(self.txn.core()), ts);
+        let scanner =
+            snapshot.scan(range.clone(), ScanOptions { reverse, key_only, ..ScanOptions::default() });
+        let (pairs, rest) = scanner.first_page(size).await?;
+        let read = match rest {
+            Some(rest) => self.direction.cut_at(range, if reverse { &rest.end } else { &rest.start }).0,
+            None => Some(range.clone()),
+        };
+        let pairs = pairs.into_iter().map(|KvPair { key, value }| LockedPair { key, value, skipped: false });
+        Ok(Fetched { pairs: pairs.collect(), read, ..Fetched::default() })
+    }
+
+    /// Makes the commit check that what was fetched at `ts` is unchanged, except for each skipped key and the gap
+    /// before it.
+    fn check_at_commit(&mut self, fetched: &Fetched, ts: Timestamp) {
+        let (direction, mut rest) = (self.direction, fetched.read.clone());
+        let mut ranges = Vec::new();
+        let mut previous: Option<&LockedPair> = None;
+        for pair in &fetched.pairs {
+            if pair.skipped
+                && let Some(range) = rest.take()
+            {
+                ranges.extend(previous.and_then(|previous| direction.cut_after(&range, &previous.key).0));
+                rest = direction.cut_after(&range, &pair.key).1;
+            }
+            previous = Some(pair);
+        }
+        ranges.extend(rest);
+        self.txn.with_state(|state| {
+            let hold = |range| state.locks.hold_range(range, Protection::ReadAt(ts));
+            self.page_ranges.extend(ranges.into_iter().map(hold));
+        });
+    }
+
+    fn key_options(&self) -> LockOptions {
+        let LockScanOptions { wait, shared, .. } = self.options;
+        LockOptions { wait, shared, absent: AbsentKey::Ignore, ..LockOptions::default() }
+    }
+
+    /// Releases what the last page locked beyond `key`, which it returned. The next page continues after `key`.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Transaction::unlock_keys`] does.
+    pub async fn rewind_to(&mut self, key: &[u8]) -> Result<()> {
+        let direction = self.direction;
+        self.rest = direction.cut_after(&self.range, key).1;
+        let mut keys: Vec<Bytes> =
+            self.page_keys.extract_if(.., |locked| direction.precedes(key, locked)).collect();
+        let ranges = self.txn.with_state(|state| {
+            keys.retain(|key| state.buffer.get(key).is_none());
+            state.locks.shrink_ranges(&self.page_ranges, |range| direction.cut_after(range, key))
+        });
+        let locks = LockSet { keys, ranges };
+        if locks.is_empty() { Ok(()) } else { self.txn.give_back(locks).await }
+    }
+
+    /// Releases the locks of the last page except for the keys of `keep`, which get key locks instead.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockLost`, or if a region stays unavailable.
+    pub async fn release_page(&mut self, keep: Vec<Bytes>) -> Result<()> {
+        self.give_back_page(keep).await
+    }
+
+    fn give_back_page(&mut self, keep: Vec<Bytes>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let (txn, options) = (self.txn.clone(), self.key_options());
+            let (slots, mut keys) =
+                (std::mem::take(&mut self.page_ranges), std::mem::take(&mut self.page_keys));
+            if txn.mode() == TxnMode::Optimistic {
+                txn.check_keys_at_commit(keep.iter().cloned(), options.shared);
+            } else if !keep.is_empty() {
+                txn.lock_in_order(&keep, options, keep.len()).await?;
+            }
+            let ranges = txn.with_state(|state| state.locks.forget_ranges(&slots));
+            if ranges.is_empty() {
+                let keep: HashSet<&Bytes> = keep.iter().collect();
+                keys.retain(|key| !keep.contains(key));
+                return txn.unlock_keys(keys).await;
+            }
+            let tentative = Tentative::new(&txn, txn.lock_owner().await?, LockSet { keys, ranges });
+            // Had the range locks been lost, the key locks could be on newer data than the page returned.
+            if keep.is_empty() { tentative.release().await } else { tentative.validate_and_release().await }
+        })
+    }
+}
+
+/// A `LockRead` request for the first region of a range.
+struct RangeRequest {
+    /// The scan, without its bounds.
+    scan: Scan,
+    key_only: bool,
+    may_wait: bool,
+}
+
+impl RangeRequest {
+    /// Sends the request and records its range locks. Also returns their slots, and the locks that it skipped.
+    async fn send(
+        &self,
+        txn: &Transaction,
+        owner: &LockOwner,
+        range: &KeyRange,
+        waiter: &Waiter,
+    ) -> Result<(Fetched, Vec<RangeSlot>, Vec<LockInfo>)> {
+        let (cluster, mut backoff) = (&owner.core.cluster, Backoff::new(Backoff::WRITE_MS));
+        let direction = Direction { reverse: self.scan.reverse };
+        loop {
+            let region = match direction.reverse {
+                true if range.end.is_empty() => cluster.locate_before(&[], &mut backoff).await?,
+                true => cluster.locate_before(&codec::encoded_bytes(&range.end), &mut backoff).await?,
+                false => cluster.locate(&codec::encoded_bytes(&range.start), &mut backoff).await?,
+            };
+            let part = range.clamp_to(&region)?;
+            let (start_key, end_key) = (part.start.clone(), part.end.clone());
+            let mut request = txn.lock_read_request(owner);
+            let lock = RangeLock {
+                id: request.range_lock_id,
+                start_key: start_key.clone(),
+                end_key: end_key.clone(),
+            };
+            (request.scan, request.key_only) =
+                (Some(Scan { start_key, end_key, ..self.scan.clone() }), self.key_only);
+            waiter.configure(&mut request, self.may_wait);
+            let waits = request.on_conflict() == OnConflict::Wait;
+            let mut tentative =
+                Tentative::new(txn, owner.clone(), LockSet { keys: Vec::new(), ranges: vec![lock] });
+            let SendOutcome::Response(response) = tentative.send(&region, request, &mut backoff).await?
+            else {
+                // The region error may have ended a wait, before which the request had locked a gap.
+                if waits {
+                    tentative.keep_as_uncertain();
+                } else {
+                    tentative.disarm();
+                }
+                continue;
+            };
+            let slots = txn.with_state(|state| {
+                state.check_running()?;
+                let locks = &mut state.locks;
+                locks.newest_commit_ts = locks.newest_commit_ts.max(Timestamp(response.newest_commit_ts));
+                let hold = |lock| locks.hold_range_lock(lock, owner);
+                Ok::<Vec<RangeSlot>, Error>(response.range_locks.into_iter().map(hold).collect())
+            })?;
+            tentative.disarm();
+            if let Some(error) = response.error {
+                return Err(Error::from_key_error(owner.start_ts, error));
+            }
+            let read = match response.resume_key {
+                // An empty end key is unbounded, so nothing was read.
+                Some(bound) if direction.reverse && bound.is_empty() => None,
+                Some(bound) => direction.cut_at(&part, &bound).0,
+                None => Some(part),
+            };
+            let (ticket, waited) = (response.wait_ticket, waits && response.entries.is_empty());
+            let obstacle = response.blocked_by.map(|lock| Obstacle { lock, ticket, waited });
+            let existing = response.entries.into_iter().filter(|entry| entry.exists);
+            let pairs = existing.map(|entry| LockedPair {
+                key: entry.key,
+                value: entry.value,
+                skipped: entry.skipped,
+            });
+            let fetched = Fetched { pairs: pairs.collect(), read, is_blocked: obstacle.is_some(), obstacle };
+            return Ok((fetched, slots, response.skipped_locks));
+        }
+    }
+}
+
+/// Takes range locks on all of `ranges`, or on none.
+pub(super) fn try_lock_ranges(
+    txn: &Transaction,
+    ranges: Vec<KeyRange>,
+    shared: bool,
+) -> BoxFuture<'_, Result<bool>> {
+    Box::pin(async move {
+        let owner = txn.begin_locking().await?;
+        let mut slots = Vec::new();
+        for ranges in ranges.chunks(PARALLEL_REQUESTS) {
+            let calls = ranges.iter().map(|range| try_lock_range(txn, &owner, range.clone(), shared));
+            let mut is_complete = true;
+            for result in futures::future::join_all(calls).await {
+                let (range_slots, is_locked) = result?;
+                slots.extend(range_slots);
+                is_complete &= is_locked;
+            }
+            if !is_complete {
+                let ranges = txn.with_state(|state| state.locks.forget_ranges(&slots));
+                txn.give_back(LockSet { keys: Vec::new(), ranges }).await?;
+                return Ok(false);
+            }
+        }
+        // The stores have examined no versions, so only the current time bounds their commit timestamps.
+        txn.observe_commit_ts(owner.core.cluster.timestamp().await?);
+        Ok(true)
+    })
+}
+
+/// Locks a range up to the first conflict. Returns the locked parts, and whether they are the whole range.
+async fn try_lock_range(
+    txn: &Transaction,
+    owner: &LockOwner,
+    range: KeyRange,
+    shared: bool,
+) -> Result<(Vec<RangeSlot>, bool)> {
+    let request = RangeRequest { scan: Scan { shared, ..Scan::default() }, key_only: true, may_wait: false };
+    let (mut rest, mut slots, mut waiter) = (Some(range), Vec::new(), Waiter::new(LockWait::NoWait));
+    while let Some(range) = rest {
+        let (fetched, part_slots, _) = request.send(txn, owner, &range, &waiter).await?;
+        slots.extend(part_slots);
+        if let Some(obstacle) = fetched.obstacle
+            && !waiter.remove_leftovers(owner, vec![obstacle.lock]).await?
+        {
+            return Ok((slots, false));
+        }
+        rest = match fetched.read {
+            Some(read) => Direction { reverse: false }.remainder(&range, &read),
+            None => Some(range),
+        };
+    }
+    Ok((slots, true))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn range(start: &'static str, end: &'static str) -> KeyRange {
+        KeyRange::new(start, end)
+    }
+
+    #[test]
+    fn ranges_are_cut_in_scan_order() {
+        let (forward, reverse) = (Direction { reverse: false }, Direction { reverse: true });
+        let all = range("b", "");
+        assert_eq!(forward.cut_after(&all, b"d"), (Some(range("b", "d\0")), Some(range("d\0", ""))));
+        assert_eq!(forward.cut_before(&all, b"b"), (None, Some(all.clone())));
+        assert_eq!(reverse.cut_after(&all, b"d"), (Some(range("d", "")), Some(range("b", "d"))));
+        assert_eq!(reverse.cut_after(&all, b"b"), (Some(all.clone()), None));
+        assert_eq!(reverse.cut_before(&range("b", "d\0"), b"d"), (None, Some(range("b", "d\0"))));
+        for direction in [forward, reverse] {
+            assert_eq!(direction.remainder(&range("", ""), &range("", "")), None);
+        }
+    }
+}

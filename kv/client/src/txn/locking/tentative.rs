@@ -1,0 +1,111 @@
+//! Cancel safety of lock requests: a guard for the locks that a store may hold but the transaction has not
+//! recorded.
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+
+use super::update::{LockOwner, LockSet};
+use crate::backoff::Backoff;
+use crate::error::Result;
+use crate::region_cache::Region;
+use crate::sender::SendOutcome;
+use crate::transport::StoreRpc;
+use crate::txn::Transaction;
+
+/// Locks that are being acquired or released. If the guard is dropped, a background task releases them.
+pub(super) struct Tentative<'a> {
+    txn: &'a Transaction,
+    owner: LockOwner,
+    locks: LockSet,
+    /// A cancelled request, which the store may still grant.
+    cancelled: Option<BoxFuture<'static, ()>>,
+}
+
+/// A request that hands itself over to its [`Tentative`] when it is cancelled.
+struct InFlight<'a, T: 'static> {
+    request: Option<BoxFuture<'static, T>>,
+    cancelled: &'a mut Option<BoxFuture<'static, ()>>,
+}
+
+impl<T: 'static> Drop for InFlight<'_, T> {
+    fn drop(&mut self) {
+        *self.cancelled = self.request.take().map(|request| request.map(drop).boxed());
+    }
+}
+
+impl<'a> Tentative<'a> {
+    pub fn new(txn: &'a Transaction, owner: LockOwner, locks: LockSet) -> Self {
+        Tentative { txn, owner, locks, cancelled: None }
+    }
+
+    /// Sends a request that may acquire the locks. If its response is lost, the transaction remembers them as
+    /// uncertain.
+    pub async fn send<R: StoreRpc + 'static>(
+        &mut self,
+        region: &Arc<Region>,
+        request: R,
+        backoff: &mut Backoff,
+    ) -> Result<SendOutcome<R::Response>> {
+        let (cluster, region, mut own_backoff) =
+            (Arc::clone(&self.owner.core.cluster), Arc::clone(region), backoff.clone());
+        let request =
+            async move { (cluster.send(&region, request, |_| (), &mut own_backoff).await, own_backoff) };
+        let mut in_flight = InFlight { request: None, cancelled: &mut self.cancelled };
+        let (sent, own_backoff) = in_flight.request.insert(request.boxed()).await;
+        in_flight.request = None;
+        drop(in_flight);
+        *backoff = own_backoff;
+        if backoff.maybe_executed() && !matches!(sent, Ok(SendOutcome::Response(_))) {
+            self.txn.with_state(|state| state.locks.uncertain.append(self.locks.clone()));
+        }
+        sent
+    }
+
+    /// Ends the guard, because the transaction has recorded the locks that were granted.
+    pub fn disarm(mut self) {
+        self.locks = LockSet::default();
+    }
+
+    /// Ends the guard, and leaves it to the end of the transaction to release the locks.
+    pub fn keep_as_uncertain(mut self) {
+        let locks = std::mem::take(&mut self.locks);
+        self.txn.with_state(|state| state.locks.uncertain.append(locks));
+    }
+
+    /// Releases the locks now.
+    pub async fn release(self) -> Result<()> {
+        self.owner.release(self.locks.clone()).await?;
+        self.disarm();
+        Ok(())
+    }
+
+    /// Checks that the locks were not lost, and releases them.
+    pub async fn validate_and_release(self) -> Result<()> {
+        self.owner.validate_and_release(self.locks.clone()).await?;
+        self.disarm();
+        Ok(())
+    }
+}
+
+impl Drop for Tentative<'_> {
+    fn drop(&mut self) {
+        if self.locks.is_empty() {
+            return;
+        }
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        let (owner, locks, request) =
+            (self.owner.clone(), std::mem::take(&mut self.locks), self.cancelled.take());
+        let task = runtime.spawn(async move {
+            if let Some(request) = request {
+                // The first release frees what a waiting request already holds, and ends its wait.
+                drop(futures::future::join(request, owner.release(locks.clone())).await);
+            }
+            if let Err(error) = owner.release(locks).await {
+                tracing::warn!(%error, start_ts = %owner.start_ts, "locks of a cancelled request are left to expire");
+            }
+        });
+        self.txn.with_state(|state| state.locks.add_cleanup(task.map(drop).boxed().shared()));
+    }
+}

@@ -1,0 +1,233 @@
+//! Requests that release, validate or renew the locks of a transaction, in all of their regions at once.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use rutile_proto::codec;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::txn_pd_key;
+use rutile_proto::kvrpcpb::update_locks_request::Action;
+use rutile_proto::kvrpcpb::{PessimisticRollbackRequest, RangeLock, UpdateLocksRequest};
+
+use super::fallback;
+use super::held::HeldLocks;
+use crate::backoff::Backoff;
+use crate::batch;
+use crate::error::{Error, Result};
+use crate::region_cache::Region;
+use crate::sender::SendOutcome;
+use crate::txn::heartbeat::LOCK_TTL_MS;
+use crate::txn::{KeyRange, TxnCore};
+
+/// Maximum number of concurrent requests of one operation.
+pub(super) const PARALLEL_REQUESTS: usize = 32;
+
+/// Key locks and range locks of one transaction.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LockSet {
+    pub keys: Vec<Bytes>,
+    pub ranges: Vec<RangeLock>,
+}
+
+impl LockSet {
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.ranges.is_empty()
+    }
+
+    pub fn append(&mut self, other: LockSet) {
+        self.keys.extend(other.keys);
+        self.ranges.extend(other.ranges);
+    }
+}
+
+/// A key lock, or the part of a range lock in one region.
+enum RegionLock {
+    Key(Bytes),
+    Range(RangeLock),
+}
+
+/// The identity of a transaction towards the stores. It may outlive the transaction.
+#[derive(Clone)]
+pub(crate) struct LockOwner {
+    pub core: Arc<TxnCore>,
+    pub start_ts: Timestamp,
+    /// The local time from which lock TTLs are measured.
+    pub started: Instant,
+    /// Whether the transaction uses `LockRead` and `UpdateLocks`.
+    pub uses_range_locks: bool,
+}
+
+impl LockOwner {
+    /// Returns the TTL for a lock that is taken or renewed now.
+    pub fn lock_ttl_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64 + LOCK_TTL_MS
+    }
+
+    /// Estimates PD's current time without asking it.
+    pub fn estimated_now(&self) -> Timestamp {
+        Timestamp::compose(self.start_ts.physical_ms() + self.started.elapsed().as_millis() as u64, 0)
+    }
+
+    /// Releases locks. Those that are not held are ignored.
+    pub async fn release(&self, locks: LockSet) -> Result<()> {
+        self.update(Action::Release, Timestamp::ZERO, locks).await
+    }
+
+    /// Releases locks in a background task, and returns the task.
+    pub fn release_in_background(self, locks: LockSet) -> tokio::task::JoinHandle<()> {
+        tokio::spawn(async move {
+            if let Err(error) = self.release(locks).await {
+                tracing::warn!(%error, start_ts = %self.start_ts, "locks are left to expire");
+            }
+        })
+    }
+
+    /// Checks that range locks have protected their ranges, and makes later writes there commit after `commit_ts`.
+    pub async fn validate(&self, ranges: Vec<RangeLock>, commit_ts: Timestamp) -> Result<()> {
+        self.update(Action::Validate, commit_ts, LockSet { keys: Vec::new(), ranges }).await
+    }
+
+    /// Checks that locks have protected their keys, and releases them in any case. Needs range locks.
+    pub async fn validate_and_release(&self, locks: LockSet) -> Result<()> {
+        self.update(Action::ValidateAndRelease, Timestamp::ZERO, locks).await
+    }
+
+    /// Validates and releases all locks of a transaction that has written nothing.
+    pub async fn finish_without_writes(&self, mut held: HeldLocks) -> Result<()> {
+        if !self.uses_range_locks {
+            let valid = Box::pin(fallback::validate_keys(self, &held)).await;
+            return valid.and(self.release(held.into_all()).await);
+        }
+        let valid = self.validate_and_release(held.certain()).await;
+        valid.and(self.release(std::mem::take(&mut held.uncertain)).await)
+    }
+
+    pub(super) async fn renew(&self, ranges: Vec<RangeLock>) -> Result<()> {
+        self.update(Action::Renew, Timestamp::ZERO, LockSet { keys: Vec::new(), ranges }).await
+    }
+
+    /// Applies `action` to all locks, even if it fails for some, and returns the first error.
+    async fn update(&self, action: Action, commit_ts: Timestamp, mut pending: LockSet) -> Result<()> {
+        let mut backoff = Backoff::new(Backoff::WRITE_MS);
+        let mut result = Ok(());
+        while !pending.is_empty() {
+            let batches = self.batches(std::mem::take(&mut pending), &mut backoff).await?;
+            for batches in batches.chunks(PARALLEL_REQUESTS) {
+                let calls = batches.iter().map(|(region, locks)| {
+                    let mut backoff = backoff.clone();
+                    async move {
+                        (self.send(action, commit_ts, region, locks, &mut backoff).await, locks, backoff)
+                    }
+                });
+                for (sent, locks, batch_backoff) in futures::future::join_all(calls).await {
+                    match sent {
+                        Ok(SendOutcome::Response(())) => {}
+                        Ok(SendOutcome::Relocate) => {
+                            pending.append(locks.clone());
+                            backoff = batch_backoff;
+                        }
+                        Err(error) => result = result.and(Err(error)),
+                    }
+                }
+            }
+        }
+        result
+    }
+
+    /// Groups locks into requests, cutting ranges at region boundaries.
+    async fn batches(&self, locks: LockSet, backoff: &mut Backoff) -> Result<Vec<(Arc<Region>, LockSet)>> {
+        let cluster = &self.core.cluster;
+        let mut parts: Vec<RegionLock> = locks.keys.into_iter().map(RegionLock::Key).collect();
+        let pd_key = |lock: &RegionLock, out: &mut Vec<u8>| match lock {
+            RegionLock::Key(key) | RegionLock::Range(RangeLock { start_key: key, .. }) => {
+                codec::encode_bytes(out, key);
+            }
+        };
+        parts.extend(locks.ranges.into_iter().map(RegionLock::Range));
+        let mut groups = cluster.group_by_region(parts, pd_key, backoff).await?;
+        let mut overhangs = Vec::new();
+        for (region, locks) in &mut groups {
+            for lock in locks {
+                if let RegionLock::Range(lock) = lock {
+                    overhangs.extend(cut_at_region_end(lock, region)?);
+                }
+            }
+        }
+        let mut later: BTreeMap<Bytes, (Arc<Region>, Vec<RegionLock>)> = BTreeMap::new();
+        while let Some(mut lock) = overhangs.pop() {
+            let region = cluster.locate(&txn_pd_key(&lock.start_key), backoff).await?;
+            overhangs.extend(cut_at_region_end(&mut lock, &region)?);
+            match later.get_mut(region.start_key()) {
+                Some((known, locks)) if Arc::ptr_eq(known, &region) => locks.push(RegionLock::Range(lock)),
+                _ => groups.extend(
+                    later.insert(region.start_key().clone(), (region, vec![RegionLock::Range(lock)])),
+                ),
+            }
+        }
+        groups.extend(later.into_values());
+        let entry_bytes = |lock: &RegionLock| match lock {
+            RegionLock::Key(key) => batch::unlock_entry_bytes(key),
+            RegionLock::Range(lock) => lock.start_key.len() + lock.end_key.len(),
+        };
+        let into_set = |(region, locks): (Arc<Region>, Vec<RegionLock>)| {
+            let mut set = LockSet::default();
+            for lock in locks {
+                match lock {
+                    RegionLock::Key(key) => set.keys.push(key),
+                    RegionLock::Range(lock) => set.ranges.push(lock),
+                }
+            }
+            (region, set)
+        };
+        Ok(batch::split(groups, entry_bytes).into_iter().map(into_set).collect())
+    }
+
+    async fn send(
+        &self,
+        action: Action,
+        commit_ts: Timestamp,
+        region: &Arc<Region>,
+        locks: &LockSet,
+        backoff: &mut Backoff,
+    ) -> Result<SendOutcome<()>> {
+        let (cluster, start_version, keys) = (&self.core.cluster, self.start_ts.0, locks.keys.clone());
+        let sent = if self.uses_range_locks {
+            let request = UpdateLocksRequest {
+                start_version,
+                action: action.into(),
+                range_locks: locks.ranges.clone(),
+                keys,
+                commit_version: commit_ts.0,
+                lock_ttl: self.lock_ttl_ms(),
+                ..Default::default()
+            };
+            Box::pin(cluster.send(region, request, |_| (), backoff)).await?.map(|response| response.error)
+        } else {
+            assert!(action == Action::Release && locks.ranges.is_empty(), "{action:?} needs range locks");
+            let request = PessimisticRollbackRequest {
+                start_version,
+                for_update_ts: u64::MAX,
+                keys,
+                ..Default::default()
+            };
+            let sent = Box::pin(cluster.send(region, request, |_| (), backoff)).await?;
+            sent.map(|response| response.errors.into_iter().next())
+        };
+        match sent {
+            SendOutcome::Response(Some(error)) => Err(Error::from_key_error(self.start_ts, error)),
+            sent => Ok(sent.map(drop)),
+        }
+    }
+}
+
+/// Shortens a range lock that starts in `region` to that region, and returns the rest.
+fn cut_at_region_end(lock: &mut RangeLock, region: &Region) -> Result<Option<RangeLock>> {
+    let end = KeyRange::new(lock.start_key.clone(), lock.end_key.clone()).clamp_to(region)?.end;
+    if end == lock.end_key {
+        return Ok(None);
+    }
+    let end_key = std::mem::replace(&mut lock.end_key, end.clone());
+    Ok(Some(RangeLock { id: lock.id, start_key: end, end_key }))
+}

@@ -1,0 +1,168 @@
+//! The client's side of a lock wait: the timeout, the place in the store's queue, and the removal of locks whose
+//! transactions have ended.
+//!
+//! A store lets a request wait for about a second at a time. In between, the client checks whether the lock's
+//! owner is still alive.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::lock_read_request::OnConflict;
+use rutile_proto::kvrpcpb::{LockInfo, LockReadRequest};
+use tokio::time::Instant;
+
+use super::LockWait;
+use super::update::LockOwner;
+use crate::backoff::{Backoff, BackoffKind};
+use crate::error::{Error, Result};
+use crate::txn::resolver::{flatten_shared_locks, is_surely_held, ttl_ms_left};
+
+/// Time for which a request that must not wait still retries async-commit locks. Their transaction may already
+/// have reported its commit, which nobody else can find out without aborting it.
+const ASYNC_COMMIT_GRACE_MS: u64 = 1000;
+
+/// The waiting state of one locking operation.
+pub(super) struct Waiter {
+    wait: LockWait,
+    /// The start of the current wait.
+    since: Instant,
+    /// The key that the operation is waiting for.
+    key: Option<Bytes>,
+    /// The place in the queue of `key`, or 0.
+    ticket: u64,
+    /// Whether a lock is inspected before waiting for it, because abandoned locks rarely come alone.
+    inspects_first: bool,
+    grace: Backoff,
+    /// Transactions that were found alive, whose locks are skipped without asking again.
+    alive: Vec<u64>,
+}
+
+impl Waiter {
+    pub fn new(wait: LockWait) -> Self {
+        Waiter {
+            wait,
+            since: Instant::now(),
+            key: None,
+            ticket: 0,
+            inspects_first: false,
+            grace: Backoff::new(ASYNC_COMMIT_GRACE_MS),
+            alive: Vec::new(),
+        }
+    }
+
+    /// Returns the key that the operation is waiting for.
+    pub fn key(&self) -> Option<&Bytes> {
+        self.key.as_ref()
+    }
+
+    /// Ends the current wait.
+    pub fn reset(&mut self) {
+        (self.since, self.key, self.ticket) = (Instant::now(), None, 0);
+    }
+
+    /// Sets the conflict handling of a request. `may_wait` allows it to wait for an obstacle that is not yet known.
+    pub fn configure(&self, request: &mut LockReadRequest, may_wait: bool) {
+        let on_conflict = match self.wait {
+            LockWait::SkipLocked => OnConflict::Skip,
+            LockWait::TimeoutMs(ms) if self.key.is_some() || (may_wait && !self.inspects_first) => {
+                request.wait_timeout_ms = ms.saturating_sub(self.since.elapsed().as_millis() as u64).max(1);
+                request.wait_ticket = self.ticket;
+                OnConflict::Wait
+            }
+            LockWait::TimeoutMs(_) | LockWait::NoWait => OnConflict::Stop,
+        };
+        request.set_on_conflict(on_conflict);
+    }
+
+    /// Handles the obstacle at which a request stopped. On success, the request should be sent again.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockNoWait` or `LockWaitTimeout`, or if the lock cannot be resolved.
+    pub async fn on_blocked(&mut self, owner: &LockOwner, obstacle: Obstacle) -> Result<()> {
+        let Obstacle { lock, ticket, waited } = obstacle;
+        let key = lock.key.clone();
+        let LockWait::TimeoutMs(timeout_ms) = self.wait else {
+            let lock_ts = Timestamp(lock.lock_version);
+            let removed = self.remove_leftovers(owner, vec![lock]).await?;
+            return if removed { Ok(()) } else { Err(Error::LockNoWait { key, lock_ts }) };
+        };
+        if self.key.as_ref().is_some_and(|previous| *previous != key) {
+            self.reset();
+        }
+        (self.key, self.ticket) = (Some(key.clone()), ticket);
+        let (locks, now) = (flatten_shared_locks(vec![lock]), owner.estimated_now());
+        let is_expired = |lock: &LockInfo| ttl_ms_left(lock.lock_version, lock.lock_ttl, now) == 0;
+        if waited || self.inspects_first || locks.iter().any(is_expired) {
+            let mut backoff = Backoff::new(Backoff::WRITE_MS);
+            if !owner.core.resolver.resolve(locks, Timestamp::ZERO, &mut backoff).await?.wait {
+                self.inspects_first = true;
+                if ticket == 0 {
+                    self.key = None;
+                }
+                return Ok(());
+            }
+        }
+        if waited {
+            if self.since.elapsed() >= Duration::from_millis(timeout_ms) {
+                return Err(Error::LockWaitTimeout { key });
+            }
+            if ticket == 0 {
+                // The store may have returned without waiting.
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes those of `locks` whose transactions have ended. Returns whether the request that met them may now
+    /// get further.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a lock cannot be resolved.
+    pub async fn remove_leftovers(&mut self, owner: &LockOwner, locks: Vec<LockInfo>) -> Result<bool> {
+        let now = owner.estimated_now();
+        let mut by_txn: BTreeMap<u64, Vec<LockInfo>> = BTreeMap::new();
+        for lock in flatten_shared_locks(locks) {
+            // Skipping is routine, so it must not cost a status check for each ordinary lock.
+            let is_routine = self.wait == LockWait::SkipLocked && is_surely_held(&lock, now);
+            if !is_routine && !self.alive.contains(&lock.lock_version) {
+                by_txn.entry(lock.lock_version).or_default().push(lock);
+            }
+        }
+        let (resolver, mut backoff) = (&owner.core.resolver, Backoff::new(Backoff::WRITE_MS));
+        let (mut removed, mut committing) = (false, false);
+        for (lock_ts, mut locks) in by_txn {
+            let others = locks.split_off(1);
+            let is_async = locks.iter().chain(&others).any(|lock| lock.use_async_commit);
+            if !resolver.resolve(locks, Timestamp::ZERO, &mut backoff).await?.wait {
+                resolver.resolve(others, Timestamp::ZERO, &mut backoff).await?;
+                removed = true;
+            } else if is_async {
+                committing = true;
+            } else {
+                self.alive.push(lock_ts);
+            }
+        }
+        if !removed
+            && committing
+            && let Some(delay_ms) = self.grace.next_delay_ms(BackoffKind::TxnLock, 0)
+        {
+            tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+            return Ok(true);
+        }
+        Ok(removed)
+    }
+}
+
+/// The lock at which a request stopped.
+pub(super) struct Obstacle {
+    pub lock: LockInfo,
+    /// The request's place in the queue, or 0.
+    pub ticket: u64,
+    /// Whether the store has let the request wait for it.
+    pub waited: bool,
+}
