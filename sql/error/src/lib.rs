@@ -245,6 +245,8 @@ errors! {
     DropReferenced { table: String, name: String, child: String } => 3730u16, "HY000", "Cannot drop table '{table}' referenced by a foreign key constraint '{name}' on table '{child}'.";
     NoReferencedColumn { column: String, name: String, table: String } => 3734u16, "HY000", "Failed to add the foreign key constraint. Missing column '{column}' for constraint '{name}' in the referenced table '{table}'";
     IncompatibleReference { column: String, referenced: String, name: String } => 3780u16, "HY000", "Referencing column '{column}' and referenced column '{referenced}' in foreign key constraint '{name}' are incompatible.";
+    NoReferencedIndex { name: String, table: String } => 1822u16, "HY000", "Failed to add the foreign key constraint. Missing index for constraint '{name}' in the referenced table '{table}'";
+    NonStandardReferencedKey { name: String } => 6124u16, "HY000", "Foreign key '{name}' refers to non-unique key or partial key. This is deprecated and will be removed in a future release.";
     NoReferencedKey { name: String, table: String } => 6125u16, "HY000", "Failed to add the foreign key constraint. Missing unique key for constraint '{name}' in the referenced table '{table}'";
     FkCannotChangeEngine => 3776u16, "HY000", "Cannot change table's storage engine because the table participates in a foreign key constraint.";
     ForeignKeyWithAtomicCreateSelect => 3978u16, "HY000", "Foreign key creation is not allowed with CREATE TABLE as SELECT and CREATE TABLE with START TRANSACTION statement.";
@@ -514,8 +516,6 @@ errors! {
     DiskFull { reason: String } => 9005u16, "HY000", "Region is unavailable: {reason}";
     /// An optimistic transaction conflicted with another transaction. The client may retry it.
     WriteConflict { detail: String } => 9007u16, "HY000", "Write conflict, {detail} [try again later]";
-    /// Rows changed between being read and being locked. The statement is retried and keeps its locks.
-    RowsChanged => 9007u16, "HY000", "Write conflict, rows changed before they were locked [try again later]";
     TableNotLockedForWrite { table: String } => 1099u16, "HY000", "Table '{table}' was locked with a READ lock and can't be updated";
     TableNotLocked { table: String } => 1100u16, "HY000", "Table '{table}' was not locked with LOCK TABLES";
     RecordFileFull { table: String } => 1114u16, "HY000", "The table '{table}' is full";

@@ -6,7 +6,7 @@
 //! aggregation use DataFusion's operators. A point get builds no operator tree. Dropping a stream cancels
 //! everything below it.
 //!
-//! - `operator`: query operators (scans, joins, aggregation, sorting, locking).
+//! - `operator`: query operators (scans, locking reads, joins, aggregation, sorting).
 //! - `dml`: INSERT, REPLACE, UPDATE, DELETE and LOAD DATA.
 //! - `writer`: writes rows and index entries, and enforces unique and foreign keys.
 //! - `own_writes`: makes the snapshot of the indexes agree with the transaction's own rows.
@@ -24,8 +24,6 @@ pub mod writer;
 
 use std::sync::Arc;
 
-use futures::TryStreamExt;
-
 use self::dml::delete;
 use self::dml::insert;
 use self::dml::update;
@@ -34,6 +32,7 @@ use self::operator::explain;
 use self::operator::limit;
 use self::operator::prepare;
 use self::operator::scan::point_get;
+use self::operator::small_input::{self, Buffered};
 use futures::future::BoxFuture;
 use rutile_error::Result;
 use rutile_planner::context::{Output, ResultRows, StatementContext};
@@ -64,7 +63,7 @@ pub fn execute<'a>(plan: &'a Plan, statement: &'a Arc<StatementContext>) -> BoxF
                     );
                     return Ok(Output::Rows { schema, rows: ResultRows::Stream(rows) });
                 }
-                if let PhysicalNode::PointGet(get) = &query.node {
+                if let PhysicalNode::PointGet(get) = &query.node && get.access.lock.is_none() {
                     let rows = point_get::run(get, &query.schema, &ctx, true).await?;
                     return Ok(Output::Rows {
                         schema,
@@ -72,10 +71,13 @@ pub fn execute<'a>(plan: &'a Plan, statement: &'a Arc<StatementContext>) -> BoxF
                     });
                 }
                 let rows = operator::open(query, &ctx)?;
-                if plan.locks {
-                    // Buffer the result, because the statement may have to be retried until the last row is
-                    // locked.
-                    let rows = ResultRows::Batches(rows.try_collect().await?);
+                if plan.properties.locks_rows {
+                    // As in MySQL, a failed lock request is reported instead of a small result, not after its
+                    // first rows.
+                    let rows = match small_input::read(rows).await? {
+                        Buffered::Small(batches) => ResultRows::Batches(batches),
+                        Buffered::Large(rows) => ResultRows::Stream(rows),
+                    };
                     return Ok(Output::Rows { schema, rows });
                 }
                 Ok(Output::Rows { schema, rows: ResultRows::Stream(rows) })

@@ -7,7 +7,11 @@
 //! 3. Authorize: check privileges and table locks (`authorize`), then take metadata locks.
 //! 4. Execute, on a dedicated thread if the plan may block.
 //! 5. Finish: commit an autocommit statement. After an error, roll back to the savepoint and, if the error was
-//!    a conflict, start again at step 1.
+//!    a conflict of an autocommit statement, start again at step 1.
+//!
+//! An autocommit statement has the outcome of BEGIN, the statement, COMMIT. If it is addressed by key, its first
+//! attempt is optimistic, which saves the lock requests; that attempt never waits, and any conflict leads to a
+//! pessimistic one.
 //!
 //! The runner works on a [`Frame`] and the session's [`TransactionState`], and knows nothing of sessions or the
 //! protocol.
@@ -36,7 +40,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::frame::{Frame, StatementState};
 use crate::instance::Counters;
 use crate::plan_cache::{CachedPlan, PlanCacheEntry};
-use crate::transaction::{OpenTransaction, TransactionState, commit_error};
+use crate::transaction::{TransactionState, commit_error};
 use rutile_catalog::metadata_lock::SchemaPin;
 use rutile_catalog::model::{TableAccess, TableId, TableInfo};
 use rutile_catalog::service::commit_gate::SchemaGate;
@@ -54,9 +58,6 @@ const ATTEMPTS_MAX: u32 = 30;
 /// A transaction that waits this long for a schema change, while a schema change waits for it, is treated as
 /// deadlocked.
 const DDL_DEADLOCK_TIMEOUT: Duration = Duration::from_secs(3);
-/// Number of optimistic attempts of an autocommit statement. Later attempts are pessimistic, so they cannot
-/// hit write conflicts.
-const OPTIMISTIC_ATTEMPTS_MAX: u32 = 3;
 
 /// The text, parameters and other inputs that accompany a parsed statement.
 #[derive(Default)]
@@ -226,16 +227,16 @@ impl Runner<'_> {
         request: &StatementRequest,
         cancel: CancellationToken,
     ) -> Result<Outcome> {
-        let mut autocommit_read_only = false;
+        let mut autocommit = (self.frame.settings().isolation, false);
         if source.may_use_tables() {
             self.frame.instance().catalog.catch_up().await;
             self.txn.open_implicitly(&self.frame.settings());
-            autocommit_read_only = self.take_autocommit_read_only();
+            autocommit = self.take_autocommit_characteristics();
         }
         let start = Instant::now();
         let mut attempts = 1;
         let mut schema_reloaded = false;
-        let mut retry_txn = None;
+        let mut reserved_ids = None;
         loop {
             // Pin the schema so that DDL can see that this statement may be using it.
             let pin = self.frame.instance().catalog.pin();
@@ -249,10 +250,11 @@ impl Runner<'_> {
                 let plan = self.plan(source, request, &ctx);
                 let properties =
                     plan.as_ref().map_or_else(|_| PlanProperties::default(), |plan| plan.properties);
-                ctx.txn = match retry_txn.take() {
-                    Some(txn) => txn,
-                    None => self.statement_txn(properties, attempts, autocommit_read_only),
-                };
+                let is_optimistic = attempts == 1 && plan.as_ref().is_ok_and(|plan| starts_optimistic(plan, &ctx));
+                ctx.txn = self.statement_txn(properties, is_optimistic, autocommit);
+                if let Some((table, ids)) = reserved_ids.take() {
+                    ctx.effects.reserve_ids(table, ids);
+                }
                 (Arc::new(ctx), plan, properties)
             };
             let variables = properties.assigns_variables.then(|| {
@@ -262,34 +264,30 @@ impl Runner<'_> {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => error,
             };
-            if error == Error::RowsChanged && !cancel.is_cancelled() {
-                // The statement keeps its locks, so the rows cannot change again before the retry.
-                match (&self.txn.open, self.frame.statement.savepoint.take()) {
-                    (Some(open), Some(savepoint)) => open.prepare_retry(savepoint),
-                    _ => retry_txn = Some(ctx.txn.for_retry()),
+            Box::pin(self.abort(&ctx, &error)).await;
+            let was_optimistic = properties.writes && ctx.txn.is_first_attempt();
+            let is_retryable = is_retryable(&error, &ctx.txn) && properties.may_retry();
+            let allocated_ids = ctx.effects.reserved_ids();
+            // Release the statement's metadata locks before waiting.
+            drop(ctx);
+            if cancel.is_cancelled() {
+                return Err(error);
+            } else if error == Error::TableChanging {
+                match self.await_schema(version, start, &cancel).await {
+                    Err(Error::Deadlock) => return Err(Box::pin(self.abort_on_deadlock()).await),
+                    result => result?,
                 }
+            } else if !schema_reloaded && self.frame.reload_schema_if_missing(&error).await {
+                schema_reloaded = true;
+            } else if is_retryable && attempts < ATTEMPTS_MAX {
                 Counters::increment(&self.frame.instance().counters.retries);
-            } else {
-                Box::pin(self.abort(&ctx, &error)).await;
-                let autocommit = !ctx.txn.is_explicit();
-                // Release the statement's metadata locks before waiting.
-                drop(ctx);
-                if cancel.is_cancelled() {
-                    return Err(error);
-                } else if error == Error::TableChanging {
-                    match self.await_schema(version, start, &cancel).await {
-                        Err(Error::Deadlock) => return Err(Box::pin(self.abort_on_deadlock()).await),
-                        result => result?,
-                    }
-                } else if !schema_reloaded && self.frame.reload_schema_if_missing(&error).await {
-                    schema_reloaded = true;
-                } else if properties.may_retry() && self.may_retry(&error, autocommit, attempts) {
-                    Counters::increment(&self.frame.instance().counters.retries);
+                if !was_optimistic {
                     tokio::time::sleep(retry_backoff(attempts)).await;
-                    attempts += 1;
-                } else {
-                    return Err(error);
                 }
+                attempts += 1;
+                reserved_ids = allocated_ids.filter(|_| error != Error::SchemaChanged);
+            } else {
+                return Err(error);
             }
             self.frame.warnings.clear();
             if let Some((user_vars, last_insert_id)) = variables {
@@ -339,41 +337,37 @@ impl Runner<'_> {
         }
     }
 
-    /// Returns whether an autocommit statement runs as a READ ONLY transaction. Consumes the settings that
-    /// SET TRANSACTION made for the next transaction.
-    fn take_autocommit_read_only(&mut self) -> bool {
-        if self.txn.open.is_some() {
-            return false;
-        }
-        let (_, read_only) = std::mem::take(&mut self.txn.next);
-        read_only.unwrap_or_else(|| self.frame.settings().read_only)
+    /// Returns the isolation level and READ ONLY mode of an autocommit statement. Consumes the settings that SET
+    /// TRANSACTION made for the next transaction.
+    fn take_autocommit_characteristics(&mut self) -> (IsolationLevel, bool) {
+        let (isolation, read_only) =
+            if self.txn.open.is_some() { (None, None) } else { std::mem::take(&mut self.txn.next) };
+        let settings = self.frame.settings();
+        (isolation.unwrap_or(settings.isolation), read_only.unwrap_or(settings.read_only))
     }
 
-    /// Returns the transaction for one attempt. A plan that cannot be retried locks its rows from the start.
-    fn statement_txn(&self, plan: PlanProperties, attempts: u32, autocommit_read_only: bool) -> StatementTxn {
+    /// Returns the transaction for one attempt. The last two arguments apply to an autocommit statement.
+    fn statement_txn(
+        &self,
+        plan: PlanProperties,
+        is_optimistic: bool,
+        (isolation, read_only): (IsolationLevel, bool),
+    ) -> StatementTxn {
         let client = &self.frame.client;
-        let writes = plan.writes || plan.locks_rows;
-        match &self.txn.open {
-            Some(open) => open.statement(client, writes),
-            None => {
-                let locks =
-                    attempts > OPTIMISTIC_ATTEMPTS_MAX || plan.locks_rows || (writes && !plan.may_retry());
-                let mode = if locks { TxnMode::Pessimistic } else { TxnMode::Optimistic };
-                let settings = self.frame.settings();
-                let serializable = writes && settings.isolation == IsolationLevel::Serializable;
-                let txn = StatementTxn::autocommit(client.clone(), mode, autocommit_read_only);
-                let txn = txn.with_lock_wait(settings.lock_wait_timeout_ms);
-                let txn = if serializable { txn.serializable() } else { txn };
-                // A stale read must not go back before the last schema change, because older data may not
-                // match the schema.
-                let schema_age_s = self.frame.instance().catalog.unchanged_for().as_secs();
-                let allows_stale_read = schema_age_s > settings.read_staleness_s;
-                txn.read_from(
-                    settings.read_from,
-                    if allows_stale_read { settings.read_staleness_s } else { 0 },
-                )
-            }
+        let locks = plan.writes || plan.locks_rows;
+        if let Some(open) = &self.txn.open {
+            return open.statement(client, locks);
         }
+        let mode = if locks && !is_optimistic { TxnMode::Pessimistic } else { TxnMode::Optimistic };
+        let settings = self.frame.settings();
+        // A stale read must not go back before the last schema change, because older data may not match the
+        // schema.
+        let schema_age_s = self.frame.instance().catalog.unchanged_for().as_secs();
+        let allows_stale_read = !locks && schema_age_s > settings.read_staleness_s;
+        StatementTxn::autocommit(client.clone(), mode, read_only)
+            .with_isolation(isolation)
+            .with_lock_wait(settings.lock_wait_timeout_ms)
+            .read_from(settings.read_from, if allows_stale_read { settings.read_staleness_s } else { 0 })
     }
 
     /// Authorizes and executes a plan once. A statement without a result set is also finished.
@@ -463,6 +457,8 @@ impl Runner<'_> {
         }
         if !ctx.txn.is_explicit()
             && let Some(txn) = ctx.txn.active_transaction()
+            // A bulk load ends the transaction itself.
+            && !txn.is_ended()
         {
             let gate = txn.is_dirty().then(|| {
                 SchemaGate::new(
@@ -488,15 +484,6 @@ impl Runner<'_> {
         if ctx.txn.is_explicit()
             && let Some(open) = &mut self.txn.open
         {
-            if open.isolation() == IsolationLevel::ReadCommitted
-                && let Some(txn) = open.started_transaction()
-            {
-                // Release the locks on rows that matched in an earlier attempt but no longer do. On failure
-                // they are released when the transaction ends.
-                if let Err(error) = txn.release_unused_locks().await {
-                    tracing::debug!(%error, "failed to release locks of an earlier attempt");
-                }
-            }
             open.charge(&self.frame.instance().memory)?;
         }
         let changes = ctx.effects.take_changes();
@@ -511,14 +498,14 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// Rolls back the changes of a statement that failed with `error`. A deadlock rolls back the whole
-    /// transaction.
+    /// Rolls back the changes of a statement that failed with `error`. A deadlock or a lost lock rolls back
+    /// the whole transaction.
     pub async fn abort(&mut self, ctx: &StatementContext, error: &Error) {
         let savepoint = self.frame.statement.savepoint.take();
         if ctx.txn.is_explicit() {
             match (&self.txn.open, savepoint) {
-                (Some(_), _) if *error == Error::Deadlock => drop(self.abort_on_deadlock().await),
-                (Some(open), Some(savepoint)) => open.undo_statement(savepoint),
+                (Some(_), _) if matches!(error, Error::Deadlock | Error::LockLost) => { self.abort_on_deadlock().await; }
+                (Some(open), Some(savepoint)) => open.undo_statement(savepoint).await,
                 _ => {}
             }
         } else if let Some(txn) = ctx.txn.active_transaction() {
@@ -537,17 +524,6 @@ impl Runner<'_> {
             tracing::debug!(%error, "failed to roll back after a deadlock");
         }
         Error::Deadlock
-    }
-
-    /// Returns whether the statement can be retried: it conflicted with another transaction or a schema
-    /// change, and the client has seen nothing that depends on it. `autocommit` is true if the statement was
-    /// not part of a transaction. A deadlock victim inside a transaction is not retried, because its
-    /// transaction was rolled back.
-    fn may_retry(&self, error: &Error, autocommit: bool, attempts: u32) -> bool {
-        let conflicted = matches!(error, Error::WriteConflict { .. } | Error::SchemaChanged)
-            || *error == Error::Deadlock && autocommit;
-        let is_retryable = self.txn.open.as_ref().is_none_or(OpenTransaction::is_pessimistic);
-        conflicted && is_retryable && attempts < ATTEMPTS_MAX
     }
 
     /// Starts a timer that cancels a SELECT after `max_execution_time`, or after the time given by its hint.
@@ -637,6 +613,32 @@ fn bind_rules<'t>(tables: impl Iterator<Item = &'t Arc<TableInfo>>, ctx: &Statem
 fn table_full(table: TableId, ctx: &StatementContext) -> Error {
     let name = ctx.schema.table_by_id(table).map_or("", |(_, table)| &table.name);
     Error::RecordFileFull { table: name.to_owned() }
+}
+
+/// Returns whether the first attempt of an autocommit statement runs without locks. It must touch only keys that
+/// it names, and running it twice must not be noticeable.
+fn starts_optimistic(plan: &Plan, ctx: &StatementContext) -> bool {
+    let removes_rows = match &plan.body {
+        PlanBody::Delete(_) => true,
+        PlanBody::Insert(insert) => insert.replace,
+        _ => false,
+    };
+    let searches_children = removes_rows
+        && ctx.settings.foreign_key_checks
+        && plan.changed_tables().any(|table| !ctx.schema.referrers(table.id).is_empty());
+    let PlanProperties { addressed_by_key, locks_rows, may_block, .. } = plan.properties;
+    addressed_by_key && !locks_rows && !may_block && !searches_children
+}
+
+/// Returns whether a statement that failed with `error` is run again. The client has seen nothing of it.
+fn is_retryable(error: &Error, txn: &StatementTxn) -> bool {
+    match error {
+        Error::SchemaChanged => txn.is_pessimistic() || !txn.is_explicit(),
+        Error::WriteConflict { .. } | Error::LockLost => !txn.is_explicit(),
+        // With locks, the statement might have waited for an earlier key before it reached the violation.
+        Error::DupEntry { .. } | Error::NoReferencedRow { .. } => txn.is_first_attempt(),
+        _ => false,
+    }
 }
 
 /// Returns the delay before the next attempt.

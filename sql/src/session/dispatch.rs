@@ -183,7 +183,7 @@ impl Session {
                 }
             }
             Statement::RollbackTo(name) => match &mut self.txn.open {
-                Some(open) => open.rollback_to(name)?,
+                Some(open) => open.rollback_to(name).await?,
                 None => return Err(no_savepoint(name)),
             },
             Statement::ReleaseSavepoint(name) => match &mut self.txn.open {

@@ -132,12 +132,7 @@ impl OpenTransaction {
         let mode = if optimistic { TxnMode::Optimistic } else { TxnMode::Pessimistic };
         OpenTransaction {
             cell: Arc::default(),
-            options: TxnOptions {
-                mode,
-                lazy: true,
-                serializable: isolation == IsolationLevel::Serializable && !read_only,
-                ..TxnOptions::default()
-            },
+            options: TxnOptions { mode, lazy: true, ..TxnOptions::default() },
             isolation,
             read_only,
             explicit,
@@ -326,17 +321,14 @@ impl OpenTransaction {
         Ok(self.transaction(client).await?.begin_statement())
     }
 
-    /// Rolls back the writes of a failed statement. Its locks are kept.
-    pub fn undo_statement(&self, savepoint: Savepoint) {
-        if let Some(txn) = self.cell.get() {
-            txn.rollback_to(savepoint);
-        }
-    }
-
-    /// Rolls back the writes of a statement that is about to be retried. Its locks are kept.
-    pub fn prepare_retry(&self, savepoint: Savepoint) {
-        if let Some(txn) = self.cell.get() {
-            txn.rollback_for_retry(savepoint);
+    /// Rolls back the writes made since `savepoint`. As in InnoDB, the locks on rows that exist are kept, and
+    /// those on undone inserts are released.
+    pub async fn undo_statement(&self, savepoint: Savepoint) {
+        let Some(txn) = self.cell.get() else { return };
+        txn.rollback_to(savepoint);
+        // On failure the locks are released when the transaction ends.
+        if let Err(error) = txn.release_undone_locks().await {
+            tracing::debug!(%error, "failed to release the locks of undone writes");
         }
     }
 
@@ -369,12 +361,10 @@ impl OpenTransaction {
     /// # Errors
     ///
     /// Fails with error 1305 if the savepoint does not exist.
-    pub fn rollback_to(&mut self, name: &str) -> Result<()> {
+    pub async fn rollback_to(&mut self, name: &str) -> Result<()> {
         let position = self.position(name)?;
         self.savepoints.truncate(position + 1);
-        if let Some(txn) = self.cell.get() {
-            txn.rollback_to(self.savepoints[position].1);
-        }
+        self.undo_statement(self.savepoints[position].1).await;
         Ok(())
     }
 

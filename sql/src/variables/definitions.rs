@@ -351,7 +351,7 @@ pub const VARIABLES: &[Variable] = &[
     global("regexp_time_limit", ANY, "32"),
     session("require_row_format", FixedBool, "OFF"),
     global("require_secure_transport", Bool, "OFF"),
-    both("restrict_fk_on_non_standard_key", FixedBool, "ON"),
+    both("restrict_fk_on_non_standard_key", Bool, "ON"),
     session("resultset_metadata", FixedText, "FULL"),
     // Auto-analyze runs when the given ratio of a table has changed and the table has at least the minimum
     // number of rows.

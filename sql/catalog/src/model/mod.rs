@@ -303,6 +303,15 @@ impl TableInfo {
         prefer_public(self.indexes.iter().filter(is_match), |index| index.state)
     }
 
+    /// Returns the index that a foreign key on these columns of this table refers to: their unique key, or else
+    /// the oldest index that starts with them.
+    pub fn referenced_key(&self, columns: &[ColumnId]) -> Option<&Arc<IndexInfo>> {
+        self.unique_key_on(columns).or_else(|| {
+            let candidates = self.indexes.iter().filter(|index| index.supports_foreign_key(columns));
+            candidates.min_by_key(|index| (!index.state.is_public(), index.id))
+        })
+    }
+
     /// Whether this index has no entries of its own because its columns are the handle.
     pub fn is_clustered(&self, index: &IndexInfo) -> bool {
         index.primary && self.handle != HandleKind::Hidden

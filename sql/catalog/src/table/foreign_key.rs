@@ -1,10 +1,8 @@
 //! Foreign key checks: finds the parent of a child row and the children of a parent row.
 //!
-//! A new child row takes shared locks on its parent keys, in one request per chunk. Children of a popular
-//! parent therefore do not queue on it, and the parent cannot be deleted concurrently. A transaction that
-//! deletes or changes a parent key locks it exclusively and then looks for children at a timestamp later than
-//! the lock. One of the two transactions always sees the other. This also holds for optimistic transactions,
-//! where the prewrite acts as the lock.
+//! A foreign key normally refers to a primary or unique key. With `restrict_fk_on_non_standard_key` off, it may
+//! refer to the leading columns of any index. As in InnoDB, a child then needs any one matching parent, and a
+//! change to a parent affects the children as though no other parent had the same values.
 
 use std::sync::Arc;
 
@@ -31,6 +29,7 @@ pub struct ParentKey<'a> {
 }
 
 /// The parent that a child row references.
+#[derive(PartialEq, Eq)]
 pub enum Parent {
     /// No parent is required because a foreign key column is NULL.
     None,
@@ -38,15 +37,17 @@ pub enum Parent {
     Missing,
     /// The key of the parent row or of its unique index entry.
     Key(Bytes),
+    /// The range of the possible parents in a key that is not unique on the referenced columns.
+    Range(KeyRange),
 }
 
 impl<'a> ParentKey<'a> {
-    /// Resolves the parent table and its referenced unique index in `schema`.
+    /// Resolves the parent table and its referenced index in `schema`.
     pub fn new(child: &'a TableInfo, key: &'a ForeignKeyInfo, schema: &'a InfoSchema) -> ParentKey<'a> {
         let parent = schema.permanent(&key.parent_database, &key.parent).and_then(|parent| {
             let ids: Option<Vec<ColumnId>> =
                 key.parent_columns.iter().map(|name| column_id(parent, name)).collect();
-            Some((&**parent, &**parent.unique_key_on(&ids?)?))
+            Some((&**parent, &**parent.referenced_key(&ids?)?))
         });
         ParentKey { key, child, offsets: column_offsets(child, &key.columns), parent }
     }
@@ -75,12 +76,50 @@ impl<'a> ParentKey<'a> {
             };
             values.push(value);
         }
-        let key = match parent.is_clustered(index) {
-            true => handle_of_values(parent, &values)?.map(|handle| row_key(parent.id, &handle)),
-            false => unique_key(parent, index, &values)?,
-        };
-        Ok(key.map_or(Parent::Missing, Parent::Key))
+        parent_with_values(parent, index, &values)
     }
+
+    /// Returns whether a row references itself.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the parent key cannot be encoded.
+    pub fn is_own_parent(&self, eval: &EvalContext, row: &[Datum]) -> Result<bool> {
+        let Some((parent, index)) = self.parent.filter(|(parent, _)| parent.id == self.child.id) else {
+            return Ok(false);
+        };
+        let parts = &index.columns[..self.offsets.len()];
+        let own: Vec<Datum> = parts.iter().map(|part| row[part.offset].clone()).collect();
+        Ok(!own.iter().any(Datum::is_null) && parent_with_values(parent, index, &own)? == self.parent_of(eval, row)?)
+    }
+}
+
+/// Returns the key or range of the rows that have these values in the leading columns of `index`.
+fn parent_with_values(parent: &TableInfo, index: &IndexInfo, values: &[Datum]) -> Result<Parent> {
+    if !index.unique || values.len() < index.columns.len() {
+        return prefix_range(parent, index, values).map(Parent::Range);
+    }
+    let key = match parent.is_clustered(index) {
+        true => handle_of_values(parent, values)?.map(|handle| row_key(parent.id, &handle)),
+        false => unique_key(parent, index, values)?,
+    };
+    Ok(key.map_or(Parent::Missing, Parent::Key))
+}
+
+/// Returns the range of the entries (or rows) that have these values in the leading columns of `index`.
+fn prefix_range(table: &TableInfo, index: &IndexInfo, values: &[Datum]) -> Result<KeyRange> {
+    let clustered = table.is_clustered(index);
+    if clustered && matches!(table.handle, HandleKind::Int { .. }) {
+        let handle = handle_of_values(table, values)?;
+        let handle =
+            handle.ok_or_else(|| Error::internal("foreign key value of an integer handle is not an integer"))?;
+        return Ok(KeyRange::prefix(&row_key(table.id, &handle)));
+    }
+    let mut prefix = if clustered { row_prefix(table.id) } else { index_prefix(table, index) };
+    for (part, value) in index.columns.iter().zip(values) {
+        encode_value(&mut prefix, value, &table.columns[part.offset].ty, part)?;
+    }
+    Ok(KeyRange::prefix(&prefix))
 }
 
 /// A foreign key, seen from the parent.
@@ -152,23 +191,7 @@ impl<'a> ChildKey<'a> {
                 Some(value) => values.push(value),
             }
         }
-        self.range_of_values(&values).map(Some)
-    }
-
-    fn range_of_values(&self, values: &[Datum]) -> Result<KeyRange> {
-        let child = &*self.referrer.table;
-        let clustered = child.is_clustered(self.index);
-        if clustered && matches!(child.handle, HandleKind::Int { .. }) {
-            let handle = handle_of_values(child, values)?;
-            let handle = handle
-                .ok_or_else(|| Error::internal("foreign key value of an integer handle is not an integer"))?;
-            return Ok(KeyRange::prefix(&row_key(child.id, &handle)));
-        }
-        let mut prefix = if clustered { row_prefix(child.id) } else { index_prefix(child, self.index) };
-        for (part, value) in self.index.columns.iter().zip(values) {
-            encode_value(&mut prefix, value, &child.columns[part.offset].ty, part)?;
-        }
-        Ok(KeyRange::prefix(&prefix))
+        prefix_range(child, self.index, &values).map(Some)
     }
 
     /// Returns whether the current version of a child row still falls within `range`.
@@ -179,7 +202,7 @@ impl<'a> ChildKey<'a> {
     pub fn refers(&self, row: &[Datum], range: &KeyRange) -> Result<bool> {
         let values: Vec<Datum> =
             self.offsets.iter().map(|(_, child_offset)| row[*child_offset].clone()).collect();
-        Ok(!values.iter().any(Datum::is_null) && self.range_of_values(&values)? == *range)
+        Ok(!values.iter().any(Datum::is_null) && prefix_range(&self.referrer.table, self.index, &values)? == *range)
     }
 
     /// Returns the child row after SET NULL (`parent` is `None`) or after CASCADE to the parent's new values.

@@ -183,6 +183,7 @@ impl BulkLoad {
             }
         }
         txn.undo_writes();
+        txn.release_undone_locks().await?;
         self.ctx.effects.discard_changes(self.table.id);
         self.ctx.charge_writes()?;
         self.add(chunks.into_iter().map(ChunkBuilder::sorted).collect()).await
@@ -310,8 +311,6 @@ fn is_eligible(table: &TableInfo, ctx: &StatementContext) -> bool {
     let txn = &ctx.txn;
     ctx.client.supports(rutile_client::Feature::Files)
         && !txn.is_explicit()
-        && !txn.is_pessimistic()
-        && !txn.is_serializable()
         && table.kind == TableKind::Base
         && !table.id.is_temporary()
         && table.change.is_none()

@@ -1,10 +1,13 @@
 //! DELETE from one or several tables.
 
-use super::candidates::Candidates;
+use rutile_client::LockWait;
+use rutile_expr::EvalContext;
+
+use super::candidates::{Candidate, Candidates};
 use crate::dml;
 use crate::operator::ExecContext;
 use crate::writer::TableWriter;
-use rutile_catalog::table::{Handle, Row, constraint};
+use rutile_catalog::table::constraint;
 use rutile_error::Result;
 use rutile_planner::plan::DeletePlan;
 
@@ -15,61 +18,57 @@ use rutile_planner::plan::DeletePlan;
 /// Fails if reading or locking the rows fails, or if a foreign key restricts the deletion.
 pub async fn execute(plan: &DeletePlan, ctx: &ExecContext) -> Result<()> {
     let eval = constraint::dml_context(&ctx.eval, plan.ignore);
-    let mut candidates = Candidates::open(&plan.reader, &plan.targets, ctx)?;
+    let mut candidates = Candidates::open(&plan.reader, &plan.targets, false, ctx)?;
     while let Some(chunk) = candidates.next().await? {
         ctx.statement.charge_writes()?;
-        for (index, target) in plan.targets.iter().enumerate() {
-            let rows = chunk.iter().filter_map(|candidate| {
-                let handle = candidate.handles[index].as_ref()?;
-                Some((dml::target_row(target, &candidate.row).to_vec(), handle.clone()))
-            });
-            let mut rows: Vec<(Row, Handle)> = rows.collect();
-            let mut writer = TableWriter::new(&ctx.statement, &eval, &target.table).await?;
-            if dml::may_have_cascaded(plan.targets.len(), &target.table, ctx) {
-                rows = writer.reread_rows(rows).await?;
-            }
-            delete(&rows, &mut writer, plan.ignore, ctx).await?;
+        let mut deleted = 0;
+        let result = delete_chunk(plan, ctx, &eval, &chunk, candidates.lock_wait(), &mut deleted).await;
+        if candidates.finish_chunk(result).await? {
+            ctx.statement.effects.add_affected(deleted);
         }
     }
     Ok(())
 }
 
-async fn delete(
-    rows: &[(Row, Handle)],
-    writer: &mut TableWriter<'_>,
-    ignore: bool,
+/// Deletes the rows of a chunk from all targets, and adds their number to `deleted`.
+async fn delete_chunk(
+    plan: &DeletePlan,
     ctx: &ExecContext,
+    eval: &EvalContext,
+    chunk: &[Candidate],
+    wait: LockWait,
+    deleted: &mut u64,
 ) -> Result<()> {
-    let mut released_keys = Vec::new();
-    for (row, handle) in rows {
-        released_keys.extend(writer.unique_entries(row, handle)?);
-    }
-    writer.lock_released_keys(released_keys).await?;
-    if !ignore && !writer.is_self_referencing() {
-        for (row, handle) in rows {
+    for (index, target) in plan.targets.iter().enumerate() {
+        let mut writer = TableWriter::new(&ctx.statement, eval, &target.table).await?.with_lock_wait(wait);
+        let may_have_cascaded = dml::may_have_cascaded(plan.targets.len(), &target.table, ctx);
+        let one_by_one = plan.ignore || writer.is_self_referencing();
+        for candidate in chunk {
+            let Some(handle) = &candidate.handles[index] else { continue };
+            let (row, current);
+            if may_have_cascaded {
+                // A cascade from an earlier row may have deleted or changed this one.
+                current = writer.current_row(dml::target_row(target, &candidate.row), handle)?;
+                let Some(current) = &current else { continue };
+                row = current.as_slice();
+            } else {
+                row = dml::target_row(target, &candidate.row);
+            }
+            let savepoint = writer.txn.savepoint();
             writer.delete(row, handle)?;
+            if one_by_one {
+                let result = writer.apply_referential_actions().await;
+                if !plan.ignore {
+                    result?;
+                } else if !dml::ignore_violation(eval, result)? {
+                    writer.undo_row(savepoint);
+                    continue;
+                }
+            }
+            *deleted += 1;
         }
-        ctx.statement.effects.add_affected(rows.len() as u64);
-        return writer.apply_referential_actions().await;
-    }
-    let txn = ctx.statement.txn.transaction_for(writer.table().id).await?;
-    for (row, handle) in rows {
-        // A cascade from an earlier row may have deleted or changed this one.
-        let row = match writer.is_self_referencing() {
-            true => writer.get_row(handle, row).await?,
-            false => Some(row.clone()),
-        };
-        let Some(row) = row else { continue };
-        let savepoint = txn.savepoint();
-        writer.delete(&row, handle)?;
-        let result = writer.apply_referential_actions().await;
-        if !ignore {
-            result?;
-        } else if !dml::ignore_violation(writer.eval(), result)? {
-            txn.rollback_to(savepoint);
-            continue;
-        }
-        ctx.statement.effects.add_affected(1);
+        writer.finish().await?;
+        writer.apply_referential_actions().await?;
     }
     Ok(())
 }

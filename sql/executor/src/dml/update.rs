@@ -1,5 +1,6 @@
 //! UPDATE of one or several tables.
 
+use rutile_client::LockWait;
 use rutile_expr::EvalContext;
 use rutile_expr::types::Datum;
 
@@ -8,13 +9,13 @@ use crate::dml;
 use crate::operator::ExecContext;
 use crate::writer::TableWriter;
 use crate::writer::cascade::RowChange;
-use rutile_catalog::model::HandleKind;
+use rutile_catalog::model::{HandleKind, IndexInfo};
 use rutile_catalog::table::constraint;
 use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
 use rutile_catalog::table::{Handle, Row, index};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
-use rutile_planner::plan::{InsertValue, UpdatePlan};
+use rutile_planner::plan::{InsertValue, PhysicalNode, PhysicalPlan, UpdatePlan};
 
 /// New rows are charged to the memory quota in steps of at least this size.
 const CHARGE_BYTES_MIN: usize = 1 << 20;
@@ -26,55 +27,18 @@ const CHARGE_BYTES_MIN: usize = 1 << 20;
 /// Fails if reading or locking the rows fails, a value does not fit its column, or a constraint is violated.
 pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
     let eval = constraint::dml_context(&ctx.eval, plan.ignore);
-    let mut candidates = Candidates::open(&plan.reader, &plan.targets, ctx)?;
-    let (mut matched, mut changed_rows, mut row_number) = (0, 0, 0);
+    let mut candidates = Candidates::open(&plan.reader, &plan.targets, assigns_scanned_key(plan, &plan.reader), ctx)?;
+    let mut counts = Counts::default();
     while let Some(chunk) = candidates.next().await? {
-        let mut changes: Vec<Vec<RowChange>> = plan.targets.iter().map(|_| Vec::new()).collect();
         // Uniqueness checks can be deferred to commit only for a single row, as several rows may swap keys.
-        let is_single_row = row_number == 0 && chunk.len() == 1 && candidates.is_exhausted();
-        let (mut reservation, mut uncharged_bytes) = (None, 0);
-        for Candidate { row, handles } in chunk {
-            row_number += 1;
-            if handles.iter().all(Option::is_none) {
-                continue;
-            }
-            let mut changed = row.clone();
-            assign(plan, ctx, &eval, &mut changed, row_number).await?;
-            // The new rows can be far larger than the rows that were read.
-            uncharged_bytes += dml::row_bytes(&changed);
-            if uncharged_bytes >= CHARGE_BYTES_MIN {
-                let reservation = reservation.get_or_insert_with(|| ctx.statement.memory.reserve());
-                reservation.grow(std::mem::take(&mut uncharged_bytes))?;
-            }
-            for (target_index, handle) in handles.into_iter().enumerate() {
-                let Some(handle) = handle.filter(|_| is_assigned(plan, target_index)) else { continue };
-                matched += 1;
-                let row_ctx = RowContext::for_update(row_number, plan.ignore);
-                let change = build_change(
-                    plan,
-                    &ctx.statement,
-                    &eval,
-                    target_index,
-                    (&row, &changed),
-                    handle,
-                    row_ctx,
-                )?;
-                if let Some(change) = &change {
-                    // Include the generated and auto-updated columns.
-                    let first = plan.targets[target_index].first_column;
-                    changed[first..first + change.new.len()].clone_from_slice(&change.new);
-                    if !check_views(plan, ctx, &eval, target_index, &changed).await? {
-                        continue;
-                    }
-                }
-                changes[target_index].extend(change);
-            }
-        }
-        ctx.statement.charge_writes()?;
-        for (target_index, changes) in changes.into_iter().enumerate() {
-            changed_rows += apply(plan, ctx, &eval, target_index, changes, is_single_row).await?;
+        let is_single_row = counts.read == 0 && chunk.len() == 1 && candidates.is_exhausted();
+        let (options, mut after) = (WriteOptions { wait: candidates.lock_wait(), is_single_row }, counts);
+        let result = update_chunk(plan, ctx, &eval, chunk, options, &mut after).await;
+        if candidates.finish_chunk(result).await? {
+            counts = after;
         }
     }
+    let Counts { matched, changed: changed_rows, .. } = counts;
     ctx.statement.effects.add_affected(if ctx.statement.settings.found_rows {
         matched
     } else {
@@ -85,6 +49,93 @@ pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
     ctx.statement
         .effects
         .set_info(format!("Rows matched: {matched}  Changed: {changed_rows}  Warnings: {warnings}"));
+    Ok(())
+}
+
+/// The numbers of rows that an UPDATE has processed.
+#[derive(Clone, Copy, Default)]
+struct Counts {
+    read: usize,
+    matched: u64,
+    changed: u64,
+}
+
+/// How a chunk is written.
+#[derive(Clone, Copy)]
+struct WriteOptions {
+    wait: LockWait,
+    /// Whether the statement updates no other row.
+    is_single_row: bool,
+}
+
+/// Returns whether the statement assigns a column of the key by which `reader` scans a table.
+fn assigns_scanned_key(plan: &UpdatePlan, reader: &PhysicalPlan) -> bool {
+    let (access, index) = match &reader.node {
+        PhysicalNode::TableReader(scan) => (&scan.access, None),
+        PhysicalNode::BatchPointGet(get) => (&get.access, get.keys.first().and_then(|key| key.index.as_ref())),
+        PhysicalNode::IndexLookup(scan) => (&scan.access, Some(&scan.index)),
+        _ => return matches!(reader.inputs()[..], [input] if assigns_scanned_key(plan, input)),
+    };
+    let is_assigned = |key: &IndexInfo| {
+        let mut assignments = plan.assignments.iter().filter(|a| plan.targets[a.target].table.id == access.table.id);
+        assignments.any(|assignment| key.columns.iter().any(|part| part.offset == assignment.column))
+    };
+    // The entries of a secondary index end with the primary key.
+    index.into_iter().chain(access.table.primary()).any(|key| is_assigned(key))
+}
+
+/// Computes and writes the new rows of a chunk.
+async fn update_chunk(
+    plan: &UpdatePlan,
+    ctx: &ExecContext,
+    eval: &EvalContext,
+    chunk: Vec<Candidate>,
+    options: WriteOptions,
+    counts: &mut Counts,
+) -> Result<()> {
+    let mut changes: Vec<Vec<RowChange>> = plan.targets.iter().map(|_| Vec::new()).collect();
+        let (mut reservation, mut uncharged_bytes) = (None, 0);
+        for Candidate { row, handles } in chunk {
+            counts.read += 1;
+            if handles.iter().all(Option::is_none) {
+                continue;
+            }
+            let mut changed = row.clone();
+            assign(plan, ctx, eval, &mut changed, counts.read).await?;
+            // The new rows can be far larger than the rows that were read.
+            uncharged_bytes += dml::row_bytes(&changed);
+            if uncharged_bytes >= CHARGE_BYTES_MIN {
+                let reservation = reservation.get_or_insert_with(|| ctx.statement.memory.reserve());
+                reservation.grow(std::mem::take(&mut uncharged_bytes))?;
+            }
+            for (target_index, handle) in handles.into_iter().enumerate() {
+                let Some(handle) = handle.filter(|_| is_assigned(plan, target_index)) else { continue };
+                counts.matched += 1;
+                let row_ctx = RowContext::for_update(counts.read, plan.ignore);
+                let change = build_change(
+                    plan,
+                    &ctx.statement,
+                    eval,
+                    target_index,
+                    (&row, &changed),
+                    handle,
+                    row_ctx,
+                )?;
+                if let Some(change) = &change {
+                    // Include the generated and auto-updated columns.
+                    let first = plan.targets[target_index].first_column;
+                    changed[first..first + change.new.len()].clone_from_slice(&change.new);
+                    if !check_views(plan, ctx, eval, target_index, &changed).await? {
+                        continue;
+                    }
+                }
+                changes[target_index].extend(change);
+            }
+        }
+    ctx.statement.charge_writes()?;
+    for (target_index, changes) in changes.into_iter().enumerate() {
+        counts.changed += apply(plan, ctx, eval, target_index, changes, options).await?;
+    }
     Ok(())
 }
 
@@ -164,14 +215,14 @@ fn build_change(
 
 /// Reapplies a change to the row's current value, which another alias of the table or a cascade may just have
 /// changed.
-async fn rebase(
+fn rebase(
     plan: &UpdatePlan,
     ctx: &StatementContext,
     target_index: usize,
-    writer: &mut TableWriter<'_>,
+    writer: &TableWriter<'_>,
     change: &mut RowChange,
 ) -> Result<()> {
-    let Some(current) = writer.get_row(&change.old_handle, &change.old).await? else { return Ok(()) };
+    let Some(current) = writer.current_row(&change.old, &change.old_handle)? else { return Ok(()) };
     let columns = &plan.targets[target_index].table.columns;
     let assigned = |offset| plan.assignments.iter().any(|a| a.target == target_index && a.column == offset);
     for (offset, column) in columns.iter().enumerate() {
@@ -199,18 +250,18 @@ async fn apply(
     eval: &EvalContext,
     target_index: usize,
     mut changes: Vec<RowChange>,
-    is_single_row: bool,
+    options: WriteOptions,
 ) -> Result<u64> {
     if changes.is_empty() {
         return Ok(0);
     }
     let target = &plan.targets[target_index];
     let writer = TableWriter::new(&ctx.statement, eval, &target.table).await?;
-    let mut writer = writer.with_partitions(target.partitions.as_deref());
+    let mut writer = writer.with_partitions(target.partitions.as_deref()).with_lock_wait(options.wait);
     let repeated = plan.targets[..target_index].iter().any(|other| other.table.id == target.table.id);
     if repeated || dml::may_have_cascaded(plan.targets.len(), &target.table, ctx) {
         for change in &mut changes {
-            rebase(plan, &ctx.statement, target_index, &mut writer, change).await?;
+            rebase(plan, &ctx.statement, target_index, &writer, change)?;
         }
     }
     if plan.ignore {
@@ -223,27 +274,33 @@ async fn apply(
     for change in &mut changes {
         change.new_handle = writer.handle_after_update(change).await?;
     }
-    if !is_single_row || plan.ignore {
+    if !options.is_single_row || plan.ignore {
         writer.disable_lazy_check();
     }
-    writer.prepare_changes(&changes).await?;
-    let txn = ctx.statement.txn.transaction_for(target.table.id).await?;
+    writer.prefetch_changes(&changes).await?;
+    let written = write_changes(plan, &mut writer, changes).await;
+    let changed_rows = writer.finish_with(written).await?;
+    writer.apply_referential_actions().await?;
+    Ok(changed_rows)
+}
+
+/// Writes changes in order and returns how many were not ignored.
+async fn write_changes(plan: &UpdatePlan, writer: &mut TableWriter<'_>, changes: Vec<RowChange>) -> Result<u64> {
     let mut changed_rows = 0;
     let one_by_one = plan.ignore || writer.is_self_referencing();
     for change in changes {
-        let savepoint = txn.savepoint();
-        let mut result = writer.update(&change.old, &change.old_handle, &change.new, &change.new_handle);
+        let savepoint = writer.txn.savepoint();
+        let mut result = writer.update(&change.old, &change.old_handle, &change.new, &change.new_handle).await;
         if one_by_one && result.is_ok() {
             result = writer.apply_referential_actions().await;
         }
         if !plan.ignore {
             result?;
-        } else if !dml::ignore_violation(eval, result)? {
-            txn.rollback_to(savepoint);
+        } else if !dml::ignore_violation(writer.eval(), result)? {
+            writer.undo_row(savepoint);
             continue;
         }
         changed_rows += 1;
     }
-    writer.apply_referential_actions().await?;
     Ok(changed_rows)
 }

@@ -60,7 +60,7 @@ pub fn apply(input: RowStream, clause: &LimitClause, bounds: Bounds, ctx: &ExecC
 }
 
 /// Returns the rows within `bounds`, and drops the input once there are enough.
-fn limited(input: RowStream, bounds: Bounds) -> RowStream {
+pub(crate) fn limited(input: RowStream, bounds: Bounds) -> RowStream {
     let state = (input, bounds.skip, bounds.count);
     futures::stream::try_unfold(state, |(mut input, mut skip, mut remaining)| async move {
         while remaining > 0 {

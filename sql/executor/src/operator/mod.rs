@@ -4,12 +4,12 @@ pub mod aggregate;
 pub(crate) mod cooperative;
 pub mod cte;
 pub mod datafusion;
+pub(crate) mod demand;
 pub mod explain;
 pub mod filter;
 pub mod join;
 pub(crate) mod json_table;
 pub mod limit;
-pub mod lock;
 mod row_wise;
 pub mod scan;
 pub(crate) mod small_input;
@@ -30,10 +30,9 @@ use rutile_expr::Expr;
 use rutile_expr::types::Datum;
 
 use rutile_error::Result;
-use rutile_planner::context::StatementContext;
-use rutile_planner::plan::Plan;
+use rutile_planner::context::{IsolationLevel, StatementContext};
+use rutile_planner::plan::{Plan, PlanBody, PlanProperties};
 use rutile_planner::plan::SchemaRef;
-use rutile_planner::plan::physical::TableAccess;
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
 
 /// Opens a plan. Rows are not read until the stream is polled.
@@ -50,6 +49,12 @@ pub fn open(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
 }
 
 fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
+    if ctx.demand.is_some() && demand::ends_at(&plan.node) {
+        return open_node(plan, &ctx.without_demand());
+    }
+    if let Some(rows) = scan::locking::open(plan, ctx)? {
+        return Ok(rows);
+    }
     match &plan.node {
         PhysicalNode::PointGet(get) => Ok(self::scan::point_get::open(get, &plan.schema, ctx)),
         PhysicalNode::BatchPointGet(get) => Ok(self::scan::batch_point_get::open(get, &plan.schema, ctx)),
@@ -86,10 +91,9 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
         PhysicalNode::Sort { input, keys, limit } => self::sort::open(input, keys, limit.as_ref(), ctx),
         PhysicalNode::Limit { input, limit } => {
             let bounds = self::limit::bounds(limit, &ctx.eval)?;
-            Ok(self::limit::apply(open(input, ctx)?, limit, bounds, ctx))
+            Ok(self::limit::apply(demand::open(input, bounds.fetch(), ctx)?, limit, bounds, ctx))
         }
         PhysicalNode::Union { inputs } => union(inputs, &plan.schema, ctx),
-        PhysicalNode::Lock(lock) => self::lock::open(lock, ctx),
         PhysicalNode::Gather(gather) => self::scan::gather::open(gather, plan, ctx),
         PhysicalNode::Apply(apply) => self::join::apply::open(apply, &plan.schema, ctx),
         PhysicalNode::JsonTable(table) => self::json_table::open(table, &plan.schema, ctx),
@@ -143,6 +147,13 @@ pub struct ExecContext {
     time_slice: Arc<cooperative::TimeSlice>,
     /// Runtime statistics, collected for EXPLAIN ANALYZE.
     pub(crate) profile: Option<Arc<explain::Profile>>,
+    /// The properties of the statement's plan.
+    pub(crate) properties: PlanProperties,
+    /// Whether the statement is a single-table UPDATE under READ COMMITTED, which does not wait for a locked row
+    /// whose committed version fails its condition.
+    semi_consistent: bool,
+    /// The rows that a LIMIT above still needs, if there is a locking scan below it.
+    demand: Option<demand::Demand>,
 }
 
 impl ExecContext {
@@ -158,6 +169,9 @@ impl ExecContext {
             new_rows: Arc::default(),
             time_slice: Arc::default(),
             profile: None,
+            properties: PlanProperties::default(),
+            semi_consistent: false,
+            demand: None,
         }
     }
 
@@ -179,17 +193,18 @@ impl ExecContext {
         ExecContext { new_rows: other_ctes.chain([(number, rows)]).collect(), ..self.clone() }
     }
 
-    /// Returns the read view for a table: the transaction's snapshot, or the latest data if rows are read to
-    /// be locked or modified.
+    /// Returns the view for reads that take no locks.
     ///
     /// # Errors
     ///
     /// Fails if a read timestamp cannot be obtained.
-    pub async fn view(&self, access: &TableAccess) -> Result<ReadView> {
-        match access.current {
-            true => self.statement.txn.current_view().await,
-            false => self.statement.txn.read_view().await,
-        }
+    pub async fn view(&self) -> Result<ReadView> {
+        self.statement.txn.read_view().await
+    }
+
+    /// Returns whether any scan of the statement may lock rows.
+    fn may_lock(&self) -> bool {
+        self.properties.writes || self.properties.locks_rows
     }
 
     /// Returns the DataFusion task context, which is backed by the statement's memory quota.
@@ -209,6 +224,11 @@ fn with_params(eval: &EvalContext, params: Vec<Datum>) -> Arc<EvalContext> {
 
 /// Returns a context with a plan's common table expressions and subqueries.
 pub(crate) async fn prepare(plan: &Plan, mut ctx: ExecContext) -> Result<ExecContext> {
+    ctx.properties = plan.properties;
+    let txn = &ctx.statement.txn;
+    ctx.semi_consistent = txn.isolation() == IsolationLevel::ReadCommitted
+        && txn.is_pessimistic()
+        && matches!(&plan.body, PlanBody::Update(update) if !update.reader.may_repeat_rows());
     if !plan.ctes.is_empty() {
         ctx.ctes = plan.ctes.iter().map(cte::MaterializedCte::new).collect();
     }

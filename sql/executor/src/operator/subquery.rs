@@ -10,7 +10,7 @@ use rutile_expr::expr::resumable::{Evaluation, Progress};
 use rutile_expr::types::Datum;
 use rutile_expr::{Call, EvalContext, Expr, Volatility, Warnings};
 
-use super::{ExecContext, open};
+use super::{ExecContext, demand};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::{PhysicalPlan, SubqueryKind, SubqueryPlan, SubqueryTiming};
 
@@ -146,7 +146,8 @@ pub(crate) async fn subquery_value(
     kind: SubqueryKind,
     ctx: &ExecContext,
 ) -> Result<Datum> {
-    let mut rows = open(plan, ctx)?;
+    // A second row of a scalar subquery is an error.
+    let mut rows = demand::open(plan, if kind == SubqueryKind::Exists { 1 } else { 2 }, ctx)?;
     let mut value: Option<Datum> = None;
     while let Some(batch) = rows.next().await {
         let batch = batch?;

@@ -1,37 +1,44 @@
 //! Foreign key enforcement for writes: checks that parent rows exist, and applies referential actions
 //! (RESTRICT, CASCADE, SET NULL) to child rows.
+//!
+//! Both directions are locking reads, as in InnoDB. A child takes a shared lock on its parent's key. A parent
+//! locks the keys that it gives up and then scans its children's range, with a shared lock for RESTRICT and an
+//! exclusive one otherwise.
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
-use rutile_client::{KeyRange, KvPair, LockOptions, LockWait, ReadView, ScanOptions, TxnMode};
+use rutile_client::{KeyRange, LockScanOptions, LockedPair, ScanOptions};
 use rutile_expr::types::Datum;
 
-use super::TableWriter;
+use super::{KeyMode, TableWriter};
 use rutile_catalog::model::{HandleKind, ReferentialAction, TableInfo};
 use rutile_catalog::table::constraint::{RowContext, generate};
 use rutile_catalog::table::foreign_key::{
     ChildKey, Parent, ParentChange, ParentKey, database_name, missing_parent_error, referenced_parent_error,
 };
 use rutile_catalog::table::row::Row;
-use rutile_catalog::table::{Handle, auto_id, index, row};
+use rutile_catalog::table::{Handle, index, row};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
+use rutile_planner::plan::logical::{LockClause, LockWaitPolicy};
 
 /// Maximum depth of cascading changes.
 const DEPTH_MAX: usize = 15;
 /// Number of parent rows whose children are looked up concurrently.
 const LOOKUP_CONCURRENCY: usize = 16;
+/// Maximum number of children that a cascade locks and changes at a time.
+const CASCADE_PAGE_ROWS: usize = 1024;
 
 /// The foreign key state of a table that is being written.
 #[derive(Default)]
 pub(crate) struct ForeignKeyState<'a> {
     parents: Vec<ParentKey<'a>>,
     children: Vec<ChildKey<'a>>,
-    /// Whether each looked-up parent key exists, for keys that this transaction has not written.
-    parent_exists: HashMap<Bytes, bool>,
+    /// The starts of the ranges of non-unique keys in which a parent in another table was found and locked.
+    found_ranges: HashSet<Bytes>,
     parent_changes: Vec<ParentChange>,
     /// The number of cascade levels that led to this writer.
     depth: usize,
@@ -59,6 +66,11 @@ impl<'a> ForeignKeyState<'a> {
         })
     }
 
+    /// Returns whether the table has foreign keys to check.
+    pub(crate) fn has_parents(&self) -> bool {
+        !self.parents.is_empty()
+    }
+
     /// Records that a row was updated or deleted, if that triggers a referential action.
     pub(crate) fn record_change(&mut self, old: &[Datum], new: Option<&[Datum]>) {
         if self.children.is_empty() {
@@ -73,67 +85,78 @@ impl<'a> ForeignKeyState<'a> {
 }
 
 impl TableWriter<'_> {
-    /// Takes shared locks on the parents of rows that will be written, and records which of them exist.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a parent key cannot be encoded or its lock cannot be acquired.
-    pub async fn lock_parents<'r>(&mut self, rows: impl IntoIterator<Item = &'r Row>) -> Result<()> {
-        let ForeignKeyState { parents, parent_exists, .. } = &mut self.references;
-        if parents.is_empty() {
-            return Ok(());
-        }
-        let mut keys = Vec::new();
-        for row in rows {
-            for parent in &*parents {
-                if let Parent::Key(key) = parent.parent_of(self.eval, row)?
-                    && !parent_exists.contains_key(&key)
-                    && self.txn.buffered_write(&key).is_none()
+    /// Locks the parents of the next rows speculatively. Each row is paired with its old version, if it has one.
+    pub(super) async fn prefetch_parents(&mut self, rows: Vec<(&[Datum], Option<&[Datum]>)>) -> Result<()> {
+        let (mut keys, mut seen) = (Vec::new(), HashSet::new());
+        for (row, old) in rows {
+            for parent in &self.references.parents {
+                if !old.is_some_and(|old| parent.has_same_parent(old, row))
+                    && let Parent::Key(key) = parent.parent_of(self.eval, row)?
+                    && seen.insert(key.clone())
                 {
                     keys.push(key);
                 }
             }
         }
-        keys.sort_unstable();
-        keys.dedup();
-        if keys.is_empty() {
-            return Ok(());
-        }
-        let options = LockOptions {
-            wait: LockWait::TimeoutMs(self.ctx.settings.lock_wait_timeout_ms),
-            check_existence: true,
-            shared: true,
-            ..LockOptions::default()
-        };
-        let locked = self.txn.lock_keys(keys.clone(), options).await?;
-        parent_exists.extend(keys.into_iter().zip(locked).map(|(key, locked)| (key, locked.exists)));
-        Ok(())
+        self.locks.prefetch(keys, KeyMode::Parent).await
     }
 
-    /// Checks that a row's parents exist, skipping references that are unchanged from `old`.
-    /// [`TableWriter::lock_parents`] must have been called.
-    pub(crate) fn check_parents(&self, row: &[Datum], old: Option<&[Datum]>) -> Result<()> {
-        for parent in &self.references.parents {
-            if old.is_some_and(|old| parent.has_same_parent(old, row)) {
+    /// Locks a row's parents and checks that they exist, skipping references that are unchanged from `old`. A new
+    /// row may be its own parent.
+    pub(super) async fn check_parents(&mut self, row: &[Datum], old: Option<&[Datum]>) -> Result<()> {
+        for position in 0..self.references.parents.len() {
+            let parent = &self.references.parents[position];
+            let is_satisfied = match old {
+                Some(old) => parent.has_same_parent(old, row),
+                None => parent.is_own_parent(self.eval, row)?,
+            };
+            if is_satisfied {
                 continue;
             }
+            let key = parent.key;
             let exists = match parent.parent_of(self.eval, row)? {
                 Parent::None => true,
                 Parent::Missing => false,
-                Parent::Key(key) => match self.txn.buffered_write(&key) {
-                    Some(buffered) => buffered.is_some(),
-                    None => self.references.parent_exists.get(&key) == Some(&true),
-                },
+                Parent::Key(key) => self.locks.lock(&key, KeyMode::Parent).await?.is_some(),
+                Parent::Range(range) => self.has_parent_in(range).await?,
             };
             if !exists {
-                return Err(missing_parent_error(
-                    &database_name(&self.ctx.schema, self.table),
-                    self.table,
-                    parent.key,
-                ));
+                return Err(missing_parent_error(&database_name(&self.ctx.schema, self.table), self.table, key));
             }
         }
         Ok(())
+    }
+
+    /// Locks the first parent in a range of a non-unique key, and returns whether there is one.
+    async fn has_parent_in(&mut self, range: KeyRange) -> Result<bool> {
+        let start = range.start.clone();
+        if self.references.found_ranges.contains(&start) {
+            return Ok(true);
+        }
+        let exists = self.lock_first(range, self.ctx.txn.locks_gaps()).await?;
+        // The statement itself may remove a parent in the same table.
+        if exists && row::table_of_key(&start) != self.table.id {
+            self.references.found_ranges.insert(start);
+        }
+        Ok(exists)
+    }
+
+    /// Takes a shared lock on the first key of a range, and returns whether there is one.
+    async fn lock_first(&self, range: KeyRange, locks_gaps: bool) -> Result<bool> {
+        self.ctx.txn.check_may_lock_ranges()?;
+        let options =
+            LockScanOptions { wait: self.locks.wait, shared: true, key_only: true, ..LockScanOptions::default() };
+        let scanner = self.txn.lock_scan(range, options);
+        let mut scanner = if locks_gaps { scanner } else { scanner.without_gaps() };
+        while let Some(page) = scanner.next_page(1).await? {
+            if !locks_gaps {
+                scanner.release_page(page.iter().map(|pair| pair.key.clone()).collect()).await?;
+            }
+            if !page.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns whether the table references itself. If so, referential actions must be applied after each
@@ -145,24 +168,6 @@ impl TableWriter<'_> {
     /// Returns whether any foreign key references this table.
     pub fn has_children(&self) -> bool {
         !self.references.children.is_empty()
-    }
-
-    /// Rereads rows that may have been changed since they were read, and omits those that were deleted.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the rows cannot be locked, read or decoded.
-    pub async fn reread_rows(&mut self, rows: Vec<(Row, Handle)>) -> Result<Vec<(Row, Handle)>> {
-        let key = |(row, handle): &(Row, Handle)| Ok(row::row_key(self.physical(row)?.id, handle));
-        let keys = rows.iter().map(key).collect::<Result<_>>()?;
-        self.lock_or_read(keys, true).await?;
-        let mut current = Vec::with_capacity(rows.len());
-        for (row, handle) in rows {
-            if let Some(row) = self.get_row(&handle, &row).await? {
-                current.push((row, handle));
-            }
-        }
-        Ok(current)
     }
 
     /// Records that `row` replaces the rows deleted since the last
@@ -182,19 +187,14 @@ impl TableWriter<'_> {
         if changes.is_empty() {
             return Ok(());
         }
-        let ts = match self.txn.mode() {
-            // Read after the parents are locked, to see the writes of transactions that held shared locks on
-            // them.
-            TxnMode::Pessimistic => self.ctx.client.timestamp().await?,
-            TxnMode::Optimistic => self.txn.start_ts().await?,
-        };
-        let view = self.txn.view(ts);
+        // Children lock the keys that their parents give up, so these must be locked before the search.
+        self.locks.lock_writes().await?;
         for child in &self.references.children {
-            self.check_restrict(child, &changes, &view).await?;
+            self.check_restrict(child, &changes).await?;
             for change in &changes {
                 match child.action(change) {
                     Some(ReferentialAction::Cascade | ReferentialAction::SetNull) => {
-                        self.cascade(child, change, &view).await?
+                        self.cascade(child, change).await?
                     }
                     _ => continue,
                 }
@@ -204,7 +204,10 @@ impl TableWriter<'_> {
     }
 
     fn apply_nested_actions(&mut self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.apply_referential_actions())
+        Box::pin(async move {
+            self.finish().await?;
+            self.apply_referential_actions().await
+        })
     }
 
     /// Fails if a restricting foreign key has child rows for any of the changed parents.
@@ -212,30 +215,52 @@ impl TableWriter<'_> {
         &self,
         child: &ChildKey<'_>,
         changes: &[ParentChange],
-        view: &ReadView,
     ) -> Result<()> {
         let restricts = |action| !matches!(action, ReferentialAction::Cascade | ReferentialAction::SetNull);
         let mut ranges = Vec::new();
         for change in changes.iter().filter(|gone| child.action(gone).is_some_and(restricts)) {
             ranges.extend(child.range(self.eval, &change.old)?);
         }
-        let options = ScanOptions { limit: Some(1), key_only: true, ..ScanOptions::default() };
-        let first =
-            |range: KeyRange| async move { Ok::<_, Error>(view.scan(range, options).next_page().await?) };
-        let mut pages = futures::stream::iter(ranges).map(first).buffer_unordered(LOOKUP_CONCURRENCY);
-        while let Some(page) = pages.try_next().await? {
-            if page.is_some_and(|page| !page.is_empty()) {
-                return Err(referenced_parent_error(child.referrer));
+        match self.has_any_key(child, ranges).await? {
+            true => Err(referenced_parent_error(child.referrer)),
+            false => Ok(()),
+        }
+    }
+
+    /// Takes shared locks on ranges of a child's index, and returns whether any of them holds a key.
+    async fn has_any_key(&self, child: &ChildKey<'_>, ranges: Vec<KeyRange>) -> Result<bool> {
+        let shared = LockClause { exclusive: false, wait: LockWaitPolicy::Default, source: false };
+        if ranges.len() > LOOKUP_CONCURRENCY
+            && let Some(locked) = self.ctx.txn.lock_ranges(child.referrer.table.id, &ranges, shared).await?
+        {
+            // This view includes the children that the statement has deleted or added.
+            let view = &self.txn.view(locked.ts());
+            let options = ScanOptions { limit: Some(1), key_only: true, ..ScanOptions::default() };
+            let first =
+                |range: KeyRange| async move { Ok::<_, Error>(view.scan(range, options).next_page().await?) };
+            let mut pages = futures::stream::iter(ranges).map(first).buffer_unordered(LOOKUP_CONCURRENCY);
+            while let Some(page) = pages.try_next().await? {
+                if page.is_some_and(|page| !page.is_empty()) {
+                    return Ok(true);
+                }
+            }
+            return Ok(false);
+        }
+        for range in ranges {
+            if self.lock_first(range, true).await? {
+                return Ok(true);
             }
         }
-        Ok(())
+        Ok(false)
     }
 
     /// Deletes or updates the children of one parent row.
-    async fn cascade(&self, child: &ChildKey<'_>, change: &ParentChange, view: &ReadView) -> Result<()> {
+    async fn cascade(&self, child: &ChildKey<'_>, change: &ParentChange) -> Result<()> {
         let Some(range) = child.range(self.eval, &change.old)? else { return Ok(()) };
-        let mut scanner = view.scan(range.clone(), ScanOptions::default());
-        while let Some(page) = scanner.next_page().await? {
+        self.ctx.txn.check_may_lock_ranges()?;
+        let options = LockScanOptions { wait: self.locks.wait, ..LockScanOptions::default() };
+        let mut scanner = self.txn.lock_scan(range.clone(), options);
+        while let Some(page) = scanner.next_page(CASCADE_PAGE_ROWS).await? {
             if page.is_empty() {
                 continue;
             }
@@ -244,7 +269,8 @@ impl TableWriter<'_> {
             if self.references.depth + 1 >= DEPTH_MAX {
                 return Err(Error::ForeignKeyTooDeep);
             }
-            let mut writer = TableWriter::new(self.ctx, self.eval, &child.referrer.table).await?;
+            let writer = TableWriter::new(self.ctx, self.eval, &child.referrer.table).await?;
+            let mut writer = writer.with_lock_wait(self.locks.wait);
             writer.references.depth = self.references.depth + 1;
             let children = writer.children(child, &range, page).await?;
             match (child.action(change), &change.new) {
@@ -266,16 +292,16 @@ impl TableWriter<'_> {
         &mut self,
         key: &ChildKey<'_>,
         range: &KeyRange,
-        page: Vec<KvPair>,
+        page: Vec<LockedPair>,
     ) -> Result<Vec<(Row, Handle)>> {
         let table = self.table;
-        let handle = |pair: &KvPair| match table.is_clustered(key.index) {
+        let handle = |pair: &LockedPair| match table.is_clustered(key.index) {
             true => row::handle_of_row_key(table, &pair.key),
             false => index::handle_of_entry(table, key.index, &pair.key, &pair.value),
         };
         let handles = page.iter().map(handle).collect::<Result<Vec<_>>>()?;
-        self.lock_or_read(handles.iter().map(|handle| row::row_key(table.id, handle)).collect(), true)
-            .await?;
+        let keys = handles.iter().map(|handle| row::row_key(table.id, handle)).collect();
+        self.locks.prefetch(keys, KeyMode::Overwrite).await?;
         let mut children = Vec::with_capacity(handles.len());
         for handle in handles {
             // Tables with foreign keys are never partitioned.
@@ -289,11 +315,6 @@ impl TableWriter<'_> {
     }
 
     async fn delete_all(&mut self, rows: &[(Row, Handle)]) -> Result<()> {
-        let mut released_keys = Vec::new();
-        for (row, handle) in rows {
-            released_keys.extend(self.unique_entries(row, handle)?);
-        }
-        self.lock_released_keys(released_keys).await?;
         for (row, handle) in rows {
             self.delete(row, handle)?;
         }
@@ -315,9 +336,9 @@ impl TableWriter<'_> {
             changes.push(RowChange { old, old_handle, new, new_handle });
         }
         self.disable_lazy_check();
-        self.prepare_changes(&changes).await?;
+        self.prefetch_changes(&changes).await?;
         for change in &changes {
-            self.update(&change.old, &change.old_handle, &change.new, &change.new_handle)?;
+            self.update(&change.old, &change.old_handle, &change.new, &change.new_handle).await?;
         }
         self.apply_nested_actions().await
     }
@@ -333,44 +354,5 @@ impl TableWriter<'_> {
             HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(self.table, row)?
                 .ok_or_else(|| Error::internal("a row has no primary key")),
         }
-    }
-
-    /// Takes the locks and does the reads that detect duplicate keys and missing parents among updated rows. Also
-    /// moves the AUTO_INCREMENT counter past their new values.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a key cannot be encoded, locked or read.
-    pub async fn prepare_changes(&mut self, changes: &[RowChange]) -> Result<()> {
-        let (mut rows_with_new_keys, mut released_keys) = (Vec::new(), Vec::new());
-        for c in changes {
-            let (acquires, releases) =
-                self.unique_key_changes(&c.old, &c.old_handle, &c.new, &c.new_handle)?;
-            if acquires {
-                rows_with_new_keys.push((c.new.clone(), c.new_handle.clone()));
-            }
-            released_keys.extend(releases);
-        }
-        if !rows_with_new_keys.is_empty() {
-            self.prepare(&rows_with_new_keys, false).await?;
-        }
-        let has_new_parents = |c: &&RowChange| {
-            self.references.parents.iter().any(|parent| !parent.has_same_parent(&c.old, &c.new))
-        };
-        let with_new_parents: Vec<&Row> = changes.iter().filter(has_new_parents).map(|c| &c.new).collect();
-        self.lock_parents(with_new_parents).await?;
-        self.lock_released_keys(released_keys).await?;
-        if let Some((offset, _)) = self.table.auto_column() {
-            let mut largest = 0;
-            for change in changes {
-                if change.old[offset] != change.new[offset] {
-                    largest = largest.max(auto_id::to_counter(&change.new[offset]));
-                }
-            }
-            if largest > 0 {
-                auto_id::rebase(&self.ctx.client, self.table, largest).await?;
-            }
-        }
-        Ok(())
     }
 }

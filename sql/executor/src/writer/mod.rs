@@ -5,23 +5,29 @@
 //! | transaction | detected by | reported |
 //! |---|---|---|
 //! | autocommit, optimistic | the store, at prewrite (`insert` flag) | at commit, see `duplicate_key_error` |
-//! | pessimistic | locking the keys with an existence check | by the statement |
+//! | pessimistic | locking the keys, with a shared lock on a duplicate | by the statement |
 //! | explicit, optimistic | reading the keys at the start timestamp | by the statement |
 //!
-//! Non-unique index entries are written blindly, because any writer also holds the row key. Writes respect
-//! schema states: an index or column in the delete-only state has entries deleted but never added.
+//! A pessimistic transaction locks every key that it writes, non-unique index entries included, so that the write
+//! waits for other transactions' range locks and their locking reads wait for it. [`TableWriter::finish`] takes
+//! the locks that duplicate detection has not.
+//!
+//! Writes respect schema states: an index or column in the delete-only state has entries deleted but never added.
 
 pub(crate) mod cascade;
+mod key_locks;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 use bytes::Bytes;
-use rutile_client::{Client, LockOptions, LockWait, Transaction, TxnMode};
+use rutile_client::{Client, LockWait, Savepoint, Transaction, TxnMode};
 use rutile_expr::types::Datum;
-use rutile_expr::{EvalContext, Reservation};
+use rutile_expr::EvalContext;
 use rutile_proto::codec;
 
 use self::cascade::{ForeignKeyState, RowChange};
+use self::key_locks::KeyLocks;
+pub(crate) use self::key_locks::KeyMode;
 use rutile_catalog::model::partition::router::Router;
 use rutile_catalog::model::{HandleKind, IndexInfo, InfoSchema, TableAccess, TableId, TableInfo};
 use rutile_catalog::table::auto_id;
@@ -32,7 +38,7 @@ use rutile_catalog::table::row;
 use rutile_catalog::table::row::Row;
 use rutile_catalog::table::row::{Handle, INDEX_PREFIX_SEP, PREFIX_LEN, RECORD_PREFIX_SEP, TABLE_PREFIX};
 use rutile_error::{Error, Result};
-use rutile_planner::context::{Effects, StatementContext, StatementTxn};
+use rutile_planner::context::{Effects, StatementContext};
 
 /// Writes to one table within one statement.
 pub struct TableWriter<'a> {
@@ -41,16 +47,17 @@ pub struct TableWriter<'a> {
     pub(crate) eval: &'a EvalContext,
     pub(crate) txn: &'a Transaction,
     effects: &'a Effects,
-    key_cache: KeyCache,
+    locks: KeyLocks<'a>,
     /// Foreign keys to enforce, and their pending referential actions.
     pub(crate) references: ForeignKeyState<'a>,
     /// Routes rows to partitions; `None` for a non-partitioned table.
     router: Option<&'a Router>,
     /// Partitions listed in the statement's PARTITION clause.
     named_partitions: Option<&'a [usize]>,
-    lock_wait_ms: u64,
     /// Whether duplicate detection is left to the store at commit.
     checked_at_commit: bool,
+    /// Whether writes of the current chunk were undone.
+    has_undone_rows: bool,
 }
 
 /// A unique key violation: the index and the existing row.
@@ -60,14 +67,6 @@ pub struct UniqueConflict<'a> {
     pub index: &'a IndexInfo,
     /// Handle of the existing row.
     pub handle: Handle,
-}
-
-/// Cached values of keys that were locked or read. `None` means that the key does not exist.
-#[derive(Default)]
-struct KeyCache {
-    values: HashMap<Bytes, Option<Bytes>>,
-    /// Memory reserved for values that were read. Locked values are charged with the transaction.
-    reservation: Option<Reservation>,
 }
 
 impl<'a> TableWriter<'a> {
@@ -87,12 +86,12 @@ impl<'a> TableWriter<'a> {
             eval,
             txn,
             effects: &ctx.effects,
-            key_cache: KeyCache::default(),
+            locks: KeyLocks::new(txn, LockWait::TimeoutMs(ctx.settings.lock_wait_timeout_ms), ctx.txn.locks_gaps()),
             references: ForeignKeyState::new(table, ctx)?,
             router: ctx.row_rules(table.id).and_then(|rules| rules.router.as_deref()),
             named_partitions: None,
-            lock_wait_ms: ctx.settings.lock_wait_timeout_ms,
-            checked_at_commit: is_checked_at_commit(&ctx.txn),
+            has_undone_rows: false,
+            checked_at_commit: ctx.txn.is_first_attempt(),
         })
     }
 
@@ -100,6 +99,13 @@ impl<'a> TableWriter<'a> {
     #[must_use]
     pub fn with_partitions(self, named_partitions: Option<&'a [usize]>) -> Self {
         TableWriter { named_partitions, ..self }
+    }
+
+    /// Sets whether the writer waits for locks.
+    #[must_use]
+    pub fn with_lock_wait(mut self, wait: LockWait) -> Self {
+        self.locks.wait = wait;
+        self
     }
 
     /// Returns the physical table of a row: its partition, or the table itself.
@@ -158,31 +164,21 @@ impl<'a> TableWriter<'a> {
         self.eval
     }
 
-    /// Returns the unique keys of a row, starting with the row key.
-    fn unique_keys(&self, row: &[Datum], handle: &Handle) -> Result<Vec<Bytes>> {
-        let mut keys = self.unique_entries(row, handle)?;
-        if self.has_clustered_key() {
-            keys.insert(0, row::row_key(self.physical(row)?.id, handle));
+    /// Appends the keys of a row in the order in which they are inserted, or only those that must be unique.
+    fn push_keys(&self, row: &[Datum], handle: &Handle, only_unique: bool, keys: &mut Vec<Bytes>) -> Result<()> {
+        let table = self.physical(row)?;
+        if !only_unique || self.has_clustered_key() {
+            keys.push(row::row_key(table.id, handle));
         }
-        Ok(keys)
-    }
-
-    /// Returns the keys of a row's distinct entries in unique indexes.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the row has no writable partition or a key cannot be encoded.
-    pub fn unique_entries(&self, row: &[Datum], handle: &Handle) -> Result<Vec<Bytes>> {
-        let (table, mut keys) = (self.physical(row)?, Vec::new());
-        for index in self.entry_indexes().filter(|i| i.unique && i.state.is_writable()) {
+        for index in self.entry_indexes().filter(|i| (i.unique || !only_unique) && i.state.is_writable()) {
             for row in IndexRows::new(table, index, row).rows() {
                 let (key, distinct) = index::entry_key(table, index, row, handle)?;
-                if distinct {
+                if distinct || !only_unique {
                     keys.push(key);
                 }
             }
         }
-        Ok(keys)
+        Ok(())
     }
 
     /// Returns whether the row key is a user-defined primary key.
@@ -196,91 +192,105 @@ impl<'a> TableWriter<'a> {
         table.indexes.iter().map(|i| &**i).filter(|i| !table.is_clustered(i) && i.state.is_deletable())
     }
 
-    /// Prepares duplicate detection for these rows by locking or reading their unique keys, unless the store
-    /// checks at commit. With `fetch_values`, also fetches the conflicting rows (for IGNORE, REPLACE and ON
-    /// DUPLICATE KEY UPDATE).
+    /// Returns whether the next rows to insert should be passed to [`TableWriter::prefetch`]. That is the case at
+    /// first and after each wait.
+    pub(crate) fn needs_prefetch(&self) -> bool {
+        self.locks.needs_prefetch()
+    }
+
+    /// Locks the parents and keys of the next rows to insert with as few requests as possible, and without
+    /// waiting. In mode `Overwrite`, also locks the rows that they conflict with.
     ///
     /// # Errors
     ///
-    /// Fails if a key cannot be encoded, locked or read, for example on a lock wait timeout or deadlock.
-    pub async fn prepare(&mut self, rows: &[(Row, Handle)], fetch_values: bool) -> Result<()> {
-        self.prepare_keys(rows, fetch_values).await?;
-        self.lock_parents(rows.iter().map(|(row, _)| row)).await
-    }
-
-    async fn prepare_keys(&mut self, rows: &[(Row, Handle)], fetch_values: bool) -> Result<()> {
-        if self.checked_at_commit && !fetch_values {
-            return Ok(());
+    /// Fails if a key cannot be encoded or a store is unavailable.
+    pub(crate) async fn prefetch(&mut self, rows: &[(&Row, &Handle)], mode: KeyMode) -> Result<()> {
+        self.prefetch_parents(rows.iter().map(|(row, _)| (row.as_slice(), None)).collect()).await?;
+        let mut keys = Vec::new();
+        if !self.checked_at_commit {
+            let only_unique = self.txn.mode() == TxnMode::Optimistic;
+            // A row without a partition fails when its turn comes.
+            for (row, handle) in rows.iter().filter(|(row, _)| self.physical(row).is_ok()) {
+                self.push_keys(row, handle, only_unique, &mut keys)?;
+            }
         }
-        let mut keys = Vec::with_capacity(rows.len());
-        for (row, handle) in rows {
-            keys.extend(self.unique_keys(row, handle)?);
-        }
-        self.lock_or_read(keys.clone(), fetch_values).await?;
-        if !fetch_values {
-            return Ok(());
-        }
-        // The rows that own the conflicting index entries will be read or updated.
-        let mut row_keys = Vec::new();
-        for key in &keys {
-            if is_index_key(key)
-                && let Some(value) = self.current(key)
+        let entries: Vec<Bytes> = match mode {
+            KeyMode::Overwrite => keys.iter().filter(|key| is_index_key(key)).cloned().collect(),
+            _ => Vec::new(),
+        };
+        self.locks.prefetch(keys, mode).await?;
+        let mut owners = Vec::new();
+        for key in &entries {
+            if let Some(value) = self.locks.value(key)
                 && let Some(handle) = self.handle_of_entry(key, &value)?
             {
-                row_keys.push(row::row_key(row::table_of_key(key), &handle));
+                owners.push(row::row_key(row::table_of_key(key), &handle));
             }
         }
-        self.lock_or_read(row_keys, true).await
+        self.locks.prefetch(owners, mode).await
     }
 
-    /// Locks (in a pessimistic transaction) or reads the keys that are not cached yet.
-    pub(crate) async fn lock_or_read(&mut self, mut keys: Vec<Bytes>, fetch_values: bool) -> Result<()> {
-        keys.retain(|key| !self.key_cache.values.contains_key(key));
-        keys.sort_unstable();
-        keys.dedup();
-        if keys.is_empty() {
-            return Ok(());
-        }
-        if self.txn.mode() == TxnMode::Pessimistic {
-            let options = LockOptions {
-                wait: LockWait::TimeoutMs(self.lock_wait_ms),
-                return_values: fetch_values,
-                check_existence: true,
-                refresh_on_conflict: true,
-                shared: false,
-                only_existing: false,
-            };
-            let locked = self.txn.lock_keys(keys.clone(), options).await?;
-            if fetch_values {
-                let stored = |(key, locked): (Bytes, rutile_client::LockedValue)| (key, locked.value);
-                self.key_cache.values.extend(keys.into_iter().zip(locked).map(stored));
+    /// Locks the new parents and new unique keys of rows that will be updated, like [`TableWriter::prefetch`].
+    /// Also moves the AUTO_INCREMENT counter past their new values.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a key cannot be encoded or a store is unavailable.
+    pub async fn prefetch_changes(&mut self, changes: &[RowChange]) -> Result<()> {
+        if changes.len() > 1 {
+            let rows = changes.iter().map(|change| (change.new.as_slice(), Some(change.old.as_slice())));
+            self.prefetch_parents(rows.collect()).await?;
+            let (mut keys, mut before, mut after) = (Vec::new(), Vec::new(), Vec::new());
+            for change in changes.iter().filter(|change| self.physical(&change.new).is_ok()) {
+                before.clear();
+                self.push_keys(&change.old, &change.old_handle, true, &mut before)?;
+                self.push_keys(&change.new, &change.new_handle, true, &mut after)?;
+                before.sort_unstable();
+                keys.extend(after.drain(..).filter(|key| before.binary_search(key).is_err()));
             }
-            return Ok(());
+            self.locks.prefetch(keys, KeyMode::Insert).await?;
         }
-        let mut stored = self.txn.batch_get(keys.clone()).await?;
-        let bytes: usize = stored.values().map(Bytes::len).sum();
-        if bytes > 0 {
-            self.key_cache.reservation.get_or_insert_with(|| self.ctx.memory.reserve()).grow(bytes)?;
+        let Some((offset, _)) = self.table.auto_column() else { return Ok(()) };
+        let changed = changes.iter().filter(|change| change.old[offset] != change.new[offset]);
+        match changed.map(|change| auto_id::to_counter(&change.new[offset])).max() {
+            Some(largest) if largest > 0 => auto_id::rebase(&self.ctx.client, self.table, largest).await,
+            _ => Ok(()),
         }
-        self.key_cache.values.extend(keys.into_iter().map(|key| {
-            let value = stored.remove(&key);
-            (key, value)
-        }));
-        Ok(())
     }
 
-    /// Discards the values that were fetched for earlier rows. The next rows must be prepared again.
-    pub(crate) fn clear_key_cache(&mut self) {
-        self.key_cache = KeyCache::default();
+    /// Undoes the writes of a row that IGNORE skips, which began at `savepoint`. The locks that only those writes
+    /// needed are released at the end of the chunk.
+    pub fn undo_row(&mut self, savepoint: Savepoint) {
+        self.has_undone_rows |= self.txn.savepoint() != savepoint;
+        self.txn.rollback_to(savepoint);
     }
 
-    /// Returns the current value of a key: the transaction's own write if there is one, otherwise the cached
-    /// value.
-    fn current(&self, key: &Bytes) -> Option<Bytes> {
-        match self.txn.buffered_write(key) {
-            Some(buffered) => buffered,
-            None => self.key_cache.values.get(key).cloned().flatten(),
+    /// Ends a chunk of rows: releases the locks that were taken in advance but not needed, and locks the written
+    /// keys. It must be called after the last write.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a lock wait timeout, a deadlock or a storage error.
+    pub async fn finish(&mut self) -> Result<()> {
+        self.locks.release_unused().await?;
+        if std::mem::take(&mut self.has_undone_rows) {
+            Box::pin(self.txn.release_undone_locks()).await?;
         }
+        self.locks.lock_writes().await
+    }
+
+    /// Ends a chunk whose writes had this result. After a failure, the rows before the failed one still wait for
+    /// their locks first, as they would have in InnoDB.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of [`TableWriter::finish`], or else that of `result`.
+    pub async fn finish_with<T>(&mut self, result: Result<T>) -> Result<T> {
+        match &result {
+            Err(error) if !is_row_error(error) => self.locks.release_unused().await.unwrap_or_default(),
+            _ => self.finish().await?,
+        }
+        result
     }
 
     fn handle_of_entry(&self, key: &Bytes, value: &[u8]) -> Result<Option<Handle>> {
@@ -289,50 +299,64 @@ impl<'a> TableWriter<'a> {
         index::handle_of_entry(self.table, index, key, value).map(Some)
     }
 
-    /// Returns the first unique key of the row that belongs to another row. Only sees values fetched by
-    /// [`TableWriter::prepare`].
+    /// Locks the unique keys of a row in order, up to the first that belongs to another row, and returns that.
     ///
     /// # Errors
     ///
-    /// Fails if the row has no writable partition or an index entry cannot be encoded or decoded.
-    pub fn conflict(&self, row: &[Datum], handle: &Handle) -> Result<Option<UniqueConflict<'a>>> {
+    /// Fails if the row has no writable partition, a key cannot be locked, or an index entry cannot be encoded or
+    /// decoded.
+    pub(crate) async fn conflict(
+        &mut self,
+        row: &[Datum],
+        handle: &Handle,
+        mode: KeyMode,
+    ) -> Result<Option<UniqueConflict<'a>>> {
         let table = self.physical(row)?;
-        if self.has_clustered_key() && self.current(&row::row_key(table.id, handle)).is_some() {
+        if self.has_clustered_key() && self.locks.lock(&row::row_key(table.id, handle), mode).await?.is_some() {
             return Ok(self.table.primary().map(|index| UniqueConflict { index, handle: handle.clone() }));
         }
-        self.index_conflict(row, handle)
-    }
-
-    /// Like [`TableWriter::conflict`], but ignores the row key and entries that already belong to `handle`.
-    fn index_conflict(&self, row: &[Datum], handle: &Handle) -> Result<Option<UniqueConflict<'a>>> {
-        let table = self.physical(row)?;
-        for index in self.entry_indexes().filter(|i| i.unique && i.state.is_writable()) {
-            for row in IndexRows::new(table, index, row).rows() {
-                let (key, distinct) = index::entry_key(table, index, row, handle)?;
-                let Some(value) = self.current(&key).filter(|_| distinct) else { continue };
-                let owner = index::handle_of_entry(self.table, index, &key, &value)?;
-                if owner != *handle {
-                    return Ok(Some(UniqueConflict { index, handle: owner }));
+        for index in &self.table.indexes {
+            if table.is_clustered(index) || !index.unique || !index.state.is_writable() {
+                continue;
+            }
+            for entry in index_entries(table, index, row, handle)? {
+                if entry.distinct
+                    && let Some(value) = self.locks.lock(&entry.key, mode).await?
+                {
+                    let owner = index::handle_of_entry(self.table, index, &entry.key, &value)?;
+                    if owner != *handle {
+                        return Ok(Some(UniqueConflict { index, handle: owner }));
+                    }
                 }
             }
         }
         Ok(None)
     }
 
-    /// Returns the row with this handle in the same partition as `sibling`. The row is normally cached by
-    /// [`TableWriter::prepare`] or written by this transaction.
+    /// Locks and returns the current row with this handle in the same partition as `sibling`.
     ///
     /// # Errors
     ///
     /// Fails if the row cannot be locked, read or decoded.
     pub async fn get_row(&mut self, handle: &Handle, sibling: &[Datum]) -> Result<Option<Row>> {
         let key = row::row_key(self.physical(sibling)?.id, handle);
-        if self.txn.buffered_write(&key).is_none() {
-            self.lock_or_read(vec![key.clone()], true).await?;
-        }
-        match self.current(&key) {
+        match self.locks.lock(&key, KeyMode::Overwrite).await? {
             Some(value) => row::decode_row(self.eval, self.table, handle, &value).map(Some),
             None => Ok(None),
+        }
+    }
+
+    /// Returns the current version of a row that the statement has locked and read as `row`, and may have changed
+    /// since.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the row cannot be decoded.
+    pub fn current_row(&self, row: &[Datum], handle: &Handle) -> Result<Option<Row>> {
+        match self.txn.buffered_write(&row::row_key(self.physical(row)?.id, handle)) {
+            Some(Some(value)) => row::decode_row(self.eval, self.table, handle, &value).map(Some),
+            Some(None) => Ok(None),
+            None => Ok(Some(row.to_vec())),
         }
     }
 
@@ -340,11 +364,14 @@ impl<'a> TableWriter<'a> {
     ///
     /// # Errors
     ///
-    /// Returns `DupEntry` if a unique key is already known to exist, `NoReferencedRow` if a parent row is
-    /// missing, or `CheckViolated`.
-    pub fn insert(&self, row: &[Datum], handle: &Handle) -> Result<()> {
-        self.add_record(row, handle)?;
-        self.check_parents(row, None)
+    /// Returns `CheckViolated`, `NoReferencedRow` if a parent row is missing, or `DupEntry` if a unique key is
+    /// known to exist. Also fails if a lock cannot be acquired.
+    pub async fn insert(&mut self, row: &[Datum], handle: &Handle) -> Result<()> {
+        self.validate(row)?;
+        if self.references.has_parents() {
+            Box::pin(self.check_parents(row, None)).await?;
+        }
+        self.add_record(row, handle).await
     }
 
     /// Checks a row against the table's NOT NULL and CHECK constraints.
@@ -358,24 +385,24 @@ impl<'a> TableWriter<'a> {
     }
 
     /// Writes a new row and its index entries.
-    fn add_record(&self, row: &[Datum], handle: &Handle) -> Result<()> {
-        self.validate(row)?;
+    async fn add_record(&mut self, row: &[Datum], handle: &Handle) -> Result<()> {
         let table = self.physical(row)?;
         let key = row::row_key(table.id, handle);
         let value = row::encode_row(self.table, row)?;
-        if self.has_clustered_key() {
-            let primary = self.table.primary();
-            self.put_unique(key, value, || match primary {
-                Some(index) => index::duplicate_entry_error(self.eval, self.table, index, row),
-                None => Error::internal("a clustered table has no primary key"),
-            })?;
-        } else {
-            self.txn.put(key, value)?;
+        match self.table.primary().filter(|primary| table.is_clustered(primary)) {
+            Some(primary) => self.put_entry(primary, IndexEntry { key, value, distinct: true }, row).await?,
+            None => self.txn.put(key, value)?,
         }
-        for index in self.entry_indexes().filter(|i| i.state.is_writable()) {
-            for index_row in IndexRows::new(table, index, row).rows() {
-                let entry = index::entry(table, index, index_row, handle)?;
-                self.put_entry(index, entry, row)?;
+        for index in &self.table.indexes {
+            if table.is_clustered(index) || !index.state.is_writable() {
+                continue;
+            }
+            if !index.is_multi_valued() {
+                self.put_entry(index, index::entry(table, index, row, handle)?, row).await?;
+                continue;
+            }
+            for entry in index_entries(table, index, row, handle)? {
+                self.put_entry(index, entry, row).await?;
             }
             self.charge_multi_valued(index)?;
         }
@@ -383,27 +410,18 @@ impl<'a> TableWriter<'a> {
         Ok(())
     }
 
-    fn put_entry(&self, index: &IndexInfo, entry: IndexEntry, row: &[Datum]) -> Result<()> {
-        match entry.distinct {
-            true => self.put_unique(entry.key, entry.value, || {
-                index::duplicate_entry_error(self.eval, self.table, index, row)
-            }),
-            false => Ok(self.txn.put(entry.key, entry.value)?),
+    /// Writes a key of `row` in `index`, after checking that it is free if it must be unique.
+    async fn put_entry(&mut self, index: &IndexInfo, entry: IndexEntry, row: &[Datum]) -> Result<()> {
+        if !entry.distinct {
+            return Ok(self.txn.put(entry.key, entry.value)?);
         }
-    }
-
-    /// Writes a key that must be unique.
-    fn put_unique(&self, key: Bytes, value: Bytes, duplicate: impl FnOnce() -> Error) -> Result<()> {
-        if self.key_cache.values.get(&key).is_some_and(Option::is_some) {
-            // The key exists in the store, so it is a duplicate unless this transaction has deleted it.
-            if self.txn.buffered_write(&key) != Some(None) {
-                return Err(duplicate());
+        if self.checked_at_commit || self.locks.lock(&entry.key, KeyMode::Insert).await?.is_none() {
+            match self.txn.insert(entry.key, entry.value) {
+                Err(rutile_client::Error::AlreadyExists { .. }) => {}
+                result => return Ok(result?),
             }
         }
-        match self.txn.insert(key, value) {
-            Err(rutile_client::Error::AlreadyExists { .. }) => Err(duplicate()),
-            result => Ok(result?),
-        }
+        Err(index::duplicate_entry_error(self.eval, self.table, index, row))
     }
 
     /// Deletes a row and its index entries. Referential actions are queued and applied later.
@@ -436,31 +454,43 @@ impl<'a> TableWriter<'a> {
     /// # Errors
     ///
     /// Returns `DupEntry`, `NoReferencedRow` or `CheckViolated` if the new row violates a constraint.
-    pub fn update(
+    pub async fn update(
         &mut self,
         old: &[Datum],
         old_handle: &Handle,
         new: &[Datum],
         new_handle: &Handle,
     ) -> Result<()> {
+        self.validate(new)?;
         // Check before writing, so that the updated row does not count as its own parent.
-        self.check_parents(new, Some(old))?;
+        if self.references.has_parents() {
+            Box::pin(self.check_parents(new, Some(old))).await?;
+        }
         if old_handle == new_handle && !self.changes_partition(old, new)? {
-            self.update_in_place(old, new, new_handle)?;
+            self.update_in_place(old, new, new_handle).await?;
         } else {
+            // A duplicate primary key is detected before any index is touched.
+            if let Some(primary) = self.table.primary().filter(|_| self.has_clustered_key() && !self.checked_at_commit) {
+                let key = row::row_key(self.physical(new)?.id, new_handle);
+                if self.locks.lock(&key, KeyMode::Insert).await?.is_some() {
+                    return Err(index::duplicate_entry_error(self.eval, self.table, primary, new));
+                }
+            }
             self.remove_record(old, old_handle)?;
-            self.add_record(new, new_handle)?;
+            Box::pin(self.add_record(new, new_handle)).await?;
         }
         self.references.record_change(old, Some(new));
         Ok(())
     }
 
-    fn update_in_place(&self, old: &[Datum], new: &[Datum], handle: &Handle) -> Result<()> {
-        self.validate(new)?;
+    async fn update_in_place(&mut self, old: &[Datum], new: &[Datum], handle: &Handle) -> Result<()> {
         let table = self.physical(new)?;
-        for index in self.entry_indexes() {
+        for index in &self.table.indexes {
+            if table.is_clustered(index) || !index.state.is_deletable() {
+                continue;
+            }
             if index.is_multi_valued() {
-                self.update_multi_valued(index, old, new, handle)?;
+                Box::pin(self.update_multi_valued(index, old, new, handle)).await?;
                 continue;
             }
             let (old_key, _) = index::entry_key(table, index, old, handle)?;
@@ -476,9 +506,7 @@ impl<'a> TableWriter<'a> {
                 continue;
             }
             if moved && entry.distinct {
-                self.put_unique(entry.key, entry.value, || {
-                    index::duplicate_entry_error(self.eval, self.table, index, new)
-                })?;
+                self.put_entry(index, entry, new).await?;
             } else if is_outdated || !index.state.is_public() {
                 self.txn.put(entry.key, entry.value)?;
             }
@@ -488,8 +516,8 @@ impl<'a> TableWriter<'a> {
     }
 
     /// Updates a row's entries in a multi-valued index, which has one entry per array element.
-    fn update_multi_valued(
-        &self,
+    async fn update_multi_valued(
+        &mut self,
         index: &IndexInfo,
         old: &[Datum],
         new: &[Datum],
@@ -511,7 +539,7 @@ impl<'a> TableWriter<'a> {
         }
         if index.state.is_writable() {
             for entry in added {
-                self.put_entry(index, entry, new)?;
+                self.put_entry(index, entry, new).await?;
             }
         }
         self.charge_multi_valued(index)
@@ -533,50 +561,35 @@ impl<'a> TableWriter<'a> {
         index.columns.iter().any(|p| index::is_restored(self.table, p) && old[p.offset] != new[p.offset])
     }
 
-    /// Returns whether an update acquires a new unique key, and the unique keys that it releases.
-    ///
-    /// # Errors
-    ///
-    /// Fails if either row has no writable partition or a key cannot be encoded.
-    pub fn unique_key_changes(
-        &self,
-        old: &[Datum],
-        old_handle: &Handle,
-        new: &[Datum],
-        new_handle: &Handle,
-    ) -> Result<(bool, Vec<Bytes>)> {
-        let mut before = self.unique_keys(old, old_handle)?;
-        let mut after = self.unique_keys(new, new_handle)?;
-        before.sort_unstable();
-        after.sort_unstable();
-        let acquires = after.iter().any(|key| before.binary_search(key).is_err());
-        before.retain(|key| after.binary_search(key).is_err());
-        Ok((acquires, before))
-    }
-
-    /// Locks the unique keys that rows release. A lock on such a key counts as a lock on its row, so the wait
-    /// must happen here rather than at commit.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a lock wait timeout, a deadlock or a storage error.
-    pub async fn lock_released_keys(&mut self, keys: Vec<Bytes>) -> Result<()> {
-        match self.txn.mode() {
-            TxnMode::Pessimistic => self.lock_or_read(keys, false).await,
-            TxnMode::Optimistic => Ok(()),
-        }
-    }
-
-    /// Makes [`TableWriter::prepare`] check for duplicates from now on. The check cannot be deferred to
-    /// commit when rows swap keys.
+    /// Makes the writer check for duplicates from now on. The check cannot be deferred to commit when rows swap
+    /// keys or a duplicate is not an error.
     pub fn disable_lazy_check(&mut self) {
         self.checked_at_commit = false;
     }
 }
 
-/// Returns whether duplicate detection is deferred to the store at commit.
-fn is_checked_at_commit(txn: &StatementTxn) -> bool {
-    !txn.is_pessimistic() && !txn.is_explicit()
+/// Returns whether an error is caused by the row that is being written, rather than by a lock or a resource.
+pub(crate) fn is_row_error(error: &Error) -> bool {
+    !matches!(
+        error,
+        Error::LockNowait
+            | Error::LockWaitTimeout
+            | Error::Deadlock
+            | Error::LockLost
+            | Error::WriteConflict { .. }
+            | Error::QueryInterrupted
+            | Error::MemoryQuotaExceeded
+            | Error::TableChanging
+            | Error::RegionUnavailable { .. }
+            | Error::PdUnavailable { .. }
+            | Error::DiskFull { .. }
+    )
+}
+
+/// Returns the entries of a row in an index.
+fn index_entries(table: &TableInfo, index: &IndexInfo, row: &[Datum], handle: &Handle) -> Result<Vec<IndexEntry>> {
+    let rows = IndexRows::new(table, index, row);
+    rows.rows().map(|row| index::entry(table, index, row, handle)).collect()
 }
 
 fn is_index_key(key: &[u8]) -> bool {

@@ -1,5 +1,6 @@
 //! Statement effects: the counters reported to the client and to the statistics subsystem.
 
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
@@ -18,6 +19,8 @@ pub struct Effects {
     insert_id: AtomicU64,
     info: Mutex<String>,
     changes: Mutex<Vec<TableDelta>>,
+    /// The first AUTO_INCREMENT values that the statement allocated. A retry uses them again.
+    reserved_ids: Mutex<Option<(TableId, RangeInclusive<u64>)>>,
 }
 
 impl Effects {
@@ -98,6 +101,26 @@ impl Effects {
         self.changes.lock().retain(|change| change.table != table);
     }
 
+    /// Returns the recorded changes, for [`Effects::restore_changes`].
+    pub fn changes(&self) -> Vec<TableDelta> {
+        self.changes.lock().clone()
+    }
+
+    /// Replaces the recorded changes after some writes were undone.
+    pub fn restore_changes(&self, changes: Vec<TableDelta>) {
+        *self.changes.lock() = changes;
+    }
+
+    /// Records the first AUTO_INCREMENT values that the statement has for a table.
+    pub fn reserve_ids(&self, table: TableId, ids: RangeInclusive<u64>) {
+        *self.reserved_ids.lock() = Some((table, ids));
+    }
+
+    /// Returns the values recorded by [`Effects::reserve_ids`], with their table.
+    pub fn reserved_ids(&self) -> Option<(TableId, RangeInclusive<u64>)> {
+        self.reserved_ids.lock().clone()
+    }
+
     /// Drains the recorded changes, omitting temporary tables.
     pub fn take_changes(&self) -> Vec<TableDelta> {
         let mut changes = std::mem::take(&mut *self.changes.lock());
@@ -109,15 +132,5 @@ impl Effects {
     pub fn changed_temporary(&self) -> Option<TableId> {
         let changes = self.changes.lock();
         changes.iter().map(|change| change.table).rfind(|table| table.is_temporary())
-    }
-
-    /// Clears all effects before the statement is retried after a conflict.
-    pub fn reset(&self) {
-        self.affected_rows.store(0, Ordering::Relaxed);
-        self.found_rows.store(0, Ordering::Relaxed);
-        self.generated_id.store(0, Ordering::Relaxed);
-        self.insert_id.store(0, Ordering::Relaxed);
-        self.info.lock().clear();
-        self.changes.lock().clear();
     }
 }

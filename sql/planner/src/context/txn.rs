@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use rutile_client::{Client, ReadFrom, ReadView, Timestamp, Transaction, TxnMode, TxnOptions};
+use rutile_client::{Client, KeyRange, ReadFrom, ReadView, Timestamp, Transaction, TxnMode, TxnOptions};
 use tokio::sync::OnceCell;
 
+use crate::plan::logical::LockClause;
 use rutile_catalog::model::TableId;
 use rutile_error::{Error, Result};
 
@@ -37,7 +38,6 @@ pub struct StatementTxn {
     /// Staleness allowed for an autocommit SELECT, in seconds.
     staleness_s: u64,
     view: OnceCell<ReadView>,
-    current_view: OnceCell<ReadView>,
 }
 
 impl StatementTxn {
@@ -59,7 +59,6 @@ impl StatementTxn {
             read_only,
             staleness_s: 0,
             view: OnceCell::new(),
-            current_view: OnceCell::new(),
         }
     }
 
@@ -82,14 +81,13 @@ impl StatementTxn {
             read_only,
             staleness_s: 0,
             view: OnceCell::new(),
-            current_view: OnceCell::new(),
         }
     }
 
-    /// Makes an autocommit write statement validate its reads at commit.
+    /// Sets the isolation level of an autocommit statement.
     #[must_use]
-    pub fn serializable(mut self) -> StatementTxn {
-        self.options.serializable = true;
+    pub fn with_isolation(mut self, isolation: IsolationLevel) -> StatementTxn {
+        self.isolation = isolation;
         self
     }
 
@@ -101,31 +99,15 @@ impl StatementTxn {
         self
     }
 
-    /// Prepares an autocommit statement for a retry: writes are undone, locks are retained and read views are
-    /// reset.
-    pub fn for_retry(&self) -> StatementTxn {
-        if let Some(txn) = self.txn.get() {
-            txn.undo_writes();
-        }
-        StatementTxn {
-            client: self.client.clone(),
-            txn: Arc::clone(&self.txn),
-            options: self.options.clone(),
-            view: OnceCell::new(),
-            current_view: OnceCell::new(),
-            ..*self
-        }
-    }
-
     fn view_at(&self, txn: &Transaction, ts: Timestamp) -> ReadView {
         match (self.explicit, self.writes) {
             // In an autocommit statement all of the transaction's writes are the statement's own, so a plain
             // snapshot suffices.
-            (false, _) if !self.options.serializable => {
+            (false, _) => {
                 self.client.snapshot(ts).read_from(self.options.read_from).into()
             }
             (true, false) => txn.view(ts),
-            _ => txn.view(ts).before_statement(),
+            (true, true) => txn.view(ts).before_statement(),
         }
     }
 
@@ -146,19 +128,47 @@ impl StatementTxn {
         self
     }
 
-    /// Returns whether missing keys are also locked, which prevents concurrent inserts.
-    pub fn locks_missing_keys(&self) -> bool {
-        self.isolation != IsolationLevel::ReadCommitted
+    /// Returns the isolation level.
+    pub fn isolation(&self) -> IsolationLevel {
+        self.isolation
+    }
+
+    /// Returns whether locking reads keep the gaps and non-matching rows that they examine locked. An optimistic
+    /// transaction conflicts only on the rows that it uses, unless it is SERIALIZABLE.
+    pub fn locks_gaps(&self) -> bool {
+        match self.isolation {
+            IsolationLevel::ReadCommitted => false,
+            IsolationLevel::RepeatableRead => self.is_pessimistic(),
+            IsolationLevel::Serializable => self.is_pessimistic() || self.explicit,
+        }
+    }
+
+    /// Returns the lock that a scan takes at this isolation level, given the one in its plan.
+    pub fn effective_lock(&self, lock: Option<LockClause>) -> Option<LockClause> {
+        lock.filter(|clause| !clause.source || self.locks_gaps())
+    }
+
+    /// Returns whether this is the optimistic first attempt of an autocommit statement.
+    pub fn is_first_attempt(&self) -> bool {
+        !self.explicit && !self.is_pessimistic()
+    }
+
+    /// Checks that the statement may lock a range.
+    ///
+    /// # Errors
+    ///
+    /// Returns `WriteConflict` in the optimistic attempt of an autocommit statement, which is then run again
+    /// with locks.
+    pub fn check_may_lock_ranges(&self) -> Result<()> {
+        match self.is_first_attempt() {
+            true => Err(Error::WriteConflict { detail: "the statement needs range locks".to_owned() }),
+            false => Ok(()),
+        }
     }
 
     /// Whether writes lock the keys first.
     pub fn is_pessimistic(&self) -> bool {
         self.options.mode == TxnMode::Pessimistic
-    }
-
-    /// Returns whether reads are validated at commit.
-    pub fn is_serializable(&self) -> bool {
-        self.options.serializable
     }
 
     /// Returns the transaction for writing or locking, beginning it if necessary.
@@ -184,6 +194,19 @@ impl StatementTxn {
         if table.is_temporary() { self.get_or_begin().await } else { self.transaction().await }
     }
 
+    /// Returns the transaction for a locking read of `table`. Shared locks are allowed in a READ ONLY transaction
+    /// on current data.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`StatementTxn::transaction_for`] does.
+    pub async fn transaction_for_lock(&self, table: TableId, clause: LockClause) -> Result<&Transaction> {
+        match clause.exclusive || self.options.read_from == ReadFrom::Stale {
+            true => self.transaction_for(table).await,
+            false => self.get_or_begin().await,
+        }
+    }
+
     async fn get_or_begin(&self) -> Result<&Transaction> {
         self.txn.get_or_try_init(|| async { Ok(self.client.begin(self.options.clone()).await?) }).await
     }
@@ -201,7 +224,7 @@ impl StatementTxn {
     /// Fails if a timestamp cannot be obtained from PD.
     pub async fn read_view(&self) -> Result<ReadView> {
         let view = self.view.get_or_try_init(|| async {
-            if !self.explicit && self.txn.get().is_none() && !self.options.serializable {
+            if !self.explicit && self.txn.get().is_none() {
                 let now = self.client.timestamp().await?;
                 if self.staleness_s > 0 {
                     let past = now.physical_ms().saturating_sub(self.staleness_s * 1000);
@@ -225,26 +248,31 @@ impl StatementTxn {
     /// transaction.
     pub fn latest_view(&self) -> Option<ReadView> {
         let eligible = !self.explicit && self.txn.get().is_none() && self.staleness_s == 0;
-        let eligible = eligible && !self.options.serializable;
         eligible.then(|| self.client.snapshot(Timestamp::MAX).read_from(self.options.read_from).into())
     }
 
-    /// Returns the view for current reads (UPDATE, DELETE and SELECT … FOR UPDATE), overlaid with the
-    /// transaction's writes. A pessimistic transaction reads at a fresh `for_update_ts`, taken once per
-    /// statement; an optimistic transaction reads its snapshot.
+    /// Locks whole ranges of `table` without waiting, and returns a view of their newest data for the
+    /// coprocessor. Returns `None` if they must be locked and read page by page instead.
     ///
     /// # Errors
     ///
-    /// Fails if a timestamp cannot be obtained from PD.
-    pub async fn current_view(&self) -> Result<ReadView> {
-        let view = self.current_view.get_or_try_init(|| async {
-            let txn = self.get_or_begin().await?;
-            let ts = match self.is_pessimistic() {
-                true => txn.refresh_for_update_ts().await?,
-                false => txn.start_ts().await?,
-            };
-            Ok::<_, Error>(self.view_at(txn, ts).read_from(ReadFrom::Leader))
-        });
-        Ok(view.await?.clone())
+    /// Fails if a store or PD is unavailable.
+    pub async fn lock_ranges(
+        &self,
+        table: TableId,
+        ranges: &[KeyRange],
+        clause: LockClause,
+    ) -> Result<Option<ReadView>> {
+        if !self.is_pessimistic() || !self.locks_gaps() {
+            return Ok(None);
+        }
+        let txn = self.transaction_for_lock(table, clause).await?;
+        let view = |ts| txn.view(ts).before_statement().read_from(ReadFrom::Leader);
+        if view(Timestamp::MAX).has_local_data(ranges)
+            || !txn.try_lock_ranges(ranges.to_vec(), !clause.exclusive).await?
+        {
+            return Ok(None);
+        }
+        Ok(Some(view(self.client.timestamp().await?)))
     }
 }

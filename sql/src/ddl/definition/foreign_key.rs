@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use rutile_expr::Warnings;
+use rutile_expr::context::WarningLevel;
 use rutile_expr::types::FieldType;
 
 use rutile_catalog::model::{
@@ -81,12 +83,23 @@ pub struct ForeignKeyContext<'a> {
     pub database: &'a str,
     /// `foreign_key_checks`
     pub checks: bool,
+    /// `restrict_fk_on_non_standard_key`
+    pub needs_unique_key: bool,
+    /// Receives the warnings about new keys.
+    pub warnings: Option<&'a Warnings>,
 }
 
 impl<'a> ForeignKeyContext<'a> {
     /// Creates the context for a table in `database`.
-    pub fn new(schema: &'a InfoSchema, database: &'a str, ctx: &StatementContext) -> ForeignKeyContext<'a> {
-        ForeignKeyContext { schema, database, checks: ctx.settings.foreign_key_checks }
+    pub fn new(schema: &'a InfoSchema, database: &'a str, ctx: &'a StatementContext) -> ForeignKeyContext<'a> {
+        let restriction = ctx.environment.variable(None, "restrict_fk_on_non_standard_key");
+        ForeignKeyContext {
+            schema,
+            database,
+            checks: ctx.settings.foreign_key_checks,
+            needs_unique_key: !restriction.is_ok_and(|(value, _)| value.as_i64() == Some(0)),
+            warnings: Some(&ctx.eval.warnings),
+        }
     }
 
     fn names_table(&self, table: &TableInfo, database: &str, name: &str) -> bool {
@@ -162,10 +175,31 @@ pub fn build(
     check_nullable(table, &key)?;
     check_generated(table, &key)?;
     if let Some(parent) = parent {
-        check_parent(table, &key, parent)?;
+        check_parent(table, &key, parent, context.needs_unique_key)?;
+        if !has_unique_key(&key, parent) {
+            warn_non_standard(&key, context);
+        }
         normalize_parent_names(&mut key, parent, context);
     }
     Ok((Some(key), index))
+}
+
+/// Returns whether the referenced columns are a unique key of the parent.
+fn has_unique_key(key: &ForeignKeyInfo, parent: &TableInfo) -> bool {
+    let id = |name: &String| Some(parent.columns[parent.column_offset(name)?].id);
+    let columns: Option<Vec<ColumnId>> = key.parent_columns.iter().map(id).collect();
+    columns.is_some_and(|columns| parent.unique_key_on(&columns).is_some())
+}
+
+/// Warns that a key refers to columns that are not unique. ALTER TABLE may build a key more than once.
+fn warn_non_standard(key: &ForeignKeyInfo, context: ForeignKeyContext<'_>) {
+    let warning = Error::NonStandardReferencedKey { name: key.name.clone() };
+    let message = warning.to_string();
+    if let Some(warnings) = context.warnings
+        && warnings.list().iter().all(|earlier| earlier.message != message)
+    {
+        warnings.push(WarningLevel::Warning, warning.code(), message);
+    }
 }
 
 /// Normalizes the key's parent names to the spelling in the parent's definition.
@@ -259,8 +293,8 @@ fn check_generated(table: &TableInfo, key: &ForeignKeyInfo) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the parent has the referenced columns, with compatible types and a unique key on them.
-fn check_parent(table: &TableInfo, key: &ForeignKeyInfo, parent: &TableInfo) -> Result<()> {
+/// Checks that the parent has the referenced columns, with compatible types and an index on them.
+fn check_parent(table: &TableInfo, key: &ForeignKeyInfo, parent: &TableInfo, needs_unique_key: bool) -> Result<()> {
     let mut referenced = Vec::with_capacity(key.columns.len());
     for (child_id, name) in key.columns.iter().zip(&key.parent_columns) {
         let Some(offset) = parent.column_offset(name) else {
@@ -281,9 +315,11 @@ fn check_parent(table: &TableInfo, key: &ForeignKeyInfo, parent: &TableInfo) -> 
         }
         referenced.push(parent_column.id);
     }
-    match parent.unique_key_on(&referenced) {
-        Some(_) => Ok(()),
-        None => Err(Error::NoReferencedKey { name: key.name.clone(), table: parent.name.clone() }),
+    let (name, table) = (key.name.clone(), parent.name.clone());
+    match needs_unique_key {
+        true if parent.unique_key_on(&referenced).is_none() => Err(Error::NoReferencedKey { name, table }),
+        false if parent.referenced_key(&referenced).is_none() => Err(Error::NoReferencedIndex { name, table }),
+        _ => Ok(()),
     }
 }
 
@@ -367,13 +403,15 @@ pub fn propagate(
         };
         let child = &mut changed[position].1;
         let mut key = child.foreign_keys[referrer.key].clone();
+        // A key that already refers to non-unique columns does not prevent changes to its parent.
+        let needs_unique_key = context.needs_unique_key && old.is_none_or(|old| has_unique_key(&key, old));
         if let Some(old) = old {
             rename_columns(&mut key, old, new, &child.name)?;
         }
         key.parent_database = to.to_owned();
         key.parent = new.name.clone();
-        check_parent(child, &key, new).map_err(|error| match (old, error) {
-            (Some(old), Error::NoReferencedKey { .. }) => needed_index(old, new),
+        check_parent(child, &key, new, needs_unique_key).map_err(|error| match (old, error) {
+            (Some(old), Error::NoReferencedKey { .. } | Error::NoReferencedIndex { .. }) => needed_index(old, new),
             (_, error) => error,
         })?;
         child.foreign_keys[referrer.key] = key;

@@ -51,12 +51,21 @@ async fn have_parents(
     snapshot: &Snapshot,
     ctx: &StatementContext,
 ) -> Result<bool> {
-    let mut parent_keys = Vec::new();
+    let (mut parent_keys, mut ranges) = (Vec::new(), Vec::new());
     for row in rows {
         match key.parent_of(&ctx.eval, row)? {
             Parent::None => {}
             Parent::Missing => return Ok(false),
             Parent::Key(key) => parent_keys.push(key),
+            Parent::Range(range) => ranges.push(range),
+        }
+    }
+    ranges.sort_unstable_by(|a, b| a.start.cmp(&b.start));
+    ranges.dedup();
+    for range in ranges {
+        let options = ScanOptions { limit: Some(1), key_only: true, ..ScanOptions::default() };
+        if snapshot.scan(range, options).next_page().await?.is_none_or(|page| page.is_empty()) {
+            return Ok(false);
         }
     }
     parent_keys.sort_unstable();

@@ -16,7 +16,7 @@ use rutile_catalog::model::TableInfo;
 use rutile_catalog::table::auto_id;
 use rutile_catalog::table::auto_id::Series;
 use rutile_error::{Error, Result};
-use rutile_planner::context::StatementContext;
+use rutile_planner::context::{Effects, StatementContext};
 
 /// Largest interval that is allocated for an unknown number of rows.
 const INTERVAL_VALUES_MAX: u64 = 65_535;
@@ -24,6 +24,7 @@ const INTERVAL_VALUES_MAX: u64 = 65_535;
 /// The AUTO_INCREMENT values of one statement.
 pub(super) struct IdGenerator<'a> {
     client: &'a Client,
+    effects: &'a Effects,
     table: &'a TableInfo,
     /// Offset of the AUTO_INCREMENT column.
     pub offset: usize,
@@ -54,6 +55,7 @@ impl<'a> IdGenerator<'a> {
         let (increment, series_offset) = ctx.settings.auto_increment;
         Some(IdGenerator {
             client: &ctx.client,
+            effects: &ctx.effects,
             table,
             offset,
             series: Series::new(increment, series_offset),
@@ -101,7 +103,14 @@ impl<'a> IdGenerator<'a> {
                 0 => 2u64.saturating_pow(self.intervals).min(INTERVAL_VALUES_MAX),
                 rows => rows,
             };
-            let interval = auto_id::allocate(self.client, self.table, self.series, id, count).await?;
+            // An earlier attempt of the statement may have allocated the values.
+            let interval = match self.effects.reserved_ids().filter(|_| self.intervals == 0) {
+                Some((table, interval)) if table == self.table.id && *interval.start() >= id => interval,
+                _ => auto_id::allocate(self.client, self.table, self.series, id, count).await?,
+            };
+            if self.intervals == 0 {
+                self.effects.reserve_ids(self.table.id, interval.clone());
+            }
             (id, self.last) = interval.into_inner();
             self.intervals += 1;
         }

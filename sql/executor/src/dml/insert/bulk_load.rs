@@ -66,7 +66,7 @@ impl Inserter<'_> {
     }
 
     /// Returns whether a row passed a check. Under IGNORE, a failing row is skipped with a warning.
-    fn passes(&self, checked: Result<()>) -> Result<bool> {
+    pub(super) fn passes(&self, checked: Result<()>) -> Result<bool> {
         match self.plan.ignore {
             true => dml::ignore_violation(self.eval, checked),
             false => checked.map(|()| true),
@@ -83,6 +83,9 @@ impl Inserter<'_> {
             LoadOutcome::Done { skipped } => {
                 self.counts.inserted -= skipped;
                 self.ctx.effects.sub_affected(skipped);
+                // The rows are visible, so a lock on the source that is lost now must not fail the statement.
+                // Locks that cannot be released expire.
+                self.writer.txn.rollback().await.ok();
                 return Ok(());
             }
             LoadOutcome::Fallback(staging) => staging,

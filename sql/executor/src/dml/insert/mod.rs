@@ -3,6 +3,8 @@
 mod auto_increment;
 mod bulk_load;
 
+use std::collections::VecDeque;
+
 use self::auto_increment::IdGenerator;
 use self::bulk_load::BulkLoadState;
 use rutile_expr::context::WarningLevel;
@@ -15,15 +17,15 @@ use super::insert;
 use crate::dml;
 use crate::operator::ExecContext;
 use crate::writer::cascade::RowChange;
-use crate::writer::{TableWriter, UniqueConflict};
-use rutile_catalog::model::{ColumnDefault, ColumnInfo, HandleKind, TableInfo};
+use crate::writer::{KeyMode, TableWriter, UniqueConflict};
+use rutile_catalog::model::{ColumnDefault, ColumnInfo, HandleKind, IndexInfo, TableInfo};
 use rutile_catalog::table::constraint;
 use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
 use rutile_catalog::table::{Handle, Row, auto_id, index};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 use rutile_planner::plan::dml::InsertView;
-use rutile_planner::plan::{InsertPlan, InsertSource, InsertValue};
+use rutile_planner::plan::{InsertPlan, InsertSource, InsertValue, PhysicalPlan};
 
 /// Runs an INSERT, REPLACE or LOAD DATA and records the outcome in the statement's effects.
 ///
@@ -51,12 +53,14 @@ pub async fn execute(plan: &InsertPlan, ctx: &ExecContext) -> Result<()> {
         }
         InsertSource::Query(query) => {
             let types: Vec<FieldType> = query.schema.columns.iter().map(|c| c.ty.clone()).collect();
-            let mut chunks = RowChunks::open(query, ctx)?;
+            let mut chunks = RowChunks::open(query, reads_target(plan, query), ctx)?;
             while !chunks.is_exhausted() {
                 for source in chunks.next().await? {
                     let new = inserter.row_from_source(source, &types).await?;
                     inserter.add(new).await?;
                 }
+                // The rows must be locked before the source waits for another one.
+                inserter.write_pending().await?;
             }
             inserter.end().await?;
             inserter.set_info();
@@ -64,6 +68,12 @@ pub async fn execute(plan: &InsertPlan, ctx: &ExecContext) -> Result<()> {
     }
     ctx.statement.effects.set_insert_id(inserter.insert_id());
     Ok(())
+}
+
+/// Returns whether a query reads the table that is inserted into. MySQL then reads all rows first.
+fn reads_target(plan: &InsertPlan, query: &PhysicalPlan) -> bool {
+    query.access().is_some_and(|access| access.table.id == plan.table.id)
+        || query.inputs().into_iter().any(|input| reads_target(plan, input))
 }
 
 /// A complete row that is ready to be written.
@@ -387,6 +397,9 @@ impl<'a> Inserter<'a> {
     async fn write_pending(&mut self) -> Result<()> {
         let new_rows = std::mem::take(&mut self.pending);
         self.pending_bytes = 0;
+        if new_rows.is_empty() {
+            return Ok(());
+        }
         if let BulkLoadState::Active(_) = self.load {
             self.load_rows(new_rows).await?;
         } else {
@@ -400,7 +413,6 @@ impl<'a> Inserter<'a> {
     }
 
     async fn write_in_transaction(&mut self, mut new_rows: Vec<NewRow>) -> Result<()> {
-        self.writer.clear_key_cache();
         self.ctx.charge_writes()?;
         if self.plan.ignore {
             for new in std::mem::take(&mut new_rows) {
@@ -410,69 +422,92 @@ impl<'a> Inserter<'a> {
                 }
             }
         }
-        let handles_duplicates = self.plan.ignore || self.plan.replace || !self.plan.on_duplicate.is_empty();
-        let (keys, rest): (Vec<(Row, Handle)>, Vec<_>) =
-            new_rows.into_iter().map(|n| ((n.row, n.handle), (n.generated, n.source))).unzip();
-        self.writer.prepare(&keys, handles_duplicates).await?;
-        for ((row, handle), (generated, source)) in keys.into_iter().zip(rest) {
+        let written = self.write_rows(new_rows.into()).await;
+        self.writer.finish_with(written).await
+    }
+
+    /// Returns the lock that the statement takes on a duplicate.
+    fn key_mode(&self) -> KeyMode {
+        if self.plan.replace || !self.plan.on_duplicate.is_empty() { KeyMode::Overwrite } else { KeyMode::Insert }
+    }
+
+    async fn write_rows(&mut self, mut rows: VecDeque<NewRow>) -> Result<()> {
+        let mode = self.key_mode();
+        let handles_duplicates = self.plan.ignore || mode == KeyMode::Overwrite;
+        if handles_duplicates {
+            self.writer.disable_lazy_check();
+        }
+        loop {
+            if self.writer.needs_prefetch() && !rows.is_empty() {
+                let next: Vec<(&Row, &Handle)> = rows.iter().map(|new| (&new.row, &new.handle)).collect();
+                Box::pin(self.writer.prefetch(&next, mode)).await?;
+            }
+            let Some(mut new) = rows.pop_front() else { return Ok(()) };
             self.counts.records += 1;
-            let mut new = NewRow { row, handle, generated, source };
             if handles_duplicates {
-                self.reassign_id(&mut new).await?;
+                self.reassign_id(&mut new)?;
             }
             self.track_row_id(&new.row);
             let inserted_before = self.counts.inserted;
-            self.write_row(&new).await?;
+            let conflict = self.write_row(&new).await?;
             if self.counts.inserted == inserted_before {
-                self.release_id(&new)?;
+                self.release_id(&new, conflict);
             }
         }
-        Ok(())
     }
 
     /// Passes the generated value of a row that was not inserted on to the next row, unless that value itself
-    /// is the duplicate.
-    fn release_id(&mut self, new: &NewRow) -> Result<()> {
-        let (Some(ids), Some(id)) = (&mut self.ids, new.generated) else { return Ok(()) };
-        let conflict = self.writer.conflict(&new.row, &new.handle)?;
-        if conflict.is_none_or(|conflict| conflict.index.columns[0].offset != ids.offset) {
+    /// is the duplicate in the index `conflict`.
+    fn release_id(&mut self, new: &NewRow, conflict: Option<&IndexInfo>) {
+        let (Some(ids), Some(id)) = (&mut self.ids, new.generated) else { return };
+        if conflict.is_none_or(|index| index.columns[0].offset != ids.offset) {
             ids.release(id);
         }
-        Ok(())
     }
 
     /// Gives a row the generated value of an earlier row that was not inserted, if there is one.
-    async fn reassign_id(&mut self, new: &mut NewRow) -> Result<()> {
+    fn reassign_id(&mut self, new: &mut NewRow) -> Result<()> {
         let (Some(ids), Some(id)) = (&mut self.ids, new.generated) else { return Ok(()) };
         let Some(id) = ids.reassign(&mut new.row, id)? else { return Ok(()) };
         new.generated = Some(id);
         new.handle = self.writer.updated_handle(&new.row, &new.handle)?;
-        // The keys are normally cached, because the earlier row has prepared them.
-        let keys = [(new.row.clone(), new.handle.clone())];
-        Box::pin(self.writer.prepare(&keys, true)).await
+        Ok(())
     }
 
-    /// Inserts a row, or resolves its duplicate key as the statement requires.
-    async fn write_row(&mut self, new: &NewRow) -> Result<()> {
+    /// Inserts a row, or resolves its duplicate key as the statement requires. Returns the index in which a
+    /// duplicate kept the row from being inserted.
+    async fn write_row(&mut self, new: &NewRow) -> Result<Option<&'a IndexInfo>> {
         if !self.check_view(&new.row).await? {
-            Ok(())
-        } else if self.plan.replace {
-            insert::replace_row(self, new).await
-        } else if !self.plan.on_duplicate.is_empty() {
-            self.write_or_update(new).await
-        } else if !self.plan.ignore {
-            self.insert(new)
-        } else if let Some(conflict) = self.writer.conflict(&new.row, &new.handle)? {
-            let duplicate = index::duplicate_entry_error(self.eval, self.table(), conflict.index, &new.row);
-            dml::ignore_violation(self.eval, Err(duplicate)).map(drop)
-        } else {
-            self.insert_or_skip(new).await
+            return Ok(None);
         }
+        if self.plan.replace {
+            return insert::replace_row(self, new).await.map(|()| None);
+        }
+        if !self.plan.ignore && self.plan.on_duplicate.is_empty() {
+            return self.insert(new).await.map(|()| None);
+        }
+        let mode = self.key_mode();
+        let Some(conflict) = self.writer.conflict(&new.row, &new.handle, mode).await? else {
+            let savepoint = self.writer.txn.savepoint();
+            let inserted = self.insert(new).await;
+            if !self.passes(inserted)? {
+                self.writer.undo_row(savepoint);
+            }
+            return Ok(None);
+        };
+        let index = conflict.index;
+        if self.plan.on_duplicate.is_empty() {
+            let duplicate = index::duplicate_entry_error(self.eval, self.table(), index, &new.row);
+            dml::ignore_violation(self.eval, Err(duplicate))?;
+        } else {
+            self.update_existing(new, conflict).await?;
+        }
+        Ok(Some(index))
     }
 
     /// Inserts a row that is not expected to be a duplicate.
-    pub(crate) fn insert(&mut self, new: &NewRow) -> Result<()> {
-        self.writer.insert(&new.row, &new.handle)?;
+    async fn insert(&mut self, new: &NewRow) -> Result<()> {
+        self.writer.insert(&new.row, &new.handle).await?;
         self.count_inserted(new);
         Ok(())
     }
@@ -487,28 +522,9 @@ impl<'a> Inserter<'a> {
         }
     }
 
-    /// Inserts a row under IGNORE, skipping it if it violates a constraint.
-    async fn insert_or_skip(&mut self, new: &NewRow) -> Result<()> {
-        let txn = self.ctx.txn.transaction_for(self.table().id).await?;
-        let savepoint = txn.savepoint();
-        let inserted = self.insert(new);
-        if !dml::ignore_violation(self.eval, inserted)? {
-            txn.rollback_to(savepoint);
-        }
-        Ok(())
-    }
-
     /// Counts rows that were deleted or updated instead of inserted.
     pub(crate) fn add_affected(&self, rows: u64) {
         self.ctx.effects.add_affected(rows);
-    }
-
-    async fn write_or_update(&mut self, new: &NewRow) -> Result<()> {
-        match self.writer.conflict(&new.row, &new.handle)? {
-            Some(conflict) => self.update_existing(new, conflict).await,
-            None if self.plan.ignore => self.insert_or_skip(new).await,
-            None => self.insert(new),
-        }
     }
 
     /// Applies ON DUPLICATE KEY UPDATE to the conflicting row. Counts 2 affected rows if it changes, and
@@ -554,20 +570,17 @@ impl<'a> Inserter<'a> {
             return Ok(());
         }
         let new_handle = self.writer.updated_handle(&changed, &conflict.handle)?;
-        // A statement that resolves duplicates must detect them now rather than at commit.
-        self.writer.disable_lazy_check();
         let mut change = RowChange { old, old_handle: conflict.handle, new: changed, new_handle };
         change.new_handle = self.writer.handle_after_update(&change).await?;
-        self.writer.prepare_changes(std::slice::from_ref(&change)).await?;
-        let txn = self.ctx.txn.transaction_for(self.table().id).await?;
-        let savepoint = txn.savepoint();
-        let mut result = self.writer.update(&change.old, &change.old_handle, &change.new, &change.new_handle);
+        self.writer.prefetch_changes(std::slice::from_ref(&change)).await?;
+        let savepoint = self.writer.txn.savepoint();
+        let mut result = self.writer.update(&change.old, &change.old_handle, &change.new, &change.new_handle).await;
         if result.is_ok() {
             result = self.writer.apply_referential_actions().await;
         }
         if self.plan.ignore {
             if !dml::ignore_violation(self.eval, result)? {
-                txn.rollback_to(savepoint);
+                self.writer.undo_row(savepoint);
                 return Ok(());
             }
         } else {
@@ -583,7 +596,7 @@ impl<'a> Inserter<'a> {
 /// counts once if MySQL would update it in place: the conflict is in the last unique key, and no foreign key
 /// references the table.
 pub(crate) async fn replace_row(inserter: &mut Inserter<'_>, new: &NewRow) -> Result<()> {
-    while let Some(conflict) = inserter.writer.conflict(&new.row, &new.handle)? {
+    while let Some(conflict) = inserter.writer.conflict(&new.row, &new.handle, KeyMode::Overwrite).await? {
         let generated = inserter
             .table()
             .auto_column()
@@ -608,7 +621,7 @@ pub(crate) async fn replace_row(inserter: &mut Inserter<'_>, new: &NewRow) -> Re
             inserter.add_affected(1);
         }
     }
-    inserter.insert(new)?;
+    inserter.insert(new).await?;
     inserter.writer.replaced_by(&new.row);
     inserter.writer.apply_referential_actions().await
 }

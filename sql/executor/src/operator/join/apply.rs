@@ -22,13 +22,16 @@ use rutile_planner::plan::{ApplyKind, SchemaRef};
 const OUTER_ROWS_MAX: usize = 64;
 
 pub(crate) fn open(apply: &PhysicalApply, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
-    let outer = operator::open(&apply.outer, ctx)?;
+    let outer = match apply.kind {
+        ApplyKind::Value(_) => operator::open(&apply.outer, ctx)?,
+        ApplyKind::Rows { .. } => operator::open(&apply.outer, &ctx.with_fan_out())?,
+    };
     let copy = Arc::new(apply.clone());
     if let Some(profile) = &ctx.profile {
         profile.add_copy(&OriginalNodes::from_plan(&apply.inner), &copy.inner);
     }
     let apply = copy;
-    let (schema, ctx) = (Arc::clone(schema), ctx.clone());
+    let (schema, ctx) = (Arc::clone(schema), ctx.without_demand());
     let kind = match apply.kind {
         ApplyKind::Value(kind) => kind,
         ApplyKind::Rows { optional } => return Ok(open_rows(outer, apply, optional, schema, ctx)),

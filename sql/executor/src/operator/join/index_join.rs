@@ -16,8 +16,10 @@ use rutile_expr::types::Datum;
 use crate::operator;
 use crate::operator::explain::OriginalNodes;
 use crate::operator::{ExecContext, RowStream};
-use crate::operator::{datafusion, filter, join};
-use rutile_catalog::model::HandleKind;
+use crate::operator::{datafusion, demand, filter, join, limit};
+use crate::operator::demand::Demand;
+use crate::operator::limit::Bounds;
+use rutile_catalog::model::{HandleKind, IndexInfo};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::logical::JoinKind;
@@ -28,23 +30,55 @@ use rutile_planner::plan::range::RangeExpr;
 const OUTER_ROWS_MIN: usize = 64;
 
 pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
-    let outer = operator::open(&node.outer, ctx)?;
+    let may_fan_out = !matches!(node.kind, JoinKind::Semi | JoinKind::Anti) && !has_unique_inner(node);
+    let outer_ctx = if may_fan_out { ctx.with_fan_out() } else { ctx.clone() };
+    let outer = operator::open(&node.outer, &outer_ctx)?;
+    let reads_ahead = !ctx.may_lock() || !node.outer.locks_rows();
     let originals = ctx.profile.as_ref().map(|_| OriginalNodes::from_plan(&node.inner));
     let (node, schema, ctx) = (Arc::new(node.clone()), Arc::clone(&plan.schema), ctx.clone());
-    let joined = chunks(outer, node.outer.schema.arrow())
+    let joined = chunks(outer, node.outer.schema.arrow(), reads_ahead, outer_ctx.demand)
         .map(move |chunk| join_chunk(&node, chunk?, &schema, originals.as_ref(), &ctx));
     Ok(joined.try_flatten().boxed())
 }
 
+/// Returns the key by which the inner side is read.
+fn inner_key(inner: &PhysicalPlan) -> Option<&Arc<IndexInfo>> {
+    let index = match &inner.node {
+        PhysicalNode::TableReader(reader) => reader.access.table.primary()?,
+        PhysicalNode::IndexReader(reader) => &reader.index,
+        PhysicalNode::IndexLookup(reader) => &reader.index,
+        _ => return inner_key(inner.inputs().into_iter().next()?),
+    };
+    Some(index)
+}
+
+/// Returns whether each outer row has at most one inner row.
+fn has_unique_inner(node: &IndexJoin) -> bool {
+    inner_key(&node.inner).is_some_and(|key| key.unique && key.columns.len() == node.keys.len())
+}
+
+/// Returns whether every inner row that is found for an outer row joins with it.
+fn joins_every_inner_row(node: &IndexJoin) -> bool {
+    node.filter.is_empty()
+        && node.on.iter().map(|(outer, _)| outer).eq(&node.keys)
+        && inner_key(&node.inner).is_some_and(|key| key.columns.iter().all(|part| part.prefix.is_none()))
+}
+
 /// Regroups the outer rows into lookup batches. The batches start small and grow, because the query may need
-/// only a few rows.
-fn chunks(outer: RowStream, schema: arrow::datatypes::SchemaRef) -> RowStream {
-    let state = (outer.fuse(), Vec::<RecordBatch>::new(), OUTER_ROWS_MIN);
-    futures::stream::try_unfold(state, move |(mut outer, mut buffered, size)| {
+/// only a few rows. Unless `reads_ahead` is set, a batch ends with the outer batch that it starts in.
+fn chunks(
+    outer: RowStream,
+    schema: arrow::datatypes::SchemaRef,
+    reads_ahead: bool,
+    demand: Option<Demand>,
+) -> RowStream {
+    let state = (outer.fuse(), Vec::<RecordBatch>::new(), OUTER_ROWS_MIN, 0);
+    futures::stream::try_unfold(state, move |(mut outer, mut buffered, size_max, returned)| {
         let schema = Arc::clone(&schema);
+        let size = demand.as_ref().map_or(size_max, |demand| demand.batch_rows(returned).min(size_max));
         async move {
             let mut rows: usize = buffered.iter().map(RecordBatch::num_rows).sum();
-            while rows < size {
+            while rows == 0 || (reads_ahead && rows < size) {
                 let Some(batch) = outer.next().await else { break };
                 let batch = batch?;
                 rows += batch.num_rows();
@@ -57,14 +91,15 @@ fn chunks(outer: RowStream, schema: arrow::datatypes::SchemaRef) -> RowStream {
             let len = size.min(rows);
             let rest = batch.slice(len, rows - len);
             let buffered = if rest.num_rows() > 0 { vec![rest] } else { Vec::new() };
-            Ok(Some((batch.slice(0, len), (outer, buffered, (size * 4).min(INDEX_JOIN_OUTER_ROWS_MAX)))))
+            let size_max = (size_max * 4).min(INDEX_JOIN_OUTER_ROWS_MAX);
+            Ok(Some((batch.slice(0, len), (outer, buffered, size_max, returned + len))))
         }
     })
     .boxed()
 }
 
 fn join_chunk(
-    node: &IndexJoin,
+    node: &Arc<IndexJoin>,
     chunk: RecordBatch,
     schema: &SchemaRef,
     originals: Option<&OriginalNodes>,
@@ -75,7 +110,34 @@ fn join_chunk(
     if let (Some(profile), Some(originals)) = (&ctx.profile, originals) {
         profile.add_copy(originals, &inner);
     }
-    let inner_input = datafusion::input(operator::open(&inner, ctx)?, inner.schema.arrow());
+    let is_single_lookup = chunk.num_rows() == 1 && ctx.may_lock() && inner.locks_rows();
+    match node.kind {
+        JoinKind::Semi | JoinKind::Anti if is_single_lookup && joins_every_inner_row(node) => {
+            let first = limit::limited(demand::open(&inner, 1, ctx)?, Bounds { skip: 0, count: 1 });
+            hash_join(node, chunk, first, schema, ctx)
+        }
+        JoinKind::Inner if is_single_lookup && ctx.demand.is_some() => {
+            // The inner scan locks only as many rows as are pulled from it.
+            let inner_rows = operator::open(&inner, ctx)?;
+            let (node, schema, ctx) = (Arc::clone(node), Arc::clone(schema), ctx.clone());
+            let joined = inner_rows.map(move |batch| {
+                hash_join(&node, chunk.clone(), futures::stream::iter([batch]).boxed(), &schema, &ctx)
+            });
+            Ok(joined.try_flatten().boxed())
+        }
+        _ => hash_join(node, chunk, operator::open(&inner, &ctx.without_demand())?, schema, ctx),
+    }
+}
+
+/// Joins a batch of outer rows with the inner rows that were found for it.
+fn hash_join(
+    node: &IndexJoin,
+    chunk: RecordBatch,
+    inner: RowStream,
+    schema: &SchemaRef,
+    ctx: &ExecContext,
+) -> Result<RowStream> {
+    let inner_input = datafusion::input(inner, node.inner.schema.arrow());
     let outer = futures::stream::once(async move { Ok(chunk) }).boxed();
     let outer = datafusion::input(outer, node.outer.schema.arrow());
     let (outer_schema, inner_schema) = (node.outer.schema.arrow(), node.inner.schema.arrow());

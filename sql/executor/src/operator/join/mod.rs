@@ -38,6 +38,9 @@ use rutile_planner::plan::physical::{HashJoin, LoopJoin, PhysicalPlan};
 const LOOP_ROWS_MAX: usize = 64;
 
 pub(crate) fn hash_join(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
+    if ctx.demand.is_some() {
+        return hash_join_on_demand(join, plan, ctx);
+    }
     if join.is_merge_join {
         return merge_join(join, &plan.schema, ctx);
     }
@@ -73,6 +76,44 @@ pub(crate) fn hash_join(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext)
         run_hash_join(&join, runtime_filter::with_runtime_filters(&join, build, &ctx)?, &schema, &ctx)
     };
     Ok(futures::stream::once(joined).try_flatten().boxed())
+}
+
+/// Opens a hash join below a LIMIT, which passes its demand to the probe side if that drives the output.
+fn hash_join_on_demand(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
+    let follows_probe = match join.kind {
+        JoinKind::Inner => true,
+        JoinKind::Right => !join.build_right,
+        JoinKind::Left | JoinKind::Semi | JoinKind::Anti | JoinKind::Mark => join.build_right,
+        JoinKind::NullAwareAnti => false,
+    };
+    let (build, probe) = join.build_and_probe();
+    if !follows_probe || join.is_merge_join || join.lookup.is_some() || !probe.locks_rows() {
+        return hash_join(join, plan, &ctx.without_demand());
+    }
+    let (build, join) = (operator::open(build, &ctx.without_demand())?, Arc::new(join.clone()));
+    let sides = runtime_filter::with_runtime_filters(&join, build, &ctx.with_fan_out())?;
+    let (schema, ctx) = (Arc::clone(&plan.schema), ctx.clone());
+    Ok(by_probe_batch(sides, move |sides| run_hash_join(&join, sides, &schema, &ctx)))
+}
+
+/// Runs `join` once for each batch of the probe side if the build side is small. DataFusion's joins read ahead
+/// to fill their output batches, which would lock rows that are not needed.
+fn by_probe_batch(
+    (build, probe): (RowStream, RowStream),
+    join: impl Fn((RowStream, RowStream)) -> Result<RowStream> + Send + 'static,
+) -> RowStream {
+    let joined = async move {
+        let build = match small_input::read(build).await? {
+            Buffered::Small(batches) => batches,
+            Buffered::Large(build) => return join((build, probe)),
+        };
+        let joined = probe.map(move |batch| {
+            let build = futures::stream::iter(build.clone().into_iter().map(Ok)).boxed();
+            join((build, futures::stream::iter([Ok(batch?)]).boxed()))
+        });
+        Ok(joined.try_flatten().boxed())
+    };
+    futures::stream::once(joined).try_flatten().boxed()
 }
 
 /// Hash-joins the build and probe streams, spilling to disk if necessary.
@@ -141,15 +182,31 @@ fn merge_join(join: &HashJoin, schema: &SchemaRef, ctx: &ExecContext) -> Result<
 }
 
 pub(crate) fn loop_join(join: &LoopJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
-    let left = datafusion::input(operator::open(&join.left, ctx)?, join.left.schema.arrow());
-    let right = with_yielding(in_slices(operator::open(&join.right, ctx)?), ctx);
+    let whole = ctx.without_demand();
+    let left = operator::open(&join.left, &whole)?;
+    if ctx.demand.is_none() || !matches!(join.kind, JoinKind::Inner | JoinKind::Right) {
+        return run_loop_join(join, (left, operator::open(&join.right, &whole)?), &plan.schema, ctx);
+    }
+    let right = operator::open(&join.right, &ctx.with_fan_out())?;
+    let (join, schema) = (join.clone(), Arc::clone(&plan.schema));
+    Ok(by_probe_batch((left, right), move |sides| run_loop_join(&join, sides, &schema, &whole)))
+}
+
+fn run_loop_join(
+    join: &LoopJoin,
+    (left, right): (RowStream, RowStream),
+    schema: &SchemaRef,
+    ctx: &ExecContext,
+) -> Result<RowStream> {
+    let left = datafusion::input(left, join.left.schema.arrow());
+    let right = with_yielding(in_slices(right), ctx);
     let right = datafusion::input(right, join.right.schema.arrow());
     if join.kind == JoinKind::Inner && join.filter.is_empty() {
-        return output(Arc::new(CrossJoinExec::new(left, right)), &plan.schema, ctx);
+        return output(Arc::new(CrossJoinExec::new(left, right)), schema, ctx);
     }
     let condition = join_filter(&join.filter, &join.left, &join.right, ctx);
     let operator = NestedLoopJoinExec::try_new(left, right, condition, &join_type(join.kind), None)?;
-    output(Arc::new(operator), &plan.schema, ctx)
+    output(Arc::new(operator), schema, ctx)
 }
 
 /// Splits batches into small slices. Each row is compared with the whole other side, and the task cannot

@@ -34,7 +34,7 @@ struct BatchPointGetState {
 
 impl BatchPointGetState {
     async fn begin(get: BatchPointGet, schema: SchemaRef, ctx: ExecContext) -> Result<RowStream> {
-        let view = ctx.view(&get.access).await?;
+        let view = ctx.view().await?;
         let decoder = BatchDecoder::for_rows(&get.access, schema.arrow(), &ctx.eval, get.keys.len())?;
         let fetch = RowFetch::new(row_keys(&get, &view, &ctx).await?);
         let state = BatchPointGetState { get, view, decoder, fetch, ctx };

@@ -50,6 +50,14 @@ pub(crate) fn runs_locally(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
     while let Some(below) = leaf.inputs().first() {
         leaf = below;
     }
+    if let Some(clause) = ctx.statement.txn.effective_lock(table_access(leaf)?.lock) {
+        // Rows behind index entries need locks of their own. A chain that streams its rows starts locally, and
+        // its reader turns to the coprocessor if the scan is long.
+        let locks_rows_too = clause.exclusive && matches!(leaf.node, PhysicalNode::IndexReader(_));
+        if locks_rows_too || ctx.demand.is_some() || !reads_whole_scan(&gather.input) {
+            return Ok(true);
+        }
+    }
     if gather.keep_order && partitions::ids(table_access(leaf)?, &ctx.eval)?.len() > 1 {
         // The partitions must be merged in order, which the coprocessor path cannot do.
         return Ok(true);
@@ -83,6 +91,12 @@ pub(crate) fn runs_locally(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
     });
     let handles = spans.try_fold(0u64, |sum: u64, span| Some(sum.saturating_add(span?)));
     Ok(handles.is_some_and(|handles| handles <= LOCAL_HANDLES_MAX))
+}
+
+/// Returns whether a chain aggregates or sorts the rows of its reader.
+fn reads_whole_scan(plan: &PhysicalPlan) -> bool {
+    matches!(plan.node, PhysicalNode::Aggregate(_) | PhysicalNode::Sort { .. })
+        || plan.inputs().into_iter().any(reads_whole_scan)
 }
 
 /// Returns the number of rows that a chain scans to produce `needed` rows, or `usize::MAX` if that is
@@ -138,18 +152,23 @@ pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> R
     let node = ctx.profile.as_ref().map_or(0, |profile| profile.key(plan));
     let originals = ctx.profile.as_ref().map(|_| OriginalNodes::from_plan(&gather.input));
     let started = async move {
-        let view = ctx.view(table_access(&input)?).await?;
         let mut ranges: Vec<KeyRange> = ranges.into();
         // Partition order may differ from key order.
         ranges.sort_by(|a, b| a.start.cmp(&b.start));
-        if view.has_local_data(&ranges) {
-            // The ranges hold uncommitted or session-private data that the stores do not have, so run
-            // locally.
+        let (access, txn) = (table_access(&input)?, &ctx.statement.txn);
+        let view = match txn.effective_lock(access.lock) {
+            None => Some(ctx.view().await?),
+            Some(_) if fetch_limit.is_some() => None,
+            Some(clause) => txn.lock_ranges(access.table.id, &ranges, clause).await?,
+        };
+        let Some(view) = view.filter(|view| !view.has_local_data(&ranges)) else {
+            // The ranges cannot be locked at once, or hold uncommitted or session-private data that the stores
+            // do not have, so run locally.
             if let (Some(profile), Some(originals)) = (&ctx.profile, &originals) {
                 profile.add_copy(originals, &input);
             }
             return operator::open(&input, &ctx);
-        }
+        };
         Ok(send_request(&view, ranges, request, schema, node, &ctx))
     };
     Ok(futures::stream::once(started).try_flatten().boxed())

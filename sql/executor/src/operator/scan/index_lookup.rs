@@ -135,7 +135,7 @@ impl IndexLookupState {
                     batch => return Ok(batch),
                 }
             }
-            let view = self.ctx.view(&self.reader.access).await?;
+            let view = self.ctx.view().await?;
             let Some(rows) = self.fetch.next(&view).await? else {
                 let Some(keys) = self.next_keys(&view).await? else { return Ok(None) };
                 let keys = self.dedup_keys(keys)?;

@@ -23,7 +23,7 @@ pub(crate) fn open(reader: &IndexReader, schema: &SchemaRef, ctx: &ExecContext) 
         |(reader, mut decoder, mut pages, ctx, mut remaining)| async move {
             while remaining > 0 {
                 ctx.statement.check_cancelled()?;
-                let view = ctx.view(&reader.access).await?;
+                let view = ctx.view().await?;
                 let Some(pairs) = pages.next(&view).await? else { return Ok(None) };
                 let batch = filter::filter(decoder.decode(&pairs)?, &reader.filter, &ctx.eval)?;
                 if batch.num_rows() > 0 {

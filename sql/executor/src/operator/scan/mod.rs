@@ -5,6 +5,7 @@ pub mod gather;
 pub mod index_lookup;
 pub mod index_reader;
 pub mod key_ranges;
+pub(crate) mod locking;
 pub mod mem_table;
 pub mod partitions;
 pub mod point_get;

@@ -1,4 +1,4 @@
-//! Point get: reads one row by primary or unique key, without an operator tree.
+//! Point get: reads one row of a snapshot by primary or unique key, without an operator tree.
 
 use std::sync::Arc;
 
@@ -11,13 +11,12 @@ use rutile_expr::types::Datum;
 use super::row_batch::BatchDecoder;
 use super::{key_ranges, partitions};
 use crate::operator::{ExecContext, RowStream};
-use crate::operator::{filter, lock};
+use crate::operator::filter;
 use rutile_catalog::model::{HandleKind, TableInfo};
 use rutile_catalog::table::index::{handle_of_entry, handle_of_values, unique_key};
 use rutile_catalog::table::row::{Handle, row_key};
 use rutile_error::Result;
 use rutile_planner::plan::SchemaRef;
-use rutile_planner::plan::logical::LockClause;
 use rutile_planner::plan::physical::{PointGet, PointKey};
 
 /// Opens a point get as a node of a larger plan.
@@ -33,7 +32,7 @@ pub(crate) fn open(get: &PointGet, schema: &SchemaRef, ctx: &ExecContext) -> Row
 ///
 /// # Errors
 ///
-/// Fails if the read or lock fails, or an expression cannot be evaluated.
+/// Fails if the read fails, or an expression cannot be evaluated.
 pub async fn run(
     get: &PointGet,
     schema: &SchemaRef,
@@ -43,22 +42,14 @@ pub async fn run(
     let Some(values) = key_values(&get.access.table, &get.key, ctx)? else { return Ok(None) };
     let columns = key_columns(&get.access.table, &get.key);
     let Some(table) = partitions::physical_table(&get.access, columns, &values)? else { return Ok(None) };
-    let source = match get.lock.filter(|_| lock::takes_locks(ctx)) {
-        Some(clause) => ReadMode::Locked(clause),
-        None => {
-            let newest = match is_whole_statement && get.key.index.is_none() && !get.access.current {
-                true => ctx.statement.txn.latest_view(),
-                false => None,
-            };
-            ReadMode::View(match newest {
-                Some(view) => view,
-                None => ctx.view(&get.access).await?,
-            })
-        }
+    let newest = if is_whole_statement && get.key.index.is_none() { ctx.statement.txn.latest_view() } else { None };
+    let view = match newest {
+        Some(view) => view,
+        None => ctx.view().await?,
     };
-    let Some(handle) = find_handle(table, &get.key, &values, &source, ctx).await? else { return Ok(None) };
+    let Some(handle) = find_handle(table, &get.key, &values, &view).await? else { return Ok(None) };
     let key = row_key(table.id, &handle);
-    let value = source.read(&key, ctx).await?;
+    let value = read(&view, &key).await?;
     let Some(value) = value else { return Ok(None) };
     let input = get.columns.arrow();
     let mut decoder = BatchDecoder::for_rows(&get.access, input, &ctx.eval, 1)?;
@@ -75,22 +66,10 @@ pub async fn run(
     }
 }
 
-/// The way a key is read.
-enum ReadMode {
-    View(ReadView),
-    /// The key is locked, and its value is read under the lock.
-    Locked(LockClause),
-}
-
-impl ReadMode {
-    async fn read(&self, key: &Bytes, ctx: &ExecContext) -> Result<Option<Bytes>> {
-        match self {
-            ReadMode::Locked(clause) => lock::lock_value(key.clone(), *clause, ctx).await,
-            ReadMode::View(view) => match view.try_get(key) {
-                Some(value) => Ok(value),
-                None => Ok(view.get(key).await?),
-            },
-        }
+async fn read(view: &ReadView, key: &Bytes) -> Result<Option<Bytes>> {
+    match view.try_get(key) {
+        Some(value) => Ok(value),
+        None => Ok(view.get(key).await?),
     }
 }
 
@@ -99,12 +78,11 @@ async fn find_handle(
     table: &TableInfo,
     key: &PointKey,
     values: &[Datum],
-    source: &ReadMode,
-    ctx: &ExecContext,
+    view: &ReadView,
 ) -> Result<Option<Handle>> {
     let Some(index) = &key.index else { return handle_of_values(table, values) };
     let Some(entry_key) = unique_key(table, index, values)? else { return Ok(None) };
-    let entry = source.read(&entry_key, ctx).await?;
+    let entry = read(view, &entry_key).await?;
     entry.map(|value| handle_of_entry(table, index, &entry_key, &value)).transpose()
 }
 

@@ -53,7 +53,7 @@ impl PointRead {
         let plain = plan.subqueries.is_empty()
             && !plan.from_binding
             && get.filter.is_empty()
-            && get.lock.is_none()
+            && get.access.lock.is_none()
             && get.key.index.is_none()
             && get.access.partitions.is_none();
         let (true, HandleKind::Int { offset: key }) = (plain, &get.access.table.handle) else { return None };

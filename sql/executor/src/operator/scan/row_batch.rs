@@ -112,6 +112,11 @@ impl BatchDecoder {
         BatchDecoder { decoder, schema, reservation: eval.memory.reserve(), stage: Arc::clone(&eval.stage) }
     }
 
+    /// Returns the schema of the batches.
+    pub fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
     /// Returns whether the keys alone are enough to decode the columns.
     pub fn keys_only(&self) -> bool {
         !self.decoder.needs_value()

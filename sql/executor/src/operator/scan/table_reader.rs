@@ -103,7 +103,7 @@ impl TableScanState {
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
         while self.remaining > 0 {
             self.ctx.statement.check_cancelled()?;
-            let view = self.ctx.view(&self.reader.access).await?;
+            let view = self.ctx.view().await?;
             let pairs = match &mut self.rows {
                 RowSource::Ranges(pages) => pages.next(&view).await?,
                 RowSource::Keys(fetch) => fetch.next(&view).await?,

@@ -1,0 +1,99 @@
+//! Row demand: tells locking scans how many rows a LIMIT above them still needs.
+//!
+//! A locking scan locks every row that it returns, so it must not run ahead of its consumer as other scans do.
+//! Operators that stream their input pass the demand down in the [`ExecContext`]; those that consume their whole
+//! input first remove it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures::{StreamExt, TryStreamExt};
+
+use super::{ExecContext, RowStream};
+use crate::operator;
+use rutile_error::Result;
+use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
+
+/// Number of rows into which a join is assumed to expand one input row at most. Up to this demand, its input is
+/// read one row at a time.
+const FAN_OUT_MAX: usize = 64;
+/// A scan may run ahead by one row for this many that the operators above it have discarded, which bounds the
+/// number of requests below a very selective join.
+const DISCARDED_ROWS_PER_READ_AHEAD: usize = 256;
+
+/// The number of rows that a LIMIT needs from the operators below it.
+#[derive(Clone)]
+pub(crate) struct Demand {
+    remaining: Arc<AtomicUsize>,
+    total: usize,
+    /// The number of result rows that one row may become on its way to the LIMIT.
+    fan_out: usize,
+}
+
+impl Demand {
+    /// Returns the size of the next batch of an operator that has returned `returned` rows so far.
+    pub(crate) fn batch_rows(&self, returned: usize) -> usize {
+        let read_ahead = returned.saturating_sub(self.total) / DISCARDED_ROWS_PER_READ_AHEAD;
+        self.remaining.load(Ordering::Relaxed).div_ceil(self.fan_out).max(read_ahead).max(1)
+    }
+}
+
+impl ExecContext {
+    /// Returns the context for an input that is read to its end.
+    pub(crate) fn without_demand(&self) -> ExecContext {
+        ExecContext { demand: None, ..self.clone() }
+    }
+
+    /// Returns the context for an input whose rows may each become several result rows.
+    pub(crate) fn with_fan_out(&self) -> ExecContext {
+        let demand = self.demand.clone().map(|demand| Demand { fan_out: FAN_OUT_MAX, ..demand });
+        ExecContext { demand, ..self.clone() }
+    }
+}
+
+/// Opens a plan of which the caller reads at most `rows` rows. The stream may return more.
+///
+/// # Errors
+///
+/// Fails if the plan cannot be opened.
+pub(crate) fn open(plan: &PhysicalPlan, rows: usize, ctx: &ExecContext) -> Result<RowStream> {
+    if !ctx.may_lock() || !plan.locks_rows() {
+        return operator::open(plan, ctx);
+    }
+    if rows == usize::MAX {
+        return operator::open(plan, &ctx.without_demand());
+    }
+    let remaining = Arc::new(AtomicUsize::new(rows));
+    let demand = Demand { remaining: Arc::clone(&remaining), total: rows, fan_out: 1 };
+    let input = operator::open(plan, &ExecContext { demand: Some(demand), ..ctx.clone() })?;
+    let counted = input.inspect_ok(move |batch| {
+        let left = remaining.load(Ordering::Relaxed).saturating_sub(batch.num_rows());
+        remaining.store(left, Ordering::Relaxed);
+    });
+    Ok(counted.boxed())
+}
+
+/// Returns whether an operator reads all of its input, however few of its own rows are needed.
+pub(super) fn ends_at(node: &PhysicalNode) -> bool {
+    match node {
+        PhysicalNode::Aggregate(aggregate) => !aggregate.is_streaming,
+        PhysicalNode::Sort { .. }
+        | PhysicalNode::Window(_)
+        | PhysicalNode::CteRead(_)
+        | PhysicalNode::Recursion(_) => true,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_follow_the_remaining_rows_until_many_were_discarded() {
+        let demand = Demand { remaining: Arc::new(AtomicUsize::new(3)), total: 10, fan_out: 1 };
+        assert_eq!(demand.batch_rows(7), 3);
+        assert_eq!(demand.batch_rows(10 + 100 * DISCARDED_ROWS_PER_READ_AHEAD), 100);
+        assert_eq!(Demand { fan_out: FAN_OUT_MAX, ..demand }.batch_rows(7), 1);
+    }
+}

@@ -1,0 +1,658 @@
+//! The locking reader: locks and reads a page of keys, filters its rows, and gives back what was not needed.
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, UInt32Array};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt32Type};
+use arrow::record_batch::RecordBatch;
+use bytes::Bytes;
+use futures::TryStreamExt;
+use parking_lot::Mutex;
+use rutile_client::{
+    AbsentKey, KeyRange, KvPair, LockOptions, LockScanOptions, LockScanner, LockWait, LockedValue, Transaction,
+};
+use rutile_expr::store_plan::{StorePlan, StoreStep, can_push_down};
+use rutile_expr::{Expr, Reservation};
+
+use super::search::{self, Search, Target};
+use crate::operator::scan::gather;
+use crate::operator::scan::row_batch::{BatchDecoder, entries_spec, rows_spec};
+use crate::operator::{ExecContext, RowStream, filter, limit};
+use rutile_catalog::model::IndexInfo;
+use rutile_catalog::table::index::handle_of_entry;
+use rutile_catalog::table::row::{row_key, table_of_key};
+use rutile_error::{Error, Result};
+use rutile_planner::plan::logical::{LimitClause, LockClause, LockWaitPolicy};
+use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan, TableAccess};
+
+/// Maximum number of keys in a page.
+const PAGE_ROWS_MAX: usize = 1024;
+/// A page grows by one key for this many that SKIP LOCKED has skipped. It grows slowly, because other
+/// transactions skip the keys that are locked in excess until they are given back.
+const SKIPPED_ROWS_PER_READ_AHEAD: usize = 8;
+/// Estimated overhead per key in the set of seen rows.
+const SEEN_BYTES: usize = 48;
+
+/// Reads the rows of one scan node under locks. Each [`LockingReader::read`] must be followed by
+/// [`LockingReader::keep`].
+pub(crate) struct LockingReader {
+    ctx: ExecContext,
+    access: TableAccess,
+    clause: LockClause,
+    filter: Vec<Expr>,
+    /// The projection of a point get, and its schema.
+    project: Option<(Vec<Expr>, SchemaRef)>,
+    decoder: BatchDecoder,
+    /// The covering index, if rows are decoded from its entries.
+    covering: Option<Arc<IndexInfo>>,
+    desc: bool,
+    retention: Retention,
+    searches: VecDeque<Search>,
+    /// The number of rows that may still be returned, or `usize::MAX`.
+    remaining: usize,
+    /// The keys of the rows examined so far, if a row can be found more than once.
+    seen: Option<(HashSet<Bytes>, Reservation)>,
+    counts: Counts,
+    /// The last page, until [`LockingReader::keep`] is called.
+    page: Page,
+    /// The number of examined rows at which the rest of the scan is next offered to the coprocessor.
+    push_down_at: usize,
+    /// The rest of the scan, once it has been locked as a whole. The mutex only makes the reader `Sync`.
+    pushed_down: Option<Mutex<RowStream>>,
+    /// The key of this node in the EXPLAIN ANALYZE profile.
+    node: usize,
+}
+
+/// The locks that a reader retains.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Retention {
+    /// Every record and gap that was examined.
+    RecordsAndGaps,
+    /// Every record that was examined.
+    Records,
+    /// The records that passed the filter.
+    Matches,
+}
+
+/// The fates of the keys that a reader has examined.
+#[derive(Default)]
+struct Counts {
+    returned: usize,
+    rejected: usize,
+    skipped: usize,
+}
+
+/// Consecutive keys of one index that were locked together.
+#[derive(Default)]
+struct Page {
+    index: Option<Arc<IndexInfo>>,
+    /// Whether the keys come from the scanner of the first search, rather than from searches for single keys.
+    is_scanned: bool,
+    entries: Vec<Entry>,
+    /// Positions of the entries whose rows are returned.
+    matches: Vec<usize>,
+    /// Whether the last entry has yet to be waited for, which a search for its key does next.
+    awaits_last: bool,
+}
+
+/// A key of a [`Page`].
+struct Entry {
+    key: Bytes,
+    /// The pair to decode; `None` if the key yields no row.
+    pair: Option<KvPair>,
+    /// Whether another transaction has locked the key or its row.
+    skipped: bool,
+    /// Whether the page took a new key lock on `key`.
+    acquired: bool,
+    /// The row key that the entry refers to, if known, and whether the page took a new lock on it.
+    row: Option<(Bytes, bool)>,
+}
+
+impl Entry {
+    /// Returns the key locks that the page took for this entry.
+    fn new_locks(&self) -> impl Iterator<Item = Bytes> + use<> {
+        let row = self.row.as_ref().filter(|(_, acquired)| *acquired).map(|(key, _)| key.clone());
+        self.acquired.then(|| self.key.clone()).into_iter().chain(row)
+    }
+}
+
+impl LockingReader {
+    /// Returns the reader of a locking scan node, or one for each partition if their rows must be merged in key
+    /// order. Returns `None` for any other node.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the scan's keys or limit cannot be evaluated.
+    pub(crate) fn for_plan(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<Option<Vec<LockingReader>>> {
+        let Some(access) = plan.access() else { return Ok(None) };
+        let Some(clause) = ctx.statement.txn.effective_lock(access.lock) else { return Ok(None) };
+        let ranges = |index, conditions, desc| search::for_conditions(access, index, conditions, desc, ctx);
+        let (searches, keep_order) = match &plan.node {
+            PhysicalNode::PointGet(get) => (search::for_keys(access, std::slice::from_ref(&get.key), ctx)?, false),
+            PhysicalNode::BatchPointGet(get) => (search::for_keys(access, &get.keys, ctx)?, false),
+            PhysicalNode::TableReader(scan) => (ranges(None, &scan.conditions, scan.desc)?, scan.keep_order),
+            PhysicalNode::IndexReader(scan) => {
+                (ranges(Some(&scan.index), &scan.conditions, scan.desc)?, scan.keep_order)
+            }
+            PhysicalNode::IndexLookup(scan) => {
+                let mut searches = ranges(Some(&scan.index), &scan.conditions, scan.desc)?;
+                for read in &scan.merged_reads {
+                    searches.extend(ranges(read.index.as_ref(), &read.conditions, scan.desc)?);
+                }
+                (searches, scan.keep_order)
+            }
+            _ => return Ok(None),
+        };
+        if !keep_order || access.partitions.is_none() {
+            return Ok(Some(vec![LockingReader::new(plan, access, clause, searches, ctx)?]));
+        }
+        let mut partitions: Vec<VecDeque<Search>> = Vec::new();
+        for search in searches {
+            match partitions.last_mut() {
+                Some(last) if table_of_key(last[0].start()) == table_of_key(search.start()) => {
+                    last.push_back(search);
+                }
+                _ => partitions.push(VecDeque::from([search])),
+            }
+        }
+        let is_merged = partitions.len() > 1;
+        let reader = |searches| {
+            let mut reader = LockingReader::new(plan, access, clause, searches, ctx)?;
+            if is_merged {
+                // The merge needs the keys, which the coprocessor does not return.
+                reader.push_down_at = usize::MAX;
+            }
+            Ok(reader)
+        };
+        partitions.into_iter().map(reader).collect::<Result<_>>().map(Some)
+    }
+
+    fn new(
+        plan: &PhysicalPlan,
+        access: &TableAccess,
+        clause: LockClause,
+        searches: VecDeque<Search>,
+        ctx: &ExecContext,
+    ) -> Result<LockingReader> {
+        let (mut schema, mut project, mut covering) = (plan.schema.arrow(), None, None);
+        let mut repeats_rows = false;
+        let mut retention =
+            if ctx.statement.txn.locks_gaps() { Retention::RecordsAndGaps } else { Retention::Matches };
+        let (filter, desc, limit): (&[Expr], bool, Option<&LimitClause>) = match &plan.node {
+            PhysicalNode::PointGet(get) => {
+                project = get.project.clone().map(|exprs| (exprs, Arc::clone(&schema)));
+                schema = get.columns.arrow();
+                // MySQL reads such a row of a query while it optimizes, and never releases it.
+                if retention == Retention::Matches && !ctx.properties.writes {
+                    retention = Retention::Records;
+                }
+                (&get.filter, false, None)
+            }
+            PhysicalNode::BatchPointGet(get) => (&get.filter, false, None),
+            PhysicalNode::TableReader(scan) => (&scan.filter, scan.desc, scan.limit.as_ref()),
+            PhysicalNode::IndexReader(scan) => {
+                covering = Some(Arc::clone(&scan.index));
+                (&scan.filter, scan.desc, scan.limit.as_ref())
+            }
+            PhysicalNode::IndexLookup(scan) => {
+                repeats_rows = scan.index.is_multi_valued() || !scan.merged_reads.is_empty();
+                (&scan.filter, scan.desc, scan.limit.as_ref())
+            }
+            _ => return Err(Error::internal("a locking read has no scan node")),
+        };
+        let decoder = match &covering {
+            Some(index) => BatchDecoder::for_index_entries(access, index, schema, &ctx.eval),
+            None => BatchDecoder::for_rows(access, schema, &ctx.eval, searches.len().min(64))?,
+        };
+        let bounds = limit.map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
+        Ok(LockingReader {
+            ctx: ctx.clone(),
+            access: access.clone(),
+            clause,
+            filter: filter.to_vec(),
+            project,
+            decoder,
+            covering,
+            desc,
+            retention,
+            searches,
+            remaining: bounds.map_or(usize::MAX, limit::Bounds::fetch),
+            seen: repeats_rows.then(|| (HashSet::new(), ctx.statement.memory.reserve())),
+            counts: Counts::default(),
+            page: Page::default(),
+            push_down_at: PAGE_ROWS_MAX,
+            pushed_down: None,
+            node: ctx.profile.as_ref().map_or(0, |profile| profile.key(plan)),
+        })
+    }
+
+    /// Makes the reader return at most `rows` rows.
+    pub(crate) fn limit_to(&mut self, rows: usize) {
+        self.remaining = self.remaining.min(rows);
+    }
+
+    /// Returns the number of rows that the reader may still return, or `usize::MAX`.
+    pub(super) fn remaining(&self) -> usize {
+        self.remaining
+    }
+
+    /// Returns whether the keys are read in descending order.
+    pub(super) fn is_descending(&self) -> bool {
+        self.desc
+    }
+
+    /// Returns the scanned keys of the rows that the last [`LockingReader::read`] returned.
+    pub(super) fn matching_keys(&self) -> Vec<Bytes> {
+        self.page.matches.iter().map(|position| self.page.entries[*position].key.clone()).collect()
+    }
+
+    /// Returns whether the last page may hold locks beyond its first row that can be given back.
+    pub(crate) fn is_ahead(&self) -> bool {
+        self.page.is_scanned || self.page.entries.len() > 1
+    }
+
+    /// Locks and returns the next rows that pass the filter: at least one and at most `rows_max`. Returns `None`
+    /// at the end.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a lock cannot be acquired, the filter fails or the statement is cancelled.
+    pub(crate) async fn read(&mut self, rows_max: usize) -> Result<Option<RecordBatch>> {
+        while self.remaining > 0 {
+            self.ctx.statement.check_cancelled()?;
+            if let Some(rows) = &mut self.pushed_down {
+                match rows.get_mut().try_next().await? {
+                    Some(batch) if batch.num_rows() == 0 => continue,
+                    batch => return Ok(batch),
+                }
+            }
+            if self.searches.is_empty() {
+                break;
+            }
+            let txn = self.transaction().await?;
+            let demanded = self.ctx.demand.as_ref().map(|demand| demand.batch_rows(self.counts.returned));
+            let needed = self.remaining.min(rows_max).min(demanded.unwrap_or(usize::MAX));
+            self.lock_entries(&txn, needed).await?;
+            if self.page.entries.is_empty() {
+                continue;
+            }
+            self.lock_rows(&txn).await?;
+            self.ctx.statement.charge_writes()?;
+            let mut batch = self.decode_and_filter()?;
+            self.cut_page(&txn, needed).await?;
+            if self.page.matches.is_empty() {
+                self.keep().await?;
+                continue;
+            }
+            if batch.num_rows() > self.page.matches.len() {
+                batch = batch.slice(0, self.page.matches.len());
+            }
+            return match &self.project {
+                Some((exprs, schema)) => filter::project(&batch, exprs, schema, &self.ctx.eval).map(Some),
+                None => Ok(Some(batch)),
+            };
+        }
+        Ok(None)
+    }
+
+    /// Keeps the locks of all rows that the last [`LockingReader::read`] returned.
+    ///
+    /// # Errors
+    ///
+    /// Fails if locks cannot be released or the memory quota is exceeded.
+    pub(crate) async fn keep(&mut self) -> Result<()> {
+        if self.page.entries.is_empty() {
+            return Ok(());
+        }
+        let page = std::mem::take(&mut self.page);
+        let rows = page.matches.len();
+        if self.remaining != usize::MAX {
+            self.remaining -= rows;
+        }
+        let skipped = page.entries.iter().filter(|entry| entry.skipped).count();
+        self.counts.returned += rows;
+        self.counts.skipped += skipped;
+        self.counts.rejected += page.entries.len().saturating_sub(rows + skipped);
+        if let Some((seen, memory)) = &mut self.seen {
+            for (key, _) in page.entries.iter().filter_map(|entry| entry.row.as_ref()) {
+                memory.grow(key.len() + SEEN_BYTES)?;
+                seen.insert(key.clone());
+            }
+        }
+        if self.retention == Retention::Matches {
+            Box::pin(self.release_rejected(&page)).await?;
+        }
+        let Some(last) = page.entries.last() else { return Ok(()) };
+        if page.awaits_last {
+            self.searches.push_front(Search { index: page.index.clone(), target: Target::Key(last.key.clone()) });
+        } else if page.is_scanned && self.counts.returned + self.counts.rejected >= self.push_down_at {
+            self.push_down_at = self.push_down_at.saturating_mul(2);
+            self.pushed_down =
+                Box::pin(self.push_down(page.index.as_deref(), &last.key)).await?.map(Mutex::new);
+        }
+        Ok(())
+    }
+
+    /// Gives back everything that the last [`LockingReader::read`] locked after its first row, and keeps that
+    /// row. The next read continues after it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if locks cannot be released.
+    pub(crate) async fn keep_first(&mut self) -> Result<()> {
+        let Some(first) = self.page.matches.first().copied() else { return Ok(()) };
+        let txn = self.transaction().await?;
+        self.give_back(&txn, first + 1).await?;
+        self.keep().await
+    }
+
+    async fn transaction(&self) -> Result<Transaction> {
+        Ok(self.ctx.statement.txn.transaction_for_lock(self.access.table.id, self.clause).await?.clone())
+    }
+
+    fn wait(&self) -> LockWait {
+        match self.clause.wait {
+            LockWaitPolicy::NoWait => LockWait::NoWait,
+            LockWaitPolicy::SkipLocked => LockWait::SkipLocked,
+            LockWaitPolicy::Default => LockWait::TimeoutMs(self.ctx.statement.settings.lock_wait_timeout_ms),
+        }
+    }
+
+    fn key_options(&self, absent: AbsentKey, return_values: bool) -> LockOptions {
+        let shared = !self.clause.exclusive;
+        LockOptions { wait: self.wait(), shared, absent, return_values, before_statement: true }
+    }
+
+    /// Returns whether a scan of this index skips locked rows whose committed version fails the filter.
+    fn is_semi_consistent(&self, index: Option<&IndexInfo>) -> bool {
+        self.ctx.semi_consistent && index.is_none() && self.clause == LockClause::EXCLUSIVE
+    }
+
+    /// Locks the next keys of the searches and makes them the current page, which may be empty.
+    async fn lock_entries(&mut self, txn: &Transaction, needed: usize) -> Result<()> {
+        let Some(first) = self.searches.front() else { return Ok(()) };
+        let (index, is_scanned) = (first.index.clone(), matches!(first.target, Target::Range(..)));
+        let read_ahead = self.counts.rejected + self.counts.skipped / SKIPPED_ROWS_PER_READ_AHEAD;
+        let entries = match is_scanned {
+            true => {
+                let rows = needed.saturating_add(read_ahead).min(PAGE_ROWS_MAX);
+                Box::pin(self.scan_page(txn, index.as_deref(), rows)).await?
+            }
+            // The gap lock on an absent key cannot be given back, so single keys are never locked ahead.
+            false => self.lock_single_keys(txn, index.as_deref(), needed.min(PAGE_ROWS_MAX)).await?,
+        };
+        self.page = Page { index, is_scanned, entries, ..Page::default() };
+        Ok(())
+    }
+
+    async fn lock_single_keys(
+        &mut self,
+        txn: &Transaction,
+        index: Option<&IndexInfo>,
+        rows: usize,
+    ) -> Result<Vec<Entry>> {
+        let id = index.map(|index| index.id);
+        let mut keys = Vec::new();
+        for search in self.searches.iter().take(rows) {
+            match &search.target {
+                Target::Key(key) if search.index.as_ref().map(|index| index.id) == id => keys.push(key.clone()),
+                _ => break,
+            }
+        }
+        let absent = if self.retention == Retention::RecordsAndGaps { AbsentKey::Gap } else { AbsentKey::Ignore };
+        let options = self.key_options(absent, true);
+        let mut locked = lock_without_waiting(txn, &keys, options).await?;
+        if locked.is_empty() {
+            locked = txn.lock_keys(keys[..1].to_vec(), options).await?;
+        }
+        self.searches.drain(..locked.len());
+        let entry = |(key, locked): (Bytes, LockedValue)| Entry {
+            pair: locked.value.filter(|_| !locked.skipped).map(|value| KvPair { key: key.clone(), value }),
+            key,
+            skipped: locked.skipped,
+            acquired: locked.acquired,
+            row: None,
+        };
+        Ok(keys.into_iter().zip(locked).map(entry).collect())
+    }
+
+    async fn scan_page(&mut self, txn: &Transaction, index: Option<&IndexInfo>, rows: usize) -> Result<Vec<Entry>> {
+        self.ctx.statement.txn.check_may_lock_ranges()?;
+        let semi_consistent = self.is_semi_consistent(index);
+        let options = LockScanOptions {
+            wait: if semi_consistent { LockWait::SkipLocked } else { self.wait() },
+            shared: !self.clause.exclusive,
+            reverse: self.desc,
+            key_only: index.is_none() && !semi_consistent && self.decoder.keys_only(),
+            before_statement: true,
+        };
+        let locks_gaps = self.retention == Retention::RecordsAndGaps;
+        let Some(Search { target: Target::Range(range, scanner), .. }) = self.searches.front_mut() else {
+            return Ok(Vec::new());
+        };
+        let scanner = scanner.get_or_insert_with(|| {
+            let scanner = txn.lock_scan(range.clone(), options);
+            Box::new(if locks_gaps { scanner } else { scanner.without_gaps() })
+        });
+        let Some(pairs) = scanner.next_page(rows).await? else {
+            self.searches.pop_front();
+            return Ok(Vec::new());
+        };
+        let mut entries = Vec::with_capacity(pairs.len());
+        for pair in pairs {
+            // A skipped row without a value has not been committed yet.
+            let has_row = !pair.skipped || (semi_consistent && !pair.value.is_empty());
+            let row = has_row.then(|| KvPair { key: pair.key.clone(), value: pair.value });
+            entries.push(Entry { key: pair.key, pair: row, skipped: pair.skipped, acquired: false, row: None });
+        }
+        Ok(entries)
+    }
+
+    /// Locks and reads the rows of the page's index entries. The page ends before a row that would have to wait.
+    /// If that is the first one, the reader waits for it, but not while it holds the entries after it.
+    async fn lock_rows(&mut self, txn: &Transaction) -> Result<()> {
+        let needs_rows = self.page.index.is_some() && (self.covering.is_none() || self.clause.exclusive);
+        if !needs_rows && self.seen.is_none() {
+            return Ok(());
+        }
+        let (positions, keys) = self.find_row_keys()?;
+        if !needs_rows || keys.is_empty() {
+            return Ok(());
+        }
+        let options = self.key_options(AbsentKey::Ignore, self.covering.is_none());
+        let mut locked = match self.is_ahead() && options.wait != LockWait::SkipLocked {
+            true => txn.try_lock_keys(keys.clone(), options).await?,
+            false => txn.lock_keys(keys.clone(), options).await?,
+        };
+        if locked.len() < keys.len() {
+            self.give_back(txn, positions[locked.len().saturating_sub(1)] + 1).await?;
+        }
+        if locked.is_empty() && self.page.is_scanned && self.retention == Retention::Matches {
+            // Wait with a lock on the entry alone, without the gap before it.
+            let entry = &mut self.page.entries[positions[0]];
+            (entry.pair, entry.row, self.page.awaits_last) = (None, None, true);
+            return Ok(());
+        }
+        if locked.is_empty() {
+            locked = txn.lock_keys(keys[..1].to_vec(), options).await?;
+        }
+        let mut entry_locks = Vec::new();
+        for ((position, key), locked) in positions.into_iter().zip(keys).zip(locked) {
+            let entry = &mut self.page.entries[position];
+            entry.row = Some((key.clone(), locked.acquired));
+            entry.skipped = locked.skipped;
+            if locked.skipped || !locked.exists {
+                entry.pair = None;
+            } else if self.covering.is_none() {
+                entry.pair = locked.value.map(|value| KvPair { key, value });
+            }
+            if self.ctx.statement.txn.is_first_attempt() && std::mem::take(&mut entry.acquired) {
+                entry_locks.push(entry.key.clone());
+            }
+        }
+        if !entry_locks.is_empty() {
+            // The commit checks the rows, which covers their entries.
+            txn.unlock_keys(entry_locks).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the positions and row keys of the entries that refer to a row not examined before, and removes the
+    /// rows of the others.
+    fn find_row_keys(&mut self) -> Result<(Vec<usize>, Vec<Bytes>)> {
+        let (mut positions, mut keys, mut in_page) = (Vec::new(), Vec::new(), HashSet::new());
+        for (position, entry) in self.page.entries.iter_mut().enumerate() {
+            let Some(pair) = &entry.pair else { continue };
+            let key = match &self.page.index {
+                Some(index) => {
+                    let handle = handle_of_entry(&self.access.table, index, &pair.key, &pair.value)?;
+                    row_key(table_of_key(&pair.key), &handle)
+                }
+                None => pair.key.clone(),
+            };
+            if let Some((seen, _)) = &self.seen
+                && (seen.contains(&key) || !in_page.insert(key.clone()))
+            {
+                entry.pair = None;
+                continue;
+            }
+            // A row that a semi-consistent read skipped may be examined again.
+            entry.row = (!entry.skipped).then(|| (key.clone(), false));
+            positions.push(position);
+            keys.push(key);
+        }
+        Ok((positions, keys))
+    }
+
+    /// Returns the page's rows that pass the filter, and records their positions.
+    fn decode_and_filter(&mut self) -> Result<RecordBatch> {
+        let (mut positions, mut pairs) = (Vec::new(), Vec::new());
+        for (position, entry) in self.page.entries.iter_mut().enumerate() {
+            if let Some(pair) = entry.pair.take() {
+                positions.push(position);
+                pairs.push(pair);
+            }
+        }
+        let mut batch = self.decoder.decode(&pairs)?;
+        if pairs.len() == 1 {
+            batch = filter::filter(batch, &self.filter, &self.ctx.eval)?;
+            positions.truncate(batch.num_rows());
+        } else if !self.filter.is_empty() && !pairs.is_empty() {
+            let schema = batch.schema();
+            let mut fields = schema.fields().to_vec();
+            fields.push(Arc::new(Field::new("", DataType::UInt32, false)));
+            let mut columns: Vec<ArrayRef> = batch.columns().to_vec();
+            columns.push(Arc::new(UInt32Array::from_iter_values(positions.iter().map(|p| *p as u32))));
+            let numbered = filter::batch(&Arc::new(Schema::new(fields)), columns, pairs.len())?;
+            let passed = filter::filter(numbered, &self.filter, &self.ctx.eval)?;
+            let (columns, numbers) = passed.columns().split_at(schema.fields().len());
+            positions = numbers[0].as_primitive::<UInt32Type>().values().iter().map(|p| *p as usize).collect();
+            batch = filter::batch(&schema, columns.to_vec(), positions.len())?;
+        }
+        self.page.matches = positions;
+        Ok(batch)
+    }
+
+    /// Ends the page with the last row that is needed, or with a row that must be waited for first.
+    async fn cut_page(&mut self, txn: &Transaction, needed: usize) -> Result<()> {
+        let Page { entries, matches, .. } = &self.page;
+        let unlocked = matches.iter().take(needed).copied().find(|position| entries[*position].skipped);
+        let last_needed = matches.get(needed - 1).copied();
+        if let Some(position) = unlocked {
+            self.give_back(txn, position + 1).await?;
+            self.page.matches.pop();
+            self.page.awaits_last = true;
+        } else if let Some(position) = last_needed {
+            self.give_back(txn, position + 1).await?;
+        }
+        Ok(())
+    }
+
+    /// Shortens the page to `len` entries, at least one, and releases everything that it locked after them.
+    async fn give_back(&mut self, txn: &Transaction, len: usize) -> Result<()> {
+        let excess = self.page.entries.split_off(len);
+        self.page.matches.retain(|position| *position < len);
+        self.page.awaits_last = false;
+        let locks: Vec<Bytes> = excess.iter().flat_map(Entry::new_locks).collect();
+        if !locks.is_empty() {
+            Box::pin(txn.unlock_keys(locks)).await?;
+        }
+        if self.page.is_scanned {
+            let last = self.page.entries[len - 1].key.clone();
+            return Ok(Box::pin(self.scanner()?.rewind_to(&last)).await?);
+        }
+        for entry in excess.into_iter().rev() {
+            self.searches.push_front(Search { index: self.page.index.clone(), target: Target::Key(entry.key) });
+        }
+        Ok(())
+    }
+
+    /// Releases the page's locks except those of the rows that were returned.
+    async fn release_rejected(&mut self, page: &Page) -> Result<()> {
+        let (mut kept, mut locks) = (Vec::with_capacity(page.matches.len()), Vec::new());
+        for (position, entry) in page.entries.iter().enumerate() {
+            match page.matches.binary_search(&position) {
+                Ok(_) => kept.push(entry.key.clone()),
+                Err(_) => locks.extend(entry.new_locks()),
+            }
+        }
+        if !locks.is_empty() {
+            self.transaction().await?.unlock_keys(locks).await?;
+        }
+        if page.is_scanned {
+            self.scanner()?.release_page(kept).await?;
+        }
+        Ok(())
+    }
+
+    fn scanner(&mut self) -> Result<&mut LockScanner> {
+        match self.searches.front_mut() {
+            Some(Search { target: Target::Range(_, Some(scanner)), .. }) => Ok(scanner),
+            _ => Err(Error::internal("a scanned page has no scanner")),
+        }
+    }
+
+    /// Locks everything after `last` at once and reads it with the coprocessor. Returns `None` if that would
+    /// lock more than the pages would, or would have to wait.
+    async fn push_down(&mut self, index: Option<&IndexInfo>, last: &Bytes) -> Result<Option<RowStream>> {
+        let ctx = self.ctx.clone();
+        let scan = match (index, &self.covering) {
+            (None, _) => rows_spec(&self.access, &ctx.eval)?,
+            (Some(_), Some(covering)) if !self.clause.exclusive => entries_spec(&self.access, covering),
+            _ => return Ok(None),
+        };
+        let reads_all = self.remaining == usize::MAX && ctx.demand.is_none() && self.seen.is_none();
+        if !reads_all
+            || self.desc
+            || !ctx.statement.uses_coprocessor()
+            || !self.filter.iter().all(can_push_down)
+            || !gather::stores_support(&self.filter, &ctx)
+        {
+            return Ok(None);
+        }
+        let mut ranges: Vec<KeyRange> = self.searches.iter().map(Search::range).collect();
+        if let Some(current) = ranges.first_mut() {
+            current.start = KeyRange::point(last).end;
+        }
+        ranges.retain(|range| !range.is_empty());
+        // Partition order may differ from key order.
+        ranges.sort_by(|a, b| a.start.cmp(&b.start));
+        let locked = ctx.statement.txn.lock_ranges(self.access.table.id, &ranges, self.clause).await?;
+        let Some(view) = locked else { return Ok(None) };
+        self.searches.clear();
+        let steps = (!self.filter.is_empty()).then(|| StoreStep::Filter(self.filter.clone()));
+        let plan = StorePlan { scan, desc: false, steps: steps.into_iter().collect() };
+        let request = gather::build_request(&plan, true, &ctx);
+        Ok(Some(gather::send_request(&view, ranges, request, self.decoder.schema(), self.node, &ctx)))
+    }
+}
+
+/// Locks the leading keys that are available at once. Returns nothing if the caller should wait for the first.
+async fn lock_without_waiting(txn: &Transaction, keys: &[Bytes], options: LockOptions) -> Result<Vec<LockedValue>> {
+    Ok(match options.wait {
+        LockWait::SkipLocked => txn.lock_keys(keys.to_vec(), options).await?,
+        _ if keys.len() == 1 => Vec::new(),
+        _ => txn.try_lock_keys(keys.to_vec(), options).await?,
+    })
+}

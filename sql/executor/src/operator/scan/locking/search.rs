@@ -1,0 +1,114 @@
+//! Turns the access path of a locking read into searches: the keys and ranges to lock, in order.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rutile_client::{KeyRange, LockScanner};
+use rutile_expr::index_key;
+
+use crate::operator::ExecContext;
+use crate::operator::scan::{key_ranges, partitions, point_get};
+use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
+use rutile_catalog::table::index::{handle_of_values, key_part, unique_key};
+use rutile_catalog::table::row::{PREFIX_LEN, row_key};
+use rutile_error::Result;
+use rutile_planner::plan::physical::{PointKey, TableAccess};
+use rutile_planner::plan::range::AccessConditions;
+
+/// Length of the index id that follows the table prefix, and of an integer handle.
+const ID_LEN: usize = 8;
+
+/// One search in an index or in the table.
+pub(super) struct Search {
+    /// The index, or `None` for the table's rows.
+    pub index: Option<Arc<IndexInfo>>,
+    pub target: Target,
+}
+
+/// The keys of a [`Search`].
+pub(super) enum Target {
+    /// A complete primary or unique key. It locks only the record, or the gap if there is none.
+    Key(Bytes),
+    /// A range, with its scanner once it has been started.
+    Range(KeyRange, Option<Box<LockScanner>>),
+}
+
+impl Search {
+    /// Returns the first key of the search.
+    pub fn start(&self) -> &Bytes {
+        match &self.target {
+            Target::Key(key) => key,
+            Target::Range(range, _) => &range.start,
+        }
+    }
+
+    /// Returns the keys that the search covers.
+    pub fn range(&self) -> KeyRange {
+        match &self.target {
+            Target::Key(key) => KeyRange::point(key),
+            Target::Range(range, _) => range.clone(),
+        }
+    }
+}
+
+/// Returns the searches for point gets, in key order as in MySQL.
+pub(super) fn for_keys(access: &TableAccess, keys: &[PointKey], ctx: &ExecContext) -> Result<VecDeque<Search>> {
+    let mut searches = Vec::with_capacity(keys.len());
+    for key in keys {
+        let Some(values) = point_get::key_values(&access.table, key, ctx)? else { continue };
+        let columns = point_get::key_columns(&access.table, key);
+        let Some(table) = partitions::physical_table(access, columns, &values)? else { continue };
+        let encoded = match &key.index {
+            None => handle_of_values(table, &values)?.map(|handle| row_key(table.id, &handle)),
+            Some(index) => unique_key(table, index, &values)?,
+        };
+        searches.extend(encoded.map(|encoded| Search { index: key.index.clone(), target: Target::Key(encoded) }));
+    }
+    searches.sort_unstable_by(|a, b| a.start().cmp(b.start()));
+    searches.dedup_by(|a, b| a.start() == b.start());
+    Ok(searches.into())
+}
+
+/// Returns the searches for conditions on an index or, if that is `None`, on the handle.
+pub(super) fn for_conditions(
+    access: &TableAccess,
+    index: Option<&Arc<IndexInfo>>,
+    conditions: &AccessConditions,
+    desc: bool,
+    ctx: &ExecContext,
+) -> Result<VecDeque<Search>> {
+    let mut ranges = match index {
+        Some(index) => key_ranges::for_index(access, index, conditions, &ctx.eval)?,
+        None => key_ranges::for_table(access, conditions, &ctx.eval)?,
+    };
+    if desc {
+        ranges.make_contiguous().reverse();
+    }
+    let search = |range: KeyRange| {
+        let is_unique = is_unique_key(&access.table, index.map(Arc::as_ref), &range.start)
+            && range.end <= KeyRange::prefix(&range.start).end;
+        let target = if is_unique { Target::Key(range.start) } else { Target::Range(range, None) };
+        Search { index: index.cloned(), target }
+    };
+    Ok(ranges.into_iter().filter(|range| !range.is_empty()).map(search).collect())
+}
+
+/// Returns whether `key` holds a non-NULL value for every column of a primary or unique key.
+fn is_unique_key(table: &TableInfo, index: Option<&IndexInfo>, key: &[u8]) -> bool {
+    let (index, prefix_len) = match (index, &table.handle, table.primary()) {
+        (Some(index), ..) => (index, PREFIX_LEN + ID_LEN),
+        (None, HandleKind::Common, Some(primary)) => (&**primary, PREFIX_LEN),
+        (None, ..) => return key.len() == PREFIX_LEN + ID_LEN,
+    };
+    let Some(mut rest) = key.get(prefix_len..).filter(|_| index.unique) else { return false };
+    for column in &index.columns {
+        let part = key_part(table.columns[column.offset].key_type(), column);
+        // NULL is encoded as its flag byte alone.
+        match index_key::encoded_len(rest, &part) {
+            Ok(len) if len > 1 && len <= rest.len() => rest = &rest[len..],
+            _ => return false,
+        }
+    }
+    rest.is_empty()
+}

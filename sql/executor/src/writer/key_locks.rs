@@ -1,0 +1,168 @@
+//! The key locks of a writer, with the values that they protect.
+//!
+//! InnoDB locks keys one at a time, and never holds a later key while it waits for an earlier one. To get the same
+//! result with few requests, a writer first locks the keys of many rows speculatively, without waiting. It then
+//! asks for them one by one, and gives back those that it has not reached before it waits for any other.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use rutile_client::{AbsentKey, LockOptions, LockWait, LockedValue, Transaction, TxnMode};
+
+use rutile_error::Result;
+
+/// The purpose of a key lock. Each mode includes the ones before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum KeyMode {
+    /// A foreign key's parent: a shared lock, which does not read the value.
+    Parent,
+    /// A key to insert: a write intent, or a shared lock on a duplicate.
+    Insert,
+    /// A key to write whether or not it exists.
+    Overwrite,
+}
+
+struct LockedKey {
+    mode: KeyMode,
+    /// The committed value, which is empty in mode `Parent`. `None` if the key does not exist.
+    value: Option<Bytes>,
+    /// Whether the lock was newly taken, rather than already held by the transaction.
+    acquired: bool,
+    /// Whether the writer has yet to ask for the key.
+    speculative: bool,
+}
+
+/// The keys that a writer has locked for its current rows.
+pub(crate) struct KeyLocks<'a> {
+    txn: &'a Transaction,
+    keys: HashMap<Bytes, LockedKey>,
+    pub wait: LockWait,
+    /// The lock on a parent that does not exist.
+    absent_parent: AbsentKey,
+    /// Whether the keys of the next rows have been locked speculatively.
+    prefetched: bool,
+    /// Whether that stopped at a key that another transaction has locked.
+    blocked: bool,
+}
+
+impl<'a> KeyLocks<'a> {
+    pub fn new(txn: &'a Transaction, wait: LockWait, locks_gaps: bool) -> KeyLocks<'a> {
+        let absent_parent = if locks_gaps { AbsentKey::Gap } else { AbsentKey::Ignore };
+        KeyLocks { txn, keys: HashMap::new(), wait, absent_parent, prefetched: false, blocked: false }
+    }
+
+    fn options(&self, mode: KeyMode) -> LockOptions {
+        LockOptions {
+            wait: self.wait,
+            shared: mode != KeyMode::Overwrite,
+            absent: if mode == KeyMode::Parent { self.absent_parent } else { AbsentKey::WriteIntent },
+            return_values: mode != KeyMode::Parent,
+            before_statement: false,
+        }
+    }
+
+    fn record(&mut self, key: Bytes, mode: KeyMode, locked: LockedValue, speculative: bool) {
+        let value = locked.exists.then(|| locked.value.unwrap_or_default());
+        let mut new = LockedKey { mode, value, acquired: locked.acquired, speculative };
+        if let Some(old) = self.keys.get(&key) {
+            new.speculative &= old.speculative;
+            // An existing key that was needed in a weaker mode stays locked.
+            new.acquired = match old.speculative || old.value.is_none() {
+                true => new.acquired || old.acquired,
+                false => false,
+            };
+        }
+        self.keys.insert(key, new);
+    }
+
+    /// Returns whether the keys of the next rows should be passed to [`KeyLocks::prefetch`].
+    pub fn needs_prefetch(&self) -> bool {
+        !self.prefetched
+    }
+
+    /// Locks keys speculatively, in order, up to the first that another transaction has locked.
+    pub async fn prefetch(&mut self, mut keys: Vec<Bytes>, mode: KeyMode) -> Result<()> {
+        self.prefetched = true;
+        keys.retain(|key| {
+            self.keys.get(key).is_none_or(|locked| locked.mode < mode) && self.txn.buffered_write(key).is_none()
+        });
+        if keys.len() < 2 {
+            return Ok(());
+        }
+        let locked = self.txn.try_lock_keys(keys.clone(), self.options(mode)).await?;
+        self.blocked |= locked.len() < keys.len();
+        self.keys.reserve(locked.len());
+        for (key, locked) in keys.into_iter().zip(locked) {
+            self.record(key, mode, locked, true);
+        }
+        Ok(())
+    }
+
+    /// Locks a key and returns its current value, which is the transaction's own write if there is one.
+    pub async fn lock(&mut self, key: &Bytes, mode: KeyMode) -> Result<Option<Bytes>> {
+        let locked = self.keys.get_mut(key).filter(|locked| locked.mode >= mode);
+        let committed = locked.map(|locked| {
+            locked.speculative = false;
+            locked.value.clone()
+        });
+        match self.txn.buffered_write(key).or(committed) {
+            Some(value) => Ok(value),
+            None => Box::pin(self.request(key, mode)).await,
+        }
+    }
+
+    async fn request(&mut self, key: &Bytes, mode: KeyMode) -> Result<Option<Bytes>> {
+        let (options, mut locked) = (self.options(mode), None);
+        if !self.blocked && !self.keys.is_empty() {
+            locked = self.txn.try_lock_keys(vec![key.clone()], options).await?.pop();
+        }
+        if locked.is_none() {
+            self.prepare_to_wait().await?;
+            locked = self.txn.lock_keys(vec![key.clone()], options).await?.pop();
+        }
+        self.record(key.clone(), mode, locked.unwrap_or_default(), false);
+        Ok(self.value(key))
+    }
+
+    /// Returns the current value of a key that has been locked or written.
+    pub fn value(&self, key: &Bytes) -> Option<Bytes> {
+        self.txn.buffered_write(key).unwrap_or_else(|| self.keys.get(key)?.value.clone())
+    }
+
+    /// Gives back the speculative locks, and locks everything that has been written so far.
+    pub async fn prepare_to_wait(&mut self) -> Result<()> {
+        self.release(|locked| locked.speculative).await?;
+        self.lock_writes().await
+    }
+
+    /// Locks the written keys that are not locked yet.
+    pub async fn lock_writes(&self) -> Result<()> {
+        if self.txn.mode() == TxnMode::Pessimistic {
+            self.txn.lock_writes(self.wait).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives back the locks that were not needed, including the write intents of rows that were not inserted,
+    /// and forgets all values.
+    pub async fn release_unused(&mut self) -> Result<()> {
+        self.release(|locked| locked.speculative || locked.value.is_none()).await?;
+        self.keys.clear();
+        Ok(())
+    }
+
+    async fn release(&mut self, is_unused: fn(&LockedKey) -> bool) -> Result<()> {
+        (self.prefetched, self.blocked) = (false, false);
+        let (txn, mut unused) = (self.txn, Vec::new());
+        self.keys.retain(|key, locked| {
+            if is_unused(locked) && locked.acquired && txn.buffered_write(key).is_none() {
+                unused.push(key.clone());
+            }
+            !is_unused(locked)
+        });
+        if !unused.is_empty() {
+            Box::pin(txn.unlock_keys(unused)).await?;
+        }
+        Ok(())
+    }
+}
