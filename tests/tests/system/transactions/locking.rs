@@ -182,15 +182,15 @@ async fn nowait_and_skip_locked_handle_locked_rows() -> Result<()> {
     }
     holder.query_drop("COMMIT").await?;
     conn.query_drop("SELECT * FROM t FOR UPDATE NOWAIT").await?;
-    // Missing keys can be locked, but there are no gap locks.
+    // Missing keys and ranges are locked as gaps.
     holder.query_drop("BEGIN; SELECT * FROM t WHERE id = 9 FOR UPDATE").await?;
     holder.query_drop("SELECT * FROM t WHERE u = 90 FOR UPDATE").await?;
     holder.query_drop("SELECT * FROM t WHERE id > 5 FOR UPDATE").await?;
-    for row in ["(9, 1, 1)", "(7, 90, 1)"] {
+    for row in ["(9, 1, 1)", "(0, 90, 1)", "(8, 80, 1)"] {
         let waiting = conn.query_drop(format!("INSERT INTO t VALUES {row}")).await;
         ensure!(error_code(&waiting) == Some(1205), "{row}: {waiting:?}");
     }
-    conn.query_drop("INSERT INTO t VALUES (8, 80, 1)").await?;
+    conn.query_drop("INSERT INTO t VALUES (0, 0, 1)").await?;
     holder.query_drop("COMMIT").await?;
     conn.query_drop("INSERT INTO t VALUES (9, 90, 1)").await?;
     Ok(())

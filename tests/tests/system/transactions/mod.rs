@@ -4,6 +4,7 @@ mod crash;
 mod foreign_keys;
 mod gc;
 mod locking;
+mod range_locks;
 mod serializable;
 mod snapshots;
 mod undetermined;

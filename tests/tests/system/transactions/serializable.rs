@@ -77,8 +77,8 @@ async fn no_phantoms_in_counted_range() -> Result<()> {
     db.stop()
 }
 
-/// Two transactions that each read what the other writes cannot both commit. A read-only transaction is not
-/// affected by later writes.
+/// Two transactions that each read what the other writes cannot both commit: each INSERT waits for the
+/// other's range lock, and one of them is the deadlock victim.
 #[tokio::test]
 async fn no_write_skew() -> Result<()> {
     let mut db = Playground::start()?;
@@ -86,21 +86,25 @@ async fn no_write_skew() -> Result<()> {
     conn.query_drop("CREATE DATABASE s").await?;
     conn.query_drop("CREATE TABLE s.a (id INT PRIMARY KEY); CREATE TABLE s.b (id INT PRIMARY KEY)").await?;
     let (mut one, mut two) = (connect_serializable(&db, "s").await?, connect_serializable(&db, "s").await?);
-    let mut reader = connect_serializable(&db, "s").await?;
-    for conn in [&mut one, &mut two, &mut reader] {
-        conn.query_drop("BEGIN").await?;
-    }
-    let rows: Option<u64> = reader.query_first("SELECT COUNT(*) FROM a").await?;
-    ensure!(rows == Some(0));
-    one.query_drop("SELECT * FROM a; INSERT INTO b VALUES (1)").await?;
-    two.query_drop("SELECT * FROM b; INSERT INTO a VALUES (1)").await?;
-    one.query_drop("COMMIT").await?;
-    let Err(error) = two.query_drop("COMMIT").await else { bail!("both committed") };
-    ensure!(is_deadlock(&error), "{error}");
-    reader.query_drop("COMMIT").await?;
+    one.query_drop("BEGIN; SELECT * FROM a").await?;
+    two.query_drop("BEGIN; SELECT * FROM b").await?;
+    let inserts =
+        tokio::join!(one.query_drop("INSERT INTO b VALUES (1)"), two.query_drop("INSERT INTO a VALUES (1)"));
+    let (expected, mut victim) = match inserts {
+        (Ok(()), Err(error)) if is_deadlock(&error) => {
+            one.query_drop("COMMIT").await?;
+            ([0, 1], two)
+        }
+        (Err(error), Ok(())) if is_deadlock(&error) => {
+            two.query_drop("COMMIT").await?;
+            ([1, 0], one)
+        }
+        other => bail!("{other:?}"),
+    };
+    victim.query_drop("COMMIT").await?;
     let rows: Vec<u64> = conn.query("SELECT COUNT(*) FROM s.a UNION ALL SELECT COUNT(*) FROM s.b").await?;
-    ensure!(rows == [0, 1], "{rows:?}");
+    ensure!(rows == expected, "{rows:?}");
     // The connection remains usable.
-    two.query_drop("BEGIN; SELECT * FROM b; INSERT INTO a VALUES (1); COMMIT").await?;
+    victim.query_drop("BEGIN; SELECT * FROM b; INSERT INTO a VALUES (2); COMMIT").await?;
     db.stop()
 }
