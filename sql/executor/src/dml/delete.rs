@@ -21,26 +21,23 @@ pub async fn execute(plan: &DeletePlan, ctx: &ExecContext) -> Result<()> {
     let mut candidates = Candidates::open(&plan.reader, &plan.targets, false, ctx)?;
     while let Some(chunk) = candidates.next().await? {
         ctx.statement.charge_writes()?;
-        let mut deleted = 0;
-        let result = delete_chunk(plan, ctx, &eval, &chunk, candidates.lock_wait(), &mut deleted).await;
-        if candidates.finish_chunk(result).await? {
-            ctx.statement.effects.add_affected(deleted);
-        }
+        let result = delete_chunk(plan, ctx, &eval, &chunk, candidates.source.lock_wait()).await;
+        candidates.source.finish_chunk(result).await?;
     }
     Ok(())
 }
 
-/// Deletes the rows of a chunk from all targets, and adds their number to `deleted`.
+/// Deletes the rows of a chunk from all targets.
 async fn delete_chunk(
     plan: &DeletePlan,
     ctx: &ExecContext,
     eval: &EvalContext,
     chunk: &[Candidate],
     wait: LockWait,
-    deleted: &mut u64,
 ) -> Result<()> {
     for (index, target) in plan.targets.iter().enumerate() {
-        let mut writer = TableWriter::new(&ctx.statement, eval, &target.table).await?.with_lock_wait(wait);
+        let mut writer = TableWriter::new(&ctx.statement, eval, &target.table).await?;
+        writer.set_lock_wait(wait);
         let may_have_cascaded = dml::may_have_cascaded(plan.targets.len(), &target.table, ctx);
         let one_by_one = plan.ignore || writer.is_self_referencing();
         for candidate in chunk {
@@ -65,7 +62,7 @@ async fn delete_chunk(
                     continue;
                 }
             }
-            *deleted += 1;
+            ctx.statement.effects.add_affected(1);
         }
         writer.finish().await?;
         writer.apply_referential_actions().await?;

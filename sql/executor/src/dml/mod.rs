@@ -5,6 +5,7 @@ pub mod delete;
 pub mod insert;
 mod load_data;
 pub(crate) mod load_lines;
+pub mod source;
 pub mod update;
 
 use rutile_expr::types::Datum;

@@ -31,10 +31,10 @@ pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
     let mut counts = Counts::default();
     while let Some(chunk) = candidates.next().await? {
         // Uniqueness checks can be deferred to commit only for a single row, as several rows may swap keys.
-        let is_single_row = counts.read == 0 && chunk.len() == 1 && candidates.is_exhausted();
-        let (options, mut after) = (WriteOptions { wait: candidates.lock_wait(), is_single_row }, counts);
+        let is_single_row = counts.read == 0 && chunk.len() == 1 && candidates.source.is_exhausted();
+        let (options, mut after) = (WriteOptions { wait: candidates.source.lock_wait(), is_single_row }, counts);
         let result = update_chunk(plan, ctx, &eval, chunk, options, &mut after).await;
-        if candidates.finish_chunk(result).await? {
+        if candidates.source.finish_chunk(result).await? {
             counts = after;
         }
     }
@@ -257,7 +257,8 @@ async fn apply(
     }
     let target = &plan.targets[target_index];
     let writer = TableWriter::new(&ctx.statement, eval, &target.table).await?;
-    let mut writer = writer.with_partitions(target.partitions.as_deref()).with_lock_wait(options.wait);
+    let mut writer = writer.with_partitions(target.partitions.as_deref());
+    writer.set_lock_wait(options.wait);
     let repeated = plan.targets[..target_index].iter().any(|other| other.table.id == target.table.id);
     if repeated || dml::may_have_cascaded(plan.targets.len(), &target.table, ctx) {
         for change in &mut changes {

@@ -269,8 +269,8 @@ impl TableWriter<'_> {
             if self.references.depth + 1 >= DEPTH_MAX {
                 return Err(Error::ForeignKeyTooDeep);
             }
-            let writer = TableWriter::new(self.ctx, self.eval, &child.referrer.table).await?;
-            let mut writer = writer.with_lock_wait(self.locks.wait);
+            let mut writer = TableWriter::new(self.ctx, self.eval, &child.referrer.table).await?;
+            writer.set_lock_wait(self.locks.wait);
             writer.references.depth = self.references.depth + 1;
             let children = writer.children(child, &range, page).await?;
             match (child.action(change), &change.new) {

@@ -102,10 +102,8 @@ impl<'a> TableWriter<'a> {
     }
 
     /// Sets whether the writer waits for locks.
-    #[must_use]
-    pub fn with_lock_wait(mut self, wait: LockWait) -> Self {
+    pub fn set_lock_wait(&mut self, wait: LockWait) {
         self.locks.wait = wait;
-        self
     }
 
     /// Returns the physical table of a row: its partition, or the table itself.

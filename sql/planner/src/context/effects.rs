@@ -23,6 +23,13 @@ pub struct Effects {
     reserved_ids: Mutex<Option<(TableId, RangeInclusive<u64>)>>,
 }
 
+/// The affected rows and table changes of a statement at some point of its execution.
+#[derive(Debug)]
+pub struct RowCounts {
+    affected: u64,
+    changes: Vec<TableDelta>,
+}
+
 impl Effects {
     /// Adds to the number of affected rows, following MySQL's counting rules.
     pub fn add_affected(&self, rows: u64) {
@@ -101,14 +108,15 @@ impl Effects {
         self.changes.lock().retain(|change| change.table != table);
     }
 
-    /// Returns the recorded changes, for [`Effects::restore_changes`].
-    pub fn changes(&self) -> Vec<TableDelta> {
-        self.changes.lock().clone()
+    /// Returns the row counts so far, for [`Effects::restore_row_counts`].
+    pub fn row_counts(&self) -> RowCounts {
+        RowCounts { affected: self.affected_rows(), changes: self.changes.lock().clone() }
     }
 
-    /// Replaces the recorded changes after some writes were undone.
-    pub fn restore_changes(&self, changes: Vec<TableDelta>) {
-        *self.changes.lock() = changes;
+    /// Returns to earlier row counts after the writes since then were undone.
+    pub fn restore_row_counts(&self, counts: RowCounts) {
+        self.affected_rows.store(counts.affected, Ordering::Relaxed);
+        *self.changes.lock() = counts.changes;
     }
 
     /// Records the first AUTO_INCREMENT values that the statement has for a table.

@@ -22,7 +22,7 @@ use rutile_expr::types::{Collation, Datum, FieldType, Locale, TimeZone};
 use rutile_expr::{EvalContext, Expr, MemoryTracker, Reservation, SqlMode};
 use tokio_util::sync::CancellationToken;
 
-pub use self::effects::Effects;
+pub use self::effects::{Effects, RowCounts};
 pub use self::local_file::{LocalFileReader, LocalFileRequest, LocalFiles};
 pub use self::txn::{IsolationLevel, StatementTxn};
 use crate::plan::{Plan, SchemaRef};

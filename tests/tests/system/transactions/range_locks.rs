@@ -37,6 +37,8 @@ const CASES: &[Case] = &[
     (RR, "DELETE FROM t WHERE v = 0 ORDER BY id LIMIT 2", &[10, 20, 30], "35, 35, 9, 0", false),
     (RR, "UPDATE t SET u = 10 WHERE id >= 20", &[20], "50, 50, 9, 0", false),
     (RR, "INSERT INTO copy SELECT id + v FROM t", &[10, 20, 30, 40], "50, 50, 9, 0", true),
+    (RR, "INSERT INTO copy SELECT v FROM t", &[10, 20, 30], "50, 50, 9, 0", false),
+    (RR, "SELECT * FROM t FORCE INDEX (k) WHERE k > 0 AND k % 2 = 0 FOR UPDATE", &[30], "15, 15, 1, 0", true),
     (RC, "INSERT INTO copy SELECT id + v FROM t", &[], "50, 50, 9, 0", false),
     (RC, "INSERT IGNORE INTO t VALUES (10, 30, 0, 0), (5, 20, 0, 0)", &[10], "5, 5, 9, 0", false),
     (RC, "INSERT INTO t VALUES (5, 20, 0, 0) ON DUPLICATE KEY UPDATE v = v", &[20], "5, 5, 9, 0", false),

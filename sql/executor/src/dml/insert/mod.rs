@@ -12,8 +12,8 @@ use rutile_expr::convert::assignment::implicit_default;
 use rutile_expr::types::Datum;
 use rutile_expr::{EvalContext, Expr, FieldType, OnBadValue};
 
-use super::candidates::{CHUNK_BYTES, CHUNK_ROWS, RowChunks};
 use super::insert;
+use super::source::{CHUNK_BYTES, CHUNK_ROWS, RowSource};
 use crate::dml;
 use crate::operator::ExecContext;
 use crate::writer::cascade::RowChange;
@@ -52,16 +52,7 @@ pub async fn execute(plan: &InsertPlan, ctx: &ExecContext) -> Result<()> {
             }
         }
         InsertSource::Query(query) => {
-            let types: Vec<FieldType> = query.schema.columns.iter().map(|c| c.ty.clone()).collect();
-            let mut chunks = RowChunks::open(query, reads_target(plan, query), ctx)?;
-            while !chunks.is_exhausted() {
-                for source in chunks.next().await? {
-                    let new = inserter.row_from_source(source, &types).await?;
-                    inserter.add(new).await?;
-                }
-                // The rows must be locked before the source waits for another one.
-                inserter.write_pending().await?;
-            }
+            Box::pin(inserter.add_query(query)).await?;
             inserter.end().await?;
             inserter.set_info();
         }
@@ -87,7 +78,7 @@ pub(crate) struct NewRow {
 }
 
 /// Counters for the info string of the OK packet.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 pub(crate) struct InsertCounts {
     pub records: u64,
     pub inserted: u64,
@@ -375,6 +366,43 @@ impl<'a> Inserter<'a> {
                 .ok_or_else(|| Error::internal("a row has no primary key"))?,
         };
         Ok(NewRow { row, handle, generated, source })
+    }
+
+    /// Writes the rows of a query. Each chunk is written before the query locks the next.
+    async fn add_query(&mut self, query: &PhysicalPlan) -> Result<()> {
+        let types: Vec<FieldType> = query.schema.columns.iter().map(|column| column.ty.clone()).collect();
+        let mut source = RowSource::open(query, reads_target(self.plan, query), self.exec)?;
+        loop {
+            let rows = source.next().await?;
+            self.writer.set_lock_wait(source.lock_wait());
+            if rows.is_empty() {
+                return Ok(());
+            }
+            let (counts, row_number, mut generated) = (self.counts, self.row_number, Vec::new());
+            let result = self.write_source_rows(rows, &types, &mut generated).await;
+            if result.is_err() && matches!(self.load, BulkLoadState::Active(_)) {
+                // The rows of a bulk load cannot be undone.
+                return result;
+            }
+            if source.finish_chunk(result).await? {
+                continue;
+            }
+            (self.counts, self.row_number, self.pending_bytes) = (counts, row_number, 0);
+            self.pending.clear();
+            if let Some(ids) = &mut self.ids {
+                generated.into_iter().for_each(|id| ids.release(id));
+            }
+        }
+    }
+
+    /// Writes rows of the source query, and appends their generated AUTO_INCREMENT values to `generated`.
+    async fn write_source_rows(&mut self, rows: Vec<Row>, types: &[FieldType], generated: &mut Vec<u64>) -> Result<()> {
+        for row in rows {
+            let new = self.row_from_source(row, types).await?;
+            generated.extend(new.generated);
+            self.add(new).await?;
+        }
+        self.write_pending().await
     }
 
     /// Adds a row to the current chunk, and writes the chunk if it is full.

@@ -11,6 +11,7 @@
 //! READ COMMITTED locks no gaps and releases the rows that fail the filter. See "Locks Set by Different SQL
 //! Statements in InnoDB" in the MySQL manual.
 
+mod entry_filter;
 mod reader;
 mod search;
 

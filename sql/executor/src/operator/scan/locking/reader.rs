@@ -3,8 +3,7 @@
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, UInt32Array};
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt32Type};
+use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -15,6 +14,7 @@ use rutile_client::{
 use rutile_expr::store_plan::{StorePlan, StoreStep, can_push_down};
 use rutile_expr::{Expr, Reservation};
 
+use super::entry_filter::{EntryFilter, filter_with_indexes};
 use super::search::{self, Search, Target};
 use crate::operator::scan::gather;
 use crate::operator::scan::row_batch::{BatchDecoder, entries_spec, rows_spec};
@@ -41,6 +41,7 @@ pub(crate) struct LockingReader {
     access: TableAccess,
     clause: LockClause,
     filter: Vec<Expr>,
+    entry_filter: Option<EntryFilter>,
     /// The projection of a point get, and its schema.
     project: Option<(Vec<Expr>, SchemaRef)>,
     decoder: BatchDecoder,
@@ -94,6 +95,14 @@ struct Page {
     matches: Vec<usize>,
     /// Whether the last entry has yet to be waited for, which a search for its key does next.
     awaits_last: bool,
+}
+
+impl Page {
+    /// Removes the pairs from the entries, and returns them with their positions.
+    fn take_pairs(&mut self) -> (Vec<usize>, Vec<KvPair>) {
+        let entries = self.entries.iter_mut().enumerate();
+        entries.filter_map(|(position, entry)| Some((position, entry.pair.take()?))).unzip()
+    }
 }
 
 /// A key of a [`Page`].
@@ -201,6 +210,13 @@ impl LockingReader {
             }
             _ => return Err(Error::internal("a locking read has no scan node")),
         };
+        // MySQL does not push conditions down to the index of a table that is being changed.
+        let (entry_filter, filter) = match &plan.node {
+            PhysicalNode::IndexLookup(scan) if !repeats_rows && (clause.source || !ctx.properties.writes) => {
+                EntryFilter::split(scan, &schema, &ctx.eval)?
+            }
+            _ => (None, filter.to_vec()),
+        };
         let decoder = match &covering {
             Some(index) => BatchDecoder::for_index_entries(access, index, schema, &ctx.eval),
             None => BatchDecoder::for_rows(access, schema, &ctx.eval, searches.len().min(64))?,
@@ -210,7 +226,8 @@ impl LockingReader {
             ctx: ctx.clone(),
             access: access.clone(),
             clause,
-            filter: filter.to_vec(),
+            filter,
+            entry_filter,
             project,
             decoder,
             covering,
@@ -456,6 +473,7 @@ impl LockingReader {
         if !needs_rows && self.seen.is_none() {
             return Ok(());
         }
+        self.filter_entries()?;
         let (positions, keys) = self.find_row_keys()?;
         if !needs_rows || keys.is_empty() {
             return Ok(());
@@ -498,6 +516,16 @@ impl LockingReader {
         Ok(())
     }
 
+    /// Removes the rows of the entries that fail the conditions on the index's columns.
+    fn filter_entries(&mut self) -> Result<()> {
+        let Some(filter) = &mut self.entry_filter else { return Ok(()) };
+        let (positions, pairs) = self.page.take_pairs();
+        for index in filter.passing(&pairs, &self.ctx.eval)? {
+            self.page.entries[positions[index]].pair = Some(pairs[index].clone());
+        }
+        Ok(())
+    }
+
     /// Returns the positions and row keys of the entries that refer to a row not examined before, and removes the
     /// rows of the others.
     fn find_row_keys(&mut self) -> Result<(Vec<usize>, Vec<Bytes>)> {
@@ -527,30 +555,9 @@ impl LockingReader {
 
     /// Returns the page's rows that pass the filter, and records their positions.
     fn decode_and_filter(&mut self) -> Result<RecordBatch> {
-        let (mut positions, mut pairs) = (Vec::new(), Vec::new());
-        for (position, entry) in self.page.entries.iter_mut().enumerate() {
-            if let Some(pair) = entry.pair.take() {
-                positions.push(position);
-                pairs.push(pair);
-            }
-        }
-        let mut batch = self.decoder.decode(&pairs)?;
-        if pairs.len() == 1 {
-            batch = filter::filter(batch, &self.filter, &self.ctx.eval)?;
-            positions.truncate(batch.num_rows());
-        } else if !self.filter.is_empty() && !pairs.is_empty() {
-            let schema = batch.schema();
-            let mut fields = schema.fields().to_vec();
-            fields.push(Arc::new(Field::new("", DataType::UInt32, false)));
-            let mut columns: Vec<ArrayRef> = batch.columns().to_vec();
-            columns.push(Arc::new(UInt32Array::from_iter_values(positions.iter().map(|p| *p as u32))));
-            let numbered = filter::batch(&Arc::new(Schema::new(fields)), columns, pairs.len())?;
-            let passed = filter::filter(numbered, &self.filter, &self.ctx.eval)?;
-            let (columns, numbers) = passed.columns().split_at(schema.fields().len());
-            positions = numbers[0].as_primitive::<UInt32Type>().values().iter().map(|p| *p as usize).collect();
-            batch = filter::batch(&schema, columns.to_vec(), positions.len())?;
-        }
-        self.page.matches = positions;
+        let (positions, pairs) = self.page.take_pairs();
+        let (batch, passed) = filter_with_indexes(self.decoder.decode(&pairs)?, &self.filter, &self.ctx.eval)?;
+        self.page.matches = passed.into_iter().map(|index| positions[index]).collect();
         Ok(batch)
     }
 
