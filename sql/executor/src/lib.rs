@@ -63,7 +63,9 @@ pub fn execute<'a>(plan: &'a Plan, statement: &'a Arc<StatementContext>) -> BoxF
                     );
                     return Ok(Output::Rows { schema, rows: ResultRows::Stream(rows) });
                 }
-                if let PhysicalNode::PointGet(get) = &query.node && get.access.lock.is_none() {
+                if let PhysicalNode::PointGet(get) = &query.node
+                    && get.access.lock.is_none()
+                {
                     let rows = point_get::run(get, &query.schema, &ctx, true).await?;
                     return Ok(Output::Rows {
                         schema,

@@ -250,7 +250,8 @@ impl Runner<'_> {
                 let plan = self.plan(source, request, &ctx);
                 let properties =
                     plan.as_ref().map_or_else(|_| PlanProperties::default(), |plan| plan.properties);
-                let is_optimistic = attempts == 1 && plan.as_ref().is_ok_and(|plan| starts_optimistic(plan, &ctx));
+                let is_optimistic =
+                    attempts == 1 && plan.as_ref().is_ok_and(|plan| starts_optimistic(plan, &ctx));
                 ctx.txn = self.statement_txn(properties, is_optimistic, autocommit);
                 if let Some((table, ids)) = reserved_ids.take() {
                     ctx.effects.reserve_ids(table, ids);
@@ -504,7 +505,9 @@ impl Runner<'_> {
         let savepoint = self.frame.statement.savepoint.take();
         if ctx.txn.is_explicit() {
             match (&self.txn.open, savepoint) {
-                (Some(_), _) if matches!(error, Error::Deadlock | Error::LockLost) => { self.abort_on_deadlock().await; }
+                (Some(_), _) if matches!(error, Error::Deadlock | Error::LockLost) => {
+                    self.abort_on_deadlock().await;
+                }
                 (Some(open), Some(savepoint)) => open.undo_statement(savepoint).await,
                 _ => {}
             }

@@ -183,7 +183,7 @@ impl Session {
                 }
             }
             Statement::RollbackTo(name) => match &mut self.txn.open {
-                Some(open) => open.rollback_to(name).await?,
+                Some(open) => open.rollback_to(&self.frame.client, name).await?,
                 None => return Err(no_savepoint(name)),
             },
             Statement::ReleaseSavepoint(name) => match &mut self.txn.open {

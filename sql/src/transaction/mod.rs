@@ -111,8 +111,8 @@ pub struct OpenTransaction {
     changes: Vec<TableDelta>,
     /// Memory reservation for the buffered writes.
     reservation: Option<Reservation>,
-    /// Savepoints with lowercase names, oldest first.
-    savepoints: Vec<(String, Savepoint)>,
+    /// Savepoints with lowercase names, oldest first. `None` marks one that precedes every use of a table.
+    savepoints: Vec<(String, Option<Savepoint>)>,
     /// Reads and writes so far, for session state tracking.
     pub activity: TransactionActivity,
     /// Flags for whether temporary tables were created and dropped, in that order.
@@ -346,7 +346,7 @@ impl OpenTransaction {
         let savepoint = self.transaction(client).await?.savepoint();
         let name = name.to_lowercase();
         self.savepoints.retain(|(other, _)| *other != name);
-        self.savepoints.push((name, savepoint));
+        self.savepoints.push((name, (self.activity.read || self.activity.wrote).then_some(savepoint)));
         Ok(())
     }
 
@@ -356,16 +356,23 @@ impl OpenTransaction {
         position.ok_or_else(|| no_savepoint(name))
     }
 
-    /// Runs `ROLLBACK TO name`. Later savepoints are removed.
+    /// Runs `ROLLBACK TO name`. Later savepoints are removed. As in MySQL, a savepoint that precedes every use of
+    /// a table also releases all row locks and the snapshot.
     ///
     /// # Errors
     ///
-    /// Fails with error 1305 if the savepoint does not exist.
-    pub async fn rollback_to(&mut self, name: &str) -> Result<()> {
+    /// Fails with error 1305 if the savepoint does not exist, or if the locks cannot be released.
+    pub async fn rollback_to(&mut self, client: &Client, name: &str) -> Result<()> {
         let position = self.position(name)?;
         self.savepoints.truncate(position + 1);
-        self.undo_statement(self.savepoints[position].1).await;
-        Ok(())
+        if let Some(savepoint) = self.savepoints[position].1 {
+            self.undo_statement(savepoint).await;
+            return Ok(());
+        }
+        let aborted = self.abort().await;
+        self.cell = Arc::default();
+        self.transaction(client).await?;
+        aborted
     }
 
     /// Runs `RELEASE SAVEPOINT name`. The savepoint and all later ones are removed, and the writes are kept.

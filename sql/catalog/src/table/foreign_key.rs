@@ -90,7 +90,8 @@ impl<'a> ParentKey<'a> {
         };
         let parts = &index.columns[..self.offsets.len()];
         let own: Vec<Datum> = parts.iter().map(|part| row[part.offset].clone()).collect();
-        Ok(!own.iter().any(Datum::is_null) && parent_with_values(parent, index, &own)? == self.parent_of(eval, row)?)
+        Ok(!own.iter().any(Datum::is_null)
+            && parent_with_values(parent, index, &own)? == self.parent_of(eval, row)?)
     }
 }
 
@@ -111,8 +112,8 @@ fn prefix_range(table: &TableInfo, index: &IndexInfo, values: &[Datum]) -> Resul
     let clustered = table.is_clustered(index);
     if clustered && matches!(table.handle, HandleKind::Int { .. }) {
         let handle = handle_of_values(table, values)?;
-        let handle =
-            handle.ok_or_else(|| Error::internal("foreign key value of an integer handle is not an integer"))?;
+        let handle = handle
+            .ok_or_else(|| Error::internal("foreign key value of an integer handle is not an integer"))?;
         return Ok(KeyRange::prefix(&row_key(table.id, &handle)));
     }
     let mut prefix = if clustered { row_prefix(table.id) } else { index_prefix(table, index) };
@@ -202,7 +203,8 @@ impl<'a> ChildKey<'a> {
     pub fn refers(&self, row: &[Datum], range: &KeyRange) -> Result<bool> {
         let values: Vec<Datum> =
             self.offsets.iter().map(|(_, child_offset)| row[*child_offset].clone()).collect();
-        Ok(!values.iter().any(Datum::is_null) && prefix_range(&self.referrer.table, self.index, &values)? == *range)
+        Ok(!values.iter().any(Datum::is_null)
+            && prefix_range(&self.referrer.table, self.index, &values)? == *range)
     }
 
     /// Returns the child row after SET NULL (`parent` is `None`) or after CASCADE to the parent's new values.

@@ -156,7 +156,8 @@ impl RowChunks {
 
 fn to_rows(batch: &RecordBatch, types: &[FieldType]) -> Vec<Row> {
     let columns = batch.columns().iter().zip(types);
-    let readers: Vec<DatumReader<'_>> = columns.map(|(array, ty)| DatumReader::new(array.as_ref(), ty)).collect();
+    let readers: Vec<DatumReader<'_>> =
+        columns.map(|(array, ty)| DatumReader::new(array.as_ref(), ty)).collect();
     (0..batch.num_rows()).map(|index| readers.iter().map(|reader| reader.get(index)).collect()).collect()
 }
 
@@ -204,7 +205,8 @@ impl TentativePages {
         }
         // A row that a page releases after its writes may have become the parent of one of them.
         let is_own_parent = |table: &TableInfo| super::may_have_cascaded(1, table, ctx);
-        if !ctx.statement.txn.locks_gaps() && scan.access().is_some_and(|access| is_own_parent(&access.table)) {
+        if !ctx.statement.txn.locks_gaps() && scan.access().is_some_and(|access| is_own_parent(&access.table))
+        {
             return Ok(None);
         }
         let mut readers = LockingReader::for_plan(scan, ctx)?.unwrap_or_default();

@@ -27,12 +27,14 @@ const CHARGE_BYTES_MIN: usize = 1 << 20;
 /// Fails if reading or locking the rows fails, a value does not fit its column, or a constraint is violated.
 pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
     let eval = constraint::dml_context(&ctx.eval, plan.ignore);
-    let mut candidates = Candidates::open(&plan.reader, &plan.targets, assigns_scanned_key(plan, &plan.reader), ctx)?;
+    let mut candidates =
+        Candidates::open(&plan.reader, &plan.targets, assigns_scanned_key(plan, &plan.reader), ctx)?;
     let mut counts = Counts::default();
     while let Some(chunk) = candidates.next().await? {
         // Uniqueness checks can be deferred to commit only for a single row, as several rows may swap keys.
         let is_single_row = counts.read == 0 && chunk.len() == 1 && candidates.source.is_exhausted();
-        let (options, mut after) = (WriteOptions { wait: candidates.source.lock_wait(), is_single_row }, counts);
+        let (options, mut after) =
+            (WriteOptions { wait: candidates.source.lock_wait(), is_single_row }, counts);
         let result = update_chunk(plan, ctx, &eval, chunk, options, &mut after).await;
         if candidates.source.finish_chunk(result).await? {
             counts = after;
@@ -72,12 +74,15 @@ struct WriteOptions {
 fn assigns_scanned_key(plan: &UpdatePlan, reader: &PhysicalPlan) -> bool {
     let (access, index) = match &reader.node {
         PhysicalNode::TableReader(scan) => (&scan.access, None),
-        PhysicalNode::BatchPointGet(get) => (&get.access, get.keys.first().and_then(|key| key.index.as_ref())),
+        PhysicalNode::BatchPointGet(get) => {
+            (&get.access, get.keys.first().and_then(|key| key.index.as_ref()))
+        }
         PhysicalNode::IndexLookup(scan) => (&scan.access, Some(&scan.index)),
         _ => return matches!(reader.inputs()[..], [input] if assigns_scanned_key(plan, input)),
     };
     let is_assigned = |key: &IndexInfo| {
-        let mut assignments = plan.assignments.iter().filter(|a| plan.targets[a.target].table.id == access.table.id);
+        let mut assignments =
+            plan.assignments.iter().filter(|a| plan.targets[a.target].table.id == access.table.id);
         assignments.any(|assignment| key.columns.iter().any(|part| part.offset == assignment.column))
     };
     // The entries of a secondary index end with the primary key.
@@ -94,44 +99,37 @@ async fn update_chunk(
     counts: &mut Counts,
 ) -> Result<()> {
     let mut changes: Vec<Vec<RowChange>> = plan.targets.iter().map(|_| Vec::new()).collect();
-        let (mut reservation, mut uncharged_bytes) = (None, 0);
-        for Candidate { row, handles } in chunk {
-            counts.read += 1;
-            if handles.iter().all(Option::is_none) {
-                continue;
-            }
-            let mut changed = row.clone();
-            assign(plan, ctx, eval, &mut changed, counts.read).await?;
-            // The new rows can be far larger than the rows that were read.
-            uncharged_bytes += dml::row_bytes(&changed);
-            if uncharged_bytes >= CHARGE_BYTES_MIN {
-                let reservation = reservation.get_or_insert_with(|| ctx.statement.memory.reserve());
-                reservation.grow(std::mem::take(&mut uncharged_bytes))?;
-            }
-            for (target_index, handle) in handles.into_iter().enumerate() {
-                let Some(handle) = handle.filter(|_| is_assigned(plan, target_index)) else { continue };
-                counts.matched += 1;
-                let row_ctx = RowContext::for_update(counts.read, plan.ignore);
-                let change = build_change(
-                    plan,
-                    &ctx.statement,
-                    eval,
-                    target_index,
-                    (&row, &changed),
-                    handle,
-                    row_ctx,
-                )?;
-                if let Some(change) = &change {
-                    // Include the generated and auto-updated columns.
-                    let first = plan.targets[target_index].first_column;
-                    changed[first..first + change.new.len()].clone_from_slice(&change.new);
-                    if !check_views(plan, ctx, eval, target_index, &changed).await? {
-                        continue;
-                    }
-                }
-                changes[target_index].extend(change);
-            }
+    let (mut reservation, mut uncharged_bytes) = (None, 0);
+    for Candidate { row, handles } in chunk {
+        counts.read += 1;
+        if handles.iter().all(Option::is_none) {
+            continue;
         }
+        let mut changed = row.clone();
+        assign(plan, ctx, eval, &mut changed, counts.read).await?;
+        // The new rows can be far larger than the rows that were read.
+        uncharged_bytes += dml::row_bytes(&changed);
+        if uncharged_bytes >= CHARGE_BYTES_MIN {
+            let reservation = reservation.get_or_insert_with(|| ctx.statement.memory.reserve());
+            reservation.grow(std::mem::take(&mut uncharged_bytes))?;
+        }
+        for (target_index, handle) in handles.into_iter().enumerate() {
+            let Some(handle) = handle.filter(|_| is_assigned(plan, target_index)) else { continue };
+            counts.matched += 1;
+            let row_ctx = RowContext::for_update(counts.read, plan.ignore);
+            let change =
+                build_change(plan, &ctx.statement, eval, target_index, (&row, &changed), handle, row_ctx)?;
+            if let Some(change) = &change {
+                // Include the generated and auto-updated columns.
+                let first = plan.targets[target_index].first_column;
+                changed[first..first + change.new.len()].clone_from_slice(&change.new);
+                if !check_views(plan, ctx, eval, target_index, &changed).await? {
+                    continue;
+                }
+            }
+            changes[target_index].extend(change);
+        }
+    }
     ctx.statement.charge_writes()?;
     for (target_index, changes) in changes.into_iter().enumerate() {
         counts.changed += apply(plan, ctx, eval, target_index, changes, options).await?;
@@ -286,12 +284,17 @@ async fn apply(
 }
 
 /// Writes changes in order and returns how many were not ignored.
-async fn write_changes(plan: &UpdatePlan, writer: &mut TableWriter<'_>, changes: Vec<RowChange>) -> Result<u64> {
+async fn write_changes(
+    plan: &UpdatePlan,
+    writer: &mut TableWriter<'_>,
+    changes: Vec<RowChange>,
+) -> Result<u64> {
     let mut changed_rows = 0;
     let one_by_one = plan.ignore || writer.is_self_referencing();
     for change in changes {
         let savepoint = writer.txn.savepoint();
-        let mut result = writer.update(&change.old, &change.old_handle, &change.new, &change.new_handle).await;
+        let mut result =
+            writer.update(&change.old, &change.old_handle, &change.new, &change.new_handle).await;
         if one_by_one && result.is_ok() {
             result = writer.apply_referential_actions().await;
         }

@@ -31,9 +31,9 @@ use rutile_expr::types::Datum;
 
 use rutile_error::Result;
 use rutile_planner::context::{IsolationLevel, StatementContext};
-use rutile_planner::plan::{Plan, PlanBody, PlanProperties};
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
+use rutile_planner::plan::{Plan, PlanBody, PlanProperties};
 
 /// Opens a plan. Rows are not read until the stream is polled.
 ///

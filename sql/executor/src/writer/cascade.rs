@@ -121,7 +121,11 @@ impl TableWriter<'_> {
                 Parent::Range(range) => self.has_parent_in(range).await?,
             };
             if !exists {
-                return Err(missing_parent_error(&database_name(&self.ctx.schema, self.table), self.table, key));
+                return Err(missing_parent_error(
+                    &database_name(&self.ctx.schema, self.table),
+                    self.table,
+                    key,
+                ));
             }
         }
         Ok(())
@@ -144,8 +148,12 @@ impl TableWriter<'_> {
     /// Takes a shared lock on the first key of a range, and returns whether there is one.
     async fn lock_first(&self, range: KeyRange, locks_gaps: bool) -> Result<bool> {
         self.ctx.txn.check_may_lock_ranges()?;
-        let options =
-            LockScanOptions { wait: self.locks.wait, shared: true, key_only: true, ..LockScanOptions::default() };
+        let options = LockScanOptions {
+            wait: self.locks.wait,
+            shared: true,
+            key_only: true,
+            ..LockScanOptions::default()
+        };
         let scanner = self.txn.lock_scan(range, options);
         let mut scanner = if locks_gaps { scanner } else { scanner.without_gaps() };
         while let Some(page) = scanner.next_page(1).await? {
@@ -211,11 +219,7 @@ impl TableWriter<'_> {
     }
 
     /// Fails if a restricting foreign key has child rows for any of the changed parents.
-    async fn check_restrict(
-        &self,
-        child: &ChildKey<'_>,
-        changes: &[ParentChange],
-    ) -> Result<()> {
+    async fn check_restrict(&self, child: &ChildKey<'_>, changes: &[ParentChange]) -> Result<()> {
         let restricts = |action| !matches!(action, ReferentialAction::Cascade | ReferentialAction::SetNull);
         let mut ranges = Vec::new();
         for change in changes.iter().filter(|gone| child.action(gone).is_some_and(restricts)) {

@@ -84,7 +84,8 @@ impl<'a> KeyLocks<'a> {
     pub async fn prefetch(&mut self, mut keys: Vec<Bytes>, mode: KeyMode) -> Result<()> {
         self.prefetched = true;
         keys.retain(|key| {
-            self.keys.get(key).is_none_or(|locked| locked.mode < mode) && self.txn.buffered_write(key).is_none()
+            self.keys.get(key).is_none_or(|locked| locked.mode < mode)
+                && self.txn.buffered_write(key).is_none()
         });
         if keys.len() < 2 {
             return Ok(());

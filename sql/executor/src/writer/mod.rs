@@ -21,8 +21,8 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use rutile_client::{Client, LockWait, Savepoint, Transaction, TxnMode};
-use rutile_expr::types::Datum;
 use rutile_expr::EvalContext;
+use rutile_expr::types::Datum;
 use rutile_proto::codec;
 
 use self::cascade::{ForeignKeyState, RowChange};
@@ -86,7 +86,11 @@ impl<'a> TableWriter<'a> {
             eval,
             txn,
             effects: &ctx.effects,
-            locks: KeyLocks::new(txn, LockWait::TimeoutMs(ctx.settings.lock_wait_timeout_ms), ctx.txn.locks_gaps()),
+            locks: KeyLocks::new(
+                txn,
+                LockWait::TimeoutMs(ctx.settings.lock_wait_timeout_ms),
+                ctx.txn.locks_gaps(),
+            ),
             references: ForeignKeyState::new(table, ctx)?,
             router: ctx.row_rules(table.id).and_then(|rules| rules.router.as_deref()),
             named_partitions: None,
@@ -163,7 +167,13 @@ impl<'a> TableWriter<'a> {
     }
 
     /// Appends the keys of a row in the order in which they are inserted, or only those that must be unique.
-    fn push_keys(&self, row: &[Datum], handle: &Handle, only_unique: bool, keys: &mut Vec<Bytes>) -> Result<()> {
+    fn push_keys(
+        &self,
+        row: &[Datum],
+        handle: &Handle,
+        only_unique: bool,
+        keys: &mut Vec<Bytes>,
+    ) -> Result<()> {
         let table = self.physical(row)?;
         if !only_unique || self.has_clustered_key() {
             keys.push(row::row_key(table.id, handle));
@@ -310,7 +320,8 @@ impl<'a> TableWriter<'a> {
         mode: KeyMode,
     ) -> Result<Option<UniqueConflict<'a>>> {
         let table = self.physical(row)?;
-        if self.has_clustered_key() && self.locks.lock(&row::row_key(table.id, handle), mode).await?.is_some() {
+        if self.has_clustered_key() && self.locks.lock(&row::row_key(table.id, handle), mode).await?.is_some()
+        {
             return Ok(self.table.primary().map(|index| UniqueConflict { index, handle: handle.clone() }));
         }
         for index in &self.table.indexes {
@@ -468,7 +479,9 @@ impl<'a> TableWriter<'a> {
             self.update_in_place(old, new, new_handle).await?;
         } else {
             // A duplicate primary key is detected before any index is touched.
-            if let Some(primary) = self.table.primary().filter(|_| self.has_clustered_key() && !self.checked_at_commit) {
+            if let Some(primary) =
+                self.table.primary().filter(|_| self.has_clustered_key() && !self.checked_at_commit)
+            {
                 let key = row::row_key(self.physical(new)?.id, new_handle);
                 if self.locks.lock(&key, KeyMode::Insert).await?.is_some() {
                     return Err(index::duplicate_entry_error(self.eval, self.table, primary, new));
@@ -585,7 +598,12 @@ pub(crate) fn is_row_error(error: &Error) -> bool {
 }
 
 /// Returns the entries of a row in an index.
-fn index_entries(table: &TableInfo, index: &IndexInfo, row: &[Datum], handle: &Handle) -> Result<Vec<IndexEntry>> {
+fn index_entries(
+    table: &TableInfo,
+    index: &IndexInfo,
+    row: &[Datum],
+    handle: &Handle,
+) -> Result<Vec<IndexEntry>> {
     let rows = IndexRows::new(table, index, row);
     rows.rows().map(|row| index::entry(table, index, row, handle)).collect()
 }

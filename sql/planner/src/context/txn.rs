@@ -103,9 +103,7 @@ impl StatementTxn {
         match (self.explicit, self.writes) {
             // In an autocommit statement all of the transaction's writes are the statement's own, so a plain
             // snapshot suffices.
-            (false, _) => {
-                self.client.snapshot(ts).read_from(self.options.read_from).into()
-            }
+            (false, _) => self.client.snapshot(ts).read_from(self.options.read_from).into(),
             (true, false) => txn.view(ts),
             (true, true) => txn.view(ts).before_statement(),
         }

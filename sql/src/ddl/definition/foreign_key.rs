@@ -91,7 +91,11 @@ pub struct ForeignKeyContext<'a> {
 
 impl<'a> ForeignKeyContext<'a> {
     /// Creates the context for a table in `database`.
-    pub fn new(schema: &'a InfoSchema, database: &'a str, ctx: &'a StatementContext) -> ForeignKeyContext<'a> {
+    pub fn new(
+        schema: &'a InfoSchema,
+        database: &'a str,
+        ctx: &'a StatementContext,
+    ) -> ForeignKeyContext<'a> {
         let restriction = ctx.environment.variable(None, "restrict_fk_on_non_standard_key");
         ForeignKeyContext {
             schema,
@@ -294,7 +298,12 @@ fn check_generated(table: &TableInfo, key: &ForeignKeyInfo) -> Result<()> {
 }
 
 /// Checks that the parent has the referenced columns, with compatible types and an index on them.
-fn check_parent(table: &TableInfo, key: &ForeignKeyInfo, parent: &TableInfo, needs_unique_key: bool) -> Result<()> {
+fn check_parent(
+    table: &TableInfo,
+    key: &ForeignKeyInfo,
+    parent: &TableInfo,
+    needs_unique_key: bool,
+) -> Result<()> {
     let mut referenced = Vec::with_capacity(key.columns.len());
     for (child_id, name) in key.columns.iter().zip(&key.parent_columns) {
         let Some(offset) = parent.column_offset(name) else {
@@ -318,7 +327,9 @@ fn check_parent(table: &TableInfo, key: &ForeignKeyInfo, parent: &TableInfo, nee
     let (name, table) = (key.name.clone(), parent.name.clone());
     match needs_unique_key {
         true if parent.unique_key_on(&referenced).is_none() => Err(Error::NoReferencedKey { name, table }),
-        false if parent.referenced_key(&referenced).is_none() => Err(Error::NoReferencedIndex { name, table }),
+        false if parent.referenced_key(&referenced).is_none() => {
+            Err(Error::NoReferencedIndex { name, table })
+        }
         _ => Ok(()),
     }
 }
@@ -411,7 +422,9 @@ pub fn propagate(
         key.parent_database = to.to_owned();
         key.parent = new.name.clone();
         check_parent(child, &key, new, needs_unique_key).map_err(|error| match (old, error) {
-            (Some(old), Error::NoReferencedKey { .. } | Error::NoReferencedIndex { .. }) => needed_index(old, new),
+            (Some(old), Error::NoReferencedKey { .. } | Error::NoReferencedIndex { .. }) => {
+                needed_index(old, new)
+            }
             (_, error) => error,
         })?;
         child.foreign_keys[referrer.key] = key;

@@ -60,7 +60,13 @@ pub fn step(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Result<(DdlJob, 
         let to_database = if is_visible { &work.database } else { &job.database };
         entry = writable_database(schema, to_database)?;
         // The keys were validated when the job was planned.
-        let fk_context = ForeignKeyContext { schema, database: &database.name, checks, needs_unique_key: false, warnings: None };
+        let fk_context = ForeignKeyContext {
+            schema,
+            database: &database.name,
+            checks,
+            needs_unique_key: false,
+            warnings: None,
+        };
         let (from, into) = match is_visible {
             true => (&work.old, &mut work.target),
             false => (&work.target, &mut work.old),

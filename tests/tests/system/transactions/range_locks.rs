@@ -43,6 +43,8 @@ const CASES: &[Case] = &[
     (RC, "INSERT IGNORE INTO t VALUES (10, 30, 0, 0), (5, 20, 0, 0)", &[10], "5, 5, 9, 0", false),
     (RC, "INSERT INTO t VALUES (5, 20, 0, 0) ON DUPLICATE KEY UPDATE v = v", &[20], "5, 5, 9, 0", false),
     (RC, "INSERT INTO t VALUES (5, 5, 0, 0), (10, 6, 0, 0), (20, 7, 0, 0)", &[10], "5, 5, 9, 0", false),
+    (RR, "SAVEPOINT a; DELETE FROM t; ROLLBACK TO a", &[], "50, 50, 9, 0", false),
+    (RC, "DELETE FROM s; SAVEPOINT a; REPLACE t VALUES (5, 20, 0, 0); ROLLBACK TO a", &[20], "5, 5, 9, 0", false),
     ("SERIALIZABLE", "SELECT SUM(v) FROM t", &[10, 20, 30, 40], "50, 50, 9, 0", true),
 ];
 
@@ -101,8 +103,10 @@ async fn waiting_update_holds_no_later_row() -> Result<()> {
         updater.query_drop("UPDATE IGNORE t SET k = id + 100, v = v + CONCAT(id DIV id, 'x')").await?;
         anyhow::Ok((updater.affected_rows(), updater.get_warnings()))
     });
-    until_async("the UPDATE waits at its third row", async || Ok(locked_rows(&mut other).await? == [10, 20, 30]))
-        .await?;
+    until_async("the UPDATE waits at its third row", async || {
+        Ok(locked_rows(&mut other).await? == [10, 20, 30])
+    })
+    .await?;
     holder.query_drop("COMMIT").await?;
     let outcome = update.await??;
     ensure!(outcome == (4, 4), "{outcome:?}");
@@ -135,14 +139,17 @@ async fn read_committed_update_is_semi_consistent() -> Result<()> {
 async fn insert_behind_long_scan_keeps_its_id() -> Result<()> {
     let db = Playground::start()?;
     let mut holder = db.connect("").await?;
-    holder.query_drop("CREATE DATABASE d; USE d; CREATE TABLE t (id INT PRIMARY KEY AUTO_INCREMENT, v INT)").await?;
+    holder
+        .query_drop("CREATE DATABASE d; USE d; CREATE TABLE t (id INT PRIMARY KEY AUTO_INCREMENT, v INT)")
+        .await?;
     holder.query_drop(format!("INSERT INTO t (v) VALUES {}", vec!["(0)"; 3000].join(","))).await?;
     holder.query_drop("BEGIN; UPDATE t SET v = 1 WHERE id % 1000 = 0").await?;
     ensure!(holder.affected_rows() == 3, "{} rows changed", holder.affected_rows());
     let (mut inserter, mut other) = (db.connect("d").await?, db.connect("d").await?);
     ensure!(locked_rows(&mut other).await?.len() == 3000);
     let retries = async |conn: &mut Conn| {
-        let row: Option<(String, u64)> = conn.query_first("SHOW GLOBAL STATUS LIKE 'Rutile_statement_retries'").await?;
+        let row: Option<(String, u64)> =
+            conn.query_first("SHOW GLOBAL STATUS LIKE 'Rutile_statement_retries'").await?;
         row.map(|(_, count)| count).context("a retry counter")
     };
     let before = retries(&mut other).await?;

@@ -396,7 +396,12 @@ impl<'a> Inserter<'a> {
     }
 
     /// Writes rows of the source query, and appends their generated AUTO_INCREMENT values to `generated`.
-    async fn write_source_rows(&mut self, rows: Vec<Row>, types: &[FieldType], generated: &mut Vec<u64>) -> Result<()> {
+    async fn write_source_rows(
+        &mut self,
+        rows: Vec<Row>,
+        types: &[FieldType],
+        generated: &mut Vec<u64>,
+    ) -> Result<()> {
         for row in rows {
             let new = self.row_from_source(row, types).await?;
             generated.extend(new.generated);
@@ -456,7 +461,11 @@ impl<'a> Inserter<'a> {
 
     /// Returns the lock that the statement takes on a duplicate.
     fn key_mode(&self) -> KeyMode {
-        if self.plan.replace || !self.plan.on_duplicate.is_empty() { KeyMode::Overwrite } else { KeyMode::Insert }
+        if self.plan.replace || !self.plan.on_duplicate.is_empty() {
+            KeyMode::Overwrite
+        } else {
+            KeyMode::Insert
+        }
     }
 
     async fn write_rows(&mut self, mut rows: VecDeque<NewRow>) -> Result<()> {
@@ -602,7 +611,8 @@ impl<'a> Inserter<'a> {
         change.new_handle = self.writer.handle_after_update(&change).await?;
         self.writer.prefetch_changes(std::slice::from_ref(&change)).await?;
         let savepoint = self.writer.txn.savepoint();
-        let mut result = self.writer.update(&change.old, &change.old_handle, &change.new, &change.new_handle).await;
+        let mut result =
+            self.writer.update(&change.old, &change.old_handle, &change.new, &change.new_handle).await;
         if result.is_ok() {
             result = self.writer.apply_referential_actions().await;
         }

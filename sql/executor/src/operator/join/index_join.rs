@@ -14,11 +14,11 @@ use rutile_expr::physical::PhysicalExpression;
 use rutile_expr::types::Datum;
 
 use crate::operator;
+use crate::operator::demand::Demand;
 use crate::operator::explain::OriginalNodes;
+use crate::operator::limit::Bounds;
 use crate::operator::{ExecContext, RowStream};
 use crate::operator::{datafusion, demand, filter, join, limit};
-use crate::operator::demand::Demand;
-use crate::operator::limit::Bounds;
 use rutile_catalog::model::{HandleKind, IndexInfo};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::SchemaRef;

@@ -10,8 +10,8 @@ use rutile_expr::types::Datum;
 
 use super::row_batch::BatchDecoder;
 use super::{key_ranges, partitions};
-use crate::operator::{ExecContext, RowStream};
 use crate::operator::filter;
+use crate::operator::{ExecContext, RowStream};
 use rutile_catalog::model::{HandleKind, TableInfo};
 use rutile_catalog::table::index::{handle_of_entry, handle_of_values, unique_key};
 use rutile_catalog::table::row::{Handle, row_key};
@@ -42,7 +42,8 @@ pub async fn run(
     let Some(values) = key_values(&get.access.table, &get.key, ctx)? else { return Ok(None) };
     let columns = key_columns(&get.access.table, &get.key);
     let Some(table) = partitions::physical_table(&get.access, columns, &values)? else { return Ok(None) };
-    let newest = if is_whole_statement && get.key.index.is_none() { ctx.statement.txn.latest_view() } else { None };
+    let newest =
+        if is_whole_statement && get.key.index.is_none() { ctx.statement.txn.latest_view() } else { None };
     let view = match newest {
         Some(view) => view,
         None => ctx.view().await?,

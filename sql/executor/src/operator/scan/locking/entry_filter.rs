@@ -35,10 +35,11 @@ impl EntryFilter {
                 || index.columns.iter().any(|part| part.offset == offset && part.prefix.is_none())
         };
         let positions: Vec<usize> = (0..access.offsets.len()).filter(is_in_entry).collect();
-        let (on_entries, on_rows): (Vec<Expr>, Vec<Expr>) = lookup.filter.iter().cloned().partition(|predicate| {
-            let columns = predicate.columns();
-            !columns.is_empty() && columns.iter().all(|column| positions.contains(column))
-        });
+        let (on_entries, on_rows): (Vec<Expr>, Vec<Expr>) =
+            lookup.filter.iter().cloned().partition(|predicate| {
+                let columns = predicate.columns();
+                !columns.is_empty() && columns.iter().all(|column| positions.contains(column))
+            });
         if on_entries.is_empty() {
             return Ok((None, on_rows));
         }
@@ -47,7 +48,8 @@ impl EntryFilter {
         let entry_schema = Arc::new(schema.project(&positions)?);
         let decoder = BatchDecoder::for_index_entries(&entry_access, index, entry_schema, eval);
         let position_of = |column: usize| positions.binary_search(&column).unwrap_or(column);
-        let predicates = on_entries.into_iter().map(|predicate| predicate.map_columns(&position_of)).collect();
+        let predicates =
+            on_entries.into_iter().map(|predicate| predicate.map_columns(&position_of)).collect();
         Ok((Some(EntryFilter { decoder, predicates }), on_rows))
     }
 

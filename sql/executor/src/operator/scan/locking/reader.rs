@@ -9,7 +9,8 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use parking_lot::Mutex;
 use rutile_client::{
-    AbsentKey, KeyRange, KvPair, LockOptions, LockScanOptions, LockScanner, LockWait, LockedValue, Transaction,
+    AbsentKey, KeyRange, KvPair, LockOptions, LockScanOptions, LockScanner, LockWait, LockedValue,
+    Transaction,
 };
 use rutile_expr::store_plan::{StorePlan, StoreStep, can_push_down};
 use rutile_expr::{Expr, Reservation};
@@ -138,7 +139,9 @@ impl LockingReader {
         let Some(clause) = ctx.statement.txn.effective_lock(access.lock) else { return Ok(None) };
         let ranges = |index, conditions, desc| search::for_conditions(access, index, conditions, desc, ctx);
         let (searches, keep_order) = match &plan.node {
-            PhysicalNode::PointGet(get) => (search::for_keys(access, std::slice::from_ref(&get.key), ctx)?, false),
+            PhysicalNode::PointGet(get) => {
+                (search::for_keys(access, std::slice::from_ref(&get.key), ctx)?, false)
+            }
             PhysicalNode::BatchPointGet(get) => (search::for_keys(access, &get.keys, ctx)?, false),
             PhysicalNode::TableReader(scan) => (ranges(None, &scan.conditions, scan.desc)?, scan.keep_order),
             PhysicalNode::IndexReader(scan) => {
@@ -342,7 +345,8 @@ impl LockingReader {
         }
         let Some(last) = page.entries.last() else { return Ok(()) };
         if page.awaits_last {
-            self.searches.push_front(Search { index: page.index.clone(), target: Target::Key(last.key.clone()) });
+            self.searches
+                .push_front(Search { index: page.index.clone(), target: Target::Key(last.key.clone()) });
         } else if page.is_scanned && self.counts.returned + self.counts.rejected >= self.push_down_at {
             self.push_down_at = self.push_down_at.saturating_mul(2);
             self.pushed_down =
@@ -413,11 +417,14 @@ impl LockingReader {
         let mut keys = Vec::new();
         for search in self.searches.iter().take(rows) {
             match &search.target {
-                Target::Key(key) if search.index.as_ref().map(|index| index.id) == id => keys.push(key.clone()),
+                Target::Key(key) if search.index.as_ref().map(|index| index.id) == id => {
+                    keys.push(key.clone())
+                }
                 _ => break,
             }
         }
-        let absent = if self.retention == Retention::RecordsAndGaps { AbsentKey::Gap } else { AbsentKey::Ignore };
+        let absent =
+            if self.retention == Retention::RecordsAndGaps { AbsentKey::Gap } else { AbsentKey::Ignore };
         let options = self.key_options(absent, true);
         let mut locked = lock_without_waiting(txn, &keys, options).await?;
         if locked.is_empty() {
@@ -434,7 +441,12 @@ impl LockingReader {
         Ok(keys.into_iter().zip(locked).map(entry).collect())
     }
 
-    async fn scan_page(&mut self, txn: &Transaction, index: Option<&IndexInfo>, rows: usize) -> Result<Vec<Entry>> {
+    async fn scan_page(
+        &mut self,
+        txn: &Transaction,
+        index: Option<&IndexInfo>,
+        rows: usize,
+    ) -> Result<Vec<Entry>> {
         self.ctx.statement.txn.check_may_lock_ranges()?;
         let semi_consistent = self.is_semi_consistent(index);
         let options = LockScanOptions {
@@ -461,7 +473,13 @@ impl LockingReader {
             // A skipped row without a value has not been committed yet.
             let has_row = !pair.skipped || (semi_consistent && !pair.value.is_empty());
             let row = has_row.then(|| KvPair { key: pair.key.clone(), value: pair.value });
-            entries.push(Entry { key: pair.key, pair: row, skipped: pair.skipped, acquired: false, row: None });
+            entries.push(Entry {
+                key: pair.key,
+                pair: row,
+                skipped: pair.skipped,
+                acquired: false,
+                row: None,
+            });
         }
         Ok(entries)
     }
@@ -556,7 +574,8 @@ impl LockingReader {
     /// Returns the page's rows that pass the filter, and records their positions.
     fn decode_and_filter(&mut self) -> Result<RecordBatch> {
         let (positions, pairs) = self.page.take_pairs();
-        let (batch, passed) = filter_with_indexes(self.decoder.decode(&pairs)?, &self.filter, &self.ctx.eval)?;
+        let (batch, passed) =
+            filter_with_indexes(self.decoder.decode(&pairs)?, &self.filter, &self.ctx.eval)?;
         self.page.matches = passed.into_iter().map(|index| positions[index]).collect();
         Ok(batch)
     }
@@ -590,7 +609,8 @@ impl LockingReader {
             return Ok(Box::pin(self.scanner()?.rewind_to(&last)).await?);
         }
         for entry in excess.into_iter().rev() {
-            self.searches.push_front(Search { index: self.page.index.clone(), target: Target::Key(entry.key) });
+            self.searches
+                .push_front(Search { index: self.page.index.clone(), target: Target::Key(entry.key) });
         }
         Ok(())
     }
@@ -656,7 +676,11 @@ impl LockingReader {
 }
 
 /// Locks the leading keys that are available at once. Returns nothing if the caller should wait for the first.
-async fn lock_without_waiting(txn: &Transaction, keys: &[Bytes], options: LockOptions) -> Result<Vec<LockedValue>> {
+async fn lock_without_waiting(
+    txn: &Transaction,
+    keys: &[Bytes],
+    options: LockOptions,
+) -> Result<Vec<LockedValue>> {
     Ok(match options.wait {
         LockWait::SkipLocked => txn.lock_keys(keys.to_vec(), options).await?,
         _ if keys.len() == 1 => Vec::new(),

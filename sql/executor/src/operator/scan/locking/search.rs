@@ -53,7 +53,11 @@ impl Search {
 }
 
 /// Returns the searches for point gets, in key order as in MySQL.
-pub(super) fn for_keys(access: &TableAccess, keys: &[PointKey], ctx: &ExecContext) -> Result<VecDeque<Search>> {
+pub(super) fn for_keys(
+    access: &TableAccess,
+    keys: &[PointKey],
+    ctx: &ExecContext,
+) -> Result<VecDeque<Search>> {
     let mut searches = Vec::with_capacity(keys.len());
     for key in keys {
         let Some(values) = point_get::key_values(&access.table, key, ctx)? else { continue };
@@ -63,7 +67,8 @@ pub(super) fn for_keys(access: &TableAccess, keys: &[PointKey], ctx: &ExecContex
             None => handle_of_values(table, &values)?.map(|handle| row_key(table.id, &handle)),
             Some(index) => unique_key(table, index, &values)?,
         };
-        searches.extend(encoded.map(|encoded| Search { index: key.index.clone(), target: Target::Key(encoded) }));
+        searches
+            .extend(encoded.map(|encoded| Search { index: key.index.clone(), target: Target::Key(encoded) }));
     }
     searches.sort_unstable_by(|a, b| a.start().cmp(b.start()));
     searches.dedup_by(|a, b| a.start() == b.start());
