@@ -160,6 +160,12 @@ impl LockScanner {
         if self.rest.is_none() { Ok(None) } else { self.read_page(limit.clamp(1, REQUEST_KEYS_MAX)).await }
     }
 
+    /// Returns whether a scan [without gaps](LockScanner::without_gaps) had to wait for `key` of the last page.
+    #[must_use]
+    pub fn waited_for(&self, key: &[u8]) -> bool {
+        self.waiter.key().is_some_and(|awaited| awaited == key)
+    }
+
     fn read_page(&mut self, limit: usize) -> BoxFuture<'_, Result<Option<Vec<LockedPair>>>> {
         Box::pin(async move {
             self.waiter.reset();

@@ -407,6 +407,22 @@ impl LockingReader {
         Ok(())
     }
 
+    /// Locks the leading keys that are available at once. Returns nothing if the caller should wait for the first,
+    /// which it may do straight away unless the page `is_ahead` or may release the key again.
+    async fn lock_without_waiting(
+        &self,
+        txn: &Transaction,
+        keys: &[Bytes],
+        options: LockOptions,
+        is_ahead: bool,
+    ) -> Result<Vec<LockedValue>> {
+        Ok(match options.wait {
+            LockWait::SkipLocked => txn.lock_keys(keys.to_vec(), options).await?,
+            _ if !is_ahead && self.retention != Retention::Matches => Vec::new(),
+            _ => txn.try_lock_keys(keys.to_vec(), options).await?,
+        })
+    }
+
     async fn lock_single_keys(
         &mut self,
         txn: &Transaction,
@@ -426,9 +442,9 @@ impl LockingReader {
         let absent =
             if self.retention == Retention::RecordsAndGaps { AbsentKey::Gap } else { AbsentKey::Ignore };
         let options = self.key_options(absent, true);
-        let mut locked = lock_without_waiting(txn, &keys, options).await?;
+        let mut locked = self.lock_without_waiting(txn, &keys, options, keys.len() > 1).await?;
         if locked.is_empty() {
-            locked = txn.lock_keys(keys[..1].to_vec(), options).await?;
+            locked = wait_for(txn, &keys[0], options).await?;
         }
         self.searches.drain(..locked.len());
         let entry = |(key, locked): (Bytes, LockedValue)| Entry {
@@ -497,10 +513,7 @@ impl LockingReader {
             return Ok(());
         }
         let options = self.key_options(AbsentKey::Ignore, self.covering.is_none());
-        let mut locked = match self.is_ahead() && options.wait != LockWait::SkipLocked {
-            true => txn.try_lock_keys(keys.clone(), options).await?,
-            false => txn.lock_keys(keys.clone(), options).await?,
-        };
+        let mut locked = self.lock_without_waiting(txn, &keys, options, self.is_ahead()).await?;
         if locked.len() < keys.len() {
             self.give_back(txn, positions[locked.len().saturating_sub(1)] + 1).await?;
         }
@@ -511,7 +524,10 @@ impl LockingReader {
             return Ok(());
         }
         if locked.is_empty() {
-            locked = txn.lock_keys(keys[..1].to_vec(), options).await?;
+            locked = wait_for(txn, &keys[0], options).await?;
+            if self.retention == Retention::Matches {
+                self.page.entries[positions[0]].acquired = false;
+            }
         }
         let mut entry_locks = Vec::new();
         for ((position, key), locked) in positions.into_iter().zip(keys).zip(locked) {
@@ -615,7 +631,7 @@ impl LockingReader {
         Ok(())
     }
 
-    /// Releases the page's locks except those of the rows that were returned.
+    /// Releases the page's locks except those of the rows that were returned or waited for.
     async fn release_rejected(&mut self, page: &Page) -> Result<()> {
         let (mut kept, mut locks) = (Vec::with_capacity(page.matches.len()), Vec::new());
         for (position, entry) in page.entries.iter().enumerate() {
@@ -628,7 +644,11 @@ impl LockingReader {
             self.transaction().await?.unlock_keys(locks).await?;
         }
         if page.is_scanned {
-            self.scanner()?.release_page(kept).await?;
+            let (scanner, first) = (self.scanner()?, &page.entries[0].key);
+            if scanner.waited_for(first) && kept.first() != Some(first) {
+                kept.insert(0, first.clone());
+            }
+            scanner.release_page(kept).await?;
         }
         Ok(())
     }
@@ -675,15 +695,10 @@ impl LockingReader {
     }
 }
 
-/// Locks the leading keys that are available at once. Returns nothing if the caller should wait for the first.
-async fn lock_without_waiting(
-    txn: &Transaction,
-    keys: &[Bytes],
-    options: LockOptions,
-) -> Result<Vec<LockedValue>> {
-    Ok(match options.wait {
-        LockWait::SkipLocked => txn.lock_keys(keys.to_vec(), options).await?,
-        _ if keys.len() == 1 => Vec::new(),
-        _ => txn.try_lock_keys(keys.to_vec(), options).await?,
-    })
+/// Locks the only key of a page. As in InnoDB, a lock that was waited for is not released before the transaction
+/// ends, so it is not reported as acquired.
+async fn wait_for(txn: &Transaction, key: &Bytes, options: LockOptions) -> Result<Vec<LockedValue>> {
+    let mut locked = txn.lock_keys(vec![key.clone()], options).await?;
+    locked.iter_mut().for_each(|locked| locked.acquired = false);
+    Ok(locked)
 }
