@@ -85,7 +85,17 @@ async fn transactional_requests_for_reserved_keys_are_refused() {
     for key in sql_keys() {
         let keys = vec![Bytes::from("mykey"), key.clone()];
         let mutations = prewrite(&keys, 20).mutations;
+        let locked = vec![lock_read_request::Key { key: key.clone(), ..Default::default() }];
+        let scan =
+            lock_read_request::Scan { end_key: [&key[..], &[0]].concat().into(), ..Default::default() };
+        let ranges = vec![RangeLock { id: 1, start_key: key.clone(), end_key: Bytes::new() }];
         assert_refused! { client, "reserved for SQL":
+            kv_lock_read(LockReadRequest { keys: locked });
+            kv_lock_read(LockReadRequest { primary_lock: key.clone() });
+            kv_lock_read(LockReadRequest { scan: Some(scan) });
+            kv_update_locks(UpdateLocksRequest { keys: keys.clone() });
+            kv_update_locks(UpdateLocksRequest { range_locks: ranges.clone() });
+            kv_prewrite(PrewriteRequest { range_locks: ranges });
             kv_get(GetRequest { key: key.clone() });
             kv_batch_get(BatchGetRequest { keys: keys.clone() });
             kv_prewrite(PrewriteRequest { mutations: mutations.clone() });

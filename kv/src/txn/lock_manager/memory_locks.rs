@@ -549,6 +549,26 @@ mod tests {
     }
 
     #[test]
+    fn range_locks_are_divided_by_a_split() {
+        let table = MemoryLocks::default();
+        let holder = Holder { start_ts: Timestamp(1), ttl: 10, shared: false, is_range: true };
+        let locks = [(7, KeySpan::default())];
+        let old = table.view(&region(1, b""), 9);
+        old.put_ranges(holder, &locks).unwrap();
+        let left = Arc::new(metapb::Region { id: 2, ..region(2, b"m") });
+        let right = Arc::new(metapb::Region { start_key: Bytes::from_static(b"m"), ..region(2, b"") });
+        let regions = vec![Arc::clone(&left), Arc::clone(&right)];
+        table.on_region_event(&RegionEvent::Split { region_id: RegionId(1), regions, term: Some(9) });
+        let missing = |view: RegionView| view.missing_range(Timestamp(1), 7, &KeySpan::default());
+        assert_eq!(missing(table.view(&left, FIRST_TERM)), [KeySpan::of_region(&right)]);
+        assert_eq!(missing(table.view(&right, 9)), [KeySpan::of_region(&left)]);
+        assert!(old.check_current().is_err() && old.put_ranges(holder, &locks).is_err());
+        // A one-phase commit that started before the split finishes after it.
+        old.remove_ranges(Timestamp(1), &locks);
+        assert_eq!(table.bytes(), 0);
+    }
+
+    #[test]
     fn concurrent_splits_and_searches_do_not_deadlock() {
         let table = MemoryLocks::default();
         let key = |i: u64| Key::from_raw(&Bytes::from(format!("{i:08}")));

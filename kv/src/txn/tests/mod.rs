@@ -3,6 +3,8 @@
 mod async_commit;
 mod cached_reads;
 mod gc;
+mod lock_read;
+mod lost_locks;
 mod model;
 mod optimistic;
 mod pessimistic;
