@@ -25,8 +25,10 @@ use rutile_proto::kvrpcpb::{
     BatchRollbackRequest, CommitRequest, Context, DiskFullOpt, KeyError, LockInfo, Mutation, Op,
     PrewriteRequest, PrewriteResponse, RangeLock,
 };
+use rutile_proto::release::Release;
 
 use crate::backoff::{Backoff, BackoffKind};
+use crate::batch;
 use crate::error::{Error, Result};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
@@ -41,11 +43,11 @@ use crate::txn::{KeyRange, Transaction, TxnCore, TxnMode};
 
 const ASYNC_COMMIT_KEYS_MAX: usize = 256;
 const ASYNC_COMMIT_KEY_BYTES_MAX: usize = 4 << 10;
-/// Maximum size of the keys and values in one prewrite or commit request.
-const BATCH_SIZE_BYTES_MAX: usize = 1 << 20;
-/// Maximum size of a single-region transaction that is sent as one request, and so can use 1PC. The `INSERT`
-/// statements of a dump fit.
+/// Maximum size of the keys and values of a single-region transaction that is sent to Rutile's stores as one
+/// request, and so can use 1PC. The `INSERT` statements of a dump fit.
 const ONE_PHASE_BYTES_MAX: usize = 2 << 20;
+/// Maximum estimated size of the Raft entry of such a request. Rutile's stores accept 128 MiB by default.
+const ONE_PHASE_ENTRY_BYTES_MAX: usize = 32 << 20;
 /// Maximum number of concurrent prewrite requests. Stores hold each request in memory until it is written.
 const PARALLEL_BATCHES: usize = 8;
 /// Maximum number of concurrent requests that commit secondary keys, for which other transactions may be queued.
@@ -59,6 +61,9 @@ const TTL_MS_MAX: u64 = 20_000;
 const WAIT_WHILE_LOCKED_MAX: Duration = Duration::from_millis(Backoff::READ_MS / 2);
 /// Transaction size up to which the minimum lock TTL is used.
 const SMALL_TXN_BYTES: usize = 16 << 10;
+
+/// A region and the indexes of mutations in it.
+type Batch = (Arc<Region>, Vec<usize>);
 
 /// Drives one commit.
 pub(crate) struct Committer {
@@ -233,7 +238,12 @@ impl Committer {
         let mut total = PrewriteResult::default();
         let mut pending = items;
         loop {
-            let batches = self.batches(std::mem::take(&mut pending), backoff).await?;
+            let groups = self.group_by_region(std::mem::take(&mut pending), backoff).await?;
+            let batches = if groups.len() == 1 && self.fits_one_phase() {
+                groups
+            } else {
+                self.split(groups, |item| self.prewrite_entry_bytes(item))
+            };
             try_one_pc &= batches.len() == 1;
             if let [(region, items)] = &batches[..] {
                 try_one_pc = try_one_pc && self.has_all_range_locks_in(region);
@@ -263,7 +273,7 @@ impl Committer {
     /// Prewrites several batches concurrently and returns the mutations whose regions moved.
     async fn prewrite_batches(
         &self,
-        batches: &[(Arc<Region>, Vec<usize>)],
+        batches: &[Batch],
         floor: u64,
         total: &mut PrewriteResult,
         backoff: &mut Backoff,
@@ -304,39 +314,38 @@ impl Committer {
         failure.map_or(Ok(to_retry), Err)
     }
 
-    /// Groups mutations by region into batches of bounded size, with the primary's batch first.
-    async fn batches(
-        &self,
-        items: Vec<usize>,
-        backoff: &mut Backoff,
-    ) -> Result<Vec<(Arc<Region>, Vec<usize>)>> {
+    async fn group_by_region(&self, items: Vec<usize>, backoff: &mut Backoff) -> Result<Vec<Batch>> {
         let pd_key = |i: &usize, out: &mut Vec<u8>| codec::encode_bytes(out, &self.items[*i].key);
-        let groups = self.core.cluster.group_by_region(items, pd_key, backoff).await?;
-        if groups.len() == 1
+        self.core.cluster.group_by_region(items, pd_key, backoff).await
+    }
+
+    fn prewrite_entry_bytes(&self, item: &TxnMutation) -> usize {
+        batch::entry_bytes(&item.key, item.value.len() + self.primary.len())
+    }
+
+    /// Returns whether the whole transaction may be prewritten in one request, even if that exceeds the usual batch.
+    fn fits_one_phase(&self) -> bool {
+        *self.core.release.read() != Release::FOREIGN
             && self.items.iter().map(TxnMutation::size_bytes).sum::<usize>() <= ONE_PHASE_BYTES_MAX
-        {
-            return Ok(groups);
-        }
-        let mut batches = Vec::with_capacity(groups.len());
-        for (region, items) in groups {
-            let mut batch = Vec::with_capacity(items.len());
-            let mut size = 0;
-            for i in items {
-                if size >= BATCH_SIZE_BYTES_MAX {
-                    batches.push((region.clone(), std::mem::take(&mut batch)));
-                    size = 0;
-                }
-                size += self.items[i].size_bytes();
-                batch.push(i);
-            }
-            batches.push((region, batch));
-        }
+            && self.items.iter().map(|item| self.prewrite_entry_bytes(item)).sum::<usize>()
+                <= ONE_PHASE_ENTRY_BYTES_MAX
+    }
+
+    /// Groups mutations into the batches that commit them or roll them back.
+    async fn unlock_batches(&self, items: Vec<usize>, backoff: &mut Backoff) -> Result<Vec<Batch>> {
+        let groups = self.group_by_region(items, backoff).await?;
+        Ok(self.split(groups, |item| batch::unlock_entry_bytes(&item.key)))
+    }
+
+    /// Splits the mutations of each region into batches of bounded size, with the primary's batch first.
+    fn split(&self, groups: Vec<Batch>, entry_bytes: impl Fn(&TxnMutation) -> usize) -> Vec<Batch> {
+        let mut batches = batch::split(groups, |i| entry_bytes(&self.items[*i]));
         let has_primary =
             |(_, items): &(_, Vec<usize>)| items.iter().any(|i| self.items[*i].key == self.primary);
         if let Some(index) = batches.iter().position(has_primary) {
             batches.swap(0, index);
         }
-        Ok(batches)
+        batches
     }
 
     /// Prewrites one batch. Returns `None` after a region error, because the mutations may now span several
@@ -524,7 +533,7 @@ impl Committer {
         let mut backoff = Backoff::new(Backoff::READ_MS);
         let mut pending: Vec<usize> = self.locked_items().collect();
         while !pending.is_empty() {
-            for (region, items) in self.batches(std::mem::take(&mut pending), &mut backoff).await? {
+            for (region, items) in self.unlock_batches(std::mem::take(&mut pending), &mut backoff).await? {
                 let request = BatchRollbackRequest {
                     start_version: self.start_ts.0,
                     keys: self.keys(&items),
@@ -626,7 +635,7 @@ impl Committer {
     async fn commit_keys(&self, mut pending: Vec<usize>, commit_ts: Timestamp) -> Result<()> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         while !pending.is_empty() {
-            let batches = self.batches(std::mem::take(&mut pending), &mut backoff).await?;
+            let batches = self.unlock_batches(std::mem::take(&mut pending), &mut backoff).await?;
             for batches in batches.chunks(PARALLEL_COMMITS) {
                 let calls = batches.iter().map(|(region, items)| {
                     let mut backoff = backoff.clone();
@@ -716,6 +725,7 @@ fn is_definite(error: &Error) -> bool {
             | Error::Aborted { .. }
             | Error::LockLost { .. }
             | Error::EntryTooLarge { .. }
+            | Error::KeyTooLarge { .. }
             | Error::CommitTsRejected
     )
 }
