@@ -364,6 +364,8 @@ fn cf_options(cf: Cf, config: &EngineConfig, cache: &Cache, gc_filter: &GcFilter
         options.set_compaction_filter_factory(gc_filter.clone());
     }
     options.set_write_buffer_size(config.write_buffer_size.bytes() as usize);
+    // The simulation configures no background jobs, and compacts at times that its seed determines.
+    options.set_disable_auto_compactions(cfg!(test) && config.background_jobs == 0);
     options.set_max_write_buffer_number(4);
     options.set_min_write_buffer_number_to_merge(1);
     options.set_level_compaction_dynamic_level_bytes(true);

@@ -51,6 +51,11 @@ pub(crate) fn crash_in(n: Option<u64>) {
     CRASH_AT.set(n.map(|n| CRASH_POINTS_PASSED.get() + n));
 }
 
+/// Returns whether a simulation runs on this thread.
+pub(crate) fn is_simulating() -> bool {
+    APPLIED.with_borrow(Option::is_some)
+}
+
 /// Returns whether the test has injected `bug`.
 pub(crate) fn is_injected(bug: Bug) -> bool {
     INJECTED_BUG.get() == Some(bug)

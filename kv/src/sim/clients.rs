@@ -53,7 +53,17 @@ impl World {
     pub(super) fn poll_all(&mut self) {
         let mut context = Context::from_waker(futures::task::noop_waker_ref());
         let mut tasks = std::mem::take(&mut self.admin);
-        tasks.retain_mut(|(_, _, task)| task.as_mut().poll(&mut context).is_pending());
+        tasks.retain_mut(|(i, _, task)| {
+            let node = &self.nodes[*i];
+            let process = &node.live.as_ref().expect("a crash drops the store's admin requests").process;
+            let entered = process.enter();
+            let is_pending = task.as_mut().poll(&mut context).is_pending();
+            drop(entered);
+            if node.paused_until <= self.now {
+                process.run();
+            }
+            is_pending
+        });
         tasks.append(&mut self.admin);
         self.admin = tasks;
         let mut i = 0;

@@ -28,7 +28,8 @@ impl BlockCacheEvictor {
         for (index, size) in [(1, Self::DUMMY_OFFSET_BYTES), (2, 1)] {
             let mut batch = log.batch();
             let mut noise = StdRng::seed_from_u64(0);
-            let data: Vec<u8> = (0..size).map(|_| noise.random()).collect();
+            let mut data = vec![0u8; size];
+            noise.fill(&mut data[..]);
             let entry = Entry { index, term: 1, data: data.into(), ..Default::default() };
             batch.append(RegionId(1), &[entry]).expect("an entry is appended");
             log.write(&mut batch, false).expect("a log can be written");

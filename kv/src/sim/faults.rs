@@ -8,7 +8,6 @@ use rand::seq::SliceRandom;
 use rutile_proto::import_sstpb::{Pair, SstMeta, WriteBatch};
 use rutile_proto::metapb::{self, PeerRole};
 
-use super::clients::{REGISTERS_MAX, register_key};
 use super::net::FaultRates;
 use super::world::{MS, World};
 use crate::import::Importer;
@@ -107,8 +106,8 @@ impl World {
         self.rng.random_range(0..self.nodes.len())
     }
 
-    fn random_key(&mut self) -> bytes::Bytes {
-        register_key(self.rng.random_range(0..REGISTERS_MAX))
+    pub(super) fn random_key(&mut self) -> bytes::Bytes {
+        self.split_keys[self.rng.random_range(0..self.split_keys.len())].clone()
     }
 
     /// Heals all faults.
@@ -120,7 +119,7 @@ impl World {
         }
     }
 
-    fn heal_network(&mut self) {
+    pub(super) fn heal_network(&mut self) {
         self.record("heal network", &[]);
         // Both ends notice that the connection was dead.
         for (from, to) in std::mem::take(&mut self.net.blocked_links) {
@@ -133,7 +132,7 @@ impl World {
         self.net.fault_rates = FaultRates::default();
     }
 
-    fn degrade_network(&mut self) {
+    pub(super) fn degrade_network(&mut self) {
         self.record("degrade network", &[]);
         self.net.fault_rates = FaultRates {
             drop: self.rng.random_range(0..150),
@@ -142,7 +141,7 @@ impl World {
         };
     }
 
-    fn partition(&mut self) {
+    pub(super) fn partition(&mut self) {
         let victim = self.random_node();
         let (block_inbound, block_outbound) = match self.rng.random_range(0..3) {
             0 => (true, true),
@@ -162,7 +161,7 @@ impl World {
         }
     }
 
-    fn split(&mut self) {
+    pub(super) fn split(&mut self) {
         let key = self.random_key();
         self.split_at(&key);
     }
@@ -178,7 +177,7 @@ impl World {
         });
     }
 
-    fn merge(&mut self) {
+    pub(super) fn merge(&mut self) {
         let key = self.random_key();
         let Some((_, region)) = self.leader(&key) else { return };
         let left = self.rng.random_bool(0.5) && !region.start_key.is_empty();
@@ -205,7 +204,7 @@ impl World {
         });
     }
 
-    fn transfer(&mut self) {
+    pub(super) fn transfer(&mut self) {
         let key = self.random_key();
         let to = self.random_node();
         self.transfer_to(&key, to);

@@ -1,4 +1,5 @@
-//! A stub PD for the simulation: allocates IDs and tracks the regions that leaders report.
+//! A stub PD for the simulation: allocates IDs, tracks the regions that leaders report, and holds the GC safe
+//! point.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use async_trait::async_trait;
 use futures::stream::BoxStream;
 use parking_lot::Mutex;
 use rutile_proto::ids::{ClusterId, RegionId, StoreId, Timestamp};
-use rutile_proto::{metapb, pdpb};
+use rutile_proto::{key, metapb, pdpb};
 use tokio::sync::mpsc;
 
 use crate::pd_client::{Error, PdClient, Result};
@@ -18,6 +19,8 @@ use crate::pd_client::{Error, PdClient, Result};
 pub(super) struct SimPd {
     ids: Arc<AtomicU64>,
     regions: Arc<Mutex<BTreeMap<RegionId, metapb::Region>>>,
+    leaders: Arc<Mutex<BTreeMap<RegionId, StoreId>>>,
+    safe_point: Arc<AtomicU64>,
 }
 
 fn epoch(region: &metapb::Region) -> (u64, u64) {
@@ -35,7 +38,7 @@ impl SimPd {
     }
 
     /// Handles a region heartbeat.
-    pub(super) fn on_heartbeat(&self, region: &metapb::Region) {
+    pub(super) fn on_heartbeat(&self, region: &metapb::Region, leader: StoreId) {
         let mut regions = self.regions.lock();
         let is_superseded_by = |existing: &metapb::Region| {
             if existing.id() == region.id() {
@@ -49,10 +52,35 @@ impl SimPd {
         }
         regions.retain(|_, existing| !overlap(existing, region));
         regions.insert(region.id(), region.clone());
+        self.leaders.lock().insert(region.id(), leader);
     }
 
     pub(super) fn region(&self, id: RegionId) -> Option<metapb::Region> {
         self.regions.lock().get(&id).cloned()
+    }
+
+    pub(super) fn region_by_key(&self, key: &[u8]) -> Option<metapb::Region> {
+        self.regions.lock().values().find(|r| key::in_range(key, &r.start_key, &r.end_key)).cloned()
+    }
+
+    /// Returns the left neighbor of the region that contains `key`.
+    pub(super) fn previous_region(&self, key: &[u8]) -> Option<metapb::Region> {
+        let start = self.region_by_key(key)?.start_key;
+        self.regions.lock().values().find(|r| !start.is_empty() && r.end_key == start).cloned()
+    }
+
+    /// Returns the peer that sent the latest heartbeat of a region.
+    pub(super) fn leader(&self, region: &metapb::Region) -> Option<metapb::Peer> {
+        let store_id = *self.leaders.lock().get(&region.id())?;
+        region.peers.iter().find(|peer| peer.store_id() == store_id).copied()
+    }
+
+    pub(super) fn safe_point(&self) -> Timestamp {
+        Timestamp(self.safe_point.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn raise_safe_point(&self, safe_point: Timestamp) {
+        self.safe_point.fetch_max(safe_point.0, Ordering::Relaxed);
     }
 }
 
@@ -112,6 +140,6 @@ impl PdClient for SimPd {
         Ok(())
     }
     async fn gc_safe_point(&self) -> Result<Timestamp> {
-        unsupported()
+        Ok(self.safe_point())
     }
 }

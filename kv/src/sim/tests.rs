@@ -53,20 +53,19 @@ fn report(world: &World) -> Report {
 }
 
 /// Runs a seeded test and prints the replay command if it fails.
-fn replayable<T>(seed: u64, run: impl FnOnce() -> T) -> T {
+pub(super) fn replayable<T>(seed: u64, run: impl FnOnce() -> T) -> T {
     match catch_unwind(AssertUnwindSafe(run)) {
         Ok(result) => result,
         Err(panic) => {
-            eprintln!(
-                "seed {seed} failed; replay: SIM_SEEDS={seed} cargo test --release -p rutile-kv --lib sim::tests::seeds"
-            );
+            let test = std::thread::current().name().unwrap_or_default().to_owned();
+            eprintln!("seed {seed} failed; replay: SIM_SEEDS={seed} scripts/test.sh -p rutile-kv --lib {test}");
             std::panic::resume_unwind(panic);
         }
     }
 }
 
 /// Returns the seeds from `SIM_SEEDS` (such as `17,42` or `1-1000`), or the default ones.
-fn seeds(default: &str) -> Vec<u64> {
+pub(super) fn seeds(default: &str) -> Vec<u64> {
     let spec = std::env::var("SIM_SEEDS").unwrap_or_else(|_| default.to_owned());
     let range = |part: &str| {
         let (from, to) = part.split_once('-').unwrap_or((part, part));

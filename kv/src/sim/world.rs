@@ -17,10 +17,11 @@ use rutile_linear::Op;
 use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::metapb;
 
-use super::clients::{OpOutcome, PendingOp, REGISTERS, REGISTERS_MAX, SimFuture};
+use super::clients::{OpOutcome, PendingOp, REGISTERS, REGISTERS_MAX, SimFuture, register_key};
 use super::disk::{BlockCacheEvictor, temporary_dir};
 use super::net::{SimNetwork, SimOutbox, SimTransport, endpoints};
 use super::pd::SimPd;
+use super::process::Process;
 use crate::config::{ByteSize, Config, ReadableDuration};
 use crate::engine::lossy_fs::LossyFs;
 use crate::engine::{Engine, RaftLog};
@@ -37,6 +38,8 @@ pub(super) const MS: u64 = 1_000_000;
 
 /// A running store.
 pub(super) struct RunningStore {
+    /// The store's asynchronous tasks.
+    pub(super) process: Process,
     pub(super) store: Arc<RaftStore>,
     pub(super) engine: Engine,
     pub(super) log: RaftLog,
@@ -99,6 +102,8 @@ pub(super) struct World {
     pub(super) pending: Vec<PendingOp>,
     pub(super) admin: Vec<(usize, String, SimFuture<()>)>,
     pub(super) histories: BTreeMap<usize, Vec<Op>>,
+    /// The keys at which regions are split, and by which faults pick a region.
+    pub(super) split_keys: Vec<Bytes>,
     pub(super) registers: Vec<usize>,
     pub(super) unused_registers: Vec<usize>,
     pub(super) next_value: u64,
@@ -138,7 +143,7 @@ impl World {
         let mut config = Config::default();
         config.engine.block_cache_size = ByteSize::mib(4);
         config.engine.write_buffer_size = ByteSize::mib(8);
-        config.engine.background_jobs = 1;
+        config.engine.background_jobs = 0;
         config.raft_log.file_size = ByteSize(64 << 10);
         config.raft_log.purge_threshold = ByteSize(128 << 10);
         config.raft.tick = ReadableDuration::ms(10);
@@ -163,6 +168,7 @@ impl World {
             pending: Vec::new(),
             admin: Vec::new(),
             histories: BTreeMap::new(),
+            split_keys: (0..REGISTERS_MAX).map(register_key).collect(),
             registers,
             unused_registers: unused,
             next_value: 1,
@@ -245,7 +251,7 @@ impl World {
                 store.observe(Arc::new(LeaderObserver { store_id: id, leaders: self.leaders.clone() }));
                 let router = store.router();
                 let store = Arc::new(store);
-                self.nodes[i].live = Some(RunningStore { store, engine, log, components, router, fs });
+                self.nodes[i].live = Some(RunningStore { process: Process::new(), store, engine, log, components, router, fs });
             }
             Ok(Err(error)) => panic!("store {id} does not start: {error}"),
             Err(panic) if panic.is::<Crash>() => {
@@ -485,7 +491,7 @@ impl World {
                         delegate
                             .filter(|p| p.is_leader)
                             .into_iter()
-                            .for_each(|p| self.pd.on_heartbeat(&p.region));
+                            .for_each(|p| self.pd.on_heartbeat(&p.region, node.id));
                     }
                     PdEvent::ValidatePeer { region_id, peer } => {
                         let region = self.pd.region(region_id);

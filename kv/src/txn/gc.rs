@@ -16,14 +16,15 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rutile_expr::background;
 use rutile_proto::ids::{RegionId, Timestamp};
-use rutile_proto::{kvrpcpb, metapb};
+use rutile_proto::kvrpcpb::{self, CommandPri};
+use rutile_proto::metapb;
 use tokio::sync::watch;
 
 use super::actions::gc::collect_garbage;
-use super::error::{Error, Result};
+use super::error::Result;
 use super::scheduler::Scheduler;
+use super::scheduler::blocking::run_blocking;
 use crate::engine::{Cf, GcFilter, GcRule, IterOptions, WriteRecordKind};
 use crate::mvcc::key::{Key, split_ts};
 use crate::mvcc::write::{WriteRef, WriteType};
@@ -200,12 +201,8 @@ async fn collect_region(scheduler: &Scheduler, region: &metapb::Region, mut swee
     let mut from = Some(region.start_key.to_vec());
     while let Some(lower) = from {
         let snapshot = scheduler.snapshot(&ctx).await?;
-        let scanned = background::run(move || {
-            find_garbage(&snapshot, lower, &mut sweep).map(|garbage| (garbage, sweep))
-        })
-        .await;
-        let ((keys, next), counted) =
-            scanned.map_err(|e| Error::InvalidRequest(format!("the GC scan was interrupted: {e}")))??;
+        let scan = move || find_garbage(&snapshot, lower, &mut sweep).map(|garbage| (garbage, sweep));
+        let ((keys, next), counted) = run_blocking(CommandPri::Low, scan).await??;
         while !keys.is_empty() && scheduler.collect_garbage(&ctx, &keys, sweep.safe_point).await? {}
         (from, sweep) = (next, counted);
     }

@@ -4,7 +4,7 @@
 //! The record of the primary key decides the status. A transaction is alive until its lock TTL has elapsed,
 //! measured in TSO time from its start timestamp.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -89,7 +89,7 @@ impl LockResolver {
         backoff: &mut Backoff,
     ) -> Result<Resolution> {
         let mut resolution = Resolution { ttl_ms_left: u64::MAX, ..Resolution::default() };
-        let mut finished: HashMap<u64, (TxnStatus, Vec<LockInfo>)> = HashMap::new();
+        let mut finished: BTreeMap<u64, (TxnStatus, Vec<LockInfo>)> = BTreeMap::new();
         for lock in flatten_shared_locks(locks) {
             let txn_status = match finished.get(&lock.lock_version) {
                 _ if lock.unresolvable => TxnStatus::Alive { pushed: false, ttl_ms_left: u64::MAX },

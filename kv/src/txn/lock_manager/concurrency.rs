@@ -98,7 +98,7 @@ impl ConcurrencyManager {
         entry.lock.blocks_read(key.raw(), read_ts, bypass).then(|| entry.lock.to_info(key.raw().clone()))
     }
 
-    /// Returns any in-flight lock that blocks a read of `[start, end)` (encoded keys; an empty end means
+    /// Returns the first in-flight lock that blocks a read of `[start, end)` (encoded keys; an empty end means
     /// unbounded).
     #[must_use]
     pub fn blocking_lock_in_range(
@@ -111,15 +111,16 @@ impl ConcurrencyManager {
         if self.0.lock_count.load(Ordering::SeqCst) == 0 {
             return None;
         }
-        self.0.shards.iter().find_map(|shard| {
+        let first_in = |shard: &Shard| {
             let locks = shard.locks.lock();
             let blocking = |e: &&InFlightEntry| {
                 rutile_proto::key::in_range(e.key.encoded(), start, end)
                     && e.lock.blocks_read(e.key.raw(), read_ts, bypass)
             };
-            let entry = locks.values().find(blocking)?;
+            let entry = locks.values().filter(blocking).min_by_key(|entry| entry.key.encoded())?;
             Some((entry.key.clone(), entry.lock.to_info(entry.key.raw().clone())))
-        })
+        };
+        self.0.shards.iter().filter_map(first_in).min_by(|a, b| a.0.encoded().cmp(b.0.encoded()))
     }
 
     /// Returns the minimum of `bound` over all in-flight locks. Locks added later derive their

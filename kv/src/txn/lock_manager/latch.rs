@@ -6,7 +6,7 @@
 //! on.
 
 use std::collections::{HashMap, VecDeque};
-use std::hash::{BuildHasher, RandomState};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -21,7 +21,8 @@ type Waiters = VecDeque<oneshot::Sender<Latch>>;
 struct Inner {
     /// The held latches, by key hash.
     shards: Vec<Mutex<HashMap<u64, Waiters, ahash::RandomState>>>,
-    hasher: RandomState,
+    /// Not seeded at random, so that a simulation always acquires the latches of a command in the same order.
+    hasher: BuildHasherDefault<DefaultHasher>,
 }
 
 /// All latches of a store. Cheap to clone.
@@ -43,7 +44,7 @@ pub struct LatchGuard {
 impl Default for Latches {
     fn default() -> Self {
         let shards = (0..SHARD_COUNT).map(|_| Mutex::default()).collect();
-        Latches(Arc::new(Inner { shards, hasher: RandomState::new() }))
+        Latches(Arc::new(Inner { shards, hasher: BuildHasherDefault::new() }))
     }
 }
 

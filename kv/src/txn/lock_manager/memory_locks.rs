@@ -169,6 +169,7 @@ impl MemoryLocks {
         for region in self.0.all_regions() {
             expired.extend(self.0.change_ranges(&mut region.lock().ranges, |ranges| ranges.expire(now_ms)));
         }
+        expired.sort_unstable();
         expired
     }
 

@@ -1,6 +1,7 @@
 //! The transaction scheduler: the path that all commands share, from latches to the replicated write.
 //! Counterpart of TiKV's `TxnScheduler`.
 
+pub(crate) mod blocking;
 pub(crate) mod detached;
 mod handover;
 pub mod locking;

@@ -14,7 +14,7 @@
 //! serve reads at S locally. Leaders send it to followers with `CheckLeader`, which also confirms leadership
 //! without a lease. That RPC bypasses Raft, so it does not wake hibernating regions.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,12 +24,13 @@ use parking_lot::Mutex;
 use rutile_proto::errorpb;
 use rutile_proto::ids::{RegionId, StoreId, Timestamp};
 use rutile_proto::kvrpcpb::{
-    CheckLeaderRequest, CheckLeaderResponse, Context, LeaderInfo, ReadState, StoreSafeTsRequest,
+    CheckLeaderRequest, CheckLeaderResponse, CommandPri, Context, LeaderInfo, ReadState, StoreSafeTsRequest,
 };
 use rutile_proto::metapb::{self, PeerRole};
 use tokio::sync::watch;
 
 use super::Scheduler;
+use super::blocking::run_blocking;
 use crate::engine::{Cf, IterOptions};
 use crate::mvcc::lock::{Lock, LockType};
 use crate::raftstore::{LockObserver, PeerStatus, RegionSnapshot};
@@ -271,7 +272,7 @@ impl Scheduler {
             let read = move || {
                 unscanned.iter().for_each(|(region, tracker)| this.init_lock_tracker(region, tracker))
             };
-            let _ = tokio::task::spawn_blocking(read).await;
+            let _ = run_blocking(CommandPri::Normal, read).await;
         }
     }
 
@@ -382,7 +383,7 @@ impl Scheduler {
         with_state: bool,
     ) -> HashMap<RegionId, Vec<StoreId>> {
         let local_store_id = self.raft().store_id();
-        let mut by_store: HashMap<StoreId, Vec<LeaderInfo>> = HashMap::new();
+        let mut by_store: BTreeMap<StoreId, Vec<LeaderInfo>> = BTreeMap::new();
         for candidate in candidates {
             for peer in candidate.state.region.peers.iter().filter(|peer| peer.store_id() != local_store_id) {
                 by_store.entry(peer.store_id()).or_default().push(candidate.info(local_store_id, with_state));

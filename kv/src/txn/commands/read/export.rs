@@ -4,12 +4,12 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::export_request::Content;
 use rutile_proto::kvrpcpb::{ExportRequest, ExportResponse};
 
-use super::scan::run_blocking;
 use crate::mvcc::ReadOptions;
 use crate::mvcc::export::export;
 use crate::txn::error::{Error, Result};
 use crate::txn::read::encoded_bound;
 use crate::txn::read::replica::ReadScope;
+use crate::txn::scheduler::blocking::run_blocking;
 use crate::txn::scheduler::{Scheduler, key_not_in_region};
 
 impl Scheduler {

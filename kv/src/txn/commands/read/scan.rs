@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_expr::background;
 use rutile_proto::ids::Timestamp;
-use rutile_proto::kvrpcpb::{self, CommandPri, IsolationLevel, KvPair, ScanRequest, ScanResponse};
+use rutile_proto::kvrpcpb::{self, IsolationLevel, KvPair, ScanRequest, ScanResponse};
 
 use super::{INLINE_SCAN_LIMIT, bytes_max};
 use crate::mvcc::changes::changed_since;
@@ -19,6 +18,7 @@ use crate::txn::error::{Error, Result};
 use crate::txn::read::encoded_bound;
 use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::Scheduler;
+use crate::txn::scheduler::blocking::run_blocking;
 
 impl Scheduler {
     /// Returns the change journal of the snapshot's region. A newly created journal covers commits from now
@@ -77,18 +77,6 @@ impl Scheduler {
         };
         Ok(ScanResponse { pairs, cut_short, ..ScanResponse::default() })
     }
-}
-
-/// Runs a long scan off the async threads.
-pub(super) async fn run_blocking<T: Send + 'static>(
-    priority: CommandPri,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T> {
-    let result = match priority {
-        CommandPri::Low => background::run(work).await,
-        _ => tokio::task::spawn_blocking(work).await.map_err(Into::into),
-    };
-    result.map_err(|e| Error::InvalidRequest(format!("scan stopped: {e}")))
 }
 
 /// Returns the keys in a range that changed after a timestamp.

@@ -1,0 +1,182 @@
+//! The simulated RPC network between clients, stores and PD. Raft messages use `sim::net` instead.
+
+use std::collections::BTreeMap;
+use std::fmt::Arguments;
+use std::time::{Duration, Instant};
+
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use rutile_client::TransportError;
+use rutile_proto::ids::{StoreId, Timestamp};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::server::service::Service;
+use crate::sim::pd::SimPd;
+
+/// Time after which a caller gives up on a store, for example a paused one.
+const RPC_TIMEOUT_MS: u64 = 3_000;
+/// PD's clock at the start of a simulation.
+const EPOCH_MS: u64 = 1_000_000;
+
+/// A request on its way to a store.
+pub(super) type Request = Box<dyn FnOnce(Service) -> BoxFuture<'static, ()> + Send>;
+
+/// What the network does to one RPC.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    Normal,
+    RequestLost,
+    ResponseLost,
+    /// The caller sees a broken connection, but the request still arrives, possibly after its retries.
+    RequestLate,
+    ResponseLate,
+}
+
+struct State {
+    rng: StdRng,
+    stores: BTreeMap<StoreId, mpsc::UnboundedSender<Request>>,
+    fault_probability: f64,
+    last_ts: Timestamp,
+    counts: BTreeMap<String, u64>,
+}
+
+pub(super) struct Network {
+    pub(super) pd: SimPd,
+    state: Mutex<State>,
+    started: Instant,
+    verbose: bool,
+}
+
+/// Sleeps in virtual time. Unlike tokio's timer, it does not round zero up.
+pub(super) async fn sleep_ms(ms: u64) {
+    if ms > 0 {
+        tokio::time::sleep(Duration::from_millis(ms)).await;
+    }
+}
+
+impl Network {
+    pub(super) fn new(seed: u64, pd: SimPd) -> Self {
+        let state = State {
+            rng: StdRng::seed_from_u64(seed),
+            stores: BTreeMap::new(),
+            fault_probability: 0.0,
+            last_ts: Timestamp::ZERO,
+            counts: BTreeMap::new(),
+        };
+        let verbose = std::env::var_os("SIM_TRACE").is_some();
+        Network { pd, state: Mutex::new(state), started: Instant::now(), verbose }
+    }
+
+    /// Returns the virtual time since the start of the simulation.
+    pub(super) fn elapsed_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
+    }
+
+    /// Returns PD's clock, in milliseconds.
+    pub(super) fn now_ms(&self) -> u64 {
+        EPOCH_MS + self.elapsed_ms()
+    }
+
+    /// Prints an event if `SIM_TRACE` is set.
+    pub(super) fn trace(&self, event: Arguments<'_>) {
+        if self.verbose {
+            eprintln!("txn {:>6} {event}", self.elapsed_ms());
+        }
+    }
+
+    /// Counts an event, so that tests can verify what a run has exercised. Returns its number.
+    pub(super) fn count(&self, event: &str) -> u64 {
+        *self.state.lock().counts.entry(event.to_owned()).and_modify(|count| *count += 1).or_insert(1)
+    }
+
+    pub(super) fn counts(&self) -> BTreeMap<String, u64> {
+        self.state.lock().counts.clone()
+    }
+
+    /// Sets the probability that an RPC is lost or late.
+    pub(super) fn set_fault_probability(&self, probability: f64) {
+        self.state.lock().fault_probability = probability;
+    }
+
+    /// Returns the requests for a store that has started.
+    pub(super) fn listen(&self, store: StoreId) -> mpsc::UnboundedReceiver<Request> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        self.state.lock().stores.insert(store, sender);
+        receiver
+    }
+
+    /// Returns whether a store has listened since it last started.
+    pub(super) fn is_listening(&self, store: StoreId) -> bool {
+        self.state.lock().stores.get(&store).is_some_and(|sender| !sender.is_closed())
+    }
+
+    /// Returns the usual delay of a message.
+    fn latency_ms(&self) -> u64 {
+        let rng = &mut self.state.lock().rng;
+        match rng.random_range(0..100) {
+            0..85 => 0,
+            85..99 => rng.random_range(1..30),
+            _ => rng.random_range(30..200),
+        }
+    }
+
+    /// Runs a request on PD, between the delays of the request and of the response.
+    pub(super) async fn call_pd<T>(&self, handle: impl FnOnce() -> T) -> T {
+        sleep_ms(self.latency_ms()).await;
+        let response = handle();
+        sleep_ms(self.latency_ms()).await;
+        response
+    }
+
+    /// Allocates `count` timestamps and returns the largest.
+    pub(super) async fn timestamps(&self, count: u32) -> Timestamp {
+        self.call_pd(|| {
+            let now = Timestamp::compose(self.now_ms(), 0);
+            let mut state = self.state.lock();
+            state.last_ts = Timestamp(state.last_ts.max(now).0 + u64::from(count));
+            state.last_ts
+        })
+        .await
+    }
+
+    /// Runs a request in a store's process. As in the real transport, it continues if the caller goes away.
+    pub(super) async fn call_store<T: Send + 'static>(
+        &self,
+        store: StoreId,
+        handle: impl FnOnce(Service) -> BoxFuture<'static, T> + Send + 'static,
+    ) -> Result<T, TransportError> {
+        let (delivery, late_ms, listener) = {
+            let State { rng, stores, fault_probability, .. } = &mut *self.state.lock();
+            let faults = [Delivery::RequestLost, Delivery::ResponseLost, Delivery::RequestLate, Delivery::ResponseLate];
+            let fault = faults[rng.random_range(0..faults.len())];
+            let delivery = if rng.random_bool(*fault_probability) { fault } else { Delivery::Normal };
+            (delivery, rng.random_range(30..800), stores.get(&store).cloned())
+        };
+        let delay_ms = |late| if delivery == late { late_ms } else { self.latency_ms() };
+        let (request_ms, response_ms) = (delay_ms(Delivery::RequestLate), delay_ms(Delivery::ResponseLate));
+        let (responder, response) = oneshot::channel();
+        let request: Request = Box::new(move |service| {
+            Box::pin(async move {
+                sleep_ms(request_ms).await;
+                if delivery == Delivery::RequestLost {
+                    return;
+                }
+                let response = handle(service).await;
+                sleep_ms(response_ms).await;
+                if delivery != Delivery::ResponseLost {
+                    let _ = responder.send(response);
+                }
+            })
+        });
+        if listener.is_none_or(|listener| listener.send(request).is_err()) {
+            return Err(TransportError::not_sent("connection refused"));
+        }
+        let timeout_ms = if delivery == Delivery::RequestLate { 10 } else { RPC_TIMEOUT_MS };
+        match tokio::time::timeout(Duration::from_millis(timeout_ms), response).await {
+            Ok(Ok(response)) => Ok(response),
+            Ok(Err(_)) | Err(_) => Err(TransportError::unknown("connection lost")),
+        }
+    }
+}

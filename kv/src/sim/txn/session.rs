@@ -1,0 +1,522 @@
+//! The workload: sessions that run random list-append transactions, using the client as the SQL layer does.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rand::Rng;
+use rand::rngs::StdRng;
+use rand::seq::{IndexedRandom, IteratorRandom};
+use rutile_client::{
+    AbsentKey, Client, Error, Feature, LockOptions, LockScanOptions, LockWait, LockedPair, ReadFrom, ReadView,
+    Result, ScanOptions, Timestamp, Transaction, TxnMode, TxnOptions,
+};
+
+use super::history::{Interval, Observed, Op, Outcome, ReadKind, Txn};
+use super::network::{Network, sleep_ms};
+use super::table::{self, BUCKETS, Element, KeySpace, List, ROWS, Row};
+
+/// The state that the sessions share with the simulation.
+#[derive(Default)]
+pub(super) struct Workload {
+    pub(super) history: Vec<Txn>,
+    /// Errors that the injected faults do not explain.
+    pub(super) unexpected_errors: Vec<String>,
+    /// Whether faults are injected. Without them, no lock may be lost.
+    pub(super) has_faults: bool,
+    /// Whether the sessions should start no further transaction.
+    pub(super) is_stopping: bool,
+    /// For each running session, a lower bound on the timestamps that it reads at. GC stays below all of them.
+    pub(super) read_ts_min: BTreeMap<usize, Timestamp>,
+    pub(super) commits: u64,
+    clock: u64,
+    elements: Element,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Isolation {
+    ReadCommitted,
+    RepeatableRead,
+    Serializable,
+}
+
+pub(super) struct Session {
+    pub(super) id: usize,
+    pub(super) client: Client,
+    pub(super) network: Arc<Network>,
+    pub(super) workload: Arc<Mutex<Workload>>,
+    pub(super) rng: StdRng,
+}
+
+impl Session {
+    /// Runs transactions until the workload stops.
+    pub(super) async fn run(mut self) {
+        while !self.workload.lock().is_stopping {
+            let (mode, autocommit) = match self.rng.random_range(0..20) {
+                0..3 => (TxnMode::Optimistic, true),
+                3..4 => (TxnMode::Optimistic, false),
+                4..7 => (TxnMode::Pessimistic, true),
+                _ => (TxnMode::Pessimistic, false),
+            };
+            let isolation = match self.rng.random_range(0..4) {
+                0 if mode == TxnMode::Pessimistic => Isolation::ReadCommitted,
+                1 => Isolation::Serializable,
+                _ => Isolation::RepeatableRead,
+            };
+            self.begin(mode, autocommit, isolation).await.run().await;
+            sleep_ms(self.rng.random_range(1..20)).await;
+        }
+        self.workload.lock().read_ts_min.remove(&self.id);
+    }
+
+    /// Reads the whole table and its index from a snapshot and returns the rows. Then locks all of it, which
+    /// fails if a lock was left behind.
+    pub(super) async fn read_final_state(mut self) -> Result<Vec<List>> {
+        let mut running = self.begin(TxnMode::Pessimistic, false, Isolation::RepeatableRead).await;
+        let mut rows = vec![List::new(); ROWS];
+        let (view, kind) = running.snapshot().await?;
+        for space in [KeySpace::Index, KeySpace::Rows] {
+            let range = space.range(&space.positions());
+            let pairs = view.scan(range.clone(), ScanOptions::default()).collect().await?;
+            let pairs: Vec<_> = pairs.into_iter().map(|pair| (pair.key, pair.value)).collect();
+            running.observe_scan(space, &space.positions(), &pairs, kind);
+            if space == KeySpace::Rows {
+                pairs.iter().for_each(|(key, value)| rows[table::row_of(key)] = table::decode(value));
+            }
+            let options = LockScanOptions { wait: LockWait::TimeoutMs(2_000), ..LockScanOptions::default() };
+            let mut scanner = running.txn.lock_scan(range, options);
+            while scanner.next_page(ROWS).await?.is_some() {}
+        }
+        Ok(rows)
+    }
+
+    /// Advances the logical clock of the history.
+    fn tick(&self) -> u64 {
+        let mut workload = self.workload.lock();
+        workload.clock += 1;
+        workload.clock
+    }
+
+    async fn begin(&mut self, mode: TxnMode, autocommit: bool, isolation: Isolation) -> RunningTxn<'_> {
+        self.workload.lock().read_ts_min.insert(self.id, Timestamp::compose(self.network.now_ms(), 0));
+        let read_from = match self.rng.random_range(0..10) {
+            0 => ReadFrom::Follower,
+            1 => ReadFrom::Stale,
+            _ => ReadFrom::Leader,
+        };
+        let options = TxnOptions { mode, autocommit, read_from, lock_wait_ms: Some(1_000), ..TxnOptions::default() };
+        let start = self.tick();
+        let txn = self.client.begin(options).await.expect("the simulated PD is always available");
+        let began = Interval { start, end: self.tick() };
+        let (start_ts, range_locks) = (txn.try_start_ts(), self.client.supports(Feature::RangeLocks));
+        let mut running = RunningTxn {
+            session: self,
+            txn,
+            isolation,
+            autocommit,
+            began,
+            snapshot_taken: (mode == TxnMode::Optimistic).then_some(began),
+            known: BTreeMap::new(),
+            record: Txn::default(),
+        };
+        running.log(&format!(
+            "begin {start_ts:?} {isolation:?} {mode:?} {read_from:?}, autocommit {autocommit}, range locks {range_locks}"
+        ));
+        running
+    }
+}
+
+/// A transaction in progress. Dropping it adds it to the history, so that a client crash does too.
+struct RunningTxn<'a> {
+    session: &'a mut Session,
+    txn: Transaction,
+    isolation: Isolation,
+    autocommit: bool,
+    /// The interval in which the start timestamp was allocated.
+    began: Interval,
+    snapshot_taken: Option<Interval>,
+    /// The lists that the transaction has read under locks or written. Appends build on these rather than on a
+    /// later read, as an application does that computes a new value from the result of `SELECT … FOR SHARE`.
+    known: BTreeMap<Row, List>,
+    record: Txn,
+}
+
+impl Drop for RunningTxn<'_> {
+    fn drop(&mut self) {
+        let mut record = std::mem::take(&mut self.record);
+        if self.is_optimistic() && record.appends().count() == 0 {
+            // There is nothing to check at commit, so the locking reads are only reads at the start timestamp.
+            for op in &mut record.ops {
+                if let Op::Read(_, _, kind @ ReadKind::Locked) = op {
+                    *kind = ReadKind::Snapshot(self.began);
+                }
+            }
+        }
+        self.session.network.count(&format!("{:?} {:?}", self.isolation, record.outcome));
+        self.session.workload.lock().history.push(record);
+    }
+}
+
+impl RunningTxn<'_> {
+    fn chance(&mut self, probability: f64) -> bool {
+        self.session.rng.random_bool(probability)
+    }
+
+    fn random(&mut self, range: Range<usize>) -> usize {
+        self.session.rng.random_range(range)
+    }
+
+    fn is_optimistic(&self) -> bool {
+        self.txn.mode() == TxnMode::Optimistic
+    }
+
+    fn locks_gaps(&self) -> bool {
+        self.isolation != Isolation::ReadCommitted
+    }
+
+    fn log(&mut self, event: &str) {
+        let Session { id, network, .. } = &*self.session;
+        network.trace(format_args!("session {id}: {event}"));
+        self.record.log.push(format!("{} session {id}: {event}", network.elapsed_ms()));
+    }
+
+    fn log_error(&mut self, error: &Error) {
+        let text = format!("{error:?}");
+        self.log(&text);
+        self.session.network.count(text.split([' ', '(']).next().unwrap_or_default());
+        let mut workload = self.session.workload.lock();
+        let is_expected = match error {
+            Error::Protocol(_) | Error::TransactionEnded => false,
+            Error::LockLost { .. } | Error::Aborted { .. } => {
+                workload.has_faults || self.is_optimistic() || !self.session.client.supports(Feature::RangeLocks)
+            }
+            _ => true,
+        };
+        if !is_expected {
+            workload.unexpected_errors.push(format!("unexpected error in {}", self.record));
+        }
+    }
+
+    async fn run(mut self) {
+        let statements = if self.autocommit { 1 } else { self.random(1..5) };
+        let is_read_only = self.chance(0.25);
+        for _ in 0..statements {
+            if !self.run_statement(is_read_only).await {
+                return self.roll_back().await;
+            }
+            if !self.autocommit && self.chance(0.25) {
+                sleep_ms(self.random(10..400) as u64).await;
+            }
+        }
+        if self.chance(0.05) { self.roll_back().await } else { self.commit().await }
+    }
+
+    async fn roll_back(&mut self) {
+        self.log("rollback");
+        if let Err(error) = self.txn.rollback().await {
+            self.log_error(&error);
+        }
+    }
+
+    async fn commit(&mut self) {
+        // An autocommit statement need not be ordered after the commits that finished while it ran, and a
+        // transaction without writes has no commit timestamp.
+        let is_ordered = !self.autocommit && self.txn.is_dirty();
+        let start = if is_ordered { self.session.tick() } else { self.began.start };
+        self.record.outcome = Outcome::Undetermined;
+        self.record.commit = Interval { start, end: u64::MAX };
+        self.log("commit");
+        match self.txn.commit().await {
+            Ok(commit_ts) => {
+                self.record.outcome = Outcome::Committed;
+                self.record.commit.end = self.session.tick();
+                self.session.workload.lock().commits += u64::from(commit_ts.is_some());
+                self.log(&format!("committed at {commit_ts:?}"));
+            }
+            Err(error) => {
+                if !matches!(error, Error::ResultUndetermined(_)) {
+                    self.record.outcome = Outcome::Aborted;
+                }
+                self.log_error(&error);
+            }
+        }
+    }
+
+    /// Runs a random statement, and undoes it if it fails or is killed. Returns whether the transaction can
+    /// continue.
+    async fn run_statement(&mut self, is_read_only: bool) -> bool {
+        let (savepoint, ops, known) = (self.txn.begin_statement(), self.record.ops.len(), self.known.clone());
+        let has_faults = self.session.workload.lock().has_faults;
+        let kill_after_ms = if has_faults && self.chance(0.02) { self.random(1..100) as u64 } else { 3_600_000 };
+        let statement = Box::pin(self.statement(is_read_only));
+        let result = tokio::time::timeout(Duration::from_millis(kill_after_ms), statement).await;
+        match result {
+            Ok(Ok(())) if self.chance(0.95) => return true,
+            Ok(Ok(())) => self.log("rollback to savepoint"),
+            Ok(Err(error)) => {
+                self.log_error(&error);
+                if !matches!(error, Error::LockWaitTimeout { .. } | Error::LockNoWait { .. }) {
+                    return false;
+                }
+            }
+            Err(_) => self.log("statement killed"),
+        }
+        self.txn.rollback_to(savepoint);
+        self.record.ops.truncate(ops);
+        self.known = known;
+        if let Err(error) = self.txn.release_undone_locks().await {
+            self.log_error(&error);
+            return false;
+        }
+        self.chance(0.5)
+    }
+
+    async fn statement(&mut self, is_read_only: bool) -> Result<()> {
+        let wait = match self.random(0..20) {
+            0 => LockWait::NoWait,
+            _ => LockWait::TimeoutMs(self.random(100..800) as u64),
+        };
+        // Optimistic autocommit is only for statements that address rows by key.
+        let is_scan = !(self.autocommit && self.is_optimistic()) && self.chance(0.4);
+        let has_snapshots = self.isolation != Isolation::Serializable || self.autocommit;
+        match self.random(0..if is_read_only { 5 } else { 10 }) {
+            0 if self.autocommit && !is_scan => self.read_latest().await?,
+            0..2 if has_snapshots && is_scan => self.snapshot_scan().await?,
+            0..2 if has_snapshots => self.snapshot_get().await?,
+            choice @ 0..5 if is_scan => drop(self.locking_scan(choice < 4, wait).await?),
+            choice @ 0..5 => {
+                let rows = self.random_rows();
+                self.select_rows(&rows, choice < 4, wait).await?;
+            }
+            _ if is_scan => {
+                let rows = self.locking_scan(false, wait).await?;
+                rows.into_iter().take(2).try_for_each(|row| self.append(row))?;
+            }
+            5 => self.insert(wait).await?,
+            _ => {
+                let rows = self.random_rows();
+                for row in self.select_rows(&rows, false, wait).await? {
+                    self.append(row)?;
+                }
+            }
+        }
+        self.txn.lock_writes(wait).await
+    }
+
+    /// Picks a row, preferring those that the transaction has locked before.
+    fn random_row(&mut self) -> Row {
+        let rng = &mut self.session.rng;
+        let known = self.known.keys().copied().choose(rng).filter(|_| rng.random_bool(0.6));
+        known.unwrap_or_else(|| rng.random_range(0..ROWS))
+    }
+
+    fn random_rows(&mut self) -> Vec<Row> {
+        let (first, second) = (self.random_row(), self.random_row());
+        if first != second && self.chance(0.4) { vec![first, second] } else { vec![first] }
+    }
+
+    fn random_range(&mut self) -> (KeySpace, Range<usize>) {
+        let space = if self.chance(0.5) { KeySpace::Rows } else { KeySpace::Index };
+        let all = space.positions();
+        let start = self.random(all.clone());
+        (space, start..all.end.min(start + self.random(1..all.end / 4)))
+    }
+
+    fn observe(&mut self, row: Row, value: Option<&Bytes>, kind: ReadKind) {
+        let list = value.map_or_else(List::new, |value| table::decode(value));
+        self.log(&format!("  row {row}: {} elements, last {:?}", list.len(), list.last()));
+        if kind == ReadKind::Locked {
+            self.known.entry(row).or_insert_with(|| list.clone());
+        }
+        self.record.ops.push(Op::Read(row, Observed::List(list), kind));
+    }
+
+    /// Records the pairs that a scan returned, and that there are no others at the `scanned` positions.
+    fn observe_scan(&mut self, space: KeySpace, scanned: &Range<usize>, pairs: &[(Bytes, Bytes)], kind: ReadKind) {
+        for (key, value) in pairs {
+            self.observe(table::row_of(key), Some(value), kind);
+        }
+        for row in (0..ROWS).filter(|row| pairs.iter().all(|(key, _)| table::row_of(key) != *row)) {
+            if space == KeySpace::Index {
+                let buckets: Vec<usize> = (0..BUCKETS).filter(|b| scanned.contains(&(b * ROWS + row))).collect();
+                if !buckets.is_empty() {
+                    self.record.ops.push(Op::Read(row, Observed::NotInBuckets(buckets), kind));
+                }
+            } else if scanned.contains(&row) {
+                self.observe(row, None, kind);
+            }
+        }
+    }
+
+    /// Returns the snapshot that the isolation level prescribes for a plain read.
+    async fn snapshot(&mut self) -> Result<(ReadView, ReadKind)> {
+        let start = self.session.tick();
+        let ts = if self.isolation == Isolation::ReadCommitted {
+            self.snapshot_taken = None;
+            self.session.client.timestamp().await?
+        } else {
+            self.txn.read_ts().await?
+        };
+        let taken = *self.snapshot_taken.get_or_insert(Interval { start, end: self.session.tick() });
+        self.log(&format!("snapshot at {ts}, taken in {taken:?}"));
+        if self.chance(0.1) {
+            // An old snapshot needs old versions, and followers can serve it as a stale read.
+            sleep_ms(self.random(100..1_000) as u64).await;
+        }
+        Ok((self.txn.view(ts), ReadKind::Snapshot(taken)))
+    }
+
+    /// An autocommit point select, which needs no timestamp.
+    async fn read_latest(&mut self) -> Result<()> {
+        let (row, start) = (self.random_row(), self.session.tick());
+        self.log("read the latest version");
+        let value = self.session.client.snapshot(Timestamp::MAX).get(&KeySpace::Rows.key(row)).await?;
+        self.observe(row, value.as_ref(), ReadKind::Latest(Interval { start, end: self.session.tick() }));
+        Ok(())
+    }
+
+    async fn snapshot_get(&mut self) -> Result<()> {
+        let (view, kind) = self.snapshot().await?;
+        let row = self.random_row();
+        let value = view.get(&KeySpace::Rows.key(row)).await?;
+        self.observe(row, value.as_ref(), kind);
+        let rows: Vec<Row> = (0..ROWS).filter(|_| self.chance(0.3)).collect();
+        let values = view.batch_get(rows.iter().map(|row| KeySpace::Rows.key(*row)).collect()).await?;
+        for row in rows {
+            self.observe(row, values.get(&KeySpace::Rows.key(row)), kind);
+        }
+        Ok(())
+    }
+
+    async fn snapshot_scan(&mut self) -> Result<()> {
+        let (view, kind) = self.snapshot().await?;
+        let (space, mut positions) = self.random_range();
+        if self.chance(0.5) {
+            positions = space.positions();
+        }
+        let options = ScanOptions { reverse: self.chance(0.3), ..ScanOptions::default() };
+        self.log(&format!("scan {space:?} {positions:?}"));
+        let pairs = view.scan(space.range(&positions), options).collect().await?;
+        // The SQL layer hides the snapshot's index entries for rows that the transaction has written.
+        let is_stale = |key: &Bytes| {
+            self.txn.buffered_write(key).is_none()
+                && self.txn.buffered_write(&KeySpace::Rows.key(table::row_of(key))).is_some()
+        };
+        let pairs: Vec<_> = pairs.into_iter().filter(|p| !is_stale(&p.key)).map(|p| (p.key, p.value)).collect();
+        self.observe_scan(space, &positions, &pairs, kind);
+        Ok(())
+    }
+
+    /// A locking read by key. Returns the rows that exist and match.
+    async fn select_rows(&mut self, rows: &[Row], shared: bool, wait: LockWait) -> Result<Vec<Row>> {
+        let absent = if self.locks_gaps() { AbsentKey::Gap } else { AbsentKey::Ignore };
+        self.log(&format!("lock rows {rows:?}, shared {shared}, {wait:?}"));
+        let keys = rows.iter().map(|row| KeySpace::Rows.key(*row)).collect();
+        let options = LockOptions { wait, shared, absent, return_values: true, ..LockOptions::default() };
+        let start = self.session.tick();
+        let values = self.txn.lock_keys(keys, options).await?;
+        let latest = ReadKind::Latest(Interval { start, end: self.session.tick() });
+        let mut matching = Vec::new();
+        for (row, locked) in rows.iter().copied().zip(values) {
+            // READ COMMITTED releases a row that does not match the statement's condition.
+            let is_released = !self.locks_gaps() && locked.acquired && self.chance(0.2);
+            if is_released {
+                self.log(&format!("unlock row {row}"));
+                self.txn.unlock_keys(vec![KeySpace::Rows.key(row)]).await?;
+            }
+            let is_locked = !is_released && (locked.exists || self.locks_gaps());
+            self.observe(row, locked.value.as_ref(), if is_locked { ReadKind::Locked } else { latest });
+            matching.extend((is_locked && locked.exists).then_some(row));
+        }
+        Ok(matching)
+    }
+
+    /// `INSERT … ON DUPLICATE KEY UPDATE`, or a plain `INSERT` that an optimistic commit checks.
+    async fn insert(&mut self, wait: LockWait) -> Result<()> {
+        let row = self.random_row();
+        let key = KeySpace::Rows.key(row);
+        self.log(&format!("insert row {row}, {wait:?}"));
+        if self.is_optimistic() && self.autocommit && self.chance(0.3) {
+            self.observe(row, None, ReadKind::Locked);
+        } else {
+            let options = LockOptions { wait, return_values: true, ..LockOptions::default() };
+            let locked = self.txn.lock_keys(vec![key], options).await?;
+            self.observe(row, locked[0].value.as_ref(), ReadKind::Locked);
+        }
+        self.append(row)
+    }
+
+    /// A locking scan with a random direction and limit. Returns the rows that it has locked.
+    async fn locking_scan(&mut self, shared: bool, wait: LockWait) -> Result<Vec<Row>> {
+        let (space, positions) = self.random_range();
+        let (reverse, limit) = (self.chance(0.3), *[1, 2, ROWS].choose(&mut self.session.rng).expect("a limit"));
+        let skips = self.chance(0.1);
+        let scan_wait = if skips { LockWait::SkipLocked } else { wait };
+        // A shared scan of a covering index does not lock the rows.
+        let locks_rows = space == KeySpace::Index && (!shared || self.chance(0.5));
+        let options = LockScanOptions { wait: scan_wait, shared, reverse, ..LockScanOptions::default() };
+        self.log(&format!("lock {space:?} {positions:?} limit {limit}, shared {shared}, reverse {reverse}, {scan_wait:?}"));
+        let mut scanner = self.txn.lock_scan(space.range(&positions), options);
+        if !self.locks_gaps() {
+            scanner = scanner.without_gaps();
+        }
+        let mut found: Vec<(Bytes, Bytes)> = Vec::new();
+        while found.len() < limit {
+            let Some(mut page) = scanner.next_page(self.random(1..6)).await? else { break };
+            let mut consumed = page.len().min(limit - found.len());
+            let row_options = LockOptions { wait, shared, absent: AbsentKey::Ignore, ..LockOptions::default() };
+            if locks_rows && !skips {
+                let keys = page[..consumed].iter().map(|p| KeySpace::Rows.key(table::row_of(&p.key))).collect();
+                consumed = consumed.min(self.txn.try_lock_keys(keys, row_options).await?.len() + 1);
+            }
+            if consumed < page.len() {
+                page.truncate(consumed);
+                scanner.rewind_to(&page[consumed - 1].key).await?;
+            }
+            page.retain(|pair| !pair.skipped && (self.locks_gaps() || self.chance(0.7)));
+            if !self.locks_gaps() {
+                scanner.release_page(page.iter().map(|pair| pair.key.clone()).collect()).await?;
+            }
+            if locks_rows && !page.is_empty() {
+                let keys = page.iter().map(|pair| KeySpace::Rows.key(table::row_of(&pair.key))).collect();
+                self.txn.lock_keys(keys, row_options).await?;
+            }
+            found.extend(page.into_iter().map(|LockedPair { key, value, .. }| (key, value)));
+        }
+        let scanned = match found.last().filter(|_| found.len() == limit) {
+            _ if skips || !self.locks_gaps() => 0..0,
+            Some((last, _)) if reverse => table::position(last)..positions.end,
+            Some((last, _)) => positions.start..table::position(last) + 1,
+            None => positions,
+        };
+        self.observe_scan(space, &scanned, &found, ReadKind::Locked);
+        Ok(found.iter().map(|(key, _)| table::row_of(key)).collect())
+    }
+
+    /// Appends a new element to a row that the transaction has locked, and moves the row's index entry.
+    fn append(&mut self, row: Row) -> Result<()> {
+        let bucket = self.random(0..BUCKETS) as Element;
+        let element = {
+            let mut workload = self.session.workload.lock();
+            workload.elements += 1;
+            workload.elements * BUCKETS as Element + bucket
+        };
+        self.log(&format!("append {element} to row {row}, bucket {bucket}"));
+        let list = self.known.get_mut(&row).expect("the row has been read");
+        let previous = list.last().copied();
+        list.push(element);
+        let (key, value) = (KeySpace::Rows.key(row), table::encode(row, list));
+        match previous {
+            Some(previous) => {
+                self.txn.put(key, value.clone())?;
+                self.txn.delete(table::index_key(row, previous))?;
+            }
+            None => self.txn.insert(key, value.clone())?,
+        }
+        self.record.ops.push(Op::Append(row, element));
+        self.txn.put(table::index_key(row, element), value)
+    }
+}

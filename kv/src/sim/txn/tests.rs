@@ -1,0 +1,90 @@
+//! Seeded runs of the transaction simulation, and tests that it detects planted bugs.
+
+use std::collections::BTreeMap;
+
+use super::checker::AnomalyKind;
+use super::cluster::{FaultMix, Report, run};
+use super::transport::Bug;
+use crate::sim::tests::{replayable, seeds};
+
+fn fault_mix(seed: u64) -> FaultMix {
+    match seed % 4 {
+        0 => FaultMix::RegionChanges,
+        1 => FaultMix::LeaderChanges,
+        _ => FaultMix::All,
+    }
+}
+
+/// Returns the first problems of a run, or an empty string.
+fn problems(report: &Report) -> String {
+    let anomalies = report.anomalies.iter().map(|anomaly| format!("{:?}: {}", anomaly.kind, anomaly.message));
+    anomalies.chain(report.unexpected_errors.iter().cloned()).take(2).collect::<Vec<_>>().join("\n")
+}
+
+#[test]
+fn histories_have_no_anomalies() {
+    let seeds = seeds("1-12");
+    let (mut failed, mut counts) = (Vec::new(), BTreeMap::<String, u64>::new());
+    for seed in seeds.iter().copied() {
+        let report = replayable(seed, || run(seed, fault_mix(seed), None));
+        let problems = problems(&report);
+        if !problems.is_empty() {
+            println!("seed {seed} ({:?}): {problems}", fault_mix(seed));
+            failed.push(seed);
+        }
+        for (event, count) in report.counts {
+            *counts.entry(event).or_default() += count;
+        }
+    }
+    println!("{counts:?}");
+    assert!(failed.is_empty(), "seeds {failed:?} failed; replay one with SIM_SEEDS and SIM_TRACE=1");
+    if seeds.len() >= 12 {
+        let outcomes = ["ReadCommitted Committed", "RepeatableRead Committed", "Serializable Committed"];
+        let mechanisms = ["kv_lock_read", "kv_resolve_lock", "safe point", "request with a version cache"];
+        for event in outcomes.into_iter().chain(mechanisms) {
+            assert!(counts.get(event).is_some_and(|count| *count >= seeds.len() as u64), "{event} is rare");
+        }
+    }
+}
+
+#[test]
+fn same_seed_gives_same_history() {
+    for seed in seeds("13-14") {
+        let (first, second) = (run(seed, fault_mix(seed), None), run(seed, fault_mix(seed), None));
+        for (first, second) in first.history.iter().zip(&second.history) {
+            assert!(first == second, "seed {seed} runs differently each time:\n{first}\n{second}");
+        }
+        assert_eq!((first.counts, first.trace), (second.counts, second.trace), "seed {seed}");
+    }
+}
+
+/// Asserts that some seed finds one of the `expected` anomalies with the bug, and nothing without it.
+fn assert_detected(bug: Bug, expected: &[AnomalyKind]) {
+    let detect = |seed: u64| {
+        let anomalies = run(seed, FaultMix::LeaderChanges, Some(bug)).anomalies;
+        anomalies.into_iter().find(|anomaly| expected.contains(&anomaly.kind)).map(|anomaly| (seed, anomaly))
+    };
+    let (seed, anomaly) = seeds("1-100").into_iter().find_map(detect).expect("the bug is detected");
+    println!("{bug:?} is detected with seed {seed}: {}", anomaly.message);
+    assert_eq!(problems(&run(seed, FaultMix::LeaderChanges, None)), "");
+}
+
+#[test]
+fn detects_lost_update_after_retaking_a_lost_lock() {
+    assert_detected(Bug::RetakeLostLock, &[AnomalyKind::LostUpdate]);
+}
+
+#[test]
+fn detects_commit_despite_lost_range_locks() {
+    assert_detected(Bug::IgnoreFailedValidation, &[AnomalyKind::Phantom, AnomalyKind::Cycle]);
+}
+
+#[test]
+fn detects_snapshot_reads_that_ignore_locks() {
+    assert_detected(Bug::ReadThroughLocks, &[AnomalyKind::Phantom, AnomalyKind::Cycle]);
+}
+
+#[test]
+fn detects_rollback_of_committed_secondary_keys() {
+    assert_detected(Bug::RollBackCommitted, &[AnomalyKind::LostUpdate]);
+}
