@@ -58,7 +58,9 @@ pub(super) fn replayable<T>(seed: u64, run: impl FnOnce() -> T) -> T {
         Ok(result) => result,
         Err(panic) => {
             let test = std::thread::current().name().unwrap_or_default().to_owned();
-            eprintln!("seed {seed} failed; replay: SIM_SEEDS={seed} scripts/test.sh -p rutile-kv --lib {test}");
+            eprintln!(
+                "seed {seed} failed; replay: SIM_SEEDS={seed} scripts/test.sh -p rutile-kv --lib {test}"
+            );
             std::panic::resume_unwind(panic);
         }
     }

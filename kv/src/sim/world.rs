@@ -251,7 +251,15 @@ impl World {
                 store.observe(Arc::new(LeaderObserver { store_id: id, leaders: self.leaders.clone() }));
                 let router = store.router();
                 let store = Arc::new(store);
-                self.nodes[i].live = Some(RunningStore { process: Process::new(), store, engine, log, components, router, fs });
+                self.nodes[i].live = Some(RunningStore {
+                    process: Process::new(),
+                    store,
+                    engine,
+                    log,
+                    components,
+                    router,
+                    fs,
+                });
             }
             Ok(Err(error)) => panic!("store {id} does not start: {error}"),
             Err(panic) if panic.is::<Crash>() => {

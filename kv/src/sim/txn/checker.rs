@@ -80,8 +80,7 @@ pub(super) fn check(history: &[Txn], rows: &[List]) -> Vec<Anomaly> {
         Outcome::Undetermined => txn.appends().any(|(row, element)| rows[row].contains(&element)),
     };
     let committed = history.iter().map(took_effect).collect();
-    let mut checker =
-        Checker { history, rows, writers, committed, edges: Vec::new(), anomalies: Vec::new() };
+    let mut checker = Checker { history, rows, writers, committed, edges: Vec::new(), anomalies: Vec::new() };
     checker.check_writes();
     // Dependencies are only defined if the final lists hold exactly the committed appends.
     if checker.anomalies.is_empty() {
@@ -145,8 +144,9 @@ impl Checker<'_> {
                     let is_base = |op: &&Op| matches!(op, Op::Read(r, Observed::List(_), ReadKind::Locked) if *r == row);
                     let base = record.ops.iter().find(is_base);
                     let rivals = (0..rows[row].len()).filter_map(|index| self.writer_at(row, index));
-                    let rivals: Vec<usize> =
-                        rivals.filter(|rival| base.is_some_and(|op| history[*rival].ops.contains(op))).collect();
+                    let rivals: Vec<usize> = rivals
+                        .filter(|rival| base.is_some_and(|op| history[*rival].ops.contains(op)))
+                        .collect();
                     self.report(AnomalyKind::LostUpdate, message, rivals.into_iter().chain([txn]));
                 }
             }
@@ -268,7 +268,8 @@ impl Checker<'_> {
     /// Reports a cycle among the nodes that `includes` selects.
     fn check_cycles(&mut self, includes: impl Fn(Node) -> bool) {
         let ends = self.edges.iter().flat_map(|(from, to, _)| [*from, *to]);
-        let mut nodes: Vec<Node> = ends.filter(|node| includes(*node)).collect::<BTreeSet<_>>().into_iter().collect();
+        let mut nodes: Vec<Node> =
+            ends.filter(|node| includes(*node)).collect::<BTreeSet<_>>().into_iter().collect();
         nodes.sort_by_key(|node| self.interval(*node));
         let indexes: BTreeMap<Node, usize> = nodes.iter().copied().zip(0..).collect();
         let mut successors = vec![Vec::new(); nodes.len()];
@@ -281,7 +282,9 @@ impl Checker<'_> {
         for (from, interval) in intervals.iter().enumerate() {
             // Nodes that start after the first of the successors has ended are reached through that one.
             let mut first_end = u64::MAX;
-            for (to, later) in intervals.iter().enumerate().skip(intervals.partition_point(|i| i.start <= interval.end)) {
+            for (to, later) in
+                intervals.iter().enumerate().skip(intervals.partition_point(|i| i.start <= interval.end))
+            {
                 if later.start > first_end {
                     break;
                 }

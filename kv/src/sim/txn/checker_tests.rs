@@ -45,7 +45,9 @@ fn verdict(history: &[Txn], rows: &[&[Element]]) -> String {
     let rows: Vec<List> = rows.iter().map(|list| list.to_vec()).collect();
     match check(history, &rows).first() {
         None => "ok".to_owned(),
-        Some(cycle) if cycle.kind == AnomalyKind::Cycle => cycle.message.split(' ').next().unwrap().to_owned(),
+        Some(cycle) if cycle.kind == AnomalyKind::Cycle => {
+            cycle.message.split(' ').next().unwrap().to_owned()
+        }
         Some(anomaly) => format!("{:?}", anomaly.kind),
     }
 }
@@ -94,10 +96,14 @@ fn undetermined_commit_may_end_either_way_but_atomically() {
 
 #[test]
 fn cycles_without_antidependencies_are_found() {
-    let writes = [concurrent(&[Op::Append(0, 1), Op::Append(1, 2)]), concurrent(&[Op::Append(0, 3), Op::Append(1, 4)])];
+    let writes = [
+        concurrent(&[Op::Append(0, 1), Op::Append(1, 2)]),
+        concurrent(&[Op::Append(0, 3), Op::Append(1, 4)]),
+    ];
     assert_eq!(verdict(&writes, &[&[1, 3], &[2, 4]]), "ok");
     assert_eq!(verdict(&writes, &[&[1, 3], &[4, 2]]), "G0");
-    let reads = [concurrent(&[Op::Append(0, 1), locked(1, &[2])]), concurrent(&[Op::Append(1, 2), locked(0, &[1])])];
+    let reads =
+        [concurrent(&[Op::Append(0, 1), locked(1, &[2])]), concurrent(&[Op::Append(1, 2), locked(0, &[1])])];
     assert_eq!(verdict(&reads, &[&[1], &[2]]), "G1c");
 }
 

@@ -171,7 +171,11 @@ impl Cluster {
         let sessions: Vec<Session> = ids.map(|id| self.new_session(id, &client)).collect();
         let process = Process::new();
         if index == 0 {
-            process.spawn(collect_garbage(client.clone(), Arc::clone(&self.network), Arc::clone(&self.workload)));
+            process.spawn(collect_garbage(
+                client.clone(),
+                Arc::clone(&self.network),
+                Arc::clone(&self.workload),
+            ));
         }
         process.spawn(async move {
             client.refresh_release().await.expect("the simulated PD is always available");
@@ -229,10 +233,13 @@ impl Cluster {
         let key = self.world.random_key();
         let Some((leader, region)) = self.world.leader(&key) else { return };
         let node = &self.world.nodes[leader];
-        let peers: Vec<_> =
-            region.peers.iter().filter(|p| p.store_id() != node.id && p.role() == PeerRole::Voter).copied().collect();
-        if let (Some(peer), Some(live)) = (peers.choose(&mut self.world.rng).copied(), &node.live)
-        {
+        let peers: Vec<_> = region
+            .peers
+            .iter()
+            .filter(|p| p.store_id() != node.id && p.role() == PeerRole::Voter)
+            .copied()
+            .collect();
+        if let (Some(peer), Some(live)) = (peers.choose(&mut self.world.rng).copied(), &node.live) {
             self.network.trace(format_args!("transfer region {} to store {}", region.id(), peer.store_id()));
             let store = Arc::clone(&live.store);
             live.process.spawn(async move { store.transfer_leader_gracefully(&region, peer).await });
@@ -240,7 +247,8 @@ impl Cluster {
     }
 
     fn inject_fault(&mut self) {
-        let (store, client) = (self.world.rng.random_range(0..STORES), self.world.rng.random_range(0..CLIENTS));
+        let (store, client) =
+            (self.world.rng.random_range(0..STORES), self.world.rng.random_range(0..CLIENTS));
         let duration = self.world.rng.random_range(10 * MS..200 * MS);
         let until = self.world.now + duration;
         match self.world.rng.random_range(0..100) {
@@ -288,7 +296,9 @@ impl Cluster {
         sim_hooks::crash_in(None);
         self.network.set_fault_probability(0.0);
         self.workload.lock().is_stopping = true;
-        self.run_until("the sessions have finished", |cluster| cluster.workload.lock().read_ts_min.is_empty());
+        self.run_until("the sessions have finished", |cluster| {
+            cluster.workload.lock().read_ts_min.is_empty()
+        });
         // Without faults, all locks must have been released.
         if mix != FaultMix::RegionChanges {
             self.clients.clear();
@@ -306,7 +316,10 @@ impl Cluster {
     }
 
     /// Runs a task in a new client process until it ends.
-    pub(super) fn complete<T: Send + 'static>(&mut self, task: impl Future<Output = T> + Send + 'static) -> T {
+    pub(super) fn complete<T: Send + 'static>(
+        &mut self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> T {
         let (process, (sender, mut receiver)) = (Process::new(), oneshot::channel());
         process.spawn(async move { drop(sender.send(task.await)) });
         self.clients.push(ClientProcess { process, paused_until: 0 });

@@ -17,6 +17,7 @@ mod checker_tests;
 mod cluster;
 mod history;
 mod network;
+mod scenarios;
 mod session;
 mod store;
 mod table;

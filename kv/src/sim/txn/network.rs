@@ -149,7 +149,12 @@ impl Network {
     ) -> Result<T, TransportError> {
         let (delivery, late_ms, listener) = {
             let State { rng, stores, fault_probability, .. } = &mut *self.state.lock();
-            let faults = [Delivery::RequestLost, Delivery::ResponseLost, Delivery::RequestLate, Delivery::ResponseLate];
+            let faults = [
+                Delivery::RequestLost,
+                Delivery::ResponseLost,
+                Delivery::RequestLate,
+                Delivery::ResponseLate,
+            ];
             let fault = faults[rng.random_range(0..faults.len())];
             let delivery = if rng.random_bool(*fault_probability) { fault } else { Delivery::Normal };
             (delivery, rng.random_range(30..800), stores.get(&store).cloned())

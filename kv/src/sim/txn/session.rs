@@ -11,8 +11,8 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rutile_client::{
-    AbsentKey, Client, Error, Feature, LockOptions, LockScanOptions, LockWait, LockedPair, ReadFrom, ReadView,
-    Result, ScanOptions, Timestamp, Transaction, TxnMode, TxnOptions,
+    AbsentKey, Client, Error, Feature, LockOptions, LockScanOptions, LockWait, LockedPair, ReadFrom,
+    ReadView, Result, ScanOptions, Timestamp, Transaction, TxnMode, TxnOptions,
 };
 
 use super::history::{Interval, Observed, Op, Outcome, ReadKind, Txn};
@@ -107,7 +107,8 @@ impl Session {
             1 => ReadFrom::Stale,
             _ => ReadFrom::Leader,
         };
-        let options = TxnOptions { mode, autocommit, read_from, lock_wait_ms: Some(1_000), ..TxnOptions::default() };
+        let options =
+            TxnOptions { mode, autocommit, read_from, lock_wait_ms: Some(1_000), ..TxnOptions::default() };
         let start = self.tick();
         let txn = self.client.begin(options).await.expect("the simulated PD is always available");
         let began = Interval { start, end: self.tick() };
@@ -191,7 +192,9 @@ impl RunningTxn<'_> {
         let is_expected = match error {
             Error::Protocol(_) | Error::TransactionEnded => false,
             Error::LockLost { .. } | Error::Aborted { .. } => {
-                workload.has_faults || self.is_optimistic() || !self.session.client.supports(Feature::RangeLocks)
+                workload.has_faults
+                    || self.is_optimistic()
+                    || !self.session.client.supports(Feature::RangeLocks)
             }
             _ => true,
         };
@@ -250,7 +253,8 @@ impl RunningTxn<'_> {
     async fn run_statement(&mut self, is_read_only: bool) -> bool {
         let (savepoint, ops, known) = (self.txn.begin_statement(), self.record.ops.len(), self.known.clone());
         let has_faults = self.session.workload.lock().has_faults;
-        let kill_after_ms = if has_faults && self.chance(0.02) { self.random(1..100) as u64 } else { 3_600_000 };
+        let kill_after_ms =
+            if has_faults && self.chance(0.02) { self.random(1..100) as u64 } else { 3_600_000 };
         let statement = Box::pin(self.statement(is_read_only));
         let result = tokio::time::timeout(Duration::from_millis(kill_after_ms), statement).await;
         match result {
@@ -335,13 +339,20 @@ impl RunningTxn<'_> {
     }
 
     /// Records the pairs that a scan returned, and that there are no others at the `scanned` positions.
-    fn observe_scan(&mut self, space: KeySpace, scanned: &Range<usize>, pairs: &[(Bytes, Bytes)], kind: ReadKind) {
+    fn observe_scan(
+        &mut self,
+        space: KeySpace,
+        scanned: &Range<usize>,
+        pairs: &[(Bytes, Bytes)],
+        kind: ReadKind,
+    ) {
         for (key, value) in pairs {
             self.observe(table::row_of(key), Some(value), kind);
         }
         for row in (0..ROWS).filter(|row| pairs.iter().all(|(key, _)| table::row_of(key) != *row)) {
             if space == KeySpace::Index {
-                let buckets: Vec<usize> = (0..BUCKETS).filter(|b| scanned.contains(&(b * ROWS + row))).collect();
+                let buckets: Vec<usize> =
+                    (0..BUCKETS).filter(|b| scanned.contains(&(b * ROWS + row))).collect();
                 if !buckets.is_empty() {
                     self.record.ops.push(Op::Read(row, Observed::NotInBuckets(buckets), kind));
                 }
@@ -405,7 +416,8 @@ impl RunningTxn<'_> {
             self.txn.buffered_write(key).is_none()
                 && self.txn.buffered_write(&KeySpace::Rows.key(table::row_of(key))).is_some()
         };
-        let pairs: Vec<_> = pairs.into_iter().filter(|p| !is_stale(&p.key)).map(|p| (p.key, p.value)).collect();
+        let pairs: Vec<_> =
+            pairs.into_iter().filter(|p| !is_stale(&p.key)).map(|p| (p.key, p.value)).collect();
         self.observe_scan(space, &positions, &pairs, kind);
         Ok(())
     }
@@ -452,13 +464,16 @@ impl RunningTxn<'_> {
     /// A locking scan with a random direction and limit. Returns the rows that it has locked.
     async fn locking_scan(&mut self, shared: bool, wait: LockWait) -> Result<Vec<Row>> {
         let (space, positions) = self.random_range();
-        let (reverse, limit) = (self.chance(0.3), *[1, 2, ROWS].choose(&mut self.session.rng).expect("a limit"));
+        let (reverse, limit) =
+            (self.chance(0.3), *[1, 2, ROWS].choose(&mut self.session.rng).expect("a limit"));
         let skips = self.chance(0.1);
         let scan_wait = if skips { LockWait::SkipLocked } else { wait };
         // A shared scan of a covering index does not lock the rows.
         let locks_rows = space == KeySpace::Index && (!shared || self.chance(0.5));
         let options = LockScanOptions { wait: scan_wait, shared, reverse, ..LockScanOptions::default() };
-        self.log(&format!("lock {space:?} {positions:?} limit {limit}, shared {shared}, reverse {reverse}, {scan_wait:?}"));
+        self.log(&format!(
+            "lock {space:?} {positions:?} limit {limit}, shared {shared}, reverse {reverse}, {scan_wait:?}"
+        ));
         let mut scanner = self.txn.lock_scan(space.range(&positions), options);
         if !self.locks_gaps() {
             scanner = scanner.without_gaps();
@@ -467,9 +482,11 @@ impl RunningTxn<'_> {
         while found.len() < limit {
             let Some(mut page) = scanner.next_page(self.random(1..6)).await? else { break };
             let mut consumed = page.len().min(limit - found.len());
-            let row_options = LockOptions { wait, shared, absent: AbsentKey::Ignore, ..LockOptions::default() };
+            let row_options =
+                LockOptions { wait, shared, absent: AbsentKey::Ignore, ..LockOptions::default() };
             if locks_rows && !skips {
-                let keys = page[..consumed].iter().map(|p| KeySpace::Rows.key(table::row_of(&p.key))).collect();
+                let keys =
+                    page[..consumed].iter().map(|p| KeySpace::Rows.key(table::row_of(&p.key))).collect();
                 consumed = consumed.min(self.txn.try_lock_keys(keys, row_options).await?.len() + 1);
             }
             if consumed < page.len() {

@@ -32,7 +32,8 @@ pub(super) fn start(raft: &Arc<RaftStore>, network: &Arc<Network>, process: &Pro
     raft.engine().set_gc_rule(gc_rule_for(safe_point));
 
     let (running, stop) = watch::channel(false);
-    let gc = GcWorker::new(scheduler.clone(), Arc::clone(raft), Arc::new(network.pd.clone()), GC_POLL_INTERVAL);
+    let gc =
+        GcWorker::new(scheduler.clone(), Arc::clone(raft), Arc::new(network.pd.clone()), GC_POLL_INTERVAL);
     process.spawn(gc.run(stop.clone()));
     process.spawn(scheduler.clone().run_range_lock_sweeps(stop.clone()));
     process.spawn(scheduler.advance_resolved_ts(RESOLVED_TS_INTERVAL, stop));
@@ -57,13 +58,24 @@ impl TimestampSource for Network {
 
 #[async_trait]
 impl StoreRpc for Network {
-    async fn read_index(&self, store_id: StoreId, request: ReadIndexRequest) -> Result<ReadIndexResponse, String> {
-        let call = self.call_store(store_id, move |service| Box::pin(async move { service.read_index(request).await }));
+    async fn read_index(
+        &self,
+        store_id: StoreId,
+        request: ReadIndexRequest,
+    ) -> Result<ReadIndexResponse, String> {
+        let call = self
+            .call_store(store_id, move |service| Box::pin(async move { service.read_index(request).await }));
         call.await.map_err(|error| error.message)
     }
 
-    async fn check_leader(&self, store_id: StoreId, request: CheckLeaderRequest) -> Result<CheckLeaderResponse, String> {
-        let call = self.call_store(store_id, move |service| Box::pin(async move { service.check_leader(request).await }));
+    async fn check_leader(
+        &self,
+        store_id: StoreId,
+        request: CheckLeaderRequest,
+    ) -> Result<CheckLeaderResponse, String> {
+        let call = self.call_store(store_id, move |service| {
+            Box::pin(async move { service.check_leader(request).await })
+        });
         call.await.map_err(|error| error.message)
     }
 }

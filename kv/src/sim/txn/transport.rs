@@ -81,7 +81,9 @@ impl SimTransport {
             pdpb::GetRegionResponse { region, leader, ..Default::default() }
         };
         match request {
-            PdRequest::GetRegion(request) => PdResponse::GetRegion(located(pd.region_by_key(&request.region_key))),
+            PdRequest::GetRegion(request) => {
+                PdResponse::GetRegion(located(pd.region_by_key(&request.region_key)))
+            }
             PdRequest::GetPrevRegion(request) => {
                 PdResponse::GetPrevRegion(located(pd.previous_region(&request.region_key)))
             }
@@ -90,7 +92,8 @@ impl SimTransport {
             }
             PdRequest::GetMembers(_) => PdResponse::GetMembers(pdpb::GetMembersResponse::default()),
             PdRequest::GetAllStores(_) => {
-                let store = metapb::Store { id: 1, version: self.release.store_version(), ..Default::default() };
+                let store =
+                    metapb::Store { id: 1, version: self.release.store_version(), ..Default::default() };
                 PdResponse::GetAllStores(pdpb::GetAllStoresResponse { stores: vec![store], header: None })
             }
             request => panic!("{request:?} is not simulated"),
@@ -112,7 +115,11 @@ impl Transport for SimTransport {
         Ok(self.network.call_pd(|| self.handle_pd(&request)).await)
     }
 
-    async fn store(&self, store: StoreId, mut request: StoreRequest) -> Result<StoreResponse, TransportError> {
+    async fn store(
+        &self,
+        store: StoreId,
+        mut request: StoreRequest,
+    ) -> Result<StoreResponse, TransportError> {
         let (network, bug) = (Arc::clone(&self.network), self.bug);
         let call = self.network.call_store(store, move |service| {
             Box::pin(async move {

@@ -34,7 +34,8 @@ pub(crate) struct HeldLock {
     pub shared: bool,
     /// Whether the lock only protects a write, and can be released if that is rolled back.
     pub implicit: bool,
-    /// The `for_update_ts` of a lock that was taken with `PessimisticLock`.
+    /// A timestamp after which the key has not been committed. With `PessimisticLock`, it is the lock's
+    /// `for_update_ts`.
     pub locked_at: Timestamp,
     /// Whether the lock was taken with `ForceLock`. A delayed duplicate of that request could take it again on
     /// newer data, so the prewrite must check `locked_at`.
@@ -262,14 +263,22 @@ impl HeldLocks {
         self.ranges.as_ref().map_or_else(Vec::new, |ranges| range_locks(&ranges.lock()))
     }
 
-    /// Returns the ranges that were scanned without range locks, each with the timestamp of its scan.
+    /// Returns the ranges that the commit must check for changes, each with the timestamp of its read.
+    ///
+    /// These are the ranges that were scanned without range locks, and the keys of lock requests that got no
+    /// response. Such a request can still arrive after the lock of its retry has been lost, and take the lock again
+    /// on newer data.
     pub fn unlocked_ranges(&self) -> Vec<(Timestamp, KeyRange)> {
-        let Some(ranges) = &self.ranges else { return Vec::new() };
+        let held = |key: &Bytes| Some((self.keys.get(key)?.locked_at, KeyRange::point(key)));
+        let mut reads: Vec<_> = self.uncertain.keys.iter().filter_map(held).collect();
         let read = |(range, protection): &(KeyRange, Protection)| match protection {
             Protection::ReadAt(ts) => Some((*ts, range.clone())),
             Protection::Lock(_) => None,
         };
-        ranges.lock().values().filter_map(read).collect()
+        if let Some(ranges) = &self.ranges {
+            reads.extend(ranges.lock().values().filter_map(read));
+        }
+        reads
     }
 
     /// Returns all pessimistic locks that the stores are known to have granted.

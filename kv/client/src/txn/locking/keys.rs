@@ -301,7 +301,11 @@ impl<'a> KeyLocker<'a> {
         let mut tentative = Tentative::new(self.txn, owner.clone(), locks);
         let sent = if owner.uses_range_locks {
             let sent = tentative.send(region, request, backoff).await;
-            sent.map(|sent| sent.map(|response| (response, HeldLock::default())))
+            let with_template = |response: LockReadResponse| {
+                let locked_at = owner.start_ts.max(Timestamp(response.newest_commit_ts));
+                (response, HeldLock { locked_at, ..HeldLock::default() })
+            };
+            sent.map(|sent| sent.map(with_template))
         } else {
             Box::pin(fallback::lock_keys(self.txn, owner, &mut tentative, region, request, backoff)).await
         };
