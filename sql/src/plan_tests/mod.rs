@@ -100,6 +100,11 @@ fn dml() {
 }
 
 #[test]
+fn locking() {
+    run("locking.txt");
+}
+
+#[test]
 fn tpch() {
     run("tpch.txt");
 }
