@@ -47,6 +47,11 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations: { summary: "A continuous backup is {{ $value }} s behind: see SHOW BACKUPS." }
+      - alert: RutileXaTransactionOld
+        expr: max(rutile_sql_xa_prepared_oldest_seconds) > 300
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "An XA transaction has been prepared for {{ $value }} s and holds locks: see XA RECOVER." }
       - alert: RutileCertificateEnds
         expr: rutile_certificate_expiry_timestamp_seconds - time() < 30 * 86400
         for: 0m

@@ -34,3 +34,4 @@ pub mod show;
 mod test_context;
 pub mod transaction;
 pub mod variables;
+pub mod xa;

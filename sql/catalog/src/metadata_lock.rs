@@ -177,6 +177,11 @@ impl MetadataLocks {
 pub struct TouchedTables(Arc<AccessedTables>);
 
 impl TouchedTables {
+    /// Returns each table with the version of the definition in use.
+    pub fn versions(&self) -> Vec<(TableId, i64)> {
+        self.0.tables.lock().iter().map(|used| (used.id, used.version)).collect()
+    }
+
     /// Returns whether all of the tables are unchanged in `schema`.
     pub fn are_current(&self, schema: &InfoSchema) -> bool {
         let is_unchanged = |used: &Arc<TableInfo>| {

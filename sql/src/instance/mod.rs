@@ -27,6 +27,7 @@ use super::variables::{VariableValue, VariableValues};
 use crate::config::Config;
 use crate::plan_cache::NonPreparedPlanCache;
 use crate::plan_cache::baseline::PlanBaselines;
+use crate::xa::XaManager;
 use rutile_catalog::Catalog;
 use rutile_catalog::model::job::JobState;
 use rutile_catalog::statistics::Statistics;
@@ -51,6 +52,8 @@ pub struct Instance {
     pub catalog: Arc<Catalog>,
     /// The locks of `GET_LOCK()`.
     pub named_locks: Arc<NamedLockManager>,
+    /// Prepared XA transactions.
+    pub xa: Arc<XaManager>,
     /// Table statistics for the optimizer.
     pub statistics: Arc<Statistics>,
     /// Non-prepared plan cache.
@@ -121,11 +124,13 @@ impl Instance {
     /// Creates the shared state of a server that is connected to a cluster.
     pub fn new(config: Config, client: Client, catalog: Arc<Catalog>) -> Arc<Instance> {
         let globals = initial_globals(&config);
+        let statistics = Arc::<Statistics>::default();
         let instance = Arc::new(Instance {
             client,
             named_locks: NamedLockManager::new(Arc::clone(&catalog)),
+            xa: XaManager::new(Arc::clone(&catalog), Arc::clone(&statistics)),
             catalog,
-            statistics: Arc::default(),
+            statistics,
             plan_cache: Arc::default(),
             audit: AuditLog::new(config.audit_log_file.clone()),
             memory: MemoryBudget::new(config.memory_limit_bytes()),
@@ -292,6 +297,8 @@ impl Instance {
             ("Threads_connected", self.connections.len() as u64),
             ("Threads_running", self.running_count() as u64),
             ("Uptime", self.uptime_seconds()),
+            ("Xa_prepared", self.xa.backlog().count),
+            ("Xa_prepared_oldest_seconds", self.xa.backlog().oldest_seconds),
         ];
         numbers.into_iter().map(|(name, value)| (name.to_owned(), value.to_string())).collect()
     }

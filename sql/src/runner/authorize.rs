@@ -19,10 +19,13 @@ const LOCK_PRIVILEGES: Privileges = Privileges::UPDATE.or(Privileges::DELETE).or
 ///
 /// # Errors
 ///
-/// Fails as [`check_privileges`] does, if the session's own LOCK TABLES does not cover the plan, or with
-/// `TableChanging` if the plan must wait for another session's table lock or schema change.
+/// Fails as [`check_privileges`] does, if the session's own LOCK TABLES or XA state does not allow the plan, or
+/// with `TableChanging` if the plan must wait for another session's table lock or schema change.
 pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<()> {
     check_privileges(plan, frame)?;
+    if let Some(branch) = txn.xa.as_ref().filter(|_| !plan.uses.is_empty()) {
+        branch.check_table_access(plan.uses.iter().any(|used| used.table.id.is_temporary()))?;
+    }
     for used in &plan.uses {
         if let Some(locked) = &txn.locked_tables
             && used.table.kind == TableKind::Base

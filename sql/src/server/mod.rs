@@ -116,6 +116,7 @@ impl Server {
             let tasks = vec![
                 tokio::spawn(accept(Arc::clone(&shared), listener, connections.clone())),
                 tokio::spawn(poll_cluster_version(shared.instance.client.clone())),
+                tokio::spawn(Arc::clone(&shared.instance.xa).run_recovery()),
                 tokio::spawn(crate::backup::log::run(
                     Arc::clone(&shared.instance.catalog),
                     shared.instance.config.backup_dir.clone(),

@@ -45,6 +45,18 @@ impl Session {
         if statement.commits_implicitly() && !keeps_transaction {
             Box::pin(self.commit_open_txn()).await?;
         }
+        if let Some(branch) = &self.txn.xa {
+            match &*statement {
+                Statement::CreateTable(_) | Statement::DropTable(_) => branch.check_table_access(true)?,
+                Statement::Savepoint(_) => branch.check_table_access(false)?,
+                Statement::RollbackTo(name) | Statement::ReleaseSavepoint(name)
+                    if self.txn.open.as_ref().is_some_and(|open| open.has_savepoint(name)) =>
+                {
+                    branch.check_table_access(false)?;
+                }
+                _ => {}
+            }
+        }
         if mysql_tables::writes_mysql_tables(&statement, self.frame.database.as_deref()) {
             mysql_tables::shadow(&statement, &self.statement_context(&request, false, cancel.clone()));
         }
@@ -190,6 +202,7 @@ impl Session {
                 Some(open) => open.release_savepoint(name)?,
                 None => return Err(no_savepoint(name)),
             },
+            Statement::Xa(xa) => return Box::pin(self.xa(xa, ctx)).await,
             Statement::Set(items) => self.set(items, ctx).await?,
             Statement::SetTransaction(set) => self.set_transaction(set)?,
             Statement::Use(name) => self.use_database(name).await?,
@@ -369,6 +382,7 @@ impl Session {
     }
 
     async fn end_transaction(&mut self, end: EndTransaction, commit: bool) -> Result<()> {
+        self.txn.check_no_xa()?;
         let (chain_default, release_default) = self.settings().completion;
         let next = self.txn.open.as_ref().map(OpenTransaction::chained);
         let counters = &self.instance.counters;
@@ -390,7 +404,7 @@ impl Session {
     }
 
     /// Warns that ROLLBACK restores the rows of temporary tables but does not undo their creation or removal.
-    fn warn_temporary_tables_not_rolled_back(&self) {
+    pub(super) fn warn_temporary_tables_not_rolled_back(&self) {
         let Some(open) = &self.txn.open else { return };
         let (created, dropped) = open.changed_temporary;
         for (changed, warning) in [
@@ -405,6 +419,7 @@ impl Session {
 
     /// Commits the open transaction, if any.
     pub(super) async fn commit_open_txn(&mut self) -> Result<()> {
+        self.txn.check_no_xa()?;
         match self.txn.open.take() {
             Some(open) => match self.commit(&open).await {
                 Ok(()) => {

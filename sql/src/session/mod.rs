@@ -223,7 +223,7 @@ impl Session {
         let mut status = StatusFlags::empty();
         status.set(StatusFlags::SERVER_STATUS_AUTOCOMMIT, settings.autocommit);
         let open_txn = self.txn.open.as_ref().filter(|open| open.is_visible());
-        status.set(StatusFlags::SERVER_STATUS_IN_TRANS, open_txn.is_some());
+        status.set(StatusFlags::SERVER_STATUS_IN_TRANS, open_txn.is_some() || self.txn.xa.is_some());
         status.set(
             StatusFlags::SERVER_STATUS_IN_TRANS_READONLY,
             open_txn.is_some_and(OpenTransaction::is_read_only),
@@ -492,6 +492,7 @@ impl Session {
     ///
     /// Fails if the open transaction cannot be rolled back or table locks cannot be released.
     pub async fn reset(&mut self) -> Result<()> {
+        self.txn.xa = None;
         self.txn.rollback().await?;
         self.unlock_tables().await?;
         self.frame.temporary.clear();
@@ -527,8 +528,10 @@ impl Session {
         Ok(())
     }
 
-    /// Closes the session, rolling back the open transaction and releasing its locks.
+    /// Closes the session, rolling back the open transaction and releasing its locks. A prepared XA
+    /// transaction is detached.
     pub async fn close(mut self) {
+        self.txn.xa = None;
         if let Err(error) = self.txn.rollback().await {
             tracing::debug!(connection = self.connection.id, %error, "rollback on disconnect failed");
         }

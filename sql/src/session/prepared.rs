@@ -148,6 +148,7 @@ pub fn is_preparable(statement: &Statement) -> bool {
             | Statement::Execute { .. }
             | Statement::Deallocate { .. }
             | Statement::LoadData(_)
+            | Statement::Xa(_)
             | Statement::Empty
     )
 }

@@ -1,7 +1,8 @@
 //! A session's transaction state: the open transaction with its savepoints, the view that each statement gets
-//! of it, and the locks of LOCK TABLES.
+//! of it, its XA state, and the locks of LOCK TABLES.
 
 pub(crate) mod locked_tables;
+pub(crate) mod xa;
 
 use std::sync::Arc;
 
@@ -11,9 +12,11 @@ use rutile_expr::{MemoryBudget, MemoryTracker, Reservation};
 use tokio::sync::OnceCell;
 
 use self::locked_tables::LockedTables;
+use self::xa::{XaBranch, XaState};
 use crate::variables::SessionSettings;
+use crate::xa::BranchWork;
 use rutile_catalog::Catalog;
-use rutile_catalog::metadata_lock::TransactionSchema;
+use rutile_catalog::metadata_lock::{TouchedTables, TransactionSchema};
 use rutile_catalog::model::{InfoSchema, LockHolder, TableInfo, TableKind};
 use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_catalog::statistics::TableDelta;
@@ -30,6 +33,8 @@ pub struct TransactionState {
     /// Isolation level and READ ONLY mode for the next transaction only, from SET TRANSACTION without a
     /// scope.
     pub next: (Option<IsolationLevel>, Option<bool>),
+    /// The XA transaction branch that XA START has begun.
+    pub xa: Option<XaBranch>,
     /// The locks of LOCK TABLES or FLUSH TABLES WITH READ LOCK.
     pub locked_tables: Option<LockedTables>,
     /// The result of a commit is unknown. The connection must be closed, so that the client does not assume a
@@ -40,7 +45,7 @@ pub struct TransactionState {
 impl TransactionState {
     /// Opens a transaction if autocommit is off and none is open.
     pub fn open_implicitly(&mut self, settings: &SessionSettings) {
-        if self.open.is_none() && !settings.autocommit {
+        if self.open.is_none() && !settings.autocommit && self.xa.is_none() {
             let (isolation, read_only) = std::mem::take(&mut self.next);
             let isolation = isolation.unwrap_or(settings.isolation);
             let read_only = read_only.unwrap_or(settings.read_only);
@@ -62,12 +67,24 @@ impl TransactionState {
         self.locked_tables.as_ref().map(|locked| locked.holder)
     }
 
-    /// Rolls back the open transaction, if any.
+    /// Checks that the session has no XA transaction, which only XA statements may end.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `XaWrongState` if it has one.
+    pub fn check_no_xa(&self) -> Result<()> {
+        self.xa.as_ref().map_or(Ok(()), |branch| Err(branch.wrong_state()))
+    }
+
+    /// Rolls back the open transaction, if any. If it is an XA transaction, XA ROLLBACK must still end it.
     ///
     /// # Errors
     ///
     /// Fails if the KV transaction cannot be rolled back.
     pub async fn rollback(&mut self) -> Result<()> {
+        if let (Some(branch), Some(_)) = (&mut self.xa, &self.open) {
+            branch.state = XaState::RollbackOnly;
+        }
         match self.open.take() {
             Some(open) => open.rollback().await,
             None => Ok(()),
@@ -233,6 +250,17 @@ impl OpenTransaction {
             .map(|tables| SchemaGate::new(catalog, self.lease_lapses, Some(tables), None))
     }
 
+    /// Returns what XA PREPARE must store.
+    pub fn branch_work(&self, catalog: &Arc<Catalog>) -> BranchWork<'_> {
+        let tables = self.schema.as_ref().map(TransactionSchema::tables);
+        BranchWork {
+            txn: self.started_transaction(),
+            tables: tables.as_ref().map(TouchedTables::versions).unwrap_or_default(),
+            changes: &self.changes,
+            gate: self.gate(catalog),
+        }
+    }
+
     /// Returns the schema for the next statement, given the latest schema.
     pub fn schema(&self, current: Arc<InfoSchema>) -> Arc<InfoSchema> {
         match (&self.historical_schema, &self.schema) {
@@ -384,6 +412,11 @@ impl OpenTransaction {
         let position = self.position(name)?;
         self.savepoints.truncate(position);
         Ok(())
+    }
+
+    /// Returns whether a savepoint exists.
+    pub fn has_savepoint(&self, name: &str) -> bool {
+        self.position(name).is_ok()
     }
 
     /// Accumulates the row count changes of a successful statement.

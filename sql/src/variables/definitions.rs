@@ -466,6 +466,7 @@ pub const VARIABLES: &[Variable] = &[
     both("wait_timeout", UInt(1, YEAR_SECONDS), "28800"),
     session("warning_count", UInt(0, 65_535), "0"),
     both("windowing_use_high_precision", Bool, "ON"),
+    both("xa_detach_on_prepare", Bool, "ON"),
 ];
 
 /// Looks up a variable by name, ignoring case.

@@ -106,8 +106,19 @@ pub fn lock_key(
 }
 
 /// Merges a request into the lock that the transaction already holds. The lock is never weakened.
-fn update_own_lock(txn: &mut MvccTxn, key: &Key, found: &FoundLock, new: Lock, relock: bool, durable: bool) {
+fn update_own_lock(
+    txn: &mut MvccTxn,
+    key: &Key,
+    found: &FoundLock,
+    mut new: Lock,
+    relock: bool,
+    durable: bool,
+) {
     let old = &found.lock;
+    // A delayed request must not point a prepared transaction's lock back at its former primary key.
+    if !found.in_memory && new.for_update_ts < old.for_update_ts && old.primary != new.primary && !relock {
+        new.primary = old.primary.clone();
+    }
     let is_needed = (old.shared && !new.shared)
         || old.primary != new.primary
         || ((relock || durable) && old.ttl < new.ttl);

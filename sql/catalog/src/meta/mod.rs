@@ -17,11 +17,13 @@
 //! m/l job_id                the job's rate limit in rows per second, decimal
 //! m/h job_id                Subtasks as JSON: backfill work assigned to other servers
 //! m/g table_id              DroppedTable as JSON: data awaiting deletion
+//! m/x, m/y, m/z             prepared XA transactions; see `prepared`
 //! ```
 //!
 //! Accounts are stored as JSON at `m_account/` user NUL host. [`rutile_proto::reserved`] lists the prefixes of
 //! the other modules.
 
+pub mod prepared;
 pub(crate) mod schema_diff;
 pub mod task;
 

@@ -255,15 +255,29 @@ impl Membership {
             loop {
                 let servers = self.live().await?;
                 let mut other_servers = servers.iter().filter(|(id, _)| *id != self.id);
-                let Some(holder) = other_servers.find_map(|(_, entry)| blocker(entry, tables, version))
-                else {
-                    return Ok(());
+                let holder = match other_servers.find_map(|(_, entry)| blocker(entry, tables, version)) {
+                    Some(holder) => holder,
+                    // A session gives up its metadata locks only after it has stored its prepared branch, so the
+                    // branches are read last.
+                    None if self.has_prepared_user(tables, version).await? => {
+                        "a prepared XA transaction".to_owned()
+                    }
+                    None => return Ok(()),
                 };
                 reporter.show(|| format!("waiting for {holder}"));
                 tokio::time::sleep(Duration::from_millis(WAIT_REMOTE_MS)).await;
             }
         };
         tokio::time::timeout(timeout, waiting).await.unwrap_or(Err(Error::LockWaitTimeout))
+    }
+
+    /// Returns whether a prepared XA transaction uses a definition of `tables` older than `version`.
+    async fn has_prepared_user(&self, tables: &[TableId], version: i64) -> Result<bool> {
+        if tables.is_empty() {
+            return Ok(false);
+        }
+        let branches = meta::prepared::branches(&self.client).await?;
+        Ok(branches.iter().any(|branch| branch.uses_older(tables, version)))
     }
 }
 

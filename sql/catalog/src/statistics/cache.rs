@@ -13,7 +13,7 @@ use crate::model::{IndexInfo, TableId, TableInfo};
 use rutile_error::Result;
 
 /// The change that a statement made to a table's counts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct TableDelta {
     pub table: TableId,
     /// Rows inserted minus rows deleted.

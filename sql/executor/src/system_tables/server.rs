@@ -59,7 +59,7 @@ pub fn engines() -> Vec<Row> {
         string("DEFAULT"),
         string(comment),
         string("YES"),
-        string("NO"),
+        string("YES"),
         string("YES"),
     ]]
 }

@@ -8,3 +8,4 @@ pub(crate) mod create_select;
 pub(crate) mod maintenance;
 pub(crate) mod set;
 pub(crate) mod table_locks;
+pub(crate) mod xa;

@@ -142,6 +142,15 @@ impl Session {
             None if global => compiled_default(variable),
             None => self.frame.state.variables.read().default_value(variable, &self.instance.globals()),
         };
+        match variable.name {
+            _ if global => {}
+            // Enabling autocommit would commit.
+            "autocommit" if value.is_on() && !self.settings().autocommit => self.txn.check_no_xa()?,
+            "xa_detach_on_prepare" if self.txn.xa.is_some() || self.is_in_transaction() => {
+                return Err(Error::VariableNotSettableInTransaction { name: variable.name.to_owned() });
+            }
+            _ => {}
+        }
         match global {
             true => Ok(VariableChange::Global(canonical_name(variable.name), value)),
             false => Ok(VariableChange::Session(with_dependents(variable.name, value))),

@@ -9,9 +9,10 @@ use sqllogictest::{DefaultColumnType, Record};
 
 use super::tokens::Tokens;
 
-/// Words of statements that end connections, stop the server, write files or change server-wide settings.
+/// Words of statements that end connections, stop the server, write files, leave locks behind or change
+/// server-wide settings.
 const EXCLUDED_WORDS: &str =
-    "KILL SHUTDOWN RESTART LOGIN BACKUP RESTORE GLOBAL PERSIST PERSIST_ONLY completion_type wait_timeout";
+    "KILL SHUTDOWN RESTART LOGIN BACKUP RESTORE XA GLOBAL PERSIST PERSIST_ONLY completion_type wait_timeout";
 /// Text that may name root, which the watchdog uses, its table, or a server-wide variable.
 const EXCLUDED_TEXT: [&str; 4] = ["root", "fuzz_probe", "@@global.", "@@persist"];
 

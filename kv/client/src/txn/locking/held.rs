@@ -330,7 +330,7 @@ async fn renew(owner: LockOwner, ranges: Arc<Mutex<Ranges>>) {
         while renewals.try_join_next().is_some() {}
         let (owner, locks) = (owner.clone(), range_locks(&ranges.lock()));
         renewals.spawn(async move {
-            if let Err(error) = owner.renew(locks).await {
+            if let Err(error) = owner.renew(locks, owner.lock_ttl_ms()).await {
                 tracing::warn!(%error, start_ts = %owner.start_ts, "range locks were not renewed");
             }
         });

@@ -104,12 +104,23 @@ impl LockOwner {
         valid.and(self.release(std::mem::take(&mut held.uncertain)).await)
     }
 
-    pub(super) async fn renew(&self, ranges: Vec<RangeLock>) -> Result<()> {
-        self.update(Action::Renew, Timestamp::ZERO, LockSet { keys: Vec::new(), ranges }).await
+    /// Extends the TTL of range locks to `ttl_ms`.
+    pub async fn renew(&self, ranges: Vec<RangeLock>, ttl_ms: u64) -> Result<()> {
+        self.apply(Action::Renew, Timestamp::ZERO, ttl_ms, LockSet { keys: Vec::new(), ranges }).await
+    }
+
+    async fn update(&self, action: Action, commit_ts: Timestamp, locks: LockSet) -> Result<()> {
+        self.apply(action, commit_ts, 0, locks).await
     }
 
     /// Applies `action` to all locks, even if it fails for some, and returns the first error.
-    async fn update(&self, action: Action, commit_ts: Timestamp, mut pending: LockSet) -> Result<()> {
+    async fn apply(
+        &self,
+        action: Action,
+        commit_ts: Timestamp,
+        ttl_ms: u64,
+        mut pending: LockSet,
+    ) -> Result<()> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let mut result = Ok(());
         while !pending.is_empty() {
@@ -118,7 +129,11 @@ impl LockOwner {
                 let calls = batches.iter().map(|(region, locks)| {
                     let mut backoff = backoff.clone();
                     async move {
-                        (self.send(action, commit_ts, region, locks, &mut backoff).await, locks, backoff)
+                        (
+                            self.send(action, commit_ts, ttl_ms, region, locks, &mut backoff).await,
+                            locks,
+                            backoff,
+                        )
                     }
                 });
                 for (sent, locks, batch_backoff) in futures::future::join_all(calls).await {
@@ -188,6 +203,7 @@ impl LockOwner {
         &self,
         action: Action,
         commit_ts: Timestamp,
+        ttl_ms: u64,
         region: &Arc<Region>,
         locks: &LockSet,
         backoff: &mut Backoff,
@@ -200,7 +216,7 @@ impl LockOwner {
                 range_locks: locks.ranges.clone(),
                 keys,
                 commit_version: commit_ts.0,
-                lock_ttl: self.lock_ttl_ms(),
+                lock_ttl: ttl_ms,
                 ..Default::default()
             };
             Box::pin(cluster.send(region, request, |_| (), backoff)).await?.map(|response| response.error)

@@ -1,0 +1,426 @@
+//! Prepared transactions: the first phase of an external two-phase commit, such as XA.
+//!
+//! A prepared transaction is not prewritten, because readers would have to resolve its locks and resolved
+//! timestamps could not advance. It consists of replicated pessimistic locks, and of a write set that the caller
+//! stores. Any client that has the write set can finish it.
+//!
+//! All locks refer to a primary key of their own, and only that lock has an endless TTL. It gets it from a
+//! heartbeat, which fails if the lock is gone. So once the primary lock is released, no delayed request can leave
+//! a lock behind that never expires.
+//!
+//! Range locks stay in the leader's memory. As in InnoDB, a crash after the prepare loses them, which is safe
+//! because the transaction reads nothing more.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use prost::Message;
+use rutile_proto::codec;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::txn_pd_key;
+use rutile_proto::kvrpcpb::lock_read_request::{self, AbsentKey, OnConflict};
+use rutile_proto::kvrpcpb::prewrite_request::PessimisticAction;
+use rutile_proto::kvrpcpb::{
+    CheckTxnStatusRequest, CommitRequest, Context, DiskFullOpt, KeyError, LockReadRequest, Mutation, Op,
+    PrewriteRequest, RangeLock, TxnHeartBeatRequest,
+};
+use tokio::task::AbortHandle;
+
+use crate::backoff::Backoff;
+use crate::batch;
+use crate::client::Client;
+use crate::error::{Error, Result};
+use crate::region_cache::Region;
+use crate::sender::SendOutcome;
+use crate::txn::active_ts::ActiveTsGuard;
+use crate::txn::heartbeat::{LOCK_TTL_MS, keep_alive};
+use crate::txn::locking::{LockOwner, LockSet};
+use crate::txn::mutations::{TxnMutation, build_mutations};
+use crate::txn::read_set::ReadValidator;
+use crate::txn::resolver::resolve_request;
+use crate::txn::transaction::TxnState;
+use crate::txn::{LockWait, PrivateKeys, Transaction, TxnMode};
+
+/// A TTL that outlasts the largest timestamp, so that not even a forced resolution removes the lock.
+const ENDLESS_TTL_MS: u64 = 1 << 62;
+
+/// A transaction whose locks are replicated. See [`Transaction::prepare`].
+pub struct PreparedTransaction {
+    owner: LockOwner,
+    primary: Bytes,
+    /// The writes and the keys that are only locked.
+    mutations: Vec<Mutation>,
+    ranges: Vec<RangeLock>,
+    /// Keeps the primary lock alive until it is made permanent.
+    heartbeat: Option<AbortHandle>,
+    /// Holds back GC for the transaction's start timestamp. Later, its locks do.
+    _gc_guard: Option<ActiveTsGuard>,
+}
+
+/// A prepared transaction's writes to private keys, which exist only in the process that prepared it.
+#[derive(Default)]
+pub struct PrivateWrites {
+    keys: Option<Arc<PrivateKeys>>,
+    writes: Vec<(Bytes, Option<Bytes>)>,
+}
+
+impl PrivateWrites {
+    /// Applies the writes, after the transaction has committed.
+    pub fn apply(self) {
+        if let Some(keys) = self.keys {
+            keys.apply(self.writes);
+        }
+    }
+}
+
+impl Drop for PreparedTransaction {
+    fn drop(&mut self) {
+        if let Some(heartbeat) = &self.heartbeat {
+            heartbeat.abort();
+        }
+    }
+}
+
+fn allow_on_almost_full(context: &mut Context) {
+    context.disk_full_opt = DiskFullOpt::AllowedOnAlmostFull as i32;
+}
+
+fn check(error: Option<KeyError>) -> Result<()> {
+    error.map_or(Ok(()), |error| Err(Error::Protocol(format!("finishing a prepared transaction: {error:?}"))))
+}
+
+impl Transaction {
+    /// Ends a pessimistic transaction without committing it: validates its key locks, replicates them and points
+    /// them at a new primary key, which starts with `primary_prefix`. The caller must then store the result and
+    /// call [`PreparedTransaction::make_permanent`].
+    ///
+    /// A transaction that wrote nothing to the cluster validates and releases its locks, and returns `None`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockLost` or `AlreadyExists`, if the transaction began before the cluster had range locks, or if
+    /// a region stays unavailable. The transaction must then be rolled back.
+    pub async fn prepare(
+        &self,
+        primary_prefix: &[u8],
+    ) -> Result<(Option<PreparedTransaction>, PrivateWrites)> {
+        self.lock_writes(LockWait::NoWait).await?;
+        let keys = self.core().private.clone();
+        let take_private = |keys: &Arc<PrivateKeys>| self.with_state(|state| state.buffer.take(keys.range()));
+        let private = PrivateWrites { writes: keys.as_ref().map(take_private).unwrap_or_default(), keys };
+        if !self.is_dirty() {
+            self.commit().await?;
+            return Ok((None, private));
+        }
+        let owner = self.lock_owner().await?;
+        if self.mode() != TxnMode::Pessimistic || !owner.uses_range_locks {
+            let message = "only a transaction with range locks can be prepared".to_owned();
+            return Err(Error::Aborted { start_ts: owner.start_ts, message });
+        }
+        // The state keeps the heartbeats of the old primary key running until no lock refers to it.
+        let state = self.end()?;
+        let txn = PreparedTransaction::new(owner, primary_prefix, &state);
+        if let Err(error) = Box::pin(txn.persist(&state)).await {
+            if let Err(error) = txn.rollback().await {
+                tracing::warn!(%error, start_ts = %txn.owner.start_ts, "locks of a failed prepare are left to expire");
+            }
+            return Err(error);
+        }
+        Ok((Some(txn), private))
+    }
+}
+
+impl PreparedTransaction {
+    fn new(owner: LockOwner, primary_prefix: &[u8], state: &TxnState) -> PreparedTransaction {
+        let primary = Bytes::from([primary_prefix, &owner.start_ts.0.to_be_bytes()].concat());
+        let mutation = |item: TxnMutation| Mutation {
+            op: item.op as i32,
+            key: item.key,
+            value: item.value,
+            ..Mutation::default()
+        };
+        // A renewal applies to all range locks in a region, so the uncertain ones must be released too.
+        let mut ranges = state.locks.range_locks();
+        ranges.extend(state.locks.uncertain.ranges.iter().cloned());
+        let heartbeat =
+            keep_alive(Arc::clone(&owner.core), owner.start_ts, owner.started, primary.clone(), LOCK_TTL_MS);
+        PreparedTransaction {
+            primary,
+            mutations: build_mutations(state, true).into_iter().map(mutation).collect(),
+            ranges,
+            heartbeat: Some(tokio::spawn(heartbeat).abort_handle()),
+            _gc_guard: owner.core.active_ts.register(owner.start_ts),
+            owner,
+        }
+    }
+
+    /// Validates and replicates the key locks.
+    async fn persist(&self, state: &TxnState) -> Result<()> {
+        let unused = state.locks.uncertain.keys.iter().filter(|key| state.locks.get(key).is_none());
+        let unused = LockSet { keys: unused.cloned().collect(), ranges: Vec::new() };
+        self.owner.release(unused).await?;
+        self.lock_durably(&[self.primary_mutation()]).await?;
+        self.lock_durably(&self.mutations).await?;
+        match ReadValidator::new(&self.owner.core, self.owner.start_ts, state.locks.unlocked_ranges()) {
+            Some(reads) => reads.run(self.owner.core.cluster.timestamp().await?).await,
+            None => Ok(()),
+        }
+    }
+
+    fn primary_mutation(&self) -> Mutation {
+        Mutation { op: Op::Lock as i32, key: self.primary.clone(), ..Mutation::default() }
+    }
+
+    fn entry_bytes(&self, mutation: &Mutation) -> usize {
+        let prewrite = batch::entry_bytes(&mutation.key, mutation.value.len() + self.primary.len());
+        prewrite.max(batch::unlock_entry_bytes(&mutation.key))
+    }
+
+    /// Groups mutations by region into batches that fit in any request.
+    async fn batches<'a>(
+        &self,
+        mutations: Vec<&'a Mutation>,
+        backoff: &mut Backoff,
+    ) -> Result<Vec<(Arc<Region>, Vec<&'a Mutation>)>> {
+        let pd_key = |mutation: &&Mutation, out: &mut Vec<u8>| codec::encode_bytes(out, &mutation.key);
+        let groups = self.owner.core.cluster.group_by_region(mutations, pd_key, backoff).await?;
+        Ok(batch::split(groups, |mutation| self.entry_bytes(mutation)))
+    }
+
+    async fn lock_durably(&self, mutations: &[Mutation]) -> Result<()> {
+        let mut backoff = Backoff::new(Backoff::WRITE_MS);
+        let mut pending: Vec<&Mutation> = mutations.iter().collect();
+        while !pending.is_empty() {
+            // With a newer `for_update_ts`, a resolver that has seen the old lock cannot release the new one.
+            let now = self.owner.core.cluster.timestamp().await?;
+            for (region, batch) in self.batches(std::mem::take(&mut pending), &mut backoff).await? {
+                let request = self.lock_request(&batch, now);
+                let SendOutcome::Response(response) =
+                    self.owner.core.cluster.send(&region, request, |_| (), &mut backoff).await?
+                else {
+                    pending.extend(batch);
+                    continue;
+                };
+                if let Some(error) = response.error {
+                    return Err(Error::from_key_error(self.owner.start_ts, error));
+                }
+                if let Some(blocker) = response.blocked_by {
+                    return Err(Error::LockLost { key: blocker.key });
+                }
+                let mut locked = batch.iter().zip(&response.entries);
+                if let Some((inserted, _)) =
+                    locked.find(|(mutation, entry)| mutation.op() == Op::Insert && entry.exists)
+                {
+                    return Err(Error::AlreadyExists { key: inserted.key.clone() });
+                }
+                pending.extend(batch.into_iter().skip(response.entries.len()));
+            }
+        }
+        Ok(())
+    }
+
+    fn lock_request(&self, batch: &[&Mutation], now: Timestamp) -> LockReadRequest {
+        let key = |mutation: &&Mutation| lock_read_request::Key {
+            key: mutation.key.clone(),
+            shared: mutation.op() == Op::SharedLock,
+            absent: AbsentKey::WriteIntent as i32,
+            relock: true,
+        };
+        LockReadRequest {
+            start_version: self.owner.start_ts.0,
+            primary_lock: self.primary.clone(),
+            lock_ttl: self.owner.lock_ttl_ms(),
+            for_update_ts: now.0,
+            keys: batch.iter().map(key).collect(),
+            on_conflict: OnConflict::Stop as i32,
+            key_only: true,
+            durable: true,
+            ..LockReadRequest::default()
+        }
+    }
+
+    /// Serializes the transaction into parts, each of which is small enough to be stored as one value.
+    #[must_use]
+    pub fn encode(&self) -> Vec<Bytes> {
+        let part = |mutations: &[Mutation], range_locks: &[RangeLock]| {
+            let part = PrewriteRequest {
+                start_version: self.owner.start_ts.0,
+                primary_lock: self.primary.clone(),
+                mutations: mutations.to_vec(),
+                range_locks: range_locks.to_vec(),
+                ..PrewriteRequest::default()
+            };
+            Bytes::from(part.encode_to_vec())
+        };
+        let (mut parts, mut mutations, mut ranges) = (Vec::new(), &self.mutations[..], &self.ranges[..]);
+        while let len @ 1.. = batch::leading_len(mutations.iter().map(|mutation| self.entry_bytes(mutation)))
+        {
+            parts.push(part(&mutations[..len], &[]));
+            mutations = &mutations[len..];
+        }
+        while let len @ 1.. = batch::leading_len(ranges.iter().map(Message::encoded_len)) {
+            parts.push(part(&[], &ranges[..len]));
+            ranges = &ranges[len..];
+        }
+        parts
+    }
+
+    /// Restores a transaction from the result of [`PreparedTransaction::encode`].
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Protocol` if a part is corrupt.
+    pub fn decode(client: &Client, parts: Vec<Bytes>) -> Result<PreparedTransaction> {
+        let mut all = PrewriteRequest::default();
+        for part in parts {
+            all.merge(part)
+                .map_err(|error| Error::Protocol(format!("a prepared transaction is corrupt: {error}")))?;
+        }
+        let start_ts = Timestamp(all.start_version);
+        Ok(PreparedTransaction {
+            owner: LockOwner {
+                core: Arc::clone(&client.core),
+                start_ts,
+                started: Instant::now(),
+                uses_range_locks: true,
+            },
+            primary: all.primary_lock,
+            mutations: all.mutations,
+            ranges: all.range_locks,
+            heartbeat: None,
+            _gc_guard: client.core.active_ts.register(start_ts),
+        })
+    }
+
+    /// Validates the range locks and stops all locks from expiring. The caller must have stored the transaction,
+    /// because from now on only [`PreparedTransaction::commit`] and [`PreparedTransaction::rollback`] free them.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockLost`, or if a region stays unavailable. The transaction must then be rolled back.
+    pub async fn make_permanent(&self) -> Result<()> {
+        let request = TxnHeartBeatRequest {
+            primary_lock: self.primary.clone(),
+            start_version: self.owner.start_ts.0,
+            advise_lock_ttl: ENDLESS_TTL_MS,
+            ..TxnHeartBeatRequest::default()
+        };
+        let mut backoff = Backoff::new(Backoff::WRITE_MS);
+        let response =
+            self.owner.core.cluster.call(&txn_pd_key(&self.primary), &request, |_| (), &mut backoff).await?;
+        if response.error.is_some() {
+            return Err(Error::LockLost { key: self.primary.clone() });
+        }
+        self.owner.renew(self.ranges.clone(), ENDLESS_TTL_MS).await?;
+        self.owner.validate(self.ranges.clone(), Timestamp::ZERO).await
+    }
+
+    /// Commits the transaction at a timestamp above `decided`, which all callers must agree on. It never rolls
+    /// back, and may be repeated or run by several clients at once.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD or a region stays unavailable. The commit must then be repeated.
+    pub async fn commit(&self, decided: Timestamp) -> Result<()> {
+        self.prewrite(&[self.primary_mutation()], decided).await?;
+        self.prewrite(&self.mutations, decided).await?;
+        let commit_ts = self.commit_primary().await?;
+        let mut backoff = Backoff::new(Backoff::WRITE_MS);
+        let mut pending: Vec<&Mutation> = self.mutations.iter().collect();
+        while !pending.is_empty() {
+            for (region, batch) in self.batches(std::mem::take(&mut pending), &mut backoff).await? {
+                let keys = batch.iter().map(|mutation| mutation.key.clone()).collect();
+                let request = resolve_request(self.owner.start_ts.0, commit_ts.0, keys);
+                match self
+                    .owner
+                    .core
+                    .cluster
+                    .send(&region, request, allow_on_almost_full, &mut backoff)
+                    .await?
+                {
+                    SendOutcome::Relocate => pending.extend(batch),
+                    SendOutcome::Response(response) => check(response.error)?,
+                }
+            }
+        }
+        self.owner.release(LockSet { keys: Vec::new(), ranges: self.ranges.clone() }).await
+    }
+
+    /// Prewrites mutations, unless the transaction turns out to be committed already.
+    async fn prewrite(&self, mutations: &[Mutation], decided: Timestamp) -> Result<()> {
+        let mut backoff = Backoff::new(Backoff::WRITE_MS);
+        let mut pending: Vec<&Mutation> = mutations.iter().collect();
+        while !pending.is_empty() {
+            for (region, batch) in self.batches(std::mem::take(&mut pending), &mut backoff).await? {
+                let request = PrewriteRequest {
+                    mutations: batch.iter().copied().cloned().collect(),
+                    primary_lock: self.primary.clone(),
+                    start_version: self.owner.start_ts.0,
+                    lock_ttl: LOCK_TTL_MS,
+                    pessimistic_actions: vec![PessimisticAction::DoPessimisticCheck as i32; batch.len()],
+                    txn_size: batch.len() as u64,
+                    for_update_ts: decided.0,
+                    min_commit_ts: decided.next().0,
+                    ..PrewriteRequest::default()
+                };
+                match self
+                    .owner
+                    .core
+                    .cluster
+                    .send(&region, request, allow_on_almost_full, &mut backoff)
+                    .await?
+                {
+                    SendOutcome::Relocate => pending.extend(batch),
+                    SendOutcome::Response(response) if response.errors.is_empty() => {}
+                    SendOutcome::Response(_) if self.is_committed().await? => return Ok(()),
+                    SendOutcome::Response(response) => return check(response.errors.into_iter().next()),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn is_committed(&self) -> Result<bool> {
+        let request = CheckTxnStatusRequest {
+            primary_key: self.primary.clone(),
+            lock_ts: self.owner.start_ts.0,
+            ..Default::default()
+        };
+        let mut backoff = Backoff::new(Backoff::WRITE_MS);
+        let response =
+            self.owner.core.cluster.call(&txn_pd_key(&self.primary), &request, |_| (), &mut backoff).await?;
+        Ok(response.commit_version > 0)
+    }
+
+    /// Commits the primary key, and returns the timestamp of whichever client did so first.
+    async fn commit_primary(&self) -> Result<Timestamp> {
+        let (pd_key, mut backoff) = (txn_pd_key(&self.primary), Backoff::new(Backoff::WRITE_MS));
+        loop {
+            let request = CommitRequest {
+                start_version: self.owner.start_ts.0,
+                keys: vec![self.primary.clone()],
+                commit_version: self.owner.core.cluster.timestamp().await?.0,
+                primary_key: self.primary.clone(),
+                ..CommitRequest::default()
+            };
+            let response =
+                self.owner.core.cluster.call(&pd_key, &request, allow_on_almost_full, &mut backoff).await?;
+            // A reader may have pushed `min_commit_ts`, so that a later timestamp is needed.
+            if response.error.as_ref().is_none_or(|error| error.commit_ts_expired.is_none()) {
+                return check(response.error).map(|()| Timestamp(response.commit_version));
+            }
+        }
+    }
+
+    /// Releases all locks. It may be repeated, but must not follow an attempt to commit.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable. The rollback must then be repeated.
+    pub async fn rollback(&self) -> Result<()> {
+        self.owner.release(LockSet { keys: vec![self.primary.clone()], ranges: Vec::new() }).await?;
+        let keys = self.mutations.iter().map(|mutation| mutation.key.clone()).collect();
+        self.owner.release(LockSet { keys, ranges: self.ranges.clone() }).await
+    }
+}

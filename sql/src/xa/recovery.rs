@@ -1,0 +1,84 @@
+//! The background task that finishes interrupted XA statements and watches for old prepared branches. It never
+//! decides a prepared branch: only the transaction manager knows the outcome.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rutile_client::Timestamp;
+
+use super::XaManager;
+use rutile_catalog::meta::prepared::{self, BranchState};
+use rutile_error::Result;
+use rutile_error::panic::catch_panic;
+
+const INTERVAL_MIN: Duration = Duration::from_secs(2);
+const INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// Ratio of the interval to the duration of the previous round. A round slows down with the number of recently
+/// finished branches, whose deleted records it must skip.
+const IDLE_RATIO: u32 = 50;
+/// Age at which a prepared branch is logged, and the interval between such messages.
+const WARNING_AGE: Duration = Duration::from_secs(300);
+
+/// The prepared branches in the cluster, as of the last round.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Backlog {
+    pub count: u64,
+    /// Time since the oldest was prepared.
+    pub oldest_seconds: u64,
+}
+
+impl XaManager {
+    /// Returns the number and the age of the prepared branches in the cluster.
+    pub fn backlog(&self) -> Backlog {
+        *self.backlog.lock()
+    }
+
+    /// Runs the recovery until the task is aborted.
+    pub async fn run_recovery(self: Arc<Self>) {
+        let mut next_warning = Instant::now();
+        loop {
+            let started = Instant::now();
+            if let Err(error) = catch_panic("XA recovery", self.recover()).await {
+                tracing::warn!(%error, "failed to recover XA transactions; retrying");
+            }
+            let Backlog { count, oldest_seconds } = self.backlog();
+            if oldest_seconds >= WARNING_AGE.as_secs() && started >= next_warning {
+                next_warning = started + WARNING_AGE;
+                tracing::warn!(
+                    count,
+                    oldest_seconds,
+                    "a prepared XA transaction holds locks and stops garbage collection; see XA RECOVER"
+                );
+            }
+            let interval = started.elapsed() * IDLE_RATIO;
+            tokio::time::sleep(interval.clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
+        }
+    }
+
+    async fn recover(&self) -> Result<()> {
+        let records = prepared::branches(self.client()).await?;
+        let (waiting, unfinished): (Vec<_>, Vec<_>) =
+            records.into_iter().partition(|record| record.state == BranchState::Prepared);
+        let oldest_ms = waiting.iter().map(|record| Timestamp(record.id).physical_ms()).min();
+        let oldest_seconds = oldest_ms.map_or(0, |at_ms| rutile_net::now_ms().saturating_sub(at_ms) / 1000);
+        *self.backlog.lock() = Backlog { count: waiting.len() as u64, oldest_seconds };
+        if unfinished.is_empty() {
+            return Ok(());
+        }
+        // The servers are read after the records, so a server that is missing has not joined since.
+        let live = self.catalog.live_servers().await?;
+        let mut result = Ok(());
+        for record in unfinished {
+            let is_running = match record.server == self.catalog.server_id() {
+                true => self.attached.contains(&record.id),
+                false => live.contains(&record.server),
+            };
+            result = result.and(match record.state {
+                _ if is_running => Ok(()),
+                BranchState::Preparing => self.abandon(&record).await,
+                _ => self.finish(&record).await,
+            });
+        }
+        result
+    }
+}
