@@ -317,8 +317,8 @@ impl Snapshot {
 pub(crate) fn extract_lock(error: KeyError, ts: Timestamp) -> Result<LockInfo> {
     match error.locked {
         Some(lock) => Ok(lock),
-        // For example, the timestamp is below the GC safe point.
-        None if !error.abort.is_empty() => Err(Error::from_abort(ts, error.abort)),
+        // For example, the timestamp is below the GC safe point, or a read that reports locks found a newer version.
+        None if !error.abort.is_empty() || error.conflict.is_some() => Err(Error::from_key_error(ts, error)),
         None => Err(Error::Protocol(format!("read: {error:?}"))),
     }
 }

@@ -170,13 +170,17 @@ impl LockScanner {
         Box::pin(async move {
             self.waiter.reset();
             let (mut size, mut is_blocked) = (limit, false);
+            // A buffered row that precedes an obstacle, and at which the next request must end.
+            let mut own_row: Option<Bytes> = None;
             while let Some(rest) = self.rest.clone() {
                 let LockScanOptions { reverse, before_statement, .. } = self.options;
                 let (writes, last_write) =
                     self.txn.with_buffer(|buffer| buffer.page(&rest, reverse, size, before_statement));
+                let last_write = own_row.take().or(last_write);
                 let range = last_write.as_ref().and_then(|key| self.direction.cut_after(&rest, key).0);
                 // A buffered row may precede the first locked key, and must then be returned without waiting.
-                let may_wait = is_blocked || writes.iter().all(|(_, value)| value.is_none());
+                let first_row = writes.iter().find(|(_, value)| value.is_some()).map(|(key, _)| key.clone());
+                let may_wait = is_blocked || first_row.is_none();
                 let fetched = self.fetch(range.as_ref().unwrap_or(&rest), size, may_wait).await?;
                 if let Some(read) = &fetched.read {
                     self.rest = self.direction.remainder(&rest, read);
@@ -195,6 +199,12 @@ impl LockScanner {
                 }
                 if !self.keeps_gaps {
                     self.give_back_page(Vec::new()).await?;
+                }
+                if let (Some(row), Some(obstacle)) = (first_row, &fetched.obstacle)
+                    && self.direction.precedes(&row, &obstacle.lock.key)
+                {
+                    own_row = Some(row);
+                    continue;
                 }
                 is_blocked = fetched.is_blocked;
                 match fetched.obstacle {
@@ -466,12 +476,7 @@ impl RangeRequest {
                 Tentative::new(txn, owner.clone(), LockSet { keys: Vec::new(), ranges: vec![lock] });
             let SendOutcome::Response(response) = tentative.send(&region, request, &mut backoff).await?
             else {
-                // The region error may have ended a wait, before which the request had locked a gap.
-                if waits {
-                    tentative.keep_as_uncertain();
-                } else {
-                    tentative.disarm();
-                }
+                tentative.disarm();
                 continue;
             };
             let slots = txn.with_state(|state| {

@@ -68,12 +68,6 @@ impl<'a> Tentative<'a> {
         self.locks = LockSet::default();
     }
 
-    /// Ends the guard, and leaves it to the end of the transaction to release the locks.
-    pub fn keep_as_uncertain(mut self) {
-        let locks = std::mem::take(&mut self.locks);
-        self.txn.with_state(|state| state.locks.uncertain.append(locks));
-    }
-
     /// Releases the locks now.
     pub async fn release(self) -> Result<()> {
         self.owner.release(self.locks.clone()).await?;
