@@ -4,6 +4,7 @@ mod crash;
 mod foreign_keys;
 mod gc;
 mod locking;
+mod lost_locks;
 mod range_locks;
 mod serializable;
 mod snapshots;

@@ -1,0 +1,318 @@
+//! Locking reads through the client, with range locks and with the fallback for stores that have none.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rutile::playground::Playground;
+use rutile_client::grpc::GrpcTransport;
+use rutile_client::{
+    AbsentKey, Client, Error, Feature, KeyRange, LockOptions, LockScanOptions, LockWait, StoreRequest,
+    StoreResponse, Transaction, Transport, TxnOptions,
+};
+use rutile_proto::kvrpcpb::{LockReadRequest, lock_read_request};
+
+use crate::support::*;
+
+/// Returns clients with range locks over both transports, and one that has not learned of the feature.
+async fn protocols(playground: &Playground) -> [(&'static str, Client); 3] {
+    let (local, remote) = (playground.client(), grpc_client(playground).await);
+    for client in [&local, &remote] {
+        assert!(client.refresh_release().await.unwrap().supports(Feature::RangeLocks));
+    }
+    [("local", local), ("remote", remote), ("fallback", grpc_client(playground).await)]
+}
+
+/// Writes the keys 0, 10, … 50 of `name`, two to a region.
+async fn six_rows(client: &Client, name: &str) -> Vec<Bytes> {
+    let keys: Vec<Bytes> = (0..6).map(|i| key(name, i * 10)).collect();
+    for split_at in [15, 35] {
+        client.split_region(&key(name, split_at)).await.unwrap();
+    }
+    write(client, optimistic(), &keys, "old").await.unwrap();
+    // A read waits until the secondary keys are committed.
+    client.snapshot(client.timestamp().await.unwrap()).batch_get(keys.clone()).await.unwrap();
+    keys
+}
+
+fn all(name: &str) -> KeyRange {
+    KeyRange::prefix(name.as_bytes())
+}
+
+fn no_wait() -> LockOptions {
+    LockOptions { wait: LockWait::NoWait, ..LockOptions::default() }
+}
+
+async fn begin(client: &Client) -> Transaction {
+    client.begin(pessimistic()).await.unwrap()
+}
+
+/// Returns those of the `numbers` whose keys another transaction could not write now.
+async fn locked(client: &Client, name: &str, numbers: impl IntoIterator<Item = usize>) -> Vec<usize> {
+    let mut locked = Vec::new();
+    for number in numbers {
+        let probe = begin(client).await;
+        match probe.lock_keys(vec![key(name, number)], no_wait()).await {
+            Ok(_) => {}
+            Err(Error::LockNoWait { .. }) => locked.push(number),
+            Err(error) => panic!("{name} {number}: {error}"),
+        }
+        probe.rollback().await.unwrap();
+    }
+    locked
+}
+
+async fn locked_rows(client: &Client, name: &str) -> Vec<usize> {
+    locked(client, name, (0..=50).step_by(10)).await
+}
+
+async fn until_waiting(client: &Client, txn: &Transaction) {
+    let start_ts = txn.start_ts().await.unwrap().0;
+    until("a lock wait", || async {
+        client.lock_waits().await.unwrap().iter().any(|wait| wait.txn == start_ts)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiter_holds_the_earlier_keys_and_no_later_one() {
+    let playground = playground(|_| ()).await;
+    for (name, client) in protocols(&playground).await {
+        let keys = six_rows(&client, name).await;
+        let (holder, waiter) = (begin(&client).await, begin(&client).await);
+        holder.lock_keys(vec![keys[2].clone()], no_wait()).await.unwrap();
+        let order: Vec<Bytes> = [4, 0, 2, 5, 1, 4, 3].map(|i| keys[i].clone()).into();
+        let options = LockOptions { return_values: true, ..LockOptions::default() };
+
+        assert_eq!(waiter.try_lock_keys(order.clone(), options).await.unwrap().len(), 2, "{name}");
+        assert_eq!(locked_rows(&client, name).await, [0, 20, 40], "{name}");
+        let waiting = tokio::spawn({
+            let waiter = waiter.clone();
+            async move { waiter.lock_keys(order, options).await }
+        });
+        until_waiting(&client, &waiter).await;
+        assert_eq!(locked_rows(&client, name).await, [0, 20, 40], "{name}");
+
+        holder.put(keys[2].clone(), "new").unwrap();
+        holder.commit().await.unwrap();
+        let results = waiting.await.unwrap().unwrap();
+        let acquired: Vec<bool> = results.iter().map(|result| result.acquired).collect();
+        assert_eq!(acquired, [false, false, true, true, true, false, true], "{name}");
+        assert_eq!(results[2].value.as_deref(), Some(&b"new"[..]), "{name}");
+        waiter.put(keys[2].clone(), "newer").unwrap();
+        waiter.commit().await.unwrap();
+        // The secondary keys may not be committed yet, which NOWAIT must not notice.
+        assert_eq!(locked_rows(&client, name).await, [0usize; 0], "{name}");
+    }
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scan_merges_buffered_writes_and_locks_only_what_it_returned() {
+    let playground = playground(|_| ()).await;
+    let mut random = Random(1);
+    for (name, client) in protocols(&playground).await {
+        let keys = six_rows(&client, name).await;
+        for round in 0..24 {
+            let txn = begin(&client).await;
+            // Without range locks, the primary cannot be given back.
+            txn.lock_keys(vec![key("primary", 0)], no_wait()).await.unwrap();
+            let mut model: BTreeMap<Bytes, Bytes> =
+                keys.iter().map(|key| (key.clone(), "old".into())).collect();
+            for _ in 0..random.below(8) {
+                let written = key(name, random.below(12) * 5);
+                if random.below(2) == 0 {
+                    txn.put(written.clone(), "own").unwrap();
+                    model.insert(written, "own".into());
+                } else {
+                    txn.delete(written.clone()).unwrap();
+                    model.remove(&written);
+                }
+            }
+            txn.begin_statement();
+            txn.put(key(name, 21), "hidden").unwrap();
+            let reverse = round % 2 == 1;
+            let mut expected: Vec<(Bytes, Bytes)> = model.into_iter().collect();
+            if reverse {
+                expected.reverse();
+            }
+            let options = LockScanOptions { reverse, before_statement: true, ..LockScanOptions::default() };
+            let (mut scanner, mut found) = (txn.lock_scan(all(name), options), Vec::new());
+            while let Some(mut page) = scanner.next_page(1 + random.below(4)).await.unwrap() {
+                page.truncate(1 + random.below(page.len()));
+                let last = page[page.len() - 1].key.clone();
+                scanner.rewind_to(&last).await.unwrap();
+                if found.is_empty() {
+                    let is_read = |number: &usize| match reverse {
+                        true => key(name, *number) >= last,
+                        false => key(name, *number) <= last,
+                    };
+                    let read: Vec<usize> = (0..=50).step_by(10).filter(is_read).collect();
+                    // Without range locks, a written key stays locked, so only the others are compared.
+                    let is_unwritten = |number: &usize| txn.buffered_write(&key(name, *number)).is_none();
+                    let locked: Vec<usize> =
+                        locked_rows(&client, name).await.into_iter().filter(is_unwritten).collect();
+                    assert_eq!(
+                        locked,
+                        read.into_iter().filter(is_unwritten).collect::<Vec<_>>(),
+                        "{name} {round}"
+                    );
+                }
+                found.extend(page.into_iter().map(|pair| (pair.key, pair.value)));
+            }
+            assert_eq!(found, expected, "{name} {round}");
+            txn.rollback().await.unwrap();
+        }
+    }
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scan_returns_its_own_row_before_a_locked_one() {
+    let playground = playground(|_| ()).await;
+    for (name, client) in protocols(&playground).await {
+        let keys = six_rows(&client, name).await;
+        let (holder, txn) = (begin(&client).await, begin(&client).await);
+        holder.lock_keys(vec![keys[1].clone()], no_wait()).await.unwrap();
+        txn.put(key(name, 5), "own").unwrap();
+        let options = LockScanOptions { wait: LockWait::NoWait, ..LockScanOptions::default() };
+        let mut scanner = txn.lock_scan(KeyRange::new(key(name, 1), key(name, 99)), options);
+        let page = scanner.next_page(3).await.unwrap().unwrap();
+        assert_eq!(page.iter().map(|pair| &pair.key).collect::<Vec<_>>(), [&key(name, 5)], "{name}");
+        let next = scanner.next_page(3).await;
+        assert!(matches!(next, Err(Error::LockNoWait { .. })), "{name}: {next:?}");
+    }
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn phantom_waits_or_fails_the_commit() {
+    let playground = playground(|_| ()).await;
+    for (name, client) in protocols(&playground).await {
+        let keys = six_rows(&client, name).await;
+        for (phantom, writes) in [(25, true), (26, false)] {
+            let txn = begin(&client).await;
+            let mut scanner = txn.lock_scan(all(name), LockScanOptions::default());
+            while scanner.next_page(100).await.unwrap().is_some() {}
+            if writes {
+                txn.put(keys[0].clone(), "new").unwrap();
+                txn.lock_writes(LockWait::NoWait).await.unwrap();
+            }
+            if client.supports(Feature::RangeLocks) {
+                assert_eq!(locked(&client, name, [phantom, 99]).await, [phantom, 99], "{name}");
+                txn.commit().await.unwrap();
+            } else {
+                write(&client, pessimistic(), &[key(name, phantom)], "phantom").await.unwrap();
+                let result = txn.commit().await;
+                assert!(matches!(result, Err(Error::LockLost { .. })), "{name}: {result:?}");
+            }
+            assert_eq!(locked(&client, name, [0, phantom, 50, 99]).await, [0usize; 0], "{name}");
+        }
+    }
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_page_keeps_only_the_chosen_keys() {
+    let playground = playground(|_| ()).await;
+    for (name, client) in protocols(&playground).await {
+        let keys = six_rows(&client, name).await;
+        let txn = begin(&client).await;
+        let mut scanner = txn.lock_scan(all(name), LockScanOptions::default()).without_gaps();
+        while let Some(page) = scanner.next_page(100).await.unwrap() {
+            let keep =
+                page.into_iter().map(|pair| pair.key).filter(|key| [&keys[0], &keys[3]].contains(&key));
+            scanner.release_page(keep.collect()).await.unwrap();
+        }
+        assert_eq!(locked(&client, name, (0..=60).step_by(5)).await, [0, 30], "{name}");
+        write(&client, pessimistic(), &[key(name, 10), key(name, 25)], "new").await.unwrap();
+        txn.commit().await.unwrap();
+    }
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn remaining_locks_follow_a_released_primary() {
+    let playground = playground(|_| ()).await;
+    let [(name, client), ..] = protocols(&playground).await;
+    let keys = six_rows(&client, name).await;
+    let txn = begin(&client).await;
+    txn.lock_keys(vec![keys[0].clone(), keys[2].clone(), keys[4].clone()], no_wait()).await.unwrap();
+    txn.unlock_keys(vec![keys[0].clone()]).await.unwrap();
+    assert_eq!(locked_rows(&client, name).await, [20, 40]);
+
+    let transport = GrpcTransport::connect(&[playground.addresses().pd.to_string()]).await.unwrap();
+    let (region, _) = client.regions(&KeyRange::point(&keys[4])).await.unwrap().remove(0);
+    let request = LockReadRequest {
+        context: Some(region.context()),
+        start_version: client.timestamp().await.unwrap().0,
+        keys: vec![lock_read_request::Key { key: keys[4].clone(), ..Default::default() }],
+        on_conflict: lock_read_request::OnConflict::Stop.into(),
+        ..Default::default()
+    };
+    let response = transport.store(region.leader_store().unwrap(), StoreRequest::LockRead(request)).await;
+    let Ok(StoreResponse::LockRead(response)) = response else { panic!("{response:?}") };
+    assert_eq!(response.blocked_by.unwrap().primary_lock, keys[2]);
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancelled_request_leaves_no_lock() {
+    let playground = playground(|_| ()).await;
+    for (name, client) in protocols(&playground).await {
+        let keys = six_rows(&client, name).await;
+        for scans in [false, true] {
+            let (holder, txn) = (begin(&client).await, begin(&client).await);
+            holder.lock_keys(vec![keys[1].clone()], no_wait()).await.unwrap();
+            let request = async {
+                match scans {
+                    true => {
+                        let range = KeyRange::new(key(name, 1), key(name, 99));
+                        txn.lock_scan(range, LockScanOptions::default()).next_page(9).await.map(drop)
+                    }
+                    false => txn.lock_keys(vec![keys[1].clone()], LockOptions::default()).await.map(drop),
+                }
+            };
+            tokio::select! {
+                result = request => panic!("{name}: {result:?}"),
+                () = until_waiting(&client, &txn) => {}
+            }
+            holder.rollback().await.unwrap();
+            // The next request waits for the cleanup.
+            txn.lock_keys(vec![keys[5].clone()], no_wait()).await.unwrap();
+            assert_eq!(locked(&client, name, [10, 11, 20, 50]).await, [50], "{name}");
+            txn.rollback().await.unwrap();
+            assert_eq!(locked(&client, name, [5, 50]).await, [0usize; 0], "{name}");
+        }
+    }
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn optimistic_autocommit_gives_up_at_the_first_lock() {
+    let playground = playground(|_| ()).await;
+    for (name, client) in protocols(&playground).await {
+        let keys = six_rows(&client, name).await;
+        let options = TxnOptions { autocommit: true, ..optimistic() };
+        let holder = begin(&client).await;
+        let gap = LockOptions { absent: AbsentKey::Gap, ..no_wait() };
+        holder.lock_keys(vec![keys[4].clone(), key(name, 45)], gap).await.unwrap();
+
+        let reader = client.begin(options.clone()).await.unwrap();
+        let result = reader.lock_keys(vec![keys[4].clone()], LockOptions::default()).await;
+        assert!(
+            matches!(result, Err(Error::WriteConflict { .. })) && reader.is_ended(),
+            "{name}: {result:?}"
+        );
+        // The first key is a duplicate, and the second is prewritten in another region before it is rolled back.
+        for blocked in [40, 45] {
+            let writer = client.begin(options.clone()).await.unwrap();
+            writer.insert(keys[0].clone(), "new").unwrap();
+            writer.put(keys[2].clone(), "new").unwrap();
+            writer.put(key(name, blocked), "new").unwrap();
+            let result = writer.commit().await;
+            assert!(matches!(result, Err(Error::WriteConflict { .. })), "{name} {blocked}: {result:?}");
+            assert_eq!(locked_rows(&client, name).await, [40], "{name}");
+        }
+    }
+    playground.shutdown().await;
+}

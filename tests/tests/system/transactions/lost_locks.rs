@@ -1,0 +1,118 @@
+//! Transactions whose locks are lost when the leader's store is killed. Each must fail if another transaction has
+//! changed what it had locked, and may commit otherwise.
+
+use anyhow::{Context, Result, bail, ensure};
+use mysql_async::Conn;
+use mysql_async::prelude::Queryable;
+use rutile_tests::cluster::Cluster;
+use rutile_tests::wait::wait_until;
+
+/// A transaction that is open while the leader dies. `{0}` to `{9}` in its statements are ids of its own rows, of
+/// which 0, 2 and 4 exist.
+struct Case {
+    name: &'static str,
+    before: &'static str,
+    /// An autocommit statement that runs while the locks are lost.
+    other: &'static str,
+    after: &'static str,
+    commits: bool,
+}
+
+const UPDATE: &str = "UPDATE t SET v = v + 10 WHERE id = {2}";
+const INSERT: &str = "INSERT INTO t VALUES ({3}, 10, 0)";
+const WRITE_ELSEWHERE: &str = "UPDATE t SET w = 1 WHERE id = {0}";
+const LOCK_RANGE: &str = "SELECT * FROM t WHERE id BETWEEN {1} AND {5} FOR UPDATE";
+
+const fn fails(name: &'static str, before: &'static str, other: &'static str, after: &'static str) -> Case {
+    Case { name, before, other, after, commits: false }
+}
+
+#[rustfmt::skip]
+const CASES: &[Case] = &[
+    fails("written row", "UPDATE t SET w = 1 WHERE id = {2}", UPDATE, "DO 0"),
+    fails("row that is locked again", "UPDATE t SET w = 1 WHERE id BETWEEN {1} AND {3}", UPDATE,
+        "UPDATE t SET w = 2 WHERE id = {2}"),
+    fails("inserted row", "INSERT INTO t VALUES ({3}, 0, 1)", INSERT, "UPDATE t SET w = 2 WHERE id = {3}"),
+    fails("shared lock", "SELECT * FROM t WHERE id = {2} FOR SHARE", UPDATE, WRITE_ELSEWHERE),
+    fails("upgrade", "SELECT * FROM t WHERE id = {2} FOR SHARE", UPDATE, "UPDATE t SET w = 1 WHERE id = {2}"),
+    fails("row in a range", LOCK_RANGE, UPDATE, "UPDATE t SET w = 1 WHERE id = {2}"),
+    fails("gap in a range", LOCK_RANGE, INSERT, WRITE_ELSEWHERE),
+    fails("range, two-phase commit", LOCK_RANGE, INSERT, "INSERT INTO elsewhere VALUES ({0})"),
+    fails("absent key", "SELECT * FROM t WHERE id = {3} FOR UPDATE", INSERT, WRITE_ELSEWHERE),
+    fails("read-only row", "SELECT * FROM t WHERE id = {2} FOR UPDATE", UPDATE, "DO 0"),
+    fails("read-only range", LOCK_RANGE, INSERT, "DO 0"),
+    Case { name: "unchanged range", before: LOCK_RANGE, other: "INSERT INTO t VALUES ({8}, 10, 0)",
+        after: "UPDATE t SET w = 1 WHERE id = {2}", commits: true },
+];
+
+fn with_ids(statement: &str, case: usize) -> String {
+    (0..10).fold(statement.to_owned(), |text, id| {
+        text.replace(&format!("{{{id}}}"), &(case * 10 + id).to_string())
+    })
+}
+
+/// Runs the rest of a transaction, and returns whether it has committed.
+async fn finish(conn: &mut Conn, statement: &str) -> Result<bool> {
+    for statement in [statement, "COMMIT"] {
+        match conn.query_drop(statement).await {
+            Ok(()) => {}
+            Err(mysql_async::Error::Server(error)) if error.code == 1213 => return Ok(false),
+            Err(error) => bail!("{statement}: {error}"),
+        }
+    }
+    Ok(true)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transaction_fails_if_its_lost_locks_let_a_change_through() -> Result<()> {
+    let mut cluster = Cluster::with_stores(3)?;
+    cluster.add_sql()?;
+    // The leaders must stay in place, because a transfer would carry the locks along.
+    for name in cluster.ctl(&["scheduler", "list"])?.lines() {
+        cluster.ctl(&["scheduler", "off", name])?;
+    }
+    let mut other = cluster.connect("").await?;
+    other.query_drop("CREATE DATABASE d").await?;
+    other.query_drop("USE d").await?;
+    other.query_drop("CREATE TABLE t (id INT PRIMARY KEY, v INT, w INT)").await?;
+    other.query_drop("CREATE TABLE elsewhere (id INT PRIMARY KEY)").await?;
+    for case in 0..CASES.len() {
+        other
+            .query_drop(with_ids("INSERT INTO t VALUES ({0}, 0, 0), ({2}, 0, 0), ({4}, 0, 0)", case))
+            .await?;
+    }
+    wait_until("the tables are in regions of their own", || {
+        let region = cluster.region_of_table("d.elsewhere")?;
+        if region.id != cluster.region_of_table("d.t")?.id {
+            return Ok(true);
+        }
+        cluster
+            .ctl(&["operators", "add", "split", &region.id.to_string(), "table:d.elsewhere"])
+            .map(|_| false)
+    })?;
+    let mut sessions = Vec::new();
+    for (number, case) in CASES.iter().enumerate() {
+        let mut conn = cluster.connect("d").await?;
+        conn.query_drop("BEGIN").await?;
+        conn.query_drop(with_ids(case.before, number)).await.context(case.name)?;
+        sessions.push(conn);
+    }
+
+    let leader = cluster.region_of_table("d.t")?.leader.context("the region has no leader")?;
+    let leader = cluster.store_process(leader).await.context("the leader's store is unknown")?;
+    cluster[leader].kill();
+
+    for ((number, case), conn) in CASES.iter().enumerate().zip(&mut sessions) {
+        other.query_drop(with_ids(case.other, number)).await.context(case.name)?;
+        let committed = finish(conn, &with_ids(case.after, number)).await.context(case.name)?;
+        ensure!(committed == case.commits, "{}: committed is {committed}", case.name);
+        // The locking read also shows that the transaction has left no lock.
+        let sums =
+            with_ids("SELECT SUM(v), SUM(w) FROM t WHERE id BETWEEN {0} AND {9} FOR UPDATE NOWAIT", number);
+        let sums: Option<(i64, i64)> = other.query_first(sums).await.context(case.name)?;
+        ensure!(sums == Some((10, i64::from(committed))), "{}: {sums:?}", case.name);
+    }
+    let elsewhere: Vec<i64> = other.query("SELECT id FROM elsewhere").await?;
+    ensure!(elsewhere.is_empty(), "{elsewhere:?}");
+    Ok(())
+}
