@@ -50,6 +50,8 @@ pub struct Assignment {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Update {
     pub with: Option<With>,
+    /// Optimizer hints.
+    pub hints: Vec<super::Hint>,
     pub ignore: bool,
     pub low_priority: bool,
     pub from: Vec<TableRef>,
@@ -63,6 +65,8 @@ pub struct Update {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Delete {
     pub with: Option<With>,
+    /// Optimizer hints.
+    pub hints: Vec<super::Hint>,
     pub ignore: bool,
     pub low_priority: bool,
     pub quick: bool,

@@ -125,7 +125,7 @@ impl Parser<'_> {
     ///
     /// Returns a syntax error if the input does not match this rule.
     pub fn update(&mut self, with: Option<With>) -> Result<Statement> {
-        self.hints(1);
+        let hints = self.hints(1);
         self.expect_kw("UPDATE")?;
         let low_priority = self.eat_kw("LOW_PRIORITY");
         let ignore = self.eat_kw("IGNORE");
@@ -137,6 +137,7 @@ impl Parser<'_> {
         let limit = self.delete_limit()?;
         Ok(Statement::Update(Box::new(Update {
             with,
+            hints,
             ignore,
             low_priority,
             from,
@@ -165,10 +166,11 @@ impl Parser<'_> {
     ///
     /// Returns a syntax error if the input does not match this rule.
     pub fn delete(&mut self, with: Option<With>) -> Result<Statement> {
-        self.hints(1);
+        let hints = self.hints(1);
         self.expect_kw("DELETE")?;
         let mut delete = Delete {
             with,
+            hints,
             ignore: false,
             low_priority: false,
             quick: false,

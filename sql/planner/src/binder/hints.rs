@@ -1,4 +1,4 @@
-//! Optimizer hints of a SELECT.
+//! Optimizer hints of SELECT, UPDATE and DELETE.
 //!
 //! - Join order: `STRAIGHT_JOIN`, `JOIN_FIXED_ORDER()`, `JOIN_ORDER(t, …)`, `JOIN_PREFIX(t, …)`, `LEADING(t,
 //!   …)`.
@@ -25,12 +25,17 @@ pub fn execution_time_ms(query: &ast::Query) -> Option<u64> {
     select.hints.iter().find(|hint| hint.name == "MAX_EXECUTION_TIME")?.number
 }
 
-/// Applies the hints of `select` to the plan of its FROM clause.
-pub(super) fn apply(mut plan: LogicalPlan, select: &ast::Select, warnings: &Warnings) -> LogicalPlan {
-    if select.straight_join {
+/// Applies the hints of a query block to the plan of its FROM clause.
+pub(super) fn apply(
+    mut plan: LogicalPlan,
+    hints: &[Hint],
+    straight_join: bool,
+    warnings: &Warnings,
+) -> LogicalPlan {
+    if straight_join {
         fix_join_order(&mut plan);
     }
-    for hint in &select.hints {
+    for hint in hints {
         let tables = resolve_hint_tables(&plan, hint, warnings);
         match hint.name.as_str() {
             "JOIN_FIXED_ORDER" | "STRAIGHT_JOIN" => fix_join_order(&mut plan),

@@ -16,7 +16,7 @@ impl Binder<'_> {
             true => &[Privileges::DELETE],
             false => &[Privileges::SELECT, Privileges::DELETE],
         };
-        let mut source = self.bind_source(&delete.from, delete.where_.as_ref())?;
+        let mut source = self.bind_source(&delete.from, &delete.hints, delete.where_.as_ref())?;
         let mut targets = Vec::new();
         if let ([], [ast::TableRef::Table(factor)]) = (&delete.targets[..], &delete.from[..]) {
             let table = factor.alias.clone().unwrap_or_else(|| factor.name.name.clone());

@@ -49,7 +49,7 @@ impl Binder<'_> {
                 Privileges::NONE,
             ),
         };
-        let mut source = self.bind_source(&update.from, update.where_.as_ref())?;
+        let mut source = self.bind_source(&update.from, &update.hints, update.where_.as_ref())?;
         let mut targets: Vec<usize> = Vec::new();
         let mut assignments = Vec::with_capacity(update.assignments.len());
         let chain = Rc::clone(&source.chain);
@@ -111,12 +111,14 @@ impl Binder<'_> {
     pub(crate) fn bind_source(
         &mut self,
         from: &[ast::TableRef],
+        hints: &[ast::Hint],
         condition: Option<&ast::Expr>,
     ) -> Result<DmlSource> {
         self.purpose = ScanPurpose::Modify;
         let bound = self.bind_from(from, None);
         self.purpose = ScanPurpose::Read;
-        let BoundFrom { mut plan, scope } = bound?;
+        let BoundFrom { plan, scope } = bound?;
+        let mut plan = crate::binder::hints::apply(plan, hints, false, &self.ctx.statement.eval.warnings);
         let scans = self.modifiable_scans(&mut plan);
         let chain = Rc::new(ScopeChain::new(scope, None));
         if let Some(condition) = condition {

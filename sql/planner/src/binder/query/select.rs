@@ -59,7 +59,8 @@ impl Binder<'_> {
         self.purpose = saved_purpose;
         let tables = std::mem::replace(&mut self.lockable, saved_tables);
         let from = from?;
-        let mut plan = crate::binder::hints::apply(from.plan, select, &self.ctx.statement.eval.warnings);
+        let warnings = &self.ctx.statement.eval.warnings;
+        let mut plan = crate::binder::hints::apply(from.plan, &select.hints, select.straight_join, warnings);
         self.lock_scans(&mut plan, locking, &tables)?;
         let chain = Rc::new(ScopeChain::new(from.scope, outer.cloned()));
         if let Some(condition) = &select.where_ {
