@@ -132,7 +132,7 @@ impl Scheduler {
         let mut in_flight = self.concurrency().in_flight();
         let mut one_phase: Vec<OnePhaseLock> = Vec::new();
         let mut min_commit_ts = Timestamp::ZERO;
-        let mut locked = Vec::new();
+        let (mut locked, mut duplicate) = (Vec::new(), None);
         // Handle shared locks last, because only the other keys reveal whether a retried request has
         // committed.
         let (shared, exclusive): (Vec<_>, Vec<_>) = mutations.iter().partition(|m| m.is_shared());
@@ -158,11 +158,16 @@ impl Scheduler {
                 Error::CommitTsTooLarge { .. } if props.kind != CommitKind::TwoPhase => {
                     return Ok(PrewriteOutcome::FallBack);
                 }
+                // Locks take precedence, because their owners may yet change which key is the duplicate.
+                e @ Error::AlreadyExists { .. } => duplicate = duplicate.or(Some(e)),
                 e => return Err(e),
             }
         }
         if !locked.is_empty() {
             return Ok(PrewriteOutcome::Locked(locked));
+        }
+        if let Some(error) = duplicate {
+            return Err(error);
         }
         if props.kind == CommitKind::OnePhase {
             // Without any lock there is nothing to order, so any timestamp above `start_ts` is valid.

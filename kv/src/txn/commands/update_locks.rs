@@ -48,6 +48,7 @@ impl Scheduler {
                 for key in &keys {
                     pessimistic_rollback(&mut txn, &latched.reader, key, start_ts, Timestamp::MAX)?;
                 }
+                self.cancel_waits(&keys, &ranges);
                 latched.release_on_finish(ranges);
             }
             Action::Renew => latched.reader.memory().renew_ranges(start_ts, req.lock_ttl),

@@ -46,14 +46,22 @@ pub struct WaitRequest {
     /// The primary key and TTL of the requested lock, which are reported to the requests that it blocks.
     pub primary: Bytes,
     pub ttl: u64,
+    /// The id of the range locks that the request takes, or zero.
+    pub range_lock_id: u64,
 }
 
 /// The channel from a queue to one waiting request.
 #[derive(Default)]
 struct Signal {
     woken: Notify,
-    /// Set when the waiter is removed as a deadlock victim.
-    deadlock: Mutex<Option<Box<Deadlock>>>,
+    /// Set when the waiter is removed from its queue by someone else.
+    removed: Mutex<Option<Removal>>,
+}
+
+/// The reason why a waiter was removed.
+enum Removal {
+    Deadlock(Box<Deadlock>),
+    Cancelled,
 }
 
 struct Waiter {
@@ -211,7 +219,7 @@ impl LockWaitQueues {
         let state = &mut *guard;
         if let Some(handle) = place.as_ref() {
             let queue = state.queues.get_mut(key.encoded());
-            // A deadlock victim has already been removed.
+            // A cancelled waiter or a deadlock victim has already been removed.
             let Some(waiter) = queue.and_then(|queue| queue.waiters.get_mut(&handle.ticket)) else { return };
             waiter.request = request;
         } else {
@@ -303,6 +311,33 @@ impl LockWaitQueues {
         ahead.find(|request| blocks(request)).cloned()
     }
 
+    /// Ends a transaction's waits for `keys`, and those of its scans within the encoded spans of their range locks.
+    pub fn cancel(&self, start_ts: Timestamp, keys: &[Key], range_locks: &[(u64, KeySpan)]) {
+        if self.waiter_count() == 0 {
+            return;
+        }
+        let mut guard = self.0.state.lock();
+        let state = &mut *guard;
+        let mut cancelled = Vec::new();
+        let mut search = |queue: &Queue, id: Option<u64>| {
+            for (ticket, Waiter { request, .. }) in &queue.waiters {
+                if request.start_ts == start_ts && id.is_none_or(|id| id == request.range_lock_id) {
+                    cancelled.push((queue.key.clone(), *ticket));
+                }
+            }
+        };
+        keys.iter().filter_map(|key| state.queues.get(key.encoded())).for_each(|queue| search(queue, None));
+        for (id, span) in range_locks {
+            state.queues.range::<[u8], _>(span.bounds()).for_each(|(_, queue)| search(queue, Some(*id)));
+        }
+        for (key, ticket) in cancelled {
+            if let Some(queue) = state.queues.get_mut(key.encoded()) {
+                self.abort(&mut state.graph, queue, ticket, Removal::Cancelled);
+                self.refresh(state, key.encoded(), Wake::Front);
+            }
+        }
+    }
+
     /// Wakes the waiters of keys on which the given transactions have released a lock.
     pub fn on_keys_released(&self, released: &[(Key, Timestamp)]) {
         if released.is_empty() || self.waiter_count() == 0 {
@@ -351,7 +386,7 @@ impl LockWaitQueues {
             let blockers = queue.blockers();
             match self.update_edges(&mut state.graph, queue, &blockers) {
                 Ok(()) => break blockers,
-                Err((ticket, deadlock)) => self.abort(&mut state.graph, queue, ticket, deadlock),
+                Err((ticket, deadlock)) => self.abort(&mut state.graph, queue, ticket, Removal::Deadlock(Box::new(deadlock))),
             }
         };
         for (waiter, blockers) in queue.waiters.values().zip(&blockers) {
@@ -419,10 +454,10 @@ impl LockWaitQueues {
         Some(waiter)
     }
 
-    /// Removes a deadlock victim and tells its request.
-    fn abort(&self, graph: &mut WaitForGraph, queue: &mut Queue, ticket: u64, deadlock: Deadlock) {
+    /// Removes a waiter and tells its request.
+    fn abort(&self, graph: &mut WaitForGraph, queue: &mut Queue, ticket: u64, removal: Removal) {
         if let Some(signal) = self.remove_waiter(graph, queue, ticket).and_then(|waiter| waiter.signal) {
-            *signal.deadlock.lock() = Some(Box::new(deadlock));
+            *signal.removed.lock() = Some(removal);
             signal.woken.notify_one();
         }
     }
@@ -520,7 +555,7 @@ impl LockWaitQueues {
         let state = &mut *guard;
         let Some((encoded, ticket)) = find_ticket(state, wait) else { return false };
         let Some(queue) = state.queues.get_mut(&encoded) else { return false };
-        self.abort(&mut state.graph, queue, ticket, deadlock);
+        self.abort(&mut state.graph, queue, ticket, Removal::Deadlock(Box::new(deadlock)));
         self.refresh(state, &encoded, Wake::Front);
         true
     }
@@ -569,7 +604,7 @@ fn find_ticket(state: &WaitState, wait: &WaitForEntry) -> Option<(Vec<u8>, u64)>
 
 impl WaitHandle {
     /// Waits until the request should be repeated, which it should once more at `deadline`. Returns false if
-    /// the deadline has already passed. Cancel-safe.
+    /// the deadline has already passed or the wait was cancelled. Cancel-safe.
     ///
     /// # Errors
     ///
@@ -579,19 +614,22 @@ impl WaitHandle {
         if is_in_time {
             let _ = tokio::time::timeout_at(deadline, self.signal.woken.notified()).await;
         }
-        let deadlock = self.signal.deadlock.lock().take();
-        deadlock.map_or(Ok(is_in_time), Err)
+        match self.signal.removed.lock().take() {
+            Some(Removal::Deadlock(deadlock)) => Err(deadlock),
+            Some(Removal::Cancelled) => Ok(false),
+            None => Ok(is_in_time),
+        }
     }
 
     /// Keeps the place for the transaction's next request, for at most `grace`. With `needs_ticket`, that
-    /// request must present the returned ticket.
+    /// request must present the returned ticket. Returns zero if the waiter has been removed.
     pub fn park(mut self, grace: Duration, needs_ticket: bool) -> u64 {
         self.is_parked = true;
         let (lock_wait, ticket) = (self.lock_wait.clone(), self.ticket);
         let expires_at = tokio::time::Instant::now() + grace;
         let mut state = self.lock_wait.0.state.lock();
         let queue = state.queues.get_mut(self.key.encoded());
-        let Some(waiter) = queue.and_then(|queue| queue.waiters.get_mut(&ticket)) else { return ticket };
+        let Some(waiter) = queue.and_then(|queue| queue.waiters.get_mut(&ticket)) else { return 0 };
         waiter.signal = None;
         let start_ts = waiter.request.start_ts;
         let parked = Parked { key: self.key.clone(), ticket, needs_ticket, expires_at };
@@ -639,7 +677,7 @@ mod tests {
             start_ts: Timestamp(waiter),
             mode: LockMode::key(false),
             primary: Bytes::new(),
-            ttl: 0,
+            ttl: 0, range_lock_id: 0,
         };
         let holder = Holder { start_ts: Timestamp(holder), ttl: 0, shared: false, is_range: false };
         waits.enqueue(place, key, request, true, || vec![holder]);

@@ -126,6 +126,11 @@ impl Scheduler {
         }
     }
 
+    /// Ends the transaction's own waits for the locks that it releases, which belong to a cancelled request.
+    pub fn cancel_waits(&self, keys: &[Key], locks: &RangeLocks) {
+        self.0.lock_wait.cancel(locks.start_ts, keys, &locks.locks);
+    }
+
     fn on_ranges_changed(&self, locks: &RangeLocks) {
         for (_, span) in &locks.locks {
             self.0.lock_wait.on_range_changed(locks.start_ts, span);

@@ -368,6 +368,31 @@ async fn last_request_of_a_wait_leaves_the_queue() {
 }
 
 #[tokio::test]
+async fn release_ends_the_transactions_own_wait() {
+    let s = TxnHarness::with_rows(&["k"]).await;
+    s.grant(exclusive(10, &["k"])).await;
+    let (by_key, by_scan) = (s.queue(exclusive(20, &["k"])).await, s.queue(scan(30, "a", "z")).await);
+    s.update(30, Action::Release, &[], &[RangeLock { id: 2, ..range("a", "z") }]).await.unwrap();
+    s.update(20, Action::Release, &["k"], &[]).await.unwrap();
+    assert_eq!(s.waits(), [(30, 10)]);
+    s.release(30, &[]).await;
+    for cancelled in [by_key, by_scan] {
+        assert!(cancelled.await.unwrap().unwrap().blocked_by.is_some());
+    }
+    assert_eq!(s.scheduler.lock_wait().waiter_count(), 0);
+}
+
+#[tokio::test]
+async fn prewrite_reports_a_lock_rather_than_a_duplicate() {
+    let s = TxnHarness::with_rows(&["a"]).await;
+    s.grant(shared(10, &["x"])).await;
+    let insert = prewrite_request(20, vec![mutation(Op::Insert, "a", "2"), mutation(Op::Insert, "x", "2")]);
+    assert!(s.prewrite(insert.clone()).await.unwrap_err().locked.is_some());
+    s.release(10, &[]).await;
+    assert!(s.prewrite(insert).await.unwrap_err().already_exist.is_some());
+}
+
+#[tokio::test]
 async fn range_locks_expire_unless_renewed() {
     let s = TxnHarness::with_rows(&["a"]).await;
     s.grant(scan(10, "b", "d")).await;
