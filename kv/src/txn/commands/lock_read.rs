@@ -84,7 +84,8 @@ impl<'a> LockRead<'a> {
             start_ts: self.start_ts,
             mode,
             primary: self.req.primary_lock.clone(),
-            ttl: self.req.lock_ttl, range_lock_id: self.req.range_lock_id,
+            ttl: self.req.lock_ttl,
+            range_lock_id: self.req.range_lock_id,
         }
     }
 

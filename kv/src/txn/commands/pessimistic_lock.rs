@@ -103,7 +103,13 @@ impl Scheduler {
             match error.lock_info() {
                 Some(info) if may_wait => {
                     let (start_ts, mode) = (props.start_ts, LockMode::key(request.shared));
-                    let wait = WaitRequest { start_ts, mode, primary: props.primary.clone(), ttl: props.ttl, range_lock_id: 0 };
+                    let wait = WaitRequest {
+                        start_ts,
+                        mode,
+                        primary: props.primary.clone(),
+                        ttl: props.ttl,
+                        range_lock_id: 0,
+                    };
                     self.enqueue(&mut latched.reader, &request.key, wait, place)?;
                     return Ok(Attempt::Waiting(Box::new(info.clone())));
                 }

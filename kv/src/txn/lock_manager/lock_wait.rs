@@ -386,7 +386,9 @@ impl LockWaitQueues {
             let blockers = queue.blockers();
             match self.update_edges(&mut state.graph, queue, &blockers) {
                 Ok(()) => break blockers,
-                Err((ticket, deadlock)) => self.abort(&mut state.graph, queue, ticket, Removal::Deadlock(Box::new(deadlock))),
+                Err((ticket, deadlock)) => {
+                    self.abort(&mut state.graph, queue, ticket, Removal::Deadlock(Box::new(deadlock)))
+                }
             }
         };
         for (waiter, blockers) in queue.waiters.values().zip(&blockers) {
@@ -677,7 +679,8 @@ mod tests {
             start_ts: Timestamp(waiter),
             mode: LockMode::key(false),
             primary: Bytes::new(),
-            ttl: 0, range_lock_id: 0,
+            ttl: 0,
+            range_lock_id: 0,
         };
         let holder = Holder { start_ts: Timestamp(holder), ttl: 0, shared: false, is_range: false };
         waits.enqueue(place, key, request, true, || vec![holder]);
