@@ -26,6 +26,9 @@ pub const THREAD_STACK_BYTES: usize = 128 << 20;
 pub const STEP_BYTES: usize = 32;
 /// Number of steps between checks.
 const CHECK_INTERVAL_STEPS: usize = 8192;
+/// Number of steps from which work without a further checkpoint may exceed [`WORKER_TIME_MAX`], so that the worker is
+/// handed over before it starts.
+const LONG_WORK_STEPS: usize = (8 << 20) / STEP_BYTES;
 /// Memory that a computation may hold without charging it, so that only huge statements depend on the quota.
 const UNCHARGED_BYTES_MAX: usize = 4 << 20;
 /// Time that a task may compute on a runtime worker without yielding.
@@ -61,18 +64,18 @@ thread_local! {
 pub fn checkpoint(steps: usize) {
     match STEPS_LEFT.get().checked_sub(steps) {
         Some(left) => STEPS_LEFT.set(left),
-        None => check(),
+        None => check(steps),
     }
 }
 
 #[cold]
-fn check() {
+fn check(steps: usize) {
     STEPS_LEFT.set(CHECK_INTERVAL_STEPS);
     match TASK.get() {
         Task::None => {}
-        Task::Started => TASK.set(Task::BusySince(Instant::now())),
-        Task::BusySince(start) if start.elapsed() < WORKER_TIME_MAX => {}
-        Task::BusySince(_) => {
+        Task::Started if steps < LONG_WORK_STEPS => TASK.set(Task::BusySince(Instant::now())),
+        Task::BusySince(start) if steps < LONG_WORK_STEPS && start.elapsed() < WORKER_TIME_MAX => {}
+        Task::Started | Task::BusySince(_) => {
             hand_over_worker();
             TASK.set(Task::Started);
         }

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use super::{bytes, int, output, output_within_limit, text};
+use crate::checkpoint::{STEP_BYTES, checkpoint};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::{CallContext, Expr, ScalarFunction};
@@ -51,9 +52,21 @@ fn hex(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::String(match &args[0] {
         Datum::Int(v) => format!("{v:X}"),
         Datum::UInt(v) => format!("{v:X}"),
-        Datum::String(s) => hex::encode_upper(scope.arg_type(0).collation.charset().encode(s)),
-        other => hex::encode_upper(bytes(other)),
+        Datum::String(s) => hex_digits(&scope.arg_type(0).collation.charset().encode(s)),
+        other => hex_digits(bytes(other)),
     }))
+}
+
+/// Returns two uppercase hexadecimal digits for each byte.
+fn hex_digits(bytes: &[u8]) -> String {
+    const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
+    let mut digits = Vec::with_capacity(bytes.len() * 2);
+    for chunk in bytes.chunks(1 << 16) {
+        checkpoint(chunk.len() / STEP_BYTES);
+        let pair = |byte: &u8| [DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]];
+        digits.extend(chunk.iter().flat_map(pair));
+    }
+    String::from_utf8(digits).expect("hexadecimal digits are ASCII")
 }
 
 fn unhex(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
