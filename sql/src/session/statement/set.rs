@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use rutile_expr::SqlMode;
+use rutile_expr::checkpoint::checkpoint;
 use rutile_expr::context::{Warning, WarningLevel};
 use rutile_expr::types::Decimal;
 use rutile_expr::types::{Charset, Collation, Datum, FieldType};
@@ -37,6 +38,9 @@ enum VariableChange {
     Global(&'static str, VariableValue),
 }
 
+/// The work of checking or assigning one variable, in the units of [`checkpoint`].
+const ASSIGNMENT_STEPS: usize = 256;
+
 impl Session {
     /// Runs SET: all values are computed and checked before the first is assigned.
     pub(crate) async fn set(&mut self, items: &[SetItem], ctx: &Arc<StatementContext>) -> Result<()> {
@@ -62,6 +66,8 @@ impl Session {
         let mut computed = self.evaluate(computed, ctx).await?.into_iter();
         let mut changes = Vec::with_capacity(items.len());
         for (item, literal) in items.iter().zip(literals) {
+            checkpoint(ASSIGNMENT_STEPS);
+            ctx.check_cancelled()?;
             let next_value =
                 || literal.or_else(|| computed.next()).ok_or_else(|| Error::internal("SET has no value"));
             changes.push(match item {
@@ -78,6 +84,7 @@ impl Session {
             });
         }
         for change in changes {
+            checkpoint(ASSIGNMENT_STEPS);
             match change {
                 VariableChange::User(name, datum, field_type) => {
                     self.frame.user_vars.set(&name, datum, field_type)
