@@ -39,6 +39,12 @@ async fn sql_layer_runs_on_tikv() -> Result<()> {
     })?;
 
     let mut other = process::connect(port, "shop").await?;
+    other.query_drop("DO GET_LOCK('job', 0); XA START 'x'; DELETE FROM big WHERE id = 1; XA END 'x'").await?;
+    ensure!(shop("SELECT GET_LOCK('job', 0)")? == "0");
+    expect_contains(&format!("{:?}", other.query_drop("XA PREPARE 'x'").await), "XA PREPARE on TiKV")?;
+    other.query_drop("XA COMMIT 'x' ONE PHASE; DO RELEASE_LOCK('job')").await?;
+    ensure!(shop("SELECT GET_LOCK('job', 0), MIN(id) FROM big")? == "1\t2");
+
     let serializable = "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE; BEGIN; SELECT * FROM big WHERE id > 19990; UPDATE item SET stock = stock + 1 WHERE id = 1";
     other.query_drop(format!("{serializable}; COMMIT; {serializable}")).await?;
     for begin in ["DO 0", "BEGIN"] {

@@ -50,6 +50,29 @@ async fn open_transaction_holds_back_safe_point() -> Result<()> {
     db.stop()
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn prepared_transaction_holds_back_safe_point_but_named_lock_does_not() -> Result<()> {
+    let db = Playground::start_configured(SETTINGS)?;
+    let kv = TransactionClient::new(vec![format!("127.0.0.1:{}", db.ports.pd)]).await?;
+    let (mut conn, mut other) = (db.connect("").await?, db.connect("").await?);
+    conn.query_drop("CREATE DATABASE g; CREATE TABLE g.t (id INT PRIMARY KEY); DO GET_LOCK('held', 0)").await?;
+    let before = kv.current_timestamp().await?;
+    conn.query_drop("XA START 'x'; INSERT INTO g.t VALUES (1); XA END 'x'; XA PREPARE 'x'").await?;
+    let after = kv.current_timestamp().await?;
+
+    wait_for_safe_point(&kv, &before).await?;
+    let start = Instant::now();
+    while start.elapsed() < Duration::from_millis(2500) {
+        ensure!(!is_below_safe_point(&kv, &after).await, "the safe point passed a prepared transaction");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    other.query_drop("XA COMMIT 'x'").await?;
+    wait_for_safe_point(&kv, &after).await?;
+    let row: Option<(i32, i32)> = other.query_first("SELECT id, GET_LOCK('held', 0) FROM g.t").await?;
+    ensure!(row == Some((1, 0)), "{row:?}");
+    Ok(())
+}
+
 /// Returns the number of row and index keys in the stores.
 async fn stored_keys(kv: &TransactionClient) -> Result<usize> {
     let mut snapshot = kv.snapshot(kv.current_timestamp().await?, TransactionOptions::new_optimistic());

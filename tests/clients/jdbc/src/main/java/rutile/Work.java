@@ -1,5 +1,7 @@
 package rutile;
 
+import com.mysql.cj.jdbc.MysqlXADataSource;
+import com.mysql.cj.jdbc.MysqlXid;
 import java.math.BigDecimal;
 import java.math.BigInteger;
 import java.sql.Connection;
@@ -14,6 +16,10 @@ import java.time.LocalDate;
 import java.time.LocalDateTime;
 import java.util.Arrays;
 import java.util.Objects;
+import javax.sql.XAConnection;
+import javax.transaction.xa.XAException;
+import javax.transaction.xa.XAResource;
+import javax.transaction.xa.Xid;
 
 /** MySQL Connector/J workload: create, populate, query and update tables. Usage: Work PORT. */
 public final class Work {
@@ -40,7 +46,54 @@ public final class Work {
     cursors(args[0]);
     largeValues(args[0]);
     parameters(args[0]);
+    xa(args[0]);
     System.out.println("ok jdbc");
+  }
+
+  /** Two-phase commit as a transaction manager drives it, with recovery on another connection. */
+  private static void xa(String port) throws SQLException, XAException {
+    MysqlXADataSource source = new MysqlXADataSource();
+    source.setUrl("jdbc:mysql://127.0.0.1:" + port + "/c_jdbc?allowPublicKeyRetrieval=true");
+    XAConnection first = source.getXAConnection("root", "");
+    XAResource resource = first.getXAResource();
+    Xid[] xids = {
+      new MysqlXid(new byte[] {0, -1, -128, 39}, new byte[] {-61}, 0x20005),
+      new MysqlXid(new byte[] {'g'}, new byte[] {'b'}, 1),
+      new MysqlXid(new byte[] {'g'}, new byte[] {'c'}, 1),
+    };
+    try (Statement s = first.getConnection().createStatement()) {
+      s.execute("CREATE TABLE branches (id INT PRIMARY KEY)");
+      for (int i = 0; i < xids.length; i++) {
+        resource.start(xids[i], XAResource.TMNOFLAGS);
+        s.execute("INSERT INTO branches VALUES (" + (1 << i) + ")");
+        resource.end(xids[i], XAResource.TMSUCCESS);
+        if (i < 2) {
+          check(resource.prepare(xids[i]), XAResource.XA_OK, "vote");
+        } else {
+          resource.commit(xids[i], true);
+        }
+      }
+    }
+    first.close();
+
+    XAConnection second = source.getXAConnection("root", "");
+    resource = second.getXAResource();
+    Xid[] recovered = resource.recover(XAResource.TMSTARTRSCAN);
+    check(Arrays.asList(recovered), Arrays.asList(xids[0], xids[1]), "prepared branches");
+    resource.commit(recovered[0], false);
+    resource.rollback(recovered[1]);
+    try {
+      resource.commit(recovered[1], false);
+      throw new AssertionError("a branch was committed after its rollback");
+    } catch (XAException e) {
+      check(e.errorCode, XAException.XAER_NOTA, "error for a finished branch");
+    }
+    try (Statement s = second.getConnection().createStatement();
+        ResultSet r = s.executeQuery("SELECT SUM(id) FROM branches")) {
+      r.next();
+      check(r.getInt(1), 5, "committed branches");
+    }
+    second.close();
   }
 
   /** Server-side cursors: rows are fetched in batches, and other statements can run in between. */

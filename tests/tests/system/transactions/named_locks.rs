@@ -1,0 +1,91 @@
+//! `GET_LOCK()` across SQL servers and failures.
+
+use anyhow::{Context, Result, ensure};
+use mysql_async::Conn;
+use mysql_async::prelude::Queryable;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use rutile_tests::cluster::Cluster;
+use rutile_tests::process::{Playground, SqlServer, connect};
+use rutile_tests::wait::until_async;
+use tokio::task::JoinHandle;
+
+async fn value(conn: &mut Conn, expr: &str) -> Result<Option<u64>> {
+    conn.query_first::<Option<u64>, _>(format!("SELECT {expr}")).await?.context("no row")
+}
+
+/// Starts to wait for a lock, and returns once `observer`, which is on the same server, sees the wait.
+async fn start_waiting(
+    mut conn: Conn,
+    name: &str,
+    observer: &mut Conn,
+) -> Result<JoinHandle<(Conn, Result<Option<u64>>)>> {
+    let (id, expr) = (conn.id(), format!("GET_LOCK('{name}', 100)"));
+    let task = tokio::spawn(async move {
+        let result = value(&mut conn, &expr).await;
+        (conn, result)
+    });
+    let waits = format!("COUNT(*) FROM information_schema.processlist WHERE id = {id} AND state = 'User lock'");
+    until_async("the session waits", async || Ok(value(observer, &waits).await? == Some(1))).await?;
+    Ok(task)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn named_lock_survives_the_loss_of_its_leader() -> Result<()> {
+    let mut cluster = Cluster::with_stores(3)?;
+    cluster.add_sql()?;
+    cluster.add_sql()?;
+    let (mut a, mut b) = (connect(cluster.sql[0].port, "").await?, connect(cluster.sql[1].port, "").await?);
+    let mut observer = connect(cluster.sql[1].port, "").await?;
+    ensure!(value(&mut a, "GET_LOCK('cron', 0)").await? == Some(1));
+    ensure!(value(&mut b, "GET_LOCK('other', 0)").await? == Some(1));
+
+    let leader = cluster.region_of("mlockqcron")?.leader.context("no leader")?;
+    cluster[cluster.store_process(leader).await.context("no such store")?].kill();
+    ensure!(value(&mut b, "GET_LOCK('cron', 0)").await? == Some(0), "the lock has two holders");
+    ensure!(value(&mut b, "IS_USED_LOCK('cron')").await? == Some(u64::from(a.id())));
+
+    // Exactly one of two sessions that wait for each other fails, and the other gets its lock afterwards.
+    let second = start_waiting(b, "cron", &mut observer).await?;
+    let first = tokio::spawn(async move {
+        let result = value(&mut a, "GET_LOCK('other', 100)").await;
+        (a, result)
+    });
+    let (ended, _, others) = futures::future::select_all([first, second]).await;
+    let (victim, result) = ended?;
+    ensure!(format!("{result:?}").contains("3058"), "{result:?}");
+    victim.disconnect().await?;
+    let (mut survivor, result) = others.into_iter().next().context("no survivor")?.await?;
+    ensure!(result? == Some(1));
+    ensure!(value(&mut survivor, "RELEASE_ALL_LOCKS()").await? == Some(2));
+    ensure!(value(&mut observer, "IS_FREE_LOCK('cron') + IS_FREE_LOCK('other')").await? == Some(2));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stalled_server_loses_its_named_locks_and_their_sessions() -> Result<()> {
+    let db = Playground::start()?;
+    let server = SqlServer::start(&db)?;
+    let (mut holder, mut bystander) = (connect(server.port, "").await?, connect(server.port, "").await?);
+    let (mut other, mut observer) = (db.connect("").await?, db.connect("").await?);
+    ensure!(value(&mut holder, "GET_LOCK('job', 0)").await? == Some(1));
+
+    // A waiter that is killed leaves the queue.
+    let killed = db.connect("").await?;
+    let id = killed.id();
+    let killed = start_waiting(killed, "job", &mut observer).await?;
+    observer.query_drop(format!("KILL QUERY {id}")).await?;
+    let (_killed, result) = killed.await?;
+    ensure!(result?.is_none());
+
+    let pid = Pid::from_raw(i32::try_from(server.pid())?);
+    kill(pid, Signal::SIGSTOP)?;
+    let granted = value(&mut other, "GET_LOCK('job', 100)").await;
+    kill(pid, Signal::SIGCONT)?;
+    ensure!(granted? == Some(1));
+    ensure!(holder.query_drop("SELECT 1").await.is_err(), "the former holder is still connected");
+    ensure!(value(&mut bystander, "GET_LOCK('job', 0)").await? == Some(0));
+    other.disconnect().await?;
+    ensure!(value(&mut bystander, "GET_LOCK('job', 100)").await? == Some(1));
+    Ok(())
+}
