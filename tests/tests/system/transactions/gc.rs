@@ -55,7 +55,8 @@ async fn prepared_transaction_holds_back_safe_point_but_named_lock_does_not() ->
     let db = Playground::start_configured(SETTINGS)?;
     let kv = TransactionClient::new(vec![format!("127.0.0.1:{}", db.ports.pd)]).await?;
     let (mut conn, mut other) = (db.connect("").await?, db.connect("").await?);
-    conn.query_drop("CREATE DATABASE g; CREATE TABLE g.t (id INT PRIMARY KEY); DO GET_LOCK('held', 0)").await?;
+    conn.query_drop("CREATE DATABASE g; CREATE TABLE g.t (id INT PRIMARY KEY); DO GET_LOCK('held', 0)")
+        .await?;
     let before = kv.current_timestamp().await?;
     conn.query_drop("XA START 'x'; INSERT INTO g.t VALUES (1); XA END 'x'; XA PREPARE 'x'").await?;
     let after = kv.current_timestamp().await?;

@@ -25,7 +25,8 @@ async fn start_waiting(
         let result = value(&mut conn, &expr).await;
         (conn, result)
     });
-    let waits = format!("COUNT(*) FROM information_schema.processlist WHERE id = {id} AND state = 'User lock'");
+    let waits =
+        format!("COUNT(*) FROM information_schema.processlist WHERE id = {id} AND state = 'User lock'");
     until_async("the session waits", async || Ok(value(observer, &waits).await? == Some(1))).await?;
     Ok(task)
 }

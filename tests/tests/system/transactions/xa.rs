@@ -21,7 +21,9 @@ async fn code(conn: &mut Conn, sql: &str) -> Result<u16> {
 }
 
 async fn prepare(conn: &mut Conn, xid: &str, work: &str) -> Result<()> {
-    for statement in [&format!("XA START '{xid}'"), work, &format!("XA END '{xid}'"), &format!("XA PREPARE '{xid}'")] {
+    for statement in
+        [&format!("XA START '{xid}'"), work, &format!("XA END '{xid}'"), &format!("XA PREPARE '{xid}'")]
+    {
         conn.query_drop(statement).await?;
     }
     Ok(())
@@ -55,7 +57,9 @@ async fn prepared_transactions_survive_a_restart_of_every_process() -> Result<()
     ensure!(recover(&mut conn).await? == ["commit", "undo"]);
     ensure!(values(&mut conn).await? == [0, 0, 0]);
     for id in 1..=3 {
-        ensure!(code(&mut conn, &format!("SELECT * FROM t WHERE id = {id} FOR UPDATE NOWAIT")).await? == 3572);
+        ensure!(
+            code(&mut conn, &format!("SELECT * FROM t WHERE id = {id} FOR UPDATE NOWAIT")).await? == 3572
+        );
     }
     conn.query_drop("SET lock_wait_timeout = 1").await?;
     ensure!(code(&mut conn, "TRUNCATE TABLE big").await? == 1205);
@@ -99,7 +103,8 @@ async fn servers_agree_on_the_outcome_of_a_branch() -> Result<()> {
     let mut observer = connect(server.port, "x").await?;
     let alter = tokio::spawn(async move { b.query_drop("ALTER TABLE t ADD KEY late (v, id)").await });
     let waits = "SELECT 1 FROM information_schema.processlist WHERE state LIKE '%prepared XA%'";
-    until_async("ALTER TABLE waits", async || Ok(observer.query_first::<i64, _>(waits).await?.is_some())).await?;
+    until_async("ALTER TABLE waits", async || Ok(observer.query_first::<i64, _>(waits).await?.is_some()))
+        .await?;
     a.query_drop("XA COMMIT 'twice'").await?;
     alter.await??;
     observer.query_drop("ADMIN CHECK TABLE t").await?;
@@ -169,11 +174,14 @@ async fn deadlock_victim_can_only_be_rolled_back() -> Result<()> {
     }
 
     // A disconnect detaches a prepared branch.
-    survivor.query_drop(format!("XA END '{won}'; XA COMMIT '{won}' ONE PHASE; SET xa_detach_on_prepare = OFF")).await?;
+    survivor
+        .query_drop(format!("XA END '{won}'; XA COMMIT '{won}' ONE PHASE; SET xa_detach_on_prepare = OFF"))
+        .await?;
     prepare(&mut survivor, "attached", "UPDATE t SET v = 1 WHERE id = 3").await?;
     ensure!(code(&mut victim, "XA COMMIT 'attached'").await? == 1397);
     survivor.disconnect().await?;
-    until_async("the branch is detached", async || Ok(code(&mut victim, "XA COMMIT 'attached'").await? == 0)).await?;
+    until_async("the branch is detached", async || Ok(code(&mut victim, "XA COMMIT 'attached'").await? == 0))
+        .await?;
     ensure!(values(&mut victim).await? == [1, 1, 1]);
     Ok(())
 }
