@@ -163,3 +163,37 @@ async fn explain_for_connection_shows_running_plan() -> Result<()> {
     drop(conn);
     db.stop()
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lock_waits_name_the_waiter_and_the_blocker() -> Result<()> {
+    const DELETE: &str = "DELETE FROM d.t WHERE a = 1";
+    let mut db = Playground::start()?;
+    let (mut holder, mut waiter) = (db.connect("").await?, db.connect("").await?);
+    let setup = ["CREATE USER u", "CREATE DATABASE d", "CREATE TABLE d.t (a INT PRIMARY KEY)"];
+    run(&mut holder, &setup).await?;
+    run(&mut holder, &["BEGIN", "INSERT INTO d.t VALUES (1)"]).await?;
+    let expected = (waiter.id(), DELETE.to_owned(), holder.id());
+    let waiting = tokio::spawn(async move { waiter.query_drop(DELETE).await });
+    let mut observer = db.connect("").await?;
+    let sql = "SELECT waiting_pid, waiting_query, blocking_pid FROM sys.innodb_lock_waits";
+    let mut waits: Vec<(u32, String, u32)> = Vec::new();
+    until_async("the DELETE waits", async || {
+        waits = observer.query(sql).await?;
+        Ok(!waits.is_empty())
+    })
+    .await?;
+    ensure!(waits == [expected], "{waits:?}");
+
+    let options =
+        mysql_async::OptsBuilder::from_opts(mysql_async::Opts::from_url(&db.url())?).user(Some("u"));
+    let mut other = Conn::new(options).await?;
+    let denied = other.query_drop("SELECT * FROM performance_schema.data_lock_waits").await;
+    ensure!(denied.is_err_and(|error| error.to_string().contains("1142")));
+
+    run(&mut holder, &["COMMIT"]).await?;
+    waiting.await??;
+    waits = observer.query(sql).await?;
+    ensure!(waits.is_empty(), "{waits:?}");
+    drop((holder, observer, other));
+    db.stop()
+}
