@@ -160,6 +160,14 @@ impl<'a> ChildKey<'a> {
         Ok(ChildKey { referrer, index, parent, offsets })
     }
 
+    /// Returns whether the foreign key refers to the parent's clustered primary key.
+    pub fn refers_to_row_key(&self) -> bool {
+        let referenced = self.offsets.iter().map(|(parent_offset, _)| *parent_offset);
+        self.parent.primary().is_some_and(|primary| {
+            self.parent.is_clustered(primary) && primary.columns.iter().map(|part| part.offset).eq(referenced)
+        })
+    }
+
     /// Returns the referential action for the children of this row, or `None` if the referenced key is
     /// unchanged.
     pub fn action(&self, change: &ParentChange) -> Option<ReferentialAction> {

@@ -39,7 +39,8 @@ async fn delete_chunk(
         let mut writer = TableWriter::new(&ctx.statement, eval, &target.table).await?;
         writer.set_lock_wait(wait);
         let may_have_cascaded = dml::may_have_cascaded(plan.targets.len(), &target.table, ctx);
-        let one_by_one = plan.ignore || writer.is_self_referencing();
+        let one_by_one =
+            plan.ignore || writer.is_self_referencing() || (chunk.len() == 1 && writer.has_children());
         for candidate in chunk {
             let Some(handle) = &candidate.handles[index] else { continue };
             let (row, current);
@@ -52,15 +53,19 @@ async fn delete_chunk(
                 row = dml::target_row(target, &candidate.row);
             }
             let savepoint = writer.txn.savepoint();
-            writer.delete(row, handle)?;
             if one_by_one {
-                let result = writer.apply_referential_actions().await;
+                let mut result = Box::pin(writer.delete_one(row, handle, None)).await;
+                if result.is_ok() {
+                    result = writer.apply_referential_actions().await;
+                }
                 if !plan.ignore {
                     result?;
                 } else if !dml::ignore_violation(eval, result)? {
                     writer.undo_row(savepoint);
                     continue;
                 }
+            } else {
+                writer.delete(row, handle)?;
             }
             ctx.statement.effects.add_affected(1);
         }

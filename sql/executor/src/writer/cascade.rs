@@ -4,13 +4,16 @@
 //! Both directions are locking reads, as in InnoDB. A child takes a shared lock on its parent's key. A parent
 //! locks the keys that it gives up and then scans its children's range, with a shared lock for RESTRICT and an
 //! exclusive one otherwise.
+//!
+//! MySQL visits the children of a row before it touches the row's index entries. A writer does so too where the
+//! order cannot change the result. The range lock then keeps new children out until the parent's key is locked.
 
 use std::collections::HashSet;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
-use rutile_client::{KeyRange, LockScanOptions, LockedPair, ScanOptions};
+use rutile_client::{KeyRange, LockScanOptions, LockScanner, LockedPair, ScanOptions, TxnMode};
 use rutile_expr::types::Datum;
 
 use super::{KeyMode, TableWriter};
@@ -71,13 +74,18 @@ impl<'a> ForeignKeyState<'a> {
         !self.parents.is_empty()
     }
 
-    /// Records that a row was updated or deleted, if that triggers a referential action.
-    pub(crate) fn record_change(&mut self, old: &[Datum], new: Option<&[Datum]>) {
+    /// Forgets the queued referential actions, because their row was not written.
+    pub(crate) fn discard_changes(&mut self) {
+        self.parent_changes.clear();
+    }
+
+    /// Records that a row was updated or deleted, if that triggers a referential action. `new` is the updated
+    /// row, or the row that replaces a deleted one.
+    pub(crate) fn record_change(&mut self, old: &[Datum], new: Option<&[Datum]>, deleted: bool) {
         if self.children.is_empty() {
             return;
         }
-        let change =
-            ParentChange { old: old.to_vec(), new: new.map(<[Datum]>::to_vec), deleted: new.is_none() };
+        let change = ParentChange { old: old.to_vec(), new: new.map(<[Datum]>::to_vec), deleted };
         if self.children.iter().any(|child| child.action(&change).is_some()) {
             self.parent_changes.push(change);
         }
@@ -178,10 +186,46 @@ impl TableWriter<'_> {
         !self.references.children.is_empty()
     }
 
-    /// Records that `row` replaces the rows deleted since the last
-    /// [`TableWriter::apply_referential_actions`].
-    pub fn replaced_by(&mut self, row: &[Datum]) {
-        self.references.parent_changes.iter_mut().for_each(|change| change.new = Some(row.to_vec()));
+    /// Deletes a single row, which `replacement` may replace. Its referential actions are applied first if
+    /// possible, and are otherwise queued.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`TableWriter::delete`] and [`TableWriter::apply_referential_actions`] do.
+    pub async fn delete_one(
+        &mut self,
+        row: &[Datum],
+        handle: &Handle,
+        replacement: Option<&[Datum]>,
+    ) -> Result<()> {
+        self.references.record_change(row, replacement, true);
+        self.apply_actions_before_write().await?;
+        self.remove_record(row, handle)
+    }
+
+    /// Applies the queued referential actions of a row that is yet to be written, unless they could depend on it.
+    pub(super) async fn apply_actions_before_write(&mut self) -> Result<()> {
+        if self.references.parent_changes.is_empty()
+            || self.txn.mode() != TxnMode::Pessimistic
+            || !self.descendants_form_tree()
+        {
+            return Ok(());
+        }
+        self.apply_nested_actions().await
+    }
+
+    /// Returns whether following the foreign keys that refer to this table reaches no table twice.
+    fn descendants_form_tree(&self) -> bool {
+        let (mut reached, mut pending) = (HashSet::from([self.table.id]), vec![self.table.id]);
+        while let Some(table) = pending.pop() {
+            for referrer in self.ctx.schema.referrers(table) {
+                if !reached.insert(referrer.table.id) {
+                    return false;
+                }
+                pending.push(referrer.table.id);
+            }
+        }
+        true
     }
 
     /// Applies the foreign keys' referential actions to the children of updated and deleted rows.
@@ -250,8 +294,12 @@ impl TableWriter<'_> {
             }
             return Ok(false);
         }
+        // The lock on the parent's row keeps new children out only if they refer to that row's key.
+        let locks_gaps = self.ctx.txn.locks_gaps()
+            || self.txn.mode() != TxnMode::Pessimistic
+            || !child.refers_to_row_key();
         for range in ranges {
-            if self.lock_first(range, true).await? {
+            if self.lock_first(range, locks_gaps).await? {
                 return Ok(true);
             }
         }
@@ -276,7 +324,9 @@ impl TableWriter<'_> {
             let mut writer = TableWriter::new(self.ctx, self.eval, &child.referrer.table).await?;
             writer.set_lock_wait(self.locks.wait);
             writer.references.depth = self.references.depth + 1;
-            let children = writer.children(child, &range, page).await?;
+            // The parent may not have been written yet.
+            writer.references.parents.retain(|parent| parent.key.name != child.referrer.foreign_key().name);
+            let children = writer.children(child, &range, page, &mut scanner).await?;
             match (child.action(change), &change.new) {
                 (Some(ReferentialAction::Cascade), _) if change.deleted => {
                     writer.delete_all(&children).await?
@@ -291,21 +341,27 @@ impl TableWriter<'_> {
     }
 
     /// Locks and reads the rows of a page of index entries, and returns those that still reference the
-    /// parent.
+    /// parent. The page ends before a row that another transaction has locked, or after it if it is the first.
     async fn children(
         &mut self,
         key: &ChildKey<'_>,
         range: &KeyRange,
         page: Vec<LockedPair>,
+        scanner: &mut LockScanner,
     ) -> Result<Vec<(Row, Handle)>> {
         let table = self.table;
         let handle = |pair: &LockedPair| match table.is_clustered(key.index) {
             true => row::handle_of_row_key(table, &pair.key),
             false => index::handle_of_entry(table, key.index, &pair.key, &pair.value),
         };
-        let handles = page.iter().map(handle).collect::<Result<Vec<_>>>()?;
-        let keys = handles.iter().map(|handle| row::row_key(table.id, handle)).collect();
-        self.locks.prefetch(keys, KeyMode::Overwrite).await?;
+        let mut handles = page.iter().map(handle).collect::<Result<Vec<_>>>()?;
+        let keys: Vec<Bytes> = handles.iter().map(|handle| row::row_key(table.id, handle)).collect();
+        self.locks.prefetch(keys.clone(), KeyMode::Overwrite).await?;
+        let available = keys.iter().take_while(|key| self.locks.is_known(key)).count().max(1);
+        if available < handles.len() {
+            handles.truncate(available);
+            scanner.rewind_to(&page[available - 1].key).await?;
+        }
         let mut children = Vec::with_capacity(handles.len());
         for handle in handles {
             // Tables with foreign keys are never partitioned.

@@ -125,6 +125,11 @@ impl<'a> KeyLocks<'a> {
         Ok(self.value(key))
     }
 
+    /// Returns whether a key has been locked or written.
+    pub fn is_known(&self, key: &Bytes) -> bool {
+        self.keys.contains_key(key) || self.txn.buffered_write(key).is_some()
+    }
+
     /// Returns the current value of a key that has been locked or written.
     pub fn value(&self, key: &Bytes) -> Option<Bytes> {
         self.txn.buffered_write(key).unwrap_or_else(|| self.keys.get(key)?.value.clone())

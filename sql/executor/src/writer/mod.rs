@@ -269,6 +269,7 @@ impl<'a> TableWriter<'a> {
     /// Undoes the writes of a row that IGNORE skips, which began at `savepoint`. The locks that only those writes
     /// needed are released at the end of the chunk.
     pub fn undo_row(&mut self, savepoint: Savepoint) {
+        self.references.discard_changes();
         self.has_undone_rows |= self.txn.savepoint() != savepoint;
         self.txn.rollback_to(savepoint);
     }
@@ -294,6 +295,9 @@ impl<'a> TableWriter<'a> {
     ///
     /// Returns the error of [`TableWriter::finish`], or else that of `result`.
     pub async fn finish_with<T>(&mut self, result: Result<T>) -> Result<T> {
+        if result.is_err() {
+            self.references.discard_changes();
+        }
         match &result {
             Err(error) if !is_row_error(error) => self.locks.release_unused().await.unwrap_or_default(),
             _ => self.finish().await?,
@@ -376,11 +380,21 @@ impl<'a> TableWriter<'a> {
     /// Returns `CheckViolated`, `NoReferencedRow` if a parent row is missing, or `DupEntry` if a unique key is
     /// known to exist. Also fails if a lock cannot be acquired.
     pub async fn insert(&mut self, row: &[Datum], handle: &Handle) -> Result<()> {
+        self.check_new_row(row).await?;
+        self.add_record(row, handle).await
+    }
+
+    /// Checks the constraints of a row to insert, apart from its unique keys, and locks its parents.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`TableWriter::insert`] does, but never with `DupEntry`.
+    pub async fn check_new_row(&mut self, row: &[Datum]) -> Result<()> {
         self.validate(row)?;
         if self.references.has_parents() {
             Box::pin(self.check_parents(row, None)).await?;
         }
-        self.add_record(row, handle).await
+        Ok(())
     }
 
     /// Checks a row against the table's NOT NULL and CHECK constraints.
@@ -440,7 +454,7 @@ impl<'a> TableWriter<'a> {
     /// Fails if the row has no writable partition or the transaction rejects the write.
     pub fn delete(&mut self, row: &[Datum], handle: &Handle) -> Result<()> {
         self.remove_record(row, handle)?;
-        self.references.record_change(row, None);
+        self.references.record_change(row, None, true);
         Ok(())
     }
 
@@ -458,7 +472,7 @@ impl<'a> TableWriter<'a> {
     }
 
     /// Updates a row, possibly changing its primary key. Only index entries that change are written.
-    /// Referential actions are queued and applied later.
+    /// Referential actions are applied first if possible, and are otherwise queued.
     ///
     /// # Errors
     ///
@@ -475,6 +489,8 @@ impl<'a> TableWriter<'a> {
         if self.references.has_parents() {
             Box::pin(self.check_parents(new, Some(old))).await?;
         }
+        self.references.record_change(old, Some(new), false);
+        self.apply_actions_before_write().await?;
         if old_handle == new_handle && !self.changes_partition(old, new)? {
             self.update_in_place(old, new, new_handle).await?;
         } else {
@@ -490,7 +506,6 @@ impl<'a> TableWriter<'a> {
             self.remove_record(old, old_handle)?;
             Box::pin(self.add_record(new, new_handle)).await?;
         }
-        self.references.record_change(old, Some(new));
         Ok(())
     }
 

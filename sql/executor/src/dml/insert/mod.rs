@@ -517,13 +517,20 @@ impl<'a> Inserter<'a> {
         if !self.check_view(&new.row).await? {
             return Ok(None);
         }
+        let mode = self.key_mode();
+        if !self.plan.ignore && mode == KeyMode::Insert {
+            return self.insert(new).await.map(|()| None);
+        }
+        // MySQL checks the parents of a row even if it turns out to be a duplicate.
+        if self.writer.references.has_parents() {
+            let checked = self.writer.check_new_row(&new.row).await;
+            if !self.passes(checked)? {
+                return Ok(None);
+            }
+        }
         if self.plan.replace {
             return insert::replace_row(self, new).await.map(|()| None);
         }
-        if !self.plan.ignore && self.plan.on_duplicate.is_empty() {
-            return self.insert(new).await.map(|()| None);
-        }
-        let mode = self.key_mode();
         let Some(conflict) = self.writer.conflict(&new.row, &new.handle, mode).await? else {
             let savepoint = self.writer.txn.savepoint();
             let inserted = self.insert(new).await;
@@ -650,7 +657,7 @@ pub(crate) async fn replace_row(inserter: &mut Inserter<'_>, new: &NewRow) -> Re
         }
         let old = inserter.writer.get_row(&conflict.handle, &new.row).await?;
         let old = old.ok_or_else(|| Error::internal("an index entry has no row"))?;
-        inserter.writer.delete(&old, &conflict.handle)?;
+        inserter.writer.delete_one(&old, &conflict.handle, Some(new.row.as_slice())).await?;
         let last_unique = inserter.table().indexes.iter().rfind(|index| index.unique);
         let is_in_place =
             last_unique.is_some_and(|index| index.id == conflict.index.id) && !inserter.writer.has_children();
@@ -660,6 +667,5 @@ pub(crate) async fn replace_row(inserter: &mut Inserter<'_>, new: &NewRow) -> Re
         }
     }
     inserter.insert(new).await?;
-    inserter.writer.replaced_by(&new.row);
     inserter.writer.apply_referential_actions().await
 }
