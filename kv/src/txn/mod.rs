@@ -5,8 +5,8 @@
 //! `max_ts`, checks the in-flight locks, takes a snapshot and reads.
 //!
 //! Lock order: key latches (in ascending slot order), the range latch, then the short-lived mutexes of
-//! [`lock_wait`], [`memory_locks`] and [`concurrency`], in that order. None of those mutexes is held across an
-//! await.
+//! [`lock_wait`], [`memory_locks`] and [`concurrency`], in that order. None of those mutexes is held across
+//! an await.
 //!
 //! [`memory_locks`]: lock_manager::memory_locks
 //! [`concurrency`]: lock_manager::concurrency

@@ -126,8 +126,8 @@ pub fn read_page(reader: &CommandReader, props: &ScanProps, range: &KeySpan) -> 
     Ok(page)
 }
 
-/// Processes the start of the raw `range`, at most up to `latched_last`. The caller must hold a range latch on
-/// that part, and take the returned locks before releasing it.
+/// Processes the start of the raw `range`, at most up to `latched_last`. The caller must hold a range latch
+/// on that part, and take the returned locks before releasing it.
 ///
 /// # Errors
 ///

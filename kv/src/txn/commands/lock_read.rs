@@ -148,8 +148,9 @@ impl Scheduler {
     ///
     /// # Errors
     ///
-    /// Fails with `Deadlock`, `LockLost` or another lock error, or on a region or storage error. If a scan has
-    /// already locked a gap, the response reports that gap instead, with the error unless it is a region error.
+    /// Fails with `Deadlock`, `LockLost` or another lock error, or on a region or storage error. If a scan
+    /// has already locked a gap, the response reports that gap instead, with the error unless it is a region
+    /// error.
     pub async fn lock_read(&self, req: &LockReadRequest) -> Result<LockReadResponse> {
         let mut read = LockRead::new(req)?;
         self.check_safe_point(read.start_ts)?;
@@ -180,7 +181,8 @@ impl Scheduler {
         Ok(LockReadResponse { error: error.split().ok(), blocked_by: None, ..response })
     }
 
-    /// Repeats the request until it has a result or its time is up. It is still queued only in the latter case.
+    /// Repeats the request until it has a result or its time is up. It is still queued only in the latter
+    /// case.
     async fn lock_or_wait(&self, read: &mut LockRead<'_>) -> Result<()> {
         let req = read.req;
         let deadline =

@@ -1,14 +1,14 @@
 //! Lock wait queues, one per key, served first in, first out.
 //!
-//! A waiter keeps its place until it holds the lock or gives up, and later requests that conflict with it queue
-//! behind it. Whenever a lock on the key is released or a waiter leaves, the *front* waiters, which no earlier
-//! waiter blocks, are woken. Each repeats its request under the key's latch, and either acquires the lock or
-//! records the key's current holders here.
+//! A waiter keeps its place until it holds the lock or gives up, and later requests that conflict with it
+//! queue behind it. Whenever a lock on the key is released or a waiter leaves, the *front* waiters, which no
+//! earlier waiter blocks, are woken. Each repeats its request under the key's latch, and either acquires the
+//! lock or records the key's current holders here.
 //!
 //! The wait-for edges are derived from the queue after every change. A released lock is forgotten before its
-//! transaction can wait for anything else, so no edge is stale, and a new holder is recorded as soon as a front
-//! waiter sees it. A waiter behind an exclusive waiter needs no edges to what that one waits for, so a queue of
-//! n writers has n edges.
+//! transaction can wait for anything else, so no edge is stale, and a new holder is recorded as soon as a
+//! front waiter sees it. A waiter behind an exclusive waiter needs no edges to what that one waits for, so a
+//! queue of n writers has n edges.
 //!
 //! Between two requests of one wait, a waiter is *parked*. It keeps its place for a short time, but takes no
 //! part in deadlock detection, because its client may have given up.
@@ -204,8 +204,9 @@ impl LockWaitQueues {
     /// Queues a request for `key`, or keeps its `place` if it already waits there. A deadlock is reported by
     /// [`WaitHandle::wait`].
     ///
-    /// The caller must hold a latch on the key, so that the release of a key lock cannot be missed. Range locks
-    /// are released without latches, so `holders` must read them anew. It runs while the queues cannot change.
+    /// The caller must hold a latch on the key, so that the release of a key lock cannot be missed. Range
+    /// locks are released without latches, so `holders` must read them anew. It runs while the queues cannot
+    /// change.
     pub fn enqueue(
         &self,
         place: &mut Option<WaitHandle>,
@@ -311,7 +312,8 @@ impl LockWaitQueues {
         ahead.find(|request| blocks(request)).cloned()
     }
 
-    /// Ends a transaction's waits for `keys`, and those of its scans within the encoded spans of their range locks.
+    /// Ends a transaction's waits for `keys`, and those of its scans within the encoded spans of their range
+    /// locks.
     pub fn cancel(&self, start_ts: Timestamp, keys: &[Key], range_locks: &[(u64, KeySpan)]) {
         if self.waiter_count() == 0 {
             return;

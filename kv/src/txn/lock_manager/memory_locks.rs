@@ -1,9 +1,9 @@
-//! In-memory pessimistic key locks and range locks. They exist only on the leader and need neither replication
-//! nor fsync.
+//! In-memory pessimistic key locks and range locks. They exist only on the leader and need neither
+//! replication nor fsync.
 //!
-//! They are handed over in a planned leader transfer or a merge (see `scheduler::handover`). Otherwise they are
-//! lost with the leadership, and the commit then checks that nothing they protected was written in the meantime
-//! (see `actions::validate_locks`).
+//! They are handed over in a planned leader transfer or a merge (see `scheduler::handover`). Otherwise they
+//! are lost with the leadership, and the commit then checks that nothing they protected was written in the
+//! meantime (see `actions::validate_locks`).
 //!
 //! A region's locks are valid for one term. When the leader's region splits, locks move with their keys and
 //! are valid in the new region's first term, which no other leader can precede. Access to a key is serialized
@@ -31,8 +31,8 @@ use crate::txn::error::{Error, Result};
 
 /// Memory quota. Above it, new pessimistic locks are replicated instead.
 const MEMORY_BYTES_MAX: usize = 256 << 20;
-/// Memory above which range locks are refused. They cannot be replicated instead, so key locks must not be able to
-/// use up their share.
+/// Memory above which range locks are refused. They cannot be replicated instead, so key locks must not be
+/// able to use up their share.
 const RANGE_MEMORY_BYTES_MAX: usize = MEMORY_BYTES_MAX + (256 << 20);
 /// Time for which a region accepts no in-memory key locks while a handover is being prepared.
 const CLOSE_DURATION: Duration = Duration::from_secs(5);
@@ -143,8 +143,8 @@ impl MemoryLocks {
         }
     }
 
-    /// Adds the range locks that an earlier leader of the region's keys has handed over. The memory quota does not
-    /// apply, because they were already granted.
+    /// Adds the range locks that an earlier leader of the region's keys has handed over. The memory quota
+    /// does not apply, because they were already granted.
     fn inherit(&self, region: &metapb::Region, term: u64, encoded: &[u8]) {
         if let Some(Err(error)) = self.view(region, term).with_ranges(|ranges| ranges.insert_encoded(encoded))
         {
@@ -162,7 +162,8 @@ impl MemoryLocks {
         }
     }
 
-    /// Removes the range locks that have expired at the physical time `now_ms`, and returns their transactions.
+    /// Removes the range locks that have expired at the physical time `now_ms`, and returns their
+    /// transactions.
     #[must_use]
     pub fn expire_ranges(&self, now_ms: u64) -> Vec<Timestamp> {
         let mut expired = Vec::new();
@@ -311,8 +312,8 @@ impl RegionView {
         self.with_state(|_| ()).is_some()
     }
 
-    /// Confirms everything that was read through the view. A command must call this before it returns a result
-    /// that no replicated write confirms.
+    /// Confirms everything that was read through the view. A command must call this before it returns a
+    /// result that no replicated write confirms.
     ///
     /// # Errors
     ///
@@ -327,8 +328,8 @@ impl RegionView {
         self.with_ranges(|ranges| ranges.holders(encoded)).unwrap_or_default()
     }
 
-    /// Returns whether another transaction's range lock would block a scan of an encoded span if a key existed
-    /// under it.
+    /// Returns whether another transaction's range lock would block a scan of an encoded span if a key
+    /// existed under it.
     #[must_use]
     pub fn ranges_may_block(&self, start_ts: Timestamp, span: &KeySpan, shared: bool) -> bool {
         self.with_ranges(|ranges| ranges.may_block(start_ts, span, shared)).unwrap_or_default()

@@ -1,9 +1,9 @@
 //! Range latches: make a locking scan atomic with respect to the commands on keys in its range.
 //!
-//! Every command registers its keys here once it holds their [latches](super::latch), and a scan registers its
-//! range. A request waits for the earlier requests that it overlaps, whether they run or wait, so neither scans
-//! nor writers starve. Two requests without a range never conflict. No request needs a key latch after it has
-//! registered, so there are no deadlocks.
+//! Every command registers its keys here once it holds their [latches](super::latch), and a scan registers
+//! its range. A request waits for the earlier requests that it overlaps, whether they run or wait, so neither
+//! scans nor writers starve. Two requests without a range never conflict. No request needs a key latch after
+//! it has registered, so there are no deadlocks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! The range locks of one region, on encoded keys.
 //!
-//! Each transaction's locks are stored twice: by id, to release and validate them, and as a step function that
-//! counts the locks over each key. A conflict check therefore takes one lookup for each transaction, however
-//! many locks it holds and however they overlap.
+//! Each transaction's locks are stored twice: by id, to release and validate them, and as a step function
+//! that counts the locks over each key. A conflict check therefore takes one lookup for each transaction,
+//! however many locks it holds and however they overlap.
 //!
 //! The table decides no conflicts and reads no clock.
 
@@ -200,8 +200,8 @@ impl RangeLockTable {
         Ok(())
     }
 
-    /// Adds a lock, merging it with the holder's locks that have the same id and mode and touch it. All locks of
-    /// a transaction share the largest TTL.
+    /// Adds a lock, merging it with the holder's locks that have the same id and mode and touch it. All locks
+    /// of a transaction share the largest TTL.
     pub fn insert(&mut self, holder: Holder, id: u64, span: KeySpan) {
         let txn = self.txns.entry(holder.start_ts).or_default();
         txn.ttl = txn.ttl.max(holder.ttl);
@@ -370,8 +370,9 @@ mod tests {
                     }
                 }
                 for key in 0..KEYS {
-                    let modes = |txn| model.iter().filter(|lock| (lock.0, lock.1) == (key, txn)).map(|lock| lock.3).min();
-                    let expected: Vec<_> = (1..3).filter_map(|txn| Some(holder(txn, modes(txn)?))).collect();
+                    let locks = |txn| model.iter().filter(move |lock| (lock.0, lock.1) == (key, txn));
+                    let strongest = |txn| Some(holder(txn, locks(txn).map(|lock| lock.3).min()?));
+                    let expected: Vec<_> = (1..3).filter_map(strongest).collect();
                     prop_assert_eq!(table.holders(&[key]), expected);
                 }
                 prop_assert_eq!(table.bytes() == 0, model.is_empty());

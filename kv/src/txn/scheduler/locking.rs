@@ -137,7 +137,8 @@ impl Scheduler {
         }
     }
 
-    /// Validates the `lost` parts of a transaction's range locks. The command must hold a range latch on them.
+    /// Validates the `lost` parts of a transaction's range locks. The command must hold a range latch on
+    /// them.
     ///
     /// # Errors
     ///
@@ -158,8 +159,8 @@ impl Scheduler {
     ///
     /// # Errors
     ///
-    /// Fails with `KeyIsLocked` if an exclusive locking read of a key would have to wait, with `WriteConflict` if it
-    /// would return a version newer than `start_ts`, or on a region or storage error.
+    /// Fails with `KeyIsLocked` if an exclusive locking read of a key would have to wait, with
+    /// `WriteConflict` if it would return a version newer than `start_ts`, or on a region or storage error.
     pub async fn report_locks(&self, ctx: &Context, start_ts: Timestamp, keys: &[Key]) -> Result<()> {
         self.run(ctx, keys, |_, reader| {
             keys.iter().try_for_each(|key| check_uncontended(reader, key, start_ts))

@@ -278,9 +278,9 @@ impl Scheduler {
         Ok(())
     }
 
-    /// Checks that PD's timestamps have reached that of an untrusted caller. Unlike [`Self::observe_ts`], this
-    /// trusts no estimate, so it asks PD unless the store has seen a later timestamp. It waits for a timestamp
-    /// that is only slightly ahead, as one derived from the caller's own clock may be.
+    /// Checks that PD's timestamps have reached that of an untrusted caller. Unlike [`Self::observe_ts`],
+    /// this trusts no estimate, so it asks PD unless the store has seen a later timestamp. It waits for a
+    /// timestamp that is only slightly ahead, as one derived from the caller's own clock may be.
     ///
     /// # Errors
     ///
@@ -346,7 +346,8 @@ impl Scheduler {
     }
 
     /// Starts a command that releases, renews or validates range locks. It latches their whole range only to
-    /// validate lost ones. Otherwise it does not wait for writers, but a latch on the region still excludes it.
+    /// validate lost ones. Otherwise it does not wait for writers, but a latch on the region still excludes
+    /// it.
     ///
     /// # Errors
     ///
