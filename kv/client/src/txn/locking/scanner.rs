@@ -181,16 +181,7 @@ impl LockScanner {
                 // A buffered row may precede the first locked key, and must then be returned without waiting.
                 let first_row = writes.iter().find(|(_, value)| value.is_some()).map(|(key, _)| key.clone());
                 let may_wait = is_blocked || first_row.is_none();
-                let mut fetched = self.fetch(range.as_ref().unwrap_or(&rest), size, may_wait).await?;
-                // A store that stops at a lock leaves the gap before it unread, including the buffered rows in it.
-                if let (None, Some(obstacle)) = (&fetched.read, &fetched.obstacle)
-                    && let Some((row, _)) = writes.iter().rfind(|(key, value)| {
-                        value.is_some() && self.direction.precedes(key, &obstacle.lock.key)
-                    })
-                    && let Some(gap) = self.direction.cut_after(&rest, row).0
-                {
-                    fetched = self.fetch(&gap, size, false).await?;
-                }
+                let fetched = self.fetch(range.as_ref().unwrap_or(&rest), size, may_wait).await?;
                 if let Some(read) = &fetched.read {
                     self.rest = self.direction.remainder(&rest, read);
                     let is_full = fetched.pairs.len() == size || last_write.is_some();
@@ -209,6 +200,7 @@ impl LockScanner {
                 if !self.keeps_gaps {
                     self.give_back_page(Vec::new()).await?;
                 }
+                // A store that stops at a lock leaves the gap before it unread, including the buffered rows in it.
                 if let (Some(row), Some(obstacle)) = (first_row, &fetched.obstacle)
                     && self.direction.precedes(&row, &obstacle.lock.key)
                 {
