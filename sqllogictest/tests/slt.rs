@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use rutile_slt::fuzz::{Corpus, FuzzTarget, Limits, fuzz_mutations, partition};
+use rutile_slt::schedules::{Case, Engine, Server, Verdict, case_files, replay};
 use rutile_slt::{Mode, cases_dir, files, run_file, run_file_on_tikv};
 use rutile_tests::process::Playground;
 
@@ -70,6 +71,33 @@ async fn cases_against_tikv() -> Result<()> {
     ensure!(failures.is_empty(), "{} files differ:\n{}", failures.len(), failures.join("\n\n"));
     ensure!(split_count > 0, "no table was split");
     Ok(())
+}
+
+/// Replays the schedules that were recorded on MySQL. None may be cut short by another deadlock victim, except
+/// where its title says so.
+#[tokio::test]
+async fn recorded_schedules_have_mysqls_outcomes() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut server = Server::connect(&("127.0.0.1".to_owned(), db.ports.sql), Engine::Rutile).await?;
+    let (mut cases, mut failures) = (Vec::new(), Vec::new());
+    for file in case_files()? {
+        cases.extend(Case::parse_all(&std::fs::read_to_string(file)?)?);
+    }
+    ensure!(!cases.is_empty(), "no schedules found");
+    for case in &cases {
+        match replay(&mut server, case).await? {
+            Verdict::Agrees => {}
+            Verdict::OtherVictim if case.title.ends_with("(any victim)") => {}
+            Verdict::OtherVictim => failures.push(format!("{}: another deadlock victim", case.title)),
+            Verdict::Differs { position, actual } => {
+                failures
+                    .push(format!("{}\nexpected:\n{}actual:\n{actual}", case.title, case.steps[position]));
+            }
+        }
+    }
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    drop(server);
+    db.stop()
 }
 
 /// The rows for which a condition is true, false and NULL add up to the whole table.

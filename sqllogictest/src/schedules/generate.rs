@@ -302,7 +302,8 @@ impl Generator {
             entries.extend(keys.into_iter().enumerate().map(|(column, value)| (table, column, value)));
             rows.push(self.row_values(keys));
         }
-        let mut overwrites: Vec<i32> = entries.iter().filter(|entry| entry.1 == UNIQUE).map(|entry| entry.2).collect();
+        let mut overwrites: Vec<i32> =
+            entries.iter().filter(|entry| entry.1 == UNIQUE).map(|entry| entry.2).collect();
         let target = format!("INTO {table} VALUES {}", rows.join(", "));
         let sql = match self.rng.random_range(0..100) {
             choice @ 0..65 => {

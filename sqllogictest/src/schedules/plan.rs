@@ -75,7 +75,14 @@ pub struct Statement {
 
 impl Statement {
     pub fn new(session: usize, kind: Kind, sql: impl Into<String>) -> Statement {
-        Statement { session, sql: sql.into(), kind, search: None, entries: Vec::new(), overwrites: Vec::new() }
+        Statement {
+            session,
+            sql: sql.into(),
+            kind,
+            search: None,
+            entries: Vec::new(),
+            overwrites: Vec::new(),
+        }
     }
 }
 
