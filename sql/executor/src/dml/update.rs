@@ -28,7 +28,7 @@ const CHARGE_BYTES_MIN: usize = 1 << 20;
 pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
     let eval = constraint::dml_context(&ctx.eval, plan.ignore);
     let mut candidates =
-        Candidates::open(&plan.reader, &plan.targets, assigns_scanned_key(plan, &plan.reader), ctx)?;
+        Candidates::open(&plan.reader, &plan.targets, reads_all_first(plan, &plan.reader), ctx)?;
     let mut counts = Counts::default();
     while let Some(chunk) = candidates.next().await? {
         // Uniqueness checks can be deferred to commit only for a single row, as several rows may swap keys.
@@ -70,15 +70,18 @@ struct WriteOptions {
     is_single_row: bool,
 }
 
-/// Returns whether the statement assigns a column of the key by which `reader` scans a table.
-fn assigns_scanned_key(plan: &UpdatePlan, reader: &PhysicalPlan) -> bool {
+/// Returns whether MySQL locks all rows before it changes any: if the statement has an order, or assigns a column
+/// of the key by which `reader` scans a table.
+fn reads_all_first(plan: &UpdatePlan, reader: &PhysicalPlan) -> bool {
     let (access, index) = match &reader.node {
+        PhysicalNode::TableReader(scan) if scan.keep_order => return true,
+        PhysicalNode::IndexLookup(scan) if scan.keep_order => return true,
         PhysicalNode::TableReader(scan) => (&scan.access, None),
         PhysicalNode::BatchPointGet(get) => {
             (&get.access, get.keys.first().and_then(|key| key.index.as_ref()))
         }
         PhysicalNode::IndexLookup(scan) => (&scan.access, Some(&scan.index)),
-        _ => return matches!(reader.inputs()[..], [input] if assigns_scanned_key(plan, input)),
+        _ => return matches!(reader.inputs()[..], [input] if reads_all_first(plan, input)),
     };
     let is_assigned = |key: &IndexInfo| {
         let mut assignments =
