@@ -158,6 +158,7 @@ pub fn key_columns(scan: &LogicalScan, index: &IndexInfo) -> Vec<KeyColumn> {
         prefix: column.prefix.is_some(),
         desc: column.desc,
         multi: column.multi,
+        repeated: false,
     });
     columns.collect()
 }
@@ -166,7 +167,10 @@ pub fn key_columns(scan: &LogicalScan, index: &IndexInfo) -> Vec<KeyColumn> {
 /// `None`, returns those of the table's rows.
 pub fn ordering_columns(scan: &LogicalScan, index: Option<&IndexInfo>) -> Vec<KeyColumn> {
     let mut columns = index.map_or_else(Vec::new, |index| key_columns(scan, index));
-    columns.extend(handle_columns(scan));
+    for column in handle_columns(scan) {
+        let repeated = column.id.is_some() && columns.iter().any(|earlier| earlier.id == column.id);
+        columns.push(KeyColumn { repeated, ..column });
+    }
     columns
 }
 
@@ -177,7 +181,7 @@ pub fn conditions_on(scan: &LogicalScan, offset: usize) -> Vec<RangeExpr> {
 
 fn match_column(scan: &LogicalScan, offset: usize) -> KeyMatch {
     let ty = scan.table.columns[offset].ty.clone();
-    let column = KeyColumn { id: column_id(scan, offset), ty, prefix: false, desc: false, multi: false };
+    let column = KeyColumn { id: column_id(scan, offset), ty, prefix: false, desc: false, multi: false, repeated: false };
     match_key(&[column], &scan.filters)
 }
 
@@ -192,7 +196,7 @@ fn handle_columns(scan: &LogicalScan) -> Vec<KeyColumn> {
     match scan.table.handle {
         HandleKind::Int { offset } => {
             let ty = scan.table.columns[offset].ty.clone();
-            vec![KeyColumn { id: column_id(scan, offset), ty, prefix: false, desc: false, multi: false }]
+            vec![KeyColumn { id: column_id(scan, offset), ty, prefix: false, desc: false, multi: false, repeated: false }]
         }
         HandleKind::Common => {
             scan.table.primary().map_or_else(Vec::new, |primary| key_columns(scan, primary))

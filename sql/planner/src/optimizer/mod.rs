@@ -41,8 +41,8 @@ use tokio_util::sync::CancellationToken;
 use crate::plan::dml::{
     Assignment, DeletePlan, InsertPlan, InsertSource, InsertValue, UpdatePlan, ViewCheck,
 };
-use crate::plan::exprs::{bind_outer, locks_rows};
-use crate::plan::logical::{BoundStatement, LimitClause, LogicalPlan, LogicalStatement, LogicalSubquery};
+use crate::plan::exprs::{bind_outer, first_row, locks_rows};
+use crate::plan::logical::{BoundStatement, LogicalPlan, LogicalStatement, LogicalSubquery};
 use crate::plan::{
     CtePlan, PhysicalNode, PhysicalPlan, Plan, PlanBody, SubqueryKind, SubqueryPlan, SubqueryTiming,
 };
@@ -70,8 +70,7 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
         if kind == SubqueryKind::Exists
             && (matches!(timing, SubqueryTiming::OnDemand { .. }) || locks_rows(&plan))
         {
-            let limit = LimitClause::first(rutile_expr::Expr::int(1));
-            plan = LogicalPlan::Limit { input: Box::new(plan), limit };
+            plan = first_row(plan);
         }
         let plan = Arc::new(optimizer.query(plan)?);
         subqueries.push(SubqueryPlan { kind, plan, slot, timing });

@@ -31,6 +31,8 @@ pub struct KeyColumn {
     pub desc: bool,
     /// Whether this is a multi-valued key part, with one entry of type `ty` per array element.
     pub multi: bool,
+    /// Whether this is a column of the handle that the index before it also contains.
+    pub repeated: bool,
 }
 
 /// The result of matching a table's filters against a key.
@@ -97,15 +99,13 @@ fn match_columns(columns: &[KeyColumn], filters: &[&Expr]) -> KeyMatch {
             }
         }
         ranges = ranges.saturating_mul(count_ranges(&on_column));
-        // The handle at the end of an index key may repeat one of its columns.
-        let is_repeated = columns[..position].iter().any(|earlier| earlier.id == column.id);
         if on_column.is_empty()
             || (position > 0 && ranges > COMBINED_RANGES_MAX)
-            || (is_repeated && extent != Extent::Point)
+            || (column.repeated && (extent != Extent::Point || column.prefix))
         {
             break;
         }
-        if !is_repeated {
+        if !column.repeated {
             used.retain(|i| !key_match.used.contains(i));
             key_match.used.extend(used);
             key_match.exact.extend(exact_filters);
@@ -120,6 +120,11 @@ fn match_columns(columns: &[KeyColumn], filters: &[&Expr]) -> KeyMatch {
                 break;
             }
         }
+    }
+    // A repeated column narrows nothing, but only leads to the next column.
+    while key_match.conditions.columns.len().checked_sub(1).is_some_and(|last| columns[last].repeated) {
+        key_match.conditions.columns.pop();
+        key_match.points -= 1;
     }
     key_match
 }
@@ -546,6 +551,7 @@ mod tests {
             prefix: false,
             desc: false,
             multi: false,
+            repeated: false,
         };
         vec![column(0), column(1)]
     }

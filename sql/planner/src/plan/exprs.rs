@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use rutile_expr::checkpoint::checkpoint;
 use rutile_expr::{Call, Expr, Volatility};
 
-use super::logical::{CteRows, LockClause, LogicalCteRead, LogicalPlan, LogicalRecursion};
+use super::logical::{CteRows, LimitClause, LockClause, LogicalCteRead, LogicalPlan, LogicalRecursion};
 use super::schema::{ColumnId, OutputColumn, Schema};
 
 /// Returns whether two expressions compute the same value. Columns are compared by id only.
@@ -53,7 +53,7 @@ pub fn substitute_column(expr: &mut Expr, id: ColumnId, value: &Expr) {
 
 /// Calls `visit` on every expression of the node itself.
 pub fn for_each_expr(plan: &LogicalPlan, visit: &mut dyn FnMut(&Expr)) {
-    let limit_exprs = |limit: &super::logical::LimitClause, visit: &mut dyn FnMut(&Expr)| {
+    let limit_exprs = |limit: &LimitClause, visit: &mut dyn FnMut(&Expr)| {
         limit.offset.iter().chain(&limit.count).for_each(visit);
     };
     match plan {
@@ -249,6 +249,15 @@ pub fn varies(expr: &Expr) -> bool {
 /// Returns whether a plan has a volatile expression, so that its result may differ between runs.
 pub fn is_volatile(plan: &LogicalPlan) -> bool {
     any_expr(plan, &varies)
+}
+
+/// Limits the plan of an EXISTS to one row. If it locks rows, its columns are dropped too, so that it need not
+/// read and lock more than an index entry.
+pub fn first_row(mut plan: LogicalPlan) -> LogicalPlan {
+    if locks_rows(&plan) {
+        plan = LogicalPlan::Project { input: Box::new(plan), exprs: Vec::new(), schema: Schema::empty() };
+    }
+    LogicalPlan::Limit { input: Box::new(plan), limit: LimitClause::first(Expr::int(1)) }
 }
 
 /// Adds a projection that outputs the columns of `plan`, followed by computed ones.

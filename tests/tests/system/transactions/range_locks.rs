@@ -11,6 +11,8 @@ use rutile_tests::wait::until_async;
 const SETUP: &str = "CREATE TABLE t (id INT PRIMARY KEY, u INT UNIQUE, k INT, v INT, KEY (k));
     INSERT INTO t VALUES (10, 10, 1, 0), (20, 20, 1, 1), (30, 30, 2, 0), (40, 40, 3, 1);
     CREATE TABLE s (id INT PRIMARY KEY, t_id INT); INSERT INTO s VALUES (1, 20), (2, 40);
+    CREATE VIEW merged AS SELECT t.id FROM t LEFT JOIN s ON t_id = t.id;
+    CREATE ALGORITHM = TEMPTABLE VIEW materialized AS SELECT * FROM t;
     CREATE TABLE copy (id INT PRIMARY KEY)";
 
 const RR: &str = "REPEATABLE READ";
@@ -45,6 +47,12 @@ const CASES: &[Case] = &[
     (RC, "INSERT INTO t VALUES (5, 5, 0, 0), (10, 6, 0, 0), (20, 7, 0, 0)", &[10], "5, 5, 9, 0", false),
     (RR, "SAVEPOINT a; DELETE FROM t; ROLLBACK TO a", &[], "50, 50, 9, 0", false),
     (RC, "DELETE FROM s; SAVEPOINT a; REPLACE t VALUES (5, 20, 0, 0); ROLLBACK TO a", &[20], "5, 5, 9, 0", false),
+    (RR, "SELECT * FROM merged WHERE id = 20 FOR UPDATE OF merged", &[20], "50, 50, 9, 0", false),
+    (RR, "SELECT * FROM materialized, (SELECT * FROM t) d FOR UPDATE", &[], "50, 50, 9, 0", false),
+    (RC, "SET @v = EXISTS (SELECT * FROM t WHERE id > 15)", &[20], "50, 50, 9, 0", false),
+    (RR, "UPDATE t SET v = 5 WHERE id IN (SELECT t_id FROM s)", &[20, 40], "50, 50, 9, 0", false),
+    (RC, "UPDATE t JOIN s ON t.id = t_id SET t_id = v WHERE s.id = 1", &[20], "50, 50, 9, 0", false),
+    (RR, "SELECT * FROM t WHERE k = 1 ORDER BY id LIMIT 1 FOR UPDATE", &[10], "50, 50, 9, 0", false),
     ("SERIALIZABLE", "SELECT SUM(v) FROM t", &[10, 20, 30, 40], "50, 50, 9, 0", true),
 ];
 

@@ -17,10 +17,10 @@ use crate::optimizer::join_graph::{JoinGraph, JoinNode, Mask, NODES_MAX, count_n
 use crate::optimizer::rules::pull_up::{groupable_key, hashable_key};
 use crate::optimizer::rules::push_down::{apply_schema, join_schema, push_down};
 use crate::plan::exprs::{
-    any_lock, bind_outer, children, children_mut, for_each_expr, locks_rows, replace, varies,
+    any_lock, bind_outer, first_row, children, children_mut, for_each_expr, locks_rows, replace, varies,
 };
 use crate::plan::logical::{
-    JoinKind, JoinMethod, LimitClause, LogicalApply, LogicalJoin, LogicalPlan, LogicalScan, SortKey,
+    JoinKind, JoinMethod, LogicalApply, LogicalJoin, LogicalPlan, LogicalScan, SortKey,
 };
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 use crate::plan::{ApplyKind, SubqueryKind};
@@ -495,11 +495,7 @@ impl JoinPlanner<'_> {
                 Some(mark) if join_kind == JoinKind::Mark => mark.clone(),
                 _ => self.new_column(rutile_expr::FieldType::boolean().with_not_null(true)),
             };
-            let first = LogicalPlan::Limit {
-                input: Box::new(project(inner, &[])),
-                limit: LimitClause::first(Expr::int(1)),
-            };
-            (ApplyKind::Value(SubqueryKind::Exists), first, Some(exists))
+            (ApplyKind::Value(SubqueryKind::Exists), first_row(inner), Some(exists))
         };
         let outer_schema = outer.schema().clone();
         let mut apply =

@@ -133,6 +133,9 @@ fn key_fraction(scan: &LogicalScan, index: Option<&IndexInfo>, conditions: &Acce
     let fraction = |branch: &Vec<Vec<RangeExpr>>| {
         let mut fraction = 1.0;
         for (position, (column, on_column)) in columns.iter().zip(branch).enumerate() {
+            if column.repeated {
+                continue;
+            }
             let mut equality = equality_selectivity(scan, column);
             if unique_length(index, &columns) == Some(position + 1) {
                 equality = equality.min(1.0 / (GUESSED_TABLE_ROWS * fraction));

@@ -20,7 +20,7 @@ use super::push_down::{apply_schema, join_schema, push_down};
 use crate::optimizer::cardinality::{Estimates, equated_columns};
 use crate::optimizer::{locking, physical};
 use crate::plan::exprs::{
-    bind_outer, children, children_mut, for_each_expr, free_columns, is_volatile, locks_rows, replace,
+    bind_outer, children, children_mut, first_row, for_each_expr, free_columns, is_volatile, locks_rows, replace,
 };
 use crate::plan::logical::{
     JoinKind, LimitClause, LogicalAggregate, LogicalApply, LogicalJoin, LogicalJsonTable, LogicalPlan,
@@ -199,8 +199,7 @@ impl Decorrelate<'_> {
         }
         bind_outer(&mut inner, &bindings);
         if kind == ApplyKind::Value(SubqueryKind::Exists) {
-            let limit = LimitClause::first(Expr::int(1));
-            inner = Box::new(LogicalPlan::Limit { input: inner, limit });
+            *inner = first_row(*inner);
         }
         let mut applied = LogicalApply { outer, inner, kind, bindings, schema: apply.schema };
         applied.schema = apply_schema(&applied, value);
