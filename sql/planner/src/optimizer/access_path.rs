@@ -181,7 +181,14 @@ pub fn conditions_on(scan: &LogicalScan, offset: usize) -> Vec<RangeExpr> {
 
 fn match_column(scan: &LogicalScan, offset: usize) -> KeyMatch {
     let ty = scan.table.columns[offset].ty.clone();
-    let column = KeyColumn { id: column_id(scan, offset), ty, prefix: false, desc: false, multi: false, repeated: false };
+    let column = KeyColumn {
+        id: column_id(scan, offset),
+        ty,
+        prefix: false,
+        desc: false,
+        multi: false,
+        repeated: false,
+    };
     match_key(&[column], &scan.filters)
 }
 
@@ -196,7 +203,14 @@ fn handle_columns(scan: &LogicalScan) -> Vec<KeyColumn> {
     match scan.table.handle {
         HandleKind::Int { offset } => {
             let ty = scan.table.columns[offset].ty.clone();
-            vec![KeyColumn { id: column_id(scan, offset), ty, prefix: false, desc: false, multi: false, repeated: false }]
+            vec![KeyColumn {
+                id: column_id(scan, offset),
+                ty,
+                prefix: false,
+                desc: false,
+                multi: false,
+                repeated: false,
+            }]
         }
         HandleKind::Common => {
             scan.table.primary().map_or_else(Vec::new, |primary| key_columns(scan, primary))

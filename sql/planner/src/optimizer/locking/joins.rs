@@ -17,7 +17,7 @@ use crate::optimizer::join_graph::{JoinGraph, JoinNode, Mask, NODES_MAX, count_n
 use crate::optimizer::rules::pull_up::{groupable_key, hashable_key};
 use crate::optimizer::rules::push_down::{apply_schema, join_schema, push_down};
 use crate::plan::exprs::{
-    any_lock, bind_outer, first_row, children, children_mut, for_each_expr, locks_rows, replace, varies,
+    any_lock, bind_outer, children, children_mut, first_row, for_each_expr, locks_rows, replace, varies,
 };
 use crate::plan::logical::{
     JoinKind, JoinMethod, LogicalApply, LogicalJoin, LogicalPlan, LogicalScan, SortKey,

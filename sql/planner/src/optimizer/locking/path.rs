@@ -1,8 +1,8 @@
 //! Access path selection for locking reads: ranks the paths by the number of rows that they lock.
 //!
-//! A path with conditions beats a full scan, whatever the statistics say. Among such paths the statistics
-//! decide. Where they are missing or cannot tell two paths apart, the selectivity is guessed from the
-//! definitions of the columns.
+//! A path with conditions beats a full scan that reads every row, whatever the statistics say. Among such paths
+//! the statistics decide. Where they are missing or cannot tell two paths apart, the selectivity is guessed
+//! from the definitions of the columns.
 
 use rutile_expr::Expr;
 use rutile_expr::types::MysqlType;
@@ -13,14 +13,14 @@ use crate::optimizer::ranges::KeyColumn;
 use crate::plan::logical::{LockWaitPolicy, LogicalScan, SortKey};
 use crate::plan::range::{AccessConditions, RangeExpr, RangeOp};
 use rutile_catalog::model::{ColumnDefault, IndexInfo};
-use rutile_catalog::statistics::model::PSEUDO_ROWS_MIN;
+use rutile_catalog::statistics::model::{PSEUDO_ROWS, PSEUDO_ROWS_MIN};
 
 /// Size of the table that guessed selectivities refer to.
 const GUESSED_TABLE_ROWS: f64 = 100_000.0;
 /// Guessed selectivity of an equality on a column that refers to other rows.
 const REFERENCE_SELECTIVITY: f64 = 0.001;
 /// Guessed selectivity of an equality on any other column with many values.
-const VALUE_SELECTIVITY: f64 = 0.002;
+const VALUE_SELECTIVITY: f64 = 0.005;
 /// Guessed selectivity of an equality on a column with a constant default, which is typical of states.
 const STATE_SELECTIVITY: f64 = 0.1;
 /// Guessed selectivity of `IS NULL`, and of an equality on a type that has few values.
@@ -55,9 +55,14 @@ pub fn choose(
     let is_bulk = is_estimated && ranged().all(|path| path.rows > BULK_ROWS_MIN.max(scan.stats.rows / 2.0));
     // A sort would lock all candidates and leave none to the other workers of a queue.
     let skips_locked = scan.lock.is_some_and(|lock| lock.wait == LockWaitPolicy::SkipLocked);
-    let order_may_win = wanted.is_some() && (skips_locked || is_estimated || least_fraction > 0.5);
+    let order_may_win = match has_equality {
+        // If the queue is empty, the ordered scan reads the whole table.
+        true => skips_locked && (is_estimated || scan.stats.rows <= PSEUDO_ROWS),
+        false => skips_locked || is_estimated || least_fraction > 0.5,
+    };
     let is_candidate = |path: &AccessPath| match is_full(path) {
-        true => ranged().next().is_none() || (!has_equality && (is_bulk || (path.ordered && order_may_win))),
+        true if path.ordered && wanted.is_some() && order_may_win => true,
+        true => ranged().next().is_none() || (is_bulk && !has_equality),
         false => !paths.iter().any(|other| path.is_dominated_by(other, false, wanted.is_some())),
     };
     let matching_rows = scan.rows();
@@ -66,7 +71,7 @@ pub fn choose(
         let (mut estimated, mut guessed) = (path.rows, GUESSED_TABLE_ROWS * fractions[i]);
         if let Some(wanted) = wanted.filter(|_| path.ordered && !order.is_empty()) {
             estimated = estimated.min(wanted * (path.rows / matching_rows).max(1.0));
-            guessed = guessed.min(wanted * fractions[i] / least_fraction);
+            guessed = guessed.min(if skips_locked { 1.0 } else { wanted } * fractions[i] / least_fraction);
         } else if is_bulk && !has_equality {
             (estimated, guessed) = (scan.stats.rows, GUESSED_TABLE_ROWS);
         }

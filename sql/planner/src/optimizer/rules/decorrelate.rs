@@ -20,7 +20,8 @@ use super::push_down::{apply_schema, join_schema, push_down};
 use crate::optimizer::cardinality::{Estimates, equated_columns};
 use crate::optimizer::{locking, physical};
 use crate::plan::exprs::{
-    bind_outer, children, children_mut, first_row, for_each_expr, free_columns, is_volatile, locks_rows, replace,
+    bind_outer, children, children_mut, first_row, for_each_expr, free_columns, is_volatile, locks_rows,
+    replace,
 };
 use crate::plan::logical::{
     JoinKind, LimitClause, LogicalAggregate, LogicalApply, LogicalJoin, LogicalJsonTable, LogicalPlan,
