@@ -13,6 +13,7 @@ mod drop;
 mod exclusive;
 pub mod job;
 pub mod mysql_tables;
+mod prepared;
 mod rebuild;
 mod recover;
 mod rename;
@@ -59,8 +60,15 @@ pub async fn execute(statement: &Statement, ctx: &StatementContext, catalog: &Ar
         Statement::DropTable(drop) => drop::drop_tables(drop, ctx, catalog).await,
         Statement::RecoverTable(table) => recover::recover(table, ctx, catalog).await,
         Statement::TruncateTable(name) => drop::truncate(name, ctx, catalog).await,
-        Statement::RenameTable(pairs) => rename::rename_tables(pairs, ctx, catalog).await,
-        Statement::AlterTable(alter) => alter::execute(alter, ctx, catalog).await,
+        Statement::RenameTable(pairs) => {
+            let names: Vec<&ObjectName> = pairs.iter().map(|(from, _)| from).collect();
+            prepared::wait_for_users(&names, ctx, catalog).await?;
+            rename::rename_tables(pairs, ctx, catalog).await
+        }
+        Statement::AlterTable(alter) => {
+            prepared::wait_for_users(&[&alter.table], ctx, catalog).await?;
+            alter::execute(alter, ctx, catalog).await
+        }
         Statement::CreateIndex(create) => alter::create_index(create, ctx, catalog).await,
         Statement::DropIndex(drop) => alter::drop_index(drop, ctx, catalog).await,
         Statement::CreateView(create) => view::create(create, ctx, catalog).await,

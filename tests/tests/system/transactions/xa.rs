@@ -101,9 +101,9 @@ async fn servers_agree_on_the_outcome_of_a_branch() -> Result<()> {
 
     // An index that is built meanwhile waits for the branch, and so includes its change.
     let mut observer = connect(server.port, "x").await?;
-    let alter = tokio::spawn(async move { b.query_drop("ALTER TABLE t ADD KEY late (v, id)").await });
+    let alter = tokio::spawn(async move { b.query_drop("CREATE INDEX late ON t (v, id)").await });
     let waits = "SELECT 1 FROM information_schema.processlist WHERE state LIKE '%prepared XA%'";
-    until_async("ALTER TABLE waits", async || Ok(observer.query_first::<i64, _>(waits).await?.is_some()))
+    until_async("CREATE INDEX waits", async || Ok(observer.query_first::<i64, _>(waits).await?.is_some()))
         .await?;
     a.query_drop("XA COMMIT 'twice'").await?;
     alter.await??;
