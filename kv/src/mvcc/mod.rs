@@ -72,6 +72,8 @@ pub struct ReadOptions {
     pub key_only: bool,
     /// Whether to avoid filling the block cache.
     pub skip_cache: bool,
+    /// Whether a point read fails on any stored lock, and on a version newer than `ts`.
+    pub report_locks: bool,
 }
 
 impl ReadOptions {
@@ -85,6 +87,7 @@ impl ReadOptions {
             access_locks: ctx.committed_locks.clone(),
             key_only: false,
             skip_cache: ctx.not_fill_cache,
+            report_locks: ctx.report_locks,
         }
     }
 

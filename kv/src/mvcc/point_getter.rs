@@ -6,10 +6,12 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::IsolationLevel;
 
 use super::key::{Key, split_ts};
-use super::lock::{Lock, LockType};
+use super::lock::{Lock, LockType, parse_locks, to_lock_info};
 use super::reader::load_long_value;
 use super::write::{WriteRef, WriteType};
-use super::{LockEffect, ReadOptions, Result, STEPS_BEFORE_SEEK_MAX, lock_effect, lock_error, rc_check_ts};
+use super::{
+    Error, LockEffect, ReadOptions, Result, STEPS_BEFORE_SEEK_MAX, lock_effect, lock_error, rc_check_ts,
+};
 use crate::engine::{Cf, IterOptions};
 use crate::raftstore::{RegionIterator, RegionSnapshot};
 
@@ -41,7 +43,11 @@ impl<'a> PointGetter<'a> {
     /// Fails with `KeyIsLocked` or `RcCheckTs` if the read conflicts with a lock or a newer version, or if
     /// storage cannot be read.
     pub fn get(&mut self, key: &Key) -> Result<Option<VersionedValue>> {
-        if self.options.checks_locks()
+        if self.options.report_locks {
+            if let Some(stored) = self.snapshot.get(Cf::Lock, key.encoded())? {
+                return Err(Error::KeyIsLocked(Box::new(to_lock_info(&parse_locks(&stored)?, key.raw()))));
+            }
+        } else if self.options.checks_locks()
             && let Some(stored) = self.snapshot.get(Cf::Lock, key.encoded())?
             && let Some(lock) = Lock::parse_exclusive(&stored)?
         {
@@ -75,7 +81,8 @@ impl<'a> PointGetter<'a> {
         if options.isolation == IsolationLevel::RcCheckTs {
             check_no_newer_version(cursor, key, options.ts)?;
         }
-        let mut valid = cursor.seek(&key.with_ts(options.ts))?;
+        let from = if options.report_locks { Timestamp::MAX } else { options.ts };
+        let mut valid = cursor.seek(&key.with_ts(from))?;
         let mut steps = 0;
         while valid {
             let (encoded, commit_ts) = split_ts(cursor.key())?;
@@ -84,6 +91,9 @@ impl<'a> PointGetter<'a> {
             }
             let write = WriteRef::parse(cursor.value())?;
             match write.write_type {
+                WriteType::Put | WriteType::Delete if commit_ts > options.ts => {
+                    return Err(rc_check_ts(options.ts, write.start_ts, commit_ts, key.raw().clone()));
+                }
                 WriteType::Put => {
                     let value = match write.short_value {
                         _ if options.key_only => Bytes::new(),

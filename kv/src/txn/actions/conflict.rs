@@ -2,13 +2,12 @@
 //! [`mode`](crate::txn::lock_manager::mode) for the compatibility table.
 
 use rutile_proto::ids::Timestamp;
-use rutile_proto::kvrpcpb::write_conflict::Reason;
 use rutile_proto::kvrpcpb::{LockInfo, Op};
 
 use super::reader::{CommandReader, FoundLock};
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::{Lock, to_lock_info};
-use crate::txn::error::{Error, Result, WriteConflictInfo};
+use crate::txn::error::{Error, Result};
 use crate::txn::lock_manager::lock_wait::WaitHandle;
 use crate::txn::lock_manager::mode::{Holder, LockMode};
 
@@ -68,29 +67,14 @@ pub fn find_conflict(
     }))
 }
 
-/// Checks that an exclusive locking read of `key` would return at once what a read at `start_ts` returns.
+/// Checks that an exclusive locking read of `key` would not have to wait.
 ///
 /// # Errors
 ///
-/// Fails with `KeyIsLocked` or `WriteConflict` if it would not, or if storage cannot be read.
+/// Fails with `KeyIsLocked` if it would, or if storage cannot be read.
 pub fn check_uncontended(reader: &mut CommandReader, key: &Key, start_ts: Timestamp) -> Result<()> {
     let (locks, claim) = (reader.locks(key)?, Claim { start_ts, mode: LockMode::read(false), place: None });
-    if let Some(info) = find_conflict(reader, key, &locks, None, claim)? {
-        return Err(Error::locked(info));
-    }
-    match reader.visible_write(key, Timestamp::MAX)? {
-        Some((commit_ts, write)) if commit_ts > start_ts => {
-            Err(Error::WriteConflict(Box::new(WriteConflictInfo {
-                start_ts,
-                conflict_start_ts: write.start_ts,
-                conflict_commit_ts: commit_ts,
-                key: key.raw().clone(),
-                primary: key.raw().clone(),
-                reason: Reason::Optimistic,
-            })))
-        }
-        _ => Ok(()),
-    }
+    find_conflict(reader, key, &locks, None, claim)?.map_or(Ok(()), |info| Err(Error::locked(info)))
 }
 
 /// Describes a range lock or a waiter. To a TiKV client it looks like a live pessimistic lock, so it retries.

@@ -26,6 +26,8 @@ pub struct KeyLockProps {
     pub for_update_ts: Timestamp,
     /// Replicate the locks.
     pub durable: bool,
+    /// Do not read the keys that get an exclusive lock whether or not they exist.
+    pub blind: bool,
 }
 
 /// The outcome of locking one key.
@@ -62,7 +64,11 @@ pub fn lock_key(
     place: Option<&WaitHandle>,
 ) -> Result<KeyRead> {
     let start_ts = props.start_ts;
-    let mut record = reader.seek_write(key, Timestamp::MAX)?;
+    let mode = requested_mode(request);
+    // The primary key is always read, because it may record that the transaction was rolled back.
+    let is_primary = props.primary.is_empty() || props.primary == key.raw();
+    let is_blind = props.blind && !request.relock && !is_primary && mode == LockMode::key(false);
+    let mut record = if is_blind { None } else { reader.seek_write(key, Timestamp::MAX)? };
     let newest_ts = record.as_ref().map_or(Timestamp::ZERO, |(commit_ts, _)| *commit_ts);
     while record.as_ref().is_some_and(|(_, write)| !write.is_data()) {
         record = reader.next_write(key)?;
@@ -77,13 +83,15 @@ pub fn lock_key(
         return Err(Error::LockLost { start_ts, key: key.raw().clone() });
     }
     let put = record.map(|(_, write)| write).filter(|write| write.write_type == WriteType::Put);
-    let (mode, exists) = (requested_mode(request), put.is_some());
-    let conflict = find_conflict(reader, key, &locks, Some(exists), Claim { start_ts, mode, place })?;
+    let exists = put.is_some();
+    let conflict =
+        find_conflict(reader, key, &locks, (!is_blind).then_some(exists), Claim { start_ts, mode, place })?;
     let access = mode.access(exists);
     if conflict.is_some() || (access == Access::Gap && !(request.relock && own_lock.is_some())) {
         return Ok(KeyRead { put, newest_ts, conflict });
     }
     if own_lock.is_none()
+        && !is_blind
         && newest_ts >= start_ts
         && let Some((commit_ts, write)) = reader.seek_write(key, start_ts)?
         && is_rollback_of(start_ts, commit_ts, &write)
@@ -100,7 +108,8 @@ pub fn lock_key(
     lock.shared = access != Access::Exclusive;
     match own_lock {
         Some(found) => update_own_lock(txn, key, found, lock, request.relock, props.durable),
-        None => txn.update_lock(key, &lock, !props.durable),
+        None if props.durable => txn.put_lock(key, &lock),
+        None => txn.put_memory_lock(key, lock),
     }
     Ok(KeyRead { put, newest_ts, conflict: None })
 }

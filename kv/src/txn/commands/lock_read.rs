@@ -1,5 +1,6 @@
 //! The `KvLockRead` command: locks keys or a range and returns the newest committed values.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,33 +25,35 @@ use crate::txn::scheduler::locking::RangeLocks;
 /// Time for which a waiter keeps its place between two requests.
 const PARK_DURATION: Duration = Duration::from_millis(300);
 
+/// The context of a request that has none.
+static NO_CONTEXT: LazyLock<Context> = LazyLock::new(Context::default);
+
 /// A request with the state that it keeps across attempts.
 struct LockRead<'a> {
     req: &'a LockReadRequest,
-    ctx: Context,
+    ctx: &'a Context,
     start_ts: Timestamp,
     keys: Vec<Key>,
     /// The part of the scan that is not locked yet.
     rest: Option<KeySpan>,
     /// Set while the request waits.
     place: Option<WaitHandle>,
-    response: LockReadResponse,
+    reply: Reply,
 }
 
-/// The result of locking the leading keys of a request.
+/// The contents of the response. The response itself is large, so it is built only at the end.
 #[derive(Default)]
-struct LockedKeys {
-    txn: MvccTxn,
+struct Reply {
     entries: Vec<Entry>,
-    gaps: Vec<RangeLock>,
+    range_locks: Vec<RangeLock>,
     /// The obstacle at the key after the last entry.
-    blocked_by: Option<LockInfo>,
+    blocked_by: Option<Box<LockInfo>>,
     skipped_locks: Vec<LockInfo>,
     newest_ts: Timestamp,
 }
 
 impl<'a> LockRead<'a> {
-    fn new(req: &'a LockReadRequest) -> Result<Self> {
+    fn new(req: &'a LockReadRequest, ctx: &'a Context) -> Result<Self> {
         let invalid = |reason: &str| Err(Error::InvalidRequest(reason.into()));
         if req.scan.is_some() && !req.keys.is_empty() {
             return invalid("a locking read has either keys or a scan");
@@ -60,12 +63,12 @@ impl<'a> LockRead<'a> {
         }
         Ok(LockRead {
             req,
-            ctx: req.context.clone().unwrap_or_default(),
+            ctx,
             start_ts: Timestamp(req.start_version),
             keys: req.keys.iter().map(|request| Key::from_raw(&request.key)).collect(),
             rest: req.scan.as_ref().and_then(|scan| KeySpan::new(&scan.start_key, &scan.end_key)),
             place: None,
-            response: LockReadResponse::default(),
+            reply: Reply::default(),
         })
     }
 
@@ -89,7 +92,7 @@ impl<'a> LockRead<'a> {
         }
     }
 
-    fn lock_keys(&self, reader: &mut CommandReader) -> Result<LockedKeys> {
+    fn lock_keys(&self, txn: &mut MvccTxn, reader: &mut CommandReader) -> Result<Reply> {
         let req = self.req;
         let mut props = KeyLockProps {
             start_ts: self.start_ts,
@@ -97,19 +100,23 @@ impl<'a> LockRead<'a> {
             ttl: req.lock_ttl,
             for_update_ts: Timestamp(req.for_update_ts).max(self.start_ts),
             durable: req.durable,
+            blind: req.blind,
         };
-        let (mut locked, mut bytes) = (LockedKeys::default(), 0);
+        let (mut locked, mut bytes) = (Reply::default(), 0);
+        locked.entries.reserve_exact(self.keys.len());
         for (key, request) in self.keys.iter().zip(&req.keys) {
             let KeyRead { put, newest_ts, conflict } =
-                lock_key(&mut locked.txn, reader, &mut props, key, request, self.place.as_ref())?;
+                lock_key(txn, reader, &mut props, key, request, self.place.as_ref())?;
             let (exists, skipped) = (put.is_some(), conflict.is_some());
             if skipped && req.on_conflict() != OnConflict::Skip {
-                locked.blocked_by = conflict;
+                locked.blocked_by = conflict.map(Box::new);
                 break;
             }
-            locked.skipped_locks.extend(conflict.filter(|info| !info.unresolvable));
+            if skipped {
+                locked.skipped_locks.extend(conflict.filter(|info| !info.unresolvable));
+            }
             if !exists && !skipped && request.absent() == AbsentKey::Gap {
-                locked.gaps.push(self.range_lock(KeySpan::point(key.raw())));
+                locked.range_locks.push(self.range_lock(KeySpan::point(key.raw())));
             }
             let value = match put {
                 Some(put) if !req.key_only => reader.load_value(key, &put)?.unwrap_or_default(),
@@ -126,17 +133,57 @@ impl<'a> LockRead<'a> {
         Ok(locked)
     }
 
+    /// Builds the response, and parks the request if it is still queued and its client will return.
+    fn into_response(self, result: Result<()>) -> Result<LockReadResponse> {
+        let LockRead { req, rest, place, mut reply, .. } = self;
+        let (mut wait_ticket, mut error) = (0, None);
+        match (result, place) {
+            (Ok(()), None) => {}
+            (Ok(()), Some(place)) => {
+                if let Some(info) = &mut reply.blocked_by {
+                    info.duration_to_last_update_ms = place.holder_age_ms().max(1);
+                }
+                if req.wait_timeout_ms > WAIT_MS_MAX {
+                    wait_ticket = place.park(PARK_DURATION, true);
+                }
+            }
+            (Err(failure), place) => {
+                if let (Error::Region(_), Some(place)) = (&failure, place) {
+                    // After a split or merge, the retry returns to this store.
+                    place.park(PARK_DURATION, false);
+                }
+                if reply.range_locks.is_empty() {
+                    return Err(failure);
+                }
+                reply.blocked_by = None;
+                error = Some(failure);
+            }
+        }
+        let reverse = req.scan.as_ref().is_some_and(|scan| scan.reverse);
+        Ok(LockReadResponse {
+            region_error: None,
+            error: error.and_then(|error| error.split().ok()),
+            entries: reply.entries,
+            blocked_by: reply.blocked_by.map(|info| *info),
+            wait_ticket,
+            range_locks: reply.range_locks,
+            resume_key: rest.map(|rest| if reverse { rest.end } else { rest.start }),
+            newest_commit_ts: reply.newest_ts.0,
+            skipped_locks: reply.skipped_locks,
+        })
+    }
+
     /// Adds the ranges that a scan has locked to the response, merging those that adjoin.
     fn report_ranges(&mut self, locks: Vec<RangeLock>) {
         for lock in locks {
-            match self.response.range_locks.last_mut() {
+            match self.reply.range_locks.last_mut() {
                 Some(last) if !last.end_key.is_empty() && last.end_key == lock.start_key => {
                     last.end_key = lock.end_key
                 }
                 Some(last) if !lock.end_key.is_empty() && lock.end_key == last.start_key => {
                     last.start_key = lock.start_key
                 }
-                _ => self.response.range_locks.push(lock),
+                _ => self.reply.range_locks.push(lock),
             }
         }
     }
@@ -152,49 +199,36 @@ impl Scheduler {
     /// has already locked a gap, the response reports that gap instead, with the error unless it is a region
     /// error.
     pub async fn lock_read(&self, req: &LockReadRequest) -> Result<LockReadResponse> {
-        let mut read = LockRead::new(req)?;
+        let mut read =
+            LockRead::new(req, req.context.as_ref().unwrap_or_else(|| LazyLock::force(&NO_CONTEXT)))?;
         self.check_safe_point(read.start_ts)?;
         self.observe_ts(Timestamp(req.for_update_ts).max(read.start_ts)).await?;
         read.place = self.lock_wait().resume(read.start_ts, req.wait_ticket, |key| read.wants(key));
-        let result = self.lock_or_wait(&mut read).await;
-        let LockRead { rest, place, mut response, .. } = read;
-        let reverse = req.scan.as_ref().is_some_and(|scan| scan.reverse);
-        response.resume_key = rest.map(|rest| if reverse { rest.end } else { rest.start });
-        let Err(error) = result else {
-            if let Some(place) = place {
-                if let Some(info) = &mut response.blocked_by {
-                    info.duration_to_last_update_ms = place.holder_age_ms().max(1);
-                }
-                if req.wait_timeout_ms > WAIT_MS_MAX {
-                    response.wait_ticket = place.park(PARK_DURATION, true);
-                }
-            }
-            return Ok(response);
+        // Scans and waits are boxed, to keep the future small for uncontended keys.
+        let mut result = match &req.scan {
+            Some(scan) => Box::pin(self.try_lock_scan(&mut read, scan)).await,
+            None => self.try_lock_keys(&mut read).await,
         };
-        if let (Error::Region(_), Some(place)) = (&error, place) {
-            // After a split or merge, the retry returns to this store.
-            place.park(PARK_DURATION, false);
+        if result.is_ok() && read.place.is_some() {
+            result = Box::pin(self.wait_for_lock(&mut read)).await;
         }
-        if response.range_locks.is_empty() {
-            return Err(error);
-        }
-        Ok(LockReadResponse { error: error.split().ok(), blocked_by: None, ..response })
+        read.into_response(result)
     }
 
-    /// Repeats the request until it has a result or its time is up. It is still queued only in the latter
-    /// case.
-    async fn lock_or_wait(&self, read: &mut LockRead<'_>) -> Result<()> {
+    /// Repeats a queued request until it has a result or its time is up. Only in the latter case does it stay
+    /// queued.
+    async fn wait_for_lock(&self, read: &mut LockRead<'_>) -> Result<()> {
         let req = read.req;
-        let deadline =
-            tokio::time::Instant::now() + Duration::from_millis(req.wait_timeout_ms.min(WAIT_MS_MAX));
+        let timeout = Duration::from_millis(req.wait_timeout_ms.min(WAIT_MS_MAX));
+        let deadline = tokio::time::Instant::now() + timeout;
         loop {
-            match &req.scan {
-                Some(scan) => self.try_lock_scan(read, scan).await?,
-                None => self.try_lock_keys(read).await?,
-            }
             let Some(place) = &read.place else { return Ok(()) };
             if !place.wait(deadline).await.map_err(Error::Deadlock)? {
                 return Ok(());
+            }
+            match &req.scan {
+                Some(scan) => self.try_lock_scan(read, scan).await?,
+                None => self.try_lock_keys(read).await?,
             }
         }
     }
@@ -202,31 +236,30 @@ impl Scheduler {
     /// Makes one attempt to lock the keys, and queues the request if it must wait.
     async fn try_lock_keys(&self, read: &mut LockRead<'_>) -> Result<()> {
         let req = read.req;
-        let mut latched = self.start(&read.ctx, read.keys.iter()).await?;
-        let locked = read.lock_keys(&mut latched.reader);
+        let mut latched = self.start(read.ctx, read.keys.iter()).await?;
+        let mut txn = MvccTxn::new();
+        let reply = read.lock_keys(&mut txn, &mut latched.reader);
         latched.reader.memory().check_current()?;
-        let LockedKeys { txn, entries, gaps, blocked_by, skipped_locks, newest_ts } = locked?;
-        if blocked_by.is_some() && entries.is_empty() && req.on_conflict() == OnConflict::Wait {
-            read.response.blocked_by = blocked_by;
+        let reply = reply?;
+        if reply.blocked_by.is_some() && reply.entries.is_empty() && req.on_conflict() == OnConflict::Wait {
+            read.reply = reply;
             let request = read.wait_request(requested_mode(&req.keys[0]));
             return self.enqueue(&mut latched.reader, &read.keys[0], request, &mut read.place);
         }
-        // The mode of a lock on an absent key makes no difference.
-        let ranges = RangeLocks::new(read.start_ts, &gaps);
-        self.lock_ranges(&latched, &ranges, true, req.lock_ttl)?;
-        let view = latched.reader.memory().clone();
-        self.finish(&read.ctx, latched, txn, None)
-            .await
-            .inspect_err(|_| self.release_ranges(&view, &ranges))?;
+        let mut gaps = None;
+        if !reply.range_locks.is_empty() {
+            let ranges = RangeLocks::new(read.start_ts, &reply.range_locks);
+            // The mode of a lock on an absent key makes no difference.
+            self.lock_ranges(&latched, &ranges, true, req.lock_ttl)?;
+            gaps = Some((latched.reader.memory().clone(), ranges));
+        }
+        let written = self.finish(read.ctx, latched, txn, None).await;
+        if let (Err(_), Some((view, ranges))) = (&written, &gaps) {
+            self.release_ranges(view, ranges);
+        }
+        written?;
         read.place = None;
-        read.response = LockReadResponse {
-            entries,
-            blocked_by,
-            range_locks: gaps,
-            newest_commit_ts: newest_ts.0,
-            skipped_locks,
-            ..LockReadResponse::default()
-        };
+        read.reply = reply;
         Ok(())
     }
 
@@ -246,11 +279,11 @@ impl Scheduler {
         // A latch that has to wait also delays later writers, so it should cover only what will be read.
         let mut last = None;
         if props.limit > 0 && self.is_range_busy(&range) {
-            let reader = self.unlatched_reader(&read.ctx).await?;
+            let reader = self.unlatched_reader(read.ctx).await?;
             last = read_page(&reader, &props, &range)?.last;
         }
         let extent = props.through(&range, last.as_ref());
-        let mut latched = self.start_with_range(&read.ctx, read.keys.iter(), Some(extent)).await?;
+        let mut latched = self.start_with_range(read.ctx, read.keys.iter(), Some(extent)).await?;
         latched.check_range(&range)?;
         let outcome = lock_scan(&mut latched.reader, &props, &range, last, read.place.as_ref())?;
         latched.reader.memory().check_current()?;
@@ -267,11 +300,11 @@ impl Scheduler {
         }
         let bytes = outcome.entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum();
         latched.reader.snapshot().count_read(outcome.entries.len(), bytes);
-        let response = &mut read.response;
-        response.entries = outcome.entries;
-        response.blocked_by = outcome.blocked.map(|(_, info)| info);
-        response.skipped_locks = outcome.skipped_locks;
-        response.newest_commit_ts = response.newest_commit_ts.max(outcome.newest_ts.0);
+        let reply = &mut read.reply;
+        reply.entries = outcome.entries;
+        reply.blocked_by = outcome.blocked.map(|(_, info)| Box::new(info));
+        reply.skipped_locks = outcome.skipped_locks;
+        reply.newest_ts = reply.newest_ts.max(outcome.newest_ts);
         Ok(())
     }
 }

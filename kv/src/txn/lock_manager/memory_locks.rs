@@ -70,6 +70,8 @@ pub struct MemoryLocks(Arc<Inner>);
 pub struct RegionView {
     inner: Arc<Inner>,
     state: Arc<Mutex<RegionLocks>>,
+    /// Whether the region had range locks when the view was taken. None can be added over latched keys.
+    has_ranges: bool,
     term: u64,
     version: u64,
 }
@@ -106,8 +108,20 @@ impl MemoryLocks {
                 *ranges = ranges.split_off(&KeySpan::of_region(region))
             });
         }
+        let has_ranges = !state.ranges.is_empty();
         drop(state);
-        RegionView { inner: self.0.clone(), state: shared, term, version }
+        RegionView { inner: self.0.clone(), state: shared, has_ranges, term, version }
+    }
+
+    /// Returns whether any of `keys` has a lock on or over it in a region, in whichever term.
+    #[must_use]
+    pub fn any_locked(&self, region_id: RegionId, keys: &[Key]) -> bool {
+        let shared = self.0.regions.get(&region_id).map(|state| Arc::clone(state.value()));
+        let Some(shared) = shared else { return false };
+        let state = shared.lock();
+        keys.iter()
+            .map(Key::encoded)
+            .any(|key| state.locks.contains_key(key) || !state.ranges.holders(key).is_empty())
     }
 
     /// Moves the locks of a region that this store leads in `term` to the regions that it was split into.
@@ -325,14 +339,18 @@ impl RegionView {
     /// Returns the transactions that have a range lock over an encoded key.
     #[must_use]
     pub fn range_holders(&self, encoded: &[u8]) -> Vec<Holder> {
-        self.with_ranges(|ranges| ranges.holders(encoded)).unwrap_or_default()
+        if !self.has_ranges {
+            return Vec::new();
+        }
+        self.with_state(|state| state.ranges.holders(encoded)).unwrap_or_default()
     }
 
     /// Returns whether another transaction's range lock would block a scan of an encoded span if a key
     /// existed under it.
     #[must_use]
     pub fn ranges_may_block(&self, start_ts: Timestamp, span: &KeySpan, shared: bool) -> bool {
-        self.with_ranges(|ranges| ranges.may_block(start_ts, span, shared)).unwrap_or_default()
+        self.has_ranges
+            && self.with_state(|state| state.ranges.may_block(start_ts, span, shared)) == Some(true)
     }
 
     /// Returns the parts of an encoded span that a transaction's range lock does not cover.
@@ -385,8 +403,10 @@ impl RegionView {
     /// Removes the expired range locks and returns their transactions. Reads the physical time only if there
     /// are locks.
     pub fn expire_ranges(&self, now_ms: impl FnOnce() -> u64) -> Vec<Timestamp> {
-        let expired = self.with_ranges(|ranges| (!ranges.is_empty()).then(|| ranges.expire(now_ms())));
-        expired.flatten().unwrap_or_default()
+        if !self.has_ranges {
+            return Vec::new();
+        }
+        self.with_ranges(|ranges| ranges.expire(now_ms())).unwrap_or_default()
     }
 
     /// Returns the first `limit` encoded keys of a span, in either direction, that have a lock which passes

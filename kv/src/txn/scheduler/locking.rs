@@ -155,16 +155,22 @@ impl Scheduler {
         })
     }
 
-    /// Serves `Context.report_locks` for a read of `keys` by transaction `start_ts`.
+    /// Serves the in-memory part of `Context.report_locks` for a read of `keys` by transaction `start_ts`. The
+    /// read must follow and check the stored records, to which an in-memory lock may move meanwhile.
     ///
     /// # Errors
     ///
-    /// Fails with `KeyIsLocked` if an exclusive locking read of a key would have to wait, with
-    /// `WriteConflict` if it would return a version newer than `start_ts`, or on a region or storage error.
+    /// Fails with `KeyIsLocked` if an exclusive locking read of a key would have to wait, or on a region or
+    /// storage error.
     pub async fn report_locks(&self, ctx: &Context, start_ts: Timestamp, keys: &[Key]) -> Result<()> {
-        self.run(ctx, keys, |_, reader| {
+        if !self.0.memory_locks.any_locked(ctx.region_id(), keys)
+            && !keys.iter().any(|key| self.0.lock_wait.has_waiters(key))
+        {
+            return Ok(());
+        }
+        Box::pin(self.run(ctx, keys, |_, reader| {
             keys.iter().try_for_each(|key| check_uncontended(reader, key, start_ts))
-        })
+        }))
         .await
     }
 

@@ -168,6 +168,18 @@ async fn keys_are_locked_up_to_the_first_conflict() {
 }
 
 #[tokio::test]
+async fn blind_write_intents_conflict_without_being_read() {
+    let s = TxnHarness::with_rows(&["a", "b", "c"]).await;
+    s.grant(scan(10, "c", "")).await;
+    let blind = |keys: &[&str]| LockReadRequest { blind: true, ..exclusive(20, keys) };
+    assert_eq!(entries(&s.grant(blind(&["a", "b"])).await), ["=1", "=-"], "only the primary is read");
+    assert_eq!(s.blocker(shared(30, &["b"])).await, Some(20));
+    for key in ["c", "x"] {
+        assert_eq!(s.blocker(blind(&["a", key])).await, Some(10));
+    }
+}
+
+#[tokio::test]
 async fn gap_locks_block_only_writes() {
     let s = TxnHarness::with_rows(&["a"]).await;
     assert_eq!(s.grant(shared(10, &["x"])).await.range_locks, [range("x", "x\0")]);
@@ -443,7 +455,7 @@ async fn reads_report_what_a_locking_read_would_wait_for() {
     s.grant(scan(11, "b", "c")).await;
     s.write(12, 30, vec![put("c", "2")]).await;
     let get = async |key: &str| {
-        let context = Some(Context { report_locks: true, ..Default::default() });
+        let context = Some(Context { region_id: 1, report_locks: true, ..Default::default() });
         let req = GetRequest { context, key: b(key), version: 20, ..Default::default() };
         s.scheduler.get(&req).await.map_err(|error| error.split().unwrap())
     };
