@@ -28,6 +28,7 @@ use self::dml::delete;
 use self::dml::insert;
 use self::dml::update;
 use self::operator::ExecContext;
+use self::operator::cooperative;
 use self::operator::explain;
 use self::operator::limit;
 use self::operator::prepare;
@@ -61,6 +62,7 @@ pub fn execute<'a>(plan: &'a Plan, statement: &'a Arc<StatementContext>) -> BoxF
                         bounds,
                         Arc::clone(statement),
                     );
+                    let rows = if plan.properties.locks_rows { cooperative::until_cancelled(rows, &ctx) } else { rows };
                     return Ok(Output::Rows { schema, rows: ResultRows::Stream(rows) });
                 }
                 if let PhysicalNode::PointGet(get) = &query.node
@@ -78,7 +80,7 @@ pub fn execute<'a>(plan: &'a Plan, statement: &'a Arc<StatementContext>) -> BoxF
                     // first rows.
                     let rows = match small_input::read(rows).await? {
                         Buffered::Small(batches) => ResultRows::Batches(batches),
-                        Buffered::Large(rows) => ResultRows::Stream(rows),
+                        Buffered::Large(rows) => ResultRows::Stream(cooperative::until_cancelled(rows, &ctx)),
                     };
                     return Ok(Output::Rows { schema, rows });
                 }

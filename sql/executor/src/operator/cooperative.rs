@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 
 use super::{ExecContext, RowStream};
+use rutile_error::Error;
 
 /// Time that a statement may compute before it yields.
 const TIME_SLICE: Duration = Duration::from_millis(5);
@@ -57,6 +58,16 @@ pub(crate) fn with_yielding(mut rows: RowStream, ctx: &ExecContext) -> RowStream
             Err(error) if !matches!(next, Poll::Ready(None)) => Poll::Ready(Some(Err(error))),
             _ => next,
         }
+    })
+    .boxed()
+}
+
+/// Wraps a stream so that cancellation also ends it while it waits, as it may for a lock.
+pub(crate) fn until_cancelled(rows: RowStream, ctx: &ExecContext) -> RowStream {
+    let state = (rows, ctx.statement.cancel.clone());
+    futures::stream::try_unfold(state, |(mut rows, cancel)| async move {
+        let next = cancel.run_until_cancelled(rows.next()).await.ok_or(Error::QueryInterrupted)?;
+        Ok::<_, Error>(next.transpose()?.map(|batch| (batch, (rows, cancel))))
     })
     .boxed()
 }
