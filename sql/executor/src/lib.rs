@@ -62,12 +62,14 @@ pub fn execute<'a>(plan: &'a Plan, statement: &'a Arc<StatementContext>) -> BoxF
                         bounds,
                         Arc::clone(statement),
                     );
-                    let rows = if plan.properties.locks_rows { cooperative::until_cancelled(rows, &ctx) } else { rows };
+                    let rows = if plan.properties.locks_rows {
+                        cooperative::until_cancelled(rows, &ctx)
+                    } else {
+                        rows
+                    };
                     return Ok(Output::Rows { schema, rows: ResultRows::Stream(rows) });
                 }
-                if let PhysicalNode::PointGet(get) = &query.node
-                    && get.access.lock.is_none()
-                {
+                if let PhysicalNode::PointGet(get) = &query.node {
                     let rows = point_get::run(get, &query.schema, &ctx, true).await?;
                     return Ok(Output::Rows {
                         schema,

@@ -227,11 +227,13 @@ impl Runner<'_> {
         request: &StatementRequest,
         cancel: CancellationToken,
     ) -> Result<Outcome> {
-        let mut autocommit = (self.frame.settings().isolation, false);
+        let mut autocommit = (IsolationLevel::RepeatableRead, false);
         if source.may_use_tables() {
             self.frame.instance().catalog.catch_up().await;
             self.txn.open_implicitly(&self.frame.settings());
-            autocommit = self.take_autocommit_characteristics();
+            if self.txn.open.is_none() {
+                autocommit = self.take_autocommit_characteristics();
+            }
         }
         let start = Instant::now();
         let mut attempts = 1;
@@ -250,8 +252,9 @@ impl Runner<'_> {
                 let plan = self.plan(source, request, &ctx);
                 let properties =
                     plan.as_ref().map_or_else(|_| PlanProperties::default(), |plan| plan.properties);
-                let is_optimistic =
-                    attempts == 1 && plan.as_ref().is_ok_and(|plan| starts_optimistic(plan, &ctx));
+                let is_optimistic = self.txn.open.is_none()
+                    && attempts == 1
+                    && plan.as_ref().is_ok_and(|plan| starts_optimistic(plan, &ctx));
                 ctx.txn = self.statement_txn(properties, is_optimistic, autocommit);
                 if let Some((table, ids)) = reserved_ids.take() {
                     ctx.effects.reserve_ids(table, ids);
@@ -341,8 +344,7 @@ impl Runner<'_> {
     /// Returns the isolation level and READ ONLY mode of an autocommit statement. Consumes the settings that SET
     /// TRANSACTION made for the next transaction.
     fn take_autocommit_characteristics(&mut self) -> (IsolationLevel, bool) {
-        let (isolation, read_only) =
-            if self.txn.open.is_some() { (None, None) } else { std::mem::take(&mut self.txn.next) };
+        let (isolation, read_only) = std::mem::take(&mut self.txn.next);
         let settings = self.frame.settings();
         (isolation.unwrap_or(settings.isolation), read_only.unwrap_or(settings.read_only))
     }

@@ -29,7 +29,7 @@ pub struct Candidate {
 
 /// The rows that UPDATE and DELETE modify.
 pub struct Candidates<'p> {
-    pub source: RowSource,
+    pub source: RowSource<'p>,
     targets: &'p [DmlTarget],
     /// The row keys already returned, per target. `None` if the reader cannot repeat rows.
     seen: Option<Vec<HashSet<Vec<u8>>>>,
@@ -44,10 +44,10 @@ impl<'p> Candidates<'p> {
     ///
     /// Fails if the reader cannot be opened.
     pub fn open(
-        reader: &PhysicalPlan,
+        reader: &'p PhysicalPlan,
         targets: &'p [DmlTarget],
         reads_ahead: bool,
-        ctx: &ExecContext,
+        ctx: &'p ExecContext,
     ) -> Result<Self> {
         Ok(Candidates {
             source: RowSource::open(reader, reads_ahead, ctx)?,

@@ -6,23 +6,25 @@
 //! that row alone.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use arrow::record_batch::RecordBatch;
 use futures::StreamExt;
 use rutile_client::{LockWait, Savepoint};
 use rutile_expr::array::DatumReader;
-use rutile_expr::types::FieldType;
 use rutile_expr::{Expr, Reservation, Warnings};
 
 use crate::operator;
 use crate::operator::scan::locking::LockingReader;
+use crate::operator::scan::point_get;
 use crate::operator::{ExecContext, RowStream, filter, limit};
 use crate::writer::is_row_error;
 use rutile_catalog::model::TableInfo;
 use rutile_catalog::table::Row;
 use rutile_error::{Error, Result};
 use rutile_planner::context::RowCounts;
-use rutile_planner::plan::{PhysicalNode, PhysicalPlan};
+use rutile_planner::plan::physical::PointGet;
+use rutile_planner::plan::{PhysicalNode, PhysicalPlan, SchemaRef};
 
 /// Maximum number of rows in a chunk.
 pub const CHUNK_ROWS: usize = 1024;
@@ -31,24 +33,32 @@ pub const CHUNK_BYTES: usize = 16 << 20;
 
 /// The rows of a statement's reader. The outcome of writing each chunk must be passed to
 /// [`RowSource::finish_chunk`].
-pub struct RowSource {
-    input: Input,
+pub struct RowSource<'p> {
+    input: Input<'p>,
     lock_wait_ms: u64,
 }
 
-enum Input {
+enum Input<'p> {
+    /// A point get with its schema, until it has run.
+    Point(Option<(&'p PointGet, &'p SchemaRef, &'p ExecContext)>),
     Chunks(Box<RowChunks>),
     Pages(Box<TentativePages>),
 }
 
-impl RowSource {
+impl<'p> RowSource<'p> {
     /// Opens the reader. With `reads_ahead`, rows are locked well before they are written, as MySQL does if a
     /// statement writes to the key that it scans.
     ///
     /// # Errors
     ///
     /// Fails if the reader cannot be opened.
-    pub fn open(reader: &PhysicalPlan, reads_ahead: bool, ctx: &ExecContext) -> Result<RowSource> {
+    pub fn open(reader: &'p PhysicalPlan, reads_ahead: bool, ctx: &'p ExecContext) -> Result<RowSource<'p>> {
+        let lock_wait_ms = ctx.statement.settings.lock_wait_timeout_ms;
+        if let PhysicalNode::PointGet(get) = &reader.node
+            && point_get::is_direct(get, ctx)
+        {
+            return Ok(RowSource { input: Input::Point(Some((get, &reader.schema, ctx))), lock_wait_ms });
+        }
         // The rows of a page that is given back are evaluated again.
         let is_repeatable = !ctx.properties.assigns_variables && !ctx.properties.may_block;
         let pages = match !reads_ahead && is_repeatable && ctx.statement.txn.is_pessimistic() {
@@ -59,7 +69,7 @@ impl RowSource {
             Some(pages) => Input::Pages(Box::new(pages)),
             None => Input::Chunks(Box::new(RowChunks::open(reader, reads_ahead, ctx)?)),
         };
-        Ok(RowSource { input, lock_wait_ms: ctx.statement.settings.lock_wait_timeout_ms })
+        Ok(RowSource { input, lock_wait_ms })
     }
 
     /// Returns the next chunk, which is empty at the end.
@@ -69,8 +79,13 @@ impl RowSource {
     /// Fails if reading or locking fails, the statement is cancelled or the memory quota is exceeded.
     pub async fn next(&mut self) -> Result<Vec<Row>> {
         match &mut self.input {
-            Input::Chunks(chunks) => chunks.next().await,
-            Input::Pages(pages) => pages.next().await,
+            Input::Point(point) => {
+                let Some((get, schema, ctx)) = point.take() else { return Ok(Vec::new()) };
+                let row = point_get::run(get, schema, ctx, false).await?;
+                Ok(row.map_or_else(Vec::new, |row| to_rows(&row, schema)))
+            }
+            Input::Chunks(chunks) => Box::pin(chunks.next()).await,
+            Input::Pages(pages) => Box::pin(pages.next()).await,
         }
     }
 
@@ -90,21 +105,25 @@ impl RowSource {
     /// Returns the error in `result` if it is final, or fails if locks cannot be released.
     pub async fn finish_chunk(&mut self, result: Result<()>) -> Result<bool> {
         match &mut self.input {
-            Input::Chunks(_) => result.map(|()| true),
-            Input::Pages(pages) => pages.finish_page(result).await,
+            Input::Point(_) | Input::Chunks(_) => result.map(|()| true),
+            Input::Pages(pages) => Box::pin(pages.finish_page(result)).await,
         }
     }
 
     /// Returns whether all rows are known to have been returned.
     pub fn is_exhausted(&self) -> bool {
-        matches!(&self.input, Input::Chunks(chunks) if chunks.is_exhausted())
+        match &self.input {
+            Input::Point(point) => point.is_none(),
+            Input::Chunks(chunks) => chunks.is_exhausted(),
+            Input::Pages(_) => false,
+        }
     }
 }
 
 /// Reads the rows of a plan in chunks.
 struct RowChunks {
     batches: RowStream,
-    types: Vec<FieldType>,
+    schema: SchemaRef,
     ctx: ExecContext,
     /// Rows that were read but not returned yet.
     rows: VecDeque<Row>,
@@ -121,7 +140,7 @@ impl RowChunks {
         let is_paced = !reads_ahead && ctx.statement.txn.is_pessimistic() && plan.locks_rows();
         Ok(RowChunks {
             batches: operator::open(plan, ctx)?,
-            types: plan.schema.columns.iter().map(|column| column.ty.clone()).collect(),
+            schema: Arc::clone(&plan.schema),
             ctx: ctx.clone(),
             rows: VecDeque::new(),
             reservation: ctx.statement.memory.reserve(),
@@ -137,7 +156,7 @@ impl RowChunks {
                 Some(batch) => {
                     let batch = batch?;
                     self.reservation.grow(batch.get_array_memory_size())?;
-                    self.rows.extend(to_rows(&batch, &self.types));
+                    self.rows.extend(to_rows(&batch, &self.schema));
                 }
                 None => self.ended = true,
             }
@@ -154,10 +173,10 @@ impl RowChunks {
     }
 }
 
-fn to_rows(batch: &RecordBatch, types: &[FieldType]) -> Vec<Row> {
-    let columns = batch.columns().iter().zip(types);
+fn to_rows(batch: &RecordBatch, schema: &SchemaRef) -> Vec<Row> {
+    let columns = batch.columns().iter().zip(&schema.columns);
     let readers: Vec<DatumReader<'_>> =
-        columns.map(|(array, ty)| DatumReader::new(array.as_ref(), ty)).collect();
+        columns.map(|(array, column)| DatumReader::new(array.as_ref(), &column.ty)).collect();
     (0..batch.num_rows()).map(|index| readers.iter().map(|reader| reader.get(index)).collect()).collect()
 }
 
@@ -166,7 +185,7 @@ struct TentativePages {
     reader: LockingReader,
     /// The projections above the scan, lowest first.
     projections: Vec<(Vec<Expr>, arrow::datatypes::SchemaRef)>,
-    types: Vec<FieldType>,
+    schema: SchemaRef,
     ctx: ExecContext,
     /// Maximum number of rows in the next page. It drops to one after a failure and then doubles.
     rows_max: usize,
@@ -215,7 +234,7 @@ impl TentativePages {
         Ok(Some(TentativePages {
             reader,
             projections,
-            types: plan.schema.columns.iter().map(|column| column.ty.clone()).collect(),
+            schema: Arc::clone(&plan.schema),
             ctx: ctx.clone(),
             rows_max: usize::MAX,
             undo: None,
@@ -246,7 +265,7 @@ impl TentativePages {
         for (exprs, schema) in &self.projections {
             batch = filter::project(&batch, exprs, schema, &self.ctx.eval)?;
         }
-        Ok(to_rows(&batch, &self.types))
+        Ok(to_rows(&batch, &self.schema))
     }
 
     async fn finish_page(&mut self, result: Result<()>) -> Result<bool> {

@@ -235,10 +235,14 @@ impl TableWriter<'_> {
     /// Fails with `ParentRowIsReferenced` if a foreign key restricts the change, with `ForeignKeyTooDeep` if
     /// cascades nest too deeply, or if a child write fails.
     pub async fn apply_referential_actions(&mut self) -> Result<()> {
-        let changes = std::mem::take(&mut self.references.parent_changes);
-        if changes.is_empty() {
+        if self.references.parent_changes.is_empty() {
             return Ok(());
         }
+        Box::pin(self.apply_queued_actions()).await
+    }
+
+    async fn apply_queued_actions(&mut self) -> Result<()> {
+        let changes = std::mem::take(&mut self.references.parent_changes);
         // Children lock the keys that their parents give up, so these must be locked before the search.
         self.locks.lock_writes().await?;
         for child in &self.references.children {

@@ -4,8 +4,7 @@
 //! result with few requests, a writer first locks the keys of many rows speculatively, without waiting. It then
 //! asks for them one by one, and gives back those that it has not reached before it waits for any other.
 
-use std::collections::HashMap;
-
+use ahash::AHashMap;
 use bytes::Bytes;
 use rutile_client::{AbsentKey, LockOptions, LockWait, LockedValue, Transaction, TxnMode};
 
@@ -35,7 +34,7 @@ struct LockedKey {
 /// The keys that a writer has locked for its current rows.
 pub(crate) struct KeyLocks<'a> {
     txn: &'a Transaction,
-    keys: HashMap<Bytes, LockedKey>,
+    keys: AHashMap<Bytes, LockedKey>,
     pub wait: LockWait,
     /// The lock on a parent that does not exist.
     absent_parent: AbsentKey,
@@ -48,7 +47,7 @@ pub(crate) struct KeyLocks<'a> {
 impl<'a> KeyLocks<'a> {
     pub fn new(txn: &'a Transaction, wait: LockWait, locks_gaps: bool) -> KeyLocks<'a> {
         let absent_parent = if locks_gaps { AbsentKey::Gap } else { AbsentKey::Ignore };
-        KeyLocks { txn, keys: HashMap::new(), wait, absent_parent, prefetched: false, blocked: false }
+        KeyLocks { txn, keys: AHashMap::new(), wait, absent_parent, prefetched: false, blocked: false }
     }
 
     fn options(&self, mode: KeyMode) -> LockOptions {
@@ -159,6 +158,9 @@ impl<'a> KeyLocks<'a> {
 
     async fn release(&mut self, is_unused: fn(&LockedKey) -> bool) -> Result<()> {
         (self.prefetched, self.blocked) = (false, false);
+        if self.keys.is_empty() {
+            return Ok(());
+        }
         let (txn, mut unused) = (self.txn, Vec::new());
         self.keys.retain(|key, locked| {
             if is_unused(locked) && locked.acquired && txn.buffered_write(key).is_none() {

@@ -150,7 +150,7 @@ impl<'a> TableWriter<'a> {
     pub async fn handle_after_update(&self, change: &RowChange) -> Result<Handle> {
         match self.table.handle {
             HandleKind::Hidden if self.changes_partition(&change.old, &change.new)? => {
-                Ok(Handle::from_i64(auto_id::next_row_id(&self.ctx.client, self.table.id).await?))
+                Ok(Handle::from_i64(Box::pin(auto_id::next_row_id(&self.ctx.client, self.table.id)).await?))
             }
             _ => Ok(change.new_handle.clone()),
         }
@@ -203,7 +203,7 @@ impl<'a> TableWriter<'a> {
     /// Returns whether the next rows to insert should be passed to [`TableWriter::prefetch`]. That is the case at
     /// first and after each wait.
     pub(crate) fn needs_prefetch(&self) -> bool {
-        self.locks.needs_prefetch()
+        self.locks.needs_prefetch() && (!self.checked_at_commit || self.references.has_parents())
     }
 
     /// Locks the parents and keys of the next rows to insert with as few requests as possible, and without
@@ -213,7 +213,10 @@ impl<'a> TableWriter<'a> {
     ///
     /// Fails if a key cannot be encoded or a store is unavailable.
     pub(crate) async fn prefetch(&mut self, rows: &[(&Row, &Handle)], mode: KeyMode) -> Result<()> {
-        self.prefetch_parents(rows.iter().map(|(row, _)| (row.as_slice(), None)).collect()).await?;
+        if self.references.has_parents() {
+            Box::pin(self.prefetch_parents(rows.iter().map(|(row, _)| (row.as_slice(), None)).collect()))
+                .await?;
+        }
         let mut keys = Vec::new();
         if !self.checked_at_commit {
             let only_unique = self.txn.mode() == TxnMode::Optimistic;
@@ -247,7 +250,7 @@ impl<'a> TableWriter<'a> {
     pub async fn prefetch_changes(&mut self, changes: &[RowChange]) -> Result<()> {
         if changes.len() > 1 {
             let rows = changes.iter().map(|change| (change.new.as_slice(), Some(change.old.as_slice())));
-            self.prefetch_parents(rows.collect()).await?;
+            Box::pin(self.prefetch_parents(rows.collect())).await?;
             let (mut keys, mut before, mut after) = (Vec::new(), Vec::new(), Vec::new());
             for change in changes.iter().filter(|change| self.physical(&change.new).is_ok()) {
                 before.clear();
@@ -256,12 +259,14 @@ impl<'a> TableWriter<'a> {
                 before.sort_unstable();
                 keys.extend(after.drain(..).filter(|key| before.binary_search(key).is_err()));
             }
-            self.locks.prefetch(keys, KeyMode::Insert).await?;
+            Box::pin(self.locks.prefetch(keys, KeyMode::Insert)).await?;
         }
         let Some((offset, _)) = self.table.auto_column() else { return Ok(()) };
         let changed = changes.iter().filter(|change| change.old[offset] != change.new[offset]);
         match changed.map(|change| auto_id::to_counter(&change.new[offset])).max() {
-            Some(largest) if largest > 0 => auto_id::rebase(&self.ctx.client, self.table, largest).await,
+            Some(largest) if largest > 0 => {
+                Box::pin(auto_id::rebase(&self.ctx.client, self.table, largest)).await
+            }
             _ => Ok(()),
         }
     }

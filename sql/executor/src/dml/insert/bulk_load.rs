@@ -42,7 +42,7 @@ impl Inserter<'_> {
         if self.counts.inserted < ROWS_MIN && bytes < BYTES_MIN {
             return Ok(());
         }
-        let load = BulkLoad::begin(&self.plan.table, self.eval, &self.exec.statement).await?;
+        let load = Box::pin(BulkLoad::begin(&self.plan.table, self.eval, &self.exec.statement)).await?;
         self.load = load.map_or(BulkLoadState::Disabled, |load| BulkLoadState::Active(Box::new(load)));
         Ok(())
     }
@@ -78,6 +78,10 @@ impl Inserter<'_> {
         let BulkLoadState::Active(load) = std::mem::replace(&mut self.load, BulkLoadState::Disabled) else {
             return Ok(());
         };
+        Box::pin(self.publish_load(*load)).await
+    }
+
+    async fn publish_load(&mut self, load: BulkLoad) -> Result<()> {
         let on_duplicate = if self.plan.ignore { OnDuplicate::Skip } else { OnDuplicate::Fail };
         let mut staged = match load.finish(on_duplicate).await? {
             LoadOutcome::Done { skipped } => {

@@ -434,7 +434,7 @@ impl<'a> Inserter<'a> {
             return Ok(());
         }
         if let BulkLoadState::Active(_) = self.load {
-            self.load_rows(new_rows).await?;
+            Box::pin(self.load_rows(new_rows)).await?;
         } else {
             self.write_in_transaction(new_rows).await?;
             self.begin_load().await?;
@@ -529,7 +529,7 @@ impl<'a> Inserter<'a> {
             }
         }
         if self.plan.replace {
-            return insert::replace_row(self, new).await.map(|()| None);
+            return Box::pin(insert::replace_row(self, new)).await.map(|()| None);
         }
         let Some(conflict) = self.writer.conflict(&new.row, &new.handle, mode).await? else {
             let savepoint = self.writer.txn.savepoint();
@@ -544,7 +544,7 @@ impl<'a> Inserter<'a> {
             let duplicate = index::duplicate_entry_error(self.eval, self.table(), index, &new.row);
             dml::ignore_violation(self.eval, Err(duplicate))?;
         } else {
-            self.update_existing(new, conflict).await?;
+            Box::pin(self.update_existing(new, conflict)).await?;
         }
         Ok(Some(index))
     }

@@ -1,23 +1,31 @@
-//! Point get: reads one row of a snapshot by primary or unique key, without an operator tree.
+//! Point get: reads or locks one row by primary or unique key, without an operator tree.
 
 use std::sync::Arc;
 
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::StreamExt;
-use rutile_client::ReadView;
+use rutile_client::{AbsentKey, LockOptions, ReadView, Transaction};
 use rutile_expr::types::Datum;
 
 use super::row_batch::BatchDecoder;
-use super::{key_ranges, partitions};
+use super::{key_ranges, locking, partitions};
 use crate::operator::filter;
 use crate::operator::{ExecContext, RowStream};
-use rutile_catalog::model::{HandleKind, TableInfo};
+use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
 use rutile_catalog::table::index::{handle_of_entry, handle_of_values, unique_key};
 use rutile_catalog::table::row::{Handle, row_key};
 use rutile_error::Result;
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::physical::{PointGet, PointKey};
+
+/// Returns whether [`run`] can execute a point get. It keeps every lock that it takes, so a row that must be
+/// released if it fails the filter needs the locking reader.
+pub(crate) fn is_direct(get: &PointGet, ctx: &ExecContext) -> bool {
+    let txn = &ctx.statement.txn;
+    // MySQL reads such a row of a query while it optimizes, and never releases it.
+    get.filter.is_empty() || !ctx.properties.writes || txn.locks_gaps() || txn.is_first_attempt()
+}
 
 /// Opens a point get as a node of a larger plan.
 pub(crate) fn open(get: &PointGet, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
@@ -32,7 +40,7 @@ pub(crate) fn open(get: &PointGet, schema: &SchemaRef, ctx: &ExecContext) -> Row
 ///
 /// # Errors
 ///
-/// Fails if the read fails, or an expression cannot be evaluated.
+/// Fails if the read or lock fails, or an expression cannot be evaluated.
 pub async fn run(
     get: &PointGet,
     schema: &SchemaRef,
@@ -42,15 +50,28 @@ pub async fn run(
     let Some(values) = key_values(&get.access.table, &get.key, ctx)? else { return Ok(None) };
     let columns = key_columns(&get.access.table, &get.key);
     let Some(table) = partitions::physical_table(&get.access, columns, &values)? else { return Ok(None) };
-    let newest =
-        if is_whole_statement && get.key.index.is_none() { ctx.statement.txn.latest_view() } else { None };
-    let view = match newest {
-        Some(view) => view,
-        None => ctx.view().await?,
+    let txn = &ctx.statement.txn;
+    let mode = match txn.effective_lock(get.access.lock) {
+        Some(clause) => {
+            let absent = if txn.locks_gaps() { AbsentKey::Gap } else { AbsentKey::Ignore };
+            let options = locking::key_options(clause, absent, true, ctx);
+            ReadMode::Locked(txn.transaction_for_lock(table.id, clause).await?, options)
+        }
+        None => {
+            let newest = if is_whole_statement && get.key.index.is_none() { txn.latest_view() } else { None };
+            ReadMode::View(match newest {
+                Some(view) => view,
+                None => ctx.view().await?,
+            })
+        }
     };
-    let Some(handle) = find_handle(table, &get.key, &values, &view).await? else { return Ok(None) };
+    let handle = match &get.key.index {
+        None => handle_of_values(table, &values)?,
+        Some(index) => Box::pin(find_handle(table, index, &values, &mode, ctx)).await?,
+    };
+    let Some(handle) = handle else { return Ok(None) };
     let key = row_key(table.id, &handle);
-    let value = read(&view, &key).await?;
+    let value = mode.read(&key).await?;
     let Some(value) = value else { return Ok(None) };
     let input = get.columns.arrow();
     let mut decoder = BatchDecoder::for_rows(&get.access, input, &ctx.eval, 1)?;
@@ -67,24 +88,46 @@ pub async fn run(
     }
 }
 
-async fn read(view: &ReadView, key: &Bytes) -> Result<Option<Bytes>> {
-    match view.try_get(key) {
-        Some(value) => Ok(value),
-        None => Ok(view.get(key).await?),
+/// The way a key is read.
+enum ReadMode<'a> {
+    View(ReadView),
+    /// The key is locked, and its newest value is read under the lock.
+    Locked(&'a Transaction, LockOptions),
+}
+
+impl ReadMode<'_> {
+    async fn read(&self, key: &Bytes) -> Result<Option<Bytes>> {
+        match self {
+            ReadMode::Locked(txn, options) => {
+                let locked = txn.lock_keys(vec![key.clone()], *options).await?.pop();
+                Ok(locked.filter(|locked| !locked.skipped).and_then(|locked| locked.value))
+            }
+            ReadMode::View(view) => match view.try_get(key) {
+                Some(value) => Ok(value),
+                None => Ok(view.get(key).await?),
+            },
+        }
     }
 }
 
-/// Returns the row's handle, looking it up in the unique index if necessary.
+/// Looks up a row's handle in a unique index.
 async fn find_handle(
     table: &TableInfo,
-    key: &PointKey,
+    index: &IndexInfo,
     values: &[Datum],
-    view: &ReadView,
+    mode: &ReadMode<'_>,
+    ctx: &ExecContext,
 ) -> Result<Option<Handle>> {
-    let Some(index) = &key.index else { return handle_of_values(table, values) };
-    let Some(entry_key) = unique_key(table, index, values)? else { return Ok(None) };
-    let entry = read(view, &entry_key).await?;
-    entry.map(|value| handle_of_entry(table, index, &entry_key, &value)).transpose()
+    let Some(key) = unique_key(table, index, values)? else { return Ok(None) };
+    let Some(value) = mode.read(&key).await? else { return Ok(None) };
+    let handle = handle_of_entry(table, index, &key, &value)?;
+    if let ReadMode::Locked(txn, _) = mode
+        && ctx.statement.txn.is_first_attempt()
+    {
+        // The commit checks the row, which covers its entry.
+        txn.unlock_keys(vec![key]).await?;
+    }
+    Ok(Some(handle))
 }
 
 /// Returns the offsets of a key's columns.

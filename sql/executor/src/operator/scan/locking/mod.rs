@@ -22,14 +22,37 @@ use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::StreamExt;
+use rutile_client::{AbsentKey, LockOptions, LockWait};
 
 pub(crate) use self::reader::LockingReader;
 use crate::operator::{ExecContext, RowStream};
 use rutile_catalog::table::row::PREFIX_LEN;
 use rutile_error::Result;
+use rutile_planner::plan::logical::{LockClause, LockWaitPolicy};
 use rutile_planner::plan::physical::PhysicalPlan;
 
-/// Opens a scan node as a locking read. Returns `None` for any other node, and for a scan that reads a snapshot.
+/// Returns how a locking read waits for the locks of other transactions.
+fn lock_wait(clause: LockClause, ctx: &ExecContext) -> LockWait {
+    match clause.wait {
+        LockWaitPolicy::NoWait => LockWait::NoWait,
+        LockWaitPolicy::SkipLocked => LockWait::SkipLocked,
+        LockWaitPolicy::Default => LockWait::TimeoutMs(ctx.statement.settings.lock_wait_timeout_ms),
+    }
+}
+
+/// Returns the options with which a locking read locks single keys.
+pub(crate) fn key_options(
+    clause: LockClause,
+    absent: AbsentKey,
+    return_values: bool,
+    ctx: &ExecContext,
+) -> LockOptions {
+    let (wait, shared) = (lock_wait(clause, ctx), !clause.exclusive);
+    LockOptions { wait, shared, absent, return_values, before_statement: true }
+}
+
+/// Opens a scan node as a locking read. Returns `None` for any other node, for a scan that reads a snapshot, and
+/// for a point get that locks its row itself.
 ///
 /// # Errors
 ///

@@ -17,14 +17,15 @@ use rutile_expr::{Expr, Reservation};
 
 use super::entry_filter::{EntryFilter, filter_with_indexes};
 use super::search::{self, Search, Target};
-use crate::operator::scan::gather;
+use super::{key_options, lock_wait};
 use crate::operator::scan::row_batch::{BatchDecoder, entries_spec, rows_spec};
+use crate::operator::scan::{gather, point_get};
 use crate::operator::{ExecContext, RowStream, filter, limit};
 use rutile_catalog::model::IndexInfo;
 use rutile_catalog::table::index::handle_of_entry;
 use rutile_catalog::table::row::{row_key, table_of_key};
 use rutile_error::{Error, Result};
-use rutile_planner::plan::logical::{LimitClause, LockClause, LockWaitPolicy};
+use rutile_planner::plan::logical::{LimitClause, LockClause};
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan, TableAccess};
 
 /// Maximum number of keys in a page.
@@ -71,8 +72,6 @@ pub(crate) struct LockingReader {
 enum Retention {
     /// Every record and gap that was examined.
     RecordsAndGaps,
-    /// Every record that was examined.
-    Records,
     /// The records that passed the filter.
     Matches,
 }
@@ -139,6 +138,7 @@ impl LockingReader {
         let Some(clause) = ctx.statement.txn.effective_lock(access.lock) else { return Ok(None) };
         let ranges = |index, conditions, desc| search::for_conditions(access, index, conditions, desc, ctx);
         let (searches, keep_order) = match &plan.node {
+            PhysicalNode::PointGet(get) if point_get::is_direct(get, ctx) => return Ok(None),
             PhysicalNode::PointGet(get) => {
                 (search::for_keys(access, std::slice::from_ref(&get.key), ctx)?, false)
             }
@@ -189,16 +189,12 @@ impl LockingReader {
     ) -> Result<LockingReader> {
         let (mut schema, mut project, mut covering) = (plan.schema.arrow(), None, None);
         let mut repeats_rows = false;
-        let mut retention =
+        let retention =
             if ctx.statement.txn.locks_gaps() { Retention::RecordsAndGaps } else { Retention::Matches };
         let (filter, desc, limit): (&[Expr], bool, Option<&LimitClause>) = match &plan.node {
             PhysicalNode::PointGet(get) => {
                 project = get.project.clone().map(|exprs| (exprs, Arc::clone(&schema)));
                 schema = get.columns.arrow();
-                // MySQL reads such a row of a query while it optimizes, and never releases it.
-                if retention == Retention::Matches && !ctx.properties.writes {
-                    retention = Retention::Records;
-                }
                 (&get.filter, false, None)
             }
             PhysicalNode::BatchPointGet(get) => (&get.filter, false, None),
@@ -372,19 +368,6 @@ impl LockingReader {
         Ok(self.ctx.statement.txn.transaction_for_lock(self.access.table.id, self.clause).await?.clone())
     }
 
-    fn wait(&self) -> LockWait {
-        match self.clause.wait {
-            LockWaitPolicy::NoWait => LockWait::NoWait,
-            LockWaitPolicy::SkipLocked => LockWait::SkipLocked,
-            LockWaitPolicy::Default => LockWait::TimeoutMs(self.ctx.statement.settings.lock_wait_timeout_ms),
-        }
-    }
-
-    fn key_options(&self, absent: AbsentKey, return_values: bool) -> LockOptions {
-        let shared = !self.clause.exclusive;
-        LockOptions { wait: self.wait(), shared, absent, return_values, before_statement: true }
-    }
-
     /// Returns whether a scan of this index skips locked rows whose committed version fails the filter.
     fn is_semi_consistent(&self, index: Option<&IndexInfo>) -> bool {
         self.ctx.semi_consistent && index.is_none() && self.clause == LockClause::EXCLUSIVE
@@ -441,7 +424,7 @@ impl LockingReader {
         }
         let absent =
             if self.retention == Retention::RecordsAndGaps { AbsentKey::Gap } else { AbsentKey::Ignore };
-        let options = self.key_options(absent, true);
+        let options = key_options(self.clause, absent, true, &self.ctx);
         let mut locked = self.lock_without_waiting(txn, &keys, options, keys.len() > 1).await?;
         if locked.is_empty() {
             locked = wait_for(txn, &keys[0], options).await?;
@@ -466,7 +449,7 @@ impl LockingReader {
         self.ctx.statement.txn.check_may_lock_ranges()?;
         let semi_consistent = self.is_semi_consistent(index);
         let options = LockScanOptions {
-            wait: if semi_consistent { LockWait::SkipLocked } else { self.wait() },
+            wait: if semi_consistent { LockWait::SkipLocked } else { lock_wait(self.clause, &self.ctx) },
             shared: !self.clause.exclusive,
             reverse: self.desc,
             key_only: index.is_none() && !semi_consistent && self.decoder.keys_only(),
@@ -512,7 +495,7 @@ impl LockingReader {
         if !needs_rows || keys.is_empty() {
             return Ok(());
         }
-        let options = self.key_options(AbsentKey::Ignore, self.covering.is_none());
+        let options = key_options(self.clause, AbsentKey::Ignore, self.covering.is_none(), &self.ctx);
         let mut locked = self.lock_without_waiting(txn, &keys, options, self.is_ahead()).await?;
         if locked.len() < keys.len() {
             self.give_back(txn, positions[locked.len().saturating_sub(1)] + 1).await?;
