@@ -148,6 +148,7 @@ impl Committer {
             // A commit timestamp that the transaction has seen may not have been issued by PD, so it cannot serve
             // as a bound itself.
             skips_commit_ts_floor: txn.options().autocommit
+                && !state.locks.has_blind_locks
                 && state.locks.newest_commit_ts <= for_update_ts.max(start_ts),
             fails_on_locks: txn.fails_on_locks(),
             uncertain_locks: state.locks.uncertain.clone(),
@@ -182,7 +183,8 @@ impl Committer {
         unreleased.ranges.append(&mut range_locks);
         if !unreleased.is_empty() {
             // Nobody can resolve a range lock, so the session's next statement must not meet it.
-            drop(tokio::time::timeout(RELEASE_WAIT_MAX, owner.release_in_background(unreleased)).await);
+            let release = owner.release_in_background(unreleased);
+            drop(Box::pin(tokio::time::timeout(RELEASE_WAIT_MAX, release)).await);
         }
         result
     }

@@ -34,8 +34,8 @@ impl TxnMutation {
 pub(super) fn build_mutations(state: &TxnState, pessimistic: bool) -> Vec<TxnMutation> {
     let mutation = |op: Op, key: &Bytes, value: Bytes, lock: Option<&HeldLock>, must_not_exist: bool| {
         let action = match lock {
-            // A locked key is not checked for existence, so one that is known to exist must ask for that.
-            Some(lock) if pessimistic && !(must_not_exist && lock.exists) => {
+            // A locked key is not checked for existence, so one that may exist must ask for that.
+            Some(lock) if pessimistic && !(must_not_exist && (lock.exists || lock.blind)) => {
                 PessimisticAction::DoPessimisticCheck
             }
             _ if must_not_exist => PessimisticAction::DoConstraintCheck,

@@ -37,7 +37,7 @@ pub(super) async fn lock_keys(
     region: &Arc<Region>,
     request: LockReadRequest,
     backoff: &mut Backoff,
-) -> Result<SendOutcome<(LockReadResponse, HeldLock)>> {
+) -> Result<SendOutcome<(Box<LockReadResponse>, HeldLock)>> {
     let keys = &request.keys;
     let held_at = txn.with_state(|state| state.locks.get(&keys[0].key).map(|lock| lock.locked_at));
     let only_existing = keys[0].absent() == AbsentKey::Ignore;
@@ -56,13 +56,13 @@ pub(super) async fn lock_keys(
                 Ok(locks) => drop_locked_keys(&request, locks, &mut wanted, &mut response),
                 Err(Failure::Refused(error)) => {
                     let response = LockReadResponse { error: Some(*error), ..Default::default() };
-                    return Ok(SendOutcome::Response((response, template)));
+                    return Ok(SendOutcome::Response((Box::new(response), template)));
                 }
                 Err(Failure::Other(error)) => return Err(error),
             }
             continue;
         }
-        let entries = into_entries(reply, wanted.len(), &mut template)?;
+        let entries = into_entries(*reply, wanted.len(), &mut template)?;
         txn.observe_commit_ts(template.locked_at);
         if request.primary_lock.is_empty()
             && only_existing
@@ -83,7 +83,7 @@ pub(super) async fn lock_keys(
     if !response.skipped_locks.is_empty() {
         read_skipped_keys(owner, &request, &mut response.entries).await?;
     }
-    Ok(SendOutcome::Response((response, template)))
+    Ok(SendOutcome::Response((Box::new(response), template)))
 }
 
 fn lock_request(

@@ -29,6 +29,8 @@ const RENEW_INTERVAL: Duration = Duration::from_millis(LOCK_TTL_MS / 4);
 pub(crate) struct HeldLock {
     /// Whether the key exists in the store, which cannot change while it is locked.
     pub exists: bool,
+    /// Whether the key was locked without being read, so that `exists` is unknown.
+    pub blind: bool,
     /// The stored value, if it is cached.
     pub value: Option<Bytes>,
     pub shared: bool,
@@ -90,6 +92,8 @@ pub(crate) struct HeldLocks {
     /// The savepoint before which all writes are locked.
     pub writes_locked_until: usize,
     pub newest_commit_ts: Timestamp,
+    /// Whether a key was locked without being read, so that `newest_commit_ts` does not cover it.
+    pub has_blind_locks: bool,
     cached_value_bytes: usize,
     /// Approximate memory usage of the locks that the current statement has acquired.
     pub statement_bytes: usize,
@@ -124,6 +128,7 @@ impl HeldLocks {
     /// Records a key lock and returns whether it is new. An existing lock is never downgraded, and keeps its
     /// timestamp.
     pub fn hold(&mut self, key: &Bytes, mut lock: HeldLock) -> bool {
+        self.has_blind_locks |= lock.blind;
         let value_bytes = lock.value.as_ref().map_or(0, Bytes::len);
         if self.cached_value_bytes + value_bytes > CACHED_VALUES_BYTES_MAX {
             lock.value = None;
@@ -139,6 +144,10 @@ impl HeldLocks {
             }
             Entry::Occupied(entry) => {
                 let held = entry.into_mut();
+                if held.blind && !lock.blind {
+                    (held.exists, held.blind) = (lock.exists, false);
+                    held.implicit &= !lock.exists;
+                }
                 held.shared &= lock.shared;
                 held.value = lock.value.or(held.value.take());
                 false

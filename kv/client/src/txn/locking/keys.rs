@@ -30,6 +30,8 @@ use crate::txn::{KeyRange, Transaction};
 const WINDOW_MAX: usize = 4 * batch::KEYS_MAX;
 /// Factor by which a round without conflicts enlarges the next.
 const WINDOW_GROWTH: usize = 8;
+/// Number of keys up to which a list is handled without hashing or grouping.
+const FEW_KEYS_MAX: usize = 8;
 
 /// The progress of one key.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,7 +51,7 @@ enum Progress {
 struct BatchResult {
     /// The results of the leading keys.
     values: Vec<(LockedValue, Option<RangeSlot>)>,
-    obstacle: Option<Obstacle>,
+    obstacle: Option<Box<Obstacle>>,
     skipped_locks: Vec<LockInfo>,
 }
 
@@ -60,6 +62,8 @@ pub(super) struct KeyLocker<'a> {
     options: LockOptions,
     /// Whether the locks only protect buffered writes.
     for_writes: bool,
+    /// For each key, whether nobody needs to know if it exists. Empty if that is needed for all.
+    blind: Vec<bool>,
     results: Vec<LockedValue>,
     progress: Vec<Progress>,
     /// The position after the last key that a store has returned.
@@ -77,6 +81,7 @@ impl<'a> KeyLocker<'a> {
             keys,
             options: LockOptions { shared: options.shared && can_share, ..options },
             for_writes: false,
+            blind: Vec::new(),
             results: vec![LockedValue::default(); keys.len()],
             progress: vec![Progress::Pending; keys.len()],
             horizon: 0,
@@ -89,6 +94,19 @@ impl<'a> KeyLocker<'a> {
         KeyLocker { for_writes: true, ..self }
     }
 
+    /// Locks the keys for which `blind` is set exclusively, without reading them. A store reads no other key that it
+    /// locks exclusively in the same request either, so the others must get shared locks or also be blind.
+    pub fn with_blind_keys(self, blind: Vec<bool>) -> Self {
+        let is_possible = self.txn.uses_range_locks()
+            && self.options.absent == AbsentKey::WriteIntent
+            && (self.options.shared || blind.iter().all(|blind| *blind));
+        if is_possible { KeyLocker { blind, ..self } } else { self }
+    }
+
+    fn is_blind(&self, position: usize) -> bool {
+        self.blind.get(position) == Some(&true)
+    }
+
     /// Locks the keys. The first `required` follow the wait policy, and a conflict at a later one ends the result.
     pub async fn run(mut self, required: usize) -> Result<Vec<LockedValue>> {
         self.use_held_locks()?;
@@ -96,11 +114,14 @@ impl<'a> KeyLocker<'a> {
             let count = self.request_pending(required).await?;
             self.results.truncate(count);
         }
+        if self.for_writes {
+            return Ok(self.results);
+        }
         self.txn.with_state(|state| {
             for (position, key) in self.keys[..self.results.len()].iter().enumerate() {
                 if let Progress::Repeats(first) = self.progress[position] {
                     self.results[position] = LockedValue { acquired: false, ..self.results[first].clone() };
-                } else if !self.for_writes {
+                } else {
                     let write = state.buffer.visible(key, self.options.before_statement);
                     self.results[position].apply_write(write, self.options);
                 }
@@ -112,7 +133,13 @@ impl<'a> KeyLocker<'a> {
     /// Fills in the results that need no request.
     fn use_held_locks(&mut self) -> Result<()> {
         let (txn, keys, options) = (self.txn, self.keys, self.options);
-        if !keys.is_sorted_by(|a, b| a < b) {
+        if keys.len() <= FEW_KEYS_MAX {
+            for position in 1..keys.len() {
+                if let Some(first) = keys[..position].iter().position(|key| *key == keys[position]) {
+                    self.progress[position] = Progress::Repeats(first);
+                }
+            }
+        } else if !keys.is_sorted_by(|a, b| a < b) {
             let mut first_positions = HashMap::with_capacity(keys.len());
             for (position, key) in keys.iter().enumerate() {
                 let first = *first_positions.entry(key).or_insert(position);
@@ -136,10 +163,9 @@ impl<'a> KeyLocker<'a> {
                     {
                         state.locks.make_explicit(key);
                     }
-                    let lacks_value = options.return_values
-                        && lock.exists
-                        && lock.value.is_none()
-                        && state.buffer.visible(key, options.before_statement).is_none();
+                    let is_unknown = (lock.blind && !self.for_writes)
+                        || (options.return_values && lock.exists && lock.value.is_none());
+                    let lacks_value = is_unknown && state.buffer.visible(key, options.before_statement).is_none();
                     if lacks_value || (lock.shared && !options.shared) {
                         continue;
                     }
@@ -164,7 +190,10 @@ impl<'a> KeyLocker<'a> {
             if next == self.keys.len() {
                 return Ok(next);
             }
-            let batches = self.batches(&owner, next, window, &mut backoff).await?;
+            let batches = match self.single_batch(&owner, next, window) {
+                Some(batch) => vec![batch],
+                None => Box::pin(self.batches(&owner, next, window, &mut backoff)).await?,
+            };
             let may_wait = next < required && batches.len() == 1 && self.horizon <= next;
             let conflict = self.run_round(&owner, &batches, may_wait, &mut backoff).await?;
             if self.progress[next] != Progress::Pending {
@@ -186,9 +215,31 @@ impl<'a> KeyLocker<'a> {
             if position >= required {
                 return Ok(position);
             }
-            Box::pin(self.waiter.on_blocked(&owner, obstacle)).await?;
+            Box::pin(self.waiter.on_blocked(&owner, *obstacle)).await?;
             window = 1;
         }
+    }
+
+    /// Returns the result of [`KeyLocker::batches`] in the common case: one request to a cached region.
+    fn single_batch(&self, owner: &LockOwner, next: usize, window: usize) -> Option<(Arc<Region>, Vec<usize>)> {
+        if !owner.uses_range_locks || self.keys.len() - next > FEW_KEYS_MAX {
+            return None;
+        }
+        let mut pd_key = codec::encoded_bytes(&self.keys[next]);
+        let region = owner.core.cluster.regions().cached(&pd_key)?;
+        let mut positions = Vec::with_capacity(self.keys.len() - next);
+        positions.push(next);
+        for position in next + 1..self.keys.len() {
+            if self.progress[position] == Progress::Pending && positions.len() < window {
+                pd_key.clear();
+                codec::encode_bytes(&mut pd_key, &self.keys[position]);
+                if !region.contains(&pd_key) {
+                    return None;
+                }
+                positions.push(position);
+            }
+        }
+        Some((region, positions))
     }
 
     /// Groups up to `window` pending keys from `next` on into requests.
@@ -252,19 +303,14 @@ impl<'a> KeyLocker<'a> {
         batches: &[(Arc<Region>, Vec<usize>)],
         may_wait: bool,
         backoff: &mut Backoff,
-    ) -> Result<Option<(usize, Obstacle)>> {
-        let this = &*self;
-        let calls = batches.iter().map(|(region, positions)| {
-            let mut backoff = backoff.clone();
-            async move { (this.lock_batch(owner, region, positions, may_wait, &mut backoff).await, backoff) }
-        });
-        let responses = futures::future::join_all(calls).await;
-        let (mut conflict, mut skipped_locks): (Option<(usize, Obstacle)>, _) = (None, Vec::new());
-        for ((_, positions), (result, batch_backoff)) in batches.iter().zip(responses) {
-            let Some(result) = result? else {
-                *backoff = batch_backoff;
-                continue;
-            };
+    ) -> Result<Option<(usize, Box<Obstacle>)>> {
+        let responses = match batches {
+            [(region, positions)] => vec![self.lock_batch(owner, region, positions, may_wait, backoff).await?],
+            _ => Box::pin(self.lock_batches(owner, batches, backoff)).await?,
+        };
+        let (mut conflict, mut skipped_locks): (Option<(usize, Box<Obstacle>)>, _) = (None, Vec::new());
+        for ((_, positions), result) in batches.iter().zip(responses) {
+            let Some(result) = result else { continue };
             if let (Some(&position), Some(obstacle)) = (positions.get(result.values.len()), result.obstacle)
                 && conflict.as_ref().is_none_or(|(first, _)| position < *first)
             {
@@ -286,6 +332,28 @@ impl<'a> KeyLocker<'a> {
         Ok(conflict)
     }
 
+    /// Sends several requests in parallel, none of which waits.
+    async fn lock_batches(
+        &self,
+        owner: &LockOwner,
+        batches: &[(Arc<Region>, Vec<usize>)],
+        backoff: &mut Backoff,
+    ) -> Result<Vec<Option<BatchResult>>> {
+        let calls = batches.iter().map(|(region, positions)| {
+            let mut backoff = backoff.clone();
+            async move { (self.lock_batch(owner, region, positions, false, &mut backoff).await, backoff) }
+        });
+        let mut results = Vec::with_capacity(batches.len());
+        for (result, batch_backoff) in futures::future::join_all(calls).await {
+            let result = result?;
+            if result.is_none() {
+                *backoff = batch_backoff;
+            }
+            results.push(result);
+        }
+        Ok(results)
+    }
+
     /// Sends one request. Returns `None` after a region error.
     async fn lock_batch(
         &self,
@@ -301,7 +369,7 @@ impl<'a> KeyLocker<'a> {
         let mut tentative = Tentative::new(self.txn, owner.clone(), locks);
         let sent = if owner.uses_range_locks {
             let sent = tentative.send(region, request, backoff).await;
-            let with_template = |response: LockReadResponse| {
+            let with_template = |response: Box<LockReadResponse>| {
                 let locked_at = owner.start_ts.max(Timestamp(response.newest_commit_ts));
                 (response, HeldLock { locked_at, ..HeldLock::default() })
             };
@@ -313,11 +381,11 @@ impl<'a> KeyLocker<'a> {
             tentative.disarm();
             return Ok(None);
         };
-        if let Some(error) = response.error.take() {
+        if response.error.is_some() {
             if response.range_locks.is_empty() {
                 tentative.disarm();
             }
-            return Err(Error::from_key_error(owner.start_ts, error));
+            return Err(Error::from_key_error(owner.start_ts, response.error.take().unwrap_or_default()));
         }
         if response.entries.len() > positions.len()
             || (response.entries.is_empty() && response.blocked_by.is_none())
@@ -325,9 +393,9 @@ impl<'a> KeyLocker<'a> {
             return Err(Error::Protocol("wrong number of values for locked keys".to_owned()));
         }
         let (ticket, waited) = (response.wait_ticket, waits && response.entries.is_empty());
-        let obstacle = response.blocked_by.take().map(|lock| Obstacle { lock, ticket, waited });
+        let obstacle = response.blocked_by.take().map(|lock| Box::new(Obstacle { lock, ticket, waited }));
         let skipped_locks = std::mem::take(&mut response.skipped_locks);
-        let (values, is_misdirected) = self.record(owner, positions, response, &template, &primary)?;
+        let (values, is_misdirected) = self.record(owner, positions, &mut response, &template, &primary)?;
         tentative.disarm();
         if is_misdirected && owner.uses_range_locks {
             let keys = positions.iter().zip(&values).filter(|(_, (value, _))| value.acquired);
@@ -342,6 +410,7 @@ impl<'a> KeyLocker<'a> {
         let mut request = self.txn.lock_read_request(owner);
         let mut locks = LockSet::default();
         request.key_only = !self.options.return_values;
+        request.blind = positions.iter().any(|position| self.is_blind(*position));
         self.txn.with_state(|state| {
             let key_request = |position: &usize| {
                 let key = &self.keys[*position];
@@ -356,7 +425,7 @@ impl<'a> KeyLocker<'a> {
                     }
                     _ => lock_read_request::AbsentKey::WriteIntent,
                 };
-                let shared = self.options.shared && held.is_none_or(|lock| lock.shared);
+                let shared = self.options.shared && !self.is_blind(*position) && held.is_none_or(|lock| lock.shared);
                 lock_read_request::Key {
                     key: key.clone(),
                     shared,
@@ -382,7 +451,7 @@ impl<'a> KeyLocker<'a> {
         &self,
         owner: &LockOwner,
         positions: &[usize],
-        response: LockReadResponse,
+        response: &mut LockReadResponse,
         template: &HeldLock,
         requested_primary: &Bytes,
     ) -> Result<(Vec<(LockedValue, Option<RangeSlot>)>, bool)> {
@@ -397,18 +466,23 @@ impl<'a> KeyLocker<'a> {
             let (locks, savepoint) = (&mut state.locks, state.buffer.savepoint());
             locks.newest_commit_ts = locks.newest_commit_ts.max(Timestamp(response.newest_commit_ts));
             let gap = |lock: RangeLock| (lock.start_key.clone(), locks.hold_range_lock(lock, owner));
-            let gaps: BTreeMap<Bytes, RangeSlot> = response.range_locks.into_iter().map(gap).collect();
+            let gaps: BTreeMap<Bytes, RangeSlot> = match response.range_locks.is_empty() {
+                true => BTreeMap::new(),
+                false => response.range_locks.drain(..).map(gap).collect(),
+            };
             let mut first_locked = None;
             let mut values = Vec::with_capacity(response.entries.len());
-            for (position, entry) in positions.iter().zip(response.entries) {
-                let (key, exists) = (&self.keys[*position], entry.exists);
+            for (position, entry) in positions.iter().zip(response.entries.drain(..)) {
+                let key = &self.keys[*position];
+                let blind = self.is_blind(*position);
+                let exists = entry.exists && !blind;
                 let value = (exists && options.return_values).then_some(entry.value);
                 let mut acquired = false;
                 if !entry.skipped && (exists || locks_absent || locks.get(key).is_some()) {
                     let is_intent = !exists && options.absent == AbsentKey::WriteIntent;
                     let (shared, implicit) = (options.shared && !is_intent, self.for_writes || is_intent);
                     let lock =
-                        HeldLock { exists, value: value.clone(), shared, implicit, ..template.clone() };
+                        HeldLock { exists, value: value.clone(), shared, implicit, blind, ..template.clone() };
                     acquired = locks.hold(key, lock);
                     if acquired && implicit {
                         locks.add_implicit(key.clone(), savepoint);

@@ -116,6 +116,25 @@ impl Transaction {
         self.lock_in_order(&keys, options, 0).await
     }
 
+    /// Like [`Transaction::try_lock_keys`], for the keys of new rows. `is_blind` tells for each key whether it will be
+    /// overwritten regardless of its state. Such a key may be locked without being read, and its result then shows
+    /// it as absent.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Transaction::try_lock_keys`] does.
+    pub fn try_lock_new_keys<'a>(
+        &'a self,
+        keys: &'a [Bytes],
+        is_blind: Vec<bool>,
+        options: LockOptions,
+    ) -> BoxFuture<'a, Result<Vec<LockedValue>>> {
+        match self.mode() {
+            TxnMode::Pessimistic => Box::pin(KeyLocker::new(self, keys, options).with_blind_keys(is_blind).run(0)),
+            TxnMode::Optimistic => self.lock_in_order(keys, options, 0),
+        }
+    }
+
     /// Locks `keys`, of which the first `required` follow the wait policy. A conflict at a later one ends the
     /// result.
     fn lock_in_order<'a>(
@@ -132,7 +151,7 @@ impl Transaction {
 
     async fn lock_optimistically(&self, keys: &[Bytes], options: LockOptions) -> Result<Vec<LockedValue>> {
         self.with_state(|state| state.check_running())?;
-        let (core, start_ts) = (self.core(), self.start_ts().await?);
+        let (core, start_ts) = (self.core(), self.lock_owner().await?.start_ts);
         let is_stored = |key: &Bytes| core.private_keys_for(key).is_none();
         let mut snapshot = Snapshot::new(Arc::clone(core), start_ts);
         if self.fails_on_locks() {
@@ -145,7 +164,10 @@ impl Transaction {
             snapshot = snapshot.reporting_locks();
         }
         let read = match keys {
-            [key] => snapshot.get(key).await.map(|value| vec![value]),
+            [key] => match snapshot.try_get(key) {
+                Some(value) => Ok(vec![value]),
+                None => Box::pin(snapshot.get(key)).await.map(|value| vec![value]),
+            },
             _ => Box::pin(snapshot.batch_get(keys.to_vec()))
                 .await
                 .map(|values| keys.iter().map(|key| values.get(key).cloned()).collect()),
@@ -212,12 +234,17 @@ impl Transaction {
                     && self.core().private_keys_for(key).is_none()
             };
             let written = state.buffer.written_since(state.locks.writes_locked_until);
-            (written.filter(is_unlocked).cloned().collect::<Vec<_>>(), state.buffer.savepoint())
+            let keys: Vec<Bytes> = written.filter(is_unlocked).cloned().collect();
+            let savepoint = state.buffer.savepoint();
+            if keys.is_empty() {
+                state.locks.writes_locked_until = savepoint;
+            }
+            (keys, savepoint)
         });
         if !keys.is_empty() {
             self.lock_written_keys(&keys, wait).await?;
+            self.with_state(|state| state.locks.writes_locked_until = savepoint.min(state.buffer.savepoint()));
         }
-        self.with_state(|state| state.locks.writes_locked_until = savepoint.min(state.buffer.savepoint()));
         Ok(())
     }
 
@@ -225,7 +252,11 @@ impl Transaction {
         Box::pin(async move {
             let wait = if wait == LockWait::SkipLocked { LockWait::NoWait } else { wait };
             let options = LockOptions { wait, ..LockOptions::default() };
-            KeyLocker::new(self, keys, options).for_writes().run(keys.len()).await?;
+            let locker = KeyLocker::new(self, keys, options).for_writes();
+            if !self.with_state(|state| keys.iter().any(|key| state.buffer.must_not_exist(key))) {
+                return locker.with_blind_keys(vec![true; keys.len()]).run(keys.len()).await.map(drop);
+            }
+            locker.run(keys.len()).await?;
             self.with_state(|state| {
                 let is_duplicate = |key: &&Bytes| {
                     state.buffer.must_not_exist(key) && state.locks.get(key).is_some_and(|lock| lock.exists)

@@ -480,6 +480,7 @@ impl RangeRequest {
                 tentative.disarm();
                 continue;
             };
+            let response = *response;
             let slots = txn.with_state(|state| {
                 state.check_running()?;
                 let locks = &mut state.locks;

@@ -47,11 +47,18 @@ impl<'a> Tentative<'a> {
         region: &Arc<Region>,
         request: R,
         backoff: &mut Backoff,
-    ) -> Result<SendOutcome<R::Response>> {
+    ) -> Result<SendOutcome<Box<R::Response>>> {
         let (cluster, region, mut own_backoff) =
             (Arc::clone(&self.owner.core.cluster), Arc::clone(region), backoff.clone());
-        let request =
-            async move { (cluster.send(&region, request, |_| (), &mut own_backoff).await, own_backoff) };
+        let request = async move {
+            // Responses are large, so they are boxed rather than moved through each caller.
+            let sent = match cluster.send(&region, request, |_| (), &mut own_backoff).await {
+                Ok(SendOutcome::Response(response)) => Ok(SendOutcome::Response(Box::new(response))),
+                Ok(SendOutcome::Relocate) => Ok(SendOutcome::Relocate),
+                Err(error) => Err(error),
+            };
+            (sent, own_backoff)
+        };
         let mut in_flight = InFlight { request: None, cancelled: &mut self.cancelled };
         let (sent, own_backoff) = in_flight.request.insert(request.boxed()).await;
         in_flight.request = None;
