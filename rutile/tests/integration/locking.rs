@@ -231,6 +231,29 @@ async fn released_page_keeps_only_the_chosen_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn key_that_was_locked_for_a_write_can_still_be_read() {
+    let playground = playground(|_| ()).await;
+    for (name, client) in protocols(&playground).await {
+        let keys = six_rows(&client, name).await;
+        let txn = begin(&client).await;
+        for key in &keys[..3] {
+            txn.put(key.clone(), "undone").unwrap();
+        }
+        txn.lock_writes(LockWait::NoWait).await.unwrap();
+        txn.undo_writes();
+        let options = LockOptions { return_values: true, ..no_wait() };
+        let found = txn.lock_keys(vec![keys[1].clone()], options).await.unwrap();
+        assert_eq!(found[0].value.as_deref(), Some(&b"old"[..]), "{name}");
+        let inserted = match txn.insert(keys[2].clone(), "duplicate") {
+            Ok(()) => txn.commit().await.map(drop),
+            Err(error) => Err(error),
+        };
+        assert!(matches!(inserted, Err(Error::AlreadyExists { .. })), "{name}: {inserted:?}");
+    }
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn remaining_locks_follow_a_released_primary() {
     let playground = playground(|_| ()).await;
     let [(name, client), ..] = protocols(&playground).await;

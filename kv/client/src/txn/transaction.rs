@@ -275,7 +275,9 @@ impl Transaction {
         state.check_running()?;
         let exists = match (self.inner.core.private_keys_for(&key), self.mode()) {
             (Some(private), _) => Some(private.get(&key).is_some()),
-            (None, TxnMode::Pessimistic) => state.locks.get(&key).filter(|lock| !lock.blind).map(|lock| lock.exists),
+            (None, TxnMode::Pessimistic) => {
+                state.locks.get(&key).filter(|lock| !lock.blind).map(|lock| lock.exists)
+            }
             (None, TxnMode::Optimistic) => None,
         };
         if exists == Some(true) && state.buffer.get(&key).is_none() {

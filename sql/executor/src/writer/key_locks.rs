@@ -80,7 +80,17 @@ impl<'a> KeyLocks<'a> {
     }
 
     /// Locks keys speculatively, in order, up to the first that another transaction has locked.
-    pub async fn prefetch(&mut self, mut keys: Vec<Bytes>, mode: KeyMode) -> Result<()> {
+    pub async fn prefetch(&mut self, keys: Vec<Bytes>, mode: KeyMode) -> Result<()> {
+        self.prefetch_new(keys, mode, |_| false).await
+    }
+
+    /// Like [`KeyLocks::prefetch`], but need not read the keys that pass `is_blind`, whose values nobody asks for.
+    pub async fn prefetch_new(
+        &mut self,
+        mut keys: Vec<Bytes>,
+        mode: KeyMode,
+        is_blind: impl Fn(&[u8]) -> bool,
+    ) -> Result<()> {
         self.prefetched = true;
         keys.retain(|key| {
             self.keys.get(key).is_none_or(|locked| locked.mode < mode)
@@ -89,7 +99,8 @@ impl<'a> KeyLocks<'a> {
         if keys.len() < 2 {
             return Ok(());
         }
-        let locked = self.txn.try_lock_keys(keys.clone(), self.options(mode)).await?;
+        let blind: Vec<bool> = keys.iter().map(|key| is_blind(key)).collect();
+        let locked = self.txn.try_lock_new_keys(&keys, blind, self.options(mode)).await?;
         self.blocked |= locked.len() < keys.len();
         self.keys.reserve(locked.len());
         for (key, locked) in keys.into_iter().zip(locked) {

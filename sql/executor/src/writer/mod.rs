@@ -229,7 +229,11 @@ impl<'a> TableWriter<'a> {
             KeyMode::Overwrite => keys.iter().filter(|key| is_index_key(key)).cloned().collect(),
             _ => Vec::new(),
         };
-        self.locks.prefetch(keys, mode).await?;
+        let table = self.table;
+        let is_non_unique_entry = move |key: &[u8]| {
+            decode_index_id(key).is_some_and(|id| table.indexes.iter().any(|i| i.id.0 == id && !i.unique))
+        };
+        self.locks.prefetch_new(keys, mode, is_non_unique_entry).await?;
         let mut owners = Vec::new();
         for key in &entries {
             if let Some(value) = self.locks.value(key)

@@ -165,7 +165,8 @@ impl<'a> KeyLocker<'a> {
                     }
                     let is_unknown = (lock.blind && !self.for_writes)
                         || (options.return_values && lock.exists && lock.value.is_none());
-                    let lacks_value = is_unknown && state.buffer.visible(key, options.before_statement).is_none();
+                    let lacks_value =
+                        is_unknown && state.buffer.visible(key, options.before_statement).is_none();
                     if lacks_value || (lock.shared && !options.shared) {
                         continue;
                     }
@@ -221,7 +222,12 @@ impl<'a> KeyLocker<'a> {
     }
 
     /// Returns the result of [`KeyLocker::batches`] in the common case: one request to a cached region.
-    fn single_batch(&self, owner: &LockOwner, next: usize, window: usize) -> Option<(Arc<Region>, Vec<usize>)> {
+    fn single_batch(
+        &self,
+        owner: &LockOwner,
+        next: usize,
+        window: usize,
+    ) -> Option<(Arc<Region>, Vec<usize>)> {
         if !owner.uses_range_locks || self.keys.len() - next > FEW_KEYS_MAX {
             return None;
         }
@@ -305,7 +311,9 @@ impl<'a> KeyLocker<'a> {
         backoff: &mut Backoff,
     ) -> Result<Option<(usize, Box<Obstacle>)>> {
         let responses = match batches {
-            [(region, positions)] => vec![self.lock_batch(owner, region, positions, may_wait, backoff).await?],
+            [(region, positions)] => {
+                vec![self.lock_batch(owner, region, positions, may_wait, backoff).await?]
+            }
             _ => Box::pin(self.lock_batches(owner, batches, backoff)).await?,
         };
         let (mut conflict, mut skipped_locks): (Option<(usize, Box<Obstacle>)>, _) = (None, Vec::new());
@@ -425,7 +433,8 @@ impl<'a> KeyLocker<'a> {
                     }
                     _ => lock_read_request::AbsentKey::WriteIntent,
                 };
-                let shared = self.options.shared && !self.is_blind(*position) && held.is_none_or(|lock| lock.shared);
+                let shared =
+                    self.options.shared && !self.is_blind(*position) && held.is_none_or(|lock| lock.shared);
                 lock_read_request::Key {
                     key: key.clone(),
                     shared,
@@ -481,8 +490,14 @@ impl<'a> KeyLocker<'a> {
                 if !entry.skipped && (exists || locks_absent || locks.get(key).is_some()) {
                     let is_intent = !exists && options.absent == AbsentKey::WriteIntent;
                     let (shared, implicit) = (options.shared && !is_intent, self.for_writes || is_intent);
-                    let lock =
-                        HeldLock { exists, value: value.clone(), shared, implicit, blind, ..template.clone() };
+                    let lock = HeldLock {
+                        exists,
+                        value: value.clone(),
+                        shared,
+                        implicit,
+                        blind,
+                        ..template.clone()
+                    };
                     acquired = locks.hold(key, lock);
                     if acquired && implicit {
                         locks.add_implicit(key.clone(), savepoint);

@@ -130,7 +130,9 @@ impl Transaction {
         options: LockOptions,
     ) -> BoxFuture<'a, Result<Vec<LockedValue>>> {
         match self.mode() {
-            TxnMode::Pessimistic => Box::pin(KeyLocker::new(self, keys, options).with_blind_keys(is_blind).run(0)),
+            TxnMode::Pessimistic => {
+                Box::pin(KeyLocker::new(self, keys, options).with_blind_keys(is_blind).run(0))
+            }
             TxnMode::Optimistic => self.lock_in_order(keys, options, 0),
         }
     }
@@ -243,7 +245,9 @@ impl Transaction {
         });
         if !keys.is_empty() {
             self.lock_written_keys(&keys, wait).await?;
-            self.with_state(|state| state.locks.writes_locked_until = savepoint.min(state.buffer.savepoint()));
+            self.with_state(|state| {
+                state.locks.writes_locked_until = savepoint.min(state.buffer.savepoint())
+            });
         }
         Ok(())
     }
