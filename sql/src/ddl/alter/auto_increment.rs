@@ -55,13 +55,24 @@ pub fn raised(table: &TableInfo, next: u64) -> u64 {
     table.auto_increment.max(next.min(type_max))
 }
 
-/// Restarts the counter at `next` on all servers. Does nothing during a rolling upgrade, because older servers
-/// would continue with the previous counter.
-pub fn restart(table: &mut TableInfo, next: u64, client: &Client) {
-    if client.supports(Feature::AutoIncrementEpochs) {
-        table.auto_increment = next;
-        table.auto_increment_epoch += 1;
+/// Returns whether counters may be restarted. During a rolling upgrade they may not, because older servers would
+/// continue with the previous counter.
+///
+/// # Errors
+///
+/// Fails if the server registry cannot be read.
+pub async fn can_restart(catalog: &Catalog) -> Result<bool> {
+    if catalog.client().supports(Feature::Plans) {
+        return Ok(catalog.client().supports(Feature::AutoIncrementEpochs));
     }
+    // The release of TiKV's stores says nothing about the SQL servers.
+    catalog.all_servers_support(Feature::AutoIncrementEpochs).await
+}
+
+/// Restarts the counter at `next` on all servers. The caller must have checked [`can_restart`].
+pub fn restart(table: &mut TableInfo, next: u64) {
+    table.auto_increment = next;
+    table.auto_increment_epoch += 1;
 }
 
 /// Lowers a table's counter to `requested`, or to just above its largest value. Does nothing if the counter is
@@ -82,7 +93,7 @@ pub async fn lower(
         return Ok(());
     }
     let find = |schema: &InfoSchema| Ok(vec![lookup_table(schema, database, &table.name)?]);
-    let largest = AtomicU64::new(0);
+    let (largest, can_restart) = (AtomicU64::new(0), can_restart(catalog).await?);
     let read_largest = async {
         let (_, current) = lookup_table(&catalog.snapshot(), database, &table.name)?;
         largest.store(largest_value(&current, ctx).await?, Ordering::Relaxed);
@@ -95,7 +106,9 @@ pub async fn lower(
             return Err(Error::SchemaChanged);
         }
         let mut lowered = TableInfo { change: None, ..TableInfo::clone(&current) };
-        restart(&mut lowered, requested, client);
+        if can_restart {
+            restart(&mut lowered, requested);
+        }
         lowered.auto_increment = raised(&lowered, largest.load(Ordering::Relaxed).saturating_add(1));
         Ok(vec![CatalogChange::PutTable(database_id, Arc::new(lowered))])
     })

@@ -230,12 +230,14 @@ pub async fn execute(
     // Validate the statement before blocking other sessions.
     edit(&find(&catalog.snapshot())?[0].1, action, None, ctx)?;
     let names = (database.clone(), name.name.as_str());
+    let restarts_counter = matches!(action, PartitionAction::Truncate(PartitionNames::All))
+        && auto_increment::can_restart(catalog).await?;
     exclusively(ctx, catalog, find, |schema, ids| {
         let (database, table) = lookup_table(schema, &database, &name.name)?;
         let (mut table, dropped) = edit(&table, action, Some(ids), ctx)?;
         table.change = None;
-        if matches!(action, PartitionAction::Truncate(PartitionNames::All)) {
-            auto_increment::restart(&mut table, 0, catalog.client());
+        if restarts_counter {
+            auto_increment::restart(&mut table, 0);
         }
         let mut changes = vec![CatalogChange::PutTable(database, Arc::new(table))];
         changes.extend(dropped.into_iter().map(CatalogChange::DropData));
