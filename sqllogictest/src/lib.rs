@@ -233,11 +233,6 @@ pub enum Mode {
 /// Fails if the server is unreachable or a record differs. The error identifies the record and the
 /// difference.
 pub async fn run_file(host: &str, port: u16, file: &Path, mode: Mode) -> anyhow::Result<()> {
-    run_labeled(host, port, file, mode, &[]).await
-}
-
-/// Runs one file with the labels that its `skipif` and `onlyif` conditions refer to.
-async fn run_labeled(host: &str, port: u16, file: &Path, mode: Mode, labels: &[&str]) -> anyhow::Result<()> {
     let stem = file.file_stem().and_then(|s| s.to_str()).unwrap_or("case");
     let database = format!("slt_{stem}");
     let mut admin = SltConnection::open(host, port, None).await?;
@@ -251,9 +246,6 @@ async fn run_labeled(host: &str, port: u16, file: &Path, mode: Mode, labels: &[&
         let (host, db) = (host.clone(), db.clone());
         async move { SltConnection::open(&host, port, Some(&db)).await }
     });
-    for label in labels {
-        runner.add_label(label);
-    }
     let outcome = match mode {
         Mode::Check => runner.run_file_async(file).await.map_err(|e| anyhow::anyhow!("{e}")),
         Mode::Update => runner
@@ -274,13 +266,16 @@ async fn run_labeled(host: &str, port: u16, file: &Path, mode: Mode, labels: &[&
 }
 
 /// Checks one file against a new TiKV stand-in that splits every table into several regions. Returns the number
-/// of splits. Records marked `skipif tikv` are skipped.
+/// of splits. A file with the line `# Not supported on TiKV.` is skipped.
 ///
 /// # Errors
 ///
 /// Fails if a record differs, or if the server sends a request that TiKV would refuse.
 pub async fn run_file_on_tikv(file: &Path) -> anyhow::Result<usize> {
+    if std::fs::read_to_string(file)?.lines().any(|line| line == "# Not supported on TiKV.") {
+        return Ok(0);
+    }
     let tikv = TikvStandIn::start(tikv::Options { split_tables: true, ..tikv::Options::default() })?;
-    let outcome = run_labeled("127.0.0.1", tikv.sql_port, file, Mode::Check, &["tikv"]).await;
+    let outcome = run_file("127.0.0.1", tikv.sql_port, file, Mode::Check).await;
     tikv.check_requests().and(outcome).map(|()| tikv.split_count())
 }

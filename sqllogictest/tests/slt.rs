@@ -53,7 +53,7 @@ async fn cases_against_tikv() -> Result<()> {
         "dml/update_delete.slt",
         "indexes/descending_indexes.slt",
         "indexes/index_order.slt",
-        "queries/pagination.slt",
+        "server/deprecations.slt",
         "transactions/transactions.slt",
     ];
     let mut files = files(&cases_dir())?;
