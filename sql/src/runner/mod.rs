@@ -294,6 +294,9 @@ impl Runner<'_> {
                 return Err(error);
             }
             self.frame.warnings.clear();
+            for Warning { level, code, message } in &request.warnings {
+                self.frame.warnings.push(*level, *code, message.clone());
+            }
             if let Some((user_vars, last_insert_id)) = variables {
                 self.frame.user_vars.restore(user_vars);
                 self.frame.state.last_insert_id.store(last_insert_id, Ordering::Relaxed);
