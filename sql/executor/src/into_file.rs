@@ -1,7 +1,7 @@
 //! `SELECT … INTO OUTFILE` and `INTO DUMPFILE`: writes rows to a file on the server, in the format that LOAD
 //! DATA reads.
 
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use arrow::record_batch::RecordBatch;
 use futures::StreamExt;
@@ -10,6 +10,7 @@ use rutile_expr::types::{Charset, FieldType, MysqlType, format};
 use tokio::fs::{File, OpenOptions};
 use tokio::io::{AsyncWriteExt, BufWriter};
 
+use crate::confinement;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::LoadFormat;
 use rutile_planner::context::{ResultRows, StatementContext};
@@ -33,8 +34,7 @@ pub fn check_secure_path(path: &str, ctx: &StatementContext) -> Result<PathBuf> 
 /// Returns `path` if the `secure_file_priv` value `directory` allows access to it.
 pub fn secure_path(path: &str, directory: Option<&str>) -> Option<PathBuf> {
     let (path, directory) = (Path::new(path), directory?);
-    let has_parent_dir = path.components().any(|component| component == Component::ParentDir);
-    (directory.is_empty() || (!has_parent_dir && path.starts_with(directory))).then(|| path.to_owned())
+    (directory.is_empty() || confinement::contains(Path::new(directory), path)).then(|| path.to_owned())
 }
 
 /// Writes rows to a new file and returns their count. A `format` of `None` means DUMPFILE: one row without

@@ -12,9 +12,11 @@
 //! - `own_writes`: makes the snapshot of the indexes agree with the transaction's own rows.
 //! - `bulk`: bulk load through SST ingestion.
 //! - `system_tables`: the rows of `information_schema` and the other virtual tables.
+//! - `confinement`: keeps access to server files within a directory.
 //! - `into_file`: `SELECT … INTO OUTFILE`.
 
 pub mod bulk;
+pub mod confinement;
 pub mod dml;
 pub mod into_file;
 pub mod operator;

@@ -11,7 +11,6 @@
 
 mod bucket;
 mod definitions;
-mod directory;
 mod export;
 pub mod log;
 mod progress;

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use url::Url;
 
 use super::definitions::BackupScope;
-use super::{backup_error, bucket, directory};
+use super::{backup_error, bucket};
 use rutile_error::Result;
 use rutile_executor::bulk::Priority;
 
@@ -210,7 +210,7 @@ impl BackupStorage {
     async fn path(&self, name: &str) -> Result<Path> {
         let path = self.root.parts().chain(Path::from(name).parts()).collect();
         if let Some(backup_dir) = &self.backup_dir
-            && !directory::contains(backup_dir, &local_file(&path)?).await
+            && !rutile_executor::confinement::contains(backup_dir, &local_file(&path)?)
         {
             return Err(self.error("is outside the SQL server's backup_dir"));
         }

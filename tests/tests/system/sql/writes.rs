@@ -121,3 +121,27 @@ async fn rows_held_by_writes_count_against_the_memory_quota() -> Result<()> {
     }
     db.stop()
 }
+
+/// A symbolic link in the `secure_file_priv` directory gives no access to the files outside it.
+#[tokio::test]
+async fn secure_file_priv_resolves_symbolic_links() -> Result<()> {
+    let (allowed, outside) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    std::fs::write(outside.path().join("secret"), "1")?;
+    std::os::unix::fs::symlink(outside.path(), allowed.path().join("link"))?;
+    let directory = allowed.path().display();
+    let db = Playground::start_configured(&format!("[sql]\nsecure_file_priv = \"{directory}\"\n"))?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE f; USE f; CREATE TABLE t (n INT)").await?;
+    for (path, is_allowed) in [("new", true), ("link/secret", false), ("link/new", false)] {
+        let statements = [
+            format!("SELECT 1 INTO OUTFILE '{directory}/{path}'"),
+            format!("LOAD DATA INFILE '{directory}/{path}' INTO TABLE t"),
+        ];
+        for statement in statements {
+            let result = conn.query_drop(&statement).await;
+            let is_refused = matches!(&result, Err(mysql_async::Error::Server(error)) if error.code == 1290);
+            ensure!(if is_allowed { result.is_ok() } else { is_refused }, "{statement}: {result:?}");
+        }
+    }
+    Ok(())
+}
