@@ -161,7 +161,7 @@ impl World {
         }
     }
 
-    pub(super) fn split(&mut self) {
+    fn split(&mut self) {
         let key = self.random_key();
         self.split_at(&key);
     }
@@ -177,15 +177,20 @@ impl World {
         });
     }
 
-    pub(super) fn merge(&mut self) {
+    fn merge(&mut self) {
         let key = self.random_key();
-        let Some((_, region)) = self.leader(&key) else { return };
+        self.merge_region_of(&key);
+    }
+
+    /// Requests that the region containing `key` be merged into one of its neighbors.
+    pub(super) fn merge_region_of(&mut self, key: &[u8]) {
+        let Some((_, region)) = self.leader(key) else { return };
         let left = self.rng.random_bool(0.5) && !region.start_key.is_empty();
         let next = if left { key_before(&region.start_key) } else { region.end_key.clone() };
         if next.is_empty() {
             return;
         }
-        self.merge_into(&key, &next);
+        self.merge_into(key, &next);
     }
 
     /// Requests that the region containing `source` be merged into the region containing `target`.

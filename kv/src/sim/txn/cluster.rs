@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -31,14 +32,14 @@ const STORES: usize = 3;
 const CLIENTS: usize = 2;
 const SESSIONS_PER_CLIENT: usize = 3;
 /// Number of steps in which the workload runs.
-const STEPS: u64 = 1_000;
+const STEPS: u64 = 600;
 /// The simulated Raft tick is a tenth of the real one. The processes' clock runs faster by this factor, so that
 /// lock TTLs, backoffs and elections keep their proportions.
 const TIME_SCALE: u64 = 10;
 /// A jump of the clock after which all locks have expired unless they are renewed.
 const LOCK_EXPIRY: Duration = Duration::from_secs(30);
 /// Number of steps without a commit after which the clock jumps, rather than wait for abandoned locks.
-const STALL_STEPS_MAX: u64 = 120;
+const STALL_STEPS_MAX: u64 = 100;
 
 /// The kinds of events that disturb the workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,6 +99,7 @@ pub(super) fn run(seed: u64, mix: FaultMix, bug: Option<Bug>) -> Report {
         }
     }
     let rows = cluster.finish(mix);
+    cluster.clients.clear();
     let Workload { history, mut unexpected_errors, .. } = std::mem::take(&mut *cluster.workload.lock());
     let anomalies = match rows {
         Ok(rows) => check(&history, &rows),
@@ -219,19 +221,31 @@ impl Cluster {
             self.world.heal_network();
             self.network.set_fault_probability(0.0);
         }
+        let contested_rows = std::mem::take(&mut self.workload.lock().contested_rows);
+        for row in contested_rows {
+            let key: Bytes = txn_pd_key(&KeySpace::Rows.key(row)).into();
+            let leader = self.world.leader(&key).map_or(0, |(leader, _)| leader);
+            match self.world.rng.random_range(0..if mix == FaultMix::RegionChanges { 3 } else { 15 }) {
+                0 => self.world.split_at(&key),
+                1 => self.world.merge_region_of(&key),
+                2 => self.transfer_leader_gracefully(&key),
+                3 if mix == FaultMix::All => self.world.crash(leader, 20 * MS),
+                _ => self.world.transfer_to(&key, (leader + 1) % STORES),
+            }
+        }
+        let key = self.world.random_key();
         match self.world.rng.random_range(0..1_000) {
-            0..8 => self.world.split(),
-            8..14 => self.world.merge(),
-            14..24 => self.transfer_leader_gracefully(),
-            24..64 if mix == FaultMix::LeaderChanges => self.world.transfer(),
-            24..44 if mix == FaultMix::All => self.inject_fault(),
+            0..8 => self.world.split_at(&key),
+            8..14 => self.world.merge_region_of(&key),
+            14..22 => self.transfer_leader_gracefully(&key),
+            22..32 if mix == FaultMix::LeaderChanges => self.world.transfer(),
+            22..45 if mix == FaultMix::All => self.inject_fault(),
             _ => {}
         }
     }
 
-    fn transfer_leader_gracefully(&mut self) {
-        let key = self.world.random_key();
-        let Some((leader, region)) = self.world.leader(&key) else { return };
+    fn transfer_leader_gracefully(&mut self, key: &[u8]) {
+        let Some((leader, region)) = self.world.leader(key) else { return };
         let node = &self.world.nodes[leader];
         let peers: Vec<_> = region
             .peers
@@ -265,8 +279,8 @@ impl Cluster {
                 self.world.degrade_network();
                 self.heal_at = self.heal_at.min(until);
             }
-            60..65 => self.world.crash(store, duration),
-            65..68 => sim_hooks::crash_in(Some(self.world.rng.random_range(1..60))),
+            60..63 => self.world.crash(store, duration),
+            63..68 => sim_hooks::crash_in(Some(self.world.rng.random_range(1..60))),
             68..75 => self.world.nodes[store].paused_until = until,
             75..83 => self.clients[client].paused_until = until,
             83..90 => {

@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rutile_client::TransportError;
 use rutile_proto::ids::{StoreId, Timestamp};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 use crate::server::service::Service;
 use crate::sim::pd::SimPd;
@@ -161,27 +161,30 @@ impl Network {
         };
         let delay_ms = |late| if delivery == late { late_ms } else { self.latency_ms() };
         let (request_ms, response_ms) = (delay_ms(Delivery::RequestLate), delay_ms(Delivery::ResponseLate));
-        let (responder, response) = oneshot::channel();
+        // A crash drops tasks in no particular order, so dropping a responder must not wake its caller.
+        let (responder, mut responses) = mpsc::channel::<Option<T>>(1);
+        let _keeps_channel_open = responder.clone();
         let request: Request = Box::new(move |service| {
             Box::pin(async move {
                 sleep_ms(request_ms).await;
-                if delivery == Delivery::RequestLost {
-                    return;
+                let mut response = None;
+                if delivery != Delivery::RequestLost {
+                    response = Some(handle(service).await);
+                    sleep_ms(response_ms).await;
                 }
-                let response = handle(service).await;
-                sleep_ms(response_ms).await;
-                if delivery != Delivery::ResponseLost {
-                    let _ = responder.send(response);
-                }
+                let _ = responder.try_send(response.filter(|_| delivery != Delivery::ResponseLost));
             })
         });
-        if listener.is_none_or(|listener| listener.send(request).is_err()) {
+        let Some(listener) = listener.filter(|listener| listener.send(request).is_ok()) else {
             return Err(TransportError::not_sent("connection refused"));
-        }
+        };
         let timeout_ms = if delivery == Delivery::RequestLate { 10 } else { RPC_TIMEOUT_MS };
-        match tokio::time::timeout(Duration::from_millis(timeout_ms), response).await {
-            Ok(Ok(response)) => Ok(response),
-            Ok(Err(_)) | Err(_) => Err(TransportError::unknown("connection lost")),
-        }
+        let response = tokio::select! {
+            biased;
+            response = responses.recv() => response.flatten(),
+            () = listener.closed() => None,
+            () = sleep_ms(timeout_ms) => None,
+        };
+        response.ok_or_else(|| TransportError::unknown("connection lost"))
     }
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
+use rand::{Rng, SeedableRng};
 use rutile_client::{
     AbsentKey, Client, Error, Feature, LockOptions, LockScanOptions, LockWait, LockedPair, ReadFrom,
     ReadView, Result, ScanOptions, Timestamp, Transaction, TxnMode, TxnOptions,
@@ -22,7 +22,10 @@ use super::table::{self, BUCKETS, Element, KeySpace, List, ROWS, Row};
 /// The state that the sessions share with the simulation.
 #[derive(Default)]
 pub(super) struct Workload {
+    /// The transactions, in the order in which they began.
     pub(super) history: Vec<Txn>,
+    /// Locked rows whose regions the simulation should disturb next.
+    pub(super) contested_rows: Vec<Row>,
     /// Errors that the injected faults do not explain.
     pub(super) unexpected_errors: Vec<String>,
     /// Whether faults are injected. Without them, no lock may be lost.
@@ -43,6 +46,12 @@ enum Isolation {
     Serializable,
 }
 
+#[derive(Clone, Copy)]
+enum Statement {
+    Random { is_read_only: bool },
+    Upsert(Row),
+}
+
 pub(super) struct Session {
     pub(super) id: usize,
     pub(super) client: Client,
@@ -55,6 +64,7 @@ impl Session {
     /// Runs transactions until the workload stops.
     pub(super) async fn run(mut self) {
         while !self.workload.lock().is_stopping {
+            self.hold_back_gc();
             let (mode, autocommit) = match self.rng.random_range(0..20) {
                 0..3 => (TxnMode::Optimistic, true),
                 3..4 => (TxnMode::Optimistic, false),
@@ -75,6 +85,7 @@ impl Session {
     /// Reads the whole table and its index from a snapshot and returns the rows. Then locks all of it, which
     /// fails if a lock was left behind.
     pub(super) async fn read_final_state(mut self) -> Result<Vec<List>> {
+        self.hold_back_gc();
         let mut running = self.begin(TxnMode::Pessimistic, false, Isolation::RepeatableRead).await;
         let mut rows = vec![List::new(); ROWS];
         let (view, kind) = running.snapshot().await?;
@@ -93,6 +104,10 @@ impl Session {
         Ok(rows)
     }
 
+    fn hold_back_gc(&self) {
+        self.workload.lock().read_ts_min.insert(self.id, Timestamp::compose(self.network.now_ms(), 0));
+    }
+
     /// Advances the logical clock of the history.
     fn tick(&self) -> u64 {
         let mut workload = self.workload.lock();
@@ -101,7 +116,6 @@ impl Session {
     }
 
     async fn begin(&mut self, mode: TxnMode, autocommit: bool, isolation: Isolation) -> RunningTxn<'_> {
-        self.workload.lock().read_ts_min.insert(self.id, Timestamp::compose(self.network.now_ms(), 0));
         let read_from = match self.rng.random_range(0..10) {
             0 => ReadFrom::Follower,
             1 => ReadFrom::Stale,
@@ -113,8 +127,14 @@ impl Session {
         let txn = self.client.begin(options).await.expect("the simulated PD is always available");
         let began = Interval { start, end: self.tick() };
         let (start_ts, range_locks) = (txn.try_start_ts(), self.client.supports(Feature::RangeLocks));
+        let index = {
+            let mut workload = self.workload.lock();
+            workload.history.push(Txn::default());
+            workload.history.len() - 1
+        };
         let mut running = RunningTxn {
             session: self,
+            index,
             txn,
             isolation,
             autocommit,
@@ -133,6 +153,8 @@ impl Session {
 /// A transaction in progress. Dropping it adds it to the history, so that a client crash does too.
 struct RunningTxn<'a> {
     session: &'a mut Session,
+    /// The transaction's position in the history.
+    index: usize,
     txn: Transaction,
     isolation: Isolation,
     autocommit: bool,
@@ -157,7 +179,7 @@ impl Drop for RunningTxn<'_> {
             }
         }
         self.session.network.count(&format!("{:?} {:?}", self.isolation, record.outcome));
-        self.session.workload.lock().history.push(record);
+        self.session.workload.lock().history[self.index] = record;
     }
 }
 
@@ -207,14 +229,46 @@ impl RunningTxn<'_> {
         let statements = if self.autocommit { 1 } else { self.random(1..5) };
         let is_read_only = self.chance(0.25);
         for _ in 0..statements {
-            if !self.run_statement(is_read_only).await {
+            let mut is_running = self.run_statement(Statement::Random { is_read_only }).await;
+            if is_running
+                && !self.autocommit
+                && self.chance(0.2)
+                && let Some(row) = self.known.keys().copied().choose(&mut self.session.rng)
+            {
+                Box::pin(self.contest(row)).await;
+                if !is_read_only && self.chance(0.6) {
+                    is_running = self.run_statement(Statement::Upsert(row)).await;
+                }
+            }
+            if !is_running {
                 return self.roll_back().await;
             }
-            if !self.autocommit && self.chance(0.25) {
-                sleep_ms(self.random(10..400) as u64).await;
+            if !self.autocommit && self.chance(0.15) {
+                sleep_ms(self.random(10..300) as u64).await;
             }
         }
         if self.chance(0.05) { self.roll_back().await } else { self.commit().await }
+    }
+
+    /// Has the region of a locked row disturbed, and then lets another transaction try to write the row. Random
+    /// faults and writers alone would rarely coincide like this.
+    async fn contest(&mut self, row: Row) {
+        let Session { id, client, network, workload, rng } = &mut *self.session;
+        workload.lock().contested_rows.push(row);
+        sleep_ms(rng.random_range(20..120)).await;
+        let mut session = Session {
+            id: *id,
+            client: client.clone(),
+            network: Arc::clone(network),
+            workload: Arc::clone(workload),
+            rng: StdRng::from_rng(rng),
+        };
+        let mut rival = session.begin(TxnMode::Pessimistic, true, Isolation::RepeatableRead).await;
+        if rival.run_statement(Statement::Upsert(row)).await {
+            rival.commit().await
+        } else {
+            rival.roll_back().await
+        }
     }
 
     async fn roll_back(&mut self) {
@@ -248,14 +302,14 @@ impl RunningTxn<'_> {
         }
     }
 
-    /// Runs a random statement, and undoes it if it fails or is killed. Returns whether the transaction can
+    /// Runs a statement, and undoes it if it fails or is killed. Returns whether the transaction can
     /// continue.
-    async fn run_statement(&mut self, is_read_only: bool) -> bool {
+    async fn run_statement(&mut self, statement: Statement) -> bool {
         let (savepoint, ops, known) = (self.txn.begin_statement(), self.record.ops.len(), self.known.clone());
         let has_faults = self.session.workload.lock().has_faults;
         let kill_after_ms =
             if has_faults && self.chance(0.02) { self.random(1..100) as u64 } else { 3_600_000 };
-        let statement = Box::pin(self.statement(is_read_only));
+        let statement = Box::pin(self.execute(statement));
         let result = tokio::time::timeout(Duration::from_millis(kill_after_ms), statement).await;
         match result {
             Ok(Ok(())) if self.chance(0.95) => return true,
@@ -278,10 +332,18 @@ impl RunningTxn<'_> {
         self.chance(0.5)
     }
 
-    async fn statement(&mut self, is_read_only: bool) -> Result<()> {
+    async fn execute(&mut self, statement: Statement) -> Result<()> {
+        let is_read_only = match statement {
+            Statement::Random { is_read_only } => is_read_only,
+            Statement::Upsert(row) => {
+                let wait = LockWait::TimeoutMs(60);
+                self.insert(row, wait).await?;
+                return self.txn.lock_writes(wait).await;
+            }
+        };
         let wait = match self.random(0..20) {
             0 => LockWait::NoWait,
-            _ => LockWait::TimeoutMs(self.random(100..800) as u64),
+            _ => LockWait::TimeoutMs(self.random(50..400) as u64),
         };
         // Optimistic autocommit is only for statements that address rows by key.
         let is_scan = !(self.autocommit && self.is_optimistic()) && self.chance(0.4);
@@ -299,7 +361,10 @@ impl RunningTxn<'_> {
                 let rows = self.locking_scan(false, wait).await?;
                 rows.into_iter().take(2).try_for_each(|row| self.append(row))?;
             }
-            5 => self.insert(wait).await?,
+            5..8 => {
+                let row = self.random_row();
+                self.insert(row, wait).await?;
+            }
             _ => {
                 let rows = self.random_rows();
                 for row in self.select_rows(&rows, false, wait).await? {
@@ -375,7 +440,7 @@ impl RunningTxn<'_> {
         self.log(&format!("snapshot at {ts}, taken in {taken:?}"));
         if self.chance(0.1) {
             // An old snapshot needs old versions, and followers can serve it as a stale read.
-            sleep_ms(self.random(100..1_000) as u64).await;
+            sleep_ms(self.random(100..700) as u64).await;
         }
         Ok((self.txn.view(ts), ReadKind::Snapshot(taken)))
     }
@@ -447,8 +512,7 @@ impl RunningTxn<'_> {
     }
 
     /// `INSERT … ON DUPLICATE KEY UPDATE`, or a plain `INSERT` that an optimistic commit checks.
-    async fn insert(&mut self, wait: LockWait) -> Result<()> {
-        let row = self.random_row();
+    async fn insert(&mut self, row: Row, wait: LockWait) -> Result<()> {
         let key = KeySpace::Rows.key(row);
         self.log(&format!("insert row {row}, {wait:?}"));
         if self.is_optimistic() && self.autocommit && self.chance(0.3) {
