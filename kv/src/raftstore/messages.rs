@@ -75,6 +75,9 @@ pub(crate) enum StoreMsg {
     TransferLeader {
         region_id: RegionId,
         peer: metapb::Peer,
+        /// The applied index at which a handover began. A later split or merge makes the handover void, so it
+        /// cancels the transfer.
+        handover_since: Option<u64>,
     },
     /// Change the membership. An empty list leaves the joint configuration, one change is a simple change,
     /// and several enter a joint configuration.

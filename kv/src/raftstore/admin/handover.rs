@@ -36,16 +36,18 @@ pub(in crate::raftstore) fn spawn_transfer(
 ) -> tokio::task::JoinHandle<()> {
     tokio::spawn(async move {
         let region_id = region.id();
+        let handover_since = ctx.registry.get(region_id).map(|handle| handle.applied_index());
         let handover = match begin(&ctx, &region).await {
             Ok(handover) => handover,
-            Err(error) if error.epoch_not_match.is_some() => return,
+            Err(error) if error.epoch_not_match.is_some() || error.stale_command.is_some() => return,
             // A store that cannot write must still be able to give up its leadership.
             Err(error) => {
                 tracing::debug!(%region_id, ?error, "transferring the leadership without its in-memory state");
                 None
             }
         };
-        let _ = ctx.store_sender(region_id).send(StoreMsg::TransferLeader { region_id, peer });
+        let _ =
+            ctx.store_sender(region_id).send(StoreMsg::TransferLeader { region_id, peer, handover_since });
         if let Some(handover) = handover {
             end(&ctx, &region, handover).await;
         }

@@ -108,6 +108,8 @@ pub(crate) struct Peer {
     merge: Option<merge::PendingMerge>,
     /// Number of committed splits whose results have not yet returned from the apply thread.
     pending_splits: usize,
+    /// Log index of the latest split or merge that this peer has proposed.
+    last_admin_index: u64,
     /// Number of committed `PrepareMerge` entries whose results have not yet returned from the apply thread.
     pending_prepares: usize,
     /// The proposed merge into this region: source region ID, index of its prepare, and term of the proposal.
@@ -201,6 +203,7 @@ impl Peer {
             checksums: consistency::Checksums::default(),
             merge: None,
             pending_splits: 0,
+            last_admin_index: 0,
             pending_prepares: 0,
             needs_snapshot: false,
             snapshot_request_term: 0,

@@ -35,12 +35,18 @@ impl Peer {
             return;
         }
         metrics::PROPOSALS.inc();
+        let index = self.raft.raft.raft_log.last_index();
         if matches!(callback, Callback::Admin(_)) {
+            self.last_admin_index = index;
             // Broadcast the commit at once, so that followers need not wait for the next heartbeat.
             self.raft.skip_bcast_commit(false);
         }
-        let index = self.raft.raft.raft_log.last_index();
         self.proposals.push_back(Proposal { index, term, proposed_at: ctx.clock.now(), callback });
+    }
+
+    /// Returns whether this peer has proposed a split or merge after a log index.
+    pub(crate) fn has_admin_proposal_after(&self, index: u64) -> bool {
+        self.last_admin_index > index
     }
 
     /// Called on every tick. After leadership is lost, the next leader's log determines the outcome of

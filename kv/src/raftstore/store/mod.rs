@@ -277,7 +277,8 @@ impl RaftStore {
 
     /// Transfers a region's leadership to another peer, without its in-memory state.
     pub fn transfer_leader(&self, region_id: RegionId, peer: metapb::Peer) {
-        let _ = self.ctx.store_sender(region_id).send(StoreMsg::TransferLeader { region_id, peer });
+        let transfer = StoreMsg::TransferLeader { region_id, peer, handover_since: None };
+        let _ = self.ctx.store_sender(region_id).send(transfer);
     }
 
     /// Transfers a region's leadership together with its in-memory state. The transfer continues if the future is

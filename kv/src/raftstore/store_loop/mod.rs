@@ -319,8 +319,10 @@ impl StoreLoop {
                     return false;
                 }
             }
-            StoreMsg::TransferLeader { region_id, peer: to } => {
-                if let Some(peer) = self.peers.get(region_id) {
+            StoreMsg::TransferLeader { region_id, peer: to, handover_since } => {
+                if let Some(peer) = self.peers.get(region_id)
+                    && handover_since.is_none_or(|index| !peer.has_admin_proposal_after(index))
+                {
                     peer.transfer_leader(&self.ctx, &to);
                     self.mark_pending(region_id);
                 }
