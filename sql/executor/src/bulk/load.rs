@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rutile_client::{KvPair, ScanOptions, Snapshot, Transaction, TxnScanner};
+use rutile_client::{KvPair, ScanOptions, Snapshot, Timestamp, Transaction, TxnScanner};
 use rutile_expr::context::WarningLevel;
 use rutile_expr::{EvalContext, Reservation};
 use rutile_proto::codec;
@@ -141,8 +141,9 @@ impl BulkLoad {
         let is_being_created = catalog.snapshot().table_by_id(table.id).is_some_and(|(_, current)| {
             current.change.is_some_and(|change| change.creates && change.server == catalog.server_id())
         });
-        let gc_guard = ctx.client.snapshot(ctx.client.timestamp().await?);
-        if !is_being_created && !publish::is_empty(table, ctx).await? {
+        let empty_at = ctx.client.timestamp().await?;
+        let gc_guard = ctx.client.snapshot(empty_at);
+        if !is_being_created && !publish::is_empty(table, &gc_guard).await? {
             return Ok(None);
         }
         let target = match is_being_created {
@@ -165,17 +166,19 @@ impl BulkLoad {
             started_at: Instant::now(),
         };
         if let Some(txn) = ctx.txn.active_transaction() {
-            load.take_over(txn).await?;
+            load.take_over(txn, empty_at).await?;
         }
         Ok(Some(load))
     }
 
-    /// Moves the transaction's buffered writes into the load. These rows have no duplicate unique keys.
-    async fn take_over(&mut self, txn: &Transaction) -> Result<()> {
+    /// Moves the transaction's buffered writes into the load. These rows have no duplicate unique keys. They
+    /// are read at `empty_at`, because the table may have had rows when the transaction started.
+    async fn take_over(&mut self, txn: &Transaction, empty_at: Timestamp) -> Result<()> {
         let mut chunks = self.encoder.builders();
         let (old, new) = (self.table.physical_ids(), self.encoder.target.physical_ids());
         for (old, new) in old.into_iter().zip(new) {
-            let written = txn.scan(row::table_range(old), ScanOptions::default()).await?.collect().await?;
+            let written =
+                txn.view(empty_at).scan(row::table_range(old), ScanOptions::default()).collect().await?;
             for KvPair { key, value } in written {
                 let position = self.encoder.key_space_of(&key)?;
                 self.rows += u64::from(position == 0);

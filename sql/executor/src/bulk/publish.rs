@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rutile_client::ScanOptions;
+use rutile_client::{ScanOptions, Snapshot};
 
 use rutile_catalog::Catalog;
 use rutile_catalog::model::{CatalogChange, TableAccess, TableChange, TableInfo};
@@ -31,13 +31,12 @@ pub async fn create_staging_table(table: &TableInfo, catalog: &Catalog) -> Resul
     Ok(staging)
 }
 
-/// Returns whether a table has no committed rows.
+/// Returns whether a table has no rows in a snapshot.
 ///
 /// # Errors
 ///
-/// Fails if a timestamp or scan request fails.
-pub async fn is_empty(table: &TableInfo, ctx: &StatementContext) -> Result<bool> {
-    let snapshot = ctx.client.snapshot(ctx.client.timestamp().await?);
+/// Fails if a scan request fails.
+pub async fn is_empty(table: &TableInfo, snapshot: &Snapshot) -> Result<bool> {
     for id in table.physical_ids() {
         let options = ScanOptions { limit: Some(1), key_only: true, ..ScanOptions::default() };
         if !snapshot.scan(row::row_range(id), options).collect().await?.is_empty() {
@@ -113,7 +112,7 @@ async fn replace_blocked(
         Err(Error::LockWaitTimeout) => return Ok(false),
         waited => waited?,
     }
-    if !is_empty(table, ctx).await? {
+    if !is_empty(table, &ctx.client.snapshot(ctx.client.timestamp().await?)).await? {
         return Ok(false);
     }
     rebase_auto_ids(table, staging, ctx).await?;
