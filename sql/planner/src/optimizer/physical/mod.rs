@@ -406,9 +406,18 @@ fn plan_scan(scan: &LogicalScan, required: &RequiredProperties) -> Result<(Physi
         let stops_early = wanted.is_some_and(|rows| rows < keys as f64);
         scan.lock.is_some() && keys > 1 && (stops_early || required.order.first().is_some_and(|key| key.desc))
     };
-    if let Some((mut keys, exact)) =
-        access_path::point_keys(scan).filter(|(keys, _)| !needs_range_scan(keys.len()))
-    {
+    // A point get locks the row, which a shared lock on a covering index does not.
+    let locks_entries_only = || {
+        scan.lock.is_some_and(|lock| !lock.exclusive) && {
+            let path = access_path::choose(scan, &required.order, wanted);
+            path.covering && path.index.is_some()
+        }
+    };
+    let point_keys = access_path::point_keys(scan).filter(|(keys, _)| {
+        let is_secondary = keys.first().is_some_and(|key| key.index.is_some());
+        !(needs_range_scan(keys.len()) || (is_secondary && locks_entries_only()))
+    });
+    if let Some((mut keys, exact)) = point_keys {
         let filter = resolve_all(residual_filters(&scan.filters, &exact), &schema)?;
         let rows = keys.len() as f64;
         if keys.len() == 1 {
