@@ -135,6 +135,13 @@ impl<'a> KeyLocks<'a> {
         Ok(self.value(key))
     }
 
+    /// Treats the write intent on a key as speculative again, because its row is not inserted after all.
+    pub fn abandon(&mut self, key: &Bytes) {
+        if let Some(locked) = self.keys.get_mut(key).filter(|locked| locked.value.is_none()) {
+            locked.speculative = true;
+        }
+    }
+
     /// Returns whether a key has been locked or written.
     pub fn is_known(&self, key: &Bytes) -> bool {
         self.keys.contains_key(key) || self.txn.buffered_write(key).is_some()

@@ -56,6 +56,8 @@ pub struct TableWriter<'a> {
     named_partitions: Option<&'a [usize]>,
     /// Whether duplicate detection is left to the store at commit.
     checked_at_commit: bool,
+    /// The lock on a key that must be unique.
+    unique_mode: KeyMode,
     /// Whether writes of the current chunk were undone.
     has_undone_rows: bool,
 }
@@ -94,6 +96,7 @@ impl<'a> TableWriter<'a> {
             references: ForeignKeyState::new(table, ctx)?,
             router: ctx.row_rules(table.id).and_then(|rules| rules.router.as_deref()),
             named_partitions: None,
+            unique_mode: KeyMode::Insert,
             has_undone_rows: false,
             checked_at_commit: ctx.txn.is_first_attempt(),
         })
@@ -103,6 +106,11 @@ impl<'a> TableWriter<'a> {
     #[must_use]
     pub fn with_partitions(self, named_partitions: Option<&'a [usize]>) -> Self {
         TableWriter { named_partitions, ..self }
+    }
+
+    /// Makes every duplicate check lock exclusively, as those of REPLACE and ON DUPLICATE KEY UPDATE do.
+    pub fn lock_duplicates_exclusively(&mut self) {
+        self.unique_mode = KeyMode::Overwrite;
     }
 
     /// Sets whether the writer waits for locks.
@@ -216,6 +224,14 @@ impl<'a> TableWriter<'a> {
         if self.references.has_parents() {
             Box::pin(self.prefetch_parents(rows.iter().map(|(row, _)| (row.as_slice(), None)).collect()))
                 .await?;
+            // An upgrade to an exclusive lock cannot be given back, so first wait for the next row's parents. A
+            // missing parent is reported in the row's turn.
+            if let Some((row, _)) = rows.first().filter(|_| mode == KeyMode::Overwrite)
+                && let Err(error) = Box::pin(self.check_parents(row, None)).await
+                && !is_row_error(&error)
+            {
+                return Err(error);
+            }
         }
         let mut keys = Vec::new();
         if !self.checked_at_commit {
@@ -347,6 +363,9 @@ impl<'a> TableWriter<'a> {
                 {
                     let owner = index::handle_of_entry(self.table, index, &entry.key, &value)?;
                     if owner != *handle {
+                        let mut keys = Vec::new();
+                        self.push_keys(row, handle, true, &mut keys)?;
+                        keys.iter().for_each(|key| self.locks.abandon(key));
                         return Ok(Some(UniqueConflict { index, handle: owner }));
                     }
                 }
@@ -447,7 +466,7 @@ impl<'a> TableWriter<'a> {
         if !entry.distinct {
             return Ok(self.txn.put(entry.key, entry.value)?);
         }
-        if self.checked_at_commit || self.locks.lock(&entry.key, KeyMode::Insert).await?.is_none() {
+        if self.checked_at_commit || self.locks.lock(&entry.key, self.unique_mode).await?.is_none() {
             match self.txn.insert(entry.key, entry.value) {
                 Err(rutile_client::Error::AlreadyExists { .. }) => {}
                 result => return Ok(result?),
@@ -508,7 +527,7 @@ impl<'a> TableWriter<'a> {
                 self.table.primary().filter(|_| self.has_clustered_key() && !self.checked_at_commit)
             {
                 let key = row::row_key(self.physical(new)?.id, new_handle);
-                if self.locks.lock(&key, KeyMode::Insert).await?.is_some() {
+                if self.locks.lock(&key, self.unique_mode).await?.is_some() {
                     return Err(index::duplicate_entry_error(self.eval, self.table, primary, new));
                 }
             }

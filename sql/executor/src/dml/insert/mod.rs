@@ -474,6 +474,9 @@ impl<'a> Inserter<'a> {
         if handles_duplicates {
             self.writer.disable_lazy_check();
         }
+        if mode == KeyMode::Overwrite {
+            self.writer.lock_duplicates_exclusively();
+        }
         loop {
             if self.writer.needs_prefetch() && !rows.is_empty() {
                 let next: Vec<(&Row, &Handle)> = rows.iter().map(|new| (&new.row, &new.handle)).collect();
