@@ -2,7 +2,8 @@
 //!
 //! A locking scan locks every row that it returns, so it must not run ahead of its consumer as other scans do.
 //! Operators that stream their input pass the demand down in the [`ExecContext`]; those that consume their whole
-//! input first remove it.
+//! input first remove it. A join that locks both of its inputs also paces its outer input without a LIMIT, so that
+//! it holds no later outer row while it waits for an inner one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,11 +21,14 @@ const FAN_OUT_MAX: usize = 64;
 /// A scan may run ahead by one row for this many that the operators above it have discarded, which bounds the
 /// number of requests below a very selective join.
 const DISCARDED_ROWS_PER_READ_AHEAD: usize = 256;
+/// Number of outer rows that a locking join without a LIMIT reads one at a time. Its batches then double.
+const PACED_ROWS: usize = 8;
 
 /// The number of rows that a LIMIT needs from the operators below it.
 #[derive(Clone)]
 pub(crate) struct Demand {
     remaining: Arc<AtomicUsize>,
+    /// The rows that the LIMIT needs in all, or `usize::MAX` if there is none.
     total: usize,
     /// The number of result rows that one row may become on its way to the LIMIT.
     fan_out: usize,
@@ -33,6 +37,9 @@ pub(crate) struct Demand {
 impl Demand {
     /// Returns the size of the next batch of an operator that has returned `returned` rows so far.
     pub(crate) fn batch_rows(&self, returned: usize) -> usize {
+        if self.total == usize::MAX {
+            return if returned < PACED_ROWS { 1 } else { returned };
+        }
         let read_ahead = returned.saturating_sub(self.total) / DISCARDED_ROWS_PER_READ_AHEAD;
         self.remaining.load(Ordering::Relaxed).div_ceil(self.fan_out).max(read_ahead).max(1)
     }
@@ -42,6 +49,17 @@ impl ExecContext {
     /// Returns the context for an input that is read to its end.
     pub(crate) fn without_demand(&self) -> ExecContext {
         ExecContext { demand: None, ..self.clone() }
+    }
+
+    /// Returns the context for the outer input of a join that locks both inputs.
+    pub(crate) fn paced(&self) -> ExecContext {
+        let unlimited = || Demand { remaining: Arc::new(AtomicUsize::new(usize::MAX)), total: usize::MAX, fan_out: 1 };
+        ExecContext { demand: Some(self.demand.clone().unwrap_or_else(unlimited)), ..self.clone() }
+    }
+
+    /// Returns whether a LIMIT above may stop reading early.
+    pub(crate) fn is_limited(&self) -> bool {
+        self.demand.as_ref().is_some_and(|demand| demand.total != usize::MAX)
     }
 
     /// Returns the context for an input whose rows may each become several result rows.

@@ -29,6 +29,7 @@ use rutile_expr::EvalContext;
 use rutile_expr::Expr;
 use rutile_expr::types::Datum;
 
+use rutile_catalog::model::TableId;
 use rutile_error::Result;
 use rutile_planner::context::{IsolationLevel, StatementContext};
 use rutile_planner::plan::SchemaRef;
@@ -149,9 +150,9 @@ pub struct ExecContext {
     pub(crate) profile: Option<Arc<explain::Profile>>,
     /// The properties of the statement's plan.
     pub(crate) properties: PlanProperties,
-    /// Whether the statement is a single-table UPDATE under READ COMMITTED, which does not wait for a locked row
-    /// whose committed version fails its condition.
-    semi_consistent: bool,
+    /// The outermost table of an UPDATE under READ COMMITTED. Its scan does not wait for a locked row whose
+    /// committed version fails its condition.
+    semi_consistent: Option<TableId>,
     /// The rows that a LIMIT above still needs, if there is a locking scan below it.
     demand: Option<demand::Demand>,
 }
@@ -170,7 +171,7 @@ impl ExecContext {
             time_slice: Arc::default(),
             profile: None,
             properties: PlanProperties::default(),
-            semi_consistent: false,
+            semi_consistent: None,
             demand: None,
         }
     }
@@ -222,13 +223,29 @@ fn with_params(eval: &EvalContext, params: Vec<Datum>) -> Arc<EvalContext> {
     Arc::new(context)
 }
 
+/// Returns the table that drives a chain of index joins.
+fn outermost_table(plan: &PhysicalPlan) -> Option<TableId> {
+    match &plan.node {
+        PhysicalNode::Project { input, .. } | PhysicalNode::Filter { input, .. } => outermost_table(input),
+        PhysicalNode::Gather(gather) => outermost_table(&gather.input),
+        PhysicalNode::IndexJoin(join) => outermost_table(&join.outer),
+        _ => plan.access().map(|access| access.table.id),
+    }
+}
+
 /// Returns a context with a plan's common table expressions and subqueries.
 pub(crate) async fn prepare(plan: &Plan, mut ctx: ExecContext) -> Result<ExecContext> {
     ctx.properties = plan.properties;
     let txn = &ctx.statement.txn;
-    ctx.semi_consistent = txn.isolation() == IsolationLevel::ReadCommitted
-        && txn.is_pessimistic()
-        && matches!(&plan.body, PlanBody::Update(update) if !update.reader.may_repeat_rows());
+    ctx.semi_consistent = match &plan.body {
+        PlanBody::Update(update) if txn.isolation() == IsolationLevel::ReadCommitted && txn.is_pessimistic() => {
+            match update.reader.may_repeat_rows() {
+                true => outermost_table(&update.reader),
+                false => update.targets.first().map(|target| target.table.id),
+            }
+        }
+        _ => None,
+    };
     if !plan.ctes.is_empty() {
         ctx.ctes = plan.ctes.iter().map(cte::MaterializedCte::new).collect();
     }

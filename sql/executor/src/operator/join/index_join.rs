@@ -31,9 +31,12 @@ const OUTER_ROWS_MIN: usize = 64;
 
 pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     let may_fan_out = !matches!(node.kind, JoinKind::Semi | JoinKind::Anti) && !has_unique_inner(node);
-    let outer_ctx = if may_fan_out { ctx.with_fan_out() } else { ctx.clone() };
-    let outer = operator::open(&node.outer, &outer_ctx)?;
     let reads_ahead = !ctx.may_lock() || !node.outer.locks_rows();
+    let mut outer_ctx = if may_fan_out { ctx.with_fan_out() } else { ctx.clone() };
+    if !reads_ahead && node.inner.locks_rows() {
+        outer_ctx = outer_ctx.paced();
+    }
+    let outer = operator::open(&node.outer, &outer_ctx)?;
     let originals = ctx.profile.as_ref().map(|_| OriginalNodes::from_plan(&node.inner));
     let (node, schema, ctx) = (Arc::new(node.clone()), Arc::clone(&plan.schema), ctx.clone());
     let joined = chunks(outer, node.outer.schema.arrow(), reads_ahead, outer_ctx.demand)

@@ -54,7 +54,7 @@ pub(crate) fn runs_locally(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
         // Rows behind index entries need locks of their own. A chain that streams its rows starts locally, and
         // its reader turns to the coprocessor if the scan is long.
         let locks_rows_too = clause.exclusive && matches!(leaf.node, PhysicalNode::IndexReader(_));
-        if locks_rows_too || ctx.demand.is_some() || !reads_whole_scan(&gather.input) {
+        if locks_rows_too || ctx.is_limited() || !reads_whole_scan(&gather.input) {
             return Ok(true);
         }
     }

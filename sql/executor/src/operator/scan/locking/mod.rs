@@ -98,7 +98,7 @@ impl PartitionMerge {
         if self.remaining == 0 {
             return Ok(None);
         }
-        let is_limited = self.remaining != usize::MAX || self.ctx.demand.is_some();
+        let is_limited = self.remaining != usize::MAX || self.ctx.is_limited();
         for (reader, rows) in &mut self.partitions {
             if rows.is_empty()
                 && let Some(batch) = reader.read(if is_limited { 1 } else { usize::MAX }).await?

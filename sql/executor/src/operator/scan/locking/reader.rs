@@ -370,7 +370,9 @@ impl LockingReader {
 
     /// Returns whether a scan of this index skips locked rows whose committed version fails the filter.
     fn is_semi_consistent(&self, index: Option<&IndexInfo>) -> bool {
-        self.ctx.semi_consistent && index.is_none() && self.clause == LockClause::EXCLUSIVE
+        self.ctx.semi_consistent == Some(self.access.table.id)
+            && index.is_none()
+            && [LockClause::EXCLUSIVE, LockClause::SHARED].contains(&self.clause)
     }
 
     /// Locks the next keys of the searches and makes them the current page, which may be empty.
@@ -652,7 +654,7 @@ impl LockingReader {
             (Some(_), Some(covering)) if !self.clause.exclusive => entries_spec(&self.access, covering),
             _ => return Ok(None),
         };
-        let reads_all = self.remaining == usize::MAX && ctx.demand.is_none() && self.seen.is_none();
+        let reads_all = self.remaining == usize::MAX && !ctx.is_limited() && self.seen.is_none();
         if !reads_all
             || self.desc
             || !ctx.statement.uses_coprocessor()
