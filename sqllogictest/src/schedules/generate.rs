@@ -22,7 +22,8 @@ const FOREIGN_KEYS: [(usize, &str); 4] = [
 
 /// Returns the schedule of a seed.
 pub fn generate(seed: u64) -> Plan {
-    let mut generator = Generator { rng: StdRng::seed_from_u64(seed), referenced: None, session: 0 };
+    let mut generator =
+        Generator { rng: StdRng::seed_from_u64(seed), referenced: None, session: 0, locks_gaps: true };
     let mut schema = vec![PARENT_TABLE.to_owned()];
     if generator.chance(45) {
         let (column, actions) = generator.pick(&FOREIGN_KEYS);
@@ -50,6 +51,8 @@ struct Generator {
     referenced: Option<usize>,
     /// The session of the statement being generated.
     session: usize,
+    /// Whether that session's isolation level locks gaps.
+    locks_gaps: bool,
 }
 
 /// The clauses of a statement that scans one index.
@@ -142,7 +145,7 @@ impl Generator {
         let mut statements = Vec::new();
         for _ in 0..self.rng.random_range(6..=18_usize) {
             let session = self.rng.random_range(0..sessions.len());
-            self.session = session;
+            (self.session, self.locks_gaps) = (session, sessions[session].locks_gaps());
             if is_open[session] && self.chance(18) {
                 let sql = self.pick(&["COMMIT", "COMMIT", "ROLLBACK"]);
                 statements.push(Statement::new(session, Kind::End, sql));
@@ -258,12 +261,16 @@ impl Generator {
 
     fn select(&mut self, table: &'static str, is_locking: bool) -> Statement {
         let Scan { search, source, clauses } = self.scan(table, None, Ordering::Any);
+        // For any other condition, MySQL may scan the whole of a small covering index.
+        let may_cover = search.column != ID && !search.is_range && search.ranges.len() == 1;
         let columns = match self.rng.random_range(0..100) {
-            0..20 if search.column != ID => format!("id, {}", COLUMNS[search.column]),
+            0..20 | 30..50 if may_cover => format!("id, {}", COLUMNS[search.column]),
             20..30 if !clauses.contains("ORDER BY") => "COUNT(*), SUM(v)".to_owned(),
             _ => "*".to_owned(),
         };
-        let offset = if search.has_limit && self.chance(15) { " OFFSET 1" } else { "" };
+        // Under READ COMMITTED, MySQL unlocks the rows that OFFSET skips, and Rutile does not.
+        let may_skip = search.has_limit && (self.locks_gaps || !is_locking);
+        let offset = if may_skip && self.chance(15) { " OFFSET 1" } else { "" };
         let (kind, lock) = if is_locking { self.lock_clause("") } else { (Kind::PlainRead, String::new()) };
         self.searching(kind, format!("SELECT {columns} FROM {source}{clauses}{offset}{lock}"), search)
     }
@@ -283,7 +290,11 @@ impl Generator {
     fn update(&mut self, table: &'static str) -> Statement {
         let Scan { search, source, clauses } = self.scan(table, None, Ordering::OfRanges);
         let (assignment, entry) = self.assignment(table);
-        let ignore = if !assignment.starts_with('v') && self.chance(15) { " IGNORE" } else { "" };
+        // MySQL 9.7 keeps the cascaded changes of a row that IGNORE skips, which violates the foreign key.
+        let may_cascade =
+            table == PARENT && self.referenced.is_some_and(|column| assignment.starts_with(COLUMNS[column]));
+        let ignore =
+            if !may_cascade && !assignment.starts_with('v') && self.chance(15) { " IGNORE" } else { "" };
         let sql = format!("UPDATE{ignore} {source} SET {assignment}{clauses}");
         Statement { entries: entry.into_iter().collect(), ..self.searching(Kind::Locking, sql, search) }
     }

@@ -171,6 +171,10 @@ impl<'a> Recording<'a> {
                 (None, None) => break,
             }
             while let Some(session) = self.racing_waiter() {
+                // InnoDB may still prefer the waiter that this one waited for to an earlier one.
+                if self.recorder.server.waiters().len() > 2 {
+                    self.mark(self.steps.len(), session, Exemption::Race);
+                }
                 self.step(session, CANCEL).await?;
             }
         }
@@ -262,6 +266,16 @@ impl<'a> Recording<'a> {
     /// because InnoDB prefers a waiter that blocks others to an earlier one.
     fn racing_waiter(&self) -> Option<usize> {
         let server = &self.recorder.server;
+        // InnoDB releases a transaction's exclusive and shared lock on a record one by one, and a shared waiter can
+        // slip in between.
+        let faces_two_locks = |wait: &Wait| {
+            server
+                .waits
+                .iter()
+                .filter(|other| (other.waiter, other.blocker) == (wait.waiter, wait.blocker))
+                .count()
+                > 1
+        };
         let take_turns = |first: &Wait, second: &Wait| {
             let (Some(a), Some(b)) = (server.lock(&first.requested), server.lock(&second.requested)) else {
                 return false;
@@ -269,7 +283,11 @@ impl<'a> Recording<'a> {
             (&a.table, &a.index, &a.data) == (&b.table, &b.index, &b.data)
                 && covers_record(a)
                 && covers_record(b)
-                && (a.mode.starts_with('X') || b.mode.starts_with('X'))
+                && match (a.mode.starts_with('X'), b.mode.starts_with('X')) {
+                    (true, true) => true,
+                    (false, false) => false,
+                    _ => !faces_two_locks(first) && !faces_two_locks(second),
+                }
         };
         let races = |first: &Wait| {
             let mut others = server.waits.iter().filter(|second| second.waiter != first.waiter);

@@ -53,7 +53,8 @@ impl ExecContext {
 
     /// Returns the context for the outer input of a join that locks both inputs.
     pub(crate) fn paced(&self) -> ExecContext {
-        let unlimited = || Demand { remaining: Arc::new(AtomicUsize::new(usize::MAX)), total: usize::MAX, fan_out: 1 };
+        let unlimited =
+            || Demand { remaining: Arc::new(AtomicUsize::new(usize::MAX)), total: usize::MAX, fan_out: 1 };
         ExecContext { demand: Some(self.demand.clone().unwrap_or_else(unlimited)), ..self.clone() }
     }
 

@@ -238,7 +238,9 @@ pub(crate) async fn prepare(plan: &Plan, mut ctx: ExecContext) -> Result<ExecCon
     ctx.properties = plan.properties;
     let txn = &ctx.statement.txn;
     ctx.semi_consistent = match &plan.body {
-        PlanBody::Update(update) if txn.isolation() == IsolationLevel::ReadCommitted && txn.is_pessimistic() => {
+        PlanBody::Update(update)
+            if txn.isolation() == IsolationLevel::ReadCommitted && txn.is_pessimistic() =>
+        {
             match update.reader.may_repeat_rows() {
                 true => outermost_table(&update.reader),
                 false => update.targets.first().map(|target| target.table.id),
