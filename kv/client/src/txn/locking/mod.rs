@@ -56,7 +56,8 @@ impl Default for LockWait {
 /// The lock to take on a key that does not exist.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AbsentKey {
-    /// An exclusive key lock, in order to insert the key. It waits for the gap locks of others.
+    /// An exclusive key lock, in order to insert the key. It waits for the gap locks of others. Without range locks,
+    /// the lock is exclusive even if the key exists.
     #[default]
     WriteIntent,
     /// A gap lock, which keeps others from inserting the key. Without range locks it is a key lock.

@@ -22,6 +22,8 @@ use crate::txn::resolver::{flatten_shared_locks, is_surely_held, ttl_ms_left};
 /// Time for which a request that must not wait still retries async-commit locks. Their transaction may already
 /// have reported its commit, which nobody else can find out without aborting it.
 const ASYNC_COMMIT_GRACE_MS: u64 = 1000;
+/// Age from which an async-commit lock gets no such grace, because its commit is evidently stuck.
+const ASYNC_COMMIT_AGE_MS_MAX: u64 = 1500;
 
 /// The waiting state of one locking operation.
 pub(super) struct Waiter {
@@ -137,11 +139,14 @@ impl Waiter {
         let (mut removed, mut committing) = (false, false);
         for (lock_ts, mut locks) in by_txn {
             let others = locks.split_off(1);
-            let is_async = locks.iter().chain(&others).any(|lock| lock.use_async_commit);
+            let async_locks = locks.iter().chain(&others).filter(|lock| lock.use_async_commit);
+            let prewritten_ms = async_locks.map(|lock| Timestamp(lock.min_commit_ts).physical_ms()).max();
             if !resolver.resolve(locks, Timestamp::ZERO, &mut backoff).await?.wait {
                 resolver.resolve(others, Timestamp::ZERO, &mut backoff).await?;
                 removed = true;
-            } else if is_async {
+            } else if let Some(prewritten_ms) = prewritten_ms
+                && owner.core.cluster.timestamp().await?.physical_ms() < prewritten_ms + ASYNC_COMMIT_AGE_MS_MAX
+            {
                 committing = true;
             } else {
                 self.alive.push(lock_ts);
