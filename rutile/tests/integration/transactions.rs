@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::support::*;
 use bytes::Bytes;
-use rutile_client::{Client, Error, KeyRange, LockOptions, LockWait, ScanOptions, TxnOptions};
+use rutile_client::{AbsentKey, Client, Error, KeyRange, LockOptions, LockWait, ScanOptions, TxnOptions};
 
 fn txn_modes() -> [(&'static str, TxnOptions); 3] {
-    let autocommit = TxnOptions { autocommit: true, ..optimistic() };
+    let autocommit = TxnOptions { autocommit: true, waits_for_locks: true, ..optimistic() };
     [("optimistic", optimistic()), ("pessimistic", pessimistic()), ("autocommit", autocommit)]
 }
 
@@ -145,7 +145,8 @@ async fn lock_wait_ends_on_timeout_or_release() {
 #[tokio::test(flavor = "multi_thread")]
 async fn shared_locks_block_writers() {
     let playground = playground(|_| ()).await;
-    let shared = LockOptions { shared: true, return_values: true, ..LockOptions::default() };
+    let shared =
+        LockOptions { shared: true, absent: AbsentKey::Gap, return_values: true, ..LockOptions::default() };
     for (transport, client) in clients(&playground).await {
         let parent = key(transport, 0);
         client.split_region(&key(transport, 1)).await.unwrap();
@@ -208,7 +209,12 @@ async fn locked_keys_are_skipped() {
         let found = second.lock_keys(keys.clone(), skip).await.unwrap();
         let skipped: Vec<bool> = found.iter().map(|value| value.skipped).collect();
         assert_eq!(skipped, [true, true, false, true, false, false], "{transport}");
-        assert!(found.iter().all(|value| value.skipped == value.value.is_none()), "{transport}");
+        assert!(
+            found
+                .iter()
+                .all(|value| value.acquired != value.skipped && value.value.as_deref() == Some(&b"job"[..])),
+            "{transport}"
+        );
         assert!(start.elapsed().as_millis() < 500, "{transport}: {:?}", start.elapsed());
         let third = client.begin(pessimistic()).await.unwrap();
         assert!(third.lock_keys(keys.clone(), skip).await.unwrap().iter().all(|value| value.skipped));
@@ -365,7 +371,7 @@ async fn transactions_survive_splits() {
                 let mut aborted = 0;
                 while let Err(error) = write(&client, options.clone(), &keys, &round.to_string()).await {
                     aborted += 1;
-                    let lost = matches!(error, rutile_client::Error::Aborted { .. });
+                    let lost = matches!(error, Error::LockLost { .. });
                     assert!(lost && aborted < 10, "{name} {round}: {error}");
                 }
                 let view = client.snapshot(client.timestamp().await.unwrap());

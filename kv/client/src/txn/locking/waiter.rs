@@ -145,7 +145,8 @@ impl Waiter {
                 resolver.resolve(others, Timestamp::ZERO, &mut backoff).await?;
                 removed = true;
             } else if let Some(prewritten_ms) = prewritten_ms
-                && owner.core.cluster.timestamp().await?.physical_ms() < prewritten_ms + ASYNC_COMMIT_AGE_MS_MAX
+                && owner.core.cluster.timestamp().await?.physical_ms()
+                    < prewritten_ms + ASYNC_COMMIT_AGE_MS_MAX
             {
                 committing = true;
             } else {
