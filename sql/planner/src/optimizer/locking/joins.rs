@@ -44,8 +44,8 @@ const BULK_ROWS_MIN: f64 = 100_000.0;
 const FEW_ROWS_MAX: f64 = 200.0;
 /// Maximum number of outer rows for which an Apply is preferred to a scan.
 const APPLY_RUNS_MAX: f64 = 10_000.0;
-/// Maximum number of drivers that are tried.
-const DRIVERS_MAX: usize = 6;
+/// Maximum number of pairs of inputs that the search examines, beyond those for its first driver.
+const EXAMINED_PAIRS_MAX: usize = 1000;
 
 /// Plans all joins of a tree that contain locking reads. New parameter slots are allocated from `next_slot`.
 pub fn plan_joins(mut plan: LogicalPlan, eval: &EvalContext, next_slot: &mut usize) -> LogicalPlan {
@@ -288,7 +288,7 @@ impl JoinPlanner<'_> {
             drivers.push((size.read * size.row_cost, driver));
         }
         drivers.sort_by(|a, b| a.0.total_cmp(&b.0));
-        let orders = drivers.into_iter().take(DRIVERS_MAX);
+        let orders = drivers.into_iter().take(1 + EXAMINED_PAIRS_MAX / graph.nodes.len().pow(2));
         let orders =
             orders.filter_map(|(_, driver)| Some((self.join_order(&graph, &driver, demand)?, driver)));
         match orders.min_by(|a, b| a.0.cost.total_cmp(&b.0.cost)) {
