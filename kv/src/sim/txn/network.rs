@@ -101,6 +101,7 @@ impl Network {
     }
 
     /// Returns the requests for a store that has started.
+    #[expect(clippy::disallowed_methods, reason = "the store empties the queue whenever it runs")]
     pub(super) fn listen(&self, store: StoreId) -> mpsc::UnboundedReceiver<Request> {
         let (sender, receiver) = mpsc::unbounded_channel();
         self.state.lock().stores.insert(store, sender);
