@@ -21,7 +21,9 @@ use crate::raw::{RawClient, RawOptions};
 use crate::region_cache::Region;
 use crate::sender::{ClusterHandle, SendOutcome};
 use crate::transport::{StoreRequest, StoreResponse, Transport};
-use crate::txn::{KeyRange, PrivateKeys, Snapshot, Transaction, TxnCore, TxnOptions, gc};
+use crate::txn::{
+    KeyRange, PreparedTransaction, PrivateKeys, Snapshot, Transaction, TxnCore, TxnOptions, gc,
+};
 
 /// Time that a store has to report its lock waits.
 const LOCK_WAITS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,6 +39,15 @@ impl Client {
     #[must_use]
     pub fn new(transport: Arc<dyn Transport>) -> Self {
         Client { core: Arc::new(TxnCore::new(Arc::new(ClusterHandle::new(transport)))) }
+    }
+
+    /// Restores a prepared transaction from the output of [`PreparedTransaction::encode`].
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Protocol` if the parts are damaged.
+    pub fn restore_prepared(&self, parts: Vec<Bytes>) -> Result<PreparedTransaction> {
+        PreparedTransaction::decode(&self.core, parts)
     }
 
     /// Connects over gRPC, given PD addresses as `host:port`.

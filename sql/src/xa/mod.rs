@@ -351,7 +351,7 @@ impl XaManager {
                 // Another server has finished the branch.
                 return Ok(());
             };
-            let txn = PreparedTransaction::decode(self.client(), parts)?;
+            let txn = self.client().restore_prepared(parts)?;
             match record.state {
                 BranchState::Committing(decided) => txn.commit(Timestamp(decided)).await?,
                 _ => txn.rollback().await?,

@@ -1,7 +1,7 @@
 //! Recognizes the conflicts that exist only because InnoDB locks more than the searched range.
 //!
 //! InnoDB attaches locks to index records, so they extend to the neighbours of a range. Rutile locks the range
-//! itself. The functions here judge one of InnoDB's locks from what its holder searched and from the rows.
+//! itself. The functions here classify one of InnoDB's locks from what its holder searched and from the rows.
 
 use super::plan::{COLUMNS, ID, Kind, NULL, Search, Statement, UNIQUE, index_name};
 use super::server::Lock;

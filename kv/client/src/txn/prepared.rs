@@ -29,7 +29,6 @@ use tokio::task::AbortHandle;
 
 use crate::backoff::Backoff;
 use crate::batch;
-use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
@@ -40,7 +39,7 @@ use crate::txn::mutations::{TxnMutation, build_mutations};
 use crate::txn::read_set::ReadValidator;
 use crate::txn::resolver::resolve_request;
 use crate::txn::transaction::TxnState;
-use crate::txn::{LockWait, PrivateKeys, Transaction, TxnMode};
+use crate::txn::{LockWait, PrivateKeys, Transaction, TxnCore, TxnMode};
 
 /// A TTL that outlasts the largest timestamp, so that not even a forced resolution removes the lock.
 const ENDLESS_TTL_MS: u64 = 1 << 62;
@@ -271,7 +270,7 @@ impl PreparedTransaction {
     /// # Errors
     ///
     /// Returns `Error::Protocol` if a part is corrupt.
-    pub fn decode(client: &Client, parts: Vec<Bytes>) -> Result<PreparedTransaction> {
+    pub(crate) fn decode(core: &Arc<TxnCore>, parts: Vec<Bytes>) -> Result<PreparedTransaction> {
         let mut all = PrewriteRequest::default();
         for part in parts {
             all.merge(part)
@@ -280,7 +279,7 @@ impl PreparedTransaction {
         let start_ts = Timestamp(all.start_version);
         Ok(PreparedTransaction {
             owner: LockOwner {
-                core: Arc::clone(&client.core),
+                core: Arc::clone(core),
                 start_ts,
                 started: Instant::now(),
                 uses_range_locks: true,
@@ -289,7 +288,7 @@ impl PreparedTransaction {
             mutations: all.mutations,
             ranges: all.range_locks,
             heartbeat: None,
-            _gc_guard: client.core.active_ts.register(start_ts),
+            _gc_guard: core.active_ts.register(start_ts),
         })
     }
 

@@ -10,8 +10,7 @@ use rutile_client::Client;
 use serde::{Deserialize, Serialize};
 
 use super::{id_key, scan_records};
-use crate::model::TableId;
-use crate::statistics::TableDelta;
+use crate::model::{TableDelta, TableId};
 use rutile_error::Result;
 use rutile_parser::ast::Xid;
 

@@ -495,6 +495,16 @@ impl IndexInfo {
     }
 }
 
+/// The change that a statement made to a table's counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableDelta {
+    pub table: TableId,
+    /// Rows inserted minus rows deleted.
+    pub rows: i64,
+    /// Rows inserted, updated and deleted.
+    pub modified: u64,
+}
+
 /// One column of an index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IndexColumnInfo {

@@ -9,18 +9,8 @@ use rutile_client::Client;
 
 use super::TableStats;
 use super::store::{self, StoredStats, TableCounts};
-use crate::model::{IndexInfo, TableId, TableInfo};
+use crate::model::{IndexInfo, TableDelta, TableId, TableInfo};
 use rutile_error::Result;
-
-/// The change that a statement made to a table's counts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct TableDelta {
-    pub table: TableId,
-    /// Rows inserted minus rows deleted.
-    pub rows: i64,
-    /// Rows inserted, updated and deleted.
-    pub modified: u64,
-}
 
 /// One server's cache of the statistics of all tables.
 #[derive(Debug, Default)]

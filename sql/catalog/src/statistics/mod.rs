@@ -23,5 +23,6 @@ pub mod selectivity;
 pub mod store;
 pub mod worker;
 
-pub use self::cache::{Statistics, StatsSnapshot, TableDelta};
+pub use self::cache::{Statistics, StatsSnapshot};
+pub use crate::model::TableDelta;
 pub use model::{Bucket, ColumnStats, Histogram, MysqlHistogram, TableStats, TopValue};

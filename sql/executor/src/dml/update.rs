@@ -62,7 +62,7 @@ struct Counts {
     changed: u64,
 }
 
-/// How a chunk is written.
+/// The way in which a chunk is written.
 #[derive(Clone, Copy)]
 struct WriteOptions {
     wait: LockWait,

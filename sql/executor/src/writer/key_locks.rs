@@ -84,7 +84,7 @@ impl<'a> KeyLocks<'a> {
         self.prefetch_new(keys, mode, |_| false).await
     }
 
-    /// Like [`KeyLocks::prefetch`], but need not read the keys that pass `is_blind`, whose values nobody asks for.
+    /// Like [`KeyLocks::prefetch`], but need not read the keys that pass `is_blind`, whose values are never used.
     pub async fn prefetch_new(
         &mut self,
         mut keys: Vec<Bytes>,

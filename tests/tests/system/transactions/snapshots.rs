@@ -1,4 +1,4 @@
-//! What the plain reads of a REPEATABLE READ transaction see.
+//! The snapshot of a REPEATABLE READ transaction.
 
 use anyhow::{Result, ensure};
 use mysql_async::Conn;

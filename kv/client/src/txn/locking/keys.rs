@@ -62,7 +62,7 @@ pub(super) struct KeyLocker<'a> {
     options: LockOptions,
     /// Whether the locks only protect buffered writes.
     for_writes: bool,
-    /// For each key, whether nobody needs to know if it exists. Empty if that is needed for all.
+    /// For each key, whether its existence is irrelevant. Empty if that is needed for all.
     blind: Vec<bool>,
     results: Vec<LockedValue>,
     progress: Vec<Progress>,

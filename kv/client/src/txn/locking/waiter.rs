@@ -20,7 +20,7 @@ use crate::error::{Error, Result};
 use crate::txn::resolver::{flatten_shared_locks, is_surely_held, ttl_ms_left};
 
 /// Time for which a request that must not wait still retries async-commit locks. Their transaction may already
-/// have reported its commit, which nobody else can find out without aborting it.
+/// have reported its commit, which other transactions cannot detect without aborting it.
 const ASYNC_COMMIT_GRACE_MS: u64 = 1000;
 /// Age from which an async-commit lock gets no such grace, because its commit is evidently stuck.
 const ASYNC_COMMIT_AGE_MS_MAX: u64 = 1500;
