@@ -104,11 +104,12 @@ async fn rows_held_by_writes_count_against_the_memory_quota() -> Result<()> {
     conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY, pad LONGTEXT)").await?;
     conn.query_drop("INSERT INTO t SELECT i, REPEAT('x', 3000) FROM n").await?;
     conn.query_drop("SET rutile_mem_quota_query = 12000000").await?;
-    // Without locks, only the duplicates of one chunk are held.
+    // Locks keep only a bounded part of the rows that they have read.
     let duplicates = "INSERT IGNORE INTO t SELECT i, '' FROM n";
     conn.query_drop(duplicates).await?;
+    conn.query_drop("SET rutile_mem_quota_query = 8000000").await?;
     for sql in [
-        // Each lock holds its row.
+        // The rows that the locks keep.
         duplicates,
         // The undo log holds each version of the row.
         "INSERT INTO t SELECT 1, '' FROM n ON DUPLICATE KEY UPDATE pad = CONCAT(REPEAT('y', 3000), i)",
