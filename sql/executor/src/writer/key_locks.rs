@@ -4,9 +4,12 @@
 //! result with few requests, a writer first locks the keys of many rows speculatively, without waiting. It then
 //! asks for them one by one, and gives back those that it has not reached before it waits for any other.
 
+use std::sync::Arc;
+
 use ahash::AHashMap;
 use bytes::Bytes;
 use rutile_client::{AbsentKey, LockOptions, LockWait, LockedValue, Transaction, TxnMode};
+use rutile_expr::{MemoryTracker, Reservation};
 
 use rutile_error::Result;
 
@@ -35,6 +38,9 @@ struct LockedKey {
 pub(crate) struct KeyLocks<'a> {
     txn: &'a Transaction,
     keys: AHashMap<Bytes, LockedKey>,
+    memory: &'a Arc<MemoryTracker>,
+    /// Memory reserved for the values in `keys`.
+    reservation: Option<Reservation>,
     pub wait: LockWait,
     /// The lock on a parent that does not exist.
     absent_parent: AbsentKey,
@@ -45,9 +51,23 @@ pub(crate) struct KeyLocks<'a> {
 }
 
 impl<'a> KeyLocks<'a> {
-    pub fn new(txn: &'a Transaction, wait: LockWait, locks_gaps: bool) -> KeyLocks<'a> {
+    pub fn new(
+        txn: &'a Transaction,
+        wait: LockWait,
+        locks_gaps: bool,
+        memory: &'a Arc<MemoryTracker>,
+    ) -> KeyLocks<'a> {
         let absent_parent = if locks_gaps { AbsentKey::Gap } else { AbsentKey::Ignore };
-        KeyLocks { txn, keys: AHashMap::new(), wait, absent_parent, prefetched: false, blocked: false }
+        KeyLocks {
+            txn,
+            keys: AHashMap::new(),
+            memory,
+            reservation: None,
+            wait,
+            absent_parent,
+            prefetched: false,
+            blocked: false,
+        }
     }
 
     fn options(&self, mode: KeyMode) -> LockOptions {
@@ -60,8 +80,9 @@ impl<'a> KeyLocks<'a> {
         }
     }
 
-    fn record(&mut self, key: Bytes, mode: KeyMode, locked: LockedValue, speculative: bool) {
+    fn record(&mut self, key: Bytes, mode: KeyMode, locked: LockedValue, speculative: bool) -> Result<()> {
         let value = locked.exists.then(|| locked.value.unwrap_or_default());
+        let bytes = value.as_ref().map_or(0, Bytes::len);
         let mut new = LockedKey { mode, value, acquired: locked.acquired, speculative };
         if let Some(old) = self.keys.get(&key) {
             new.speculative &= old.speculative;
@@ -72,6 +93,11 @@ impl<'a> KeyLocks<'a> {
             };
         }
         self.keys.insert(key, new);
+        if bytes > 0 {
+            let memory = self.memory;
+            self.reservation.get_or_insert_with(|| memory.reserve()).grow(bytes)?;
+        }
+        Ok(())
     }
 
     /// Returns whether the keys of the next rows should be passed to [`KeyLocks::prefetch`].
@@ -104,7 +130,7 @@ impl<'a> KeyLocks<'a> {
         self.blocked |= locked.len() < keys.len();
         self.keys.reserve(locked.len());
         for (key, locked) in keys.into_iter().zip(locked) {
-            self.record(key, mode, locked, true);
+            self.record(key, mode, locked, true)?;
         }
         Ok(())
     }
@@ -131,7 +157,7 @@ impl<'a> KeyLocks<'a> {
             self.prepare_to_wait().await?;
             locked = self.txn.lock_keys(vec![key.clone()], options).await?.pop();
         }
-        self.record(key.clone(), mode, locked.unwrap_or_default(), false);
+        self.record(key.clone(), mode, locked.unwrap_or_default(), false)?;
         Ok(self.value(key))
     }
 
@@ -171,6 +197,7 @@ impl<'a> KeyLocks<'a> {
     pub async fn release_unused(&mut self) -> Result<()> {
         self.release(|locked| locked.speculative || locked.value.is_none()).await?;
         self.keys.clear();
+        self.reservation = None;
         Ok(())
     }
 
@@ -186,6 +213,11 @@ impl<'a> KeyLocks<'a> {
             }
             !is_unused(locked)
         });
+        if let Some(reservation) = &mut self.reservation {
+            reservation.resize(
+                self.keys.values().filter_map(|locked| locked.value.as_ref()).map(Bytes::len).sum(),
+            )?;
+        }
         if !unused.is_empty() {
             Box::pin(txn.unlock_keys(unused)).await?;
         }

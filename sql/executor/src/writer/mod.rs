@@ -92,6 +92,7 @@ impl<'a> TableWriter<'a> {
                 txn,
                 LockWait::TimeoutMs(ctx.settings.lock_wait_timeout_ms),
                 ctx.txn.locks_gaps(),
+                &ctx.memory,
             ),
             references: ForeignKeyState::new(table, ctx)?,
             router: ctx.row_rules(table.id).and_then(|rules| rules.router.as_deref()),

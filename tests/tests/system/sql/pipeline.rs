@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 use mysql_async::prelude::Queryable;
 use rutile_tests::process::Playground;
+use rutile_tests::wait::until_async;
 
 use super::sessions::{error_code, wait_for_state};
 
@@ -74,16 +75,22 @@ async fn retry_restores_user_variables() -> Result<()> {
     let mut db = Playground::start()?;
     let mut holder = db.connect("").await?;
     holder.query_drop(SETUP).await?;
-    holder.query_drop("BEGIN; UPDATE t SET v = 9 WHERE id = 3").await?;
+    holder.query_drop("BEGIN; SELECT * FROM t WHERE id > 3 FOR UPDATE").await?;
     let mut conn = db.connect("p").await?;
-    // The sleep shows that the first attempt has read the rows, which the holder then changes.
-    let update = "SET @n = 0; UPDATE t SET v = (@n := @n + 1) + SLEEP(IF(id = 2, 1, 0)) ORDER BY id";
-    let numbering = tokio::spawn(async move { conn.query_drop(update).await });
-    wait_for_state(&mut db.connect("").await?, "User sleep", 1).await?;
+    let retries = "SHOW GLOBAL STATUS LIKE 'Rutile_statement_retries'";
+    let before: Option<(String, u64)> = holder.query_first(retries).await?;
+    // The optimistic attempt assigns the variable, and then its commit meets the holder's lock.
+    let insert = "SET @n = 0; INSERT INTO t VALUES (4, @n := @n + 1), (5, @n := @n + 1)";
+    let numbering = tokio::spawn(async move { conn.query_drop(insert).await });
+    until_async("the INSERT is retried", async || {
+        let now: Option<(String, u64)> = holder.query_first(retries).await?;
+        Ok(now != before)
+    })
+    .await?;
     holder.query_drop("COMMIT").await?;
     numbering.await??;
-    let values: Vec<u64> = holder.query("SELECT v FROM t ORDER BY id").await?;
-    ensure!(values == [1, 2, 3], "{values:?}");
+    let values: Vec<u64> = holder.query("SELECT v FROM t WHERE id > 3 ORDER BY id").await?;
+    ensure!(values == [1, 2], "{values:?}");
     db.stop()
 }
 

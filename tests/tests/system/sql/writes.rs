@@ -104,18 +104,19 @@ async fn rows_held_by_writes_count_against_the_memory_quota() -> Result<()> {
     conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY, pad LONGTEXT)").await?;
     conn.query_drop("INSERT INTO t SELECT i, REPEAT('x', 3000) FROM n").await?;
     conn.query_drop("SET rutile_mem_quota_query = 12000000").await?;
-    // Locks keep only a bounded part of the rows that they have read.
+    // Only the duplicates of one chunk are held, which take 3 MB.
     let duplicates = "INSERT IGNORE INTO t SELECT i, '' FROM n";
     conn.query_drop(duplicates).await?;
-    conn.query_drop("SET rutile_mem_quota_query = 8000000").await?;
-    for sql in [
-        // The rows that the locks keep.
-        duplicates,
+    for (quota, sql) in [
+        (2_900_000, duplicates),
         // The undo log holds each version of the row.
-        "INSERT INTO t SELECT 1, '' FROM n ON DUPLICATE KEY UPDATE pad = CONCAT(REPEAT('y', 3000), i)",
-        "UPDATE t SET pad = REPEAT('z', 1000000) WHERE id < 30",
+        (
+            12_000_000,
+            "INSERT INTO t SELECT 1, '' FROM n ON DUPLICATE KEY UPDATE pad = CONCAT(REPEAT('y', 3000), i)",
+        ),
+        (12_000_000, "UPDATE t SET pad = REPEAT('z', 1000000) WHERE id < 30"),
     ] {
-        conn.query_drop("BEGIN").await?;
+        conn.query_drop(format!("SET rutile_mem_quota_query = {quota}; BEGIN")).await?;
         let result = conn.query_drop(sql).await;
         ensure!(matches!(&result, Err(Error::Server(e)) if e.code == OUT_OF_MEMORY), "{sql}: {result:?}");
         conn.query_drop("INSERT INTO t VALUES (-1, 'the transaction is still usable'); ROLLBACK").await?;
