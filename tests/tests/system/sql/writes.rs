@@ -103,20 +103,19 @@ async fn rows_held_by_writes_count_against_the_memory_quota() -> Result<()> {
     conn.query_drop(format!("INSERT INTO n VALUES {}", numbers.join(","))).await?;
     conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY, pad LONGTEXT)").await?;
     conn.query_drop("INSERT INTO t SELECT i, REPEAT('x', 3000) FROM n").await?;
-    conn.query_drop("SET rutile_mem_quota_query = 12000000").await?;
-    // Only the duplicates of one chunk are held, which take 3 MB.
+    // Of 24 MB of duplicates, the locks keep 8 MiB and the writer one chunk of 3 MB.
+    conn.query_drop("SET rutile_mem_quota_query = 16000000").await?;
     let duplicates = "INSERT IGNORE INTO t SELECT i, '' FROM n";
     conn.query_drop(duplicates).await?;
-    for (quota, sql) in [
-        (2_900_000, duplicates),
+    conn.query_drop("SET rutile_mem_quota_query = 11000000").await?;
+    for sql in [
+        // Both are charged.
+        duplicates,
         // The undo log holds each version of the row.
-        (
-            12_000_000,
-            "INSERT INTO t SELECT 1, '' FROM n ON DUPLICATE KEY UPDATE pad = CONCAT(REPEAT('y', 3000), i)",
-        ),
-        (12_000_000, "UPDATE t SET pad = REPEAT('z', 1000000) WHERE id < 30"),
+        "INSERT INTO t SELECT 1, '' FROM n ON DUPLICATE KEY UPDATE pad = CONCAT(REPEAT('y', 3000), i)",
+        "UPDATE t SET pad = REPEAT('z', 1000000) WHERE id < 30",
     ] {
-        conn.query_drop(format!("SET rutile_mem_quota_query = {quota}; BEGIN")).await?;
+        conn.query_drop("BEGIN").await?;
         let result = conn.query_drop(sql).await;
         ensure!(matches!(&result, Err(Error::Server(e)) if e.code == OUT_OF_MEMORY), "{sql}: {result:?}");
         conn.query_drop("INSERT INTO t VALUES (-1, 'the transaction is still usable'); ROLLBACK").await?;
