@@ -1,7 +1,7 @@
 //! Virtual time for the code that runs in simulated processes.
 //!
 //! The test executable defines `clock_gettime`, which takes precedence over the C library's. On a thread that
-//! holds a [`VirtualClock`], the monotonic clock stands still until it is advanced. That covers
+//! holds a [`VirtualClock`], the monotonic clock is paused until it is advanced. That covers
 //! `std::time::Instant` and tokio's timers alike, so the code under test needs no injected clock. Other
 //! threads and clocks are not affected. madsim and mad-turmoil use the same technique.
 #![allow(unsafe_code)]

@@ -47,7 +47,7 @@ impl Search {
     }
 }
 
-/// How a statement affects the locks of its transaction.
+/// The effect of a statement on the locks of its transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Begin,

@@ -324,7 +324,7 @@ impl Server {
         Ok(waits)
     }
 
-    /// Reads InnoDB's record locks. The thread id of a record lock is that of whoever made the lock explicit, so
+    /// Reads InnoDB's record locks. A record lock carries the id of the thread that made it explicit, so
     /// the owner is taken from the transaction's table locks.
     pub(super) async fn read_locks(&mut self) -> Result<()> {
         let sql = "SELECT ENGINE_LOCK_ID, ENGINE_TRANSACTION_ID, THREAD_ID, OBJECT_NAME, INDEX_NAME, LOCK_MODE, \

@@ -1,4 +1,4 @@
-//! What TiKV 8.5 does with a request, where that differs from Rutile's stores.
+//! The request handling of TiKV 8.5, where it differs from Rutile's stores.
 
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;

@@ -23,7 +23,7 @@ const EPOCH_MS: u64 = 1_000_000;
 /// A request on its way to a store.
 pub(super) type Request = Box<dyn FnOnce(Service) -> BoxFuture<'static, ()> + Send>;
 
-/// What the network does to one RPC.
+/// The simulated delivery outcome of one RPC.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Delivery {
     Normal,

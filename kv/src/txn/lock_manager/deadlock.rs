@@ -14,7 +14,7 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb;
 
 /// Edges older than this are ignored. A longer wait spans several requests, each of which adds its edges
-/// anew, so their removal must have been lost.
+/// again, so their removal must have been lost.
 const EDGE_TTL: Duration = Duration::from_secs(10);
 
 /// One transaction waiting for another.

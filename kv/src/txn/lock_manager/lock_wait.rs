@@ -84,11 +84,11 @@ struct Queue {
     waiters: BTreeMap<u64, Waiter>,
 }
 
-/// What one waiter waits for.
+/// The transactions that block one waiter.
 struct Blockers {
     /// No earlier waiter blocks it.
     is_front: bool,
-    /// Its edges in the wait-for graph.
+    /// The waiter's edges in the wait-for graph.
     txns: Txns,
 }
 
@@ -205,7 +205,7 @@ impl LockWaitQueues {
     /// [`WaitHandle::wait`].
     ///
     /// The caller must hold a latch on the key, so that the release of a key lock cannot be missed. Range
-    /// locks are released without latches, so `holders` must read them anew. It runs while the queues cannot
+    /// locks are released without latches, so `holders` must read them again. It runs while the queues cannot
     /// change.
     pub fn enqueue(
         &self,
