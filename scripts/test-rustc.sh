@@ -10,4 +10,9 @@ case " $* " in
   *" --crate-name rutile_console "* | *" --crate-name rutile_slt "* | *" --crate-name rutile_tests "*) level=0 ;;
   *) level=1 ;;
 esac
-exec "$@" -C opt-level=$level -C lto=off -C debuginfo=0 -C codegen-units=256
+# Small codegen units shorten incremental builds, but each one repeats the inline functions that it uses.
+case " $* " in
+  *" incremental="*) units=256 ;;
+  *) units=8 ;;
+esac
+exec "$@" -C opt-level=$level -C lto=off -C debuginfo=0 -C codegen-units=$units
