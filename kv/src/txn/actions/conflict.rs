@@ -9,7 +9,7 @@ use crate::mvcc::key::Key;
 use crate::mvcc::lock::{Lock, to_lock_info};
 use crate::txn::error::{Error, Result};
 use crate::txn::lock_manager::lock_wait::WaitHandle;
-use crate::txn::lock_manager::mode::{Holder, LockMode};
+use crate::txn::lock_manager::mode::{Holder, LockMode, Standing};
 
 /// A transaction's request for access to a key.
 #[derive(Clone, Copy)]
@@ -22,8 +22,6 @@ pub struct Claim<'a> {
 
 /// Returns what blocks `claim`: the key locks of other transactions, or else a range lock, or else an earlier
 /// waiter. `locks` are the locks on `key`, and `exists` is its state if the caller knows it.
-///
-/// A transaction that already has a lock on or over the key does not queue, because the waiters wait for it.
 ///
 /// # Errors
 ///
@@ -55,11 +53,14 @@ pub fn find_conflict(
     if let Some(holder) = ranges.iter().find(|holder| blocks(holder)) {
         return Ok(Some(unresolvable(key, holder.start_ts, holder.ttl)));
     }
-    if !has_waiters || own_lock.is_some() || ranges.iter().any(|holder| holder.start_ts == claim.start_ts) {
+    if !has_waiters {
         return Ok(None);
     }
+    let own_ranges = ranges.iter().copied().filter(|holder| holder.start_ts == claim.start_ts);
+    let own = own_ranges.chain(own_lock.map(|found| Holder::of_key_lock(&found.lock)));
+    let standing = Standing::new(access, exists, own);
     let ahead = reader.waiters().first_ahead(key, claim.place, |waiter| {
-        waiter.start_ts != claim.start_ts && access.queues_behind(waiter.mode.access(exists))
+        waiter.start_ts != claim.start_ts && standing.queues_behind(waiter.mode.access(exists))
     });
     Ok(ahead.map(|waiter| {
         let info = unresolvable(key, waiter.start_ts, waiter.ttl);
@@ -67,13 +68,13 @@ pub fn find_conflict(
     }))
 }
 
-/// Checks that an exclusive locking read of `key` would not have to wait.
+/// Checks that an exclusive lock on `key`, or a write intent if it is absent, would not have to wait.
 ///
 /// # Errors
 ///
 /// Fails with `KeyIsLocked` if it would, or if storage cannot be read.
 pub fn check_uncontended(reader: &mut CommandReader, key: &Key, start_ts: Timestamp) -> Result<()> {
-    let (locks, claim) = (reader.locks(key)?, Claim { start_ts, mode: LockMode::read(false), place: None });
+    let (locks, claim) = (reader.locks(key)?, Claim { start_ts, mode: LockMode::key(false), place: None });
     find_conflict(reader, key, &locks, None, claim)?.map_or(Ok(()), |info| Err(Error::locked(info)))
 }
 

@@ -287,12 +287,16 @@ impl Scheduler {
         latched.check_range(&range)?;
         let outcome = lock_scan(&mut latched.reader, &props, &range, last, read.place.as_ref())?;
         latched.reader.memory().check_current()?;
+        let waits = outcome.entries.is_empty() && props.on_conflict == OnConflict::Wait;
+        if let Some(gap) = outcome.locked.last().filter(|_| waits && outcome.blocked.is_some()) {
+            self.lock_wait().on_scan_waiting(read.start_ts, &gap.encoded());
+        }
         let locks: Vec<RangeLock> = outcome.locked.into_iter().map(|span| read.range_lock(span)).collect();
         self.lock_ranges(&latched, &RangeLocks::new(read.start_ts, &locks), scan.shared, req.lock_ttl)?;
         read.report_ranges(locks);
         read.rest = outcome.rest;
         match &outcome.blocked {
-            Some((key, _)) if outcome.entries.is_empty() && props.on_conflict == OnConflict::Wait => {
+            Some((key, _)) if waits => {
                 let request = read.wait_request(LockMode::read(scan.shared));
                 self.enqueue(&mut latched.reader, key, request, &mut read.place)?;
             }

@@ -27,7 +27,7 @@ use smallvec::SmallVec;
 use tokio::sync::{Notify, mpsc};
 
 use super::deadlock::{Edge, WaitForGraph, key_hash};
-use super::mode::{Access, Holder, LockMode};
+use super::mode::{Access, Holder, LockMode, Standing};
 use super::span::KeySpan;
 use crate::metrics;
 use crate::mvcc::key::Key;
@@ -69,6 +69,8 @@ struct Waiter {
     queued_at: Instant,
     /// The transactions that it waits for in the graph, and since when.
     edges: SmallVec<[(Timestamp, Instant); 1]>,
+    /// The transactions that have since locked the gap around the key in order to wait at its end.
+    later_scans: Txns,
     /// `None` while the waiter is parked.
     signal: Option<Arc<Signal>>,
 }
@@ -145,10 +147,32 @@ enum Wake {
 }
 
 impl Queue {
-    fn blocking_holders(&self, waiter: &WaitRequest) -> impl Iterator<Item = Timestamp> + use<'_> {
-        let (start_ts, access) = (waiter.start_ts, waiter.mode.access(self.exists));
-        let others = self.holders.iter().filter(move |holder| holder.start_ts != start_ts);
-        others.filter(move |holder| holder.blocks(access, self.exists)).map(|holder| holder.start_ts)
+    /// Returns the holders that a waiter waits for. InnoDB queues a later scan behind the waiter, so that scan
+    /// counts only once the others are gone.
+    fn blocking_holders(&self, waiter: &Waiter) -> Txns {
+        let (start_ts, access) = (waiter.request.start_ts, waiter.request.mode.access(self.exists));
+        let others = self.holders.iter().filter(|holder| holder.start_ts != start_ts);
+        let blocking = others.filter(|holder| holder.blocks(access, self.exists));
+        let mut txns: Txns = blocking.map(|holder| holder.start_ts).collect();
+        if !txns.iter().all(|txn| waiter.later_scans.contains(txn)) {
+            txns.retain(|txn| !waiter.later_scans.contains(txn));
+        }
+        txns
+    }
+
+    fn standing(&self, request: &WaitRequest) -> Standing {
+        let own = self.holders.iter().copied().filter(|holder| holder.start_ts == request.start_ts);
+        Standing::new(request.mode.access(self.exists), self.exists, own)
+    }
+
+    /// Returns the other transactions' waiters that the waiter with this ticket queues behind.
+    fn waiters_ahead(&self, ticket: u64, request: &WaitRequest) -> Vec<&Waiter> {
+        let (standing, earlier) = (self.standing(request), self.waiters.range(..ticket));
+        let blocks = |other: &&Waiter| {
+            other.request.start_ts != request.start_ts
+                && standing.queues_behind(other.request.mode.access(self.exists))
+        };
+        earlier.map(|(_, other)| other).filter(blocks).collect()
     }
 
     /// Returns the blockers of each waiter, in queue order.
@@ -158,21 +182,28 @@ impl Queue {
         // The last exclusive waiter that is not parked, and the others since.
         let (mut last_exclusive, mut since_exclusive) = (None, Vec::new());
         let mut all = Vec::with_capacity(self.waiters.len());
-        for waiter in self.waiters.values() {
+        for (ticket, waiter) in &self.waiters {
             let start_ts = waiter.request.start_ts;
             let access = waiter.request.mode.access(self.exists);
             let is_other = |txn: &Timestamp| *txn != start_ts;
-            let is_holder = self.holders.iter().any(|holder| holder.start_ts == start_ts);
-            let behind_exclusive = !is_holder && access.queues_behind(Access::Exclusive);
-            let behind_any = !is_holder && access.queues_behind(Access::Shared);
+            let standing = self.standing(&waiter.request);
+            let behind_exclusive = standing.queues_behind(Access::Exclusive);
+            let behind_any = standing.queues_behind(Access::Gap);
+            let shared_ahead = match standing {
+                Standing::Upgrade => self.waiters_ahead(*ticket, &waiter.request),
+                _ => Vec::new(),
+            };
             let is_behind = (behind_exclusive && exclusive_ahead.iter().any(is_other))
-                || (behind_any && any_ahead.iter().any(is_other));
+                || (behind_any && any_ahead.iter().any(is_other))
+                || !shared_ahead.is_empty();
             let mut txns = Txns::new();
             if waiter.signal.is_some() {
                 match last_exclusive.filter(|txn| behind_exclusive && is_other(txn)) {
                     Some(txn) => txns.push(txn),
-                    None => txns.extend(self.blocking_holders(&waiter.request)),
+                    None => txns.extend(self.blocking_holders(waiter)),
                 }
+                let active = shared_ahead.iter().filter(|other| other.signal.is_some());
+                txns.extend(active.map(|other| other.request.start_ts));
                 if behind_any {
                     txns.extend(since_exclusive.iter().copied().filter(is_other));
                 }
@@ -236,7 +267,7 @@ impl LockWaitQueues {
                 waiters: BTreeMap::new(),
             });
             let waiter =
-                Waiter { request, queued_at: now, edges: SmallVec::new(), signal: Some(Arc::clone(&signal)) };
+                Waiter { request, queued_at: now, edges: SmallVec::new(), later_scans: Txns::new(), signal: Some(Arc::clone(&signal)) };
             queue.waiters.insert(ticket, waiter);
             *place = Some(WaitHandle {
                 lock_wait: self.clone(),
@@ -358,6 +389,18 @@ impl LockWaitQueues {
     /// that it blocks record it as a holder.
     pub fn on_range_changed(&self, start_ts: Timestamp, span: &KeySpan) {
         self.wake_span(span, Wake::Front, |holder| holder.start_ts != start_ts);
+    }
+
+    /// Tells the waiters in an encoded span that a scan is about to lock it as the gap before a key that it waits for.
+    pub fn on_scan_waiting(&self, start_ts: Timestamp, gap: &KeySpan) {
+        if self.waiter_count() == 0 {
+            return;
+        }
+        for (_, queue) in self.0.state.lock().queues.range_mut::<[u8], _>(gap.bounds()) {
+            if queue.holders.iter().all(|holder| holder.start_ts != start_ts) {
+                queue.waiters.values_mut().for_each(|waiter| waiter.later_scans.push(start_ts));
+            }
+        }
     }
 
     /// Wakes all waiters in an encoded span whose locks may have been dropped or moved.
@@ -528,16 +571,12 @@ impl LockWaitQueues {
         let mut waits = Vec::new();
         for queue in state.queues.values() {
             for (ticket, waiter) in &queue.waiters {
-                let WaitRequest { start_ts, mode, .. } = waiter.request;
-                let mut txns: Txns = queue.blocking_holders(&waiter.request).collect();
+                let (start_ts, mut txns) = (waiter.request.start_ts, queue.blocking_holders(waiter));
                 txns.sort_unstable();
                 txns.dedup();
-                if txns.is_empty() && queue.holders.iter().all(|holder| holder.start_ts != start_ts) {
-                    let access = mode.access(queue.exists);
-                    let earlier = queue.waiters.range(..*ticket).map(|(_, earlier)| &earlier.request);
-                    let blocking =
-                        earlier.filter(|other| access.queues_behind(other.mode.access(queue.exists)));
-                    txns.extend(blocking.map(|other| other.start_ts).find(|txn| *txn != start_ts));
+                if txns.is_empty() {
+                    let ahead = queue.waiters_ahead(*ticket, &waiter.request);
+                    txns.extend(ahead.first().map(|other| other.request.start_ts));
                 }
                 waits.extend(txns.iter().map(|txn| aged_entry(start_ts, *txn, &queue.key, waiter.queued_at)));
             }

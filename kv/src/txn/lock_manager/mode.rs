@@ -38,11 +38,38 @@ pub struct Holder {
     pub is_range: bool,
 }
 
-impl Access {
-    /// Returns whether a request for this access queues behind an earlier waiter.
+/// A request's standing towards the earlier waiters for its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Standing {
+    /// The transaction has no lock on or over the key, and needs this access.
+    Newcomer(Access),
+    /// The transaction upgrades its shared lock on an existing key. As in InnoDB, it passes only the exclusive
+    /// waiters, which wait for that lock.
+    Upgrade,
+    /// The transaction has a lock on or over the key, and passes all waiters.
+    Holder,
+}
+
+impl Standing {
+    /// Returns the standing of a request whose transaction has the `own` locks on or over the key.
+    #[must_use]
+    pub fn new(access: Access, exists: bool, own: impl Iterator<Item = Holder>) -> Self {
+        match own.map(|holder| holder.shared).reduce(|a, b| a && b) {
+            None => Standing::Newcomer(access),
+            Some(true) if exists && access == Access::Exclusive => Standing::Upgrade,
+            Some(_) => Standing::Holder,
+        }
+    }
+
+    /// Returns whether the request queues behind an earlier waiter.
     #[must_use]
     pub fn queues_behind(self, earlier: Access) -> bool {
-        self == Access::Exclusive || (self == Access::Shared && earlier == Access::Exclusive)
+        match self {
+            Standing::Newcomer(Access::Exclusive) => true,
+            Standing::Newcomer(Access::Shared) => earlier == Access::Exclusive,
+            Standing::Upgrade => earlier == Access::Shared,
+            Standing::Newcomer(Access::Gap) | Standing::Holder => false,
+        }
     }
 }
 

@@ -463,5 +463,6 @@ async fn reads_report_what_a_locking_read_would_wait_for() {
     assert_eq!(get("b").await.unwrap_err().locked.unwrap().lock_version, 11);
     assert_eq!(get("c").await.unwrap_err().conflict.unwrap().conflict_commit_ts, 30);
     assert_eq!(get("d").await.unwrap().value, b("1"));
-    assert!(get("x").await.unwrap().not_found);
+    assert_eq!(get("x").await.unwrap_err().locked.unwrap().lock_version, 10);
+    assert!(get("y").await.unwrap().not_found);
 }
