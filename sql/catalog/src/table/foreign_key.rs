@@ -134,6 +134,7 @@ pub struct ChildKey<'a> {
 }
 
 /// An update or deletion of a parent row.
+#[derive(Clone)]
 pub struct ParentChange {
     pub old: Vec<Datum>,
     /// The updated row, or the row that replaced it.

@@ -153,6 +153,8 @@ pub struct ExecContext {
     /// The outermost table of an UPDATE under READ COMMITTED. Its scan does not wait for a locked row whose
     /// committed version fails its condition.
     semi_consistent: Option<TableId>,
+    /// The reader of that UPDATE, if it is a join.
+    semi_consistent_join: Option<Arc<PhysicalPlan>>,
     /// The rows that a LIMIT above still needs, if there is a locking scan below it.
     demand: Option<demand::Demand>,
 }
@@ -172,6 +174,7 @@ impl ExecContext {
             profile: None,
             properties: PlanProperties::default(),
             semi_consistent: None,
+            semi_consistent_join: None,
             demand: None,
         }
     }
@@ -242,7 +245,10 @@ pub(crate) async fn prepare(plan: &Plan, mut ctx: ExecContext) -> Result<ExecCon
             if txn.isolation() == IsolationLevel::ReadCommitted && txn.is_pessimistic() =>
         {
             match update.reader.may_repeat_rows() {
-                true => outermost_table(&update.reader),
+                true => {
+                    ctx.semi_consistent_join = Some(Arc::new(update.reader.clone()));
+                    outermost_table(&update.reader)
+                }
                 false => update.targets.first().map(|target| target.table.id),
             }
         }

@@ -7,6 +7,7 @@
 //!
 //! MySQL visits the children of a row before it touches the row's index entries. A writer does so too where the
 //! order cannot change the result. The range lock then keeps new children out until the parent's key is locked.
+//! READ COMMITTED locks no gaps, and instead looks for children once more afterwards.
 
 use std::collections::HashSet;
 
@@ -211,7 +212,17 @@ impl TableWriter<'_> {
         {
             return Ok(());
         }
-        self.apply_nested_actions().await
+        // The lock on the parent's row keeps new children out only if they refer to that row's key.
+        let repeats = !self.locks_child_gaps() && !self.references.children.iter().all(ChildKey::refers_to_row_key);
+        let repeated = self.references.parent_changes.last().filter(|_| repeats).cloned();
+        self.apply_nested_actions().await?;
+        self.references.parent_changes.extend(repeated);
+        Ok(())
+    }
+
+    /// Returns whether a search for children protects its range until the transaction ends.
+    fn locks_child_gaps(&self) -> bool {
+        self.ctx.txn.locks_gaps() || self.txn.mode() != TxnMode::Pessimistic
     }
 
     /// Returns whether following the foreign keys that refer to this table reaches no table twice.
@@ -298,12 +309,8 @@ impl TableWriter<'_> {
             }
             return Ok(false);
         }
-        // The lock on the parent's row keeps new children out only if they refer to that row's key.
-        let locks_gaps = self.ctx.txn.locks_gaps()
-            || self.txn.mode() != TxnMode::Pessimistic
-            || !child.refers_to_row_key();
         for range in ranges {
-            if self.lock_first(range, locks_gaps).await? {
+            if self.lock_first(range, self.locks_child_gaps()).await? {
                 return Ok(true);
             }
         }
@@ -316,6 +323,11 @@ impl TableWriter<'_> {
         self.ctx.txn.check_may_lock_ranges()?;
         let options = LockScanOptions { wait: self.locks.wait, ..LockScanOptions::default() };
         let mut scanner = self.txn.lock_scan(range.clone(), options);
+        // Gaps are cheaper to keep, and do no harm while new children wait for the parent's row anyway.
+        let releases_gaps = !self.locks_child_gaps() && !child.refers_to_row_key();
+        if releases_gaps {
+            scanner = scanner.without_gaps();
+        }
         while let Some(page) = scanner.next_page(CASCADE_PAGE_ROWS).await? {
             if page.is_empty() {
                 continue;
@@ -330,7 +342,7 @@ impl TableWriter<'_> {
             writer.references.depth = self.references.depth + 1;
             // The parent may not have been written yet.
             writer.references.parents.retain(|parent| parent.key.name != child.referrer.foreign_key().name);
-            let children = writer.children(child, &range, page, &mut scanner).await?;
+            let children = writer.children(child, &range, page, &mut scanner, releases_gaps).await?;
             match (child.action(change), &change.new) {
                 (Some(ReferentialAction::Cascade), _) if change.deleted => {
                     writer.delete_all(&children).await?
@@ -352,6 +364,7 @@ impl TableWriter<'_> {
         range: &KeyRange,
         page: Vec<LockedPair>,
         scanner: &mut LockScanner,
+        releases_gaps: bool,
     ) -> Result<Vec<(Row, Handle)>> {
         let table = self.table;
         let handle = |pair: &LockedPair| match table.is_clustered(key.index) {
@@ -365,6 +378,9 @@ impl TableWriter<'_> {
         if available < handles.len() {
             handles.truncate(available);
             scanner.rewind_to(&page[available - 1].key).await?;
+        }
+        if releases_gaps {
+            scanner.release_page(page[..available].iter().map(|pair| pair.key.clone()).collect()).await?;
         }
         let mut children = Vec::with_capacity(handles.len());
         for handle in handles {

@@ -48,6 +48,8 @@ pub(crate) struct KeyLocks<'a> {
     prefetched: bool,
     /// Whether that stopped at a key that another transaction has locked.
     blocked: bool,
+    /// The deleted keys that a check has met since the writes were last locked. InnoDB makes their locks explicit.
+    rechecked: Vec<Bytes>,
 }
 
 impl<'a> KeyLocks<'a> {
@@ -67,6 +69,7 @@ impl<'a> KeyLocks<'a> {
             absent_parent,
             prefetched: false,
             blocked: false,
+            rechecked: Vec::new(),
         }
     }
 
@@ -126,10 +129,16 @@ impl<'a> KeyLocks<'a> {
             return Ok(());
         }
         let blind: Vec<bool> = keys.iter().map(|key| is_blind(key)).collect();
-        let locked = self.txn.try_lock_new_keys(&keys, blind, self.options(mode)).await?;
+        // A gap lock cannot be given back, so a missing parent gets one only in its turn.
+        let mut options = self.options(mode);
+        let omits_gaps = options.absent == AbsentKey::Gap;
+        if omits_gaps {
+            options.absent = AbsentKey::Ignore;
+        }
+        let locked = self.txn.try_lock_new_keys(&keys, blind, options).await?;
         self.blocked |= locked.len() < keys.len();
         self.keys.reserve(locked.len());
-        for (key, locked) in keys.into_iter().zip(locked) {
+        for (key, locked) in keys.into_iter().zip(locked).filter(|(_, locked)| locked.exists || !omits_gaps) {
             self.record(key, mode, locked, true)?;
         }
         Ok(())
@@ -142,7 +151,11 @@ impl<'a> KeyLocks<'a> {
             locked.speculative = false;
             locked.value.clone()
         });
-        match self.txn.buffered_write(key).or(committed) {
+        let written = self.txn.buffered_write(key);
+        if written == Some(None) {
+            self.rechecked.push(key.clone());
+        }
+        match written.or(committed) {
             Some(value) => Ok(value),
             None => Box::pin(self.request(key, mode)).await,
         }
@@ -185,9 +198,14 @@ impl<'a> KeyLocks<'a> {
     }
 
     /// Locks the written keys that are not locked yet.
-    pub async fn lock_writes(&self) -> Result<()> {
+    pub async fn lock_writes(&mut self) -> Result<()> {
+        let rechecked = std::mem::take(&mut self.rechecked);
         if self.txn.mode() == TxnMode::Pessimistic {
-            self.txn.lock_writes(self.wait).await?;
+            let locked = self.txn.lock_writes(self.wait).await;
+            if !rechecked.is_empty() {
+                self.txn.keep_locks(&rechecked);
+            }
+            locked?;
         }
         Ok(())
     }

@@ -229,9 +229,8 @@ impl<'a> TableWriter<'a> {
             // missing parent is reported in the row's turn.
             if let Some((row, _)) = rows.first().filter(|_| mode == KeyMode::Overwrite)
                 && let Err(error) = Box::pin(self.check_parents(row, None)).await
-                && !is_row_error(&error)
             {
-                return Err(error);
+                return if is_row_error(&error) { Ok(()) } else { Err(error) };
             }
         }
         let mut keys = Vec::new();

@@ -32,6 +32,8 @@ const WINDOW_MAX: usize = 4 * batch::KEYS_MAX;
 const WINDOW_GROWTH: usize = 8;
 /// Number of keys up to which a list is handled without hashing or grouping.
 const FEW_KEYS_MAX: usize = 8;
+/// Number of shared locks up to which they are upgraded one at a time, and never ahead of need.
+const CAUTIOUS_UPGRADES_MAX: usize = 8;
 
 /// The progress of one key.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -109,7 +111,15 @@ impl<'a> KeyLocker<'a> {
 
     /// Locks the keys. The first `required` follow the wait policy, and a conflict at a later one ends the result.
     pub async fn run(mut self, required: usize) -> Result<Vec<LockedValue>> {
-        self.use_held_locks()?;
+        let upgrades = self.use_held_locks()?;
+        // An upgrade cannot be given back, so a key that may not be needed ends the result instead.
+        if upgrades.len() <= CAUTIOUS_UPGRADES_MAX
+            && let Some(&end) = upgrades.iter().find(|position| **position >= required.max(1))
+        {
+            self.keys = &self.keys[..end];
+            self.results.truncate(end);
+            self.progress.truncate(end);
+        }
         if self.progress.contains(&Progress::Pending) {
             let count = self.request_pending(required).await?;
             self.results.truncate(count);
@@ -130,8 +140,8 @@ impl<'a> KeyLocker<'a> {
         Ok(self.results)
     }
 
-    /// Fills in the results that need no request.
-    fn use_held_locks(&mut self) -> Result<()> {
+    /// Fills in the results that need no request. Returns the positions of the shared locks to upgrade.
+    fn use_held_locks(&mut self) -> Result<Vec<usize>> {
         let (txn, keys, options) = (self.txn, self.keys, self.options);
         if keys.len() <= FEW_KEYS_MAX {
             for position in 1..keys.len() {
@@ -150,6 +160,7 @@ impl<'a> KeyLocker<'a> {
         }
         txn.with_state(|state| {
             state.check_running()?;
+            let mut upgrades = Vec::new();
             for (position, key) in keys.iter().enumerate() {
                 if self.progress[position] != Progress::Pending {
                     continue;
@@ -159,15 +170,20 @@ impl<'a> KeyLocker<'a> {
                     (value.is_some(), value)
                 } else {
                     let Some(lock) = state.locks.get(key).cloned() else { continue };
-                    if lock.implicit && !self.for_writes && (lock.exists || options.absent == AbsentKey::Gap)
-                    {
+                    // A statement may have read a stored key under a range lock, and then locked it blindly.
+                    let is_stored = || lock.exists || (lock.blind && state.buffer.visible(key, true).is_none());
+                    if lock.implicit && !self.for_writes && (options.absent == AbsentKey::Gap || is_stored()) {
                         state.locks.make_explicit(key);
+                    }
+                    if lock.shared && !options.shared {
+                        upgrades.push(position);
+                        continue;
                     }
                     let is_unknown = (lock.blind && !self.for_writes)
                         || (options.return_values && lock.exists && lock.value.is_none());
                     let lacks_value =
                         is_unknown && state.buffer.visible(key, options.before_statement).is_none();
-                    if lacks_value || (lock.shared && !options.shared) {
+                    if lacks_value {
                         continue;
                     }
                     (lock.exists, lock.value)
@@ -175,7 +191,7 @@ impl<'a> KeyLocker<'a> {
                 self.results[position] = LockedValue { exists, value, ..LockedValue::default() };
                 self.progress[position] = Progress::Known;
             }
-            Ok(())
+            Ok(upgrades)
         })
     }
 

@@ -108,7 +108,7 @@ impl Transaction {
     }
 
     /// Like [`Transaction::lock_keys`], but never waits: it returns the results of the leading keys up to the
-    /// first conflict.
+    /// first conflict. After the first key, it may also stop rather than upgrade a shared lock.
     ///
     /// # Errors
     ///
@@ -284,6 +284,17 @@ impl Transaction {
     pub async fn unlock_keys(&self, mut keys: Vec<Bytes>) -> Result<()> {
         self.with_state(|state| keys.retain(|key| state.buffer.get(key).is_none()));
         self.give_back(LockSet { keys, ranges: Vec::new() }).await
+    }
+
+    /// Keeps the locks on those `keys` that may exist in the store even if their writes are rolled back.
+    pub fn keep_locks(&self, keys: &[Bytes]) {
+        self.with_state(|state| {
+            for key in keys {
+                if state.locks.get(key).is_some_and(|lock| lock.exists || lock.blind) {
+                    state.locks.make_explicit(key);
+                }
+            }
+        });
     }
 
     /// Releases the locks that only protected writes that have since been rolled back: the write intents of

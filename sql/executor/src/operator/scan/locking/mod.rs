@@ -14,6 +14,7 @@
 mod entry_filter;
 mod reader;
 mod search;
+mod semi_consistent;
 
 use std::collections::VecDeque;
 

@@ -17,7 +17,7 @@ use rutile_expr::{Expr, Reservation};
 
 use super::entry_filter::{EntryFilter, filter_with_indexes};
 use super::search::{self, Search, Target};
-use super::{key_options, lock_wait};
+use super::{key_options, lock_wait, semi_consistent};
 use crate::operator::scan::row_batch::{BatchDecoder, entries_spec, rows_spec};
 use crate::operator::scan::{gather, point_get};
 use crate::operator::{ExecContext, RowStream, filter, limit};
@@ -59,6 +59,8 @@ pub(crate) struct LockingReader {
     counts: Counts,
     /// The last page, until [`LockingReader::keep`] is called.
     page: Page,
+    /// The committed version of the row that a semi-consistent read of a join's first table waits for next.
+    unlocked_row: Option<RecordBatch>,
     /// The number of examined rows at which the rest of the scan is next offered to the coprocessor.
     push_down_at: usize,
     /// The rest of the scan, once it has been locked as a whole. The mutex only makes the reader `Sync`.
@@ -237,6 +239,7 @@ impl LockingReader {
             seen: repeats_rows.then(|| (HashSet::new(), ctx.statement.memory.reserve())),
             counts: Counts::default(),
             page: Page::default(),
+            unlocked_row: None,
             push_down_at: PAGE_ROWS_MAX,
             pushed_down: None,
             node: ctx.profile.as_ref().map_or(0, |profile| profile.key(plan)),
@@ -286,6 +289,9 @@ impl LockingReader {
             if self.searches.is_empty() {
                 break;
             }
+            if let Some(row) = self.unlocked_row.take() {
+                Box::pin(semi_consistent::lock_joined_rows(&row, &self.ctx)).await?;
+            }
             let txn = self.transaction().await?;
             let demanded = self.ctx.demand.as_ref().map(|demand| demand.batch_rows(self.counts.returned));
             let needed = self.remaining.min(rows_max).min(demanded.unwrap_or(usize::MAX));
@@ -296,7 +302,9 @@ impl LockingReader {
             self.lock_rows(&txn).await?;
             self.ctx.statement.charge_writes()?;
             let mut batch = self.decode_and_filter()?;
-            self.cut_page(&txn, needed).await?;
+            if self.cut_page(&txn, needed).await? && self.ctx.semi_consistent_join.is_some() {
+                self.unlocked_row = Some(batch.slice(self.page.matches.len(), 1));
+            }
             if self.page.matches.is_empty() {
                 self.keep().await?;
                 continue;
@@ -581,8 +589,9 @@ impl LockingReader {
         Ok(batch)
     }
 
-    /// Ends the page with the last row that is needed, or with a row that must be waited for first.
-    async fn cut_page(&mut self, txn: &Transaction, needed: usize) -> Result<()> {
+    /// Ends the page with the last row that is needed, or with a row that must be waited for first. Returns
+    /// true in the latter case.
+    async fn cut_page(&mut self, txn: &Transaction, needed: usize) -> Result<bool> {
         let Page { entries, matches, .. } = &self.page;
         let unlocked = matches.iter().take(needed).copied().find(|position| entries[*position].skipped);
         let last_needed = matches.get(needed - 1).copied();
@@ -593,7 +602,7 @@ impl LockingReader {
         } else if let Some(position) = last_needed {
             self.give_back(txn, position + 1).await?;
         }
-        Ok(())
+        Ok(unlocked.is_some())
     }
 
     /// Shortens the page to `len` entries, at least one, and releases everything that it locked after them.
@@ -616,12 +625,14 @@ impl LockingReader {
         Ok(())
     }
 
-    /// Releases the page's locks except those of the rows that were returned or waited for.
+    /// Releases the page's locks except those of the rows that were returned or waited for, and of the index entries
+    /// whose rows were skipped.
     async fn release_rejected(&mut self, page: &Page) -> Result<()> {
         let (mut kept, mut locks) = (Vec::with_capacity(page.matches.len()), Vec::new());
         for (position, entry) in page.entries.iter().enumerate() {
             match page.matches.binary_search(&position) {
                 Ok(_) => kept.push(entry.key.clone()),
+                Err(_) if entry.skipped && entry.row.is_some() => kept.push(entry.key.clone()),
                 Err(_) => locks.extend(entry.new_locks()),
             }
         }
