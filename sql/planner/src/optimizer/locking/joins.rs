@@ -466,8 +466,12 @@ impl JoinPlanner<'_> {
 
     /// Implements a join whose left side is already planned.
     fn build_join(&mut self, mut join: LogicalJoin, method: Method) -> LogicalPlan {
+        let mut above = Vec::new();
         match method {
-            Method::Lookup => request_index_join(&mut join.right),
+            Method::Lookup => {
+                above = defer_conditions_of_constant_row(&mut join);
+                request_index_join(&mut join.right);
+            }
             Method::Apply => match self.probe(join.kind, &join.right, &join.filter) {
                 Some((inner, bindings)) => return self.build_apply(join, inner, bindings),
                 None => *join.right = self.visit(*join.right, None),
@@ -476,7 +480,7 @@ impl JoinPlanner<'_> {
         }
         join.straight = true;
         join.schema = join_schema(&join);
-        LogicalPlan::Join(join)
+        with_filter(LogicalPlan::Join(join), above)
     }
 
     /// Replaces a join by an Apply of `inner`, the result of `probe`.
@@ -527,6 +531,27 @@ fn lookup_rows(kind: JoinKind, inner: &LogicalPlan, conditions: &[Expr]) -> Opti
     let lookup = find_lookup(&Schema::new(outer_columns(inner, conditions)), inner, conditions)?;
     let fraction = guessed_lookup_fraction(scan, lookup.path.index.as_deref(), lookup.keys.len());
     Some(if fraction > 0.0 { range_rows(scan, lookup.path.rows, fraction) } else { 1.0 })
+}
+
+/// MySQL reads a table that is addressed by one unique key while it optimizes, and keeps the row locked. It does the
+/// same with a unique lookup from that row, and tests the other conditions only afterwards. Moves those out of the
+/// scan on the left side of an index join, and returns them if they belong above the join.
+fn defer_conditions_of_constant_row(join: &mut LogicalJoin) -> Vec<Expr> {
+    let LogicalPlan::Scan(scan) = &mut *join.left else { return Vec::new() };
+    let Some((_, on_key)) = access_path::point_keys(scan).filter(|(keys, _)| keys.len() == 1) else {
+        return Vec::new();
+    };
+    let mut deferred = Vec::new();
+    for (position, condition) in std::mem::take(&mut scan.filters).into_iter().enumerate() {
+        if on_key.contains(&position) { scan.filters.push(condition) } else { deferred.push(condition) }
+    }
+    if matches!(join.kind, JoinKind::Inner | JoinKind::Left)
+        && lookup_rows(join.kind, &join.right, &join.filter).is_some_and(|rows| rows < RANGE_ROWS_MIN)
+    {
+        return deferred;
+    }
+    *join.left = with_filter(std::mem::replace(&mut *join.left, LogicalPlan::dual()), deferred);
+    Vec::new()
 }
 
 /// Returns the columns that the conditions of a join take from the side other than `inner`.
