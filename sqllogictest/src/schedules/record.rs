@@ -381,12 +381,13 @@ impl<'a> Recording<'a> {
 }
 
 async fn read_rows(conn: &mut Conn, database: &str, tables: &[&'static str]) -> Result<Vec<RowVersion>> {
-    let mut versions = Vec::new();
-    for table in tables {
-        let sql = format!("SELECT id, u, k FROM {database}.{table} FORCE INDEX (PRIMARY)");
-        let rows: Vec<(i32, Option<i32>, Option<i32>)> = conn.query(sql).await?;
-        versions
-            .extend(rows.into_iter().map(|(id, u, k)| (*table, [id, u.unwrap_or(NULL), k.unwrap_or(NULL)])));
-    }
-    Ok(versions)
+    let select = |(position, table): (usize, &&str)| {
+        format!("SELECT {position}, id, u, k FROM {database}.{table} FORCE INDEX (PRIMARY)")
+    };
+    let selects: Vec<String> = tables.iter().enumerate().map(select).collect();
+    let rows: Vec<(usize, i32, Option<i32>, Option<i32>)> = conn.query(selects.join(" UNION ALL ")).await?;
+    Ok(rows
+        .into_iter()
+        .map(|(table, id, u, k)| (tables[table], [id, u.unwrap_or(NULL), k.unwrap_or(NULL)]))
+        .collect())
 }

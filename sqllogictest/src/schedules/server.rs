@@ -16,7 +16,9 @@ use super::case::{CANCEL, HANGS, OK, Outcomes, SETUP, WAITS};
 use crate::{cell, log_in};
 
 /// Pause between two readings of the lock waits.
-const POLL_PAUSE: Duration = Duration::from_millis(1);
+const POLL_PAUSE: Duration = Duration::from_millis(2);
+/// Pause before the lock waits of MySQL are read if a statement may end. A reading costs more than most statements.
+const UNKNOWN_RESULT_PAUSE: Duration = Duration::from_millis(8);
 /// Pause before the lock waits of Rutile are read if a statement is expected to end.
 const RESULT_PAUSE: Duration = Duration::from_millis(50);
 /// Time after which a statement that neither ends nor is blocked is reported. It is below the lock wait timeout.
@@ -86,7 +88,7 @@ pub struct Server {
     pub(super) detects_deadlocks: bool,
     /// The waits after the last statement.
     pub(super) waits: Vec<Wait>,
-    /// InnoDB's locks at the last call of `read_locks`. They are current while there are waits.
+    /// InnoDB's locks at the last call of `read_locks`. They include the locks of `waits`.
     pub(super) locks: Vec<Lock>,
 }
 
@@ -253,7 +255,11 @@ impl Server {
         let (mut must_pause, mut was_blocked) = (true, false);
         while !self.running.is_empty() || !self.waits.is_empty() {
             let is_expected = self.running.len() <= expected_waiters;
-            let pause = if is_expected || self.engine == Engine::InnoDb { POLL_PAUSE } else { RESULT_PAUSE };
+            let pause = match self.engine {
+                Engine::InnoDb if !is_expected && !was_blocked => UNKNOWN_RESULT_PAUSE,
+                Engine::Rutile if !is_expected => RESULT_PAUSE,
+                _ => POLL_PAUSE,
+            };
             if (must_pause || !is_expected) && self.collect(pause, outcomes).await? {
                 (must_pause, was_blocked) = (false, false);
                 continue;
@@ -307,7 +313,11 @@ impl Server {
         let sql = "SELECT REQUESTING_ENGINE_LOCK_ID, REQUESTING_THREAD_ID, BLOCKING_ENGINE_LOCK_ID, \
                    BLOCKING_THREAD_ID FROM performance_schema.data_lock_waits";
         let rows: Vec<(String, Option<u64>, String, Option<u64>)> = self.monitor.query(sql).await?;
-        if self.engine == Engine::InnoDb && !rows.is_empty() {
+        let is_known = |(requested, _, held, _): &(String, Option<u64>, String, Option<u64>)| {
+            let mut waits = self.waits.iter().filter(|wait| wait.blocker.is_some());
+            waits.any(|wait| wait.requested == *requested && wait.held == *held)
+        };
+        if self.engine == Engine::InnoDb && !rows.iter().all(is_known) {
             self.read_locks().await?;
         }
         let owner = |lock: &str, thread: Option<u64>| match self.engine {

@@ -266,8 +266,13 @@ impl LockWaitQueues {
                 holders_changed_at: now,
                 waiters: BTreeMap::new(),
             });
-            let waiter =
-                Waiter { request, queued_at: now, edges: SmallVec::new(), later_scans: Txns::new(), signal: Some(Arc::clone(&signal)) };
+            let waiter = Waiter {
+                request,
+                queued_at: now,
+                edges: SmallVec::new(),
+                later_scans: Txns::new(),
+                signal: Some(Arc::clone(&signal)),
+            };
             queue.waiters.insert(ticket, waiter);
             *place = Some(WaitHandle {
                 lock_wait: self.clone(),

@@ -213,7 +213,8 @@ impl TableWriter<'_> {
             return Ok(());
         }
         // The lock on the parent's row keeps new children out only if they refer to that row's key.
-        let repeats = !self.locks_child_gaps() && !self.references.children.iter().all(ChildKey::refers_to_row_key);
+        let repeats =
+            !self.locks_child_gaps() && !self.references.children.iter().all(ChildKey::refers_to_row_key);
         let repeated = self.references.parent_changes.last().filter(|_| repeats).cloned();
         self.apply_nested_actions().await?;
         self.references.parent_changes.extend(repeated);

@@ -171,8 +171,10 @@ impl<'a> KeyLocker<'a> {
                 } else {
                     let Some(lock) = state.locks.get(key).cloned() else { continue };
                     // A statement may have read a stored key under a range lock, and then locked it blindly.
-                    let is_stored = || lock.exists || (lock.blind && state.buffer.visible(key, true).is_none());
-                    if lock.implicit && !self.for_writes && (options.absent == AbsentKey::Gap || is_stored()) {
+                    let is_stored =
+                        || lock.exists || (lock.blind && state.buffer.visible(key, true).is_none());
+                    if lock.implicit && !self.for_writes && (options.absent == AbsentKey::Gap || is_stored())
+                    {
                         state.locks.make_explicit(key);
                     }
                     if lock.shared && !options.shared {

@@ -31,7 +31,9 @@ pub(super) async fn lock_joined_rows(row: &RecordBatch, ctx: &ExecContext) -> Re
 /// Replaces the scan that drives a chain of index joins by one of its rows.
 fn replace_first_table(plan: &mut PhysicalPlan, row: &RecordBatch) {
     match &mut plan.node {
-        PhysicalNode::Project { input, .. } | PhysicalNode::Filter { input, .. } => replace_first_table(input, row),
+        PhysicalNode::Project { input, .. } | PhysicalNode::Filter { input, .. } => {
+            replace_first_table(input, row)
+        }
         PhysicalNode::IndexJoin(join) => replace_first_table(&mut join.outer, row),
         PhysicalNode::Gather(gather) => {
             let input = (*gather.input).clone();
@@ -40,7 +42,8 @@ fn replace_first_table(plan: &mut PhysicalPlan, row: &RecordBatch) {
         }
         _ => {
             let columns = row.columns().iter().zip(&plan.schema.columns);
-            let values = columns.map(|(array, column)| Expr::literal(datum_at(array, &column.ty, 0), column.ty.clone()));
+            let values = columns
+                .map(|(array, column)| Expr::literal(datum_at(array, &column.ty, 0), column.ty.clone()));
             plan.node = PhysicalNode::Values { rows: vec![values.collect()] };
         }
     }
