@@ -1,6 +1,7 @@
 //! Locking reads through the client, with range locks and with the fallback for stores that have none.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rutile::playground::Playground;
@@ -9,7 +10,7 @@ use rutile_client::{
     AbsentKey, Client, Error, Feature, KeyRange, LockOptions, LockScanOptions, LockWait, StoreRequest,
     StoreResponse, Transaction, Transport, TxnOptions,
 };
-use rutile_proto::kvrpcpb::{LockReadRequest, lock_read_request};
+use rutile_proto::kvrpcpb::{LockInfo, LockReadRequest, lock_read_request};
 
 use crate::support::*;
 
@@ -63,6 +64,22 @@ async fn locked(client: &Client, name: &str, numbers: impl IntoIterator<Item = u
 
 async fn locked_rows(client: &Client, name: &str) -> Vec<usize> {
     locked(client, name, (0..=50).step_by(10)).await
+}
+
+/// Returns the lock that another transaction meets at `key`.
+async fn lock_on(playground: &Playground, client: &Client, key: &Bytes) -> LockInfo {
+    let transport = GrpcTransport::connect(&[playground.addresses().pd.to_string()]).await.unwrap();
+    let (region, _) = client.regions(&KeyRange::point(key)).await.unwrap().remove(0);
+    let request = LockReadRequest {
+        context: Some(region.context()),
+        start_version: client.timestamp().await.unwrap().0,
+        keys: vec![lock_read_request::Key { key: key.clone(), ..Default::default() }],
+        on_conflict: lock_read_request::OnConflict::Stop.into(),
+        ..Default::default()
+    };
+    let response = transport.store(region.leader_store().unwrap(), StoreRequest::LockRead(request)).await;
+    let Ok(StoreResponse::LockRead(response)) = response else { panic!("{response:?}") };
+    response.blocked_by.unwrap()
 }
 
 async fn until_waiting(client: &Client, txn: &Transaction) {
@@ -266,19 +283,24 @@ async fn remaining_locks_follow_a_released_primary() {
     txn.lock_keys(vec![keys[0].clone(), keys[2].clone(), keys[4].clone()], no_wait()).await.unwrap();
     txn.unlock_keys(vec![keys[0].clone()]).await.unwrap();
     assert_eq!(locked_rows(&client, name).await, [20, 40]);
+    assert_eq!(lock_on(&playground, &client, &keys[4]).await.primary_lock, keys[2]);
+    playground.shutdown().await;
+}
 
-    let transport = GrpcTransport::connect(&[playground.addresses().pd.to_string()]).await.unwrap();
-    let (region, _) = client.regions(&KeyRange::point(&keys[4])).await.unwrap().remove(0);
-    let request = LockReadRequest {
-        context: Some(region.context()),
-        start_version: client.timestamp().await.unwrap().0,
-        keys: vec![lock_read_request::Key { key: keys[4].clone(), ..Default::default() }],
-        on_conflict: lock_read_request::OnConflict::Stop.into(),
-        ..Default::default()
-    };
-    let response = transport.store(region.leader_store().unwrap(), StoreRequest::LockRead(request)).await;
-    let Ok(StoreResponse::LockRead(response)) = response else { panic!("{response:?}") };
-    assert_eq!(response.blocked_by.unwrap().primary_lock, keys[2]);
+/// A READ COMMITTED transaction may read for hours before its first lock gives it a start timestamp.
+#[tokio::test(flavor = "multi_thread")]
+async fn time_before_the_start_timestamp_does_not_extend_a_lock() {
+    const LOCK_TTL: Duration = Duration::from_secs(20);
+    let playground = playground(|_| ()).await;
+    let [(name, client), ..] = protocols(&playground).await;
+    let txn = client.begin(TxnOptions { lazy: true, ..pessimistic() }).await.unwrap();
+    let keys = six_rows(&client, name).await;
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    let started = Instant::now();
+    txn.lock_keys(vec![keys[0].clone()], no_wait()).await.unwrap();
+    let ttl_max = LOCK_TTL + started.elapsed();
+    let ttl = Duration::from_millis(lock_on(&playground, &client, &keys[0]).await.lock_ttl);
+    assert!((LOCK_TTL..=ttl_max).contains(&ttl), "{ttl:?}");
     playground.shutdown().await;
 }
 

@@ -73,10 +73,10 @@ pub struct Transaction {
 struct Inner {
     core: Arc<TxnCore>,
     options: TxnOptions,
-    start_ts: OnceCell<Timestamp>,
+    /// The start timestamp and the local time of its allocation, from which lock TTLs are measured.
+    start: OnceCell<(Timestamp, Instant)>,
     /// The timestamp of a pessimistic transaction's snapshot.
     read_ts: OnceCell<Timestamp>,
-    started: Instant,
     /// Whether the cluster had range locks when the transaction first needed to know.
     uses_range_locks: OnceLock<bool>,
     state: Mutex<TxnState>,
@@ -95,15 +95,14 @@ pub(crate) struct TxnState {
 
 impl Transaction {
     pub(crate) async fn begin(core: Arc<TxnCore>, options: TxnOptions) -> Result<Self> {
-        let start_ts = OnceCell::new_with(options.start_ts);
+        let start = OnceCell::new_with(options.start_ts.map(|ts| (ts, Instant::now())));
         let lazy = options.lazy;
         let gc_guard = Mutex::new(options.start_ts.and_then(|ts| core.active_ts.register(ts)));
         let inner = Inner {
             core,
             options,
-            start_ts,
+            start,
             read_ts: OnceCell::new(),
-            started: Instant::now(),
             uses_range_locks: OnceLock::new(),
             state: Mutex::default(),
             gc_guard,
@@ -140,11 +139,11 @@ impl Transaction {
 
     /// Returns the owner of the transaction's locks, allocating the start timestamp if necessary.
     pub(crate) async fn lock_owner(&self) -> Result<LockOwner> {
-        let start_ts = match self.try_start_ts() {
-            Some(start_ts) => start_ts,
-            None => Box::pin(self.start_ts()).await?,
+        let start = match self.inner.start.get() {
+            Some(start) => *start,
+            None => Box::pin(self.start()).await?,
         };
-        Ok(self.inner.lock_owner(start_ts))
+        Ok(self.inner.lock_owner(start))
     }
 
     /// Returns the concurrency control mode.
@@ -159,18 +158,22 @@ impl Transaction {
     ///
     /// Returns `Error::Pd` if the timestamp cannot be allocated.
     pub async fn start_ts(&self) -> Result<Timestamp> {
+        Ok(self.start().await?.0)
+    }
+
+    async fn start(&self) -> Result<(Timestamp, Instant)> {
         let allocate = || async {
             let ts = self.inner.core.cluster.timestamp().await?;
             *self.inner.gc_guard.lock() = self.inner.core.active_ts.register(ts);
-            Ok(ts)
+            Ok((ts, Instant::now()))
         };
-        self.inner.start_ts.get_or_try_init(allocate).await.copied()
+        self.inner.start.get_or_try_init(allocate).await.copied()
     }
 
     /// Returns the start timestamp if it has been allocated.
     #[must_use]
     pub fn try_start_ts(&self) -> Option<Timestamp> {
-        self.inner.start_ts.get().copied()
+        self.inner.start.get().map(|(ts, _)| *ts)
     }
 
     /// Returns the timestamp of the transaction's snapshot, taking the snapshot if there is none yet.
@@ -444,9 +447,9 @@ impl Transaction {
     pub async fn rollback(&self) -> Result<()> {
         let Ok(state) = self.end() else { return Ok(()) };
         self.inner.gc_guard.lock().take();
-        match self.try_start_ts() {
-            Some(start_ts) if self.mode() == TxnMode::Pessimistic => {
-                Box::pin(self.inner.lock_owner(start_ts).release(state.locks.into_all())).await
+        match self.inner.start.get().copied() {
+            Some(start) if self.mode() == TxnMode::Pessimistic => {
+                Box::pin(self.inner.lock_owner(start).release(state.locks.into_all())).await
             }
             _ => Ok(()),
         }
@@ -463,9 +466,9 @@ impl Inner {
         *self.uses_range_locks.get_or_init(|| self.core.supports(crate::Feature::RangeLocks))
     }
 
-    fn lock_owner(&self, start_ts: Timestamp) -> LockOwner {
+    fn lock_owner(&self, (start_ts, started): (Timestamp, Instant)) -> LockOwner {
         let (core, uses_range_locks) = (Arc::clone(&self.core), self.uses_range_locks());
-        LockOwner { core, start_ts, started: self.started, uses_range_locks }
+        LockOwner { core, start_ts, started, uses_range_locks }
     }
 
     fn end(&self) -> Result<TxnState> {
@@ -477,13 +480,13 @@ impl Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        let (Some(start_ts), TxnMode::Pessimistic) = (self.start_ts.get().copied(), self.options.mode) else {
+        let (Some(start), TxnMode::Pessimistic) = (self.start.get().copied(), self.options.mode) else {
             return;
         };
         let Ok(state) = self.end() else { return };
         let locks = state.locks.into_all();
         if !locks.is_empty() && tokio::runtime::Handle::try_current().is_ok() {
-            drop(self.lock_owner(start_ts).release_in_background(locks));
+            drop(self.lock_owner(start).release_in_background(locks));
         }
     }
 }
