@@ -219,10 +219,6 @@ async fn phantom_waits_or_fails_the_commit() {
                 txn.commit().await.unwrap();
             } else {
                 write(&client, pessimistic(), &[key(name, phantom)], "phantom").await.unwrap();
-                if !writes {
-                    // Without writes, the reads need only be valid at the time of the last one.
-                    txn.lock_scan(all(name), LockScanOptions::default()).next_page(1).await.unwrap();
-                }
                 let result = txn.commit().await;
                 assert!(matches!(result, Err(Error::LockLost { .. })), "{name}: {result:?}");
             }

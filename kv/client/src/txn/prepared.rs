@@ -162,7 +162,7 @@ impl PreparedTransaction {
         self.lock_durably(&[self.primary_mutation()]).await?;
         self.lock_durably(&self.mutations).await?;
         match ReadValidator::new(&self.owner.core, self.owner.start_ts, state.locks.unlocked_ranges()) {
-            Some(reads) => reads.run(self.owner.core.cluster.timestamp().await?).await,
+            Some(reads) => reads.run_now().await,
             None => Ok(()),
         }
     }

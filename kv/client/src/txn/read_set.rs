@@ -86,6 +86,15 @@ impl ReadValidator {
         Ok(())
     }
 
+    /// Validates that nothing that was read has changed so far.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`ReadValidator::run`] does, or if PD is unavailable.
+    pub async fn run_now(&self) -> Result<()> {
+        self.run(self.core.cluster.timestamp().await?).await
+    }
+
     async fn check(&self, snapshot: &Snapshot, read_at: Timestamp, range: &KeyRange) -> Result<()> {
         if read_at >= snapshot.ts() {
             return Ok(());

@@ -423,9 +423,10 @@ impl Transaction {
         let owner = self.lock_owner().await?;
         let reads = ReadValidator::new(&owner.core, owner.start_ts, state.locks.unlocked_ranges());
         if state.buffer.is_empty() {
-            // Without writes, it suffices that all reads were valid at the time of the last one.
             let valid = match reads {
-                Some(reads) => Box::pin(reads.run(state.locks.newest_commit_ts)).await,
+                // Nobody can have relied on an autocommit statement's locks after its last read.
+                Some(reads) if self.options().autocommit => Box::pin(reads.run(state.locks.newest_commit_ts)).await,
+                Some(reads) => Box::pin(reads.run_now()).await,
                 None => Ok(()),
             };
             return valid.and(Box::pin(owner.finish_without_writes(state.locks)).await).map(|()| None);
