@@ -249,6 +249,11 @@ impl BulkLoad {
         }
         let skipped = self.resolve_duplicates(on_duplicate).await?;
         let count = skipped.len() as u64;
+        let is_staged = self.encoder.target.id != self.table.id;
+        if !is_staged {
+            // The statement can be retried only while the table is still empty.
+            publish::end_transaction(&self.ctx).await?;
+        }
         let ts = self.ctx.client.ingest_timestamp().await?;
         let snapshot = self.ctx.client.snapshot(ts);
         let skipped = Arc::new(skipped);
@@ -272,7 +277,7 @@ impl BulkLoad {
         }
         self.reservation.force_resize(0);
         let target = &self.encoder.target;
-        if target.id != self.table.id {
+        if is_staged {
             let timeout = PUBLISH_TIMEOUT_MIN.max(self.started_at.elapsed() / 10);
             if !publish::replace(&self.table, target, timeout, &self.ctx, &self.catalog).await? {
                 return Ok(LoadOutcome::Fallback(StagedRows::new(target, &self.encoder.eval, snapshot)));

@@ -51,8 +51,8 @@ pub async fn is_empty(table: &TableInfo, snapshot: &Snapshot) -> Result<bool> {
 ///
 /// # Errors
 ///
-/// Returns `QueryInterrupted` if cancelled, `SchemaChanged` if the exclusive access was lost, or a storage
-/// error.
+/// Returns `QueryInterrupted` if cancelled, `SchemaChanged` if the exclusive access was lost, or an error of
+/// [`end_transaction`].
 pub async fn replace(
     table: &Arc<TableInfo>,
     staging: &TableInfo,
@@ -116,6 +116,7 @@ async fn replace_blocked(
         return Ok(false);
     }
     rebase_auto_ids(table, staging, ctx).await?;
+    end_transaction(ctx).await?;
     catalog
         .change(|schema, _| {
             let (database, current) = schema.table_by_id(table.id).ok_or(Error::SchemaChanged)?;
@@ -131,6 +132,19 @@ async fn replace_blocked(
         })
         .await?;
     Ok(true)
+}
+
+/// Validates and releases the statement's locks on the source of its rows. Nobody can use the loaded table at this
+/// point, so the release is not noticeable before the rows are visible.
+///
+/// # Errors
+///
+/// Returns `LockLost` if a store has lost a lock and the source has changed, or a storage error.
+pub async fn end_transaction(ctx: &StatementContext) -> Result<()> {
+    if let Some(txn) = ctx.txn.active_transaction() {
+        Box::pin(txn.commit()).await?;
+    }
+    Ok(())
 }
 
 /// Carries the AUTO_INCREMENT and row ID counters over to the staging table, so that values in use are not

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, bail, ensure};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use rutile_tests::cluster::Cluster;
-use rutile_tests::wait::wait_until;
+use rutile_tests::wait::{until_async, wait_until};
 
 /// A transaction that is open while the leader dies. `{0}` to `{9}` in its statements are ids of its own rows, of
 /// which 0, 2 and 4 exist.
@@ -114,5 +114,41 @@ async fn transaction_fails_if_its_lost_locks_let_a_change_through() -> Result<()
     }
     let elsewhere: Vec<i64> = other.query("SELECT id FROM elsewhere").await?;
     ensure!(elsewhere.is_empty(), "{elsewhere:?}");
+    Ok(())
+}
+
+/// A bulk load publishes its rows without a commit, but must not do so if their source has changed.
+#[tokio::test(flavor = "multi_thread")]
+async fn bulk_load_validates_the_locks_on_its_source() -> Result<()> {
+    let mut cluster = Cluster::with_stores(1)?;
+    cluster.add_sql()?;
+    let mut other = cluster.connect("").await?;
+    other
+        .query_drop(
+            "CREATE DATABASE d; USE d; CREATE TABLE t (id INT PRIMARY KEY, v INT); CREATE TABLE copy LIKE t;
+            INSERT INTO t WITH RECURSIVE r (n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM r WHERE n < 139)
+            SELECT a.n * 140 + b.n, 0 FROM r a, r b; DO GET_LOCK('insert', 0), GET_LOCK('create', 0)",
+        )
+        .await?;
+    let mut loads = Vec::new();
+    for (name, start) in [("insert", "INSERT INTO copy"), ("create", "CREATE TABLE created")] {
+        let mut conn = cluster.connect("d").await?;
+        let load = format!("{start} SELECT id, IF(id = 1, GET_LOCK('{name}', 100), v) AS v FROM t");
+        loads.push(tokio::spawn(async move { conn.query_drop(load).await }));
+    }
+    let waiting = "SELECT COUNT(*) FROM information_schema.processlist WHERE state = 'User lock'";
+    until_async("both loads have read the first row", async || {
+        Ok(other.query_first::<u64, _>(waiting).await? == Some(2))
+    })
+    .await?;
+    cluster.stores[0].restart()?;
+    other.query_drop("UPDATE t SET v = 7 WHERE id = 0; DO RELEASE_ALL_LOCKS()").await?;
+    for (table, load) in ["copy", "created"].into_iter().zip(loads) {
+        // A load that cannot be retried fails.
+        if load.await?.is_ok() {
+            let value: Option<i64> = other.query_first(format!("SELECT v FROM {table} WHERE id = 0")).await?;
+            ensure!(value == Some(7), "{table} has {value:?}");
+        }
+    }
     Ok(())
 }

@@ -87,9 +87,6 @@ impl Inserter<'_> {
             LoadOutcome::Done { skipped } => {
                 self.counts.inserted -= skipped;
                 self.ctx.effects.sub_affected(skipped);
-                // The rows are visible, so a lock on the source that is lost now must not fail the statement.
-                // Locks that cannot be released expire.
-                self.writer.txn.rollback().await.ok();
                 return Ok(());
             }
             LoadOutcome::Fallback(staging) => staging,
