@@ -194,7 +194,7 @@ impl Catalog {
     }
 
     /// Returns the schema as of `ts`, limited to tables that still exist, because the data of other tables is
-    /// not retained.
+    /// not retained. No table is locked or being changed, because that would never end in this schema.
     ///
     /// # Errors
     ///
@@ -202,13 +202,18 @@ impl Catalog {
     pub async fn snapshot_at(&self, ts: Timestamp) -> Result<Arc<InfoSchema>> {
         let snapshot = self.client.snapshot(ts);
         let current = self.snapshot();
-        if meta::latest_version(&snapshot).await? == current.version() {
+        if meta::latest_version(&snapshot).await? == current.version()
+            && current.all_tables().all(|(_, table)| table.access(None) == TableAccess::All)
+        {
             return Ok(current);
         }
         let loaded = meta::load(&snapshot).await?;
         let stored = loaded.databases.into_iter().map(|(info, tables)| {
-            let tables = tables.into_iter().filter(|table| current.table_by_id(table.id).is_some());
-            (info, tables.map(Arc::new).collect())
+            let exists = |table: &TableInfo| {
+                current.table_by_id(table.id).is_some() && !table.change.is_some_and(|change| change.creates)
+            };
+            let unblocked = |table: TableInfo| Arc::new(TableInfo { change: None, locks: Vec::new(), ..table });
+            (info, tables.into_iter().filter(exists).map(unblocked).collect())
         });
         let databases = system_schema::databases().chain(stored);
         let schema = InfoSchema::new(crate::metadata_lock::private_version(), databases);

@@ -6,6 +6,7 @@ use mysql_async::prelude::Queryable;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rutile_tests::process::Playground;
+use rutile_tests::wait::until_async;
 
 async fn two_sessions(db: &Playground, setup: &str) -> Result<(Conn, Conn)> {
     let mut first = db.connect("").await?;
@@ -81,4 +82,32 @@ async fn indexes_agree_with_rows_written_over_newer_versions() -> Result<()> {
         a.query_drop("COMMIT; ADMIN CHECK TABLE t").await?;
     }
     Ok(())
+}
+
+/// Starts a transaction as of a time just after this call.
+async fn begin_as_of_now(conn: &mut Conn) -> Result<()> {
+    conn.query_drop("SET @then = NOW(6) + INTERVAL 20000 MICROSECOND").await?;
+    let begin = "START TRANSACTION READ ONLY AS OF TIMESTAMP @then";
+    until_async("the time has come", async || Ok(conn.query_drop(begin).await.is_ok())).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stale_read_does_not_wait_for_table_locks_or_schema_changes() -> Result<()> {
+    let db = Playground::start()?;
+    let (mut holder, mut reader) = two_sessions(&db, "CREATE TABLE t (v INT); INSERT INTO t VALUES (1)").await?;
+    reader.query_drop("SET lock_wait_timeout = 1").await?;
+    holder.query_drop("LOCK TABLES t WRITE").await?;
+    begin_as_of_now(&mut reader).await?;
+    holder.query_drop("UPDATE t SET v = 2; UNLOCK TABLES; BEGIN; SELECT * FROM t").await?;
+    ensure!(reader.query::<i64, _>("SELECT v FROM t").await? == [1]);
+    reader.query_drop("COMMIT").await?;
+
+    let mut dropper = db.connect("").await?;
+    let dropped = tokio::spawn(async move { dropper.query_drop("DROP DATABASE s").await });
+    let waits = "SELECT 1 FROM information_schema.processlist WHERE state LIKE 'waiting for the transaction%'";
+    until_async("DROP DATABASE waits", async || Ok(reader.query_first::<i64, _>(waits).await?.is_some())).await?;
+    begin_as_of_now(&mut reader).await?;
+    ensure!(reader.query::<i64, _>("SELECT v FROM t").await? == [2]);
+    holder.query_drop("COMMIT").await?;
+    Ok(dropped.await??)
 }
