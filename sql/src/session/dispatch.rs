@@ -19,7 +19,7 @@ use rutile_catalog::privilege::{AccountName, Privileges};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_parser::ast::{Begin, EndTransaction, Statement};
-use rutile_planner::context::StatementContext;
+use rutile_planner::context::{IsolationLevel, StatementContext};
 
 impl Session {
     /// Runs one statement up to the point where its result is available. Rare paths are boxed to keep the
@@ -369,8 +369,11 @@ impl Session {
         let open = OpenTransaction::new(settings.optimistic, isolation, read_only, true);
         let mut open = open.read_from(settings.read_from);
         if begin.consistent_snapshot {
-            open.pin(&self.instance.catalog, &self.instance.catalog.snapshot(), self.connection.id);
-            open.take_snapshot(&self.frame.client).await?;
+            // As in InnoDB, no other isolation level keeps a snapshot.
+            if isolation == IsolationLevel::RepeatableRead {
+                open.pin(&self.instance.catalog, &self.instance.catalog.snapshot(), self.connection.id);
+                open.take_snapshot(&self.frame.client).await?;
+            }
             open.activity.read = true;
         }
         if settings.track_transaction == TrackTransaction::Characteristics {

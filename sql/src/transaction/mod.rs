@@ -294,11 +294,6 @@ impl OpenTransaction {
         self.isolation
     }
 
-    /// Returns whether plain reads take locks.
-    pub fn locks_reads(&self) -> bool {
-        self.isolation == IsolationLevel::Serializable && !self.read_only
-    }
-
     /// Returns whether the transaction is READ ONLY.
     pub fn is_read_only(&self) -> bool {
         self.read_only

@@ -116,7 +116,7 @@ impl StatementTxn {
 
     /// Returns whether plain reads take locks implicitly (SERIALIZABLE).
     pub fn locks_reads(&self) -> bool {
-        self.explicit && !self.read_only && self.isolation == IsolationLevel::Serializable
+        self.explicit && self.isolation == IsolationLevel::Serializable
     }
 
     /// Sets how long the commit waits for locks held by other transactions.
