@@ -79,6 +79,22 @@ async fn cross_store_deadlock_returns_error_1213() -> Result<()> {
     let sums: Vec<(i64, i64)> =
         first.query("SELECT a.v, b.v FROM d.a JOIN d.b USING (id) WHERE id = 1").await?;
     ensure!(sums == [(14, 14)], "{sums:?}");
+
+    // Range locks take part both as holders and as waiters. Each transaction locks in one table, then in the other.
+    let scan = "SELECT * FROM {table} WHERE id > 3 FOR UPDATE";
+    let insert = "INSERT INTO {table} VALUES (4, 0)";
+    let rows = "SELECT * FROM {table} WHERE id < 3 FOR UPDATE";
+    for (holds, requests) in [(scan, insert), (insert, scan), (rows, rows)] {
+        first.query_drop(format!("BEGIN; {}", holds.replace("{table}", "d.a"))).await?;
+        second.query_drop(format!("BEGIN; {}", holds.replace("{table}", "d.b"))).await?;
+        let crosswise = async |conn: &mut Conn, table: &str| {
+            let result = conn.query_drop(requests.replace("{table}", table)).await;
+            conn.query_drop("ROLLBACK").await?;
+            Ok::<_, mysql_async::Error>(result.err().map(|error| code(&error)))
+        };
+        let codes = tokio::try_join!(crosswise(&mut first, "d.b"), crosswise(&mut second, "d.a"))?;
+        ensure!(matches!(codes, (Some(1213), None) | (None, Some(1213))), "{holds}: {codes:?}");
+    }
     drop((first, second));
     Ok(())
 }

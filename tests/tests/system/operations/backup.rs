@@ -120,6 +120,31 @@ fn backup_restores_into_another_cluster() -> Result<()> {
     expect_failure(rutile("restore", to), "is missing")
 }
 
+/// A prepared transaction neither delays a backup nor is part of it. Its commit belongs to the next one, although
+/// it started before the first.
+#[test]
+fn backup_includes_an_xa_transaction_once_it_has_committed() -> Result<()> {
+    let (shell, db) = (Shell::new()?, Playground::start()?);
+    let (port, url) = (db.ports.sql, format!("file://{}", shell.path("xa")));
+    let rutile = |command: &str| shell.run(&format!("rutile {command} --database x {url} --server 127.0.0.1:{port}"));
+    sql(
+        port,
+        "CREATE DATABASE x; USE x; CREATE TABLE t (id INT PRIMARY KEY, v TEXT, KEY (v(5)));
+        INSERT INTO t VALUES (1, 'a'), (2, 'b'); XA START 'x'; DELETE FROM t WHERE id = 1;
+        INSERT INTO t VALUES (3, REPEAT('c', 1000)); XA END 'x'; XA PREPARE 'x'",
+    )?;
+    let restored = |name: &str| {
+        rutile(&format!("restore --as {name}"))?;
+        sql(port, &format!("SELECT SUM(id), SUM(LENGTH(v)) FROM {name}.t FOR UPDATE NOWAIT"))
+    };
+    rutile("backup")?;
+    ensure!(restored("prepared")? == "3\t2");
+    sql(port, "XA COMMIT 'x'")?;
+    rutile("backup --incremental")?;
+    ensure!(restored("committed")? == "5\t1001");
+    Ok(())
+}
+
 #[test]
 fn interrupted_backup_and_restore_resume() -> Result<()> {
     let (shell, mut db) = (Shell::new()?, Playground::start()?);
