@@ -425,7 +425,9 @@ impl Transaction {
         if state.buffer.is_empty() {
             let valid = match reads {
                 // Nobody can have relied on an autocommit statement's locks after its last read.
-                Some(reads) if self.options().autocommit => Box::pin(reads.run(state.locks.newest_commit_ts)).await,
+                Some(reads) if self.options().autocommit => {
+                    Box::pin(reads.run(state.locks.newest_commit_ts)).await
+                }
                 Some(reads) => Box::pin(reads.run_now()).await,
                 None => Ok(()),
             };

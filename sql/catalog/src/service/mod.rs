@@ -212,7 +212,8 @@ impl Catalog {
             let exists = |table: &TableInfo| {
                 current.table_by_id(table.id).is_some() && !table.change.is_some_and(|change| change.creates)
             };
-            let unblocked = |table: TableInfo| Arc::new(TableInfo { change: None, locks: Vec::new(), ..table });
+            let unblocked =
+                |table: TableInfo| Arc::new(TableInfo { change: None, locks: Vec::new(), ..table });
             (info, tables.into_iter().filter(exists).map(unblocked).collect())
         });
         let databases = system_schema::databases().chain(stored);

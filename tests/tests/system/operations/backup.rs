@@ -126,7 +126,8 @@ fn backup_restores_into_another_cluster() -> Result<()> {
 fn backup_includes_an_xa_transaction_once_it_has_committed() -> Result<()> {
     let (shell, db) = (Shell::new()?, Playground::start()?);
     let (port, url) = (db.ports.sql, format!("file://{}", shell.path("xa")));
-    let rutile = |command: &str| shell.run(&format!("rutile {command} --database x {url} --server 127.0.0.1:{port}"));
+    let rutile =
+        |command: &str| shell.run(&format!("rutile {command} --database x {url} --server 127.0.0.1:{port}"));
     sql(
         port,
         "CREATE DATABASE x; USE x; CREATE TABLE t (id INT PRIMARY KEY, v TEXT, KEY (v(5)));

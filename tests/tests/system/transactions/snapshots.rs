@@ -94,7 +94,8 @@ async fn begin_as_of_now(conn: &mut Conn) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stale_read_does_not_wait_for_table_locks_or_schema_changes() -> Result<()> {
     let db = Playground::start()?;
-    let (mut holder, mut reader) = two_sessions(&db, "CREATE TABLE t (v INT); INSERT INTO t VALUES (1)").await?;
+    let (mut holder, mut reader) =
+        two_sessions(&db, "CREATE TABLE t (v INT); INSERT INTO t VALUES (1)").await?;
     reader.query_drop("SET lock_wait_timeout = 1").await?;
     holder.query_drop("LOCK TABLES t WRITE").await?;
     begin_as_of_now(&mut reader).await?;
@@ -104,8 +105,10 @@ async fn stale_read_does_not_wait_for_table_locks_or_schema_changes() -> Result<
 
     let mut dropper = db.connect("").await?;
     let dropped = tokio::spawn(async move { dropper.query_drop("DROP DATABASE s").await });
-    let waits = "SELECT 1 FROM information_schema.processlist WHERE state LIKE 'waiting for the transaction%'";
-    until_async("DROP DATABASE waits", async || Ok(reader.query_first::<i64, _>(waits).await?.is_some())).await?;
+    let waits =
+        "SELECT 1 FROM information_schema.processlist WHERE state LIKE 'waiting for the transaction%'";
+    until_async("DROP DATABASE waits", async || Ok(reader.query_first::<i64, _>(waits).await?.is_some()))
+        .await?;
     begin_as_of_now(&mut reader).await?;
     ensure!(reader.query::<i64, _>("SELECT v FROM t").await? == [2]);
     holder.query_drop("COMMIT").await?;
