@@ -37,7 +37,7 @@ pub struct PendingTable {
 /// writable.
 pub fn exists(create: &CreateTable, ctx: &StatementContext) -> Result<bool> {
     let database = database_name(&create.name, ctx)?;
-    writable_database(&ctx.schema, &database)?;
+    writable_database(&ctx.schema, &database, ctx)?;
     let table_exists = match create.temporary {
         true => ctx.schema.temporary(&database, &create.name.name).is_some(),
         false => ctx.schema.permanent(&database, &create.name.name).is_some(),
@@ -76,7 +76,7 @@ pub async fn begin(
     let mut id = TableId(0);
     let schema = catalog
         .change(|schema, ids| {
-            let entry = writable_database(schema, &database)?;
+            let entry = writable_database(schema, &database, ctx)?;
             if schema.table(&database, &create.name.name).is_some() {
                 return Err(Error::TableExists { table: create.name.name.clone() });
             }

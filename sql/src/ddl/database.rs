@@ -74,7 +74,7 @@ pub async fn alter(alter: &AlterDatabase, ctx: &StatementContext, catalog: &Cata
     reject_unsupported(&alter.options)?;
     catalog
         .change(|schema, _| {
-            let entry = writable_database(schema, &name)?;
+            let entry = writable_database(schema, &name, ctx)?;
             let mut info = DatabaseInfo::clone(&entry.info);
             let options = &alter.options;
             info.collation = types::resolve_collation(
@@ -112,7 +112,7 @@ pub async fn drop(drop: &DropDatabase, ctx: &StatementContext, catalog: &Catalog
         if schema.database(&drop.name).is_none() {
             return Ok(Vec::new());
         }
-        let entry = writable_database(schema, &drop.name)?;
+        let entry = writable_database(schema, &drop.name, ctx)?;
         if ctx.settings.foreign_key_checks {
             let ids: Vec<TableId> = entry.tables.values().map(|table| table.id).collect();
             foreign_key::check_unreferenced(&ids, schema)?;

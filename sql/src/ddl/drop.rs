@@ -52,7 +52,7 @@ async fn drop_permanent(
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<()> {
-    let resolve = |schema: &InfoSchema| resolve_tables(schema, names, drop.if_exists);
+    let resolve = |schema: &InfoSchema| resolve_tables(schema, names, drop.if_exists, ctx);
     let check = |tables: &[ResolvedTable], schema: &InfoSchema| {
         let ids: Vec<TableId> = tables.iter().map(|(_, table)| table.id).collect();
         if ctx.settings.foreign_key_checks { foreign_key::check_unreferenced(&ids, schema) } else { Ok(()) }
@@ -90,6 +90,7 @@ fn resolve_tables(
     schema: &InfoSchema,
     names: &[(String, String)],
     if_exists: bool,
+    ctx: &StatementContext,
 ) -> Result<(Vec<ResolvedTable>, Vec<String>)> {
     let (mut tables, mut absent) = (Vec::new(), Vec::new());
     for (database, table) in names {
@@ -103,7 +104,7 @@ fn resolve_tables(
                 if info.kind == TableKind::System
                     && !(if_exists && database.eq_ignore_ascii_case(mysql_tables::DATABASE)) =>
             {
-                return Err(access_denied(database));
+                return Err(access_denied(database, ctx));
             }
             // DROP TABLE does not see views.
             (Some(entry), Some(info)) if info.kind == TableKind::Base => {
@@ -151,7 +152,7 @@ pub async fn truncate(name: &ObjectName, ctx: &StatementContext, catalog: &Catal
     let find = |schema: &InfoSchema| {
         let table = find_table(schema, &database, &name.name)?;
         if table.kind == TableKind::System {
-            return Err(access_denied(&database));
+            return Err(access_denied(&database, ctx));
         }
         if table.kind == TableKind::View {
             return Err(Error::NoSuchTable { db: database.clone(), table: name.name.clone() });

@@ -94,7 +94,7 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
         .change(|schema, ids| {
             existed = false;
             parents.clear();
-            let entry = writable_database(schema, &database)?;
+            let entry = writable_database(schema, &database, ctx)?;
             if schema.table(&database, &create.name.name).is_some() {
                 if create.if_not_exists {
                     existed = true;
@@ -195,17 +195,21 @@ fn database_name(name: &ObjectName, ctx: &StatementContext) -> Result<String> {
 }
 
 /// Looks up a database in which tables may be created.
-fn writable_database<'a>(schema: &'a InfoSchema, name: &str) -> Result<&'a DatabaseEntry> {
+fn writable_database<'a>(
+    schema: &'a InfoSchema,
+    name: &str,
+    ctx: &StatementContext,
+) -> Result<&'a DatabaseEntry> {
     let entry = schema.database(name).ok_or_else(|| Error::BadDb { db: name.into() })?;
     if entry.info.id.0 < 0 {
-        return Err(access_denied(&entry.info.name));
+        return Err(access_denied(&entry.info.name, ctx));
     }
     Ok(entry)
 }
 
 /// Returns the error for an attempt to change a system database.
-fn access_denied(database: &str) -> Error {
-    Error::DbAccessDenied { user: "root".into(), host: "%".into(), db: database.into() }
+fn access_denied(database: &str, ctx: &StatementContext) -> Error {
+    ctx.environment.access().denied_database(database)
 }
 
 /// Looks up a table that must exist.

@@ -31,7 +31,7 @@ pub async fn recover(recover: &RecoverTable, ctx: &StatementContext, catalog: &C
     };
     let keys = gc::update_dropped_tables(catalog, |dropped| {
         let schema = catalog.snapshot();
-        let entry = writable_database(&schema, &database)?;
+        let entry = writable_database(&schema, &database, ctx)?;
         if schema.table(&database, name).is_some() {
             return Err(Error::TableExists { table: name.clone() });
         }

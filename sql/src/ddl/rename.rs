@@ -59,14 +59,14 @@ pub fn rename(
 ) -> Result<Vec<CatalogChange>> {
     let table = find_table(schema, from.0, from.1)?;
     if table.id.0 < 0 {
-        return Err(access_denied(from.0));
+        return Err(access_denied(from.0, ctx));
     }
     if table.change.is_some() || table.is_locked_by_others(ctx.locks) {
         return Err(Error::TableChanging);
     }
     create_table::check_table_name(to.1)?;
-    let target = writable_database(schema, to.0)?;
-    let source = writable_database(schema, from.0)?;
+    let target = writable_database(schema, to.0, ctx)?;
+    let source = writable_database(schema, from.0, ctx)?;
     if schema.table(to.0, to.1).is_some() {
         return Err(Error::TableExists { table: to.1.into() });
     }

@@ -43,7 +43,7 @@ pub fn create(
     let database = database_name(&create.name, ctx)?;
     let entry = match ctx.schema.database(&database) {
         Some(entry) if mysql_tables::is_mysql_table(&create.name, ctx) => entry,
-        _ => writable_database(&ctx.schema, &database)?,
+        _ => writable_database(&ctx.schema, &database, ctx)?,
     };
     if ctx.schema.temporary(&database, &create.name.name).is_some() {
         let exists = Error::TableExists { table: create.name.name.clone() };
@@ -95,7 +95,7 @@ pub async fn alter(
     let mut database = Arc::clone(database);
     let mut table = altered.table;
     if let Some((to_database, to)) = altered.renamed {
-        let target = writable_database(&ctx.schema, &to_database)?;
+        let target = writable_database(&ctx.schema, &to_database, ctx)?;
         if ctx.schema.temporary(&to_database, &to).is_some_and(|(_, other)| other.id != old.id) {
             return Err(Error::TableExists { table: to });
         }

@@ -45,10 +45,10 @@ pub async fn create(create: &CreateView, ctx: &StatementContext, catalog: &Catal
     create_table::check_table_name(name)?;
     if ctx.schema.table(&database, name).is_some_and(|view| is_system_view(view)) {
         // A full dump contains the system views, so they are skipped with a note.
-        note(ctx, &access_denied(&database));
+        note(ctx, &access_denied(&database, ctx));
         return Ok(());
     }
-    writable_database(&ctx.schema, &database)?;
+    writable_database(&ctx.schema, &database, ctx)?;
     let old = ctx.schema.permanent(&database, name);
     if let Some(existing) = check_existing(old, create, &database)? {
         note(ctx, &existing);
@@ -58,7 +58,7 @@ pub async fn create(create: &CreateView, ctx: &StatementContext, catalog: &Catal
     let mut existed = None;
     catalog
         .change(|schema, ids| {
-            let entry = writable_database(schema, &database)?;
+            let entry = writable_database(schema, &database, ctx)?;
             let old = schema.table(&database, name);
             existed = check_existing(old, create, &database)?;
             if existed.is_some() {
@@ -394,9 +394,9 @@ pub async fn drop(drop: &DropTable, ctx: &StatementContext, catalog: &Catalog) -
                 }
                 match (entry, schema.table(database, name)) {
                     (Some(_), Some(view)) if is_system_view(view) && drop.if_exists => {
-                        notes.push(access_denied(database));
+                        notes.push(access_denied(database, ctx));
                     }
-                    (Some(_), Some(view)) if view.id.0 < 0 => return Err(access_denied(database)),
+                    (Some(_), Some(view)) if view.id.0 < 0 => return Err(access_denied(database, ctx)),
                     (Some(entry), Some(view)) if view.kind == TableKind::View => {
                         changes.push(CatalogChange::DetachTable(entry.info.id, view.id));
                     }

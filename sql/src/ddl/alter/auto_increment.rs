@@ -92,16 +92,16 @@ pub async fn lower(
     if auto_id::next_unused(client, table).await? <= requested.max(1) {
         return Ok(());
     }
-    let find = |schema: &InfoSchema| Ok(vec![lookup_table(schema, database, &table.name)?]);
+    let find = |schema: &InfoSchema| Ok(vec![lookup_table(schema, database, &table.name, ctx)?]);
     let (largest, can_restart) = (AtomicU64::new(0), can_restart(catalog).await?);
     let read_largest = async {
-        let (_, current) = lookup_table(&catalog.snapshot(), database, &table.name)?;
+        let (_, current) = lookup_table(&catalog.snapshot(), database, &table.name, ctx)?;
         largest.store(largest_value(&current, ctx).await?, Ordering::Relaxed);
         Ok(())
     };
     let guard = catalog.new_change(TableAccess::Read);
     exclusively_after(*guard, ctx, catalog, find, read_largest, |schema, _| {
-        let (database_id, current) = lookup_table(schema, database, &table.name)?;
+        let (database_id, current) = lookup_table(schema, database, &table.name, ctx)?;
         if !current.change.is_some_and(|change| change.is_same_change(*guard)) {
             return Err(Error::SchemaChanged);
         }

@@ -37,7 +37,7 @@ use super::definition::{
 };
 use super::exclusive::retry_while_busy_unless;
 use super::job::{TableSize, queue};
-use super::{access_denied, database_name, find_table, job, temporary, types};
+use super::{access_denied, database_name, find_table, job, temporary, types, writable_database};
 
 /// MySQL's reason for requiring ALGORITHM=COPY for a type change.
 pub const TYPE_CHANGE_REASON: &str = "Cannot change column type INPLACE";
@@ -147,7 +147,7 @@ async fn run(
         return temporary::alter(temporary_table, actions, ctx).await;
     }
     let database = database_name(name, ctx)?;
-    let table = base_table(&catalog.snapshot(), &database, &name.name)?;
+    let table = base_table(&catalog.snapshot(), &database, &name.name, ctx)?;
     let metadata_action = actions.iter().find_map(|action| match action {
         AlterAction::Partition(action) if partitions::is_metadata_only(&table, action) => Some(action),
         _ => None,
@@ -159,6 +159,9 @@ async fn run(
     let schema = catalog.snapshot();
     let current = Arc::new(columns::public_definition(&table));
     let planned = alter_table(&current, actions, ForeignKeyContext::new(&schema, &database, ctx), ctx)?;
+    if let Some((target_database, _)) = &planned.renamed {
+        writable_database(&schema, target_database, ctx)?;
+    }
     drop(schema);
     let options = actions.iter().filter_map(|action| match action {
         AlterAction::Option(option) => Some(option),
@@ -188,7 +191,7 @@ async fn run(
         async || {
             let queued = queue.job();
             let decide = |schema: &InfoSchema, ids: &mut IdAllocator| {
-                let table = base_table(schema, &database, &name.name)?;
+                let table = base_table(schema, &database, &name.name, ctx)?;
                 if table.change.is_some() || table.is_locked_by_others(ctx.locks) {
                     return Err(Error::TableChanging);
                 }
@@ -225,10 +228,15 @@ async fn run(
 /// # Errors
 ///
 /// Fails if the table does not exist, or is a system table or a view.
-pub fn base_table(schema: &InfoSchema, database: &str, name: &str) -> Result<Arc<TableInfo>> {
+pub fn base_table(
+    schema: &InfoSchema,
+    database: &str,
+    name: &str,
+    ctx: &StatementContext,
+) -> Result<Arc<TableInfo>> {
     let table = find_table(schema, database, name)?;
     if table.kind == TableKind::System {
-        return Err(access_denied(database));
+        return Err(access_denied(database, ctx));
     }
     if table.kind == TableKind::View {
         return Err(Error::WrongObject {

@@ -226,14 +226,14 @@ pub async fn execute(
     if let PartitionAction::Exchange { partition, table, .. } = action {
         return exchange((&database, &name.name), partition, table, ctx, catalog).await;
     }
-    let find = |schema: &InfoSchema| Ok(vec![lookup_table(schema, &database, &name.name)?]);
+    let find = |schema: &InfoSchema| Ok(vec![lookup_table(schema, &database, &name.name, ctx)?]);
     // Validate the statement before blocking other sessions.
     edit(&find(&catalog.snapshot())?[0].1, action, None, ctx)?;
     let names = (database.clone(), name.name.as_str());
     let restarts_counter = matches!(action, PartitionAction::Truncate(PartitionNames::All))
         && auto_increment::can_restart(catalog).await?;
     exclusively(ctx, catalog, find, |schema, ids| {
-        let (database, table) = lookup_table(schema, &database, &name.name)?;
+        let (database, table) = lookup_table(schema, &database, &name.name, ctx)?;
         let (mut table, dropped) = edit(&table, action, Some(ids), ctx)?;
         table.change = None;
         if restarts_counter {
@@ -247,8 +247,13 @@ pub async fn execute(
     .await
 }
 
-pub(super) fn lookup_table(schema: &InfoSchema, database: &str, name: &str) -> Result<ResolvedTable> {
-    let table = base_table(schema, database, name)?;
+pub(super) fn lookup_table(
+    schema: &InfoSchema,
+    database: &str,
+    name: &str,
+    ctx: &StatementContext,
+) -> Result<ResolvedTable> {
+    let table = base_table(schema, database, name, ctx)?;
     let entry = schema.database(database).ok_or_else(|| Error::BadDb { db: database.to_owned() })?;
     Ok((entry.info.id, table))
 }
@@ -335,8 +340,10 @@ async fn exchange(
     }
     let find = |schema: &InfoSchema| {
         find_table(schema, &other_database, &other.name)?;
-        let tables =
-            [lookup_table(schema, database, name)?, lookup_table(schema, &other_database, &other.name)?];
+        let tables = [
+            lookup_table(schema, database, name, ctx)?,
+            lookup_table(schema, &other_database, &other.name, ctx)?,
+        ];
         check_exchangeable(&tables[0].1, partition, &tables[1].1)?;
         Ok(tables.to_vec())
     };

@@ -13,7 +13,7 @@ use rutile_error::{Error, Result};
 use super::stages::{self, definition, shows_target};
 use crate::ddl::definition::foreign_key;
 use crate::ddl::definition::foreign_key::ForeignKeyContext;
-use crate::ddl::{rename, writable_database};
+use crate::ddl::rename;
 
 /// Returns the marker that identifies the job in its table's definition.
 pub fn table_change(job: &DdlJob, access: TableAccess) -> TableChange {
@@ -55,10 +55,11 @@ pub fn step(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Result<(DdlJob, 
     let mut changes = Vec::new();
     let (was_visible, is_visible) = (shows_target(&work, work.stage), shows_target(&work, to));
     let checks = work.settings.foreign_key_checks;
-    let mut entry = writable_database(schema, &database.name)?;
+    let find_database = |name: &str| schema.database(name).ok_or_else(|| Error::BadDb { db: name.into() });
+    let mut entry = find_database(&database.name)?;
     if was_visible != is_visible {
         let to_database = if is_visible { &work.database } else { &job.database };
-        entry = writable_database(schema, to_database)?;
+        entry = find_database(to_database)?;
         // The keys were validated when the job was planned.
         let fk_context = ForeignKeyContext {
             schema,

@@ -34,7 +34,7 @@ impl Session {
             }
         }
         add_tables_of_views(&mut named, &ctx.schema);
-        let find = |schema: &InfoSchema| lock_requests_for_named(&named, schema);
+        let find = |schema: &InfoSchema| lock_requests_for_named(&named, schema, ctx);
         let holder = self.instance.catalog.new_lock_holder();
         table_locks::lock(holder, ctx, &self.instance.catalog, find).await?;
         self.txn.locked_tables = Some(LockedTables { holder, scope: LockScope::Named(named) });
@@ -197,7 +197,11 @@ fn add_tables_of_views(named: &mut Vec<LockedTable>, schema: &InfoSchema) {
     }
 }
 
-fn lock_requests_for_named(named: &[LockedTable], schema: &InfoSchema) -> Result<Vec<LockRequest>> {
+fn lock_requests_for_named(
+    named: &[LockedTable],
+    schema: &InfoSchema,
+    ctx: &StatementContext,
+) -> Result<Vec<LockRequest>> {
     let mut requests: Vec<LockRequest> = Vec::with_capacity(named.len());
     for LockedTable { database, table, writable } in named {
         let entry = schema.database(database).ok_or_else(|| Error::BadDb { db: database.clone() })?;
@@ -208,11 +212,7 @@ fn lock_requests_for_named(named: &[LockedTable], schema: &InfoSchema) -> Result
             continue;
         }
         if info.kind == TableKind::System {
-            return Err(Error::DbAccessDenied {
-                user: "root".into(),
-                host: "%".into(),
-                db: database.clone(),
-            });
+            return Err(ctx.environment.access().denied_database(database));
         }
         let access_for_others = if *writable { TableAccess::None } else { TableAccess::Read };
         match requests.iter_mut().find(|(_, other, _)| other.id == info.id) {
