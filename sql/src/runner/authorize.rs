@@ -115,7 +115,7 @@ fn check_columns(access: &SecurityContext, used: &TableUse) -> Result<()> {
 
 /// A plan reveals the definition of its views, so the account needs SHOW VIEW on each view and SELECT on
 /// everything that it refers to. Built-in views have no secrets.
-fn check_explain(access: &SecurityContext, plan: &Plan) -> Result<()> {
+pub(super) fn check_explain(access: &SecurityContext, plan: &Plan) -> Result<()> {
     for used in &plan.uses {
         let named = used.view.map_or(used, |index| &plan.uses[index]);
         if named.table.kind != TableKind::View || named.table.id.0 < 0 {

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use serde_json::json;
 
+use super::authorize::check_explain;
 use super::{Runner, Source, StatementRequest};
 use crate::plan_cache::{CachedPlan, PlanCacheEntry};
 use rutile_catalog::model::TableInfo;
@@ -60,9 +61,14 @@ impl Runner<'_> {
         Ok(plan)
     }
 
-    /// Records the plan for `information_schema.OPTIMIZER_TRACE`.
+    /// Records the plan for `information_schema.OPTIMIZER_TRACE`. The trace is empty if the account may not
+    /// EXPLAIN the statement.
     pub(super) fn trace_plan(&self, request: &StatementRequest, plan: &Plan) {
         if plan.tables().any(|table| table.name == OPTIMIZER_TRACE_TABLE) {
+            return;
+        }
+        if check_explain(&self.frame.state.access(), plan).is_err() {
+            *self.frame.state.optimizer_trace.lock() = Some(Default::default());
             return;
         }
         let nodes: serde_json::Value =

@@ -75,12 +75,16 @@ impl SessionState {
         self.reload_access()
     }
 
-    /// Reloads the privileges of the account and its roles.
+    /// Reloads the privileges of the account and its roles. An active role that has been revoked contributes none.
     fn reload_access(&self) -> Arc<SecurityContext> {
         let schema = self.instance.catalog.snapshot();
-        let access =
-            SecurityContext::new(schema.accounts(), &self.account.read(), &self.roles.read(), &self.host);
-        let access = Arc::new(access);
+        let (mandatory, account) = (self.mandatory_roles(), self.account.read().clone());
+        let stored = schema.accounts().get(&account);
+        let mut roles = self.roles.read().clone();
+        roles.retain(|role| {
+            mandatory.contains(role) || stored.is_some_and(|stored| stored.roles.contains_key(role))
+        });
+        let access = Arc::new(SecurityContext::new(schema.accounts(), &account, &roles, &self.host));
         *self.security_context.write() = Arc::clone(&access);
         access
     }

@@ -13,7 +13,7 @@ use rutile_parser::ast::{
 use rutile_planner::plan::needs_privileges;
 
 /// Variables whose session value can only be set by a privileged account.
-pub(super) const RESTRICTED_VARIABLES: &[&str] = &[
+const RESTRICTED_VARIABLES: &[&str] = &[
     "binlog_format",
     "binlog_row_image",
     "bulk_insert_buffer_size",
@@ -32,6 +32,18 @@ pub(super) const RESTRICTED_VARIABLES: &[&str] = &[
 ];
 
 impl Session {
+    /// Checks that the account may set the session value of a system variable.
+    pub(super) fn check_session_variable(&self, name: &str) -> Result<()> {
+        match RESTRICTED_VARIABLES.contains(&name) {
+            true => self
+                .frame
+                .state
+                .access()
+                .check_global("SUPER, SYSTEM_VARIABLES_ADMIN or SESSION_VARIABLES_ADMIN"),
+            false => Ok(()),
+        }
+    }
+
     /// Checks the privileges for a statement that has no plan.
     pub(super) fn check_statement(&self, statement: &Statement) -> Result<()> {
         let access = self.frame.state.access();
@@ -139,7 +151,11 @@ impl PrivilegeChecker<'_> {
             Statement::DropTable(drop) => self.tables(P::DROP, &drop.names),
             Statement::DropView(drop) => drop.names.iter().try_for_each(|name| self.permanent(P::DROP, name)),
             Statement::RenameTable(pairs) => pairs.iter().try_for_each(|(from, to)| self.rename(from, to)),
-            Statement::RecoverTable(recover) => self.permanent(P::CREATE.or(P::DROP), &recover.table),
+            Statement::RecoverTable(recover) => {
+                self.permanent(P::CREATE.or(P::DROP), &recover.table)?;
+                let renamed = |name: &String| ObjectName { name: name.clone(), ..recover.table.clone() };
+                recover.to.as_ref().map_or(Ok(()), |name| self.rename(&recover.table, &renamed(name)))
+            }
             Statement::TruncateTable(name) => self.table(P::DROP, name),
             Statement::CreateIndex(create) => self.table(P::INDEX, &create.table),
             Statement::DropIndex(drop) => self.table(P::INDEX, &drop.table),
@@ -217,9 +233,10 @@ impl PrivilegeChecker<'_> {
     fn reference(&self, child: &ObjectName, reference: &Reference) -> Result<()> {
         let parent = &reference.table;
         let database = parent.schema.as_deref().map_or_else(|| self.database_of(child), Ok)?;
-        let checked = self.access.check_table(Privileges::REFERENCES, database, &parent.name);
-        checked
-            .map_err(|_| self.access.denied(Privileges::REFERENCES, &format!("{database}.{}", parent.name)))
+        match self.access.on_table(database, &parent.name).has(Privileges::REFERENCES) {
+            true => Ok(()),
+            false => Err(self.access.denied(Privileges::REFERENCES, &format!("{database}.{}", parent.name))),
+        }
     }
 
     fn lock_table(&self, name: &ObjectName) -> Result<()> {

@@ -309,11 +309,13 @@ impl Session {
     /// Checks that the creator of a view may run its query and may specify its definer.
     fn check_view(&self, create: &ast::CreateView, ctx: &StatementContext) -> Result<()> {
         let access = self.frame.state.access();
-        let is_current_user = |definer: &ast::AccountRef| {
-            definer.current || AccountName::new(&definer.user, &definer.host) == access.account
-        };
-        if !create.options.definer.as_ref().is_none_or(is_current_user) {
+        let named = create.options.definer.as_ref().filter(|definer| !definer.current);
+        let definer = named.map(|definer| AccountName::new(&definer.user, &definer.host));
+        if let Some(definer) = definer.filter(|definer| *definer != access.account) {
             access.check_global("SUPER or SET_ANY_DEFINER")?;
+            self.check_system_users(
+                ctx.schema.accounts().resolve_definer(&definer).map(|account| &account.name),
+            )?;
         }
         if access.has_global(Privileges::SELECT) {
             return Ok(());

@@ -69,9 +69,19 @@ impl SecurityContext {
 
     /// Returns the privileges that apply to a whole database.
     pub fn on_database(&self, database: &str) -> Privileges {
+        self.on_databases(|granted| pattern::matches(granted, database))
+    }
+
+    /// Returns the privileges that apply to every database that a pattern matches.
+    pub fn on_database_pattern(&self, databases: &str) -> Privileges {
+        self.on_databases(|granted| pattern::covers(granted, databases))
+    }
+
+    /// Returns the global privileges, and those of the database patterns that `applies` accepts.
+    fn on_databases(&self, applies: impl Fn(&str) -> bool) -> Privileges {
         let mut granted = Privileges::NONE;
         for (database_pattern, privileges) in &self.databases {
-            if pattern::matches(database_pattern, database) {
+            if applies(database_pattern) {
                 granted = granted.or(*privileges);
                 // With active roles all matching patterns apply; otherwise only the most specific one.
                 if self.roles.is_empty() || pattern::specificity(database_pattern) == pattern::NO_PATTERN {
@@ -183,6 +193,20 @@ impl SecurityContext {
         match one_of.split(", ").flat_map(|part| part.split(" or ")).any(has) {
             true => Ok(()),
             false => Err(Error::SpecificAccessDenied { privilege: one_of.to_owned() }),
+        }
+    }
+
+    /// Checks that this account may change or impersonate `other`. An account with SYSTEM_USER is protected from
+    /// those without it.
+    ///
+    /// # Errors
+    ///
+    /// Returns `SpecificAccessDenied` (1227) otherwise.
+    pub fn check_system_user(&self, other: &Account) -> Result<()> {
+        const SYSTEM_USER: &str = "SYSTEM_USER";
+        match other.grants.dynamic.contains_key(SYSTEM_USER) {
+            true => self.check_global(SYSTEM_USER),
+            false => Ok(()),
         }
     }
 

@@ -51,6 +51,47 @@ fn matches_literal(byte: u8, text: &[u8], offset: usize) -> bool {
     text.get(offset).is_some_and(|other| other.eq_ignore_ascii_case(&byte))
 }
 
+/// Returns whether `pattern` matches every text that the pattern `other` matches, ignoring case.
+pub fn covers(pattern: &str, other: &str) -> bool {
+    let (pattern, other) = (tokens(pattern), tokens(other));
+    // For each length, whether the tokens of `pattern` so far cover that prefix of `other`.
+    let mut covered = vec![false; other.len() + 1];
+    covered[0] = true;
+    for token in pattern {
+        let previous = covered.clone();
+        covered[0] &= token == Token::AnySequence;
+        for (index, other) in other.iter().enumerate() {
+            covered[index + 1] = match token {
+                Token::AnySequence => previous[index + 1] || covered[index],
+                Token::AnyChar => previous[index] && *other != Token::AnySequence,
+                Token::Char(_) => previous[index] && *other == token,
+            };
+        }
+    }
+    covered[other.len()]
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Token {
+    Char(char),
+    AnyChar,
+    AnySequence,
+}
+
+fn tokens(pattern: &str) -> Vec<Token> {
+    let pattern = pattern.to_lowercase();
+    let mut chars = pattern.chars();
+    let next = || {
+        Some(match chars.next()? {
+            '%' => Token::AnySequence,
+            '_' => Token::AnyChar,
+            '\\' => Token::Char(chars.next().unwrap_or('\\')),
+            other => Token::Char(other),
+        })
+    };
+    std::iter::from_fn(next).collect()
+}
+
 /// The specificity of a name without wildcards.
 pub const NO_PATTERN: (usize, bool) = (usize::MAX, true);
 

@@ -49,7 +49,10 @@ pub async fn lock_waits(ctx: &StatementContext) -> Result<Vec<Row>> {
 
 /// Returns the rows of `OPTIMIZER_TRACE`: the plan of the last traced statement.
 pub fn optimizer_trace(ctx: &StatementContext) -> Vec<Row> {
-    let row = |(query, trace)| vec![string(query), string(trace), Datum::Int(0), Datum::Int(0)];
+    let row = |(query, trace): (String, String)| {
+        let lacks_privileges = Datum::bool(trace.is_empty());
+        vec![string(query), string(trace), Datum::Int(0), lacks_privileges]
+    };
     ctx.environment.optimizer_trace().into_iter().map(row).collect()
 }
 

@@ -27,9 +27,11 @@ pub fn views(request: &TableRequest<'_>) -> Vec<Row> {
 }
 
 pub fn table_usage(request: &TableRequest<'_>) -> Vec<Row> {
+    let access = request.ctx.environment.access();
     let mut rows = Vec::new();
     for (database, table) in request.tables() {
-        for (schema, name) in table.view.iter().flat_map(|view| &view.tables) {
+        let used = table.view.iter().flat_map(|view| &view.tables);
+        for (schema, name) in used.filter(|(schema, name)| access.can_see_table(schema, name)) {
             let view_name = [string(CATALOG), string(&database.name), string(&table.name)];
             rows.push(view_name.into_iter().chain([string(CATALOG), string(schema), string(name)]).collect());
         }

@@ -134,9 +134,8 @@ impl Session {
         }
         if global {
             self.frame.state.access().check_global("SUPER or SYSTEM_VARIABLES_ADMIN")?;
-        } else if crate::session::authorization::RESTRICTED_VARIABLES.contains(&variable.name) {
-            let one_of = "SUPER, SYSTEM_VARIABLES_ADMIN or SESSION_VARIABLES_ADMIN";
-            self.frame.state.access().check_global(one_of)?;
+        } else {
+            self.check_session_variable(variable.name)?;
         }
         if matches!(scope, Some(VarScope::Persist | VarScope::PersistOnly)) {
             return Err(Error::not_supported("SET PERSIST"));
@@ -448,7 +447,10 @@ impl Session {
                 Literal::Str { value, .. } => Datum::from(String::from_utf8_lossy(value).into_owned()),
                 _ => Datum::Null,
             };
-            match self.variable_value(variable, false, &value) {
+            match self
+                .check_session_variable(variable.name)
+                .and_then(|()| self.variable_value(variable, false, &value))
+            {
                 Ok(value) => values.push((variable.name, value)),
                 Err(error) => {
                     self.frame.warnings.push(WarningLevel::Warning, error.code(), error.to_string())

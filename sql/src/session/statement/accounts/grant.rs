@@ -219,8 +219,21 @@ impl Session {
                     false => Err(self.frame.state.access_denied_error()),
                 }
             }
-            GrantScope::Database(pattern) => access.check_database(required, pattern),
-            GrantScope::Table { database, table } => access.check_table(required, database, table),
+            GrantScope::Database(pattern) => match access.on_database_pattern(pattern).has(required) {
+                true => Ok(()),
+                false => Err(access.denied_database(pattern)),
+            },
+            GrantScope::Table { database, table } => {
+                access.check_table(required, database, table)?;
+                // A privilege on some columns does not extend to the others, or to the table.
+                let missing = privileges.privileges.without(access.on_table(database, table));
+                if !missing.is_none() {
+                    return Err(access.denied(missing, table));
+                }
+                privileges.columns.iter().try_for_each(|(column, required)| {
+                    access.check_columns(*required, database, table, [column.as_str()])
+                })
+            }
         }
     }
 
@@ -237,8 +250,10 @@ impl Session {
         }
         let scope = resolve_table(scope, &privileges, &self.instance.catalog.snapshot())?;
         let (to, grantor) = (self.resolve_accounts(&grant.to), self.frame.state.access());
+        self.check_system_users(&to)?;
         let change = |accounts: &mut AccountSet| {
             for name in &to {
+                self.check_killed()?;
                 let unknown = || Error::CantCreateUserWithGrant;
                 let account = accounts.get_mut(name).ok_or_else(unknown)?;
                 privileges.grant_to(&mut account.grants, &scope, grant.with_grant_option, &grantor);
@@ -296,9 +311,11 @@ impl Session {
             }
         };
         let from = self.resolve_accounts(&revoke.from);
+        self.check_system_users(&from)?;
         let change = |accounts: &mut AccountSet| {
             warnings.clear();
             for name in &from {
+                self.check_killed()?;
                 let Some(account) = accounts.get_mut(name) else {
                     if !revoke.ignore_unknown {
                         return Err(revoke_unknown_user_error(name, target.as_ref()));

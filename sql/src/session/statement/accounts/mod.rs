@@ -7,6 +7,9 @@ mod roles;
 mod root;
 mod users;
 
+use std::sync::atomic::Ordering;
+
+use rutile_expr::checkpoint::checkpoint;
 use rutile_expr::context::WarningLevel;
 
 use crate::session::{QueryResult, Session};
@@ -15,6 +18,9 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_parser::ast::{Kill, Statement};
 use rutile_planner::context::StatementContext;
+
+/// The work of changing one account, which may hash a password, in the units of [`checkpoint`].
+const ACCOUNT_STEPS: usize = 10_000;
 
 impl Session {
     /// Resolves an account reference, including `CURRENT_USER`.
@@ -27,6 +33,22 @@ impl Session {
 
     fn resolve_accounts(&self, accounts: &[ast::AccountRef]) -> Vec<AccountName> {
         accounts.iter().map(|account| self.resolve_account(account)).collect()
+    }
+
+    /// Checks that none of the accounts and their roles is protected from the current account by SYSTEM_USER.
+    pub(crate) fn check_system_users<'n>(
+        &self,
+        names: impl IntoIterator<Item = &'n AccountName>,
+    ) -> Result<()> {
+        let (access, schema) = (self.frame.state.access(), self.instance.catalog.snapshot());
+        let others = names.into_iter().filter(|name| **name != access.account);
+        schema.accounts().with_roles(others).into_iter().try_for_each(|other| access.check_system_user(other))
+    }
+
+    /// Lets KILL stop a statement between the accounts that it lists.
+    fn check_killed(&self) -> Result<()> {
+        checkpoint(ACCOUNT_STEPS);
+        if self.connection.killed.load(Ordering::Relaxed) { Err(Error::QueryInterrupted) } else { Ok(()) }
     }
 
     fn push_warning(&self, level: WarningLevel, code: u16, message: String) {

@@ -33,6 +33,7 @@ impl Session {
         self.frame.state.access().check_global("CREATE USER, CREATE ROLE")?;
         let names = self.resolve_accounts(roles);
         super::users::check_lengths(&names)?;
+        self.check_new_definers("CREATE ROLE", &names)?;
         let mut existing = Vec::new();
         let change = |accounts: &mut AccountSet| {
             existing.clear();
@@ -57,21 +58,27 @@ impl Session {
 
     /// `DROP ROLE`
     pub(super) async fn drop_roles(&self, if_exists: bool, roles: &[ast::AccountRef]) -> Result<()> {
-        self.frame.state.access().check_global("CREATE USER, DROP ROLE")?;
-        self.drop_accounts("DROP ROLE", if_exists, self.resolve_accounts(roles)).await
+        let (access, names) = (self.frame.state.access(), self.resolve_accounts(roles));
+        access.check_global("CREATE USER, DROP ROLE")?;
+        // An account that can log in is a user, not a role.
+        let schema = self.instance.catalog.snapshot();
+        if names.iter().filter_map(|name| schema.accounts().get(name)).any(|account| !account.locked) {
+            access.check_global("CREATE USER")?;
+        }
+        self.drop_accounts("DROP ROLE", if_exists, names).await
     }
 
     /// Checks that the account may grant and revoke the roles: it holds them WITH ADMIN OPTION, or has
     /// ROLE_ADMIN.
-    fn check_role_admin(&self, roles: &[AccountName]) -> Result<()> {
+    pub(super) fn check_role_admin(&self, roles: &[AccountName]) -> Result<()> {
         let snapshot = self.instance.catalog.snapshot();
         let account = snapshot.accounts().get(&self.frame.state.account.read());
         let has_admin_option =
             |role: &AccountName| account.is_some_and(|account| account.roles.get(role) == Some(&true));
-        match roles.iter().all(has_admin_option) {
-            true => Ok(()),
-            false => self.frame.state.access().check_global("WITH ADMIN, ROLE_ADMIN, SUPER"),
+        if !roles.iter().all(has_admin_option) {
+            self.frame.state.access().check_global("WITH ADMIN, ROLE_ADMIN, SUPER")?;
         }
+        self.check_system_users(roles)
     }
 
     /// `GRANT role TO user`
@@ -83,12 +90,14 @@ impl Session {
     ) -> Result<()> {
         let (roles, to) = (self.resolve_accounts(roles), self.resolve_accounts(to));
         self.check_role_admin(&roles)?;
+        self.check_system_users(&to)?;
         let change = |accounts: &mut AccountSet| {
             if let Some(missing) = roles.iter().chain(&to).find(|name| accounts.get(name).is_none()) {
                 return Err(unknown_role_error(missing));
             }
             for name in &to {
                 for role in &roles {
+                    self.check_killed()?;
                     if accounts.with_roles(std::slice::from_ref(role)).iter().any(|other| other.name == *name)
                     {
                         return Err(Error::RoleGrantedToItself { user: name.quoted(), role: role.quoted() });
@@ -112,6 +121,7 @@ impl Session {
     ) -> Result<()> {
         let (roles, from) = (self.resolve_accounts(roles), self.resolve_accounts(from));
         self.check_role_admin(&roles)?;
+        self.check_system_users(&from)?;
         let mandatory = self.frame.state.mandatory_roles();
         if let Some(role) = roles.iter().find(|role| mandatory.contains(role)) {
             return Err(mandatory_role_error(role));
@@ -127,6 +137,7 @@ impl Session {
                 warnings.push((error.code(), error.to_string()));
             }
             for name in &from {
+                self.check_killed()?;
                 let Some(account) = accounts.get_mut(name) else {
                     if !ignore_unknown {
                         return Err(unknown_role_error(name));
@@ -198,8 +209,10 @@ impl Session {
         if users.iter().any(|user| *user != current_user) {
             self.frame.state.access().check_global("CREATE USER")?;
         }
+        self.check_system_users(&users)?;
         let change = |accounts: &mut AccountSet| {
             for name in &users {
+                self.check_killed()?;
                 let account = accounts.get(name);
                 let chosen = self.select_roles(roles, name, account, BTreeSet::new())?;
                 accounts.get_mut(name).ok_or_else(|| unknown_role_error(name))?.default_roles = chosen;

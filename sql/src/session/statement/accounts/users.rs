@@ -19,6 +19,8 @@ use rutile_planner::plan::schema::{OutputColumn, Schema};
 
 pub(super) const EXISTS: &str = "User account already exists";
 const MISSING: &str = "User account does not exist";
+/// Keeping or discarding a second password needs one of these privileges.
+const SECOND_PASSWORD_PRIVILEGES: &str = "CREATE USER or APPLICATION_PASSWORD_ADMIN";
 const USER_CHARS_MAX: usize = 32;
 const HOST_CHARS_MAX: usize = 255;
 
@@ -71,6 +73,8 @@ impl Session {
             Some(ast::SetRole::Roles(roles)) => self.resolve_accounts(roles),
             _ => Vec::new(),
         };
+        self.check_role_admin(&roles)?;
+        self.check_new_definers("CREATE USER", &names)?;
         let (mut existing, mut generated) = (Vec::new(), Vec::new());
         let policy = self.password_policy();
         let change = |accounts: &mut AccountSet| {
@@ -80,6 +84,7 @@ impl Session {
                 return Err(unknown_id(&role.quoted()));
             }
             for (name, (_, option)) in names.iter().zip(&create.users) {
+                self.check_killed()?;
                 if accounts.get(name).is_some() {
                     if !existing.contains(name) {
                         existing.push(name.clone());
@@ -119,18 +124,25 @@ impl Session {
         let current_user = self.frame.state.account.read().clone();
         let only_password =
             *alter == CreateUser { users: alter.users.clone(), ..without_account_options(alter) };
-        let sets_auth = |(_, option): &(ast::AccountRef, AuthOption)| *option != AuthOption::default();
+        let sets_password = |(_, option): &(ast::AccountRef, AuthOption)| {
+            *option != AuthOption::default() && option.plugin.is_none()
+        };
         if !only_password
             || names.iter().any(|name| *name != current_user)
-            || !alter.users.iter().all(sets_auth)
+            || !alter.users.iter().all(sets_password)
         {
             self.frame.state.access().check_global("CREATE USER")?;
         }
+        if alter.users.iter().any(|(_, option)| option.retain_current || option.discard_old) {
+            self.frame.state.access().check_global(SECOND_PASSWORD_PRIVILEGES)?;
+        }
+        self.check_system_users(&names)?;
         let (mut missing, mut generated) = (Vec::new(), Vec::new());
         let policy = self.password_policy();
         let change = |accounts: &mut AccountSet| {
             (missing, generated) = (Vec::new(), Vec::new());
             for (name, (_, option)) in names.iter().zip(&alter.users) {
+                self.check_killed()?;
                 let Some(account) = accounts.get_mut(name) else {
                     missing.push(name.clone());
                     continue;
@@ -174,6 +186,7 @@ impl Session {
         if let Some(role) = names.iter().find(|name| mandatory.contains(name)) {
             return Err(super::roles::mandatory_role_error(role));
         }
+        self.check_system_users(&names)?;
         self.check_definers(operation, &names)?;
         let mut missing = Vec::new();
         let change = |accounts: &mut AccountSet| {
@@ -220,13 +233,24 @@ impl Session {
         Ok(())
     }
 
+    /// Checks that no new account would adopt a view whose definer does not exist.
+    pub(super) fn check_new_definers(&self, operation: &'static str, names: &[AccountName]) -> Result<()> {
+        let schema = self.instance.catalog.snapshot();
+        let new: Vec<_> =
+            names.iter().filter(|name| schema.accounts().get(name).is_none()).cloned().collect();
+        self.check_definers(operation, &new)
+    }
+
     /// `RENAME USER`
     pub(super) async fn rename_users(&mut self, pairs: &[(ast::AccountRef, ast::AccountRef)]) -> Result<()> {
         self.frame.state.access().check_global("CREATE USER")?;
         let pairs: Vec<_> =
             pairs.iter().map(|(from, to)| (self.resolve_account(from), self.resolve_account(to))).collect();
-        check_lengths(&pairs.iter().map(|(_, to)| to.clone()).collect::<Vec<_>>())?;
-        self.check_definers("RENAME USER", &pairs.iter().map(|(from, _)| from.clone()).collect::<Vec<_>>())?;
+        let (old_names, new_names): (Vec<_>, Vec<_>) = pairs.iter().cloned().unzip();
+        check_lengths(&new_names)?;
+        self.check_system_users(&old_names)?;
+        self.check_definers("RENAME USER", &old_names)?;
+        self.check_new_definers("RENAME USER", &new_names)?;
         let change = |accounts: &mut AccountSet| {
             for (from, to) in &pairs {
                 if accounts.iter().any(|other| other.roles.contains_key(from)) {
@@ -254,6 +278,10 @@ impl Session {
         if !is_current_user && access.check_global("CREATE USER").is_err() {
             return Err(access.denied_database("mysql"));
         }
+        if set.retain_current {
+            access.check_global(SECOND_PASSWORD_PRIVILEGES)?;
+        }
+        self.check_system_users([&name])?;
         let option = AuthOption {
             password: set.password.clone(),
             random_password: set.password.is_none(),
