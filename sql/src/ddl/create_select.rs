@@ -9,8 +9,8 @@ use rutile_expr::SqlMode;
 use rutile_expr::types::field_type::Family;
 
 use rutile_catalog::model::{
-    CatalogChange, ColumnDefault, ColumnId, ColumnInfo, SchemaState, TableAccess, TableChange, TableId,
-    TableInfo,
+    CatalogChange, ColumnDefault, ColumnId, ColumnInfo, DatabaseInfo, SchemaState, TableAccess, TableChange,
+    TableId, TableInfo,
 };
 use rutile_catalog::service::Catalog;
 use rutile_catalog::service::active_changes::ChangeGuard;
@@ -24,7 +24,11 @@ use super::{database_name, job, note, temporary, writable_database};
 
 /// A table that is being filled.
 pub struct PendingTable {
+    /// The table under the name by which the session fills it.
     pub table: Arc<TableInfo>,
+    database: Arc<DatabaseInfo>,
+    /// The name that the statement gives the table.
+    name: String,
     /// The change that reserves the table's name; `None` for a temporary table.
     change: Option<ChangeGuard>,
 }
@@ -66,12 +70,22 @@ pub async fn begin(
 ) -> Result<PendingTable> {
     check_foreign_keys(create)?;
     let selected: Vec<ColumnInfo> = query.iter().map(|column| column_from_output(column, ctx)).collect();
+    let database = database_name(&create.name, ctx)?;
+    // A temporary and a permanent table can have the same name. The query must still read the existing one.
+    let is_name_taken = ctx.schema.table(&database, &create.name.name).is_some();
+    let show = |database: &Arc<DatabaseInfo>, table: &TableInfo, change| {
+        let name = if is_name_taken { format!("#sql-{:x}", table.id.0) } else { table.name.clone() };
+        let table = Arc::new(TableInfo { name, change: None, ..table.clone() });
+        ctx.temporary.hide(table.id);
+        ctx.temporary.show(Arc::clone(database), Arc::clone(&table));
+        PendingTable { table, database: Arc::clone(database), name: create.name.name.clone(), change }
+    };
     if create.temporary {
         let table = temporary::create(create, &selected, ctx)?;
         let table = table.ok_or_else(|| Error::TableExists { table: create.name.name.clone() })?;
-        return Ok(PendingTable { table, change: None });
+        let entry = writable_database(&ctx.schema, &database, ctx)?;
+        return Ok(show(&entry.info, &table, None));
     }
-    let database = database_name(&create.name, ctx)?;
     let guard = catalog.new_change(TableAccess::None);
     let mut id = TableId(0);
     let schema = catalog
@@ -91,9 +105,7 @@ pub async fn begin(
         })
         .await?;
     let (database, table) = schema.table_by_id(id).ok_or(Error::SchemaChanged)?;
-    let table = Arc::new(TableInfo { change: None, ..TableInfo::clone(table) });
-    ctx.temporary.show(Arc::clone(database), Arc::clone(&table));
-    Ok(PendingTable { table, change: Some(guard) })
+    Ok(show(database, table, Some(guard)))
 }
 
 fn check_foreign_keys(create: &CreateTable) -> Result<()> {
@@ -118,7 +130,10 @@ pub async fn end(
 ) -> Result<()> {
     let id = pending.table.id;
     let Some(guard) = pending.change else {
-        if !filled {
+        if filled {
+            let table = TableInfo { name: pending.name, ..TableInfo::clone(&pending.table) };
+            ctx.temporary.put(pending.database, Arc::new(table), Some(id));
+        } else {
             ctx.temporary.remove(id);
         }
         return Ok(());

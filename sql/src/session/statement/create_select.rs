@@ -9,7 +9,7 @@ use crate::ddl::create_select;
 use crate::runner::{authorize, planning};
 use crate::session::{QueryResult, Session, StatementRequest};
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{CreateTable, Insert, InsertSource, Priority, Statement};
+use rutile_parser::ast::{CreateTable, Insert, InsertSource, ObjectName, Priority, Statement};
 
 impl Session {
     /// Runs the statement. No table is left behind on failure.
@@ -41,7 +41,7 @@ impl Session {
             replace: select.replace,
             ignore: select.ignore,
             priority: Priority::Normal,
-            table: create.name.clone(),
+            table: ObjectName { name: pending_table.table.name.clone(), ..create.name.clone() },
             partitions: Vec::new(),
             columns: columns.iter().map(|column| column.name.clone()).collect(),
             has_columns: true,
