@@ -260,6 +260,14 @@ impl Environment for SessionState {
         Ok((target.statement().unwrap_or_default(), plan))
     }
 
+    fn take_insert_id(&self) -> Option<u64> {
+        let id = self.variables.read().derived.insert_id;
+        (id != 0).then(|| {
+            self.variables.write().set([("insert_id", VariableValue::UInt(0))]);
+            id
+        })
+    }
+
     fn bindings(&self) -> Arc<Bindings> {
         Arc::clone(&self.bindings.read())
     }

@@ -426,6 +426,8 @@ pub struct SessionSettings {
     pub table_wait_timeout_ms: u64,
     /// `auto_increment_increment`, `auto_increment_offset`
     pub auto_increment: (u64, u64),
+    /// `insert_id`
+    pub insert_id: u64,
     /// `foreign_key_checks`
     pub foreign_key_checks: bool,
     /// `unique_checks`
@@ -559,6 +561,7 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
         lock_wait_timeout_ms: number("innodb_lock_wait_timeout").saturating_mul(1000),
         table_wait_timeout_ms: number("lock_wait_timeout").saturating_mul(1000),
         auto_increment: (number("auto_increment_increment"), number("auto_increment_offset")),
+        insert_id: number("insert_id"),
         foreign_key_checks: get("foreign_key_checks").is_on(),
         unique_checks: get("unique_checks").is_on(),
         cipher_mode: CipherMode::parse(get("block_encryption_mode").as_str()).unwrap_or_default(),

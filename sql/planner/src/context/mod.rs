@@ -283,6 +283,10 @@ pub trait Environment: Send + Sync {
     fn connection_plan(&self, connection: u64) -> Result<(String, Arc<Plan>)> {
         Err(Error::NoSuchThread { id: connection })
     }
+    /// Returns the value of `insert_id` if it is set, and resets it.
+    fn take_insert_id(&self) -> Option<u64> {
+        None
+    }
     /// Returns the session-scoped plan bindings.
     fn bindings(&self) -> Arc<Bindings> {
         Arc::default()

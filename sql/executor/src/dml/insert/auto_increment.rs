@@ -6,6 +6,8 @@
 //! 1, 2, 4, … values.
 //!
 //! A row that is not inserted, because it is a duplicate, passes its value on to the next row.
+//!
+//! `SET insert_id` replaces the allocation: the next statement that generates values counts from there.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +18,7 @@ use rutile_catalog::model::TableInfo;
 use rutile_catalog::table::auto_id;
 use rutile_catalog::table::auto_id::Series;
 use rutile_error::{Error, Result};
-use rutile_planner::context::{Effects, StatementContext};
+use rutile_planner::context::{Effects, Environment, StatementContext};
 
 /// Largest interval that is allocated for an unknown number of rows.
 const INTERVAL_VALUES_MAX: u64 = 65_535;
@@ -25,6 +27,7 @@ const INTERVAL_VALUES_MAX: u64 = 65_535;
 pub(super) struct IdGenerator<'a> {
     client: &'a Client,
     effects: &'a Effects,
+    environment: &'a dyn Environment,
     table: &'a TableInfo,
     /// Offset of the AUTO_INCREMENT column.
     pub offset: usize,
@@ -56,6 +59,7 @@ impl<'a> IdGenerator<'a> {
         Some(IdGenerator {
             client: &ctx.client,
             effects: &ctx.effects,
+            environment: &*ctx.environment,
             table,
             offset,
             series: Series::new(increment, series_offset),
@@ -106,7 +110,10 @@ impl<'a> IdGenerator<'a> {
             // An earlier attempt of the statement may have allocated the values.
             let interval = match self.effects.reserved_ids().filter(|_| self.intervals == 0) {
                 Some((table, interval)) if table == self.table.id && *interval.start() >= id => interval,
-                _ => auto_id::allocate(self.client, self.table, self.series, id, count).await?,
+                _ => match self.environment.take_insert_id() {
+                    Some(first) => first..=u64::MAX,
+                    None => auto_id::allocate(self.client, self.table, self.series, id, count).await?,
+                },
             };
             if self.intervals == 0 {
                 self.effects.reserve_ids(self.table.id, interval.clone());
@@ -114,7 +121,11 @@ impl<'a> IdGenerator<'a> {
             (id, self.last) = interval.into_inner();
             self.intervals += 1;
         }
-        self.next = id + 1;
+        if self.last == u64::MAX {
+            // The values of `insert_id` were not taken from the table's counter.
+            self.stored_max = self.stored_max.max(id);
+        }
+        self.next = id.saturating_add(1);
         self.capped(id)
     }
 
