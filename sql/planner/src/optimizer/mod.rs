@@ -60,7 +60,7 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
     for cte in bound.ctes {
         let plan = optimizer.query(cte.plan)?;
         optimizer.cte_rows.push(plan.rows);
-        ctes.push(CtePlan { name: cte.name, plan: Arc::new(plan) });
+        ctes.push(CtePlan { name: cte.name, plan: Arc::new(plan), is_speculative: cte.is_speculative });
     }
     let mut subqueries = Vec::with_capacity(bound.subqueries.len());
     for LogicalSubquery { kind, mut plan, slot, timing } in bound.subqueries {

@@ -465,6 +465,8 @@ pub enum LogicalStatement {
 pub struct LogicalCte {
     pub name: String,
     pub plan: LogicalPlan,
+    /// The CTE is always materialized, and only its first reader gets its error. Later readers get no rows.
+    pub is_speculative: bool,
 }
 
 /// A bound statement with the subqueries to run before it.

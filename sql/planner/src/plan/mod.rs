@@ -170,6 +170,8 @@ pub struct ExplainPlan {
 pub struct CtePlan {
     pub name: String,
     pub plan: Arc<PhysicalPlan>,
+    /// Only the first reader gets the plan's error. Later readers get no rows.
+    pub is_speculative: bool,
 }
 
 /// A subquery whose value is a parameter or the result of a call.

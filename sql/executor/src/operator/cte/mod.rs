@@ -3,6 +3,7 @@
 pub(crate) mod recursive;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use arrow::record_batch::RecordBatch;
 use datafusion_execution::memory_pool::{MemoryConsumer, MemoryReservation};
@@ -20,6 +21,8 @@ use rutile_planner::plan::{CtePlan, PhysicalPlan, SchemaRef};
 /// A common table expression's state in one execution.
 pub struct MaterializedCte {
     plan: Arc<PhysicalPlan>,
+    is_speculative: bool,
+    has_failed: AtomicBool,
     rows: OnceCell<MaterializedRows>,
 }
 
@@ -32,10 +35,18 @@ struct MaterializedRows {
 impl MaterializedCte {
     /// Creates the state of a CTE that has not been read yet.
     pub fn new(cte: &CtePlan) -> MaterializedCte {
-        MaterializedCte { plan: Arc::clone(&cte.plan), rows: OnceCell::new() }
+        MaterializedCte {
+            plan: Arc::clone(&cte.plan),
+            is_speculative: cte.is_speculative,
+            has_failed: AtomicBool::new(false),
+            rows: OnceCell::new(),
+        }
     }
 
     async fn rows(&self, ctx: &ExecContext) -> Result<&[RecordBatch]> {
+        if self.is_speculative && self.has_failed.load(Ordering::Relaxed) {
+            return Ok(&[]);
+        }
         let computed = self.rows.get_or_try_init(|| async {
             let memory = MemoryConsumer::new("common table expression")
                 .register(&ctx.task().runtime_env().memory_pool);
@@ -48,7 +59,7 @@ impl MaterializedCte {
             }
             Ok::<_, rutile_error::Error>(MaterializedRows { batches, _memory: memory })
         });
-        Ok(&computed.await?.batches)
+        Ok(&computed.await.inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))?.batches)
     }
 }
 

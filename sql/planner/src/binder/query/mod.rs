@@ -144,7 +144,7 @@ impl Binder<'_> {
     /// Appends a plan to `bound_ctes`.
     fn add_bound_cte(&mut self, name: &str, plan: LogicalPlan) {
         self.cte_heights.push(height(&plan, &self.cte_heights));
-        self.bound_ctes.push(LogicalCte { name: name.to_owned(), plan });
+        self.bound_ctes.push(LogicalCte { name: name.to_owned(), plan, is_speculative: false });
     }
 
     /// Returns the columns of a CTE under new ids, for a further reference, and records its keys under those

@@ -121,7 +121,7 @@ impl Binder<'_> {
             let pairs = left.iter().cloned().zip(right);
             pairs.map(|(l, r)| self.call("=", vec![l, r])).collect::<Result<_>>()?
         };
-        let exists = self.has_matching_row(&left, plan, conditions, names);
+        let exists = self.has_matching_row(&left, plan, conditions, names)?;
         if negated { self.call("not", vec![exists]) } else { Ok(exists) }
     }
 
@@ -129,20 +129,24 @@ impl Binder<'_> {
     fn has_matching_row(
         &mut self,
         left: &[Expr],
-        plan: LogicalPlan,
+        mut plan: LogicalPlan,
         conditions: Vec<Expr>,
         names: &mut ExprScope<'_>,
-    ) -> Expr {
+    ) -> Result<Expr> {
         // MySQL computes an uncorrelated IN subquery once. Even in a branch it must become a join, and not be
         // scanned again for each row.
         let is_join = left.iter().any(|value| !value.columns().is_empty())
             && !left.iter().any(Expr::may_raise)
             && free_columns(&plan).is_empty();
         let in_branch = names.in_branch;
+        let has_rows = if in_branch && is_join { self.defer_diagnostics(&mut plan) } else { None };
         names.in_branch = in_branch && !is_join;
         let exists = self.subquery_value(with_filter(plan, conditions), SubqueryKind::Exists, names);
         names.in_branch = in_branch;
-        exists
+        match has_rows {
+            Some(has_rows) => self.call("and", vec![has_rows, exists]),
+            None => Ok(exists),
+        }
     }
 
     /// `left op ANY|ALL (SELECT …)` as a value; `IN` is `= ANY`, `NOT IN` is `<> ALL`.
@@ -215,7 +219,8 @@ impl Binder<'_> {
         names: &mut ExprScope<'_>,
     ) -> Result<Expr> {
         let equal = self.call("=", vec![left.clone(), right.clone()])?;
-        let has_match = self.has_matching_row(std::slice::from_ref(left), plan.clone(), vec![equal], names);
+        let has_match =
+            self.has_matching_row(std::slice::from_ref(left), plan.clone(), vec![equal], names)?;
         let mut whens = vec![(has_match, Expr::bool(!negated))];
         if !right.field_type().not_null {
             let is_null = self.call("is_null", vec![right.clone()])?;

@@ -18,9 +18,9 @@ use crate::binder::scope::Clause;
 use crate::binder::{Binder, ExprScope, column_expr};
 use crate::optimizer::rules::decorrelate::can_become_join;
 use crate::plan::exprs::{
-    any_expr, children, for_all_exprs_mut, for_each_expr, free_columns, is_volatile, varies,
+    any_expr, children, for_all_exprs_mut, for_each_expr, free_columns, is_volatile, locks_rows, varies,
 };
-use crate::plan::logical::{LogicalPlan, LogicalSubquery};
+use crate::plan::logical::{CteRows, LogicalCteRead, LogicalPlan, LogicalSubquery};
 use crate::plan::{ApplyKind, SubqueryKind, SubqueryTiming};
 use rutile_catalog::statistics::model::PSEUDO_ROWS;
 use rutile_error::Result;
@@ -88,6 +88,44 @@ impl Binder<'_> {
             timing: SubqueryTiming::OnDemand { bindings },
         });
         subquery::call(slot, outer_values, ty, volatile)
+    }
+
+    /// Keeps an uncorrelated subquery that is joined in a branch from raising errors and warnings until the
+    /// branch is taken. Its rows are computed before the statement, and `plan` becomes a read of them. Returns a
+    /// parameter that is true if there are rows, and whose evaluation raises the diagnostics.
+    pub(super) fn defer_diagnostics(&mut self, plan: &mut LogicalPlan) -> Option<Expr> {
+        // The subqueries of a view's CHECK OPTION are planned separately and cannot read a CTE.
+        let may_be_check = self.is_dml && !self.views.is_empty();
+        if may_be_check || !(values_may_raise(plan) || self.reads_subquery(plan)) || reads_large_table(plan) {
+            return None;
+        }
+        let (number, name, schema) = (self.bound_ctes.len(), "<subquery>", plan.schema().clone());
+        let read = LogicalPlan::CteRead(LogicalCteRead {
+            source: CteRows::All(number),
+            name: name.into(),
+            positions: (0..schema.len()).collect(),
+            schema,
+            outer_columns: Vec::new(),
+            rows: 1.0,
+        });
+        self.add_bound_cte(name, std::mem::replace(plan, read.clone()));
+        self.bound_ctes[number].is_speculative = true;
+        let (kind, slot, timing) = (SubqueryKind::Exists, self.new_slot(), SubqueryTiming::Speculative);
+        self.subqueries.push(LogicalSubquery { kind, plan: read, slot, timing });
+        Some(Expr::Param { index: slot, field_type: FieldType::boolean().with_not_null(true) })
+    }
+
+    /// Returns whether a plan reads the parameter of another subquery, whose error it would raise.
+    fn reads_subquery(&self, plan: &LogicalPlan) -> bool {
+        let is_subquery = |slot: usize| self.subqueries.iter().any(|subquery| subquery.slot == slot);
+        any_expr(plan, &|expr| {
+            let mut found = false;
+            expr.visit(&mut |part| {
+                found |= matches!(part, Expr::Param { index, .. } if is_subquery(*index));
+                !found
+            });
+            found
+        })
     }
 
     /// Returns whether any of `exprs` refers to a volatile value of an enclosing query.
@@ -160,18 +198,22 @@ fn stabilize_variables(plan: &mut LogicalPlan) {
 
 /// Returns whether running a plan may raise an error or a warning that depends on the data.
 fn may_raise(plan: &LogicalPlan) -> bool {
+    // A locking read can wait and fail, and its locks are observable.
+    locks_rows(plan) || values_may_raise(plan)
+}
+
+/// Returns whether computing a plan's values may raise an error or a warning.
+fn values_may_raise(plan: &LogicalPlan) -> bool {
     let mut raises = match plan {
         LogicalPlan::Apply(apply) => apply.kind == ApplyKind::Value(SubqueryKind::Scalar),
         LogicalPlan::Aggregate(aggregate) => {
             aggregate.calls.iter().any(|call| matches!(&*call.name, "group_concat" | "json_objectagg"))
         }
         LogicalPlan::JsonTable(_) | LogicalPlan::Recursion(_) => true,
-        // A locking read can wait and fail, and its locks are observable.
-        LogicalPlan::Scan(scan) => scan.lock.is_some(),
         _ => false,
     };
     for_each_expr(plan, &mut |expr| raises |= expr.may_raise());
-    raises || children(plan).into_iter().any(may_raise)
+    raises || children(plan).into_iter().any(values_may_raise)
 }
 
 /// Returns whether a plan reads a table that is known to be large.

@@ -46,7 +46,7 @@ pub fn inline_ctes(bound: &mut BoundStatement) -> Result<()> {
         count_references(plan, &mut references);
     }
     let mut inliner = CteInliner { strategies: Vec::with_capacity(ctes.len()), next_id: bound.next_id };
-    for (LogicalCte { name, mut plan }, reference_count) in ctes.into_iter().zip(references) {
+    for (LogicalCte { name, mut plan, is_speculative }, reference_count) in ctes.into_iter().zip(references) {
         inliner.rewrite_references(&mut plan);
         let is_correlated = !free_columns(&plan).is_empty();
         if is_correlated && reference_count > 1 && reference_count * count_nodes(&plan) > CORRELATED_NODES_MAX
@@ -55,11 +55,12 @@ pub fn inline_ctes(bound: &mut BoundStatement) -> Result<()> {
                 "a common table expression of this size that depends on an outer row",
             ));
         }
-        let may_inline = (reference_count == 1 || is_cheap_to_inline(&plan)) && !is_volatile(&plan);
+        let may_inline =
+            (reference_count == 1 || is_cheap_to_inline(&plan)) && !is_volatile(&plan) && !is_speculative;
         inliner.strategies.push(if is_correlated || may_inline {
             CteStrategy::Inline(plan)
         } else {
-            bound.ctes.push(LogicalCte { name, plan });
+            bound.ctes.push(LogicalCte { name, plan, is_speculative });
             CteStrategy::Materialize(bound.ctes.len() - 1)
         });
     }
