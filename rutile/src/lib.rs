@@ -13,6 +13,7 @@ pub mod doctor;
 pub mod error;
 pub mod exit;
 pub mod import;
+pub mod liveness;
 pub mod local_pd;
 pub mod local_transport;
 pub mod logging;

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use rutile::cli::{Cli, Command};
-use rutile::{backup, cert, ctl, doctor, error, exit, import, memory, processes, recover};
+use rutile::{backup, cert, ctl, doctor, error, exit, import, liveness, memory, processes, recover};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -24,6 +24,7 @@ fn main() -> ExitCode {
         }
     };
     memory::spawn_purge_thread();
+    liveness::spawn_waker_thread(runtime.handle().clone());
     let result = runtime.block_on(async {
         match cli.command {
             None => processes::playground(&cli.playground).await,

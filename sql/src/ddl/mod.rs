@@ -107,7 +107,8 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
                 Some(like) => table_like(like, create, schema, ctx)?,
                 None => {
                     let mut table = create_table::build(create, entry.info.collation, ctx)?;
-                    create_table::add_foreign_keys(&mut table, create, fk_context)?;
+                    ctx.eval
+                        .interruptible(|| create_table::add_foreign_keys(&mut table, create, fk_context))?;
                     partition::check(&table, ctx)?;
                     table
                 }

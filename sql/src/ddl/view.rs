@@ -1,5 +1,6 @@
 //! CREATE VIEW, ALTER VIEW and DROP VIEW.
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use rutile_expr::context::WarningLevel;
@@ -122,10 +123,9 @@ fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementConte
     if names.len() != resolved.columns.len() {
         return Err(Error::DifferentColumnCounts);
     }
-    for (position, name) in names.iter().enumerate() {
-        if names[..position].iter().any(|other| other.to_lowercase() == name.to_lowercase()) {
-            return Err(Error::DupFieldName { column: name.clone() });
-        }
+    let mut seen = HashSet::new();
+    if let Some(name) = names.iter().find(|name| !seen.insert(name.to_lowercase())) {
+        return Err(Error::DupFieldName { column: name.clone() });
     }
     let text = query
         .resolved_text(&resolved.resolved_names, &query_names, collation.charset().name())
@@ -285,25 +285,33 @@ fn query_column_names(query: &Query, resolved: &ViewQuery, unique: bool) -> Resu
             (false, false) => return Err(Error::WrongColumnName { column: title.clone() }),
         }
     }
-    let same = |a: &str, b: &str| a.to_lowercase() == b.to_lowercase();
+    if !unique {
+        return Ok(column_names);
+    }
+    // By lowercase name: the position of the column, and the number of new names that were derived from it.
+    let mut positions: HashMap<String, usize> = HashMap::new();
+    let mut attempts: HashMap<String, usize> = HashMap::new();
     for position in 0..column_names.len() {
-        for other in 0..position {
-            if !unique || !same(&column_names[position], &column_names[other]) {
-                continue;
-            }
-            let changed = match (derived(position), derived(other)) {
-                (true, _) => position,
-                (false, true) => other,
-                (false, false) => return Err(Error::DupFieldName { column: column_names[position].clone() }),
+        let key = column_names[position].to_lowercase();
+        let other = *positions.entry(key.clone()).or_insert(position);
+        let (changed, kept) = match (derived(position), derived(other)) {
+            _ if other == position => continue,
+            (true, _) => (position, other),
+            (false, true) => (other, position),
+            (false, false) => return Err(Error::DupFieldName { column: column_names[position].clone() }),
+        };
+        positions.insert(key.clone(), kept);
+        let attempt = attempts.entry(key).or_default();
+        column_names[changed] = loop {
+            let name = match *attempt {
+                0 => format!("Name_exp_{}", column_names[changed]),
+                number => format!("Name_exp_{number}_{}", column_names[changed]),
             };
-            let old = column_names[changed].clone();
-            let mut names = (0..).map(|attempt| match attempt {
-                0 => format!("Name_exp_{old}"),
-                attempt => format!("Name_exp_{attempt}_{old}"),
-            });
-            let is_free = |name: &String| !column_names[..=position].iter().any(|title| same(title, name));
-            column_names[changed] = names.find(is_free).unwrap_or_default();
-        }
+            *attempt += 1;
+            if *positions.entry(name.to_lowercase()).or_insert(changed) == changed {
+                break name;
+            }
+        };
     }
     Ok(column_names)
 }

@@ -17,7 +17,6 @@ use crate::session::non_prepared::PlanCacheHit;
 use crate::session::{OkInfo, StatementRequest};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::Statement;
-use rutile_parser::parse_first;
 use rutile_planner::plan::{DerivedParam, OutputColumn};
 
 const COM_QUIT: u8 = 1;
@@ -161,8 +160,7 @@ impl Conn {
             return self.planned_query(hit, rest, attributes).await;
         }
         loop {
-            let options = self.session.settings().parse;
-            let parsed = parse_first(&rest, options).and_then(|parsed| {
+            let parsed = self.session.parse_query(&rest).and_then(|parsed| {
                 let more = parsed.end < rest.len();
                 let allows_multi = self.capabilities.contains(CapabilityFlags::CLIENT_MULTI_STATEMENTS);
                 let stray =

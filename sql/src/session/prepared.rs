@@ -8,6 +8,8 @@ use std::time::Instant;
 use ahash::AHashMap;
 use bytes::Bytes;
 use rutile_client::TxnMode;
+use rutile_expr::MemoryTracker;
+use rutile_expr::checkpoint::interruptible;
 use rutile_expr::context::Warning;
 use tokio_util::sync::CancellationToken;
 
@@ -155,15 +157,40 @@ pub fn is_preparable(statement: &Statement) -> bool {
 
 /// Maximum number of `?` placeholders in a statement. The protocol encodes the count in 16 bits.
 const PARAMS_MAX: usize = 65_535;
+/// Length from which parsing is subject to KILL and the memory quota.
+const LONG_TEXT_BYTES: usize = 16 << 10;
 
 impl Session {
+    /// Parses the first statement of a client's query. A long query is shown in the process list meanwhile, until
+    /// the statement ends or its parse error is recorded.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a syntax error, on KILL, or if the syntax tree exceeds the memory quota.
+    pub fn parse_query(&self, text: &Bytes) -> Result<Parsed> {
+        if text.len() >= LONG_TEXT_BYTES {
+            self.connection.begin("Query", Some(text.clone()));
+        }
+        self.parse_first(text)
+    }
+
+    fn parse_first(&self, text: &[u8]) -> Result<Parsed> {
+        let (settings, killed) = (self.settings(), &self.connection.killed);
+        if text.len() < LONG_TEXT_BYTES {
+            return parse_first(text, settings.parse);
+        }
+        let memory = Arc::new(MemoryTracker::with_budget(&self.instance.memory, settings.memory_quota_bytes));
+        let parsed = interruptible(killed, &memory, || parse_first(text, settings.parse))?;
+        if killed.load(Ordering::Relaxed) { Err(Error::QueryInterrupted) } else { Ok(parsed) }
+    }
+
     /// Parses SQL text that must contain exactly one statement.
     ///
     /// # Errors
     ///
     /// Fails with `Parse` on a syntax error or if more text follows the statement.
     pub fn parse_one(&self, text: &[u8]) -> Result<Parsed> {
-        let parsed = parse_first(text, self.settings().parse)?;
+        let parsed = self.parse_first(text)?;
         if parsed.end < text.len() {
             let near = String::from_utf8_lossy(&text[parsed.end..]).chars().take(80).collect();
             let line = memchr::memchr_iter(b'\n', &text[..parsed.end]).count() + 1;

@@ -1,7 +1,8 @@
 //! Output formats of EXPLAIN.
 
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 
+use rutile_expr::checkpoint::Charge;
 use serde_json::{Value, json};
 
 use super::explain::{ExplainNode, PartitionsFn, RuntimeStatsFn, describe};
@@ -74,25 +75,50 @@ impl Format {
             }
             Format::Traditional => query_block::table(&query_block::document(&root())),
             Format::Tree => {
-                let mut text = String::new();
-                root().write_tree(0, &mut text);
-                single_cell(text)
+                let mut output = ChargedText::default();
+                root().write_tree(0, &mut output);
+                single_cell(output.text)
             }
-            Format::Json(1) => single_cell(format!("{:#}", query_block::document(&root()))),
-            Format::Json(_) => single_cell(format!("{:#}", document(explain, &root()))),
+            Format::Json(1) => single_cell(pretty(&query_block::document(&root()))),
+            Format::Json(_) => single_cell(pretty(&document(explain, &root()))),
             Format::TidbJson => single_cell(tidb_json(&nodes(), explain.analyze)),
             Format::Dot => {
-                let mut text = String::new();
-                nodes().iter().for_each(|node| dot(node, &mut text));
-                single_cell(text)
+                let mut output = ChargedText::default();
+                nodes().iter().for_each(|node| dot(node, &mut output));
+                single_cell(output.text)
             }
         }
     }
 }
 
+/// Output that counts against the memory quota as it grows. Indentation makes it quadratic in a plan's height.
+#[derive(Default)]
+struct ChargedText {
+    text: String,
+    /// One charge for each full [`CHARGE_BYTES`] of text.
+    charges: Vec<Charge>,
+}
+
+const CHARGE_BYTES: usize = 64 << 10;
+
+impl fmt::Write for ChargedText {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        self.text.push_str(text);
+        self.charges.resize_with(self.text.len() / CHARGE_BYTES, || Charge::new(CHARGE_BYTES));
+        Ok(())
+    }
+}
+
+/// Formats a JSON document with indentation.
+fn pretty(document: &Value) -> String {
+    let mut output = ChargedText::default();
+    let _ = write!(output, "{document:#}");
+    output.text
+}
+
 /// Formats a plan with one row per node.
 pub fn node_rows(nodes: &[ExplainNode], analyze: bool, numbered: bool) -> Vec<Vec<String>> {
-    let mut table = RowFormatter { rows: Vec::new(), analyze, numbered };
+    let mut table = RowFormatter { rows: Vec::new(), charges: Vec::new(), analyze, numbered };
     nodes.iter().for_each(|node| table.add(node, "", ""));
     table.rows
 }
@@ -100,7 +126,7 @@ pub fn node_rows(nodes: &[ExplainNode], analyze: bool, numbered: bool) -> Vec<Ve
 /// Formats a plan as a `TIDB_JSON` document.
 pub fn tidb_json(nodes: &[ExplainNode], analyze: bool) -> String {
     let document = Value::Array(nodes.iter().map(|node| json(node, analyze)).collect());
-    format!("{document:#}")
+    pretty(&document)
 }
 
 /// Builds the top-level document of MySQL's JSON format, version 2.
@@ -138,6 +164,8 @@ fn actual(node: &ExplainNode) -> (String, &str) {
 
 struct RowFormatter {
     rows: Vec<Vec<String>>,
+    /// The memory of `rows`.
+    charges: Vec<Charge>,
     analyze: bool,
     numbered: bool,
 }
@@ -153,6 +181,7 @@ impl RowFormatter {
             row.push(execution_info.to_owned());
         }
         row.push(node.info.clone());
+        self.charges.push(Charge::new(row.iter().map(String::len).sum()));
         self.rows.push(row);
         for (i, input) in node.inputs.iter().enumerate() {
             let last = i + 1 == node.inputs.len();
@@ -181,7 +210,7 @@ fn json(node: &ExplainNode, analyze: bool) -> Value {
     object
 }
 
-fn dot(root: &ExplainNode, text: &mut String) {
+fn dot(root: &ExplainNode, text: &mut ChargedText) {
     let _ = writeln!(text, "digraph {} {{\n  node [shape=box];", id(root));
     let mut stack = vec![root];
     while let Some(node) = stack.pop() {
@@ -195,7 +224,7 @@ fn dot(root: &ExplainNode, text: &mut String) {
         }
         stack.extend(node.inputs.iter().rev());
     }
-    text.push_str("}\n");
+    let _ = text.write_str("}\n");
 }
 
 fn actual_label(node: &ExplainNode) -> String {

@@ -4,7 +4,7 @@
 //! Each plan node becomes an [`ExplainStep`]. Nodes without a MySQL equivalent are omitted: projections
 //! and coprocessor gathers.
 
-use std::fmt::Write as _;
+use std::fmt::Write;
 
 use rutile_expr::Expr;
 use rutile_expr::types::FieldType;
@@ -112,7 +112,7 @@ impl ExplainStep {
     }
 
     /// Writes the tree in `FORMAT=TREE`.
-    pub fn write_tree(&self, depth: usize, text: &mut String) {
+    pub fn write_tree(&self, depth: usize, text: &mut impl Write) {
         let depth = match &self.heading {
             Some(heading) => {
                 let _ = writeln!(text, "{:indent$}-> {heading}", "", indent = depth * 4);

@@ -286,7 +286,8 @@ pub fn alter_table(
         push_index(&mut altered.table, &def)?;
     }
     for definition in std::mem::take(&mut altered.key_definitions) {
-        let (key, index) = foreign_key::build(&definition, &altered.table, fk_context)?;
+        let (key, index) =
+            ctx.eval.interruptible(|| foreign_key::build(&definition, &altered.table, fk_context))?;
         if let Some(index) = index {
             push_index(&mut altered.table, &index)?;
         }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use rutile_expr::Warnings;
+use rutile_expr::checkpoint::checkpoint;
 use rutile_expr::context::WarningLevel;
 use rutile_expr::types::FieldType;
 
@@ -123,6 +124,7 @@ pub fn build(
     table: &TableInfo,
     context: ForeignKeyContext<'_>,
 ) -> Result<(Option<ForeignKeyInfo>, Option<IndexDef>)> {
+    checkpoint(table.foreign_keys.len());
     let name = match &def.name {
         Some(name) => name.clone(),
         None => generated_name(table),

@@ -83,6 +83,8 @@ impl Session {
                 SetItem::CharacterSet(charset) => self.character_set_change(charset.as_deref())?,
             });
         }
+        // Each call of `assign` derives all settings again, so session values are collected.
+        let mut pending = Vec::new();
         for change in changes {
             checkpoint(ASSIGNMENT_STEPS);
             match change {
@@ -90,10 +92,16 @@ impl Session {
                     self.frame.user_vars.set(&name, datum, field_type)
                 }
                 VariableChange::Global(name, value) => self.set_global(name, value)?,
-                VariableChange::Session(values) => self.assign(values).await?,
+                VariableChange::Session(values) => {
+                    let may_commit = values.iter().any(|(name, _)| *name == "autocommit");
+                    pending.extend(values);
+                    if may_commit {
+                        self.assign(std::mem::take(&mut pending)).await?;
+                    }
+                }
             }
         }
-        Ok(())
+        if pending.is_empty() { Ok(()) } else { self.assign(pending).await }
     }
 
     async fn assign(&mut self, values: Vec<(&'static str, VariableValue)>) -> Result<()> {
