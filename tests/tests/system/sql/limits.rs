@@ -221,10 +221,11 @@ async fn wait_until_executing(conn: &mut mysql_async::Conn, id: u32) -> Result<(
 }
 
 /// Starts a statement that would take hours, kills it with `stop` and returns its error number.
-async fn run_and_kill(db: &Playground, sql: &'static str, stop: &str) -> Result<u16> {
+async fn run_and_kill(db: &Playground, sql: &str, stop: &str) -> Result<u16> {
     let (mut conn, mut other) = (db.connect("b").await?, db.connect("").await?);
     let id = conn.id();
-    let running = tokio::spawn(async move { error_code(&mut conn, sql).await });
+    let statement = sql.to_owned();
+    let running = tokio::spawn(async move { error_code(&mut conn, &statement).await });
     wait_until_executing(&mut other, id).await?;
     let start = Instant::now();
     other.query_drop(format!("{stop} {id}")).await?;
@@ -316,6 +317,36 @@ async fn slow_function_call_can_be_cancelled() -> Result<()> {
     ] {
         ensure!(run_and_kill(&db, sql, "KILL QUERY").await? == INTERRUPTED, "{sql}");
     }
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_lists_outside_queries_can_be_cancelled() -> Result<()> {
+    let _permit = Permit::acquire(Weight::TimingSensitive);
+    let mut db = Playground::start()?;
+    let setup = "CREATE DATABASE b; CREATE TABLE b.t (a INT PRIMARY KEY); CREATE USER u; CREATE ROLE r";
+    db.connect("").await?.query_drop(setup).await?;
+    for sql in [
+        format!("CREATE TABLE c (a INT, {})", chain(",", "FOREIGN KEY (a) REFERENCES t (a)", 50_000)),
+        format!("ALTER TABLE t {}", chain(",", "ADD FOREIGN KEY (a) REFERENCES t (a)", 50_000)),
+        format!("ALTER USER {}", chain(",", "u IDENTIFIED BY 'x'", 50_000)),
+        format!("GRANT {} TO {}", chain(",", "r", 50_000), chain(",", "u", 50_000)),
+    ] {
+        ensure!(run_and_kill(&db, &sql, "KILL QUERY").await? == INTERRUPTED, "{}", &sql[..40]);
+    }
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn explain_output_counts_against_the_quota() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE b; CREATE TABLE b.t (a INT); SET rutile_mem_quota_query = 4000000")
+        .await?;
+    // The plan is small, but each of its levels is indented further.
+    let query = chain(" INTERSECT ", "SELECT a FROM b.t", 400);
+    ensure!(error_code(&mut conn, &format!("EXPLAIN FORMAT=DOT {query}")).await? == 0);
+    ensure!(error_code(&mut conn, &format!("EXPLAIN FORMAT=TIDB_JSON {query}")).await? == OUT_OF_MEMORY);
     db.stop()
 }
 
