@@ -33,6 +33,8 @@ fn is_system_view(view: &TableInfo) -> bool {
 
 /// Maximum length of a column name in characters.
 const NAME_LENGTH_MAX: usize = 64;
+/// Maximum number of columns in a view.
+const COLUMNS_MAX: usize = 4096;
 
 /// Executes CREATE [OR REPLACE] VIEW or ALTER VIEW.
 ///
@@ -117,6 +119,9 @@ fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementConte
     let tables = resolved.resolved_names.all_tables();
     if let Some((_, table)) = tables.iter().find(|(db, table)| ctx.schema.temporary(db, table).is_some()) {
         return Err(Error::ViewSelectTmptable { table: table.to_string() });
+    }
+    if resolved.columns.len() > COLUMNS_MAX {
+        return Err(Error::TooManyFields);
     }
     let query_names = query_column_names(&query, &resolved, create.columns.is_empty())?;
     let names = if create.columns.is_empty() { &query_names } else { &create.columns };

@@ -337,6 +337,29 @@ async fn long_lists_outside_queries_can_be_cancelled() -> Result<()> {
     db.stop()
 }
 
+/// These lists are processed by bisection or hashing, which must not change the results.
+#[tokio::test(flavor = "multi_thread")]
+async fn long_lists_of_keys_and_columns_are_answered() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop(
+        "CREATE DATABASE b; USE b; CREATE TABLE t (a INT PRIMARY KEY) PARTITION BY HASH (a) PARTITIONS 2",
+    )
+    .await?;
+    conn.query_drop("INSERT INTO t VALUES (-1), (7), (8)").await?;
+    let numbers: Vec<String> = (0..20_000).map(|number| number.to_string()).collect();
+    let list = numbers.join(",");
+    for (sql, expected) in [
+        (format!("SELECT SUM(a) FROM t WHERE a IN ({list}) AND a <> 8"), "7"),
+        (format!("SELECT SUM(a) FROM t WHERE a <> {} FOR UPDATE", numbers.join(" AND a <> ")), "-1"),
+        (format!("SELECT `19999` FROM (SELECT {list}) d"), "19999"),
+    ] {
+        ensure!(query_value(&mut conn, &sql).await? == text(expected), "{}", &sql[..60]);
+    }
+    ensure!(error_code(&mut conn, &format!("CREATE VIEW v AS SELECT {list}")).await? == 1117);
+    db.stop()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn explain_output_counts_against_the_quota() -> Result<()> {
     let mut db = Playground::start()?;

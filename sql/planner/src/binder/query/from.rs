@@ -1,5 +1,6 @@
 //! Binding of the FROM clause: tables, derived tables, common table expressions and joins.
 
+use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -577,9 +578,10 @@ fn derived(plan: LogicalPlan, alias: &str, names: &[String]) -> Result<BoundFrom
         return Err(Error::DifferentColumnCounts);
     }
     let mut columns: Vec<OutputColumn> = Vec::with_capacity(schema.len());
+    let mut seen = HashSet::new();
     for (i, column) in schema.columns.iter().enumerate() {
         let name = names.get(i).unwrap_or(&column.name).clone();
-        if columns.iter().any(|c| names_equal(&c.name, &name)) {
+        if !seen.insert(name.to_lowercase()) {
             return Err(Error::DupFieldName { column: name });
         }
         columns.push(OutputColumn { name, table: alias.to_owned(), db: String::new(), ..column.clone() });

@@ -219,9 +219,9 @@ impl Binder<'_> {
                 let view =
                     column.as_ref().filter(|c| alias.is_none() && names_equal(&c.db, "information_schema"));
                 let title = view.map_or(title, |column| &column.name).clone();
-                if let Some(entry) =
-                    names.chain.items.borrow_mut().iter_mut().find(|(_, bound)| bound.is_none())
-                {
+                let mut entries = names.chain.items.borrow_mut();
+                let position = entries.partition_point(|(_, bound)| bound.is_some());
+                if let Some(entry) = entries.get_mut(position) {
                     entry.1 = Some(bound.clone());
                 }
                 items.push(BoundItem {

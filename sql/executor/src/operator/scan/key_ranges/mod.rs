@@ -163,7 +163,9 @@ pub fn points(ty: &FieldType, conditions: &[RangeExpr], eval: &EvalContext) -> R
     let Some(mut values) = listed else { return Ok(enumerate_integers(&allowed, ty)) };
     let mut matching = Vec::with_capacity(values.len());
     for value in values.drain(..) {
-        if !intersect(&[Interval::point(part.encode(&value)?)], &allowed).is_empty() {
+        let point = Interval::point(part.encode(&value)?);
+        let next = allowed.partition_point(|interval| interval.high.compare(&point.low).is_le());
+        if allowed.get(next).is_some_and(|interval| interval.low.compare(&point.high).is_lt()) {
             matching.push(value);
         }
     }
@@ -444,11 +446,20 @@ impl RangeColumn<'_> {
 
     /// Returns the sorted, disjoint intervals that satisfy all conditions.
     fn intersect_conditions(&self, conditions: &[RangeExpr], eval: &EvalContext) -> Result<Vec<Interval>> {
-        let mut result = vec![Interval { low: Edge::START, high: Edge::END }];
-        for condition in conditions {
-            result = intersect(&result, &self.intervals(condition, eval)?);
+        match conditions {
+            [] => Ok(vec![Interval { low: Edge::START, high: Edge::END }]),
+            [condition] => {
+                Ok(intersect(&self.intersect_conditions(&[], eval)?, &self.intervals(condition, eval)?))
+            }
+            // Each `<>` adds an interval, so intersecting one condition at a time would take quadratic time.
+            _ => {
+                let (left, right) = conditions.split_at(conditions.len() / 2);
+                Ok(intersect(
+                    &self.intersect_conditions(left, eval)?,
+                    &self.intersect_conditions(right, eval)?,
+                ))
+            }
         }
-        Ok(result)
     }
 
     fn intervals(&self, condition: &RangeExpr, eval: &EvalContext) -> Result<Vec<Interval>> {
