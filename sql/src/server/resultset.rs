@@ -318,7 +318,11 @@ fn put_binary_cell(cells: &Cells<'_>, row: usize, out: &mut Vec<u8>) {
         Cells::UInt(array, width) | Cells::ZeroFilled(array, width, _) => {
             put_int(out, array.value(row), *width)
         }
-        Cells::Double(array, _) => out.extend_from_slice(&array.value(row).to_le_bytes()),
+        // A sum that has overflowed is sent as 0, as it is in text.
+        Cells::Double(array, _) => {
+            let value = Some(array.value(row)).filter(|value| value.is_finite());
+            out.extend_from_slice(&value.unwrap_or_default().to_le_bytes());
+        }
         Cells::Float(array, _) => out.extend_from_slice(&(array.value(row) as f32).to_le_bytes()),
         Cells::Date(array) => put_binary_datetime(out, Time(array.value(row)), true),
         Cells::DateTime(array, _) => put_binary_datetime(out, Time(array.value(row)), false),
