@@ -82,8 +82,9 @@ pub async fn check_query(rng: &mut StdRng, watchdog: &mut Watchdog<'_>, sql: &st
             _ => None,
         };
         let Some(difference) = difference else { continue };
-        let is_exempt =
-            changes_plan && zone_dependent_tables(watchdog).await?.iter().any(|table| tokens.has(table));
+        let is_exempt = changes_plan
+            && (zone_dependent_tables(watchdog).await?.iter().any(|table| tokens.has(table))
+                || reads_arbitrary_row(watchdog, sql).await?);
         // The query is repeated, because a view can hide a volatile function.
         if !is_exempt
             && run_without(watchdog, "rutile_text_plan_cache", sql).await? == Outcome::Rows(expected)
@@ -93,6 +94,17 @@ pub async fn check_query(rng: &mut StdRng, watchdog: &mut Watchdog<'_>, sql: &st
         break;
     }
     Ok(())
+}
+
+/// Returns whether a query takes a column from an arbitrary row of a group, so that its result is undefined.
+/// Those are the queries that ONLY_FULL_GROUP_BY rejects.
+async fn reads_arbitrary_row(watchdog: &mut Watchdog<'_>, sql: &str) -> Result<bool> {
+    const NOT_GROUPED: [u16; 2] = [1055, 1140];
+    let strict = "CONCAT_WS(',', NULLIF(@@sql_mode, ''), 'ONLY_FULL_GROUP_BY')";
+    watchdog.run(&format!("SET @fuzz_mode = @@sql_mode, sql_mode = {strict}")).await?;
+    let outcome = watchdog.run(sql).await?;
+    watchdog.run("SET sql_mode = @fuzz_mode").await?;
+    Ok(matches!(outcome, Outcome::Error { code, .. } if NOT_GROUPED.contains(&code)))
 }
 
 /// Runs a query with a Boolean session variable turned off.
