@@ -519,6 +519,13 @@ mod tests {
     }
 
     #[test]
+    fn overflowed_sum_is_zero_in_both_formats() {
+        let infinity: ArrayRef = Arc::new(Float64Array::from(vec![f64::INFINITY]));
+        assert_eq!(text(FieldType::double(), infinity.clone()), ["0"]);
+        assert_eq!(rows(vec![(FieldType::double(), infinity)], RowFormat::Binary)[0], [0; 10]);
+    }
+
+    #[test]
     fn temporal_values_are_written_in_both_formats() {
         let datetime = Time::datetime(2026, 11, 23, 4, 5, 6, 70_000);
         let array: ArrayRef = Arc::new(UInt64Array::from(vec![datetime.0, 0]));
