@@ -5,7 +5,7 @@ use rutile_expr::Expr;
 use crate::binder::query::subquery::PendingApply;
 use crate::binder::{Binder, ScanPurpose};
 use crate::plan::dml::{RowCheck, RowSubquery, ViewCheck};
-use crate::plan::exprs::{bind_outer, free_columns};
+use crate::plan::exprs::{bind_outer, children, free_columns};
 use crate::plan::logical::{LogicalPlan, LogicalScan};
 use crate::plan::schema::ColumnId;
 use rutile_error::{Error, Result};
@@ -84,6 +84,9 @@ impl Binder<'_> {
         let mut expr = condition.expr.clone();
         let mut subqueries = Vec::with_capacity(condition.applies.len());
         for PendingApply { plan, kind, output } in &condition.applies {
+            if reads_correlated_cte(plan) {
+                return Err(Error::not_supported("such a subquery in a view WITH CHECK OPTION"));
+            }
             let mut plan = plan.clone();
             let slot = self.new_slot();
             let correlated: Vec<ColumnId> = free_columns(&plan).iter().flat_map(Expr::columns).collect();
@@ -104,4 +107,10 @@ impl Binder<'_> {
             false => Err(Error::not_supported("such a subquery in a view WITH CHECK OPTION")),
         }
     }
+}
+
+/// Returns whether a plan reads a common table expression that depends on an outer row.
+fn reads_correlated_cte(plan: &LogicalPlan) -> bool {
+    matches!(plan, LogicalPlan::CteRead(read) if !read.outer_columns.is_empty())
+        || children(plan).into_iter().any(reads_correlated_cte)
 }

@@ -94,9 +94,7 @@ impl Binder<'_> {
     /// branch is taken. Its rows are computed before the statement, and `plan` becomes a read of them. Returns a
     /// parameter that is true if there are rows, and whose evaluation raises the diagnostics.
     pub(super) fn defer_diagnostics(&mut self, plan: &mut LogicalPlan) -> Option<Expr> {
-        // The subqueries of a view's CHECK OPTION are planned separately and cannot read a CTE.
-        let may_be_check = self.is_dml && !self.views.is_empty();
-        if may_be_check || !(values_may_raise(plan) || self.reads_subquery(plan)) || reads_large_table(plan) {
+        if !(values_may_raise(plan) || self.reads_subquery(plan)) || reads_large_table(plan) {
             return None;
         }
         let (number, name, schema) = (self.bound_ctes.len(), "<subquery>", plan.schema().clone());

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 
 use rutile_expr::Expr;
 
-use crate::plan::dml::InsertSource;
+use crate::plan::dml::{InsertSource, RowCheck};
 use crate::plan::exprs::{children, children_mut, count_nodes, for_each_expr_mut, free_columns, is_volatile};
 use crate::plan::logical::{
     BoundStatement, CteRows, LogicalCte, LogicalCteRead, LogicalPlan, LogicalStatement,
@@ -72,15 +72,25 @@ pub fn inline_ctes(bound: &mut BoundStatement) -> Result<()> {
     Ok(())
 }
 
-/// Returns the plans of a statement's body.
+/// Returns the plans of a statement's body, and of the subqueries in the CHECK OPTION of its views.
 fn statement_plans(statement: &mut LogicalStatement) -> Vec<&mut LogicalPlan> {
+    fn check_plans(check: &mut RowCheck<LogicalPlan>) -> impl Iterator<Item = &mut LogicalPlan> {
+        check.subqueries.iter_mut().map(|subquery| &mut subquery.plan)
+    }
     match statement {
         LogicalStatement::Query(plan) => vec![plan],
-        LogicalStatement::Insert(insert) => match &mut insert.source {
-            InsertSource::Query(plan) => vec![&mut **plan],
-            InsertSource::Values(_) | InsertSource::File(_) => Vec::new(),
-        },
-        LogicalStatement::Update(update) => vec![&mut update.reader],
+        LogicalStatement::Insert(insert) => {
+            let source = match &mut insert.source {
+                InsertSource::Query(plan) => Some(&mut **plan),
+                InsertSource::Values(_) | InsertSource::File(_) => None,
+            };
+            let checks = insert.view.iter_mut().flat_map(|view| &mut view.checks);
+            source.into_iter().chain(checks.flat_map(check_plans)).collect()
+        }
+        LogicalStatement::Update(update) => {
+            let checks = update.checks.iter_mut().flat_map(|view| check_plans(&mut view.check));
+            std::iter::once(&mut update.reader).chain(checks).collect()
+        }
         LogicalStatement::Delete(delete) => vec![&mut delete.reader],
     }
 }
