@@ -71,7 +71,9 @@ pub fn histograms(ctx: &StatementContext) -> ShowResult {
             rows.push(row);
         }
         for index in table.indexes.iter().filter(|index| index.state.is_public()) {
-            let Some(ndv) = stats.indexes.get(&index.id).and_then(|ndvs| ndvs.last()) else { continue };
+            let Some(ndv) = stats.indexes.get(&index.id).and_then(|index| index.ndvs.last()) else {
+                continue;
+            };
             let mut row = row_prefix(&index.name, true);
             row.extend([
                 uint(ndv.round() as u64),

@@ -1,19 +1,26 @@
 //! Computes table statistics from a row sample. This module does no I/O.
 
+use std::cmp::{Ordering, Reverse};
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
-use ahash::RandomState;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 use rutile_expr::EvalContext;
+use rutile_expr::index_key::{self, KeyPart};
 use rutile_expr::row::{Cell, RowView};
 use rutile_expr::types::Datum;
 use rutile_expr::types::field_type::Family;
 
-use super::distinct::NdvEstimator;
-use super::model::{Bucket, ColumnStats, Histogram, MysqlHistogram, TableStats, TopValue, encode_key};
+use super::distinct::{FREQUENT_OCCURRENCES_MIN, estimate_ndv};
+use super::model::{
+    Bucket, ColumnStats, Histogram, IndexStats, KEY_BYTES_MAX, MysqlHistogram, Quantile, TableStats,
+    TopValue, encode_key,
+};
 use super::mysql_histogram;
 use super::sample::RowSample;
-use crate::model::{ColumnId, ColumnInfo, HandleKind, IndexInfo, TableInfo};
+use crate::model::{ColumnId, ColumnInfo, HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
 use crate::table::constraint::origin_default;
 use crate::table::row;
 use rutile_error::Result;
@@ -22,9 +29,11 @@ use rutile_error::Result;
 const TOP_MAX: usize = 64;
 /// A value is frequent if it occurs this many times as often as the average value.
 const TOP_TIMES_AVERAGE: f64 = 1.5;
-/// Minimum number of occurrences of a frequent value in a partial sample.
-const TOP_OCCURRENCES_MIN: u32 = 8;
 const BUCKETS: usize = 256;
+/// Maximum number of quantiles per index, and of rows whose values are kept.
+const QUANTILES_MAX: usize = 512;
+/// Minimum number of sampled rows per quantile.
+const QUANTILE_ROWS_MIN: usize = 16;
 /// Maximum size of a frequent value. Longer values may not be distinguishable by their truncated keys.
 const VALUE_BYTES_MAX: usize = 96;
 
@@ -39,22 +48,25 @@ pub type HistogramRequests = HashMap<ColumnId, u32>;
 /// Fails if a sampled row cannot be decoded.
 pub fn table(table: &TableInfo, sample: &RowSample, histograms: &HistogramRequests) -> Result<TableStats> {
     let eval = EvalContext::default();
-    let reader = SampleReader::new(table, sample, &eval);
-    let is_indexed = |offset: usize| {
-        table.indexes.iter().any(|index| index.columns.iter().any(|column| column.offset == offset))
-    };
+    let reader = SampleReader { table, sample, eval: &eval };
+    let public = || table.indexes.iter().filter(|index| index.state.is_public());
     let mut columns = HashMap::new();
-    let mut hashes: HashMap<usize, Vec<u64>> = HashMap::new();
+    let mut ranks = Ranks::new();
     for (offset, column) in table.read_columns() {
-        let values = ColumnSample::read(&reader, offset)?;
-        if is_indexed(offset) {
-            hashes.insert(offset, values.hashes(sample.len()));
+        let values = ColumnSample::read(&reader, offset, None)?;
+        for part in public().flat_map(|index| &index.columns).filter(|part| part.offset == offset) {
+            if let Entry::Vacant(entry) = ranks.entry((offset, part.prefix)) {
+                entry.insert(match part.prefix {
+                    None => values.ranks(),
+                    prefix => ColumnSample::read(&reader, offset, prefix)?.ranks(),
+                });
+            }
         }
         let buckets = histograms.get(&column.id).copied();
         columns.insert(column.id, values.summary(&reader, column, buckets)?);
     }
-    let public = table.indexes.iter().filter(|index| index.state.is_public());
-    let indexes = public.map(|index| (index.id, prefix_ndvs(index, &hashes, &reader))).collect();
+    let indexes =
+        public().map(|index| Ok((index.id, index_stats(index, &ranks, &reader)?))).collect::<Result<_>>()?;
     Ok(TableStats {
         rows: sample.rows,
         version: sample.ts.0,
@@ -65,37 +77,51 @@ pub fn table(table: &TableInfo, sample: &RowSample, histograms: &HistogramReques
     })
 }
 
-fn hasher() -> RandomState {
-    RandomState::with_seeds(1, 2, 3, 4)
+/// For each column offset and prefix length of a key part, the rank of each sampled row's value.
+type Ranks = HashMap<(usize, Option<u32>), Vec<u32>>;
+
+fn index_stats(index: &IndexInfo, ranks: &Ranks, reader: &SampleReader<'_>) -> Result<IndexStats> {
+    let sample = reader.sample;
+    let parts: Vec<&Vec<u32>> =
+        index.columns.iter().map_while(|part| ranks.get(&(part.offset, part.prefix))).collect();
+    let compare = |a: usize, b: usize, length: usize| {
+        let mut orders = parts[..length].iter().map(|ranks| ranks[a].cmp(&ranks[b]));
+        orders.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
+    };
+    let mut rows: Vec<usize> = (0..sample.pairs.len()).collect();
+    rows.sort_unstable_by(|a, b| compare(*a, *b, parts.len()));
+    let mut stats = IndexStats::default();
+    for length in 1..=parts.len() {
+        let occurrences = rows.chunk_by(|a, b| compare(*a, *b, length).is_eq()).map(<[usize]>::len);
+        stats.ndvs.push(estimate_ndv(occurrences, sample.sample_rate()).max(1.0));
+    }
+    // Quantiles hold whole values, so they end at the first key part that does not.
+    let is_whole = |part: &&IndexColumnInfo| part.prefix.is_none() && !part.multi;
+    let whole = &index.columns[..index.columns.iter().take(parts.len()).take_while(is_whole).count()];
+    if whole.len() < 2 {
+        return Ok(stats);
+    }
+    for chunk in rows.chunks(quantile_rows(rows.len())) {
+        let row = chunk[chunk.len() / 2];
+        let mut quantile = Quantile { values: Vec::new(), keys: Vec::new(), fractions: Vec::new() };
+        for (position, part) in whole.iter().enumerate() {
+            let (value, key) = reader.short_value(part.offset, row)?;
+            quantile.keys.push(key);
+            quantile.values.push(value);
+            let order = |other: &usize| compare(*other, row, position + 1);
+            let equal = rows.partition_point(|other| order(other).is_le())
+                - rows.partition_point(|other| order(other).is_lt());
+            let is_known = sample.is_complete() || equal >= FREQUENT_OCCURRENCES_MIN;
+            quantile.fractions.push(if is_known { equal as f32 / rows.len() as f32 } else { 0.0 });
+        }
+        stats.quantiles.push(quantile);
+    }
+    Ok(stats)
 }
 
-/// Estimates the NDV of each prefix of an index's columns. NULLs count as equal.
-fn prefix_ndvs(index: &IndexInfo, hashes: &HashMap<usize, Vec<u64>>, reader: &SampleReader<'_>) -> Vec<f64> {
-    let (rows, sample_rate) = (reader.sample.len(), reader.sample.sample_rate());
-    let mut prefix_hashes = vec![0u64; rows];
-    let mut ndvs = Vec::with_capacity(index.columns.len());
-    let state = hasher();
-    for (position, column) in index.columns.iter().enumerate() {
-        let Some(column_hashes) = hashes.get(&column.offset) else { break };
-        prefix_hashes
-            .iter_mut()
-            .zip(column_hashes)
-            .for_each(|(prefix, hash)| *prefix = state.hash_one((*prefix, *hash)));
-        let mut occurrences: Vec<(u64, u32)> =
-            prefix_hashes.iter().copied().zip(reader.blocks.iter().copied()).collect();
-        occurrences.sort_unstable();
-        occurrences.dedup();
-        let mut estimator = NdvEstimator::default();
-        occurrences.chunk_by(|a, b| a.0 == b.0).for_each(|group| estimator.add(group.len()));
-        let is_unique_key = index.unique && position + 1 == index.columns.len();
-        let ndv = if is_unique_key {
-            reader.sample.rows
-        } else {
-            estimator.estimate(sample_rate, reader.sample.rows)
-        };
-        ndvs.push(ndv.max(1.0));
-    }
-    ndvs
+/// Returns how many of the sampled rows one quantile stands for.
+fn quantile_rows(sampled: usize) -> usize {
+    sampled.div_ceil(QUANTILES_MAX).max(QUANTILE_ROWS_MIN)
 }
 
 /// Row-by-row access to a sample.
@@ -103,28 +129,19 @@ struct SampleReader<'a> {
     table: &'a TableInfo,
     sample: &'a RowSample,
     eval: &'a EvalContext,
-    /// The block index of each row.
-    blocks: Vec<u32>,
-    rows: Vec<&'a rutile_client::KvPair>,
 }
 
-impl<'a> SampleReader<'a> {
-    fn new(table: &'a TableInfo, sample: &'a RowSample, eval: &'a EvalContext) -> SampleReader<'a> {
-        let (mut blocks, mut rows) = (Vec::with_capacity(sample.len()), Vec::with_capacity(sample.len()));
-        for (number, block) in sample.blocks.iter().enumerate() {
-            blocks.extend(std::iter::repeat_n(number as u32, block.pairs.len()));
-            rows.extend(&block.pairs);
-        }
-        SampleReader { table, sample, eval, blocks, rows }
-    }
-
-    fn weight(&self, row: usize) -> f64 {
-        self.sample.blocks[self.blocks[row] as usize].weight
+impl SampleReader<'_> {
+    /// Returns a column value, truncated if it is long, and its key.
+    fn short_value(&self, offset: usize, row: usize) -> Result<(Datum, Vec<u8>)> {
+        let value = truncate_value(self.value(offset, row)?.0);
+        let key = encode_key(&value, &self.table.columns[offset].ty).unwrap_or_default();
+        Ok((value, key))
     }
 
     /// Returns a column value and its encoded size in bytes.
     fn value(&self, offset: usize, row: usize) -> Result<(Datum, usize)> {
-        let (column, pair) = (&self.table.columns[offset], self.rows[row]);
+        let (column, pair) = (&self.table.columns[offset], &self.sample.pairs[row]);
         if self.table.handle == (HandleKind::Int { offset }) {
             let handle = row::handle_of_row_key(self.table, &pair.key)?;
             return Ok((handle.to_datum(column.ty.unsigned).unwrap_or_default(), 8));
@@ -143,60 +160,55 @@ struct ColumnSample {
     offset: usize,
     /// The keys of the non-NULL values with their row indexes, sorted.
     keys: Vec<(Vec<u8>, u32)>,
-    /// Estimated number of NULLs in the table.
-    nulls: f64,
-    bytes: f64,
-    weight: f64,
+    /// Number of sampled rows, including those that are NULL.
+    rows: usize,
+    bytes: usize,
 }
 
 /// A run of equal values in the sorted keys.
 struct ValueRun {
     start: usize,
     len: usize,
-    /// Estimated number of table rows with the value.
-    weight: f64,
-    /// Number of blocks that contain the value.
-    blocks: usize,
 }
 
 impl ColumnSample {
-    fn read(reader: &SampleReader<'_>, offset: usize) -> Result<ColumnSample> {
-        let ty = &reader.table.columns[offset].ty;
-        let mut values = ColumnSample {
-            offset,
-            keys: Vec::with_capacity(reader.rows.len()),
-            nulls: 0.0,
-            bytes: 0.0,
-            weight: 0.0,
+    /// Reads the values of a column, or only their first `prefix_len` characters.
+    fn read(reader: &SampleReader<'_>, offset: usize, prefix_len: Option<u32>) -> Result<ColumnSample> {
+        let (ty, rows) = (&reader.table.columns[offset].ty, reader.sample.pairs.len());
+        let encode = |value: &Datum| match prefix_len {
+            Some(length) if (length as usize) < KEY_BYTES_MAX => {
+                let mut key = Vec::new();
+                index_key::encode(value, &KeyPart { prefix_len, ..KeyPart::new(ty) }, &mut key).ok()?;
+                key.truncate(KEY_BYTES_MAX);
+                Some(key)
+            }
+            _ => encode_key(value, ty),
         };
-        for row in 0..reader.rows.len() {
-            let weight = reader.weight(row);
+        let mut values = ColumnSample { offset, keys: Vec::with_capacity(rows), rows, bytes: 0 };
+        for row in 0..rows {
             let (value, bytes) = reader.value(offset, row)?;
-            values.weight += weight;
-            values.bytes += weight * bytes as f64;
-            match encode_key(&value, ty).filter(|_| !value.is_null()) {
-                Some(key) => values.keys.push((key, row as u32)),
-                None => values.nulls += weight,
+            values.bytes += bytes;
+            if !value.is_null() {
+                values.keys.extend(encode(&value).map(|key| (key, row as u32)));
             }
         }
         values.keys.sort_unstable();
         Ok(values)
     }
 
-    /// Returns the hash of each row's value; 0 for NULL.
-    fn hashes(&self, rows: usize) -> Vec<u64> {
-        let (state, mut hashes) = (hasher(), vec![0; rows]);
-        self.keys.iter().for_each(|(key, row)| hashes[*row as usize] = state.hash_one(key));
-        hashes
+    /// Returns the rank of each row's value among the distinct values; 0 for NULL.
+    fn ranks(&self) -> Vec<u32> {
+        let mut ranks = vec![0; self.rows];
+        for (equal, rank) in self.keys.chunk_by(|a, b| a.0 == b.0).zip(1..) {
+            equal.iter().for_each(|(_, row)| ranks[*row as usize] = rank);
+        }
+        ranks
     }
 
-    fn runs(&self, reader: &SampleReader<'_>) -> Vec<ValueRun> {
+    fn runs(&self) -> Vec<ValueRun> {
         let (mut runs, mut start) = (Vec::new(), 0);
         for equal in self.keys.chunk_by(|a, b| a.0 == b.0) {
-            // The rows of a run are sorted, and so are their blocks.
-            let blocks = equal.chunk_by(|a, b| reader.blocks[a.1 as usize] == reader.blocks[b.1 as usize]);
-            let weight = equal.iter().map(|(_, row)| reader.weight(*row as usize)).sum();
-            runs.push(ValueRun { start, len: equal.len(), weight, blocks: blocks.count() });
+            runs.push(ValueRun { start, len: equal.len() });
             start += equal.len();
         }
         runs
@@ -208,29 +220,33 @@ impl ColumnSample {
         column: &ColumnInfo,
         buckets: Option<u32>,
     ) -> Result<ColumnStats> {
-        let (runs, total) = (self.runs(reader), self.weight.max(1.0));
-        let mut estimator = NdvEstimator::default();
-        runs.iter().for_each(|run| estimator.add(run.blocks));
-        let not_null = (self.weight - self.nulls).max(0.0);
+        let (runs, total) = (self.runs(), self.rows.max(1) as f64);
+        let sample_rate = reader.sample.sample_rate();
         let ndv = match is_unique(reader.table, self.offset) {
-            true => not_null,
-            false => estimator.estimate(reader.sample.sample_rate(), not_null),
+            true => self.keys.len() as f64 / sample_rate,
+            false => estimate_ndv(runs.iter().map(|run| run.len), sample_rate),
         };
         let mut stats = ColumnStats {
             ndv,
-            null_fraction: self.nulls / total,
-            average_bytes: self.bytes / total,
+            null_fraction: (self.rows - self.keys.len()) as f64 / total,
+            average_bytes: self.bytes as f64 / total,
             correlation: self.correlation(&runs),
             ..ColumnStats::default()
         };
         if column.ty.family() == Family::Json {
             return Ok(stats);
         }
+        // The rows are picked at random, because evenly spaced ones would miss periodic values.
+        let (mut random, step) = (StdRng::seed_from_u64(0), quantile_rows(self.rows));
+        for start in (0..self.rows).step_by(step).filter(|_| !column.ty.is_blob()) {
+            let row = random.random_range(start..self.rows.min(start + step));
+            stats.rows.push(reader.short_value(self.offset, row)?);
+        }
         let top = self.frequent(&runs, reader)?;
         for &index in &top {
             let (run, (value, _)) = (&runs[index], reader.value(self.offset, self.row(runs[index].start))?);
             let key = self.keys[run.start].0.clone();
-            stats.top_n.push(TopValue { value, key, fraction: run.weight / total });
+            stats.top_n.push(TopValue { value, key, fraction: run.len as f64 / total });
         }
         stats.top_n.sort_by(|a, b| b.fraction.total_cmp(&a.fraction));
         let remaining_runs: Vec<&ValueRun> = runs
@@ -243,7 +259,7 @@ impl ColumnSample {
         if let Some(buckets) = buckets {
             let mut frequencies = Vec::with_capacity(runs.len());
             for run in &runs {
-                frequencies.push((reader.value(self.offset, self.row(run.start))?.0, run.weight / total));
+                frequencies.push((reader.value(self.offset, self.row(run.start))?.0, run.len as f64 / total));
             }
             let json = mysql_histogram::document(
                 &column.ty,
@@ -264,7 +280,7 @@ impl ColumnSample {
     /// Returns the indexes of the runs of frequent values, in ascending order.
     fn frequent(&self, runs: &[ValueRun], reader: &SampleReader<'_>) -> Result<Vec<usize>> {
         let average = self.keys.len() as f64 / runs.len().max(1) as f64;
-        let complete = reader.sample.complete;
+        let complete = reader.sample.is_complete();
         // With few distinct values, every value that was sampled often enough is tracked individually.
         let is_low_cardinality = runs.len() <= TOP_MAX;
         let mut candidates: Vec<usize> = (0..runs.len())
@@ -273,12 +289,12 @@ impl ColumnSample {
                 let is_frequent = if complete {
                     run.len > 1 || is_low_cardinality
                 } else {
-                    run.len as u32 >= TOP_OCCURRENCES_MIN
+                    run.len >= FREQUENT_OCCURRENCES_MIN
                 };
                 is_frequent && (is_low_cardinality || run.len as f64 > average * TOP_TIMES_AVERAGE)
             })
             .collect();
-        candidates.sort_by(|a, b| runs[*b].weight.total_cmp(&runs[*a].weight));
+        candidates.sort_by_key(|index| Reverse(runs[*index].len));
         candidates.truncate(TOP_MAX);
         let mut top = Vec::with_capacity(candidates.len());
         for index in candidates {
@@ -300,13 +316,12 @@ impl ColumnSample {
         total: f64,
         reader: &SampleReader<'_>,
     ) -> Result<Histogram> {
-        let weight: f64 = runs.iter().map(|run| run.weight).sum();
-        let depth = weight / BUCKETS as f64;
+        let depth = runs.iter().map(|run| run.len).sum::<usize>() as f64 / BUCKETS as f64;
         let ndv_per_run = (ndv / runs.len().max(1) as f64).max(1.0);
         let mut buckets = Vec::new();
         let (mut first, mut filled) = (0, 0.0);
         for (index, run) in runs.iter().enumerate() {
-            filled += run.weight;
+            filled += run.len as f64;
             if filled < depth && index + 1 < runs.len() {
                 continue;
             }
@@ -315,13 +330,15 @@ impl ColumnSample {
                 Ok((truncate_value(value), self.keys[run.start].0.clone()))
             };
             let ((low, low_key), (high, high_key)) = (end(runs[first])?, end(run)?);
+            // A rare value in the sample also stands for values that were missed.
+            let values = if run.len < FREQUENT_OCCURRENCES_MIN { ndv_per_run } else { 1.0 };
             buckets.push(Bucket {
                 low,
                 high,
                 low_key,
                 high_key,
                 fraction: filled / total,
-                high_fraction: (run.weight / ndv_per_run).min(filled) / total,
+                high_fraction: run.len as f64 / values / total,
                 ndv: (index + 1 - first) as f64 * ndv_per_run,
             });
             (first, filled) = (index + 1, 0.0);
@@ -383,7 +400,6 @@ mod tests {
     use rutile_expr::MemoryTracker;
     use rutile_expr::types::FieldType;
 
-    use super::super::sample::SampleBlock;
     use super::super::store::StoredStats;
     use super::*;
     use crate::model::TableId;
@@ -417,6 +433,11 @@ mod tests {
         KvPair { key: row::row_key(table.id, &Handle::from_i64(id)), value: value.into() }
     }
 
+    fn sample(table: &TableInfo, ids: impl Iterator<Item = i64>, rows: f64) -> RowSample {
+        let pairs = ids.map(|id| pair(table, id)).collect();
+        RowSample { pairs, rows, ts: Timestamp(5), reservation: Arc::<MemoryTracker>::default().reserve() }
+    }
+
     fn column(stats: &TableStats, table: &TableInfo, offset: usize) -> ColumnStats {
         stats.columns[&table.columns[offset].id].clone()
     }
@@ -424,15 +445,7 @@ mod tests {
     #[test]
     fn complete_sample_gives_exact_statistics() {
         let table = table();
-        let pairs = (0..10_000).map(|id| pair(&table, id)).collect();
-        let blocks = vec![SampleBlock { pairs, weight: 1.0 }];
-        let sample = RowSample {
-            blocks,
-            rows: 10_000.0,
-            complete: true,
-            ts: Timestamp(5),
-            reservation: Arc::<MemoryTracker>::default().reserve(),
-        };
+        let sample = sample(&table, 0..10_000, 10_000.0);
         let histograms = HistogramRequests::from([(table.columns[3].id, 8)]);
         let stats = super::table(&table, &sample, &histograms).expect("the sample decodes");
         assert_eq!((stats.rows, stats.version), (10_000.0, 5));
@@ -456,27 +469,17 @@ mod tests {
     }
 
     #[test]
-    fn block_sample_estimates_ndv() {
+    fn partial_sample_estimates_ndv() {
         let table = table();
-        let block = |start: i64| SampleBlock {
-            pairs: (start..start + 100).map(|id| pair(&table, id)).collect(),
-            weight: 100.0,
-        };
-        let blocks = (0..50).map(|i| block(i * 10_000)).collect();
-        let sample = RowSample {
-            blocks,
-            rows: 500_000.0,
-            complete: false,
-            ts: Timestamp(5),
-            reservation: Arc::<MemoryTracker>::default().reserve(),
-        };
+        let mut random = StdRng::seed_from_u64(1);
+        let sample = sample(&table, (0..200_000).filter(|_| random.random_ratio(1, 10)), 200_000.0);
         let stats = super::table(&table, &sample, &HistogramRequests::new()).expect("the sample decodes");
         let assert_ndv_near = |offset: usize, expected: f64| {
             let actual = column(&stats, &table, offset).ndv;
             assert!((actual - expected).abs() < expected * 0.1, "{actual} is not {expected}");
         };
-        assert_ndv_near(0, 500_000.0);
-        assert_ndv_near(1, 50_000.0);
+        assert_ndv_near(0, 200_000.0);
+        assert_ndv_near(1, 20_000.0);
         assert_ndv_near(2, 100.0);
         assert_ndv_near(3, 2.0);
     }

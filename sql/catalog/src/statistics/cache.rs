@@ -109,8 +109,7 @@ impl Statistics {
 
     /// Returns the NDV of an index's columns up to and including `position`; 0 if the index was not analyzed.
     pub fn cardinality(&self, table: &TableInfo, index: &IndexInfo, position: usize) -> u64 {
-        let stats = self.table_stats(table);
-        stats.indexes.get(&index.id).and_then(|ndvs| ndvs.get(position)).map_or(0, |ndv| ndv.round() as u64)
+        self.table_stats(table).prefix_ndv(index, position + 1).map_or(0, |ndv| ndv.round() as u64)
     }
 
     /// Returns a counter that is incremented whenever a table's statistics are replaced.

@@ -1,57 +1,44 @@
-//! Estimates the number of distinct values (NDV) from a sample of blocks of adjacent rows.
+//! Estimates the number of distinct values (NDV) from a uniform sample of rows.
 //!
-//! The rows of one block are not independent: if values follow the key order, all rows of a value fall in one
-//! block. So a value is counted once per block in which it occurs, and the Duj1 estimator (Haas et al., VLDB
-//! '95) is applied to those counts. With `d` values in `n` occurrences, `f1` of them occurring once, and a
-//! sampling rate `q`, the estimate is `d / (1 − (1 − q) · f1 / n)`.
+//! This is the Duj1 estimator (Haas et al., VLDB '95). With `d` values in `n` rows, `f1` of them occurring once,
+//! and a sampling rate `q`, the estimate is `d / (1 − (1 − q) · f1 / n)`. It underestimates skewed data, so
+//! frequent values are counted separately.
 
-/// The counts from a sample that the NDV estimate needs.
-#[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct NdvEstimator {
-    /// Number of distinct values in the sample.
-    pub values: usize,
-    /// Sum, over all values, of the number of blocks that contain the value.
-    pub occurrences: usize,
-    /// Number of values that occur in exactly one block.
-    pub singletons: usize,
-}
+/// Number of occurrences in a sample from which a value's frequency is considered known.
+pub const FREQUENT_OCCURRENCES_MIN: usize = 8;
 
-impl NdvEstimator {
-    /// Records a value that occurs in `blocks` blocks.
-    pub fn add(&mut self, blocks: usize) {
-        self.values += 1;
-        self.occurrences += blocks;
-        self.singletons += usize::from(blocks == 1);
-    }
-
-    /// Estimates the NDV of the whole table, capped at `rows_max`. `sample_rate` is in `(0, 1]`.
-    pub fn estimate(&self, sample_rate: f64, rows_max: f64) -> f64 {
-        let observed = self.values as f64;
-        if sample_rate >= 1.0 || self.occurrences == 0 {
-            return observed;
+/// Estimates the NDV of a table from the number of occurrences of each sampled value. `sample_rate` is in
+/// `(0, 1]`.
+pub fn estimate_ndv(occurrences: impl Iterator<Item = usize>, sample_rate: f64) -> f64 {
+    let (mut frequent, mut values, mut rows, mut singletons) = (0.0, 0.0, 0.0, 0.0);
+    for count in occurrences {
+        if count >= FREQUENT_OCCURRENCES_MIN {
+            frequent += 1.0;
+        } else {
+            values += 1.0;
+            rows += count as f64;
+            singletons += f64::from(count == 1);
         }
-        let rest = 1.0 - (1.0 - sample_rate) * self.singletons as f64 / self.occurrences as f64;
-        (observed / rest.max(sample_rate)).clamp(observed, rows_max.max(observed))
     }
+    frequent + values / (1.0 - (1.0 - sample_rate) * singletons / f64::max(rows, 1.0))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::iter::repeat_n;
+
     use super::*;
 
     #[test]
     fn frequent_values_are_not_extrapolated() {
-        let mut estimator = NdvEstimator::default();
-        (0..10).for_each(|_| estimator.add(100));
-        assert_eq!(estimator.estimate(0.01, 1e6), 10.0);
+        assert_eq!(estimate_ndv(repeat_n(100, 10), 0.01), 10.0);
     }
 
     #[test]
     fn singleton_values_scale_with_row_count() {
-        let mut estimator = NdvEstimator::default();
-        (0..1000).for_each(|_| estimator.add(1));
-        assert!((estimator.estimate(0.01, 1e6) - 100_000.0).abs() < 1e-6);
-        assert_eq!(estimator.estimate(0.01, 50_000.0), 50_000.0);
-        assert_eq!(estimator.estimate(1.0, 1e6), 1000.0);
+        assert_eq!(estimate_ndv(repeat_n(1, 1000), 0.01).round(), 100_000.0);
+        assert_eq!(estimate_ndv(repeat_n(1, 1000), 1.0), 1000.0);
+        // A dominant value does not hide the rare ones.
+        assert_eq!(estimate_ndv(repeat_n(1, 1000).chain([9000]), 0.01).round(), 100_001.0);
     }
 }

@@ -2,8 +2,8 @@
 //! histograms.
 //!
 //! - `model` defines the immutable statistics. `selectivity` estimates conditions from them, using
-//!   `histogram` for one column's values.
-//! - `sample` samples a table's rows across its key range, and `build` computes statistics from a sample
+//!   `histogram` for the values of one column or index.
+//! - `sample` takes a uniform sample of a table's rows, and `build` computes statistics from a sample
 //!   without I/O.
 //! - `store` persists statistics in the cluster under the `mstat` prefix.
 //! - [`Statistics`] is one server's cache, which also counts the rows that this server's commits change.

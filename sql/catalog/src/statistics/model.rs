@@ -11,7 +11,7 @@ use rutile_expr::index_key::{self, KeyPart};
 use rutile_expr::types::{Datum, FieldType};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{ColumnId, IndexId, TableInfo};
+use crate::model::{ColumnId, IndexColumnInfo, IndexId, IndexInfo, TableInfo};
 
 /// Row count assumed for a table without statistics.
 pub const PSEUDO_ROWS: f64 = 10_000.0;
@@ -21,6 +21,12 @@ pub const PSEUDO_ROWS_MIN: f64 = 1_000.0;
 pub const PSEUDO_ROWS_PER_VALUE: f64 = 10.0;
 /// Ratio of NDV to rows above which new rows are assumed to bring new values.
 const NEARLY_UNIQUE: f64 = 0.2;
+/// Factor by which a small table must grow for its column statistics to be ignored.
+const OUTGROWN_FACTOR: f64 = 10.0;
+/// Minimum number of values over which modified rows are assumed to be spread.
+const NEW_VALUES_MIN: f64 = 100.0;
+/// Maximum number of rows in the sample of an analysis.
+pub(super) const SAMPLE_ROWS_MAX: usize = 100_000;
 /// Maximum key length. Longer values are distinguished only by their prefix.
 pub const KEY_BYTES_MAX: usize = 128;
 
@@ -36,8 +42,26 @@ pub struct TableStats {
     /// Number of rows inserted, updated and deleted since the analysis.
     pub modified: f64,
     pub columns: Arc<HashMap<ColumnId, ColumnStats>>,
-    /// For each index, the NDV of each prefix of its columns.
-    pub indexes: Arc<HashMap<IndexId, Vec<f64>>>,
+    pub indexes: Arc<HashMap<IndexId, IndexStats>>,
+}
+
+/// The statistics of an index.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct IndexStats {
+    /// The NDV of each prefix of the index's columns. NULLs count as equal.
+    pub ndvs: Vec<f64>,
+    /// For an index on several columns: evenly spaced entries, in ascending order of their values. They show how
+    /// the columns depend on each other, like SQLite's `sqlite_stat4`.
+    pub quantiles: Vec<Quantile>,
+}
+
+/// One of the evenly spaced entries of an index.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Quantile {
+    pub values: Vec<Datum>,
+    pub keys: Vec<Vec<u8>>,
+    /// For each prefix of the values, the fraction of rows that have it; 0 if too few of them were sampled.
+    pub fractions: Vec<f32>,
 }
 
 /// The statistics of a column.
@@ -56,6 +80,8 @@ pub struct ColumnStats {
     /// Correlation between value order and handle order: 1 for the same order, -1 for the reverse, 0 for
     /// none.
     pub correlation: f64,
+    /// The value and key in each of a few hundred rows, in handle order. The rows are the same for all columns.
+    pub rows: Vec<(Datum, Vec<u8>)>,
     /// The histogram requested by `ANALYZE TABLE … UPDATE HISTOGRAM`.
     pub mysql_histogram: Option<MysqlHistogram>,
 }
@@ -140,31 +166,68 @@ impl TableStats {
         }
     }
 
-    /// Returns the factor by which a column's NDV has grown since the analysis. A nearly unique column grows
-    /// with the table; other columns do not.
-    pub(super) fn growth(&self, column: &ColumnStats) -> f64 {
-        let nearly_unique = column.ndv > NEARLY_UNIQUE * self.analyzed_rows;
+    /// Returns the factor by which an NDV has grown since the analysis. That of a nearly unique column grows
+    /// with the table; others do not.
+    pub(super) fn growth(&self, ndv: f64) -> f64 {
+        let nearly_unique = ndv > NEARLY_UNIQUE * self.analyzed_rows;
         if nearly_unique { (self.rows / self.analyzed_rows.max(1.0)).max(1.0) } else { 1.0 }
     }
 
-    /// Returns the statistics of the column at `offset`.
+    /// Returns the statistics of the column at `offset`, unless they describe a few rows that the table has
+    /// outgrown.
     pub fn column(&self, table: &TableInfo, offset: usize) -> Option<&ColumnStats> {
-        self.columns.get(&table.columns.get(offset)?.id)
+        let is_outgrown =
+            self.analyzed_rows < PSEUDO_ROWS_MIN && self.rows > OUTGROWN_FACTOR * self.analyzed_rows;
+        self.columns.get(&table.columns.get(offset)?.id).filter(|_| !is_outgrown)
     }
 
     /// Estimates a column's number of distinct non-NULL values; at least 1.
     pub fn ndv(&self, table: &TableInfo, offset: usize) -> f64 {
         let rows = self.rows.max(1.0);
         if let Some(column) = self.column(table, offset) {
-            return (column.ndv * self.growth(column)).clamp(1.0, rows);
+            return (column.ndv * self.growth(column.ndv)).clamp(1.0, rows);
         }
-        let is_unique_on_column = |index: &&Arc<crate::model::IndexInfo>| {
+        let is_unique_on_column = |index: &&Arc<IndexInfo>| {
             index.unique && index.columns.len() == 1 && index.columns[0].offset == offset
         };
         if table.indexes.iter().any(|index| is_unique_on_column(&index)) {
             return rows;
         }
         (rows / PSEUDO_ROWS_PER_VALUE).max(1.0)
+    }
+
+    /// Estimates the NDV of the first `length` columns of an index, or returns `None` if it was not analyzed.
+    pub fn prefix_ndv(&self, index: &IndexInfo, length: usize) -> Option<f64> {
+        let ndv = *self.indexes.get(&index.id)?.ndvs.get(length.checked_sub(1)?)?;
+        Some((ndv * self.growth(ndv)).clamp(1.0, self.rows.max(1.0)))
+    }
+
+    /// Estimates the number of distinct combinations of some columns; at least 1. The columns count as
+    /// independent, except for the longest prefix of an index among them.
+    pub fn joint_ndv(&self, table: &TableInfo, offsets: &[usize]) -> f64 {
+        let prefixes = table.indexes.iter().filter_map(|index| {
+            let is_among = |part: &&IndexColumnInfo| {
+                part.prefix.is_none() && !part.multi && offsets.contains(&part.offset)
+            };
+            let length = index.columns.iter().take_while(is_among).count();
+            Some((&index.columns[..length], self.prefix_ndv(index, length)?))
+        });
+        let (parts, ndv) = prefixes.max_by_key(|(parts, _)| parts.len()).unwrap_or((&[], 1.0));
+        let others = offsets.iter().filter(|offset| parts.iter().all(|part| part.offset != **offset));
+        (ndv * others.map(|offset| self.ndv(table, *offset)).product::<f64>()).min(self.rows.max(1.0))
+    }
+
+    /// Returns the fraction of the rows that may have changed since the analysis.
+    pub(super) fn modified_fraction(&self) -> f64 {
+        (self.modified / self.rows.max(1.0)).min(1.0)
+    }
+
+    /// Returns the least fraction of rows that is assumed for a value or range of a column. The sample may have
+    /// missed it, and modified rows may have it.
+    pub(super) fn unseen_fraction(&self, column: &ColumnStats) -> f64 {
+        let missed = 0.5 / self.analyzed_rows.clamp(1.0, SAMPLE_ROWS_MAX as f64);
+        let written = self.modified_fraction() / column.ndv.max(NEW_VALUES_MIN);
+        missed.max(written).min(1.0 / column.ndv.max(1.0))
     }
 
     /// Estimates the size in bytes of a row with these columns.

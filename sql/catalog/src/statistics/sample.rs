@@ -1,79 +1,54 @@
 //! Row sampling for ANALYZE.
 //!
-//! A table of up to [`ROWS_MAX`] rows is read completely. From a larger table, blocks of adjacent rows are
-//! read at evenly spaced points between its first and last key. The key density in each block gives an
-//! estimate of the row count.
+//! The table is scanned region by region into a reservoir (Vitter's algorithm R), so that every row is equally
+//! likely to be sampled, whatever the distribution of the keys. Of a table with more than `SCAN_ROWS_MAX` rows,
+//! only the first rows of each region are scanned. Regions have similar sizes, so that sample is still spread
+//! evenly.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 use rutile_client::{Client, KeyRange, KvPair, ScanOptions, Snapshot, Timestamp};
 use rutile_expr::{MemoryTracker, Reservation};
-use rutile_proto::codec;
 
-use crate::model::{HandleKind, TableInfo};
+use super::model::SAMPLE_ROWS_MAX;
+use crate::model::TableInfo;
 use crate::table::row;
 use rutile_error::Result;
 
-/// Maximum number of rows in a sample. Tables up to this size are read completely.
-pub const ROWS_MAX: usize = 100_000;
 /// Approximate maximum size of a sample; lower if the memory quota is small.
 const BYTES_MAX: usize = 128 << 20;
-/// Number of blocks in a sample.
-const BLOCKS: usize = 250;
-/// Number of blocks read concurrently.
-const READ_CONCURRENCY: usize = 4;
+/// Approximate maximum number of rows that are scanned for one sample.
+const SCAN_ROWS_MAX: usize = 20_000_000;
 
-/// A block of adjacent sampled rows.
-#[derive(Debug, Clone)]
-pub struct SampleBlock {
-    pub pairs: Vec<KvPair>,
-    /// Number of table rows that each sampled row represents.
-    pub weight: f64,
-}
-
-impl SampleBlock {
-    fn bytes(blocks: &[SampleBlock]) -> usize {
-        let bytes = |pair: &KvPair| size_of::<KvPair>() + pair.key.len() + pair.value.len();
-        blocks.iter().flat_map(|block| &block.pairs).map(bytes).sum()
-    }
-}
-
-/// A sample of a table's rows.
+/// A uniform sample of a table's rows.
 #[derive(Debug)]
 pub struct RowSample {
-    /// The blocks, in key order.
-    pub blocks: Vec<SampleBlock>,
-    /// Estimated row count of the table.
+    /// The sampled rows, in key order.
+    pub pairs: Vec<KvPair>,
+    /// Row count of the table.
     pub rows: f64,
-    /// Whether the sample contains all rows, so that all counts are exact.
-    pub complete: bool,
-    /// Timestamp of the snapshot that was sampled.
+    /// Timestamp at which sampling started.
     pub ts: Timestamp,
     /// The memory reserved for the sample.
     pub reservation: Reservation,
 }
 
 impl RowSample {
-    /// Returns the number of sampled rows.
-    pub fn len(&self) -> usize {
-        self.blocks.iter().map(|block| block.pairs.len()).sum()
-    }
-
-    /// Returns whether the sample has no rows.
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
+    /// Returns whether the sample contains all rows, so that all counts are exact.
+    pub fn is_complete(&self) -> bool {
+        self.pairs.len() as f64 >= self.rows
     }
 
     /// Returns the fraction of the table's rows that were sampled, in `(0, 1]`.
     pub fn sample_rate(&self) -> f64 {
-        if self.complete { 1.0 } else { (self.len() as f64 / self.rows.max(1.0)).clamp(1e-9, 1.0) }
+        if self.is_complete() { 1.0 } else { (self.pairs.len() as f64 / self.rows).max(1e-9) }
     }
 }
 
-/// Samples a table at the current timestamp. `counted` is its row count according to the modification
-/// counters, if known.
+/// Samples a table. `counted` is its row count according to the modification counters, if known.
 ///
 /// # Errors
 ///
@@ -88,112 +63,81 @@ pub async fn read(
     let mut reservation = memory.reserve();
     reservation.grow(bytes_max)?;
     let ts = client.timestamp().await?;
-    let snapshot = client.snapshot(ts);
-    let ranges: Vec<KeyRange> = table.physical_ids().into_iter().map(row::row_range).collect();
-    if counted.is_none_or(|rows| rows <= ROWS_MAX as f64) {
-        let (mut pairs, mut truncated) = (Vec::new(), false);
-        for range in &ranges {
-            let block = read_block(&snapshot, range.clone(), ROWS_MAX + 1 - pairs.len(), bytes_max).await?;
-            truncated = block.truncated;
-            pairs.extend(block.pairs);
-            if truncated {
-                break;
-            }
-        }
-        if !truncated {
-            let rows = pairs.len() as f64;
-            let blocks = vec![SampleBlock { pairs, weight: 1.0 }];
-            reservation.force_resize(SampleBlock::bytes(&blocks));
-            return Ok(RowSample { blocks, rows, complete: true, ts, reservation });
-        }
+    let mut ranges = Vec::new();
+    for id in table.physical_ids() {
+        ranges.extend(client.regions(&row::row_range(id)).await?.into_iter().map(|(_, range)| range));
     }
-    let parts = ranges.len();
-    let (mut blocks, mut rows, mut complete) = (Vec::new(), 0.0, true);
+    let counted = counted.filter(|rows| *rows > SCAN_ROWS_MAX as f64);
+    let limit = counted.map(|_| SCAN_ROWS_MAX.div_ceil(ranges.len().max(1)));
+    let mut reservoir = Reservoir::new(SAMPLE_ROWS_MAX, bytes_max);
+    let mut is_truncated = false;
     for range in ranges {
-        let counted = counted.map(|rows| rows / parts as f64);
-        let sampled =
-            sample_range(&snapshot, table, range, counted, (BLOCKS / parts).max(1), bytes_max / parts)
-                .await?;
-        blocks.extend(sampled.0);
-        rows += sampled.1;
-        complete &= sampled.2;
+        // Statistics need no consistent snapshot, and a single one could fall behind the GC safe point.
+        let snapshot = client.snapshot(client.timestamp().await?);
+        let mut scanner = snapshot.scan(range, ScanOptions { limit, ..ScanOptions::default() });
+        let offered_before = reservoir.offered;
+        while let Some(page) = scanner.next_page().await? {
+            page.iter().for_each(|pair| reservoir.offer(pair));
+            tokio::task::yield_now().await;
+        }
+        is_truncated |= limit == Some(reservoir.offered - offered_before);
     }
-    reservation.force_resize(SampleBlock::bytes(&blocks));
-    Ok(RowSample { blocks, rows, complete, ts, reservation })
+    reservation.force_resize(reservoir.bytes);
+    let rows = counted.filter(|_| is_truncated).unwrap_or(reservoir.offered as f64);
+    let mut pairs = reservoir.pairs;
+    pairs.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+    Ok(RowSample { pairs, rows, ts, reservation })
 }
 
-struct ScannedPairs {
+/// A uniform sample of the rows offered so far, bounded in rows and bytes.
+struct Reservoir {
     pairs: Vec<KvPair>,
-    /// Whether the scan stopped at a limit, so that the range may have more rows.
-    truncated: bool,
+    rows_max: usize,
+    bytes: usize,
+    bytes_max: usize,
+    offered: usize,
+    random: StdRng,
 }
 
-async fn read_block(
-    snapshot: &Snapshot,
-    range: KeyRange,
-    rows_max: usize,
-    bytes_max: usize,
-) -> Result<ScannedPairs> {
-    let options = ScanOptions { limit: Some(rows_max), ..ScanOptions::default() };
-    let mut scanner = snapshot.scan(range, options);
-    let (mut pairs, mut bytes) = (Vec::new(), 0);
-    while let Some(page) = scanner.next_page().await? {
-        bytes += page.iter().map(|pair| pair.key.len() + pair.value.len()).sum::<usize>();
-        pairs.extend(page);
-        if pairs.len() >= rows_max || bytes >= bytes_max {
-            return Ok(ScannedPairs { pairs, truncated: true });
+impl Reservoir {
+    fn new(rows_max: usize, bytes_max: usize) -> Reservoir {
+        // With a fixed seed, the same rows give the same statistics and plans.
+        let random = StdRng::seed_from_u64(0);
+        Reservoir { pairs: Vec::new(), rows_max, bytes: 0, bytes_max, offered: 0, random }
+    }
+
+    fn offer(&mut self, pair: &KvPair) {
+        self.offered += 1;
+        if self.pairs.len() == self.rows_max {
+            let position = self.random.random_range(0..self.offered);
+            if position >= self.rows_max {
+                return;
+            }
+            self.remove(position);
+        }
+        // A slice would keep its whole page in memory.
+        let (key, value) = (Bytes::copy_from_slice(&pair.key), Bytes::copy_from_slice(&pair.value));
+        self.pairs.push(KvPair { key, value });
+        self.bytes += size_bytes(pair);
+        while self.bytes > self.bytes_max && self.pairs.len() > 1 {
+            let position = self.random.random_range(0..self.pairs.len());
+            self.remove(position);
+            self.rows_max = self.pairs.len();
         }
     }
-    Ok(ScannedPairs { pairs, truncated: false })
+
+    fn remove(&mut self, position: usize) {
+        self.bytes -= size_bytes(&self.pairs.swap_remove(position));
+    }
+}
+
+fn size_bytes(pair: &KvPair) -> usize {
+    size_of::<KvPair>() + pair.key.len() + pair.value.len()
 }
 
 async fn boundary_key(snapshot: &Snapshot, range: &KeyRange, reverse: bool) -> Result<Option<Bytes>> {
     let options = ScanOptions { limit: Some(1), reverse, key_only: true, ..ScanOptions::default() };
     Ok(snapshot.scan(range.clone(), options).collect().await?.into_iter().next().map(|pair| pair.key))
-}
-
-async fn sample_range(
-    snapshot: &Snapshot,
-    table: &TableInfo,
-    range: KeyRange,
-    counted: Option<f64>,
-    blocks: usize,
-    bytes_max: usize,
-) -> Result<(Vec<SampleBlock>, f64, bool)> {
-    let (first, last) =
-        (boundary_key(snapshot, &range, false).await?, boundary_key(snapshot, &range, true).await?);
-    let (Some(first), Some(last)) = (first, last) else {
-        return Ok((Vec::new(), 0.0, true));
-    };
-    let space = KeySpace::between(&first, &last);
-    let split_points = space.split_points(blocks);
-    let rows_max = ROWS_MAX * blocks / BLOCKS / split_points.len().max(1);
-    let bytes_max = bytes_max / split_points.len().max(1);
-    let ranges = split_points.iter().enumerate().map(|(i, from)| {
-        let start = if i == 0 { first.clone() } else { space.key(*from) };
-        let end = split_points.get(i + 1).map_or_else(|| codec::prefix_next(&last), |to| space.key(*to));
-        KeyRange::new(start, end)
-    });
-    let reads = ranges.map(|range| read_block(snapshot, range, rows_max.max(1), bytes_max));
-    let scanned: Vec<ScannedPairs> =
-        futures::stream::iter(reads.collect::<Vec<_>>()).buffered(READ_CONCURRENCY).try_collect().await?;
-    let complete = scanned.iter().all(|block| !block.truncated);
-    let mut blocks = Vec::with_capacity(scanned.len());
-    for (i, ScannedPairs { pairs, truncated }) in scanned.into_iter().enumerate() {
-        let to = split_points.get(i + 1).copied().unwrap_or(space.high);
-        let weight = if truncated { space.row_weight(&pairs, split_points[i], to) } else { 1.0 };
-        blocks.push(SampleBlock { pairs, weight });
-    }
-    blocks.retain(|block| !block.pairs.is_empty());
-    let estimated: f64 = blocks.iter().map(|block| block.pairs.len() as f64 * block.weight).sum();
-    // Key density is a poor estimate for non-integer handles.
-    let rows = match counted {
-        Some(counted) if !complete && table.handle == HandleKind::Common => counted.max(1.0),
-        _ => estimated,
-    };
-    let scale = if estimated > 0.0 && !complete { rows / estimated } else { 1.0 };
-    blocks.iter_mut().for_each(|block| block.weight *= scale);
-    Ok((blocks, rows, complete))
 }
 
 /// Splits a range into up to `count` parts of equal key width, as an approximation of equal row counts.
@@ -248,15 +192,6 @@ impl KeySpace {
         let count = (count as u128).min(width);
         (0..count).map(|i| self.low + (width * i / count) as u64).collect()
     }
-
-    /// Estimates how many rows each of `pairs` represents, given that they are the first rows between `from`
-    /// and `to`.
-    fn row_weight(&self, pairs: &[KvPair], from: u64, to: u64) -> f64 {
-        let (Some(first), Some(last)) = (pairs.first(), pairs.last()) else { return 1.0 };
-        let covered = self.number(&last.key).saturating_sub(self.number(&first.key)) as f64;
-        let width = to.saturating_sub(from.min(self.number(&first.key))) as f64;
-        if covered <= 0.0 { 1.0 } else { (width / covered).max(1.0) }
-    }
 }
 
 #[cfg(test)]
@@ -280,9 +215,16 @@ mod tests {
     }
 
     #[test]
-    fn block_weight_covers_space_up_to_next_block() {
-        let space = KeySpace { prefix: b"t".to_vec(), low: 0, high: 10_000 };
-        let pairs: Vec<KvPair> = (0..101).map(pair).collect();
-        assert!((space.row_weight(&pairs, 0, 1000) - 10.0).abs() < 0.01);
+    fn reservoir_is_uniform_under_either_bound() {
+        for (rows_max, bytes_max) in [(2000, usize::MAX), (usize::MAX, 2000 * size_bytes(&pair(0)))] {
+            let mut reservoir = Reservoir::new(rows_max, bytes_max);
+            (0..20_000).for_each(|number| reservoir.offer(&pair(number)));
+            assert_eq!((reservoir.pairs.len(), reservoir.offered), (2000, 20_000));
+            for start in (0..20_000).step_by(5000) {
+                let quarter = pair(start).key..pair(start + 5000).key;
+                let sampled = reservoir.pairs.iter().filter(|pair| quarter.contains(&pair.key)).count();
+                assert!((400..600).contains(&sampled), "{sampled} rows from {start}");
+            }
+        }
     }
 }

@@ -2,8 +2,13 @@
 //!
 //! Conditions on one column are combined, for example into a range. Different columns are combined with
 //! exponential backoff, because columns are rarely independent: the most selective counts fully, the next by
-//! its square root, and so on. A value that is unknown at plan time (a parameter) is treated as an average
-//! value of its column.
+//! its square root, and so on. Conditions on the leading columns of an index are estimated together, from the
+//! statistics of that index.
+//!
+//! Parameters have the values of the execution that is being planned. A value that is unknown at plan time, such
+//! as the result of a subquery, is treated as an average value of its column.
+
+use std::cell::OnceCell;
 
 use rutile_expr::convert;
 use rutile_expr::convert::assignment;
@@ -11,16 +16,18 @@ use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType, MysqlType};
 use rutile_expr::{Call, EvalContext, Expr};
 
-use super::histogram::RangeBound;
-use super::model::{ColumnStats, TableStats, encode_key};
-use crate::model::TableInfo;
+use super::histogram::{NULL_KEY, RangeBound};
+use super::model::{ColumnStats, IndexStats, TableStats, encode_key};
+use crate::model::{IndexInfo, TableInfo};
 
 /// Selectivity of a condition that cannot be estimated.
 const UNKNOWN_SELECTIVITY: f64 = 0.8;
 /// Selectivity of a comparison with an unknown value.
 const RANGE_SELECTIVITY: f64 = 1.0 / 3.0;
-/// Selectivity of a range with two unknown bounds.
+/// Selectivity of a range with two bounds on a column without statistics.
 const CLOSED_RANGE_SELECTIVITY: f64 = 1.0 / 40.0;
+/// Selectivity of a range between two values that are not known yet, such as those of an outer row.
+const CORRELATED_RANGE_SELECTIVITY: f64 = 0.001;
 /// Selectivity of a JSON array membership test.
 const ELEMENT_SELECTIVITY: f64 = 0.01;
 /// Selectivity of `LIKE '%x%'`.
@@ -29,9 +36,26 @@ const INNER_LIKE_SELECTIVITY: f64 = 0.1;
 const ROWS_MIN: f64 = 0.5;
 /// Maximum number of factors that are multiplied. Further conditions are assumed to be implied by these.
 const FACTORS_MAX: usize = 4;
+/// Maximum number of combinations of values that are searched in the quantiles of an index.
+const COMBINATIONS_MAX: usize = 64;
+/// Number of quantiles in a range from which their count is a better estimate than the columns' histograms.
+const RANGE_QUANTILES_MIN: usize = 3;
+/// Number of values of a longer list from which the whole list is estimated.
+const LIST_VALUES_MAX: usize = 64;
+/// A gap between matching rows that is this many times the average is not put down to chance.
+const CHANCE_GAP_FACTOR: f64 = 4.0;
+
+/// The rows that an estimate counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Counted {
+    /// The rows that pass the filters.
+    Matching,
+    /// The rows in the key ranges that are derived from the filters. Other parts of the filters exclude no row.
+    InRanges,
+}
 
 /// Estimates the fraction of rows that pass all `filters`. `offset_of` maps a column id to its offset in the
-/// table. Constants such as `NOW()` take their values from `eval`.
+/// table. Parameters and constants such as `NOW()` take their values from `eval`.
 pub fn estimate(
     stats: &TableStats,
     table: &TableInfo,
@@ -39,17 +63,86 @@ pub fn estimate(
     filters: &[Expr],
     eval: &EvalContext,
 ) -> f64 {
-    let conjunction = Conjunction::new(Estimator { stats, table, offset_of, eval }, filters);
-    conjunction.selectivity().max((ROWS_MIN / stats.rows.max(1.0)).min(1.0)).min(1.0)
+    Estimator::new(stats, table, offset_of, eval).fraction(filters, Counted::Matching)
 }
 
-/// The statistics and table definition that estimates are based on.
-#[derive(Clone, Copy)]
-struct Estimator<'a> {
+/// Estimates conditions on one table; see [`estimate`].
+pub struct Estimator<'a> {
     stats: &'a TableStats,
     table: &'a TableInfo,
     offset_of: &'a dyn Fn(usize) -> Option<usize>,
     eval: &'a EvalContext,
+    /// A copy of `eval` whose warnings are discarded.
+    scratch: OnceCell<EvalContext>,
+}
+
+impl<'a> Estimator<'a> {
+    /// Creates an estimator with the arguments of [`estimate`].
+    pub fn new(
+        stats: &'a TableStats,
+        table: &'a TableInfo,
+        offset_of: &'a dyn Fn(usize) -> Option<usize>,
+        eval: &'a EvalContext,
+    ) -> Self {
+        Estimator { stats, table, offset_of, eval, scratch: OnceCell::new() }
+    }
+
+    /// Estimates the fraction of rows in the key ranges that are derived from `filters`. Only the columns of
+    /// those ranges may have an offset.
+    pub fn range_fraction<'e>(&self, filters: impl IntoIterator<Item = &'e Expr>) -> f64 {
+        self.fraction(filters, Counted::InRanges)
+    }
+
+    fn fraction<'e>(&self, filters: impl IntoIterator<Item = &'e Expr>, counted: Counted) -> f64 {
+        let selectivity = Conjunction::new(self, filters, counted).selectivity();
+        selectivity.max(ROWS_MIN / self.stats.rows.max(1.0)).min(1.0)
+    }
+
+    /// Estimates the part of a scan that is read in vain because the rows that pass `filters` are concentrated
+    /// further on, or missing. Returns 0 if they are spread evenly, and `None` if the sampled rows cannot tell.
+    ///
+    /// The scan reads the rows that pass `range_filters`, of which one in `rows_per_match` passes `filters`. It is
+    /// ordered by the column at `order`, then by the handle.
+    pub fn fraction_before_matches<'e>(
+        &self,
+        range_filters: impl IntoIterator<Item = &'e Expr>,
+        filters: &[Expr],
+        rows_per_match: f64,
+        order: Option<usize>,
+        desc: bool,
+    ) -> Option<f64> {
+        let in_range = Conjunction::new(self, range_filters, Counted::InRanges);
+        let matching = Conjunction::new(self, filters, Counted::Matching);
+        let sampled = self.stats.columns.values().map(|column| column.rows.len()).max()?;
+        let mut rows: Vec<usize> = (0..sampled).filter(|row| in_range.may_match(*row)).collect();
+        let chance_gap = CHANCE_GAP_FACTOR * rows_per_match;
+        if rows.len() as f64 <= chance_gap {
+            return None;
+        }
+        if let Some(offset) = order {
+            let column = self.column(offset)?;
+            rows.sort_by_key(|row| column.rows.get(*row).map(|(_, key)| key));
+        }
+        if desc {
+            rows.reverse();
+        }
+        let skipped = rows.iter().take_while(|row| !matching.may_match(**row)).count() as f64;
+        Some(if skipped > chance_gap { skipped / rows.len() as f64 } else { 0.0 })
+    }
+}
+
+/// The estimate for the equalities, lists, NULL tests and patterns on one column.
+struct ValueSet {
+    selectivity: f64,
+    /// The keys of the values that an equality, list or NULL test allows, each `None` if it is not known. Empty
+    /// for other conditions.
+    keys: Vec<Option<Vec<u8>>>,
+}
+
+impl ValueSet {
+    fn unlisted(selectivity: f64) -> ValueSet {
+        ValueSet { selectivity: selectivity.max(0.0), keys: Vec::new() }
+    }
 }
 
 /// The conditions on one column.
@@ -58,14 +151,15 @@ struct ColumnConditions {
     offset: usize,
     low: Option<RangeBound>,
     high: Option<RangeBound>,
-    /// The lowest selectivity among the column's equalities, lists, NULL tests and patterns.
-    selectivity: Option<f64>,
-    /// Whether one of the conditions is an equality.
-    point: bool,
+    /// Whether the value of any bound is known at plan time.
+    has_known_bound: bool,
+    /// The most selective of the column's other conditions.
+    values: Option<ValueSet>,
 }
 
 struct Conjunction<'a> {
-    estimator: Estimator<'a>,
+    estimator: &'a Estimator<'a>,
+    counted: Counted,
     columns: Vec<ColumnConditions>,
     other_selectivities: Vec<f64>,
     /// Number of conditions that cannot be estimated.
@@ -73,11 +167,23 @@ struct Conjunction<'a> {
 }
 
 impl<'a> Conjunction<'a> {
-    fn new(estimator: Estimator<'a>, filters: &[Expr]) -> Self {
-        let mut conjunction =
-            Conjunction { estimator, columns: Vec::new(), other_selectivities: Vec::new(), unknown: 0 };
-        filters.iter().for_each(|filter| conjunction.add(filter));
+    fn new<'e>(
+        estimator: &'a Estimator<'a>,
+        filters: impl IntoIterator<Item = &'e Expr>,
+        counted: Counted,
+    ) -> Self {
+        let (columns, other_selectivities) = (Vec::new(), Vec::new());
+        let mut conjunction = Conjunction { estimator, counted, columns, other_selectivities, unknown: 0 };
+        filters.into_iter().for_each(|filter| conjunction.add(filter));
         conjunction
+    }
+
+    /// Returns whether a sampled row satisfies the lists and ranges among the conditions.
+    fn may_match(&self, row: usize) -> bool {
+        self.columns.iter().all(|conditions| {
+            let sampled = self.estimator.column(conditions.offset).and_then(|column| column.rows.get(row));
+            sampled.is_none_or(|(_, key)| conditions.admits(key))
+        })
     }
 
     fn column(&mut self, offset: usize) -> &mut ColumnConditions {
@@ -92,33 +198,26 @@ impl<'a> Conjunction<'a> {
     }
 
     fn add(&mut self, filter: &Expr) {
-        let Expr::Call(call) = filter else {
-            match filter {
-                Expr::Literal { value, .. } if is_false(value) => self.other_selectivities.push(0.0),
-                Expr::Literal { .. } => {}
-                _ => self.unknown += 1,
+        match filter {
+            Expr::Call(call) if matches!(call.func.name, "and" | "is_true") => {
+                return call.args.iter().for_each(|part| self.add(part));
             }
-            return;
-        };
-        if call.func.name == "and" {
-            call.args.iter().for_each(|part| self.add(part));
-        } else if !self.add_range(call) {
-            match self.estimator.column_selectivity(call) {
-                Some((offset, selectivity, point)) => {
-                    let column = self.column(offset);
-                    column.selectivity =
-                        Some(column.selectivity.map_or(selectivity, |current: f64| current.min(selectivity)));
-                    column.point |= point;
-                }
-                None => match self.estimator.other_selectivity(call) {
-                    Some(selectivity) => self.other_selectivities.push(selectivity),
-                    None => self.unknown += 1,
-                },
+            Expr::Call(call) if self.add_range(call) => return,
+            _ => {}
+        }
+        if let Some((offset, values)) = self.estimator.value_set(filter, self.counted) {
+            let column = self.column(offset);
+            if column.values.as_ref().is_none_or(|current| values.selectivity < current.selectivity) {
+                column.values = Some(values);
             }
+        } else if let Some(selectivity) = self.estimator.other_selectivity(filter, self.counted) {
+            self.other_selectivities.push(selectivity);
+        } else if self.counted == Counted::Matching {
+            self.unknown += 1;
         }
     }
 
-    /// Adds a range comparison or BETWEEN. Returns false if `call` is neither.
+    /// Adds a range comparison, BETWEEN, or LIKE with a known prefix. Returns false if `call` is none of these.
     fn add_range(&mut self, call: &Call) -> bool {
         let estimator = self.estimator;
         match (call.func.name, call.args.as_slice()) {
@@ -132,17 +231,29 @@ impl<'a> Conjunction<'a> {
                 let is_low = call.func.name.starts_with('>') != swapped;
                 let end = RangeBound { key: estimator.key(value, offset), inclusive };
                 let column = self.column(offset);
+                column.has_known_bound |= end.key.is_some() || estimator.value(value).is_some();
                 match is_low {
                     true => keep_tighter(&mut column.low, end, true),
                     false => keep_tighter(&mut column.high, end, false),
                 }
                 true
             }
+            ("like", [value, pattern, ..]) => {
+                let Some(offset) = estimator.offset(value) else { return false };
+                let Some((low, high)) = estimator.like_range(offset, pattern) else { return false };
+                let column = self.column(offset);
+                column.has_known_bound = true;
+                keep_tighter(&mut column.low, low, true);
+                keep_tighter(&mut column.high, high, false);
+                true
+            }
             ("between", [value, low, high]) if low.is_constant() && high.is_constant() => {
                 let Some(offset) = estimator.offset(value) else { return false };
+                let is_known = estimator.value(low).is_some();
                 let low = RangeBound { key: estimator.key(low, offset), inclusive: true };
                 let high = RangeBound { key: estimator.key(high, offset), inclusive: true };
                 let column = self.column(offset);
+                column.has_known_bound |= is_known;
                 keep_tighter(&mut column.low, low, true);
                 keep_tighter(&mut column.high, high, false);
                 true
@@ -165,36 +276,34 @@ impl<'a> Conjunction<'a> {
         selectivity * UNKNOWN_SELECTIVITY.powi(self.unknown)
     }
 
-    /// If an index prefix of several columns is fixed by equalities, removes those columns and returns their
-    /// joint selectivity from the index's NDV.
+    /// If there are conditions on several leading columns of an index, removes those columns and returns their
+    /// joint selectivity.
     fn index_selectivity(&mut self) -> Option<f64> {
-        let mut best: Option<(Vec<usize>, f64)> = None;
-        for index in &self.estimator.table.indexes {
-            let Some(ndvs) = self.estimator.stats.indexes.get(&index.id) else { continue };
-            let equated = |offset: usize| self.columns.iter().any(|c| c.offset == offset && c.point);
-            let offsets: Vec<usize> =
-                index.columns.iter().map(|column| column.offset).take_while(|o| equated(*o)).collect();
-            let Some(ndv) = offsets.len().checked_sub(1).and_then(|last| ndvs.get(last)) else { continue };
-            if offsets.len() > 1
-                && best.as_ref().is_none_or(|(best_offsets, _)| best_offsets.len() < offsets.len())
-            {
-                best = Some((offsets, 1.0 / ndv.max(1.0)));
-            }
+        if self.columns.len() < 2 {
+            return None;
         }
-        let (offsets, average) = best?;
         let estimator = self.estimator;
-        // The result is capped by the most selective single column.
-        let (index_columns, rest): (Vec<ColumnConditions>, Vec<ColumnConditions>) =
-            self.columns.drain(..).partition(|column| offsets.contains(&column.offset));
-        self.columns = rest;
-        let selectivities = index_columns.iter().map(|column| column.estimate(estimator));
-        // A value that is more frequent than average is also more frequent in combinations.
-        let mut scale = 1.0;
-        for column in &index_columns {
-            let average_selectivity = 1.0 / estimator.stats.ndv(estimator.table, column.offset);
-            scale *= (column.estimate(estimator) / average_selectivity).max(0.0);
-        }
-        Some((average * scale).min(selectivities.fold(1.0, f64::min)))
+        let prefixes = estimator.table.indexes.iter().filter_map(|index| {
+            let stats = estimator.stats.indexes.get(&index.id)?;
+            let mut columns = Vec::new();
+            for part in index.columns.iter().take_while(|part| part.prefix.is_none() && !part.multi) {
+                let Some(column) = self.columns.iter().find(|column| column.offset == part.offset) else {
+                    break;
+                };
+                if !column.keys().is_empty() || column.is_range() {
+                    columns.push(column);
+                }
+                if column.keys().is_empty() {
+                    break;
+                }
+            }
+            (columns.len() > 1).then_some((index, stats, columns))
+        });
+        let (index, stats, columns) = prefixes.max_by_key(|(_, _, columns)| columns.len())?;
+        let selectivity = estimator.prefix_selectivity(index, stats, &columns)?;
+        let parts = &index.columns[..columns.len()];
+        self.columns.retain(|column| parts.iter().all(|part| part.offset != column.offset));
+        Some(selectivity)
     }
 }
 
@@ -219,16 +328,102 @@ fn keep_tighter(current: &mut Option<RangeBound>, end: RangeBound, is_low: bool)
 }
 
 impl ColumnConditions {
-    fn estimate(&self, estimator: Estimator<'_>) -> f64 {
+    fn estimate(&self, estimator: &Estimator<'_>) -> f64 {
         let range = match (&self.low, &self.high) {
             (None, None) => 1.0,
+            (Some(_), Some(_)) if !self.has_known_bound => CORRELATED_RANGE_SELECTIVITY,
             (low, high) => estimator.range_selectivity(self.offset, low.as_ref(), high.as_ref()),
         };
-        self.selectivity.map_or(range, |selectivity| selectivity.min(range))
+        self.values.as_ref().map_or(range, |values| values.selectivity.min(range))
+    }
+
+    fn keys(&self) -> &[Option<Vec<u8>>] {
+        self.values.as_ref().map_or(&[], |values| &values.keys)
+    }
+
+    fn admits(&self, key: &[u8]) -> bool {
+        let is_listed = |listed: &Option<Vec<u8>>| listed.as_deref().is_none_or(|listed| listed == key);
+        (self.keys().is_empty() || self.keys().iter().any(is_listed))
+            && !(self.is_range() && key == NULL_KEY)
+            && self.low.as_ref().is_none_or(|low| low.admits_above(key))
+            && self.high.as_ref().is_none_or(|high| high.admits_below(key))
+    }
+
+    fn is_range(&self) -> bool {
+        self.low.is_some() || self.high.is_some()
     }
 }
 
+/// Returns every combination of one key of each column, unless a key is unknown or there are too many.
+fn combinations<'c>(columns: &[&'c ColumnConditions]) -> Option<Vec<Vec<&'c [u8]>>> {
+    let mut combinations: Vec<Vec<&[u8]>> = vec![Vec::new()];
+    for column in columns {
+        if combinations.len() * column.keys().len() > COMBINATIONS_MAX {
+            return None;
+        }
+        let mut longer = Vec::new();
+        for key in column.keys() {
+            let key = key.as_deref()?;
+            longer.extend(combinations.iter().map(|prefix| [prefix.as_slice(), &[key]].concat()));
+        }
+        combinations = longer;
+    }
+    Some(combinations)
+}
+
 impl Estimator<'_> {
+    /// Estimates conditions on the leading columns of an index: lists of values, possibly followed by a range.
+    fn prefix_selectivity(
+        &self,
+        index: &IndexInfo,
+        stats: &IndexStats,
+        columns: &[&ColumnConditions],
+    ) -> Option<f64> {
+        let (listed, range) = match columns.split_last()? {
+            (last, listed) if last.keys().is_empty() => (listed, Some(*last)),
+            _ => (columns, None),
+        };
+        let average = 1.0 / self.stats.prefix_ndv(index, listed.len())?;
+        // A value that is more frequent than average is also more frequent in combinations.
+        let (mut scaled, mut least) = (average, 1.0f64);
+        for column in listed {
+            let selectivity = column.estimate(self);
+            scaled *= selectivity * self.stats.ndv(self.table, column.offset);
+            least = least.min(selectivity);
+        }
+        let of_range = range.map_or(1.0, |range| range.estimate(self));
+        let has_quantiles = stats.quantiles.first().is_some_and(|first| first.keys.len() >= columns.len());
+        let Some(combinations) = combinations(listed).filter(|_| has_quantiles) else {
+            return Some(scaled.min(least) * of_range);
+        };
+        let (step, modified) = (1.0 / stats.quantiles.len() as f64, self.stats.modified_fraction());
+        let each = scaled.min(least) / combinations.len() as f64;
+        let is_unknown = |bound: &Option<RangeBound>| bound.as_ref().is_some_and(|bound| bound.key.is_none());
+        let estimate = |keys: &Vec<&[u8]>| {
+            let equal = match stats.quantiles_with(keys).first().map(|first| first.fractions[keys.len() - 1])
+            {
+                Some(fraction) if fraction > 0.0 => f64::from(fraction) / self.stats.growth(1.0 / average),
+                // A new leading value, such as a new tenant, may account for all modified rows.
+                _ if self.column(listed[0].offset).is_some_and(|column| column.is_unseen(keys[0])) => {
+                    each.max(average.min(modified))
+                }
+                _ => each.min(step),
+            };
+            let Some(range) = range.filter(|range| !is_unknown(&range.low) && !is_unknown(&range.high))
+            else {
+                return equal * of_range;
+            };
+            let count = stats.count_between(keys, range.low.as_ref(), range.high.as_ref());
+            let counted = count as f64 * step;
+            let estimate = match count >= RANGE_QUANTILES_MIN {
+                true => counted,
+                false => (equal * of_range).clamp(counted / 2.0, counted + step + modified * equal),
+            };
+            estimate.min(equal).min(of_range)
+        };
+        Some(combinations.iter().map(estimate).sum())
+    }
+
     fn offset(&self, expr: &Expr) -> Option<usize> {
         // An estimate can ignore the offset between local time and UTC.
         match rutile_expr::timestamp::instant_of(expr).unwrap_or(expr) {
@@ -252,74 +447,117 @@ impl Estimator<'_> {
         self.stats.column(self.table, offset)
     }
 
-    /// Encodes a constant as a key of the column, or returns `None` if its value is not known yet.
-    fn key(&self, value: &Expr, offset: usize) -> Option<Vec<u8>> {
-        self.column(offset)?;
-        let datum = constant_value(value, self.eval)?;
-        column_key(&datum, value.field_type(), &self.table.columns[offset].ty)
+    fn scratch(&self) -> &EvalContext {
+        self.scratch
+            .get_or_init(|| EvalContext { params: self.eval.params.clone(), ..self.eval.for_folding() })
     }
 
-    /// Estimates a non-range condition on one column. Returns the column's offset, the selectivity, and
-    /// whether it is an equality.
-    fn column_selectivity(&self, call: &Call) -> Option<(usize, f64, bool)> {
-        match (call.func.name, call.args.as_slice()) {
-            ("=" | "<=>", [left, right]) => {
-                let (offset, value) = match (self.offset(left), self.offset(right)) {
-                    (Some(offset), None) => (offset, right),
-                    (None, Some(offset)) => (offset, left),
-                    _ => return None,
-                };
-                if call.func.name == "<=>" && constant_value(value, self.eval) == Some(Datum::Null) {
-                    return Some((offset, self.null_selectivity(offset), true));
-                }
-                Some((offset, self.equal_selectivity(offset, value), true))
-            }
-            ("<>" | "!=", [left, right]) => {
-                let (offset, value) = match (self.offset(left), self.offset(right)) {
-                    (Some(offset), None) if right.is_constant() => (offset, right),
-                    (None, Some(offset)) if left.is_constant() => (offset, left),
-                    _ => return None,
-                };
-                Some((
-                    offset,
-                    self.not_null_selectivity(offset) - self.equal_selectivity(offset, value),
-                    false,
-                ))
-            }
-            ("in", [value, list @ ..]) => {
-                let offset = self.offset(value)?;
-                if !list.iter().all(Expr::is_constant) {
-                    return None;
-                }
-                let sum: f64 = list.iter().map(|item| self.equal_selectivity(offset, item)).sum();
-                Some((offset, sum.min(self.not_null_selectivity(offset)), list.len() == 1))
-            }
-            ("is_null", [value]) => {
-                let offset = self.offset(value)?;
-                Some((offset, self.null_selectivity(offset), true))
-            }
-            ("like", [value, pattern, ..]) => {
-                let offset = self.offset(value)?;
-                Some((offset, self.like_selectivity(offset, pattern), false))
-            }
-            ("not", [inner]) => {
-                let Expr::Call(inner) = inner else { return None };
-                let (offset, selectivity, _) = self.column_selectivity(inner)?;
-                let total =
-                    if inner.func.name == "is_null" { 1.0 } else { self.not_null_selectivity(offset) };
-                Some((offset, (total - selectivity).max(0.0), false))
+    /// Evaluates a constant expression, or returns `None` if its value is not known yet.
+    fn value(&self, expr: &Expr) -> Option<Datum> {
+        match expr {
+            Expr::Literal { value, .. } => Some(value.clone()),
+            Expr::Param { index, .. } => self.eval.params.get(*index).cloned(),
+            _ if expr.is_constant() && !has_unknown_parameter(expr, self.eval) => {
+                expr.eval_scalar(self.scratch()).ok()
             }
             _ => None,
         }
     }
 
-    fn other_selectivity(&self, call: &Call) -> Option<f64> {
+    /// Encodes a constant as a key of the column, or returns `None` if its value is not known yet.
+    fn key(&self, value: &Expr, offset: usize) -> Option<Vec<u8>> {
+        self.column(offset)?;
+        self.column_key(self.value(value)?, value.field_type(), offset)
+    }
+
+    /// Converts a value to the column's type and encodes it as a key. Rounding is harmless for estimates.
+    fn column_key(&self, value: Datum, from: &FieldType, offset: usize) -> Option<Vec<u8>> {
+        let to = &self.table.columns[offset].ty;
+        let converted = match (to.family(), value) {
+            (Family::Json, _) | (_, Datum::Null) => return None,
+            (Family::Int, Datum::Int(number)) => Datum::Int(if to.unsigned { number.max(0) } else { number }),
+            (Family::Int, Datum::UInt(number)) => {
+                Datum::UInt(if to.unsigned { number } else { number.min(i64::MAX as u64) })
+            }
+            (Family::Enum, value) => match assignment::to_enum(&value, from, to) {
+                Some(member) => Datum::UInt(member),
+                None => Datum::UInt(if to.tp == MysqlType::Enum { u64::MAX } else { 0 }),
+            },
+            (family, value) if family == from.family() && family != Family::Decimal => value,
+            (_, value) => convert::cast(self.scratch(), &value, from, to).ok()?,
+        };
+        encode_key(&converted, to)
+    }
+
+    /// Estimates a condition on one column that is not a range. Also returns the column's offset.
+    fn value_set(&self, filter: &Expr, counted: Counted) -> Option<(usize, ValueSet)> {
+        let compared = |left: &Expr, right: &Expr| match (self.offset(left), self.offset(right)) {
+            (Some(offset), None) => Some((offset, 1)),
+            (None, Some(offset)) => Some((offset, 0)),
+            _ => None,
+        };
+        let nulls = |offset: usize| {
+            let keys = vec![Some(NULL_KEY.to_vec())];
+            Some((offset, ValueSet { selectivity: self.null_selectivity(offset), keys }))
+        };
+        let others = |offset: usize, values: ValueSet| {
+            Some((offset, ValueSet::unlisted(self.not_null_selectivity(offset) - values.selectivity)))
+        };
+        // An integer that is used as a condition is compared with zero.
+        let flag = |expr: &Expr| {
+            let is_integer = |offset: &usize| self.table.columns[*offset].ty.family() == Family::Int;
+            let offset =
+                self.offset(expr).filter(|offset| is_integer(offset) && self.column(*offset).is_some())?;
+            Some((offset, self.equal_set(offset, &[Expr::int(0)])))
+        };
+        let Expr::Call(call) = filter else {
+            return flag(filter).and_then(|(offset, zero)| others(offset, zero));
+        };
+        match (call.func.name, call.args.as_slice()) {
+            (name @ ("=" | "<=>" | "<>" | "!="), [left, right]) => {
+                let (offset, position) = compared(left, right)?;
+                let value = &call.args[position..=position];
+                match name {
+                    "<>" | "!=" if !value[0].is_constant() => None,
+                    "<>" | "!=" => others(offset, self.equal_set(offset, value)),
+                    _ if counted == Counted::InRanges && !value[0].is_constant() => None,
+                    "<=>" if self.value(&value[0]) == Some(Datum::Null) => nulls(offset),
+                    _ => Some((offset, self.equal_set(offset, value))),
+                }
+            }
+            ("in", [value, list @ ..]) => {
+                let offset = self.offset(value)?;
+                list.iter().all(Expr::is_constant).then(|| (offset, self.equal_set(offset, list)))
+            }
+            ("is_null", [value]) => nulls(self.offset(value)?),
+            ("like", [value, pattern, ..]) => {
+                let offset = self.offset(value)?;
+                Some((offset, ValueSet::unlisted(self.like_selectivity(offset, pattern, counted))))
+            }
+            ("not" | "is_false", [inner @ Expr::Column { .. }]) => flag(inner),
+            ("not" | "is_false", [inner]) => {
+                let (offset, values) = self.value_set(inner, Counted::Matching)?;
+                match inner.function_name() {
+                    Some("is_null" | "<=>") => Some((offset, ValueSet::unlisted(1.0 - values.selectivity))),
+                    Some("like") if counted == Counted::InRanges => None,
+                    _ => others(offset, values),
+                }
+            }
+            _ => None,
+        }
+    }
+
+    fn other_selectivity(&self, filter: &Expr, counted: Counted) -> Option<f64> {
+        if let Some(value) = self.value(filter) {
+            return Some(f64::from(!is_false(&value)));
+        }
+        let Expr::Call(call) = filter else { return None };
         match (call.func.name, call.args.as_slice()) {
             ("member_of" | "json_contains" | "json_overlaps", _) => Some(ELEMENT_SELECTIVITY),
             ("or", alternatives) => {
                 let selectivities = alternatives
                     .iter()
-                    .map(|disjunct| Conjunction::new(*self, std::slice::from_ref(disjunct)).selectivity());
+                    .map(|disjunct| Conjunction::new(self, [disjunct], counted).selectivity());
                 // Disjuncts on one column are usually mutually exclusive, so their selectivities add up.
                 let selectivity: f64 = match self.same_column(alternatives) {
                     true => selectivities.sum(),
@@ -327,13 +565,17 @@ impl Estimator<'_> {
                 };
                 Some(selectivity.min(1.0))
             }
-            ("not", [inner]) if !matches!(inner.function_name(), Some("exists")) => {
-                let selectivity = Conjunction::new(*self, std::slice::from_ref(inner)).selectivity();
-                inner
-                    .function_name()
-                    .is_some_and(|name| matches!(name, "or" | "and" | "between"))
-                    .then_some(1.0 - selectivity)
+            ("not", [inner]) => {
+                let is_range = matches!(inner.function_name()?, "<" | "<=" | ">" | ">=")
+                    && inner
+                        .args()
+                        .iter()
+                        .filter_map(|arg| self.offset(arg))
+                        .any(|o| self.column(o).is_some());
+                let is_estimated = is_range || matches!(inner.function_name()?, "or" | "and" | "between");
+                is_estimated.then(|| 1.0 - Conjunction::new(self, [inner], Counted::Matching).selectivity())
             }
+            _ if counted == Counted::InRanges => None,
             ("=", [left, right]) => {
                 let (left, right) = (self.offset(left)?, self.offset(right)?);
                 let ndv = self.stats.ndv(self.table, left).max(self.stats.ndv(self.table, right));
@@ -355,31 +597,67 @@ impl Estimator<'_> {
 
     fn null_selectivity(&self, offset: usize) -> f64 {
         match self.column(offset) {
-            Some(column) => column.null_fraction,
+            Some(_) if self.table.columns[offset].ty.not_null => 0.0,
+            Some(column) => column.null_fraction.max(self.stats.unseen_fraction(column)),
             None if self.table.columns[offset].ty.not_null => 0.0,
             None => (super::model::PSEUDO_ROWS_PER_VALUE / self.stats.rows.max(1.0)).min(1.0),
         }
     }
 
     fn not_null_selectivity(&self, offset: usize) -> f64 {
-        self.column(offset).map_or(1.0, |column| 1.0 - column.null_fraction)
+        let not_null =
+            |column: &ColumnStats| (1.0 - column.null_fraction).max(self.stats.unseen_fraction(column));
+        self.column(offset).map_or(1.0, not_null)
     }
 
-    fn equal_selectivity(&self, offset: usize, value: &Expr) -> f64 {
-        let Some(column) = self.column(offset) else { return 1.0 / self.stats.ndv(self.table, offset) };
-        let selectivity = match self.key(value, offset) {
-            Some(key) => column.equal_fraction(&key),
-            None if constant_value(value, self.eval) == Some(Datum::Null) => 0.0,
-            None => column.average_fraction(),
+    /// Estimates the condition that a column equals one of `values`.
+    fn equal_set(&self, offset: usize, values: &[Expr]) -> ValueSet {
+        // The plan cache pads lists by repeating their last value.
+        let last = values.last().filter(|_| values.len() > 1).and_then(|last| self.value(last));
+        let repeats =
+            values.iter().rev().skip(1).take_while(|value| last.is_some() && self.value(value) == last);
+        let values = &values[..values.len() - repeats.count()];
+        let Some(column) = self.column(offset) else {
+            let selectivity = (values.len() as f64 / self.stats.ndv(self.table, offset)).min(1.0);
+            return ValueSet::unlisted(selectivity);
         };
-        selectivity / self.stats.growth(column)
+        let step = values.len().div_ceil(LIST_VALUES_MAX).max(1);
+        let mut keys = Vec::new();
+        for expr in values.iter().step_by(step) {
+            match self.value(expr) {
+                Some(Datum::Null) => {}
+                value => keys.push(value.and_then(|value| self.column_key(value, expr.field_type(), offset))),
+            }
+        }
+        keys.sort_unstable();
+        keys.dedup_by(|a, b| a.is_some() && a == b);
+        let (growth, unseen) = (self.stats.growth(column.ndv), self.stats.unseen_fraction(column));
+        let fraction = |key: &Option<Vec<u8>>| match key {
+            Some(key) => column.equal_fraction(key).max(unseen) / growth,
+            None => column.average_fraction() / growth,
+        };
+        let scale = values.len() as f64 / values.len().div_ceil(step).max(1) as f64;
+        let sum = scale * keys.iter().map(fraction).sum::<f64>();
+        if step > 1 {
+            keys = vec![None];
+        }
+        ValueSet { selectivity: sum.min(self.not_null_selectivity(offset)), keys }
     }
 
     fn range_selectivity(&self, offset: usize, low: Option<&RangeBound>, high: Option<&RangeBound>) -> f64 {
         let unknown = |end: Option<&RangeBound>| end.is_some_and(|end| end.key.is_none());
         let not_null = self.not_null_selectivity(offset);
         match (self.column(offset), unknown(low), unknown(high)) {
-            (Some(column), false, false) => column.range_fraction(low, high),
+            (Some(column), false, false) => {
+                // New rows continue a column that ascends with the table, and are spread over any other.
+                let growth = (self.stats.rows / self.stats.analyzed_rows.max(1.0) - 1.0).max(0.0);
+                let (analyzed, ascends) =
+                    (column.range_fraction(low, high), column.correlation.max(0.0).powi(2));
+                let fraction = column.extension_between(growth, low, high).map_or(analyzed, |extension| {
+                    (analyzed + ascends * extension * not_null) / (1.0 + ascends * growth)
+                });
+                fraction.max(self.stats.unseen_fraction(column))
+            }
             (Some(column), true, false) if high.is_some() => {
                 column.range_fraction(None, high) * RANGE_SELECTIVITY
             }
@@ -391,69 +669,51 @@ impl Estimator<'_> {
         }
     }
 
-    fn like_selectivity(&self, offset: usize, pattern: &Expr) -> f64 {
-        let not_null = self.not_null_selectivity(offset);
-        let Some(text) = constant_value(pattern, self.eval) else {
-            return CLOSED_RANGE_SELECTIVITY * not_null;
-        };
-        let Some(text) = text.as_str() else { return 0.0 };
-        let literal: String = text.chars().take_while(|c| !matches!(c, '%' | '_' | '\\')).collect();
-        if literal.is_empty() {
-            return if text.chars().all(|c| c == '%') { not_null } else { INNER_LIKE_SELECTIVITY * not_null };
-        }
+    /// Returns the range of the literal prefix of a LIKE pattern, if it has one and the column has statistics.
+    fn like_range(&self, offset: usize, pattern: &Expr) -> Option<(RangeBound, RangeBound)> {
         let ty = &self.table.columns[offset].ty;
-        let Some(column) = self.column(offset).filter(|_| ty.is_string()) else {
-            return CLOSED_RANGE_SELECTIVITY * not_null;
+        self.column(offset).filter(|_| ty.is_string())?;
+        let pattern = self.value(pattern)?;
+        let (mut prefix, mut chars, mut end) = (String::new(), pattern.as_str()?.chars(), "");
+        while let Some(next) = chars.next() {
+            match next {
+                '%' | '_' => {
+                    end = "\u{10FFFF}\u{10FFFF}";
+                    break;
+                }
+                '\\' => prefix.push(chars.next().unwrap_or(next)),
+                _ => prefix.push(next),
+            }
+        }
+        if prefix.is_empty() {
+            return None;
+        }
+        let bound = |text: String| RangeBound { key: encode_key(&Datum::String(text), ty), inclusive: true };
+        Some((bound(prefix.clone()), bound(prefix + end)))
+    }
+
+    fn like_selectivity(&self, offset: usize, pattern: &Expr, counted: Counted) -> f64 {
+        if let Some((low, high)) = self.like_range(offset, pattern) {
+            return self.range_selectivity(offset, Some(&low), Some(&high));
+        }
+        let selectivity = match self.value(pattern).as_ref().map(Datum::as_bytes) {
+            Some(None) => 0.0,
+            Some(Some(text @ [b'%' | b'_', ..])) => {
+                let is_all = counted == Counted::InRanges || text.iter().all(|byte| *byte == b'%');
+                if is_all { 1.0 } else { INNER_LIKE_SELECTIVITY }
+            }
+            _ => CLOSED_RANGE_SELECTIVITY,
         };
-        if literal.len() == text.len() {
-            let key = encode_key(&Datum::String(literal), ty);
-            return key.map_or(CLOSED_RANGE_SELECTIVITY, |key| column.equal_fraction(&key));
-        }
-        let low = encode_key(&Datum::String(literal.clone()), ty);
-        let high = encode_key(&Datum::String(literal + "\u{10FFFF}\u{10FFFF}"), ty);
-        let end = |key| Some(RangeBound { key, inclusive: true });
-        let (low, high) = (end(low), end(high));
-        column.range_fraction(low.as_ref(), high.as_ref())
+        selectivity * self.not_null_selectivity(offset)
     }
 }
 
-/// Evaluates a constant expression that contains no parameter.
-fn constant_value(expr: &Expr, eval: &EvalContext) -> Option<Datum> {
-    if let Expr::Literal { value, .. } = expr {
-        return Some(value.clone());
+/// Returns whether an expression has a parameter whose value is not in `eval`, such as a subquery's result.
+fn has_unknown_parameter(expr: &Expr, eval: &EvalContext) -> bool {
+    match expr {
+        Expr::Param { index, .. } => *index >= eval.params.len(),
+        _ => expr.args().iter().any(|arg| has_unknown_parameter(arg, eval)),
     }
-    let mut has_param = false;
-    expr.visit(&mut |part| {
-        has_param |= matches!(part, Expr::Param { .. });
-        true
-    });
-    if has_param || !expr.is_constant() {
-        return None;
-    }
-    expr.eval_scalar(&eval.for_folding()).ok()
-}
-
-/// Converts a value to the column's type and encodes it as a key. Rounding is harmless for estimates.
-fn column_key(value: &Datum, from: &FieldType, to: &FieldType) -> Option<Vec<u8>> {
-    if value.is_null() || to.family() == Family::Json {
-        return None;
-    }
-    let eval = EvalContext::default();
-    let converted = match to.family() {
-        Family::Enum => {
-            let member = match assignment::to_enum(value, from, to) {
-                Some(member) => member,
-                None if to.tp == MysqlType::Enum => return None,
-                None => 0,
-            };
-            Datum::UInt(member)
-        }
-        family if family == from.family() && !matches!(family, Family::Int | Family::Decimal) => {
-            value.clone()
-        }
-        _ => convert::cast(&eval, value, from, to).ok()?,
-    };
-    encode_key(&converted, to)
 }
 
 #[cfg(test)]
@@ -534,7 +794,7 @@ mod tests {
             0.502,
         );
         assert_near(selectivity(&stats, &table, &[call("is_null", vec![column(0)])]), 0.1);
-        // A parameter is treated as an average value.
+        // A parameter without a value is treated as an average value.
         let param = Expr::Param { index: 0, field_type: FieldType::bigint() };
         assert_near(selectivity(&stats, &table, &[call("=", vec![column(0), param])]), 0.9 / 201.0);
     }
@@ -549,8 +809,27 @@ mod tests {
         assert_near(selectivity(&stats, &table, &[compare(">", 600), compare("<", 700)]), 0.04);
         let between = call("between", vec![column(0), Expr::int(600), Expr::int(700)]);
         assert_near(selectivity(&stats, &table, &[between]), 0.041);
-        // A range beyond all values is estimated at no more than one row.
-        assert!(selectivity(&stats, &table, &[compare(">", 5000)]) <= 1e-6);
+        // A range beyond all values has the rows that the sample may have missed.
+        assert_near(selectivity(&stats, &table, &[compare(">", 5000)]), 5e-6);
+    }
+
+    #[test]
+    fn new_rows_continue_an_ascending_column() {
+        let table = table();
+        let mut stats = sample_stats(&table).scaled(1.5e6, 0.5e6);
+        let beyond = [call(">", vec![column(0), Expr::int(1200)])];
+        assert!(selectivity(&stats, &table, &beyond) < 0.002);
+        Arc::make_mut(&mut stats.columns).values_mut().for_each(|column| column.correlation = 1.0);
+        assert_near(selectivity(&stats, &table, &beyond), 0.18);
+    }
+
+    #[test]
+    fn parameters_have_the_values_of_the_execution() {
+        let table = table();
+        let stats = sample_stats(&table);
+        let filters = [call("=", vec![column(0), Expr::Param { index: 0, field_type: FieldType::bigint() }])];
+        let eval = EvalContext { params: vec![Datum::Int(7)], ..EvalContext::default() };
+        assert_near(estimate(&stats, &table, &|id| Some(id), &filters, &eval), 0.5);
     }
 
     #[test]

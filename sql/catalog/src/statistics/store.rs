@@ -15,8 +15,10 @@ use rutile_proto::codec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::model::{Bucket, ColumnStats, Histogram, MysqlHistogram, TableStats, TopValue, encode_key};
-use crate::model::{ColumnId, IndexId, TableId, TableInfo};
+use super::model::{
+    Bucket, ColumnStats, Histogram, IndexStats, MysqlHistogram, Quantile, TableStats, TopValue, encode_key,
+};
+use crate::model::{ColumnId, IndexId, IndexInfo, TableId, TableInfo};
 use rutile_error::{Error, Result};
 
 const VERSION_KEY: &[u8] = b"mstat/v";
@@ -46,7 +48,12 @@ pub struct StoredStats {
     pub rows: f64,
     columns: Vec<StoredColumn>,
     indexes: Vec<(IndexId, Vec<f64>)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    quantiles: Vec<(IndexId, Vec<StoredQuantile>)>,
 }
+
+/// A quantile of an index as (values, row fraction of each prefix).
+type StoredQuantile = (Vec<StoredValue>, Vec<f32>);
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct StoredColumn {
@@ -57,6 +64,8 @@ struct StoredColumn {
     correlation: f64,
     top: Vec<(StoredValue, f64)>,
     buckets: Vec<StoredBucket>,
+    #[serde(default)]
+    rows: Vec<StoredValue>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "shown")]
     mysql_histogram: Option<MysqlHistogram>,
@@ -126,10 +135,23 @@ impl StoredStats {
     pub fn from_stats(stats: &TableStats) -> StoredStats {
         let mut columns: Vec<StoredColumn> = stats.columns.iter().map(|(id, c)| column(*id, c)).collect();
         columns.sort_by_key(|column| column.id);
-        let mut indexes: Vec<(IndexId, Vec<f64>)> =
-            stats.indexes.iter().map(|(id, ndvs)| (*id, ndvs.clone())).collect();
-        indexes.sort_by_key(|(id, _)| *id);
-        StoredStats { version: stats.version, revision: 0, rows: stats.analyzed_rows, columns, indexes }
+        let mut sorted: Vec<(&IndexId, &IndexStats)> = stats.indexes.iter().collect();
+        sorted.sort_by_key(|(id, _)| **id);
+        let indexes = sorted.iter().map(|(id, index)| (**id, index.ndvs.clone())).collect();
+        let quantile = |quantile: &Quantile| -> StoredQuantile {
+            (quantile.values.iter().map(StoredValue::from).collect(), quantile.fractions.clone())
+        };
+        let composite = sorted.iter().filter(|(_, index)| !index.quantiles.is_empty());
+        let quantiles =
+            composite.map(|(id, index)| (**id, index.quantiles.iter().map(quantile).collect())).collect();
+        StoredStats {
+            version: stats.version,
+            revision: 0,
+            rows: stats.analyzed_rows,
+            columns,
+            indexes,
+            quantiles,
+        }
     }
 
     /// Drops a column's MySQL histogram and returns whether there was one. The optimizer's statistics are
@@ -158,14 +180,33 @@ impl StoredStats {
                 columns.insert(stored.id, stats);
             }
         }
+        let indexes = self.indexes.iter().map(|(id, ndvs)| {
+            let index = table.indexes.iter().find(|index| index.id == *id);
+            let quantiles = index.and_then(|index| self.index_quantiles(table, index)).unwrap_or_default();
+            (*id, IndexStats { ndvs: ndvs.clone(), quantiles })
+        });
         TableStats {
             rows: self.rows,
             version: self.version,
             analyzed_rows: self.rows,
             modified: 0.0,
             columns: Arc::new(columns),
-            indexes: Arc::new(self.indexes.iter().cloned().collect()),
+            indexes: Arc::new(indexes.collect()),
         }
+    }
+
+    /// Returns the quantiles of an index, unless it has none or their values no longer fit its columns.
+    fn index_quantiles(&self, table: &TableInfo, index: &IndexInfo) -> Option<Vec<Quantile>> {
+        let (_, stored) = self.quantiles.iter().find(|(id, _)| *id == index.id)?;
+        let mut quantiles = Vec::with_capacity(stored.len());
+        for (values, fractions) in stored {
+            let values: Vec<Datum> = values.iter().map(StoredValue::datum).collect::<Option<_>>()?;
+            let parts = values.iter().zip(&index.columns);
+            let keys = parts.map(|(value, part)| encode_key(value, &table.columns[part.offset].ty));
+            let keys = keys.collect::<Option<_>>()?;
+            quantiles.push(Quantile { values, keys, fractions: fractions.clone() });
+        }
+        Some(quantiles)
     }
 }
 
@@ -182,6 +223,7 @@ fn column(id: ColumnId, stats: &ColumnStats) -> StoredColumn {
         correlation: stats.correlation,
         top: stats.top_n.iter().map(|top| ((&top.value).into(), top.fraction)).collect(),
         buckets: stats.histogram.buckets.iter().map(bucket).collect(),
+        rows: stats.rows.iter().map(|(value, _)| value.into()).collect(),
         mysql_histogram: stats.mysql_histogram.clone(),
     }
 }
@@ -211,6 +253,7 @@ impl StoredColumn {
             top_n,
             histogram: Histogram { buckets },
             correlation: self.correlation,
+            rows: self.rows.iter().map(keyed).collect::<Option<_>>()?,
             mysql_histogram: self.mysql_histogram.clone(),
         })
     }

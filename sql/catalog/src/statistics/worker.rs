@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::build::{self, HistogramRequests};
 use super::cache::Statistics;
 use super::sample;
-use super::store::{self, StoredStats};
+use super::store::{self, StoredStats, TableCounts};
 use crate::model::{ColumnId, TableId, TableInfo, TableKind};
 use crate::service::Catalog;
 use rutile_error::panic::catch_panic;
@@ -24,8 +24,10 @@ const TICK: Duration = Duration::from_secs(1);
 const FLUSH_TICKS: u32 = 5;
 /// Number of ticks between reloads of the cluster's counts.
 const COUNTS_TICKS: u32 = 10;
-/// Minimum interval between automatic analyses of one table.
+/// Minimum interval between automatic analyses of a table that is still being written.
 const AUTO_ANALYZE_INTERVAL_MIN: Duration = Duration::from_secs(60);
+/// Minimum interval between automatic analyses of any table, as a multiple of the duration of the last one.
+const AUTO_ANALYZE_PAUSE_FACTOR: u32 = 10;
 /// Timeout of the final flush at shutdown.
 const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -100,8 +102,28 @@ pub struct StatsWorker {
     pub statistics: Arc<Statistics>,
     /// The server-wide memory budget, which this task shares with statements.
     pub memory: Arc<MemoryBudget>,
-    /// The time at which this server last auto-analyzed each table.
-    pub analyzed: HashMap<TableId, Instant>,
+    /// This server's last automatic analysis of each table.
+    pub analyzed: HashMap<TableId, LastAnalysis>,
+}
+
+/// The last automatic analysis of a table, which determines when the next one may start.
+#[derive(Debug)]
+pub struct LastAnalysis {
+    ended: Instant,
+    duration: Duration,
+    /// The table's modification count at the previous tick.
+    modified: u64,
+}
+
+impl LastAnalysis {
+    /// Records the current modification count and returns whether the table may be analyzed again. A table whose
+    /// writes have stopped, as after a load, need not wait for the usual interval.
+    fn allows_next(&mut self, modified: u64) -> bool {
+        let is_quiet = std::mem::replace(&mut self.modified, modified) == modified;
+        let elapsed = self.ended.elapsed();
+        elapsed >= self.duration * AUTO_ANALYZE_PAUSE_FACTOR
+            && (is_quiet || elapsed >= AUTO_ANALYZE_INTERVAL_MIN)
+    }
 }
 
 impl StatsWorker {
@@ -143,7 +165,7 @@ impl StatsWorker {
     }
 
     /// Removes the statistics of tables that have counts but were dropped.
-    async fn remove_dropped(&self, counted: Vec<TableId>) -> Result<()> {
+    async fn remove_dropped(&mut self, counted: Vec<TableId>) -> Result<()> {
         let find_dropped = |catalog: &Catalog, tables: &[TableId]| -> Vec<TableId> {
             let schema = catalog.snapshot();
             tables.iter().copied().filter(|id| schema.table_by_id(*id).is_none()).collect()
@@ -157,28 +179,38 @@ impl StatsWorker {
         if !dropped.is_empty() {
             store::remove_tables(&self.client, &dropped).await?;
             self.statistics.remove_tables(&dropped);
+            self.analyzed.retain(|table, _| !dropped.contains(table));
         }
         Ok(())
     }
 
     async fn analyze_changed(&mut self, settings: AutoAnalyze) -> Result<()> {
         let schema = self.catalog.snapshot();
-        let due = schema.all_tables().map(|(_, table)| table).filter(|table| {
-            let recently = self
-                .analyzed
-                .get(&table.id)
-                .is_some_and(|analyzed_at| analyzed_at.elapsed() < AUTO_ANALYZE_INTERVAL_MIN);
-            table.kind == TableKind::Base && !recently && self.is_due(table, settings)
-        });
-        let due: Vec<Arc<TableInfo>> = due.cloned().collect();
+        let mut due: Vec<Arc<TableInfo>> = Vec::new();
+        for (_, table) in schema.all_tables().filter(|(_, table)| table.kind == TableKind::Base) {
+            let Some(counts) = self.statistics.counts(table.id) else { continue };
+            if self.analyzed.get_mut(&table.id).is_none_or(|last| last.allows_next(counts.modified))
+                && self.is_due(table, counts, settings)
+            {
+                due.push(Arc::clone(table));
+            }
+        }
         if due.is_empty() || !self.catalog.is_leader().await? {
             return Ok(());
         }
         for table in due {
-            self.analyzed.insert(table.id, Instant::now());
+            let started = Instant::now();
+            // A failed analysis is retried after the usual interval.
+            let duration = AUTO_ANALYZE_INTERVAL_MIN / AUTO_ANALYZE_PAUSE_FACTOR;
+            self.analyzed.insert(table.id, LastAnalysis { ended: started, duration, modified: 0 });
             let memory = Arc::new(MemoryTracker::with_budget(&self.memory, self.memory.limit_bytes() / 2));
             match analyze(&self.client, &self.statistics, &table, &HistogramRequests::new(), &memory).await {
-                Ok(()) => tracing::info!(table = table.name, "auto-analyzed table"),
+                Ok(()) => {
+                    let last =
+                        LastAnalysis { ended: Instant::now(), duration: started.elapsed(), modified: 0 };
+                    self.analyzed.insert(table.id, last);
+                    tracing::info!(table = table.name, "auto-analyzed table");
+                }
                 Err(error) => tracing::info!(table = table.name, %error, "auto-analyze failed"),
             }
             if !self.catalog.is_leader().await? {
@@ -188,13 +220,16 @@ impl StatsWorker {
         Ok(())
     }
 
-    fn is_due(&self, table: &TableInfo, settings: AutoAnalyze) -> bool {
-        let Some(counts) = self.statistics.counts(table.id) else { return false };
+    fn is_due(&self, table: &TableInfo, counts: TableCounts, settings: AutoAnalyze) -> bool {
         let stats = self.statistics.table_stats(table);
         let rows = stats.analyzed_rows.max(counts.rows as f64);
         if rows < settings.rows_min as f64 {
             return false;
         }
-        stats.is_pseudo() || counts.modified as f64 > settings.ratio * stats.analyzed_rows
+        let has_new_index = table
+            .indexes
+            .iter()
+            .any(|index| index.state.is_public() && !stats.indexes.contains_key(&index.id));
+        stats.is_pseudo() || has_new_index || counts.modified as f64 > settings.ratio * stats.analyzed_rows
     }
 }

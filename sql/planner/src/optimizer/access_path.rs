@@ -18,6 +18,7 @@ use crate::plan::physical::{KeyRead, PointKey};
 use crate::plan::range::{AccessConditions, RangeExpr, RangeOp};
 use crate::plan::schema::{ColumnId, Schema};
 use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
+use rutile_catalog::statistics::selectivity::Estimator;
 
 /// Row count assumed for a table without statistics.
 pub use rutile_catalog::statistics::model::PSEUDO_ROWS as TABLE_ROWS_GUESS;
@@ -35,8 +36,11 @@ const FETCH_COST: f64 = 25.0;
 const LARGE_TABLE_ROWS_MIN: f64 = 200_000.0;
 /// Maximum factor by which lookups in a large table are penalized.
 const LOOKUP_PENALTY_MAX: f64 = 8.0;
-/// Number of rows that a query with a limit is assumed to need.
-const LIMIT_ROWS_ESTIMATE: f64 = 100.0;
+/// Part of its ranges that a scan under a limit is assumed to read before its filters start to match, if the
+/// statistics cannot tell. The matching rows may all lie at the far end.
+const FRACTION_BEFORE_MATCHES_GUESS: f64 = 0.05;
+/// Maximum number of branches of an index merge whose ranges also use the other filters.
+const SHARING_BRANCHES_MAX: usize = 16;
 
 /// A candidate access path for a table.
 #[derive(Debug, Clone)]
@@ -90,8 +94,13 @@ pub fn choose(scan: &LogicalScan, order: &[SortKey], wanted: Option<f64>) -> Acc
     if forced && !is_handle_allowed_by_hints(scan) && paths[1..].iter().any(is_usable) {
         paths.remove(0);
     }
+    let limit = wanted.map(|wanted| (wanted, scan.rows()));
     for path in &mut paths {
-        path.cost = cost(scan, path, order, wanted.is_some());
+        let read = match limit.filter(|_| path.ordered || order.is_empty()) {
+            Some((wanted, matching)) => rows_read(scan, path, wanted, matching),
+            None => path.rows,
+        };
+        path.cost = cost(scan, path, order, read);
     }
     let best = if scan.lock.is_some() {
         locking::path::choose(scan, &paths, order, wanted)
@@ -104,18 +113,41 @@ pub fn choose(scan: &LogicalScan, order: &[SortKey], wanted: Option<f64>) -> Acc
     best.map_or_else(|| table_path(scan, order), |best| paths.swap_remove(best))
 }
 
-fn cost(scan: &LogicalScan, path: &AccessPath, order: &[SortKey], limited: bool) -> f64 {
+/// Estimates how many rows a path reads until it has found `wanted` of the `matching` rows that pass the filters.
+fn rows_read(scan: &LogicalScan, path: &AccessPath, wanted: f64, matching: f64) -> f64 {
+    let KeyMatch { used, points, .. } = &path.key_match;
+    let rows_per_match = (path.rows / matching).max(1.0);
+    let expected = wanted * rows_per_match;
+    // An index merge reads all its ranges first.
+    if expected >= path.rows || !path.merged_reads.is_empty() {
+        return path.rows;
+    }
+    if used.len() == scan.filters.len() && rows_per_match < 2.0 {
+        return expected;
+    }
+    let part = path.index.as_ref().and_then(|index| index.columns.get(*points));
+    let (order, desc) = (part.map(|part| part.offset), path.desc != part.is_some_and(|part| part.desc));
+    let offset_of = |id| scan.offset_of(id);
+    let before_matches = Estimator::new(&scan.stats, &scan.table, &offset_of, &scan.eval)
+        .fraction_before_matches(
+            used.iter().map(|i| &scan.filters[*i]),
+            &scan.filters,
+            rows_per_match,
+            order,
+            desc,
+        );
+    let guess = FRACTION_BEFORE_MATCHES_GUESS * (1.0 - 1.0 / rows_per_match);
+    (expected + path.rows * before_matches.unwrap_or(guess)).min(path.rows)
+}
+
+/// Returns the cost of a path that reads `rows` of its rows.
+fn cost(scan: &LogicalScan, path: &AccessPath, order: &[SortKey], rows: f64) -> f64 {
     let per_row = match &path.index {
         Some(index) if !path.covering => lookup_cost(scan, index),
         _ => 1.0,
     };
     // An index entry is smaller than a row.
     let per_row = if path.index.is_some() && path.covering { 0.8 } else { per_row };
-    let mut rows = path.rows;
-    if limited && path.ordered {
-        // The scan stops once enough rows have passed the remaining filters.
-        rows = rows.min(LIMIT_ROWS_ESTIMATE * (path.rows / scan.rows()).max(1.0));
-    }
     let sort =
         if order.is_empty() || path.ordered { 0.0 } else { path.rows * (path.rows.max(2.0).log2() * 0.1) };
     let lookups_setup = if path.index.is_some() && !path.covering { 1.0 } else { 0.0 };
@@ -250,7 +282,11 @@ fn build_path(
     covering: bool,
     unique: bool,
 ) -> AccessPath {
-    let rows = if unique { 1.0 } else { estimate_range_rows(scan, &key_match) };
+    let rows = if unique {
+        1.0
+    } else {
+        estimate_range_rows(scan, index.as_deref(), &columns, &key_match, &scan.filters)
+    };
     let direction = scan_direction(scan, &columns, order);
     let ordered = direction.is_some() && !scan.is_virtual;
     let desc = ordered && direction == Some(true);
@@ -261,9 +297,17 @@ fn build_path(
 fn index_merge_path(scan: &LogicalScan) -> Option<AccessPath> {
     let mut best: Option<AccessPath> = None;
     for filter in scan.filters.iter().filter(|filter| filter.function_name() == Some("or")) {
-        let mut reads = Vec::new();
-        split_or(filter.clone(), &mut |alternative| reads.push(key_read(scan, alternative)));
-        let Some(mut reads) = reads.into_iter().collect::<Option<Vec<_>>>() else { continue };
+        let mut branches = Vec::new();
+        split_or(filter.clone(), &mut |branch| branches.push(branch));
+        // The other filters can supply leading key columns, such as a tenant. MySQL's locks do not use them.
+        let is_shared = |other: &&Expr| {
+            scan.lock.is_none()
+                && other.function_name() != Some("or")
+                && branches.len() <= SHARING_BRANCHES_MAX
+        };
+        let shared: Vec<Expr> = scan.filters.iter().filter(is_shared).cloned().collect();
+        let reads = branches.into_iter().map(|branch| key_read(scan, branch, &shared));
+        let Some(mut reads) = reads.collect::<Option<Vec<_>>>() else { continue };
         let rows: f64 = reads.iter().map(|(_, rows)| rows).sum();
         let Some(first) = reads.iter().position(|(read, _)| read.index.is_some()) else { continue };
         if best.as_ref().is_some_and(|path| path.rows <= rows) {
@@ -286,9 +330,10 @@ fn index_merge_path(scan: &LogicalScan) -> Option<AccessPath> {
     best
 }
 
-/// Returns the most selective key ranges for `condition`, with their estimated row count.
-fn key_read(scan: &LogicalScan, condition: Expr) -> Option<(KeyRead, f64)> {
-    let mut filters = Vec::new();
+/// Returns the most selective key ranges for `condition`, with their estimated row count. The ranges may also use
+/// the `shared` filters.
+fn key_read(scan: &LogicalScan, condition: Expr, shared: &[Expr]) -> Option<(KeyRead, f64)> {
+    let mut filters = shared.to_vec();
     split_and(condition, &mut |part| filters.push(part));
     let indexes = scan.table.indexes.iter().filter(|index| {
         let usable = index.state.is_public() && !index.invisible && !index.is_multi_valued();
@@ -298,23 +343,46 @@ fn key_read(scan: &LogicalScan, condition: Expr) -> Option<(KeyRead, f64)> {
         .chain(indexes.map(|index| (Some(Arc::clone(index)), key_columns(scan, index))));
     let reads = keys.filter_map(|(index, columns)| {
         let key_match = match_key(&columns, &filters);
-        if key_match.conditions.is_full() {
+        if key_match.conditions.is_full() || key_match.used.iter().all(|i| *i < shared.len()) {
             return None;
         }
-        let used: Vec<Expr> = key_match.used.iter().map(|i| filters[*i].clone()).collect();
-        let rows = (scan.stats.rows * scan.selectivity(&used)).max(1.0);
+        let rows = estimate_range_rows(scan, index.as_deref(), &columns, &key_match, &filters);
         Some((KeyRead { index, conditions: key_match.conditions }, rows))
     });
     reads.min_by(|a, b| a.1.total_cmp(&b.1))
 }
 
-/// Estimates the number of rows in the matched key ranges.
-fn estimate_range_rows(scan: &LogicalScan, key_match: &KeyMatch) -> f64 {
+/// Estimates the number of rows in the ranges of a key. `key_match` is the match of `filters` with its `columns`.
+fn estimate_range_rows(
+    scan: &LogicalScan,
+    index: Option<&IndexInfo>,
+    columns: &[KeyColumn],
+    key_match: &KeyMatch,
+    filters: &[Expr],
+) -> f64 {
+    let (conditions, table_rows) = (&key_match.conditions, scan.stats.rows.max(1.0));
     if key_match.used.is_empty() {
-        return scan.stats.rows.max(1.0);
+        return table_rows;
     }
-    let used: Vec<Expr> = key_match.used.iter().map(|i| scan.filters[*i].clone()).collect();
-    (scan.stats.rows * scan.selectivity(&used)).max(1.0)
+    let length = conditions.alternatives.iter().map(Vec::len).fold(conditions.columns.len(), usize::max);
+    let matched = &columns[..length];
+    let offset_of = |id| scan.offset_of(id).filter(|_| matched.iter().any(|column| column.id == Some(id)));
+    let estimator = Estimator::new(&scan.stats, &scan.table, &offset_of, &scan.eval);
+    let rows = table_rows * estimator.range_fraction(key_match.used.iter().map(|i| &filters[*i]));
+    let least = match index.or_else(|| scan.table.primary().map(|primary| &**primary)) {
+        // A range on a prefix index holds all values with the same prefix.
+        Some(key) if matched.last().is_some_and(|column| column.prefix) => {
+            scan.stats.prefix_ndv(key, length).map_or(1.0, |ndv| table_rows / ndv)
+        }
+        // Without statistics, each column of a unique key is assumed to contribute equally to its uniqueness.
+        Some(key)
+            if key.unique && scan.stats.is_pseudo() && !key_match.range && length < key.columns.len() =>
+        {
+            table_rows.powf(1.0 - length as f64 / key.columns.len() as f64)
+        }
+        _ => 1.0,
+    };
+    rows.max(least)
 }
 
 /// Returns whether scanning the key forwards (`Some(false)`) or backwards (`Some(true)`) provides `order`.

@@ -120,7 +120,8 @@ impl<'p> Estimates<'p> {
                 _ => input / ROWS_PER_GROUP,
             };
         }
-        product.min(input)
+        let ids: Vec<ColumnId> = aggregate.group.iter().flat_map(Expr::columns).collect();
+        product.min(joint_ndv(&aggregate.input, &ids).unwrap_or(input)).min(input)
     }
 
     /// Estimates a column's number of distinct values, between 1 and the row count.
@@ -253,6 +254,11 @@ impl<'p> Estimates<'p> {
         }
         let values: f64 =
             pairs.iter().map(|(l, r)| self.base_ndv(left, *l).max(self.base_ndv(right, *r))).product();
+        let (left_ids, right_ids): (Vec<ColumnId>, Vec<ColumnId>) = pairs.iter().copied().unzip();
+        let values = match (joint_ndv(left, &left_ids), joint_ndv(right, &right_ids)) {
+            (Some(left), Some(right)) => values.min(left.max(right)),
+            _ => values,
+        };
         1.0 / values.min(self.base_rows(left).max(self.base_rows(right))).max(1.0)
     }
 
@@ -293,6 +299,19 @@ impl<'p> Estimates<'p> {
         fractions
             .fold(None, |least: Option<f64>, part| Some(least.map_or(part, |least| least.min(part))))
             .map_or(SEMI_JOIN_SELECTIVITY, |part| part.clamp(0.0, 1.0) * 0.9)
+    }
+}
+
+/// Estimates the number of distinct combinations of several columns, if they all come from one stored table.
+fn joint_ndv(plan: &LogicalPlan, ids: &[ColumnId]) -> Option<f64> {
+    if ids.len() < 2 || !ids.iter().all(|id| plan.schema().contains(*id)) {
+        return None;
+    }
+    match plan {
+        LogicalPlan::Scan(scan) if !scan.is_virtual => Some(scan.joint_ndv(ids)),
+        LogicalPlan::Filter { input, .. } | LogicalPlan::Project { input, .. } => joint_ndv(input, ids),
+        LogicalPlan::Join(join) => joint_ndv(&join.left, ids).or_else(|| joint_ndv(&join.right, ids)),
+        _ => None,
     }
 }
 

@@ -224,6 +224,14 @@ impl LogicalScan {
     pub fn ndv(&self, id: ColumnId) -> Option<f64> {
         Some(self.stats.ndv(&self.table, self.offset_of(id)?))
     }
+
+    /// Estimates the number of distinct combinations of some of the scan's columns in the table; at least 1.
+    pub fn joint_ndv(&self, ids: &[ColumnId]) -> f64 {
+        let mut offsets: Vec<usize> = ids.iter().filter_map(|id| self.offset_of(*id)).collect();
+        offsets.sort_unstable();
+        offsets.dedup();
+        self.stats.joint_ndv(&self.table, &offsets)
+    }
 }
 
 /// The `offsets` entry of the row key, by which a row is modified. The key is a binary string, not
