@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::checkpoint::checkpoint;
+use crate::types::{Collation, Datum, FieldType};
 use crate::{Error, EvalContext, Expr, MemoryTracker, Result, registry};
 
 #[test]
@@ -28,4 +29,38 @@ fn only_live_expressions_count_against_the_quota() {
     assert_eq!(ctx.interruptible(|| (0..100).try_for_each(|_| double(10).map(drop))), Ok(()));
     assert_eq!(ctx.interruptible(|| double(60).map(drop)), Err(Error::MemoryQuotaExceeded));
     assert_eq!(ctx.memory.used_bytes(), 0);
+}
+
+/// Calls a function of constant strings at run time.
+fn call(ctx: &EvalContext, function: &str, args: &[&str]) -> Result<Datum> {
+    let text = FieldType::varchar(1 << 20, Collation::DEFAULT);
+    let columns = (0..args.len()).map(|index| Expr::column(index, "c", text.clone())).collect();
+    let row: Vec<Datum> = args.iter().map(|arg| Datum::from(*arg)).collect();
+    registry::resolve(ctx, function, columns)?.eval_row(ctx, &row)
+}
+
+#[test]
+fn kill_stops_a_regular_expression() {
+    let ctx = EvalContext::default();
+    let subject = "ab".repeat(40_000);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            // The search takes several seconds, and the KILL should arrive after it has started.
+            std::thread::sleep(std::time::Duration::from_millis(50));
+            ctx.killed.store(true, Ordering::Relaxed);
+        });
+        let matched = ctx.interruptible(|| call(&ctx, "regexp", &[&subject, "(?=.*[yz])a"]));
+        assert_eq!(matched, Err(Error::Interrupted));
+    });
+}
+
+#[test]
+fn long_subjects_match_like_short_ones() {
+    let ctx = EvalContext::default();
+    let subject = "é12 ".repeat(5000);
+    let replaced = call(&ctx, "regexp_replace", &[&subject, r"(\d)\d+", "<$1>"]);
+    assert_eq!(replaced, Ok(Datum::from("é<1> ".repeat(5000))));
+    assert_eq!(call(&ctx, "regexp_substr", &[&subject, r"\d+"]), Ok(Datum::from("12")));
+    assert_eq!(call(&ctx, "regexp", &[&subject, "x+"]), Ok(Datum::Int(0)));
+    assert_eq!(call(&ctx, "upper", &[&subject]), Ok(Datum::from("É12 ".repeat(5000))));
 }

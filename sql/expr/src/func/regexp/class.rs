@@ -5,6 +5,7 @@
 //! character.
 
 use super::syntax::{DEPTH_MAX, RegexError, Translator, push_literal};
+use crate::checkpoint::checkpoint;
 use crate::error::Result;
 
 /// A union of set items: those that fit in one PCRE2 bracket expression, and those that need a separate
@@ -92,7 +93,7 @@ impl Translator {
     }
 
     fn closes_posix(&self) -> bool {
-        self.chars[self.pos..].windows(2).any(|pair| pair == [':', ']'])
+        self.chars[self.pos..].windows(2).inspect(|_| checkpoint(1)).any(|pair| pair == [':', ']'])
     }
 
     /// Translates the end of a range whose `-` has been consumed. If a class follows, the `-` is a literal.
@@ -119,10 +120,11 @@ impl Translator {
 
     /// Translates `[:name:]` after its `[` has been consumed.
     fn posix_class(&mut self) -> Result<String> {
-        let rest: String = self.chars[self.pos + 1..].iter().collect();
-        let name = rest.split(":]").next().unwrap_or_default();
-        self.pos += 1 + name.chars().count() + 2;
-        let (negated, name) = name.strip_prefix('^').map_or((false, name), |name| (true, name));
+        let rest = &self.chars[self.pos + 1..];
+        let length = rest.windows(2).position(|pair| pair == [':', ']']).unwrap_or(rest.len());
+        let name: String = rest[..length].iter().collect();
+        self.pos += 1 + length + 2;
+        let (negated, name) = name.strip_prefix('^').map_or((false, name.as_str()), |name| (true, name));
         let class = match name.to_ascii_lowercase().as_str() {
             "alpha" => r"\p{L}\p{Nl}",
             "digit" => r"\p{Nd}",

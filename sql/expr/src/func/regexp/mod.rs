@@ -2,13 +2,15 @@
 //! on time and memory.
 
 pub(crate) mod class;
+mod search;
 pub(crate) mod syntax;
 
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use pcre2::bytes::{CaptureLocations, Regex, RegexBuilder};
+use pcre2::bytes::{Regex, RegexBuilder};
 
+use self::search::{MATCH_STEPS, RegexMatch, is_match, matches, nth_match};
 use self::syntax::{RegexError, RegexOptions, translate};
 use super::registry::{Arg, FunctionEntry, ret};
 use super::string::{int, text};
@@ -46,11 +48,7 @@ pub(super) const ENTRIES: &[FunctionEntry] = &[
 const CACHE_ENTRIES_MAX: usize = 64;
 /// Limits of a single match: number of steps, and heap size in KiB.
 const LIMITS: &str = "(*LIMIT_MATCH=5000000)(*LIMIT_HEAP=16384)";
-/// The work that a match counts as. A match cannot be interrupted, and its actual work is unknown.
-const MATCH_STEPS: usize = 1000;
 const JIT_STACK_BYTES_MAX: usize = 1 << 20;
-/// PCRE2 error codes for an exceeded memory limit.
-const MEMORY_LIMIT_ERRORS: [i32; 3] = [-46, -48, -63];
 
 /// Cache key: a pattern and its compilation options.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,12 +61,6 @@ struct PatternKey {
 thread_local! {
     /// LRU cache of compiled patterns, most recently used last.
     static CACHE: RefCell<Vec<(PatternKey, Arc<Regex>)>> = const { RefCell::new(Vec::new()) };
-}
-
-/// Maps a PCRE2 match error to a MySQL error.
-fn match_error(error: pcre2::Error) -> Error {
-    if MEMORY_LIMIT_ERRORS.contains(&error.code()) { RegexError::StackOverflow } else { RegexError::Timeout }
-        .into()
 }
 
 /// Maps a PCRE2 compilation error, for a pattern that passed the ICU syntax check, to a MySQL error.
@@ -133,7 +125,7 @@ fn compile_args(scope: &CallContext<'_>, args: &[Datum], match_type: usize) -> R
 
 fn like(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let regex = compile_args(scope, args, 2)?;
-    Ok(Datum::Int(i64::from(regex.is_match(text(&args[0]).as_bytes()).map_err(match_error)?)))
+    Ok(Datum::Int(i64::from(is_match(&regex, text(&args[0]))?)))
 }
 
 /// Converts a 1-based character position to a byte offset. The end of the string is a valid position.
@@ -153,44 +145,6 @@ fn occurrence(value: Option<&Datum>) -> usize {
     usize::try_from(value.map_or(1, int)).unwrap_or(1).max(1)
 }
 
-/// A match and its capture groups, as byte ranges of the subject.
-struct RegexMatch<'t> {
-    subject: &'t str,
-    span: (usize, usize),
-    groups: CaptureLocations,
-}
-
-impl<'t> RegexMatch<'t> {
-    fn group(&self, number: usize) -> &'t str {
-        self.groups.get(number).and_then(|(start, end)| self.subject.get(start..end)).unwrap_or_default()
-    }
-}
-
-/// Iterates over the matches from byte offset `from`. Lookbehind can see the text before that offset.
-fn matches<'t>(regex: &Regex, subject: &'t str, from: usize) -> impl Iterator<Item = Result<RegexMatch<'t>>> {
-    let mut next = Some(from);
-    std::iter::from_fn(move || {
-        checkpoint(MATCH_STEPS);
-        let mut groups = regex.capture_locations();
-        match regex.captures_read_at(&mut groups, subject.as_bytes(), next?) {
-            Err(error) => {
-                next = None;
-                Some(Err(match_error(error)))
-            }
-            Ok(matched) => {
-                let matched = matched?;
-                let span = (matched.start(), matched.end());
-                // After an empty match, advance by one character.
-                next = match span.1 > span.0 {
-                    true => Some(span.1),
-                    false => subject[span.1..].chars().next().map(|c| span.1 + c.len_utf8()),
-                };
-                Some(Ok(RegexMatch { subject, span, groups }))
-            }
-        }
-    })
-}
-
 fn instr(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let regex = compile_args(scope, args, 5)?;
     let subject = text(&args[0]);
@@ -207,7 +161,7 @@ fn instr(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         }
     };
     // Unlike the other REGEXP functions, this one treats the start position as the beginning of the string.
-    let hit = matches(&regex, &subject[from..], 0).nth(occurrence(args.get(3)) - 1).transpose()?;
+    let hit = nth_match(&regex, &subject[from..], 0, occurrence(args.get(3)))?;
     let byte_offset = hit.map(|matched| from + if after { matched.span.1 } else { matched.span.0 });
     Ok(Datum::Int(byte_offset.map_or(0, |at| subject[..at].chars().count() as i64 + 1)))
 }
@@ -219,8 +173,10 @@ fn substr(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         return Err(Error::WrongParametersToNative { function: "regexp_substr" });
     }
     let from = offset(subject, args.get(2))?;
-    let hit = matches(&regex, subject, from).nth(occurrence(args.get(3)) - 1).transpose()?;
-    Ok(hit.map_or(Datum::Null, |matched| super::string::output(scope, matched.group(0).as_bytes().to_vec())))
+    let hit = nth_match(&regex, subject, from, occurrence(args.get(3)))?;
+    Ok(hit.map_or(Datum::Null, |matched| {
+        super::string::output(scope, matched.group(subject, 0).as_bytes().to_vec())
+    }))
 }
 
 fn replace(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
@@ -234,20 +190,18 @@ fn replace(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if subject.is_empty() {
         return Ok(super::string::output(scope, Vec::new()));
     }
-    for (i, matched) in matches(&regex, subject, from).enumerate() {
+    let count_max = if target_occurrence > 0 { target_occurrence as usize } else { usize::MAX };
+    for (i, matched) in matches(&regex, subject, from, count_max).enumerate() {
         let matched = matched?;
         if target_occurrence > 0 && i as i64 + 1 != target_occurrence {
             continue;
         }
         out.push_str(&subject[last..matched.span.0]);
-        expand(replacement, &regex, &matched, &mut out)?;
+        expand(replacement, &regex, subject, &matched, &mut out)?;
         last = matched.span.1;
         if out.len() as u64 > scope.ctx.max_allowed_packet {
             let message = "The result string is larger than the result buffer.".to_string();
             return Err(Error::Regexp { code: 3684, message });
-        }
-        if target_occurrence > 0 {
-            break;
         }
     }
     out.push_str(&subject[last..]);
@@ -256,7 +210,14 @@ fn replace(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 
 /// Appends the replacement for a match. `$1` and `${name}` refer to groups, and a backslash escapes the next
 /// character.
-fn expand(replacement: &str, regex: &Regex, matched: &RegexMatch<'_>, out: &mut String) -> Result<()> {
+fn expand(
+    replacement: &str,
+    regex: &Regex,
+    subject: &str,
+    matched: &RegexMatch,
+    out: &mut String,
+) -> Result<()> {
+    checkpoint(replacement.len());
     let count = regex.captures_len();
     let bad_name =
         || Error::Regexp { code: 3887, message: "A capture group has an invalid name.".to_string() };
@@ -288,7 +249,7 @@ fn expand(replacement: &str, regex: &Regex, matched: &RegexMatch<'_>, out: &mut 
                     }
                     _ => return Err(bad_name()),
                 };
-                out.push_str(matched.group(group));
+                out.push_str(matched.group(subject, group));
             }
             other => out.push(other),
         }

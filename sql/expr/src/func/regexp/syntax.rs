@@ -3,6 +3,7 @@
 //! Constructs that differ are rewritten explicitly: line terminators, bracket expressions, escapes and
 //! free-spacing mode. Errors match ICU's.
 
+use crate::checkpoint::checkpoint;
 use crate::error::{Error, Result};
 
 /// Match options of a pattern.
@@ -18,6 +19,8 @@ pub struct RegexOptions {
 
 /// Maximum nesting depth of groups and sets.
 pub(crate) const DEPTH_MAX: usize = 250;
+/// Maximum length of a translated pattern. It bounds the time of compiling, which cannot be interrupted.
+const TRANSLATED_BYTES_MAX: usize = 1 << 20;
 
 /// A regular expression error, corresponding to MySQL errors 3685 to 3700.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,6 +121,9 @@ pub fn translate(pattern: &str, options: RegexOptions) -> Result<String> {
     };
     while let Some(c) = translator.next_char() {
         translator.item(c)?;
+        if translator.out.len() > TRANSLATED_BYTES_MAX {
+            return Err(RegexError::TooBig.into());
+        }
     }
     if translator.groups.is_empty() {
         Ok(translator.out)
@@ -152,6 +158,7 @@ impl Translator {
     }
 
     pub(crate) fn next_char(&mut self) -> Option<char> {
+        checkpoint(1);
         let c = self.peek()?;
         self.pos += 1;
         Some(c)

@@ -25,6 +25,8 @@ pub static ENTRIES: &[FunctionEntry] = &[FunctionEntry::fixed(
 const PREFILTER_ROWS_MIN: usize = 256;
 /// Number of leading pattern tokens searched for the required substring.
 const PREFILTER_TOKENS_MAX: usize = 32;
+/// Number of characters that `%` skips between checkpoints.
+const SCAN_STEP_CHARS: usize = 4096;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Token {
@@ -171,6 +173,8 @@ impl Pattern {
                     // A mismatch on the first token is linear work, and by far the most common case.
                     if token > after {
                         checkpoint(token - after);
+                    } else if (from + 1).is_multiple_of(SCAN_STEP_CHARS) {
+                        checkpoint(SCAN_STEP_CHARS);
                     }
                     retry = Some((from + 1, after));
                     (pos, token) = (from + 1, after);

@@ -244,11 +244,24 @@ fn char_length(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(char_count(&args[0]) as i64))
 }
 
+/// Number of bytes whose case is changed between checkpoints.
+const CASE_STEP_BYTES: usize = 4096;
+
 /// Maps case one character at a time. As in MySQL, a character with a multi-character mapping such as 'ß' is
 /// unchanged.
 fn change_case(value: &Datum, change: fn(char) -> Option<char>) -> Datum {
     match value {
-        Datum::String(s) => Datum::String(s.chars().map(|c| change(c).unwrap_or(c)).collect()),
+        Datum::String(s) => {
+            let mut changed = String::with_capacity(s.len());
+            let mut rest = s.as_str();
+            while !rest.is_empty() {
+                let (part, tail) = rest.split_at(rest.floor_char_boundary(CASE_STEP_BYTES));
+                checkpoint(part.len());
+                changed.extend(part.chars().map(|c| change(c).unwrap_or(c)));
+                rest = tail;
+            }
+            Datum::String(changed)
+        }
         other => other.clone(),
     }
 }
@@ -295,6 +308,7 @@ fn substring(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 fn find(haystack: &[u8], needle: &[u8], from: usize) -> Option<usize> {
+    checkpoint(1);
     memchr::memmem::find(haystack.get(from..)?, needle).map(|at| at + from)
 }
 
@@ -408,7 +422,7 @@ fn replace(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if from.is_empty() {
         return Ok(output(scope, subject.to_vec()));
     }
-    let hits = memchr::memmem::find_iter(subject, from).count();
+    let hits = memchr::memmem::find_iter(subject, from).inspect(|_| checkpoint(1)).count();
     if hits == 0 {
         return Ok(output(scope, subject.to_vec()));
     }
