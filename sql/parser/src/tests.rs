@@ -275,3 +275,22 @@ fn prints_expressions_as_mysql_does() {
     }
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
+
+#[test]
+fn syntax_tree_counts_against_the_quota() {
+    let memory = std::sync::Arc::new(rutile_expr::MemoryTracker::with_quota(1 << 20));
+    let eval = rutile_expr::EvalContext { memory, ..rutile_expr::EvalContext::default() };
+    let parse_list =
+        |items: usize| eval.interruptible(|| parse(&format!("DO 1{}", ",1".repeat(items)))).err();
+    assert_eq!(parse_list(10_000), None);
+    assert_eq!(parse_list(200_000).map(|error| error.code()), Some(8175));
+}
+
+#[test]
+fn title_does_not_keep_the_text_of_its_expression() {
+    let statement = parse(&format!("SELECT LENGTH('{}')", "é".repeat(100_000))).unwrap();
+    let Statement::Query(query) = &statement else { panic!("not a query") };
+    let SetExpr::Select(select) = &query.body else { panic!("not a SELECT") };
+    let SelectItem::Expr { title, .. } = &select.items[0] else { panic!("not an expression") };
+    assert!(title.starts_with("LENGTH('é") && title.ends_with('é') && title.capacity() < 1000);
+}

@@ -1,7 +1,7 @@
 //! Parser state and primitives: the current token, lookahead, backtracking, and helpers shared by all grammar
 //! rules.
 
-use rutile_expr::checkpoint::{THREAD_STACK_BYTES, checkpoint};
+use rutile_expr::checkpoint::{Charge, THREAD_STACK_BYTES, checkpoint};
 use rutile_expr::context::Warning;
 use rutile_expr::types::Charset;
 use rutile_expr::types::charset::printable;
@@ -18,6 +18,10 @@ use crate::options::ParseOptions;
 pub(crate) const DEPTH_MAX: usize = 2500;
 /// A thread with a small stack continues on a new one when less than this remains.
 const RED_ZONE_BYTES: usize = 512 << 10;
+/// Estimated size of the syntax tree per token.
+const TOKEN_BYTES: usize = 32;
+/// Number of tokens whose memory is charged at once.
+const CHARGE_TOKENS: usize = 4096;
 /// Maximum length of a join chain.
 pub(crate) const JOINS_MAX: usize = 500;
 /// Number of characters quoted after `near` in a syntax error.
@@ -57,6 +61,10 @@ pub(crate) struct Parser<'a> {
     pub set_vars: Vec<SetVar>,
     /// True while parsing `ON DUPLICATE KEY UPDATE`.
     pub on_duplicate: bool,
+    /// Number of tokens consumed so far.
+    tokens: usize,
+    /// The memory of the syntax tree that is being built.
+    charges: Vec<Charge>,
 }
 
 /// A saved parser position for backtracking. Rules backtrack over a flat sequence of tokens only: parsing a nested
@@ -91,6 +99,8 @@ impl<'a> Parser<'a> {
             call_warnings: Vec::new(),
             set_vars: Vec::new(),
             on_duplicate: false,
+            tokens: 0,
+            charges: Vec::new(),
         }
     }
 
@@ -123,6 +133,10 @@ impl<'a> Parser<'a> {
     /// Consumes the current token.
     pub fn bump(&mut self) -> Token {
         checkpoint(1);
+        self.tokens += 1;
+        if self.tokens.is_multiple_of(CHARGE_TOKENS) {
+            self.charges.push(Charge::new(CHARGE_TOKENS * TOKEN_BYTES));
+        }
         let token = self.tok;
         self.prev_end = token.end;
         self.tok = self.lexer.next_token();

@@ -384,11 +384,15 @@ impl Parser<'_> {
                 let whitespace_len = text[skip..].len() - text[skip..].trim_ascii_start().len();
                 return self.title(expr, start + skip + whitespace_len, end);
             }
-            _ => String::from_utf8_lossy(&self.src[start..end]).into_owned(),
+            // Each level of nested subqueries has a title, so long text must not be copied.
+            _ => {
+                String::from_utf8_lossy(&self.src[start..end.min(start + 2 * TITLE_LENGTH_MAX)]).into_owned()
+            }
         };
         if title.len() > TITLE_LENGTH_MAX {
             let boundary = (0..=TITLE_LENGTH_MAX).rev().find(|at| title.is_char_boundary(*at)).unwrap_or(0);
             title.truncate(boundary);
+            title.shrink_to_fit();
         }
         title
     }
