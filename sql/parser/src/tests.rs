@@ -59,9 +59,9 @@ fn reports_errors_as_mysql_does() {
 fn shape(sql: &str) -> String {
     fn show(expr: &Expr) -> String {
         match expr {
-            Expr::Literal(Literal::Int(value)) => value.to_string(),
-            Expr::Literal(Literal::Str { value, .. }) => format!("'{}'", String::from_utf8_lossy(value)),
-            Expr::Literal(literal) => format!("{literal:?}"),
+            Expr::Literal(Literal::Int(value), _) => value.to_string(),
+            Expr::Literal(Literal::Str { value, .. }, _) => format!("'{}'", String::from_utf8_lossy(value)),
+            Expr::Literal(literal, _) => format!("{literal:?}"),
             Expr::Column(name) => name.to_string(),
             Expr::UserVar(name) => format!("@{name}"),
             Expr::Assign { var, value } => format!("(:= @{var} {})", show(value)),

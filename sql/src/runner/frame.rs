@@ -1,6 +1,5 @@
 //! Frames: the environment in which statements run.
 
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -139,7 +138,6 @@ impl Frame {
             stage: Arc::clone(&self.state.connection.stage),
             memory: Arc::clone(&memory),
             state: Arc::default(),
-            param_embedded: AtomicBool::new(false),
             named_locks: Some(Arc::clone(&self.named_locks)),
             server: Some(Arc::clone(&self.state) as _),
             query_attributes: Arc::clone(&request.attributes),

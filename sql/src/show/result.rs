@@ -57,7 +57,7 @@ impl ShowResult {
         };
         Some(Expr::Like {
             expr: Box::new(Expr::Column(ColumnName::bare(self.columns[0].0.clone()))),
-            pattern: Box::new(Expr::Literal(Literal::str(pattern))),
+            pattern: Box::new(Expr::literal(Literal::str(pattern))),
             escape: None,
             negated: false,
         })

@@ -16,6 +16,8 @@ pub struct EvalState {
     has_deferred: AtomicBool,
     /// By parameter slot.
     deferred: Mutex<HashMap<usize, Deferred>>,
+    /// See [`EvalState::mark_execution_dependent`].
+    is_execution_dependent: AtomicBool,
 }
 
 /// The diagnostics of a subquery that ran before its value was needed.
@@ -26,6 +28,21 @@ struct Deferred {
 }
 
 impl EvalState {
+    /// Records that a value of this execution was read: a parameter, a variable, the clock or a property of the
+    /// session. A plan during whose construction this happens is not cached.
+    #[inline]
+    pub fn mark_execution_dependent(&self) {
+        // Threads that evaluate in parallel share the flag, so it is written only once.
+        if !self.is_execution_dependent.load(Ordering::Relaxed) {
+            self.is_execution_dependent.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Sets the flag of [`EvalState::mark_execution_dependent`] and returns its previous value.
+    pub fn replace_execution_dependent(&self, is_dependent: bool) -> bool {
+        self.is_execution_dependent.swap(is_dependent, Ordering::Relaxed)
+    }
+
     /// Returns the next `count` numbers of a call site's sequence, which `seed` starts.
     pub(crate) fn next_random(&self, site: i64, seed: u64, count: usize) -> Vec<f64> {
         let mut generators = self.generators.lock().unwrap_or_else(PoisonError::into_inner);

@@ -11,6 +11,7 @@ use std::time::Duration;
 pub use self::eval_state::EvalState;
 pub(crate) use self::eval_state::SeededRand;
 use crate::error::{Error, Result};
+use crate::expr::Expr;
 use crate::memory::MemoryTracker;
 use crate::sql_mode::SqlMode;
 use crate::stage::ExecutionStage;
@@ -91,6 +92,17 @@ impl Warnings {
     #[must_use]
     pub fn list(&self) -> Vec<Warning> {
         self.stored.lock().unwrap_or_else(|e| e.into_inner()).clone()
+    }
+
+    /// Removes the warnings that were raised since [`Warnings::count`] returned `count`. Returns whether there
+    /// were any.
+    pub fn truncate(&self, count: u64) -> bool {
+        let has_more = self.count() > count;
+        if has_more {
+            self.count.store(count, Ordering::Relaxed);
+            self.stored.lock().unwrap_or_else(|e| e.into_inner()).truncate(count as usize);
+        }
+        has_more
     }
 
     /// Removes all warnings and resets the count.
@@ -245,9 +257,6 @@ pub struct EvalContext {
     /// Memory tracker that results are charged to.
     pub memory: Arc<MemoryTracker>,
     pub state: Arc<EvalState>,
-    /// Set when a parameter value has been embedded in an expression, which is then valid for this execution
-    /// only.
-    pub param_embedded: AtomicBool,
     /// For GET_LOCK().
     pub named_locks: Option<Arc<dyn NamedLocks>>,
     /// `None` in a store, where there is no session.
@@ -283,7 +292,6 @@ impl Default for EvalContext {
             stage: Arc::default(),
             memory: Arc::default(),
             state: Arc::default(),
-            param_embedded: AtomicBool::new(false),
             named_locks: None,
             server: None,
             query_attributes: Arc::default(),
@@ -302,6 +310,13 @@ impl EvalContext {
         work: impl FnOnce() -> std::result::Result<T, E>,
     ) -> std::result::Result<T, E> {
         crate::checkpoint::interruptible(&self.killed, &self.memory, work)
+    }
+
+    /// Returns a user variable's value and type, or `None` if it has never been set.
+    #[must_use]
+    pub fn user_variable(&self, name: &str) -> Option<(Datum, FieldType)> {
+        self.state.mark_execution_dependent();
+        self.user_vars.get(name)
     }
 
     /// Raises `error` as a warning.
@@ -360,6 +375,27 @@ impl EvalContext {
 }
 
 impl EvalContext {
+    /// Returns the value that a constant expression has in this execution, or `None` if it is not known yet, as
+    /// that of a subquery. Unlike evaluation, this leaves the plan reusable, so the value may affect estimates
+    /// and costs only.
+    #[must_use]
+    pub fn peek(&self, expr: &Expr) -> Option<Datum> {
+        match expr {
+            Expr::Literal { value, .. } => Some(value.clone()),
+            Expr::Param { index, .. } => self.params.get(*index).cloned(),
+            _ if !expr.is_constant() => None,
+            _ => {
+                let known = expr.clone().transform(&mut |part| match part {
+                    Expr::Param { index, field_type } if index < self.params.len() => {
+                        Expr::literal(self.params[index].clone(), field_type)
+                    }
+                    other => other,
+                });
+                known.eval_scalar(&EvalContext { state: Arc::default(), ..self.for_folding() }).ok()
+            }
+        }
+    }
+
     /// Returns a copy for constant folding, with no parameters and a separate warning list.
     #[must_use]
     pub fn for_folding(&self) -> EvalContext {
@@ -388,7 +424,6 @@ impl EvalContext {
             stage: self.stage.clone(),
             memory: self.memory.clone(),
             state: self.state.clone(),
-            param_embedded: AtomicBool::new(false),
             named_locks: self.named_locks.clone(),
             server: self.server.clone(),
             query_attributes: self.query_attributes.clone(),

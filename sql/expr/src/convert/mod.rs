@@ -337,6 +337,7 @@ fn fraction(number: &Decimal) -> (u32, u32) {
 /// Returns the statement's start date in the session time zone.
 #[must_use]
 pub fn today(ctx: &EvalContext) -> Time {
+    ctx.state.mark_execution_dependent();
     ctx.time_zone.from_unix_micros(ctx.now_micros).unwrap_or(Time::ZERO).to_date()
 }
 
@@ -442,6 +443,7 @@ fn cast_decimal(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldTy
 fn cast_time(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldType) -> Result<Datum> {
     let rules = DateRules::from_sql_mode(ctx.sql_mode);
     if let (MysqlType::Date, Datum::Duration(time)) = (to.tp, value) {
+        ctx.state.mark_execution_dependent();
         // A TIME outside the range of a day is added to the current time.
         let now = ctx.time_zone.from_unix_micros(ctx.now_micros).unwrap_or(Time::ZERO);
         let is_time_of_day = (0..86_400_000_000).contains(&time.0);

@@ -148,6 +148,7 @@ impl Expr {
             },
             Expr::Literal { value, .. } => Ok(EvalValue::Scalar(value.clone())),
             Expr::Param { index, field_type } => {
+                ctx.state.mark_execution_dependent();
                 ctx.state.raise_deferred(*index, &ctx.warnings)?;
                 let value = ctx.params.get(*index);
                 let value =
@@ -236,6 +237,9 @@ pub fn infer_type(value: &Datum) -> FieldType {
 impl Call {
     fn eval_value(&self, ctx: &EvalContext, input: &EvalInput<'_>) -> Result<EvalValue> {
         let scope = CallContext { ctx, call: self };
+        if self.func.volatility != Volatility::Immutable {
+            ctx.state.mark_execution_dependent();
+        }
         if let Some(lazy) = self.func.lazy {
             return lazy(&scope, input);
         }

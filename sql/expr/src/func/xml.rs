@@ -243,7 +243,7 @@ impl XPathEvaluator<'_> {
             }
             XPathExpr::Number(value) => XPathValue::Number(*value),
             XPathExpr::Text(value) => XPathValue::Text(value.clone()),
-            XPathExpr::Variable(name) => match self.scope.ctx.user_vars.get(name) {
+            XPathExpr::Variable(name) => match self.scope.ctx.user_variable(name) {
                 None | Some((Datum::Null, _)) => XPathValue::Null,
                 Some((Datum::Int(value), _)) => XPathValue::Number(value as f64),
                 Some((Datum::Double(value), _)) => XPathValue::Number(value),

@@ -44,6 +44,16 @@ impl Literal {
     }
 }
 
+/// The position of a literal among the arguments of a `Shape`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LiteralPosition {
+    pub argument: u16,
+    /// The index in a list, or among the literals of a row.
+    pub element: u16,
+    /// Whether the minus sign before the literal belongs to the argument.
+    pub is_signed: bool,
+}
+
 /// The type of a standard SQL temporal literal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TemporalKind {
@@ -83,7 +93,8 @@ impl std::fmt::Display for ColumnName {
 /// length.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Expr {
-    Literal(Literal),
+    /// A literal, with its position if it was parsed by `Shape::parse`.
+    Literal(Literal, Option<LiteralPosition>),
     Column(ColumnName),
     /// A `?` parameter marker with its zero-based index.
     Param(usize),
@@ -217,6 +228,13 @@ pub enum Expr {
         against: Box<Expr>,
         mode: MatchMode,
     },
+}
+
+impl Expr {
+    /// Creates a literal without a position.
+    pub fn literal(literal: Literal) -> Expr {
+        Expr::Literal(literal, None)
+    }
 }
 
 /// A function call in ordinary syntax, aggregate or not.

@@ -7,7 +7,7 @@ impl Expr {
     /// Returns the direct subexpressions from left to right, without descending into subqueries.
     pub fn children(&self) -> Vec<&Expr> {
         match self {
-            Expr::Literal(_)
+            Expr::Literal(..)
             | Expr::Column(_)
             | Expr::Param(_)
             | Expr::UserVar(_)
@@ -91,8 +91,9 @@ impl Statement {
             Statement::Insert(insert) => {
                 match &insert.source {
                     InsertSource::Values(rows) => {
-                        exprs
-                            .extend(rows.iter().flatten().filter(|value| !matches!(value, Expr::Literal(_))));
+                        exprs.extend(
+                            rows.iter().flatten().filter(|value| !matches!(value, Expr::Literal(..))),
+                        );
                     }
                     InsertSource::Query(query) => queries.push(query),
                 }

@@ -1,6 +1,8 @@
 //! Parser state and primitives: the current token, lookahead, backtracking, and helpers shared by all grammar
 //! rules.
 
+use std::ops::Range;
+
 use rutile_expr::checkpoint::{Charge, THREAD_STACK_BYTES, checkpoint};
 use rutile_expr::context::Warning;
 use rutile_expr::types::Charset;
@@ -8,7 +10,7 @@ use rutile_expr::types::charset::printable;
 
 use rutile_error::{Error, Result};
 
-use crate::ast::{Ident, ObjectName, SetVar};
+use crate::ast::{Expr, Ident, LiteralPosition, ObjectName, SetVar};
 use crate::keywords::is_reserved;
 use crate::lexer::{Lexer, Tok, Token, unescape};
 use crate::options::ParseOptions;
@@ -65,6 +67,10 @@ pub(crate) struct Parser<'a> {
     tokens: usize,
     /// The memory of the syntax tree that is being built.
     charges: Vec<Charge>,
+    /// Returns the position of the literal with a given span, if literals are to carry their positions.
+    pub positions: Option<&'a dyn Fn(Range<usize>) -> Option<LiteralPosition>>,
+    /// The text of each select list item that serves as its column's name. Recorded only with `positions`.
+    pub titles: Vec<Range<usize>>,
 }
 
 /// A saved parser position for backtracking. Rules backtrack over a flat sequence of tokens only: parsing a nested
@@ -101,6 +107,8 @@ impl<'a> Parser<'a> {
             on_duplicate: false,
             tokens: 0,
             charges: Vec::new(),
+            positions: None,
+            titles: Vec::new(),
         }
     }
 
@@ -164,6 +172,14 @@ impl<'a> Parser<'a> {
     /// Returns the source text from `start` to the end of the last consumed token.
     pub fn text_from(&self, start: usize) -> String {
         String::from_utf8_lossy(&self.src[start.min(self.prev_end)..self.prev_end]).into_owned()
+    }
+
+    /// Gives `expr`, which was just parsed from offset `start`, its position if it is a literal.
+    pub fn with_position(&self, mut expr: Expr, start: usize) -> Expr {
+        if let (Some(position_of), Expr::Literal(_, position @ None)) = (self.positions, &mut expr) {
+            *position = position_of(start..self.prev_end);
+        }
+        expr
     }
 
     /// Returns a syntax error at the current token.

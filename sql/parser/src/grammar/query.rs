@@ -315,6 +315,9 @@ impl Parser<'_> {
             let title = alias.trim_start_matches([' ', '\t', '\n', '\r']).to_owned();
             return Ok(SelectItem::Expr { expr, title, alias: Some(alias) });
         }
+        if self.positions.is_some() {
+            self.titles.push(start..end);
+        }
         let title = self.title(&expr, start, end);
         Ok(SelectItem::Expr { expr, alias: None, title })
     }
@@ -357,26 +360,26 @@ impl Parser<'_> {
             Expr::Column(column) => return column.name.clone(),
             // NAME_CONST('name', value)
             Expr::Function(call) if call.name.eq_ignore_ascii_case("name_const") => match call.args.first() {
-                Some(Expr::Literal(Literal::Str { value, .. })) => {
+                Some(Expr::Literal(Literal::Str { value, .. }, _)) => {
                     String::from_utf8_lossy(value).into_owned()
                 }
                 _ => self.text_from(start),
             },
-            Expr::Literal(Literal::Null) => return "NULL".into(),
-            Expr::Literal(Literal::Bool(value)) => {
+            Expr::Literal(Literal::Null, _) => return "NULL".into(),
+            Expr::Literal(Literal::Bool(value), _) => {
                 return if *value { "TRUE".into() } else { "FALSE".into() };
             }
-            Expr::Literal(Literal::Str { .. }) => {
+            Expr::Literal(Literal::Str { .. }, _) => {
                 // For adjacent literals such as `'a' 'b'`, only the first is used.
                 self.first_string(start).trim_start().to_string()
             }
-            Expr::Literal(Literal::Int(_) | Literal::Decimal(_) | Literal::Float(_)) => {
+            Expr::Literal(Literal::Int(_) | Literal::Decimal(_) | Literal::Float(_), _) => {
                 self.strip_parens(start, end)
             }
             Expr::Unary { op: UnaryOp::Plus, expr }
                 if matches!(
                     **expr,
-                    Expr::Literal(_) | Expr::Column(_) | Expr::Unary { op: UnaryOp::Plus, .. }
+                    Expr::Literal(..) | Expr::Column(_) | Expr::Unary { op: UnaryOp::Plus, .. }
                 ) =>
             {
                 let text = &self.src[start..end];
@@ -443,7 +446,9 @@ impl Parser<'_> {
             self.params += 1;
             return Ok(Expr::Param(self.params - 1));
         }
-        Ok(Expr::Literal(Literal::Int(self.unsigned()?)))
+        let start = self.tok.start;
+        let value = Expr::literal(Literal::Int(self.unsigned()?));
+        Ok(self.with_position(value, start))
     }
 
     fn into_clause(&mut self) -> Result<IntoClause> {

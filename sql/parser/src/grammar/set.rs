@@ -120,7 +120,7 @@ impl Parser<'_> {
                     return Err(self.error());
                 }
                 let word = self.ident_any()?;
-                return Ok(Some(Expr::Literal(Literal::str(word))));
+                return Ok(Some(Expr::literal(Literal::str(word))));
             }
         }
         Ok(Some(self.expr()?))

@@ -1,5 +1,6 @@
-//! Token-level transformations of SQL text: digests, parameterization and optimizer hint substitution.
+//! Token-level transformations of SQL text: digests, shapes and optimizer hint substitution.
 
 pub mod digest;
 pub mod hint_transfer;
 pub mod normalize;
+pub mod shape;

@@ -109,7 +109,7 @@ impl Binder<'_> {
             JsonFallback::Error => return Ok(JsonTableFallback::Error),
             JsonFallback::Default(literal) => literal,
         };
-        let ast::Expr::Literal(ast::Literal::Str { value, .. }) = literal else {
+        let ast::Expr::Literal(ast::Literal::Str { value, .. }, _) = literal else {
             return Err(Error::not_supported(
                 "non-string DEFAULT value for a column in a JSON_TABLE expression",
             ));

@@ -378,8 +378,7 @@ impl<'a> Binder<'a> {
 
     /// Combines the statement's body with everything that was collected while it was bound.
     fn finish(self, statement: LogicalStatement) -> BoundStatement {
-        let param_embedded =
-            self.ctx.statement.eval.param_embedded.load(std::sync::atomic::Ordering::Relaxed);
+        let param_embedded = self.ctx.statement.eval.state.replace_execution_dependent(false);
         BoundStatement {
             statement,
             found_rows_limit: None,

@@ -186,7 +186,7 @@ fn is_matching_now(info: &ColumnInfo, expr: &Expr) -> bool {
     let Expr::Function(call) = expr else { return false };
     let digits = match call.args.as_slice() {
         [] => 0,
-        [Expr::Literal(Literal::Int(digits))] => *digits,
+        [Expr::Literal(Literal::Int(digits), _)] => *digits,
         _ => return false,
     };
     is_now(call) && digits == u64::from(info.ty.decimals)
@@ -260,16 +260,16 @@ fn literal_datum(expr: &Expr) -> Option<(Datum, FieldType)> {
         Expr::Unary { op: op @ (UnaryOp::Neg | UnaryOp::Plus), expr } => {
             let negative = *op == UnaryOp::Neg;
             match &**expr {
-                Expr::Literal(Literal::Int(value)) => number(&value.to_string(), negative),
-                Expr::Literal(Literal::Decimal(text)) => number(text, negative),
-                Expr::Literal(Literal::Float(text)) => {
+                Expr::Literal(Literal::Int(value), _) => number(&value.to_string(), negative),
+                Expr::Literal(Literal::Decimal(text), _) => number(text, negative),
+                Expr::Literal(Literal::Float(text), _) => {
                     let value: f64 = text.parse().ok()?;
                     Some((Datum::Double(if negative { -value } else { value }), FieldType::double()))
                 }
                 _ => None,
             }
         }
-        Expr::Literal(literal) => Some(match literal {
+        Expr::Literal(literal, _) => Some(match literal {
             Literal::Null => (Datum::Null, FieldType::null()),
             Literal::Bool(value) => (Datum::Int(i64::from(*value)), FieldType::bigint()),
             Literal::Int(value) => (Datum::UInt(*value), FieldType::bigint_unsigned()),

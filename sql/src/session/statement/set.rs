@@ -53,7 +53,7 @@ impl Session {
                 SetItem::Names { .. } | SetItem::CharacterSet(_) => None,
             };
             let literal = match (item, expr) {
-                (_, Some(Expr::Literal(literal))) => simple_literal(literal, collation),
+                (_, Some(Expr::Literal(literal, _))) => simple_literal(literal, collation),
                 // A bare word is taken as a string, as in `SET sql_mode = ansi`.
                 (SetItem::System { .. }, Some(Expr::Column(word))) if word.table.is_none() => {
                     simple_literal(&Literal::str(word.name.clone().into_bytes()), collation)

@@ -2,8 +2,6 @@
 //!
 //! See "Type Conversion in Expression Evaluation" in the MySQL manual.
 
-use std::sync::atomic::Ordering;
-
 use super::mirrored;
 use crate::context::EvalContext;
 use crate::convert;
@@ -356,7 +354,7 @@ fn embed_param(ctx: &EvalContext, expr: Expr, other: &Expr) -> Expr {
         ctx.params.get(*index).filter(|_| field_type.is_numeric() && to.is_temporal() && is_column(other))
     {
         // The number may denote a date or a time, as a literal does.
-        ctx.param_embedded.store(true, Ordering::Relaxed);
+        ctx.state.mark_execution_dependent();
         return Expr::literal(value.clone(), field_type.clone());
     }
     let is_other_type = matches!(field_type.family(), Family::String | Family::Double | Family::Decimal)
@@ -365,7 +363,7 @@ fn embed_param(ctx: &EvalContext, expr: Expr, other: &Expr) -> Expr {
     let is_embedded = is_column(other) || (field_type.is_string() && !other.is_constant());
     let Some(value) = ctx.params.get(*index).filter(|_| is_other_type && is_embedded) else { return expr };
     // Even if this value is not a plain number, that of the next execution may be.
-    ctx.param_embedded.store(true, Ordering::Relaxed);
+    ctx.state.mark_execution_dependent();
     match exact_number(value) {
         Some(_) if is_column(other) => Expr::literal(value.clone(), field_type.clone()),
         Some(number) => decimal_literal(number),

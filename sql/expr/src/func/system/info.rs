@@ -142,7 +142,7 @@ fn variable_name(ctx: &EvalContext, arg: &Expr) -> Result<String> {
 /// Resolves a user variable read to the type of the last assigned value. An unset variable is NULL.
 fn resolve_getvar(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let name = variable_name(ctx, &args[0])?;
-    let field_type = match ctx.user_vars.get(&name) {
+    let field_type = match ctx.user_variable(&name) {
         Some((_, field_type)) => field_type.with_not_null(false),
         None => FieldType::varchar(0, Collation::Binary),
     };
@@ -155,7 +155,7 @@ fn resolve_getvar(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Ex
 /// argument has the type of an earlier assignment, which determines the collation of a new variable.
 fn resolve_getvar_now(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let name = variable_name(ctx, &args[0])?;
-    let field_type = match (args.get(1), ctx.user_vars.get(&name)) {
+    let field_type = match (args.get(1), ctx.user_variable(&name)) {
         (_, Some((_, field_type))) => field_type.with_not_null(false),
         (Some(sample), None) if matches!(sample.field_type().family(), Family::String | Family::Null) => {
             sample.field_type().clone()
@@ -176,7 +176,7 @@ fn resolve_getvar_now(ctx: &EvalContext, entry: &'static FunctionEntry, args: Ve
 
 /// Returns the variable's current value, converted to the planned type.
 fn getvar(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    match scope.ctx.user_vars.get(text(&args[0])) {
+    match scope.ctx.user_variable(text(&args[0])) {
         None => Ok(Datum::Null),
         Some((value, field_type)) if field_type == *scope.return_type() || value.is_null() => Ok(value),
         Some((value, field_type)) => {

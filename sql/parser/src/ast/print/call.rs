@@ -192,7 +192,7 @@ impl Printer<'_> {
             ("timestampadd", [Expr::Unit(unit), amount, date]) => self
                 .interval(amount, *unit)
                 .and_then(|amount| Some(format!("({} + {amount})", self.expr(date)?))),
-            ("get_format", [Expr::Literal(Literal::Str { value, .. }), style]) => {
+            ("get_format", [Expr::Literal(Literal::Str { value, .. }, _), style]) => {
                 let kind = String::from_utf8_lossy(value).to_uppercase();
                 self.expr(style).map(|style| format!("get_format({kind}, {style})"))
             }

@@ -51,7 +51,7 @@ impl Expr {
             | Expr::Like { .. }
             | Expr::Regexp { .. }
             | Expr::MemberOf { .. }
-            | Expr::Literal(Literal::Bool(_)) => true,
+            | Expr::Literal(Literal::Bool(_), _) => true,
             Expr::Binary { op, .. } => {
                 op.is_comparison()
                     || matches!(op, BinaryOp::And | BinaryOp::Or | BinaryOp::Xor | BinaryOp::SoundsLike)
@@ -108,7 +108,7 @@ fn not(negated: bool) -> &'static str {
 impl Printer<'_> {
     fn expr(&self, expr: &Expr) -> Option<String> {
         Some(match expr {
-            Expr::Literal(literal) => self.literal(literal),
+            Expr::Literal(literal, _) => self.literal(literal),
             Expr::Column(name) => self.column(name)?,
             Expr::Default(Some(name)) => format!("default({})", self.column(name)?),
             Expr::Unary { op: UnaryOp::Neg, expr } => format!("-({})", self.expr(expr)?),

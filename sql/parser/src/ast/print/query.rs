@@ -192,7 +192,9 @@ impl Printer<'_> {
     /// Prints a key of GROUP BY or ORDER BY. An ordinal or a name may refer to a select list item.
     fn key(&self, expr: &Expr, items: &[PrintedItem]) -> Option<String> {
         let item = match (expr, self.names) {
-            (Expr::Literal(Literal::Int(number)), _) => Some(usize::try_from(*number).ok()?.checked_sub(1)?),
+            (Expr::Literal(Literal::Int(number), _), _) => {
+                Some(usize::try_from(*number).ok()?.checked_sub(1)?)
+            }
             (Expr::Column(name), NameStyle::Resolved(resolved)) => match resolved.column(name)? {
                 ResolvedColumn::Item(position) => Some(*position),
                 _ => None,
@@ -218,7 +220,7 @@ impl Printer<'_> {
         let titles = self.titles(body)?;
         let key = |key: &OrderItem| {
             let text = match &key.expr {
-                Expr::Literal(Literal::Int(number)) => {
+                Expr::Literal(Literal::Int(number), _) => {
                     quoted_name(titles.get(usize::try_from(*number).ok()?.checked_sub(1)?)?)
                 }
                 expr => self.expr(expr)?,

@@ -313,17 +313,17 @@ impl Parser<'_> {
                 if !matches!(self.tok.kind, Tok::Int | Tok::Decimal | Tok::Float) {
                     return Err(self.error());
                 }
-                Expr::Unary { op, expr: Box::new(Expr::Literal(self.literal(None)?)) }
+                Expr::Unary { op, expr: Box::new(Expr::literal(self.literal(None)?)) }
             }
             Tok::Word => match self.eat_any(&["NULL", "TRUE", "FALSE"]) {
-                Some("NULL") => Expr::Literal(Literal::Null),
-                Some(word) => Expr::Literal(Literal::Bool(word == "TRUE")),
+                Some("NULL") => Expr::literal(Literal::Null),
+                Some(word) => Expr::literal(Literal::Bool(word == "TRUE")),
                 None if self.is_any(&["DATE", "TIME", "TIMESTAMP"]) || self.bytes(self.tok)[0] == b'_' => {
                     self.simple_expr()?
                 }
                 None => self.now_function()?,
             },
-            _ => Expr::Literal(self.literal(None)?),
+            _ => Expr::literal(self.literal(None)?),
         };
         Ok((expr, self.text_from(start), false))
     }
@@ -336,7 +336,7 @@ impl Parser<'_> {
         if name == "NOW" || self.is(Tok::LParen) {
             self.expect(Tok::LParen)?;
             if !self.is(Tok::RParen) {
-                args.push(Expr::Literal(Literal::Int(self.unsigned()?)));
+                args.push(Expr::literal(Literal::Int(self.unsigned()?)));
             }
             self.expect(Tok::RParen)?;
         }

@@ -292,7 +292,7 @@ impl Parser<'_> {
         let kind = self.eat_any(&["DATE", "TIME", "DATETIME", "TIMESTAMP"]).ok_or_else(|| self.error())?;
         self.expect(Tok::Comma)?;
         let style = self.expr()?;
-        Ok(Function::call("", vec![Expr::Literal(Literal::str(kind)), style]))
+        Ok(Function::call("", vec![Expr::literal(Literal::str(kind)), style]))
     }
 
     /// Parses `WEIGHT_STRING(s [AS CHAR(n) | BINARY(n)])`. `AS CHAR(n)` becomes a second argument, and `AS
@@ -304,7 +304,7 @@ impl Parser<'_> {
             let mut args = vec![text];
             for _ in 0..3 {
                 self.expect(Tok::Comma)?;
-                args.push(Expr::Literal(Literal::Int(self.unsigned()?)));
+                args.push(Expr::literal(Literal::Int(self.unsigned()?)));
             }
             return Ok(Function::call("", args));
         }
@@ -314,7 +314,7 @@ impl Parser<'_> {
         let ty = self.cast_type()?;
         let length = ty.length.filter(|length| *length > 0).ok_or_else(|| self.error())?;
         Ok(match ty.name {
-            TypeName::Char => Function::call("", vec![text, Expr::Literal(Literal::Int(length))]),
+            TypeName::Char => Function::call("", vec![text, Expr::literal(Literal::Int(length))]),
             _ => {
                 Function::call("", vec![Expr::Cast { expr: Box::new(text), ty: Box::new(ty), array: false }])
             }

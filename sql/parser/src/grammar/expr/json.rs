@@ -79,10 +79,10 @@ impl Parser<'_> {
                 let offset = self.tok.start;
                 let negative = self.eat(Tok::Minus);
                 let literal = match self.primary()? {
-                    Expr::Literal(literal) if literal != Literal::Null => check(literal)?,
+                    Expr::Literal(literal, _) if literal != Literal::Null => check(literal)?,
                     _ => return Err(self.error_at(offset)),
                 };
-                let literal = Expr::Literal(literal);
+                let literal = Expr::literal(literal);
                 JsonFallback::Default(match negative {
                     true => Expr::Unary { op: UnaryOp::Neg, expr: Box::new(literal) },
                     false => literal,
@@ -102,7 +102,7 @@ impl Parser<'_> {
         self.expect(Tok::Comma)?;
         let offset = self.tok.start;
         let path = match self.primary()? {
-            Expr::Literal(Literal::Str { value, .. }) => String::from_utf8_lossy(&value).into_owned(),
+            Expr::Literal(Literal::Str { value, .. }, _) => String::from_utf8_lossy(&value).into_owned(),
             _ => return Err(self.error_at(offset)),
         };
         let returning = if self.eat_kw("RETURNING") { Some(self.cast_type()?) } else { None };

@@ -304,8 +304,9 @@ impl Parser<'_> {
                 return Ok(Expr::Cast { expr, ty, array: false });
             }
             _ => {
+                let start = self.tok.start;
                 let primary = self.primary()?;
-                return self.postfix_chain(primary);
+                return self.postfix_chain(self.with_position(primary, start));
             }
         };
         let sign = self.bump().kind;
@@ -329,7 +330,7 @@ impl Parser<'_> {
                 Tok::Arrow | Tok::LongArrow if matches!(expr, Expr::Column(_)) => {
                     let op = if self.is(Tok::Arrow) { BinaryOp::JsonExtract } else { BinaryOp::JsonUnquote };
                     self.bump();
-                    let right = Box::new(Expr::Literal(Literal::str(self.string_bytes()?)));
+                    let right = Box::new(Expr::literal(Literal::str(self.string_bytes()?)));
                     expr = Expr::Binary { op, left: Box::new(expr), right };
                 }
                 _ => return Ok(expr),
@@ -355,7 +356,7 @@ impl Parser<'_> {
                 let name = self.ident_any()?;
                 self.column_rest(name)
             }
-            _ => Ok(Expr::Literal(self.literal(None)?)),
+            _ => Ok(Expr::literal(self.literal(None)?)),
         }
     }
 
@@ -414,7 +415,7 @@ impl Parser<'_> {
             if super::types::is_charset(&name) {
                 self.bump();
                 self.warn_deprecated_charset(&name);
-                return Ok(Expr::Literal(self.literal(Some(name))?));
+                return Ok(Expr::literal(self.literal(Some(name))?));
             }
         }
         if let Some(expr) = self.keyword_primary()? {
@@ -470,14 +471,14 @@ impl Parser<'_> {
 
     fn constant(&mut self, literal: Literal) -> Expr {
         self.bump();
-        Expr::Literal(literal)
+        Expr::literal(literal)
     }
 
     #[inline(never)]
     fn temporal(&mut self, kind: TemporalKind) -> Result<Expr> {
         self.bump();
         let value = self.string()?;
-        Ok(Expr::Literal(Literal::Temporal { kind, value }))
+        Ok(Expr::literal(Literal::Temporal { kind, value }))
     }
 
     #[inline(never)]
@@ -545,8 +546,8 @@ impl Parser<'_> {
                 let value = self.string()?;
                 // An invalid temporal value remains a string.
                 match is_temporal(kind, &value) {
-                    true => Expr::Literal(Literal::Temporal { kind, value }),
-                    false => Expr::Literal(Literal::str(value)),
+                    true => Expr::literal(Literal::Temporal { kind, value }),
+                    false => Expr::literal(Literal::str(value)),
                 }
             }
             None => self.expr()?,

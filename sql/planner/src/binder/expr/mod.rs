@@ -25,7 +25,7 @@ impl Binder<'_> {
     fn bind_node(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
         use ast::Expr as E;
         match expr {
-            E::Literal(literal) => self.bind_literal(literal),
+            E::Literal(literal, _) => self.bind_literal(literal),
             E::Column(name) => self.bind_column(name, names),
             E::Param(index) => Ok(self.bind_param(*index)),
             E::UserVar(name) => self.bind_user_var(name),
@@ -231,7 +231,7 @@ impl Binder<'_> {
 
     fn bind_unary(&mut self, op: UnaryOp, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
         // A minus sign before digits is part of the literal, so -9223372036854775808 is a BIGINT.
-        if let (UnaryOp::Neg, ast::Expr::Literal(ast::Literal::Int(value))) = (op, expr)
+        if let (UnaryOp::Neg, ast::Expr::Literal(ast::Literal::Int(value), _)) = (op, expr)
             && *value <= 1 << 63
         {
             return Ok(Expr::int((*value as i64).wrapping_neg()));
@@ -459,10 +459,10 @@ impl Binder<'_> {
                 let [name, value] = &function.args[..] else {
                     return Err(Error::internal("NAME_CONST expects two arguments"));
                 };
-                if matches!(name, ast::Expr::Literal(ast::Literal::Null)) {
+                if matches!(name, ast::Expr::Literal(ast::Literal::Null, _)) {
                     return Err(Error::ReservedSyntax);
                 }
-                if !is_named_constant(value) || !matches!(name, ast::Expr::Literal(_)) {
+                if !is_named_constant(value) || !matches!(name, ast::Expr::Literal(..)) {
                     return Err(Error::WrongArguments { to: "NAME_CONST".to_owned() });
                 }
                 return Ok(args.swap_remove(1));
@@ -531,11 +531,11 @@ fn hex_prefix(value: &[u8]) -> String {
 /// Returns whether `value` is valid for NAME_CONST: a literal, optionally with a sign or collation.
 fn is_named_constant(value: &ast::Expr) -> bool {
     match value {
-        ast::Expr::Literal(literal) => {
+        ast::Expr::Literal(literal, _) => {
             !matches!(literal, ast::Literal::Bool(_) | ast::Literal::Temporal { .. })
         }
         ast::Expr::Unary { op: UnaryOp::Neg, expr } | ast::Expr::Collate { expr, .. } => {
-            matches!(&**expr, ast::Expr::Literal(_))
+            matches!(&**expr, ast::Expr::Literal(..))
         }
         _ => false,
     }

@@ -511,7 +511,7 @@ pub(super) fn with_limit(plan: LogicalPlan, limit: LimitClause) -> LogicalPlan {
 /// Returns the ordinal if `expr` is a bare integer literal, as in `ORDER BY 2`.
 pub(super) fn ordinal(expr: &ast::Expr) -> Option<u64> {
     match expr {
-        ast::Expr::Literal(ast::Literal::Int(number)) => Some(*number),
+        ast::Expr::Literal(ast::Literal::Int(number), _) => Some(*number),
         _ => None,
     }
 }
