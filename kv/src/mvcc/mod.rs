@@ -9,6 +9,7 @@
 //! `mce` is the memcomparable encoding. Source: Percolator (OSDI '10) §2.2; the record layouts follow TiKV.
 
 pub mod changes;
+pub mod deleted_keys;
 pub mod export;
 pub mod key;
 pub mod lock;

@@ -46,6 +46,12 @@ impl NewestScanner {
         Ok(Key::from_encoded(&self.encoded)?)
     }
 
+    /// Returns the encoded form of the key that `next` returned last.
+    #[must_use]
+    pub fn encoded_key(&self) -> &[u8] {
+        &self.encoded
+    }
+
     /// Moves to the next key. Returns `None` at the end of the range.
     ///
     /// # Errors

@@ -1,7 +1,8 @@
 //! MVCC range scan at one timestamp, forward or backward. Merges a cursor over the `write` CF with a cursor
 //! over the `lock` CF.
 //!
-//! Irrelevant versions are skipped with a few `next` calls, then with a seek.
+//! Irrelevant versions are skipped with a few `next` calls, then with a seek. So are the region's known runs of
+//! deleted keys (see `deleted_keys`).
 
 use std::cmp::Ordering;
 
@@ -10,6 +11,7 @@ use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::IsolationLevel;
 
+use super::deleted_keys::{DeletedRun, record_run};
 use super::key::{append_ts, split_ts};
 use super::lock::{Lock, LockType};
 use super::pair::{Arena, PairKey};
@@ -43,6 +45,9 @@ pub struct MvccScanner {
     newer_seen: bool,
     /// Largest commit timestamp among the visited keys.
     commit_ts_max: Timestamp,
+    /// Largest commit timestamp in the empty ranges that the cursors skip.
+    skipped_ts_max: Timestamp,
+    deleted_run: DeletedRun,
     /// Bounds of the range, as encoded keys.
     bounds: (Vec<u8>, Vec<u8>),
     /// Exclusive end of the range that `visit` has already checked for locks.
@@ -65,9 +70,12 @@ impl MvccScanner {
             prefix_seek: false,
             skip_cache: options.skip_cache,
         };
+        let (snapshot, skipped_ts_max) = snapshot.skipping_empty_ranges(lower, upper, reverse, options.ts);
         let write = snapshot.iter(Cf::Write, bounds());
         MvccScanner {
-            snapshot: snapshot.clone(),
+            snapshot,
+            skipped_ts_max,
+            deleted_run: DeletedRun::default(),
             options,
             reverse,
             write,
@@ -231,7 +239,11 @@ impl MvccScanner {
         encoded.extend_from_slice(key);
         let outcome = self.visit_newest(&encoded, visitor);
         self.encoded = encoded;
-        let Some(proceed) = outcome? else { return Ok(Some(true)) };
+        let outcome = outcome?;
+        if self.deleted_run.push(outcome.is_none()) {
+            record_run(&self.snapshot, &self.bounds.0, &self.bounds.1, &self.encoded)?;
+        }
+        let Some(proceed) = outcome else { return Ok(Some(true)) };
         self.visited = true;
         Ok(Some(proceed))
     }
@@ -310,7 +322,7 @@ impl MvccScanner {
     /// did, provided that nothing is written. Returns `None` if the scan met a newer version or a lock, so
     /// that a later snapshot may differ.
     pub fn take_stable_since(&mut self) -> Option<Timestamp> {
-        let newest = std::mem::take(&mut self.commit_ts_max);
+        let newest = std::mem::take(&mut self.commit_ts_max).max(self.skipped_ts_max);
         (!std::mem::take(&mut self.newer_seen)).then_some(newest)
     }
 
@@ -359,6 +371,9 @@ impl MvccScanner {
                 Ok(LockView::Committed) if !written => None,
                 Ok(LockView::Committed) => self.committed(encoded).transpose(),
             };
+            if self.deleted_run.push(item.is_none()) {
+                record_run(&self.snapshot, &self.bounds.0, &self.bounds.1, encoded)?;
+            }
             match item {
                 None => {}
                 Some(Err(e @ (Error::KeyIsLocked(_) | Error::RcCheckTs(_)))) => {

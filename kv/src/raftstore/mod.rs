@@ -63,6 +63,7 @@ pub use api::{
 };
 pub use context::{NoopTransport, RaftRouter, RaftTransport};
 pub use region::dirty_keys::{DirtyKeyTracker, RegionChanges};
+pub use region::empty_ranges::{Probe, after_versions};
 pub use region::snapshot::{FlowCounter, RegionIterator, RegionSnapshot};
 pub use storage::peer_storage::FIRST_TERM;
 pub use storage::snapshot::{SnapshotChunks, SnapshotSource};

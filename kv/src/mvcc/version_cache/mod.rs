@@ -46,6 +46,8 @@ const ENTRY_OVERHEAD_BYTES: usize = 160;
 const NEW_KEYS_MAX: usize = if cfg!(test) { 2 } else { 256 };
 /// Number of misses in a region before its cache is filled.
 const MISSES_BEFORE_FILL: u32 = if cfg!(test) { 1 } else { 32 };
+/// Number of consecutive deleted keys at which a scan goes to the engine, which can skip their run.
+const DELETED_KEYS_MAX: usize = 512;
 /// Regions that have not been read for this long may be evicted.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -114,7 +116,8 @@ struct CacheState {
 pub enum CacheMiss {
     /// Nothing is cached from this key onwards.
     Unknown(Vec<u8>),
-    /// The read needs an older version, the key is locked or has a pending change, or the value is too long.
+    /// The read needs an older version, the key is locked or has a pending change, the value is too long, or
+    /// a scan meets too many deleted keys.
     Other,
 }
 
@@ -438,6 +441,7 @@ impl VersionCache {
         }
         // The range is fully cached up to this key.
         let mut last: Option<&CacheKey> = None;
+        let mut deleted_keys = 0;
         for (key, entry) in state.entries.range::<[u8], _>((Included(lower), Unbounded)) {
             if !entry.continuous && (last.is_some() || key[..] != *lower) {
                 break;
@@ -446,11 +450,14 @@ impl VersionCache {
                 self.touch();
                 return Ok(());
             }
-            if let Some((raw, value)) = entry.read(key, ts)?
-                && !visitor(raw, value)
-            {
-                self.touch();
-                return Ok(());
+            match entry.read(key, ts)? {
+                Some((raw, value)) if !visitor(raw, value) => {
+                    self.touch();
+                    return Ok(());
+                }
+                Some(_) => deleted_keys = 0,
+                None if deleted_keys == DELETED_KEYS_MAX => return Err(CacheMiss::Other),
+                None => deleted_keys += 1,
             }
             last = Some(key);
         }

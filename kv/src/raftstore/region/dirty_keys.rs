@@ -21,6 +21,7 @@ use rutile_proto::ids::Timestamp;
 use smallvec::SmallVec;
 
 use super::change_journal::ChangeJournal;
+use super::empty_ranges::{EmptyRanges, Probe};
 use crate::engine::Cf;
 
 /// Length of the timestamp suffix of a versioned key.
@@ -33,7 +34,7 @@ const SEGMENTS_MAX: usize = 8192;
 /// Tracking stops after this many changes without a query.
 const UNQUERIED_CHANGES_MAX: u32 = 1 << 20;
 
-/// The change subscribers of a region: its dirty-key trackers and its change journal.
+/// The change subscribers of a region: its dirty-key trackers, its change journal and its empty ranges.
 #[derive(Debug, Default)]
 pub struct RegionChanges(Mutex<Subscribers>);
 
@@ -42,6 +43,7 @@ struct Subscribers {
     /// Index of the last command that has started to apply.
     latest_index: u64,
     trackers: Vec<Weak<DirtyKeyTracker>>,
+    empty_ranges: Option<Arc<EmptyRanges>>,
     journal: Option<Arc<ChangeJournal>>,
 }
 
@@ -67,6 +69,7 @@ struct Segment {
 pub(crate) struct ChangeRecorder {
     index: u64,
     trackers: SmallVec<[Arc<DirtyKeyTracker>; 1]>,
+    empty_ranges: Option<Arc<EmptyRanges>>,
     journal: Option<Arc<ChangeJournal>>,
 }
 
@@ -77,7 +80,19 @@ impl RegionChanges {
         state.latest_index = index;
         let trackers = if state.trackers.is_empty() { SmallVec::new() } else { state.live_trackers() };
         state.journal.take_if(|journal| journal.is_invalidated());
-        ChangeRecorder { index, trackers, journal: state.journal.clone() }
+        ChangeRecorder { index, trackers, empty_ranges: state.empty_ranges.clone(), journal: state.journal.clone() }
+    }
+
+    /// Returns the region's empty ranges, unless no scan has looked for any.
+    pub(super) fn empty_ranges(&self) -> Option<Arc<EmptyRanges>> {
+        self.0.lock().empty_ranges.clone()
+    }
+
+    /// Starts to verify an empty range around `key` in a snapshot at `applied_index`, if that is recent enough.
+    pub(super) fn probe_empty_range(&self, key: &[u8], applied_index: u64) -> Option<Probe> {
+        let mut state = self.0.lock();
+        let latest_index = state.latest_index;
+        state.empty_ranges.get_or_insert_default().probe(key, applied_index, latest_index)
     }
 
     /// Returns the region's change journal, creating it if necessary.
@@ -98,7 +113,8 @@ impl RegionChanges {
         let mut state = self.0.lock();
         // Earlier snapshots may already include the last command, so use the next index.
         let index = state.latest_index + 1;
-        ChangeRecorder { index, trackers: state.live_trackers(), journal: None }.record_range(start, end);
+        let trackers = state.live_trackers();
+        ChangeRecorder { index, trackers, empty_ranges: None, journal: None }.record_range(start, end);
     }
 
     /// Starts tracking the keys that extend the raw key prefix `raw_prefix`.
@@ -159,6 +175,9 @@ impl ChangeRecorder {
     }
 
     fn record(&self, key: &[u8]) {
+        if let Some(empty_ranges) = &self.empty_ranges {
+            empty_ranges.record(key);
+        }
         for tracker in self.trackers.iter().filter(|notes| key.starts_with(&notes.prefix)) {
             tracker.add(key, self.index);
         }
@@ -168,6 +187,9 @@ impl ChangeRecorder {
     pub(crate) fn record_range(&self, start: &[u8], end: &[u8]) {
         if let Some(journal) = &self.journal {
             journal.invalidate();
+        }
+        if let Some(empty_ranges) = &self.empty_ranges {
+            empty_ranges.clear();
         }
         let overlaps = |tracker: &&Arc<DirtyKeyTracker>| {
             let prefix = &tracker.prefix[..];

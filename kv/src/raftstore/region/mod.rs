@@ -2,6 +2,7 @@
 
 pub(crate) mod change_journal;
 pub(crate) mod dirty_keys;
+pub(crate) mod empty_ranges;
 pub(crate) mod snapshot;
 
 use raft::eraftpb::ConfState;

@@ -1,14 +1,17 @@
 //! A consistent snapshot of one region. Keys are encoded, and nothing outside the region is visible.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use prost::Message;
+use rutile_proto::ids::Timestamp;
 use rutile_proto::raft_serverpb::RaftApplyState;
 use rutile_proto::{key, metapb};
 
 use super::dirty_keys::RegionChanges;
+use super::empty_ranges::{Probe, SkippedRanges};
 use crate::engine::{Cf, EngineIterator, EngineSnapshot, IterOptions, Result};
 use crate::raftstore::keys;
 
@@ -49,13 +52,15 @@ pub struct RegionSnapshot {
     term: u64,
     flow: Option<Arc<FlowCounter>>,
     changes: Option<Arc<RegionChanges>>,
+    /// The ranges that iterators skip, in key order.
+    skipped: Option<Arc<[Range<Bytes>]>>,
 }
 
 impl RegionSnapshot {
     /// Restricts an engine snapshot to `region`. `term` is the term in which it was taken.
     #[must_use]
     pub fn new(snapshot: Arc<EngineSnapshot>, region: Arc<metapb::Region>, term: u64) -> Self {
-        Self { snapshot, region, term, flow: None, changes: None }
+        Self { snapshot, region, term, flow: None, changes: None, skipped: None }
     }
 
     /// Attaches a counter for the reads served from this snapshot.
@@ -74,6 +79,36 @@ impl RegionSnapshot {
     #[must_use]
     pub fn changes(&self) -> Option<&Arc<RegionChanges>> {
         self.changes.as_ref()
+    }
+
+    /// Returns a snapshot whose iterators skip the ranges of `[lower, upper)` that are known to hold only keys which
+    /// were deleted at or before `ts`. Also returns the newest timestamp in those ranges.
+    #[must_use]
+    pub fn skipping_empty_ranges(
+        &self,
+        lower: &[u8],
+        upper: &[u8],
+        reverse: bool,
+        ts: Timestamp,
+    ) -> (Self, Timestamp) {
+        let known = self.changes.as_ref().and_then(|changes| changes.empty_ranges());
+        let SkippedRanges { ranges, newest_ts } = match known.filter(|known| known.overlaps(lower, upper)) {
+            // A failed read has already stopped the store.
+            Some(known) => known.skippable((lower, upper), reverse, ts, self.applied_index().unwrap_or(0)),
+            None => SkippedRanges::default(),
+        };
+        let skipped = (!ranges.is_empty()).then(|| ranges.into());
+        (Self { skipped, ..self.clone() }, newest_ts)
+    }
+
+    /// Starts to verify an empty range around an encoded key. Returns `None` if this snapshot is too old for that.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the engine cannot be read.
+    pub fn probe_empty_range(&self, key: &[u8]) -> Result<Option<Probe>> {
+        let Some(changes) = &self.changes else { return Ok(None) };
+        Ok(changes.probe_empty_range(key, self.applied_index()?))
     }
 
     /// Counts data returned to a client.
@@ -128,22 +163,51 @@ impl RegionSnapshot {
         with_data_key(pd_key, |data_key| self.snapshot.get(cf, data_key))
     }
 
-    /// Returns an iterator over the part of the range that lies in the region. Bounds are encoded keys.
+    /// Returns the part of a range of encoded keys that lies in the region. An empty `upper` is unbounded.
     #[must_use]
-    pub fn iter(&self, cf: Cf, options: IterOptions) -> RegionIterator {
-        let lower = std::cmp::max(&options.lower[..], &self.region.start_key[..]);
+    pub fn clamp<'a>(&'a self, lower: &'a [u8], upper: &'a [u8]) -> (&'a [u8], &'a [u8]) {
         let end = &self.region.end_key[..];
-        let upper = match &options.upper[..] {
+        let upper = match upper {
             [] => end,
             upper if end.is_empty() => upper,
             upper => std::cmp::min(upper, end),
         };
+        (std::cmp::max(lower, &self.region.start_key[..]), upper)
+    }
+
+    /// Returns an iterator over the part of the range that lies in the region. Bounds are encoded keys.
+    #[must_use]
+    pub fn iter(&self, cf: Cf, options: IterOptions) -> RegionIterator {
+        let (lower, upper) = self.clamp(&options.lower, &options.upper);
         // RocksDB's bounds must not cross.
         let (lower, upper) = (key::data_key(lower), key::data_end_key(upper));
         let upper = std::cmp::max(upper, lower.clone());
-        let inner = self.snapshot.iter(cf, IterOptions { lower, upper, ..options });
-        RegionIterator { inner, buffer: Vec::with_capacity(64) }
+        let (options, buffer) = (IterOptions { lower, upper, ..options }, Vec::with_capacity(64));
+        let Some(skipped) = self.skipped.as_ref().filter(|_| matches!(cf, Cf::Write | Cf::Lock)) else {
+            return RegionIterator { inner: self.snapshot.iter(cf, options), buffer, parts: None };
+        };
+        let bounds = subtract(options, skipped);
+        let inner = self.snapshot.iter(cf, bounds[0].clone());
+        let parts = Parts { snapshot: Arc::clone(&self.snapshot), cf, bounds, current: 0 };
+        RegionIterator { inner, buffer, parts: Some(Box::new(parts)) }
     }
+}
+
+/// Returns what is left of a range of data keys without the `skipped` ranges of encoded keys: at least one part,
+/// which may be empty.
+fn subtract(mut rest: IterOptions, skipped: &[Range<Bytes>]) -> Vec<IterOptions> {
+    let mut parts = Vec::new();
+    for range in skipped {
+        let start = key::data_key(&range.start).min(rest.upper.clone());
+        if rest.lower < start {
+            parts.push(IterOptions { upper: start, ..rest.clone() });
+        }
+        rest.lower = key::data_key(&range.end).clamp(rest.lower, rest.upper.clone());
+    }
+    if parts.is_empty() || rest.lower < rest.upper {
+        parts.push(rest);
+    }
+    parts
 }
 
 /// Calls `f` with the data key. Short keys need no allocation.
@@ -162,9 +226,57 @@ fn with_data_key<T>(pd_key: &[u8], f: impl FnOnce(&[u8]) -> T) -> T {
 pub struct RegionIterator {
     inner: EngineIterator,
     buffer: Vec<u8>,
+    /// `None` unless ranges are skipped.
+    parts: Option<Box<Parts>>,
+}
+
+/// The parts of an iterator's range. Each needs its own engine iterator, because only bounds keep RocksDB from
+/// stepping through its tombstones.
+struct Parts {
+    snapshot: Arc<EngineSnapshot>,
+    cf: Cf,
+    bounds: Vec<IterOptions>,
+    current: usize,
 }
 
 impl RegionIterator {
+    /// Switches to the part that `choose` returns, if there are parts and it returns one. Returns whether it did.
+    fn enter(&mut self, choose: impl FnOnce(&Parts, &[u8]) -> Option<usize>) -> bool {
+        let Some(parts) = &mut self.parts else { return false };
+        let Some(chosen) = choose(parts, &self.buffer).filter(|part| *part < parts.bounds.len()) else {
+            return false;
+        };
+        if std::mem::replace(&mut parts.current, chosen) != chosen {
+            self.inner = parts.snapshot.iter(parts.cf, parts.bounds[chosen].clone());
+        }
+        true
+    }
+
+    /// Moves to the first key of the later parts.
+    fn next_part(&mut self) -> Result<bool> {
+        while self.enter(|parts, _| Some(parts.current + 1)) {
+            if self.inner.seek_to_first()? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Moves to the last key of the earlier parts.
+    fn previous_part(&mut self) -> Result<bool> {
+        while self.enter(|parts, _| parts.current.checked_sub(1)) {
+            if self.inner.seek_to_last()? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Switches to the last part that starts at or before the seek key, or else to the first.
+    fn enter_sought_part(&mut self) {
+        self.enter(|parts, key| Some(parts.bounds.partition_point(|part| part.lower[..] <= *key).saturating_sub(1)));
+    }
+
     fn data_key(&mut self, pd_key: &[u8]) {
         self.buffer.clear();
         self.buffer.push(key::DATA_PREFIX);
@@ -178,7 +290,8 @@ impl RegionIterator {
     /// Fails if the engine cannot be read.
     pub fn seek(&mut self, pd_key: &[u8]) -> Result<bool> {
         self.data_key(pd_key);
-        self.inner.seek(&self.buffer)
+        self.enter_sought_part();
+        Ok(self.inner.seek(&self.buffer)? || self.next_part()?)
     }
 
     /// Moves to the last key at or before `pd_key`.
@@ -188,7 +301,8 @@ impl RegionIterator {
     /// Fails if the engine cannot be read.
     pub fn seek_for_prev(&mut self, pd_key: &[u8]) -> Result<bool> {
         self.data_key(pd_key);
-        self.inner.seek_for_prev(&self.buffer)
+        self.enter_sought_part();
+        Ok(self.inner.seek_for_prev(&self.buffer)? || self.previous_part()?)
     }
 
     /// Moves to the first key within the bounds.
@@ -197,7 +311,8 @@ impl RegionIterator {
     ///
     /// Fails if the engine cannot be read.
     pub fn seek_to_first(&mut self) -> Result<bool> {
-        self.inner.seek_to_first()
+        self.enter(|_, _| Some(0));
+        Ok(self.inner.seek_to_first()? || self.next_part()?)
     }
 
     /// Moves to the last key within the bounds.
@@ -206,7 +321,8 @@ impl RegionIterator {
     ///
     /// Fails if the engine cannot be read.
     pub fn seek_to_last(&mut self) -> Result<bool> {
-        self.inner.seek_to_last()
+        self.enter(|parts, _| Some(parts.bounds.len() - 1));
+        Ok(self.inner.seek_to_last()? || self.previous_part()?)
     }
 
     /// Moves to the next key. The cursor must be valid.
@@ -216,7 +332,7 @@ impl RegionIterator {
     /// Fails if the engine cannot be read.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<bool> {
-        self.inner.next()
+        Ok(self.inner.next()? || self.next_part()?)
     }
 
     /// Moves to the previous key. The cursor must be valid.
@@ -225,7 +341,7 @@ impl RegionIterator {
     ///
     /// Fails if the engine cannot be read.
     pub fn prev(&mut self) -> Result<bool> {
-        self.inner.prev()
+        Ok(self.inner.prev()? || self.previous_part()?)
     }
 
     /// Returns whether the cursor is on a key.

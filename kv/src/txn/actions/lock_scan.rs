@@ -10,6 +10,7 @@ use rutile_proto::kvrpcpb::lock_read_response::Entry;
 
 use super::conflict::{Claim, find_conflict};
 use super::reader::CommandReader;
+use crate::mvcc::deleted_keys::{DeletedRun, record_run};
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::Lock;
 use crate::mvcc::newest_scanner::NewestScanner;
@@ -107,12 +108,16 @@ impl ScanOutcome {
 ///
 /// Fails if storage cannot be read.
 pub fn read_page(reader: &CommandReader, props: &ScanProps, range: &KeySpan) -> Result<Page> {
-    let encoded = range.encoded();
-    let mut scanner = NewestScanner::new(reader.snapshot(), &encoded.start, &encoded.end, props.reverse)?;
-    let (mut page, mut bytes) = (Page::default(), 0);
+    let KeySpan { start, end } = range.encoded();
+    let (snapshot, newest_ts) = reader.snapshot().skipping_empty_ranges(&start, &end, props.reverse, Timestamp::MAX);
+    let mut scanner = NewestScanner::new(&snapshot, &start, &end, props.reverse)?;
+    let (mut page, mut bytes, mut run) = (Page { newest_ts, ..Page::default() }, 0, DeletedRun::default());
     for _ in 0..KEYS_MAX {
         let Some((commit_ts, put)) = scanner.next()? else { return Ok(page) };
         page.newest_ts = page.newest_ts.max(commit_ts);
+        if run.push(put.is_none()) {
+            record_run(&snapshot, &start, &end, scanner.encoded_key())?;
+        }
         let Some(put) = put else { continue };
         let key = scanner.key()?;
         let value = if props.key_only { None } else { reader.load_value(&key, &put)? }.unwrap_or_default();
