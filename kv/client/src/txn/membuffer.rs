@@ -1,10 +1,11 @@
 //! The transaction's write buffer, ordered by key, with savepoints.
 //!
-//! Every write pushes the replaced entry onto an undo log, and a savepoint is a length of that log. The
-//! entries as of the start of the current statement are also retained, so that a statement that writes while
-//! reading does not see its own writes (the Halloween problem).
+//! Every write pushes the replaced entry onto an undo log, and a savepoint is a length of that log. Each entry
+//! refers to its undo record, so the buffer can be read as of any savepoint. A statement that writes while reading
+//! thus does not see its own writes (the Halloween problem).
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -20,6 +21,8 @@ pub(crate) struct BufferEntry {
     pub value: Option<Bytes>,
     /// Whether the commit must verify that the key does not exist, because it was inserted without a check.
     pub must_not_exist: bool,
+    /// The position in the undo log of the entry that this one replaced.
+    undo_position: usize,
 }
 
 /// Memory overhead of an entry beyond its key and value: the tree node and allocator overhead.
@@ -35,19 +38,10 @@ pub(crate) struct MemBuffer {
     size_bytes: usize,
     /// Total size of the overwritten values that only the undo log holds.
     undo_bytes: usize,
-    statement_start: StatementStart,
+    /// The savepoint at which the current statement began.
+    statement_start: usize,
     /// Corrections for snapshot reads, which depend on the writes.
     pub overlay: SnapshotOverlay,
-}
-
-/// The entries overwritten by the current statement.
-#[derive(Debug, Default)]
-enum StatementStart {
-    /// The buffer was empty when the statement began.
-    #[default]
-    Empty,
-    /// The previous entry of each key that the statement has written. Other keys are unchanged.
-    Replaced(HashMap<Bytes, Option<BufferEntry>>),
 }
 
 impl MemBuffer {
@@ -72,24 +66,35 @@ impl MemBuffer {
 
     /// Marks the start of a statement.
     pub fn begin_statement(&mut self) {
-        self.statement_start = match self.entries.is_empty() {
-            true => StatementStart::Empty,
-            false => StatementStart::Replaced(HashMap::new()),
-        };
+        self.statement_start = self.savepoint();
     }
 
-    /// Like [`MemBuffer::get`], but ignores the writes of the current statement.
-    pub fn get_at_statement_start(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        let StatementStart::Replaced(replaced) = &self.statement_start else { return None };
-        match replaced.get(key) {
-            Some(before) => before.as_ref().map(|entry| entry.value.clone()),
-            None => self.get(key),
-        }
+    /// Returns the savepoint as of which a read sees the buffer, optionally ignoring the current statement.
+    pub fn read_savepoint(&self, before_statement: bool) -> usize {
+        if before_statement { self.statement_start } else { self.savepoint() }
     }
 
     /// Returns the buffered write of `key`, optionally ignoring the writes of the current statement.
     pub fn visible(&self, key: &[u8], before_statement: bool) -> Option<Option<Bytes>> {
-        if before_statement { self.get_at_statement_start(key) } else { self.get(key) }
+        let entry = self.entries.get(key)?;
+        let entry = if before_statement { self.version_at(entry, self.statement_start)? } else { entry };
+        Some(entry.value.clone())
+    }
+
+    /// Returns what the key of `entry` held at a savepoint.
+    fn version_at<'a>(&'a self, mut entry: &'a BufferEntry, savepoint: usize) -> Option<&'a BufferEntry> {
+        while entry.undo_position >= savepoint {
+            entry = self.undo.get(entry.undo_position)?.1.as_ref()?;
+        }
+        Some(entry)
+    }
+
+    /// Iterates over the entries of a range, in key order.
+    fn entries_in(&self, range: &KeyRange) -> impl DoubleEndedIterator<Item = (&Bytes, &BufferEntry)> {
+        let start = &range.start[..];
+        let end =
+            if range.end.is_empty() { Bound::Unbounded } else { Bound::Excluded(start.max(&range.end[..])) };
+        self.entries.range::<[u8], _>((Bound::Included(start), end))
     }
 
     /// Returns whether `key` was inserted without a check for duplicates.
@@ -97,30 +102,29 @@ impl MemBuffer {
         self.entries.get(key).is_some_and(|entry| entry.must_not_exist)
     }
 
-    /// Examines the first `limit` entries of a non-empty range in scan order. Returns the visible writes among them,
-    /// and the last examined key if there may be more.
+    /// Examines the first `limit` entries of a range in scan order. Returns their writes as of a savepoint, and the
+    /// last examined key if there may be more.
     pub fn page(
         &self,
         range: &KeyRange,
         reverse: bool,
         limit: usize,
-        before_statement: bool,
+        savepoint: usize,
     ) -> (Vec<(Bytes, Option<Bytes>)>, Option<Bytes>) {
-        if before_statement && matches!(self.statement_start, StatementStart::Empty) {
+        if savepoint == 0 {
             return (Vec::new(), None);
         }
-        let end = if range.end.is_empty() { Bound::Unbounded } else { Bound::Excluded(&range.end[..]) };
-        let keys =
-            self.entries.range::<[u8], _>((Bound::Included(&range.start[..]), end)).map(|(key, _)| key);
-        let keys: Vec<&Bytes> =
-            if reverse { keys.rev().take(limit).collect() } else { keys.take(limit).collect() };
-        let write = |key: &&Bytes| Some(((*key).clone(), self.visible(key, before_statement)?));
-        (keys.iter().filter_map(write).collect(), keys.get(limit - 1).map(|key| (*key).clone()))
+        let entries = self.entries_in(range);
+        let entries: Vec<(&Bytes, &BufferEntry)> =
+            if reverse { entries.rev().take(limit).collect() } else { entries.take(limit).collect() };
+        let writes = entries
+            .iter()
+            .filter_map(|&(key, entry)| Some((key.clone(), self.version_at(entry, savepoint)?.value.clone())));
+        (writes.collect(), entries.get(limit - 1).map(|&(key, _)| key.clone()))
     }
 
     pub fn put(&mut self, key: Bytes, value: Bytes) {
-        let must_not_exist = self.entries.get(&key).is_some_and(|e| e.must_not_exist);
-        self.write(key, BufferEntry { value: Some(value), must_not_exist });
+        self.write(key, Some(value), false);
     }
 
     /// Inserts a key that must not exist. A key that this transaction has deleted is known to be absent.
@@ -129,18 +133,15 @@ impl MemBuffer {
     ///
     /// Returns `Error::AlreadyExists` if the buffer already holds a value for the key.
     pub fn insert(&mut self, key: Bytes, value: Bytes, known_absent: bool) -> Result<()> {
-        let must_not_exist = match self.entries.get(&key) {
-            Some(BufferEntry { value: Some(_), .. }) => return Err(Error::AlreadyExists { key }),
-            Some(deleted) => deleted.must_not_exist,
-            None => !known_absent,
-        };
-        self.write(key, BufferEntry { value: Some(value), must_not_exist });
+        if self.entries.get(&key).is_some_and(|entry| entry.value.is_some()) {
+            return Err(Error::AlreadyExists { key });
+        }
+        self.write(key, Some(value), !known_absent);
         Ok(())
     }
 
     pub fn delete(&mut self, key: Bytes) {
-        let must_not_exist = self.entries.get(&key).is_some_and(|e| e.must_not_exist);
-        self.write(key, BufferEntry { value: None, must_not_exist });
+        self.write(key, None, false);
     }
 
     pub fn savepoint(&self) -> usize {
@@ -154,6 +155,7 @@ impl MemBuffer {
 
     pub fn rollback_to(&mut self, savepoint: usize) {
         self.overlay.rollback_to(savepoint);
+        self.statement_start = self.statement_start.min(savepoint);
         while self.undo.len() > savepoint {
             let Some((key, before)) = self.undo.pop() else { return };
             let after = match before {
@@ -168,48 +170,16 @@ impl MemBuffer {
         }
     }
 
-    /// Returns the buffered writes in a range, in key order.
-    pub fn range(&self, range: &KeyRange) -> Vec<(Bytes, Option<Bytes>)> {
-        if range.is_empty() || self.entries.is_empty() {
-            return Vec::new();
-        }
-        let end = if range.end.is_empty() { Bound::Unbounded } else { Bound::Excluded(&range.end[..]) };
-        let entries = self.entries.range::<[u8], _>((Bound::Included(&range.start[..]), end));
-        entries.map(|(k, e)| (k.clone(), e.value.clone())).collect()
-    }
-
-    /// Like [`MemBuffer::range`], but ignores the writes of the current statement.
-    pub fn range_at_statement_start(&self, range: &KeyRange) -> Vec<(Bytes, Option<Bytes>)> {
-        let StatementStart::Replaced(replaced) = &self.statement_start else { return Vec::new() };
-        let mut pairs = self.range(range);
-        if !replaced.is_empty() {
-            pairs.retain_mut(|(key, value)| match replaced.get(key) {
-                Some(Some(before)) => {
-                    value.clone_from(&before.value);
-                    true
-                }
-                Some(None) => false,
-                None => true,
-            });
-        }
-        pairs
-    }
-
-    /// Returns whether there are buffered writes in a range.
-    pub fn has_writes_in(&self, range: &KeyRange) -> bool {
-        if range.is_empty() || self.entries.is_empty() {
-            return false;
-        }
-        let end = if range.end.is_empty() { Bound::Unbounded } else { Bound::Excluded(&range.end[..]) };
-        self.entries.range::<[u8], _>((Bound::Included(&range.start[..]), end)).next().is_some()
+    /// Returns whether a range had buffered writes at a savepoint.
+    pub fn has_writes_in(&self, range: &KeyRange, savepoint: usize) -> bool {
+        savepoint > 0 && self.entries_in(range).any(|(_, entry)| self.version_at(entry, savepoint).is_some())
     }
 
     /// Removes and returns the writes in a range. If there are any, all savepoints become invalid.
     pub fn take(&mut self, range: &KeyRange) -> Vec<(Bytes, Option<Bytes>)> {
-        let writes = self.range(range);
+        let writes: Vec<_> = self.entries_in(range).map(|(key, entry)| (key.clone(), entry.value.clone())).collect();
         if !writes.is_empty() {
-            self.undo.clear();
-            self.undo_bytes = 0;
+            self.clear_undo();
             for (key, value) in &writes {
                 self.entries.remove(key);
                 self.size_bytes -= key.len() + value.as_ref().map_or(0, Bytes::len);
@@ -218,10 +188,10 @@ impl MemBuffer {
         writes
     }
 
-    /// Frees the undo log, invalidating all savepoints.
+    /// Frees the undo log. This invalidates all savepoints, and so all reads of ranges.
     pub fn clear_undo(&mut self) {
         (self.undo, self.undo_bytes) = (Vec::new(), 0);
-        self.statement_start = StatementStart::Empty;
+        self.statement_start = 0;
     }
 
     /// Iterates over all writes in key order.
@@ -229,15 +199,23 @@ impl MemBuffer {
         self.entries.iter()
     }
 
-    fn write(&mut self, key: Bytes, entry: BufferEntry) {
+    /// Writes a key. `must_not_exist` applies only to its first write, because later ones see the transaction's own.
+    fn write(&mut self, key: Bytes, value: Option<Bytes>, must_not_exist: bool) {
+        let entry = BufferEntry { value, must_not_exist, undo_position: self.undo.len() };
         self.size_bytes += size_of(&key, &entry);
-        let before = self.entries.insert(key.clone(), entry);
+        let before = match self.entries.entry(key.clone()) {
+            Entry::Vacant(slot) => {
+                slot.insert(entry);
+                None
+            }
+            Entry::Occupied(mut slot) => {
+                let must_not_exist = slot.get().must_not_exist;
+                Some(slot.insert(BufferEntry { must_not_exist, ..entry }))
+            }
+        };
         let replaced_bytes = before.as_ref().map_or(0, |e| size_of(&key, e));
         self.size_bytes -= replaced_bytes;
         self.undo_bytes += replaced_bytes;
-        if let StatementStart::Replaced(replaced) = &mut self.statement_start {
-            replaced.entry(key.clone()).or_insert_with(|| before.clone());
-        }
         self.undo.push((key, before));
     }
 }
@@ -263,7 +241,7 @@ mod tests {
         assert!(matches!(buffer.insert(b("k"), b("2"), false), Err(Error::AlreadyExists { .. })));
         buffer.delete(b("k"));
         let entry = |buffer: &MemBuffer| buffer.iter().next().unwrap().1.clone();
-        assert_eq!(entry(&buffer), BufferEntry { value: None, must_not_exist: true });
+        assert_eq!(entry(&buffer), BufferEntry { value: None, must_not_exist: true, undo_position: 1 });
         buffer.insert(b("k"), b("3"), false).unwrap();
         assert!(entry(&buffer).must_not_exist, "still must not have existed before the transaction");
     }
@@ -281,19 +259,20 @@ mod tests {
         let mut buffer = MemBuffer::default();
         buffer.begin_statement();
         buffer.put(b("a"), b("1"));
-        assert_eq!(buffer.get_at_statement_start(b"a"), None);
+        assert_eq!(buffer.visible(b"a", true), None);
         buffer.begin_statement();
         let all = KeyRange::new(Bytes::new(), Bytes::new());
-        let before = buffer.range(&all);
+        let at_statement_start = |buffer: &MemBuffer| buffer.page(&all, false, 10, buffer.read_savepoint(true)).0;
+        let before = [(b("a"), Some(b("1")))];
         let savepoint = buffer.savepoint();
         buffer.put(b("a"), b("2"));
         buffer.put(b("b"), b("2"));
         buffer.delete(b("a"));
-        assert_eq!(buffer.get_at_statement_start(b"a"), Some(Some(b("1"))));
-        assert_eq!(buffer.get_at_statement_start(b"b"), None);
-        assert_eq!(buffer.range_at_statement_start(&all), before);
+        assert_eq!(buffer.visible(b"a", true), Some(Some(b("1"))));
+        assert_eq!(buffer.visible(b"b", true), None);
+        assert_eq!(at_statement_start(&buffer), before);
         buffer.rollback_to(savepoint);
-        assert_eq!(buffer.range_at_statement_start(&all), before);
+        assert_eq!(at_statement_start(&buffer), before);
     }
 
     proptest! {
@@ -318,6 +297,8 @@ mod tests {
             let size = buffer.size_bytes();
             let savepoint = buffer.savepoint();
             apply(&mut buffer, after);
+            let writes: Vec<_> = entries.iter().map(|(key, entry)| (key.clone(), entry.value.clone())).collect();
+            prop_assert_eq!(buffer.page(&KeyRange::new(Bytes::new(), Bytes::new()), false, 10, savepoint).0, writes);
             prop_assert_eq!(buffer.size_bytes(), buffer.iter().map(|(k, e)| size_of(k, e)).sum::<usize>());
             buffer.rollback_to(savepoint);
             prop_assert_eq!(&buffer.entries, &entries);

@@ -13,7 +13,7 @@ use crate::backoff::Backoff;
 use crate::error::Result;
 use crate::sender::SendOutcome;
 use crate::txn::snapshot::extract_lock;
-use crate::txn::{KeyRange, KvPair, RESPONSE_BYTES_MAX, ScanOptions, Snapshot};
+use crate::txn::{KeyRange, KvPair, RESPONSE_BYTES_MAX, ScanOptions, Snapshot, Transaction};
 
 /// Number of pairs in the first page, unless the limit is smaller. Later pages grow.
 const FIRST_PAGE_SIZE: usize = 128;
@@ -23,11 +23,21 @@ const PAGE_SIZE_MAX: usize = 4096;
 /// A buffered write, where `None` is a delete.
 type BufferedWrite = (Bytes, Option<Bytes>);
 
+/// The buffered writes that a scan has yet to read.
+pub(super) struct OwnWrites {
+    pub txn: Transaction,
+    /// The savepoint as of which the scan sees the writes.
+    pub savepoint: usize,
+    /// Whether the transaction's snapshot overlay applies.
+    pub has_overlay: bool,
+    pub rest: KeyRange,
+}
+
 /// Reads a range page by page in key order (descending if reversed), merged with the transaction's buffered
 /// writes if it has any. Cancel-safe: the page of a dropped `next_page` is read again.
 pub struct TxnScanner {
     snapshot: Snapshot,
-    /// The part of the range not yet read from the stores.
+    /// The part of the range not yet read from the stores, up to where `own_writes` begin.
     range: KeyRange,
     at_end: bool,
     reverse: bool,
@@ -37,20 +47,11 @@ pub struct TxnScanner {
     limit_left: usize,
     page_size: usize,
     buffered: VecDeque<BufferedWrite>,
+    own_writes: Option<OwnWrites>,
 }
 
 impl TxnScanner {
-    /// Creates a scanner. `buffered` holds the buffered writes within `range`, in ascending order.
-    pub(crate) fn new(
-        snapshot: Snapshot,
-        range: KeyRange,
-        options: ScanOptions,
-        buffered: Vec<BufferedWrite>,
-    ) -> Self {
-        let mut buffered = VecDeque::from(buffered);
-        if options.reverse {
-            buffered.make_contiguous().reverse();
-        }
+    pub(crate) fn new(snapshot: Snapshot, range: KeyRange, options: ScanOptions) -> Self {
         TxnScanner {
             at_end: range.is_empty(),
             snapshot,
@@ -61,8 +62,41 @@ impl TxnScanner {
             track_changes: options.track_changes,
             limit_left: options.limit.unwrap_or(usize::MAX),
             page_size: FIRST_PAGE_SIZE,
-            buffered,
+            buffered: VecDeque::new(),
+            own_writes: None,
         }
+    }
+
+    /// Merges a transaction's writes into the scan. They are read page by page, so a scan that stops early costs the
+    /// same in a transaction of any size.
+    pub(super) fn merging(mut self, own_writes: OwnWrites) -> Self {
+        self.read_own_writes(own_writes);
+        self
+    }
+
+    /// Takes the next page of buffered writes, and continues the scan with the part of the range that it covers.
+    fn read_own_writes(&mut self, own: OwnWrites) {
+        let (mut part, mut rest) = (own.rest.clone(), None);
+        let mut writes = own.txn.with_buffer(|buffer| {
+            let (mut writes, last) = buffer.page(&part, self.reverse, self.page_size, own.savepoint);
+            if self.reverse {
+                writes.reverse();
+            }
+            if let Some(KeyRange { start: last, end: next }) = last.map(|last| KeyRange::point(&last)) {
+                rest = Some(if self.reverse {
+                    KeyRange::new(std::mem::replace(&mut part.start, last.clone()), last)
+                } else {
+                    KeyRange::new(next.clone(), std::mem::replace(&mut part.end, next))
+                });
+            }
+            if own.has_overlay { buffer.overlay.apply(&part, writes) } else { writes }
+        });
+        if self.reverse {
+            writes.reverse();
+        }
+        (self.at_end, self.buffered) = (part.is_empty(), writes.into());
+        self.range = part;
+        self.own_writes = rest.filter(|rest| !rest.is_empty()).map(|rest| OwnWrites { rest, ..own });
     }
 
     /// Returns the next non-empty page, or `None` at the end.
@@ -74,7 +108,9 @@ impl TxnScanner {
     pub async fn next_page(&mut self) -> Result<Option<Vec<KvPair>>> {
         while self.limit_left > 0 {
             if self.at_end && self.buffered.is_empty() {
-                return Ok(None);
+                let Some(own_writes) = self.own_writes.take() else { return Ok(None) };
+                own_writes.txn.with_state(|state| state.check_running())?;
+                self.read_own_writes(own_writes);
             }
             let stored = if self.at_end { Vec::new() } else { self.fetch().await? };
             let mut merged = if self.buffered.is_empty() { stored } else { self.merge(stored) };

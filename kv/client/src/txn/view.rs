@@ -8,6 +8,7 @@ use rutile_proto::ids::Timestamp;
 use crate::error::Result;
 use crate::read_from::ReadFrom;
 use crate::txn::membuffer::MemBuffer;
+use crate::txn::scanner::OwnWrites;
 use crate::txn::{CoprRequest, CoprStream, KeyRange, ScanOptions, Snapshot, Transaction, TxnScanner};
 
 /// The read view of one statement, created from a [`Snapshot`] or by [`Transaction::view`]. Cheap to clone.
@@ -105,18 +106,13 @@ impl ReadView {
     }
 
     /// Returns a scanner over a range, merged with the writes buffered **at this moment**. Writes made during
-    /// the scan are not visible.
+    /// the scan are not visible. The scan fails if the transaction ends before it has read its writes.
     #[must_use]
     pub fn scan(&self, range: KeyRange, options: ScanOptions) -> TxnScanner {
-        let writes = |buffer: &MemBuffer| {
-            let writes = match self.before_statement {
-                true => buffer.range_at_statement_start(&range),
-                false => buffer.range(&range),
-            };
-            if self.has_overlay { buffer.overlay.apply(&range, writes) } else { writes }
-        };
-        let buffered = self.txn.as_ref().map_or_else(Vec::new, |txn| txn.with_buffer(writes));
-        TxnScanner::new(self.snapshot.clone(), range, options, buffered)
+        let scanner = TxnScanner::new(self.snapshot.clone(), range.clone(), options);
+        let Some(txn) = &self.txn else { return scanner };
+        let (savepoint, has_overlay) = (txn.with_buffer(|buffer| buffer.read_savepoint(self.before_statement)), self.has_overlay);
+        scanner.merging(OwnWrites { txn: txn.clone(), savepoint, has_overlay, rest: range })
     }
 
     /// Returns whether the ranges contain data that the stores do not have: buffered writes or private keys.
@@ -125,9 +121,8 @@ impl ReadView {
         if ranges.iter().any(|range| self.snapshot.core().private_keys_for(&range.start).is_some()) {
             return true;
         }
-        let writes = |buffer: &MemBuffer| match self.before_statement {
-            true => ranges.iter().any(|range| !buffer.range_at_statement_start(range).is_empty()),
-            false => ranges.iter().any(|range| buffer.has_writes_in(range)),
+        let writes = |buffer: &MemBuffer| {
+            ranges.iter().any(|range| buffer.has_writes_in(range, buffer.read_savepoint(self.before_statement)))
         };
         let corrections = |buffer: &MemBuffer| {
             self.has_overlay && ranges.iter().any(|range| buffer.overlay.range(range).next().is_some())

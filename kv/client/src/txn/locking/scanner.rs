@@ -175,7 +175,7 @@ impl LockScanner {
             while let Some(rest) = self.rest.clone() {
                 let LockScanOptions { reverse, before_statement, .. } = self.options;
                 let (writes, last_write) =
-                    self.txn.with_buffer(|buffer| buffer.page(&rest, reverse, size, before_statement));
+                    self.txn.with_buffer(|buffer| buffer.page(&rest, reverse, size, buffer.read_savepoint(before_statement)));
                 let last_write = own_row.take().or(last_write);
                 let range = last_write.as_ref().and_then(|key| self.direction.cut_after(&rest, key).0);
                 // A buffered row may precede the first locked key, and must then be returned without waiting.
