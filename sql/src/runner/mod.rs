@@ -255,7 +255,9 @@ impl Runner<'_> {
                 let is_optimistic = self.txn.open.is_none()
                     && attempts == 1
                     && plan.as_ref().is_ok_and(|plan| starts_optimistic(plan, &ctx));
-                ctx.txn = self.statement_txn(properties, is_optimistic, autocommit);
+                let defers_locks =
+                    self.txn.open.is_none() && attempts == 1 && plan.as_ref().is_ok_and(|plan| may_defer_write_locks(plan));
+                ctx.txn = self.statement_txn(properties, is_optimistic, autocommit).deferring_write_locks(defers_locks);
                 if let Some((table, ids)) = reserved_ids.take() {
                     ctx.effects.reserve_ids(table, ids);
                 }
@@ -636,6 +638,17 @@ fn starts_optimistic(plan: &Plan, ctx: &StatementContext) -> bool {
         && plan.changed_tables().any(|table| !ctx.schema.referrers(table.id).is_empty());
     let PlanProperties { addressed_by_key, locks_rows, may_block, .. } = plan.properties;
     addressed_by_key && !locks_rows && !may_block && !searches_children
+}
+
+/// Returns whether the first attempt of an autocommit statement may leave its writes unlocked until it commits or
+/// waits. Running it twice must not be noticeable.
+fn may_defer_write_locks(plan: &Plan) -> bool {
+    let is_repeatable = match &plan.body {
+        PlanBody::Insert(insert) => !matches!(insert.source, rutile_planner::plan::InsertSource::File(_)),
+        PlanBody::Update(_) | PlanBody::Delete(_) => true,
+        _ => false,
+    };
+    is_repeatable && !plan.properties.may_block
 }
 
 /// Returns whether a statement that failed with `error` is run again. The client has seen nothing of it.

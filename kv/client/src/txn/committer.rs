@@ -37,7 +37,7 @@ use crate::txn::heartbeat::keep_alive;
 use crate::txn::locking::{LockOwner, LockSet};
 use crate::txn::mutations::{TxnMutation, build_mutations};
 use crate::txn::read_set::ReadValidator;
-use crate::txn::resolver::{is_surely_held, key_is_locked, resolve_request};
+use crate::txn::resolver::{flatten_shared_locks, is_surely_held, key_is_locked, resolve_request};
 use crate::txn::transaction::TxnState;
 use crate::txn::{KeyRange, Transaction, TxnCore, TxnMode};
 
@@ -83,6 +83,8 @@ pub(crate) struct Committer {
     skips_commit_ts_floor: bool,
     /// Whether the commit fails instead of waiting for a lock.
     fails_on_locks: bool,
+    /// Whether a pessimistic transaction has not locked its writes. A duplicate then counts as a conflict.
+    has_deferred_locks: bool,
     /// Maximum time to wait for other transactions' locks.
     lock_wait_ms: u64,
     allow_on_almost_full: bool,
@@ -124,6 +126,7 @@ impl Committer {
     ) -> Self {
         let is_pessimistic = txn.mode() == TxnMode::Pessimistic;
         let (start_ts, range_locks) = (owner.start_ts, state.locks.range_locks());
+        let has_deferred_locks = txn.defers_write_locks();
         let items = build_mutations(state, is_pessimistic);
         let is_primary = |i: &&TxnMutation| i.is_locked() && state.locks.primary() == Some(&i.key);
         let primary = items.iter().find(is_primary).or_else(|| items.iter().find(|i| i.is_locked()));
@@ -149,8 +152,10 @@ impl Committer {
             // as a bound itself.
             skips_commit_ts_floor: txn.options().autocommit
                 && !state.locks.has_blind_locks
+                && !has_deferred_locks
                 && state.locks.newest_commit_ts <= for_update_ts.max(start_ts),
-            fails_on_locks: txn.fails_on_locks(),
+            fails_on_locks: txn.fails_on_locks() || has_deferred_locks,
+            has_deferred_locks,
             uncertain_locks: state.locks.uncertain.clone(),
             range_locks,
             owner,
@@ -466,6 +471,11 @@ impl Committer {
                 None => return Err(self.key_error(error)),
             }
         }
+        if self.has_deferred_locks {
+            // Stores report a TTL of zero to a pessimistic prewrite, which would roll back a live transaction.
+            locks = flatten_shared_locks(locks);
+            locks.iter_mut().for_each(|lock| lock.lock_ttl = u32::MAX.into());
+        }
         let Some(first) = locks.first().cloned() else {
             return duplicate.map_or(Ok(()), |error| Err(self.key_error(error)));
         };
@@ -502,7 +512,12 @@ impl Committer {
     }
 
     fn key_error(&self, error: KeyError) -> Error {
-        Error::from_key_error(self.start_ts, error)
+        match Error::from_key_error(self.start_ts, error) {
+            Error::AlreadyExists { key } if self.has_deferred_locks => {
+                Error::would_wait(key, self.start_ts, Timestamp::ZERO)
+            }
+            error => error,
+        }
     }
 
     /// Cleans up after a failed prewrite, unless the transaction may have committed.

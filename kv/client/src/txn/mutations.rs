@@ -45,7 +45,7 @@ pub(super) fn build_mutations(state: &TxnState, pessimistic: bool) -> Vec<TxnMut
             lock.filter(|lock| lock.forced).map_or(Timestamp::ZERO, |lock| lock.locked_at);
         TxnMutation { op, key: key.clone(), value, action, expected_for_update_ts }
     };
-    let mut items = Vec::with_capacity(state.buffer.iter().count().max(state.locks.keys().len()));
+    let mut items = Vec::with_capacity(state.buffer.iter().size_hint().0.max(state.locks.keys().len()));
     for (key, entry) in state.buffer.iter() {
         let op = match (&entry.value, entry.must_not_exist) {
             (Some(_), true) => Op::Insert,

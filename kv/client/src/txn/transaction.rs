@@ -2,6 +2,7 @@
 //! the `locking` module.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -48,6 +49,10 @@ pub struct TxnOptions {
     pub autocommit: bool,
     /// Whether an optimistic autocommit transaction waits for locks like any other optimistic transaction.
     pub waits_for_locks: bool,
+    /// Whether a pessimistic transaction leaves the keys that it writes unlocked until it has to wait for a lock.
+    /// If a written key then turns out to be locked or a duplicate, or does so at commit, the transaction fails
+    /// with `WriteConflict` without having waited. The caller should run it again without this option.
+    pub defers_write_locks: bool,
     /// The replicas that serve its reads. Locking reads always go to the leader.
     pub read_from: ReadFrom,
     /// Maximum time for which the commit waits for locks on keys that it has not locked itself. `None` means
@@ -79,6 +84,8 @@ struct Inner {
     read_ts: OnceCell<Timestamp>,
     /// Whether the cluster had range locks when the transaction first needed to know.
     uses_range_locks: OnceLock<bool>,
+    /// Whether [`TxnOptions::defers_write_locks`] still applies.
+    defers_write_locks: AtomicBool,
     state: Mutex<TxnState>,
     /// Protects the start timestamp from GC until the transaction ends.
     gc_guard: Mutex<Option<ActiveTsGuard>>,
@@ -100,6 +107,7 @@ impl Transaction {
         let gc_guard = Mutex::new(options.start_ts.and_then(|ts| core.active_ts.register(ts)));
         let inner = Inner {
             core,
+            defers_write_locks: AtomicBool::new(options.defers_write_locks && options.mode == TxnMode::Pessimistic),
             options,
             start,
             read_ts: OnceCell::new(),
@@ -135,6 +143,17 @@ impl Transaction {
     pub(crate) fn fails_on_locks(&self) -> bool {
         let options = self.options();
         options.mode == TxnMode::Optimistic && options.autocommit && !options.waits_for_locks
+    }
+
+    /// Returns whether written keys are still left unlocked. See [`TxnOptions::defers_write_locks`].
+    #[must_use]
+    pub fn defers_write_locks(&self) -> bool {
+        self.inner.defers_write_locks.load(Ordering::Relaxed) && self.uses_range_locks()
+    }
+
+    /// Stops deferring write locks, and returns whether they were deferred.
+    pub(crate) fn stop_deferring(&self) -> bool {
+        self.inner.defers_write_locks.swap(false, Ordering::Relaxed) && self.uses_range_locks()
     }
 
     /// Returns the owner of the transaction's locks, allocating the start timestamp if necessary.

@@ -13,13 +13,25 @@ use rutile_expr::{EvalContext, EvalInput, Expr, FieldType};
 
 use crate::operator::ExecContext;
 use crate::operator::subquery::subquery_value;
+use crate::writer::is_row_error;
 use rutile_catalog::model::{ForeignKeyInfo, TableInfo};
 use rutile_catalog::table::constraint;
 use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
 use rutile_error::{Error, Result};
-use rutile_planner::context::StatementContext;
+use rutile_planner::context::{Output, StatementContext};
 use rutile_planner::plan::DmlTarget;
 use rutile_planner::plan::dml::RowCheck;
+
+/// Returns the outcome of a statement that had this result. A row's error stands only if the rows before it need not
+/// have waited for their deferred locks.
+pub(crate) async fn finish(result: Result<()>, ctx: &StatementContext) -> Result<Output> {
+    if result.as_ref().is_err_and(is_row_error)
+        && let Some(txn) = ctx.txn.active_transaction()
+    {
+        txn.take_deferred_locks().await?;
+    }
+    result.map(|()| Output::Done)
+}
 
 /// Evaluates an expression over one row.
 ///

@@ -276,7 +276,7 @@ async fn apply(
     for change in &mut changes {
         change.new_handle = writer.handle_after_update(change).await?;
     }
-    if !options.is_single_row || plan.ignore {
+    if !options.is_single_row || plan.ignore || ctx.statement.txn.is_pessimistic() {
         writer.disable_lazy_check();
     }
     writer.prefetch_changes(&changes).await?;

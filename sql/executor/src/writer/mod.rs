@@ -5,12 +5,13 @@
 //! | transaction | detected by | reported |
 //! |---|---|---|
 //! | autocommit, optimistic | the store, at prewrite (`insert` flag) | at commit, see `duplicate_key_error` |
+//! | autocommit, plain INSERT with deferred locks | the store, at prewrite | by a second attempt, with locks |
 //! | pessimistic | locking the keys, with a shared lock on a duplicate | by the statement |
 //! | explicit, optimistic | reading the keys at the start timestamp | by the statement |
 //!
 //! A pessimistic transaction locks every key that it writes, non-unique index entries included, so that the write
 //! waits for other transactions' range locks and their locking reads wait for it. [`TableWriter::finish`] takes
-//! the locks that duplicate detection has not.
+//! the locks that duplicate detection has not, unless the transaction defers them.
 //!
 //! Writes respect schema states: an index or column in the delete-only state has entries deleted but never added.
 
@@ -54,8 +55,8 @@ pub struct TableWriter<'a> {
     router: Option<&'a Router>,
     /// Partitions listed in the statement's PARTITION clause.
     named_partitions: Option<&'a [usize]>,
-    /// Whether duplicate detection is left to the store at commit.
-    checked_at_commit: bool,
+    /// Whether duplicate detection may be left to the store at commit.
+    may_check_at_commit: bool,
     /// The lock on a key that must be unique.
     unique_mode: KeyMode,
     /// Whether writes of the current chunk were undone.
@@ -99,7 +100,7 @@ impl<'a> TableWriter<'a> {
             named_partitions: None,
             unique_mode: KeyMode::Insert,
             has_undone_rows: false,
-            checked_at_commit: ctx.txn.is_first_attempt(),
+            may_check_at_commit: true,
         })
     }
 
@@ -212,7 +213,7 @@ impl<'a> TableWriter<'a> {
     /// Returns whether the next rows to insert should be passed to [`TableWriter::prefetch`]. That is the case at
     /// first and after each wait.
     pub(crate) fn needs_prefetch(&self) -> bool {
-        self.locks.needs_prefetch() && (!self.checked_at_commit || self.references.has_parents())
+        self.locks.needs_prefetch() && (!self.is_checked_at_commit() || self.references.has_parents())
     }
 
     /// Locks the parents and keys of the next rows to insert with as few requests as possible, and without
@@ -234,8 +235,8 @@ impl<'a> TableWriter<'a> {
             }
         }
         let mut keys = Vec::new();
-        if !self.checked_at_commit {
-            let only_unique = self.txn.mode() == TxnMode::Optimistic;
+        if !self.is_checked_at_commit() {
+            let only_unique = self.txn.mode() == TxnMode::Optimistic || self.txn.defers_write_locks();
             // A row without a partition fails when its turn comes.
             for (row, handle) in rows.iter().filter(|(row, _)| self.physical(row).is_ok()) {
                 self.push_keys(row, handle, only_unique, &mut keys)?;
@@ -466,7 +467,7 @@ impl<'a> TableWriter<'a> {
         if !entry.distinct {
             return Ok(self.txn.put(entry.key, entry.value)?);
         }
-        if self.checked_at_commit || self.locks.lock(&entry.key, self.unique_mode).await?.is_none() {
+        if self.is_checked_at_commit() || self.locks.lock(&entry.key, self.unique_mode).await?.is_none() {
             match self.txn.insert(entry.key, entry.value) {
                 Err(rutile_client::Error::AlreadyExists { .. }) => {}
                 result => return Ok(result?),
@@ -524,7 +525,7 @@ impl<'a> TableWriter<'a> {
         } else {
             // A duplicate primary key is detected before any index is touched.
             if let Some(primary) =
-                self.table.primary().filter(|_| self.has_clustered_key() && !self.checked_at_commit)
+                self.table.primary().filter(|_| self.has_clustered_key() && !self.is_checked_at_commit())
             {
                 let key = row::row_key(self.physical(new)?.id, new_handle);
                 if self.locks.lock(&key, self.unique_mode).await?.is_some() {
@@ -618,7 +619,12 @@ impl<'a> TableWriter<'a> {
     /// Makes the writer check for duplicates from now on. The check cannot be deferred to commit when rows swap
     /// keys or a duplicate is not an error.
     pub fn disable_lazy_check(&mut self) {
-        self.checked_at_commit = false;
+        self.may_check_at_commit = false;
+    }
+
+    /// Returns whether duplicate detection is left to the store at commit.
+    fn is_checked_at_commit(&self) -> bool {
+        self.may_check_at_commit && (self.ctx.txn.is_first_attempt() || self.txn.defers_write_locks())
     }
 }
 

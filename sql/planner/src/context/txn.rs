@@ -126,6 +126,13 @@ impl StatementTxn {
         self
     }
 
+    /// Sets whether an autocommit statement [defers its write locks](TxnOptions::defers_write_locks).
+    #[must_use]
+    pub fn deferring_write_locks(mut self, defers: bool) -> StatementTxn {
+        self.options.defers_write_locks = defers;
+        self
+    }
+
     /// Returns the isolation level.
     pub fn isolation(&self) -> IsolationLevel {
         self.isolation

@@ -234,7 +234,7 @@ impl<'a> KeyLocker<'a> {
             if position >= required {
                 return Ok(position);
             }
-            Box::pin(self.waiter.on_blocked(&owner, *obstacle)).await?;
+            Box::pin(self.waiter.on_blocked(self.txn, &owner, *obstacle)).await?;
             window = 1;
         }
     }
@@ -390,7 +390,7 @@ impl<'a> KeyLocker<'a> {
         backoff: &mut Backoff,
     ) -> Result<Option<BatchResult>> {
         let (mut request, locks) = self.request(owner, positions);
-        self.waiter.configure(&mut request, may_wait && (owner.uses_range_locks || positions.len() == 1));
+        self.waiter.configure(self.txn, &mut request, may_wait && (owner.uses_range_locks || positions.len() == 1));
         let (primary, waits) = (request.primary_lock.clone(), request.on_conflict() == OnConflict::Wait);
         let mut tentative = Tentative::new(self.txn, owner.clone(), locks);
         let sent = if owner.uses_range_locks {

@@ -29,7 +29,7 @@ use rutile_proto::kvrpcpb::LockReadRequest;
 
 pub(crate) use self::held::{HeldLock, HeldLocks};
 use self::keys::KeyLocker;
-pub use self::scanner::{LockScanOptions, LockScanner, LockedPair};
+pub use self::scanner::{LockScanOptions, LockScanner, LockedPair, LockedRanges};
 use self::tentative::Tentative;
 pub(crate) use self::update::{LockOwner, LockSet};
 use crate::error::{Error, Result};
@@ -222,13 +222,13 @@ impl Transaction {
     }
 
     /// Takes exclusive locks on all buffered writes that have none yet, in the order written. Does nothing in an
-    /// optimistic transaction.
+    /// optimistic transaction, or while [write locks are deferred](Transaction::defers_write_locks).
     ///
     /// # Errors
     ///
     /// Fails as [`Transaction::lock_keys`] does, or with `AlreadyExists` if an inserted key turns out to exist.
     pub async fn lock_writes(&self, wait: LockWait) -> Result<()> {
-        if self.mode() == TxnMode::Optimistic {
+        if self.mode() == TxnMode::Optimistic || self.defers_write_locks() {
             return Ok(());
         }
         let (keys, savepoint) = self.with_state(|state| {
@@ -251,6 +251,26 @@ impl Transaction {
             });
         }
         Ok(())
+    }
+
+    /// Takes the write locks that were deferred, without waiting, and defers no more.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `WriteConflict` if a written key is locked or a duplicate, and otherwise as
+    /// [`Transaction::lock_keys`] does.
+    pub fn take_deferred_locks(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            if !self.stop_deferring() {
+                return Ok(());
+            }
+            match self.lock_writes(LockWait::NoWait).await {
+                Err(Error::LockNoWait { key, .. } | Error::AlreadyExists { key }) => {
+                    Err(Error::would_wait(key, self.try_start_ts().unwrap_or_default(), Timestamp::ZERO))
+                }
+                result => result,
+            }
+        })
     }
 
     fn lock_written_keys<'a>(&'a self, keys: &'a [Bytes], wait: LockWait) -> BoxFuture<'a, Result<()>> {
@@ -347,6 +367,22 @@ impl Transaction {
             return Ok(false);
         }
         scanner::try_lock_ranges(self, ranges, shared).await
+    }
+
+    /// Locks and reads several short ranges at once and without waiting, either all of them or none. Returns `None`
+    /// after a conflict, if a range has more than `pairs_max` pairs, and always if the transaction is optimistic or
+    /// the cluster has no range locks. The caller must then scan the ranges one by one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable, or if the transaction has ended.
+    pub fn try_lock_scans<'a>(
+        &'a self,
+        ranges: &'a [KeyRange],
+        options: LockScanOptions,
+        pairs_max: usize,
+    ) -> BoxFuture<'a, Result<Option<LockedRanges>>> {
+        Box::pin(scanner::try_lock_scans(self, ranges, options, pairs_max))
     }
 
     /// Returns the largest commit timestamp that a locking read has seen, deletes included. It is an upper bound

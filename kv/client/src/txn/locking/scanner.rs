@@ -166,6 +166,18 @@ impl LockScanner {
         self.waiter.key().is_some_and(|awaited| awaited == key)
     }
 
+    /// Reads the rest of the range as one page. Returns `None` at a conflict or after more than `pairs_max` pairs.
+    async fn read_all(&mut self, pairs_max: usize) -> Result<Option<Vec<LockedPair>>> {
+        let mut pairs = Vec::new();
+        while self.rest.is_some() && pairs.len() <= pairs_max {
+            match self.read_page((pairs_max + 1).min(REQUEST_KEYS_MAX)).await {
+                Err(Error::LockNoWait { .. }) => return Ok(None),
+                page => pairs.extend(page?.into_iter().flatten()),
+            }
+        }
+        Ok(Some(pairs).filter(|pairs| pairs.len() <= pairs_max))
+    }
+
     fn read_page(&mut self, limit: usize) -> BoxFuture<'_, Result<Option<Vec<LockedPair>>>> {
         Box::pin(async move {
             self.waiter.reset();
@@ -211,7 +223,7 @@ impl LockScanner {
                 match fetched.obstacle {
                     Some(obstacle) => {
                         let owner = self.txn.lock_owner().await?;
-                        Box::pin(self.waiter.on_blocked(&owner, obstacle)).await?;
+                        Box::pin(self.waiter.on_blocked(&self.txn, &owner, obstacle)).await?;
                     }
                     None => self.waiter.reset(),
                 }
@@ -471,7 +483,7 @@ impl RangeRequest {
             };
             (request.scan, request.key_only) =
                 (Some(Scan { start_key, end_key, ..self.scan.clone() }), self.key_only);
-            waiter.configure(&mut request, self.may_wait);
+            waiter.configure(txn, &mut request, self.may_wait);
             let waits = request.on_conflict() == OnConflict::Wait;
             let mut tentative =
                 Tentative::new(txn, owner.clone(), LockSet { keys: Vec::new(), ranges: vec![lock] });
@@ -510,6 +522,51 @@ impl RangeRequest {
             return Ok((fetched, slots, response.skipped_locks));
         }
     }
+}
+
+/// The result of [`Transaction::try_lock_scans`].
+pub struct LockedRanges {
+    /// The pairs of each range.
+    pub pairs: Vec<Vec<LockedPair>>,
+    txn: Transaction,
+    slots: Vec<RangeSlot>,
+}
+
+impl LockedRanges {
+    /// Gives back the locks on the ranges.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable.
+    pub async fn release(self) -> Result<()> {
+        let ranges = self.txn.with_state(|state| state.locks.forget_ranges(&self.slots));
+        self.txn.give_back(LockSet { keys: Vec::new(), ranges }).await
+    }
+}
+
+/// Scans all of `ranges` concurrently, or leaves none of them locked.
+pub(super) async fn try_lock_scans(
+    txn: &Transaction,
+    ranges: &[KeyRange],
+    options: LockScanOptions,
+    pairs_max: usize,
+) -> Result<Option<LockedRanges>> {
+    if txn.mode() == TxnMode::Optimistic || !txn.uses_range_locks() {
+        return Ok(None);
+    }
+    let options = LockScanOptions { wait: LockWait::NoWait, ..options };
+    let mut locked = LockedRanges { pairs: Vec::with_capacity(ranges.len()), txn: txn.clone(), slots: Vec::new() };
+    for ranges in ranges.chunks(PARALLEL_REQUESTS) {
+        let mut scanners: Vec<LockScanner> = ranges.iter().map(|range| txn.lock_scan(range.clone(), options)).collect();
+        let scans: Vec<_> = scanners.iter_mut().map(|scanner| scanner.read_all(pairs_max)).collect();
+        let results: Result<Option<Vec<_>>> = futures::future::join_all(scans).await.into_iter().collect();
+        locked.slots.extend(scanners.into_iter().flat_map(|scanner| scanner.page_ranges));
+        match results? {
+            Some(pairs) => locked.pairs.extend(pairs),
+            None => return locked.release().await.map(|()| None),
+        }
+    }
+    Ok(Some(locked))
 }
 
 /// Takes range locks on all of `ranges`, or on none.

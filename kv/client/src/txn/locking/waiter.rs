@@ -18,6 +18,7 @@ use super::update::LockOwner;
 use crate::backoff::{Backoff, BackoffKind};
 use crate::error::{Error, Result};
 use crate::txn::resolver::{flatten_shared_locks, is_surely_held, ttl_ms_left};
+use crate::txn::Transaction;
 
 /// Time for which a request that must not wait still retries async-commit locks. Their transaction may already
 /// have reported its commit, which other transactions cannot detect without aborting it.
@@ -65,7 +66,8 @@ impl Waiter {
     }
 
     /// Sets the conflict handling of a request. `may_wait` allows it to wait for an obstacle that is not yet known.
-    pub fn configure(&self, request: &mut LockReadRequest, may_wait: bool) {
+    pub fn configure(&self, txn: &Transaction, request: &mut LockReadRequest, may_wait: bool) {
+        let may_wait = may_wait && !txn.defers_write_locks();
         let on_conflict = match self.wait {
             LockWait::SkipLocked => OnConflict::Skip,
             LockWait::TimeoutMs(ms) if self.key.is_some() || (may_wait && !self.inspects_first) => {
@@ -82,8 +84,9 @@ impl Waiter {
     ///
     /// # Errors
     ///
-    /// Fails with `LockNoWait` or `LockWaitTimeout`, or if the lock cannot be resolved.
-    pub async fn on_blocked(&mut self, owner: &LockOwner, obstacle: Obstacle) -> Result<()> {
+    /// Fails with `LockNoWait` or `LockWaitTimeout`, or if the lock cannot be resolved. Also fails as
+    /// [`Transaction::take_deferred_locks`] does.
+    pub async fn on_blocked(&mut self, txn: &Transaction, owner: &LockOwner, obstacle: Obstacle) -> Result<()> {
         let Obstacle { lock, ticket, waited } = obstacle;
         let key = lock.key.clone();
         let LockWait::TimeoutMs(timeout_ms) = self.wait else {
@@ -91,6 +94,14 @@ impl Waiter {
             let removed = self.remove_leftovers(owner, vec![lock]).await?;
             return if removed { Ok(()) } else { Err(Error::LockNoWait { key, lock_ts }) };
         };
+        if txn.defers_write_locks() {
+            // A committed transaction may have left the lock, in which case there is no wait.
+            let is_held = is_surely_held(&lock, owner.estimated_now());
+            if !is_held && self.remove_leftovers(owner, vec![lock.clone()]).await? {
+                return Ok(());
+            }
+            txn.take_deferred_locks().await?;
+        }
         if self.key.as_ref().is_some_and(|previous| *previous != key) {
             self.reset();
         }

@@ -115,8 +115,13 @@ impl<'a> IdGenerator<'a> {
                     None => auto_id::allocate(self.client, self.table, self.series, id, count).await?,
                 },
             };
-            if self.intervals == 0 {
-                self.effects.reserve_ids(self.table.id, interval.clone());
+            match self.effects.reserved_ids() {
+                _ if self.intervals == 0 => self.effects.reserve_ids(self.table.id, interval.clone()),
+                // The next attempt gets all values that are consecutive.
+                Some((table, reserved)) if self.series.align(reserved.end().saturating_add(1)) == *interval.start() => {
+                    self.effects.reserve_ids(table, *reserved.start()..=*interval.end());
+                }
+                _ => {}
             }
             (id, self.last) = interval.into_inner();
             self.intervals += 1;
