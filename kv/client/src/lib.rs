@@ -46,6 +46,7 @@ pub use rutile_proto::release::Feature;
 pub use transport::{PdRequest, PdResponse, StoreRequest, StoreResponse, Transport};
 pub use txn::{
     AbsentKey, CommitGate, CoprPage, CoprRequest, CoprStats, CoprStream, KeyRange, KvPair, LockOptions,
-    LockScanOptions, LockScanner, LockWait, LockedPair, LockedRanges, LockedValue, PreparedTransaction, PrivateKeys,
-    PrivateWrites, ReadView, Savepoint, ScanOptions, Snapshot, Transaction, TxnMode, TxnOptions, TxnScanner,
+    LockScanOptions, LockScanner, LockWait, LockedPair, LockedRanges, LockedValue, PreparedTransaction,
+    PrivateKeys, PrivateWrites, ReadView, Savepoint, ScanOptions, Snapshot, Transaction, TxnMode, TxnOptions,
+    TxnScanner,
 };

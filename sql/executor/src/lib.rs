@@ -91,9 +91,15 @@ pub fn execute<'a>(plan: &'a Plan, statement: &'a Arc<StatementContext>) -> BoxF
                 Ok(Output::Rows { schema, rows: ResultRows::Stream(rows) })
             }
             PlanBody::Explain(plan) => Box::pin(explain::run(plan, ctx)).await,
-            PlanBody::Insert(plan) => dml::finish(Box::pin(insert::execute(plan, &ctx)).await, statement).await,
-            PlanBody::Update(plan) => dml::finish(Box::pin(update::execute(plan, &ctx)).await, statement).await,
-            PlanBody::Delete(plan) => dml::finish(Box::pin(delete::execute(plan, &ctx)).await, statement).await,
+            PlanBody::Insert(plan) => {
+                dml::finish(Box::pin(insert::execute(plan, &ctx)).await, statement).await
+            }
+            PlanBody::Update(plan) => {
+                dml::finish(Box::pin(update::execute(plan, &ctx)).await, statement).await
+            }
+            PlanBody::Delete(plan) => {
+                dml::finish(Box::pin(delete::execute(plan, &ctx)).await, statement).await
+            }
         }
     })
 }

@@ -255,9 +255,12 @@ impl Runner<'_> {
                 let is_optimistic = self.txn.open.is_none()
                     && attempts == 1
                     && plan.as_ref().is_ok_and(|plan| starts_optimistic(plan, &ctx));
-                let defers_locks =
-                    self.txn.open.is_none() && attempts == 1 && plan.as_ref().is_ok_and(|plan| may_defer_write_locks(plan));
-                ctx.txn = self.statement_txn(properties, is_optimistic, autocommit).deferring_write_locks(defers_locks);
+                let defers_locks = self.txn.open.is_none()
+                    && attempts == 1
+                    && plan.as_ref().is_ok_and(|plan| may_defer_write_locks(plan));
+                ctx.txn = self
+                    .statement_txn(properties, is_optimistic, autocommit)
+                    .deferring_write_locks(defers_locks);
                 if let Some((table, ids)) = reserved_ids.take() {
                     ctx.effects.reserve_ids(table, ids);
                 }

@@ -117,9 +117,9 @@ impl MemBuffer {
         let entries = self.entries_in(range);
         let entries: Vec<(&Bytes, &BufferEntry)> =
             if reverse { entries.rev().take(limit).collect() } else { entries.take(limit).collect() };
-        let writes = entries
-            .iter()
-            .filter_map(|&(key, entry)| Some((key.clone(), self.version_at(entry, savepoint)?.value.clone())));
+        let writes = entries.iter().filter_map(|&(key, entry)| {
+            Some((key.clone(), self.version_at(entry, savepoint)?.value.clone()))
+        });
         (writes.collect(), entries.get(limit - 1).map(|&(key, _)| key.clone()))
     }
 
@@ -177,7 +177,8 @@ impl MemBuffer {
 
     /// Removes and returns the writes in a range. If there are any, all savepoints become invalid.
     pub fn take(&mut self, range: &KeyRange) -> Vec<(Bytes, Option<Bytes>)> {
-        let writes: Vec<_> = self.entries_in(range).map(|(key, entry)| (key.clone(), entry.value.clone())).collect();
+        let writes: Vec<_> =
+            self.entries_in(range).map(|(key, entry)| (key.clone(), entry.value.clone())).collect();
         if !writes.is_empty() {
             self.clear_undo();
             for (key, value) in &writes {
@@ -262,7 +263,8 @@ mod tests {
         assert_eq!(buffer.visible(b"a", true), None);
         buffer.begin_statement();
         let all = KeyRange::new(Bytes::new(), Bytes::new());
-        let at_statement_start = |buffer: &MemBuffer| buffer.page(&all, false, 10, buffer.read_savepoint(true)).0;
+        let at_statement_start =
+            |buffer: &MemBuffer| buffer.page(&all, false, 10, buffer.read_savepoint(true)).0;
         let before = [(b("a"), Some(b("1")))];
         let savepoint = buffer.savepoint();
         buffer.put(b("a"), b("2"));

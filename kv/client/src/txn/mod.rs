@@ -37,7 +37,9 @@ mod view;
 
 pub use self::copr::{CoprPage, CoprRequest, CoprStats, CoprStream};
 pub use gate::CommitGate;
-pub use locking::{AbsentKey, LockOptions, LockScanOptions, LockScanner, LockWait, LockedPair, LockedRanges, LockedValue};
+pub use locking::{
+    AbsentKey, LockOptions, LockScanOptions, LockScanner, LockWait, LockedPair, LockedRanges, LockedValue,
+};
 pub use prepared::{PreparedTransaction, PrivateWrites};
 pub use private::PrivateKeys;
 pub use scanner::TxnScanner;

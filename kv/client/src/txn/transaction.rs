@@ -107,7 +107,9 @@ impl Transaction {
         let gc_guard = Mutex::new(options.start_ts.and_then(|ts| core.active_ts.register(ts)));
         let inner = Inner {
             core,
-            defers_write_locks: AtomicBool::new(options.defers_write_locks && options.mode == TxnMode::Pessimistic),
+            defers_write_locks: AtomicBool::new(
+                options.defers_write_locks && options.mode == TxnMode::Pessimistic,
+            ),
             options,
             start,
             read_ts: OnceCell::new(),

@@ -111,7 +111,8 @@ impl ReadView {
     pub fn scan(&self, range: KeyRange, options: ScanOptions) -> TxnScanner {
         let scanner = TxnScanner::new(self.snapshot.clone(), range.clone(), options);
         let Some(txn) = &self.txn else { return scanner };
-        let (savepoint, has_overlay) = (txn.with_buffer(|buffer| buffer.read_savepoint(self.before_statement)), self.has_overlay);
+        let (savepoint, has_overlay) =
+            (txn.with_buffer(|buffer| buffer.read_savepoint(self.before_statement)), self.has_overlay);
         scanner.merging(OwnWrites { txn: txn.clone(), savepoint, has_overlay, rest: range })
     }
 
@@ -122,7 +123,9 @@ impl ReadView {
             return true;
         }
         let writes = |buffer: &MemBuffer| {
-            ranges.iter().any(|range| buffer.has_writes_in(range, buffer.read_savepoint(self.before_statement)))
+            ranges
+                .iter()
+                .any(|range| buffer.has_writes_in(range, buffer.read_savepoint(self.before_statement)))
         };
         let corrections = |buffer: &MemBuffer| {
             self.has_overlay && ranges.iter().any(|range| buffer.overlay.range(range).next().is_some())

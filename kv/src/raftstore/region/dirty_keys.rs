@@ -80,7 +80,12 @@ impl RegionChanges {
         state.latest_index = index;
         let trackers = if state.trackers.is_empty() { SmallVec::new() } else { state.live_trackers() };
         state.journal.take_if(|journal| journal.is_invalidated());
-        ChangeRecorder { index, trackers, empty_ranges: state.empty_ranges.clone(), journal: state.journal.clone() }
+        ChangeRecorder {
+            index,
+            trackers,
+            empty_ranges: state.empty_ranges.clone(),
+            journal: state.journal.clone(),
+        }
     }
 
     /// Returns the region's empty ranges, unless no scan has looked for any.

@@ -117,7 +117,11 @@ impl EmptyRanges {
         let removed = state.containing(key).map(|(start, range)| start.clone()..range.end.clone());
         if let Some(removed) = &removed {
             state.ranges.remove(&removed.start);
-        } else if !state.probes.iter().any(|watch| watch.unchanged.start <= *key && watch.unchanged.end > *key) {
+        } else if !state
+            .probes
+            .iter()
+            .any(|watch| watch.unchanged.start <= *key && watch.unchanged.end > *key)
+        {
             return;
         }
         // A probe may have skipped the removed range, and then does not know its timestamps.
@@ -139,7 +143,12 @@ impl EmptyRanges {
 
     /// Returns a probe around `key` for a snapshot at `applied_index`. Commands up to `latest_index` may not report
     /// their keys. If the snapshot lacks one of them, this returns `None`, and a later snapshot gets the probe.
-    pub(super) fn probe(self: &Arc<Self>, key: &[u8], applied_index: u64, latest_index: u64) -> Option<Probe> {
+    pub(super) fn probe(
+        self: &Arc<Self>,
+        key: &[u8],
+        applied_index: u64,
+        latest_index: u64,
+    ) -> Option<Probe> {
         let (key, mut state) = (Bytes::copy_from_slice(key), self.0.lock());
         let is_usable = |watch: &&mut Watch| watch.since <= applied_index && watch.unchanged.contains(&key);
         let id = if let Some(watch) = state.probes.iter_mut().find(is_usable) {
@@ -206,7 +215,8 @@ impl Probe {
     pub fn finish(self, verified: Range<Bytes>, deleted: &[(Bytes, Timestamp)]) {
         let mut state = self.ranges.0.lock();
         let position = state.probes.iter().position(|watch| watch.id == self.id);
-        let Some(Watch { unchanged, .. }) = position.and_then(|position| state.probes.remove(position)) else {
+        let Some(Watch { unchanged, .. }) = position.and_then(|position| state.probes.remove(position))
+        else {
             return;
         };
         let verified = verified.start.max(unchanged.start)..verified.end.min(unchanged.end);

@@ -274,7 +274,9 @@ impl RegionIterator {
 
     /// Switches to the last part that starts at or before the seek key, or else to the first.
     fn enter_sought_part(&mut self) {
-        self.enter(|parts, key| Some(parts.bounds.partition_point(|part| part.lower[..] <= *key).saturating_sub(1)));
+        self.enter(|parts, key| {
+            Some(parts.bounds.partition_point(|part| part.lower[..] <= *key).saturating_sub(1))
+        });
     }
 
     fn data_key(&mut self, pd_key: &[u8]) {

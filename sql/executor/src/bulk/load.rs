@@ -1,8 +1,9 @@
 //! Bulk load into an empty table, bypassing transactions.
 //!
-//! Rows arrive validated and converted, in statement order. Their row and index pairs are sorted and ingested
-//! as SST files into a staging table with an unpublished ID (see `publish`), which then replaces the table's
-//! ID. A table that is still being created, and is invisible to other sessions, is filled directly.
+//! Rows arrive validated and converted, in statement order, and the transaction holds the locks on their parents.
+//! Their row and index pairs are sorted and ingested as SST files into a staging table with an unpublished ID
+//! (see `publish`), which then replaces the table's ID. A table that is still being created, and is invisible to
+//! other sessions, is filled directly.
 //!
 //! Until ingestion, each value carries its row number as a suffix. This distinguishes rows with the same
 //! unique key (see `duplicates`) and allows all pairs of a skipped row to be dropped.
@@ -141,6 +142,9 @@ impl BulkLoad {
         let is_being_created = catalog.snapshot().table_by_id(table.id).is_some_and(|(_, current)| {
             current.change.is_some_and(|change| change.creates && change.server == catalog.server_id())
         });
+        if is_being_created && publish::has_parents(table, ctx) {
+            return Ok(None);
+        }
         let empty_at = ctx.client.timestamp().await?;
         let gc_guard = ctx.client.snapshot(empty_at);
         if !is_being_created && !publish::is_empty(table, &gc_guard).await? {
@@ -325,7 +329,8 @@ fn is_eligible(table: &TableInfo, ctx: &StatementContext) -> bool {
         && table.locks.is_empty()
         && table.indexes.iter().all(|index| index.state.is_public())
         && table.columns.iter().all(|column| column.state.is_public())
-        && (table.foreign_keys.is_empty() || !ctx.settings.foreign_key_checks)
+        // A row's parent must not be among the loaded rows.
+        && !(ctx.settings.foreign_key_checks && ctx.schema.referrers(table.id).iter().any(|child| child.table.id == table.id))
 }
 
 /// Appends the row number to a value.

@@ -46,6 +46,11 @@ pub async fn is_empty(table: &TableInfo, snapshot: &Snapshot) -> Result<bool> {
     Ok(true)
 }
 
+/// Returns whether the statement checks foreign keys of the table.
+pub(super) fn has_parents(table: &TableInfo, ctx: &StatementContext) -> bool {
+    ctx.settings.foreign_key_checks && !table.foreign_keys.is_empty()
+}
+
 /// Replaces a table that the statement found empty with `staging`. Returns `false` if the table has been
 /// altered, has rows by now, or stays in use for longer than `timeout`.
 ///
@@ -134,8 +139,8 @@ async fn replace_blocked(
     Ok(true)
 }
 
-/// Validates and releases the statement's locks on the source of its rows. Nobody can use the loaded table at this
-/// point, so the release is not noticeable before the rows are visible.
+/// Validates and releases the statement's locks on the source of its rows and on their parents. Nobody can use the
+/// loaded table at this point, so the release is not noticeable before the rows are visible.
 ///
 /// # Errors
 ///

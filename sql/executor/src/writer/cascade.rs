@@ -8,13 +8,16 @@
 //! MySQL visits the children of a row before it touches the row's index entries. A writer does so too where the
 //! order cannot change the result. The range lock then keeps new children out until the parent's key is locked.
 //! READ COMMITTED locks no gaps, and instead looks for children once more afterwards.
+//!
+//! The children of several parents are first locked together, without waiting. If that is not possible, those locks
+//! are given back and the parents are handled one by one.
 
 use std::collections::HashSet;
 
+use ahash::AHashSet;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::{StreamExt, TryStreamExt};
-use rutile_client::{KeyRange, LockScanOptions, LockScanner, LockedPair, ScanOptions, TxnMode};
+use rutile_client::{KeyRange, LockScanOptions, LockScanner, LockedPair, TxnMode};
 use rutile_expr::types::Datum;
 
 use super::{KeyMode, TableWriter};
@@ -27,12 +30,13 @@ use rutile_catalog::table::row::Row;
 use rutile_catalog::table::{Handle, index, row};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
-use rutile_planner::plan::logical::{LockClause, LockWaitPolicy};
 
 /// Maximum depth of cascading changes.
 const DEPTH_MAX: usize = 15;
-/// Number of parent rows whose children are looked up concurrently.
-const LOOKUP_CONCURRENCY: usize = 16;
+/// Maximum number of parent rows whose children are locked together.
+const BATCH_PARENTS_MAX: usize = 64;
+/// Maximum number of children of each of those rows.
+const BATCH_CHILDREN_MAX: usize = 64;
 /// Maximum number of children that a cascade locks and changes at a time.
 const CASCADE_PAGE_ROWS: usize = 1024;
 
@@ -43,6 +47,8 @@ pub(crate) struct ForeignKeyState<'a> {
     children: Vec<ChildKey<'a>>,
     /// The starts of the ranges of non-unique keys in which a parent in another table was found and locked.
     found_ranges: HashSet<Bytes>,
+    /// The keys of the parents that were found and locked. Only a bulk load, which undoes nothing, keeps them.
+    found_keys: Option<AHashSet<Bytes>>,
     parent_changes: Vec<ParentChange>,
     /// The number of cascade levels that led to this writer.
     depth: usize,
@@ -75,6 +81,15 @@ impl<'a> ForeignKeyState<'a> {
         !self.parents.is_empty()
     }
 
+    /// Starts to remember the parents that were found. Their locks must then be kept to the end.
+    pub(crate) fn remember_parents(&mut self) {
+        self.found_keys = Some(AHashSet::new());
+    }
+
+    fn has_found(&self, parent: &Bytes) -> bool {
+        self.found_keys.as_ref().is_some_and(|found| found.contains(parent))
+    }
+
     /// Forgets the queued referential actions, because their row was not written.
     pub(crate) fn discard_changes(&mut self) {
         self.parent_changes.clear();
@@ -93,14 +108,15 @@ impl<'a> ForeignKeyState<'a> {
     }
 }
 
-impl TableWriter<'_> {
+impl<'a> TableWriter<'a> {
     /// Locks the parents of the next rows speculatively. Each row is paired with its old version, if it has one.
-    pub(super) async fn prefetch_parents(&mut self, rows: Vec<(&[Datum], Option<&[Datum]>)>) -> Result<()> {
-        let (mut keys, mut seen) = (Vec::new(), HashSet::new());
+    pub(crate) async fn prefetch_parents(&mut self, rows: Vec<(&[Datum], Option<&[Datum]>)>) -> Result<()> {
+        let (mut keys, mut seen) = (Vec::new(), AHashSet::new());
         for (row, old) in rows {
             for parent in &self.references.parents {
                 if !old.is_some_and(|old| parent.has_same_parent(old, row))
                     && let Parent::Key(key) = parent.parent_of(self.eval, row)?
+                    && !self.references.has_found(&key)
                     && seen.insert(key.clone())
                 {
                     keys.push(key);
@@ -126,7 +142,14 @@ impl TableWriter<'_> {
             let exists = match parent.parent_of(self.eval, row)? {
                 Parent::None => true,
                 Parent::Missing => false,
-                Parent::Key(key) => self.locks.lock(&key, KeyMode::Parent).await?.is_some(),
+                Parent::Key(key) if self.references.has_found(&key) => true,
+                Parent::Key(key) => {
+                    let exists = self.locks.lock(&key, KeyMode::Parent).await?.is_some();
+                    if exists && let Some(found) = &mut self.references.found_keys {
+                        found.insert(key);
+                    }
+                    exists
+                }
                 Parent::Range(range) => self.has_parent_in(range).await?,
             };
             if !exists {
@@ -212,9 +235,7 @@ impl TableWriter<'_> {
         {
             return Ok(());
         }
-        // The lock on the parent's row keeps new children out only if they refer to that row's key.
-        let repeats =
-            !self.locks_child_gaps() && !self.references.children.iter().all(ChildKey::refers_to_row_key);
+        let repeats = self.references.children.iter().any(|child| self.relies_on_entry_lock(child));
         let repeated = self.references.parent_changes.last().filter(|_| repeats).cloned();
         self.apply_nested_actions().await?;
         self.references.parent_changes.extend(repeated);
@@ -224,6 +245,12 @@ impl TableWriter<'_> {
     /// Returns whether a search for children protects its range until the transaction ends.
     fn locks_child_gaps(&self) -> bool {
         self.ctx.txn.locks_gaps() || self.txn.mode() != TxnMode::Pessimistic
+    }
+
+    /// Returns whether only the lock on the parent's index entry keeps new children out: no gaps are locked, and the
+    /// children do not refer to the key of the parent's row.
+    fn relies_on_entry_lock(&self, child: &ChildKey<'_>) -> bool {
+        !self.locks_child_gaps() && !child.refers_to_row_key()
     }
 
     /// Returns whether following the foreign keys that refer to this table reaches no table twice.
@@ -256,15 +283,21 @@ impl TableWriter<'_> {
     async fn apply_queued_actions(&mut self) -> Result<()> {
         let changes = std::mem::take(&mut self.references.parent_changes);
         // Children lock the keys that their parents give up, so these must be locked before the search.
+        if self.references.children.iter().any(|child| self.relies_on_entry_lock(child)) {
+            self.txn.take_deferred_locks().await?;
+        }
         self.locks.lock_writes().await?;
         for child in &self.references.children {
             self.check_restrict(child, &changes).await?;
-            for change in &changes {
-                match child.action(change) {
-                    Some(ReferentialAction::Cascade | ReferentialAction::SetNull) => {
-                        self.cascade(child, change).await?
-                    }
-                    _ => continue,
+            let cascades =
+                |change: &&ParentChange| child.action(change).is_some_and(|action| !restricts(action));
+            let changes: Vec<&ParentChange> = changes.iter().filter(cascades).collect();
+            for batch in changes.chunks(BATCH_PARENTS_MAX) {
+                if batch.len() > 1 && self.try_cascade_deletes(child, batch).await? {
+                    continue;
+                }
+                for change in batch {
+                    self.cascade(child, change).await?;
                 }
             }
         }
@@ -280,42 +313,74 @@ impl TableWriter<'_> {
 
     /// Fails if a restricting foreign key has child rows for any of the changed parents.
     async fn check_restrict(&self, child: &ChildKey<'_>, changes: &[ParentChange]) -> Result<()> {
-        let restricts = |action| !matches!(action, ReferentialAction::Cascade | ReferentialAction::SetNull);
         let mut ranges = Vec::new();
         for change in changes.iter().filter(|gone| child.action(gone).is_some_and(restricts)) {
             ranges.extend(child.range(self.eval, &change.old)?);
         }
-        match self.has_any_key(child, ranges).await? {
+        match self.has_any_key(ranges).await? {
             true => Err(referenced_parent_error(child.referrer)),
             false => Ok(()),
         }
     }
 
     /// Takes shared locks on ranges of a child's index, and returns whether any of them holds a key.
-    async fn has_any_key(&self, child: &ChildKey<'_>, ranges: Vec<KeyRange>) -> Result<bool> {
-        let shared = LockClause { exclusive: false, wait: LockWaitPolicy::Default, source: false };
-        if ranges.len() > LOOKUP_CONCURRENCY
-            && let Some(locked) = self.ctx.txn.lock_ranges(child.referrer.table.id, &ranges, shared).await?
-        {
-            // This view includes the children that the statement has deleted or added.
-            let view = &self.txn.view(locked.ts());
-            let options = ScanOptions { limit: Some(1), key_only: true, ..ScanOptions::default() };
-            let first =
-                |range: KeyRange| async move { Ok::<_, Error>(view.scan(range, options).next_page().await?) };
-            let mut pages = futures::stream::iter(ranges).map(first).buffer_unordered(LOOKUP_CONCURRENCY);
-            while let Some(page) = pages.try_next().await? {
-                if page.is_some_and(|page| !page.is_empty()) {
+    async fn has_any_key(&self, ranges: Vec<KeyRange>) -> Result<bool> {
+        let locks_gaps = self.locks_child_gaps();
+        let options = LockScanOptions { shared: true, key_only: true, ..LockScanOptions::default() };
+        for batch in ranges.chunks(BATCH_PARENTS_MAX) {
+            if batch.len() > 1
+                && let Some(locked) = self.txn.try_lock_scans(batch, options, 0).await?
+            {
+                if !locks_gaps {
+                    locked.release().await?;
+                }
+                continue;
+            }
+            for range in batch {
+                if self.lock_first(range.clone(), locks_gaps).await? {
                     return Ok(true);
                 }
             }
-            return Ok(false);
-        }
-        for range in ranges {
-            if self.lock_first(range, self.locks_child_gaps()).await? {
-                return Ok(true);
-            }
         }
         Ok(false)
+    }
+
+    /// Deletes the children of several deleted rows, or sets their references to NULL. Returns false, without having
+    /// changed or locked anything, if the rows must be handled one by one.
+    async fn try_cascade_deletes(&self, child: &ChildKey<'_>, changes: &[&ParentChange]) -> Result<bool> {
+        // The order of the parents must not matter, so no row may be reached in two ways.
+        let is_hierarchy = self.references.children.len() == 1 && self.is_self_referencing();
+        if !changes.iter().all(|change| change.deleted)
+            || self.relies_on_entry_lock(child)
+            || !(is_hierarchy || self.descendants_form_tree())
+        {
+            return Ok(false);
+        }
+        let mut ranges: Vec<KeyRange> = Vec::with_capacity(changes.len());
+        for change in changes {
+            let range = child.range(self.eval, &change.old)?.filter(|range| !ranges.contains(range));
+            ranges.extend(range);
+        }
+        let locked = self.txn.try_lock_scans(&ranges, LockScanOptions::default(), BATCH_CHILDREN_MAX).await?;
+        let Some(locked) = locked else { return Ok(false) };
+        let mut handles = Vec::new();
+        for (range, pairs) in ranges.iter().zip(&locked.pairs) {
+            for pair in pairs {
+                handles.push((child_handle(child, pair)?, range));
+            }
+        }
+        if handles.is_empty() {
+            return Ok(true);
+        }
+        let mut writer = self.child_writer(child).await?;
+        let keys = handles.iter().map(|(handle, _)| row::row_key(writer.table.id, handle)).collect();
+        if !writer.locks.prefetch_all(keys, KeyMode::Overwrite).await? {
+            locked.release().await?;
+            return Ok(false);
+        }
+        let children = writer.read_children(child, handles).await?;
+        writer.apply_action(child, changes[0], children).await?;
+        Ok(true)
     }
 
     /// Deletes or updates the children of one parent row.
@@ -325,7 +390,7 @@ impl TableWriter<'_> {
         let options = LockScanOptions { wait: self.locks.wait, ..LockScanOptions::default() };
         let mut scanner = self.txn.lock_scan(range.clone(), options);
         // Gaps are cheaper to keep, and do no harm while new children wait for the parent's row anyway.
-        let releases_gaps = !self.locks_child_gaps() && !child.refers_to_row_key();
+        let releases_gaps = self.relies_on_entry_lock(child);
         if releases_gaps {
             scanner = scanner.without_gaps();
         }
@@ -333,28 +398,43 @@ impl TableWriter<'_> {
             if page.is_empty() {
                 continue;
             }
-            self.ctx.check_cancelled()?;
-            self.ctx.charge_writes()?;
-            if self.references.depth + 1 >= DEPTH_MAX {
-                return Err(Error::ForeignKeyTooDeep);
-            }
-            let mut writer = TableWriter::new(self.ctx, self.eval, &child.referrer.table).await?;
-            writer.set_lock_wait(self.locks.wait);
-            writer.references.depth = self.references.depth + 1;
-            // The parent may not have been written yet.
-            writer.references.parents.retain(|parent| parent.key.name != child.referrer.foreign_key().name);
+            let mut writer = self.child_writer(child).await?;
             let children = writer.children(child, &range, page, &mut scanner, releases_gaps).await?;
-            match (child.action(change), &change.new) {
-                (Some(ReferentialAction::Cascade), _) if change.deleted => {
-                    writer.delete_all(&children).await?
-                }
-                (Some(ReferentialAction::Cascade), parent) => {
-                    writer.update_all(child, children, parent.as_ref()).await?;
-                }
-                _ => writer.update_all(child, children, None).await?,
-            }
+            writer.apply_action(child, change, children).await?;
         }
         Ok(())
+    }
+
+    /// Returns a writer for the next level of a cascade.
+    async fn child_writer<'c>(&self, child: &ChildKey<'c>) -> Result<TableWriter<'c>>
+    where
+        'a: 'c,
+    {
+        self.ctx.check_cancelled()?;
+        self.ctx.charge_writes()?;
+        if self.references.depth + 1 >= DEPTH_MAX {
+            return Err(Error::ForeignKeyTooDeep);
+        }
+        let mut writer = TableWriter::new(self.ctx, self.eval, &child.referrer.table).await?;
+        writer.set_lock_wait(self.locks.wait);
+        writer.references.depth = self.references.depth + 1;
+        // The parent may not have been written yet.
+        writer.references.parents.retain(|parent| parent.key.name != child.referrer.foreign_key().name);
+        Ok(writer)
+    }
+
+    /// Applies the referential action for `change` to rows of this writer's table.
+    async fn apply_action(
+        &mut self,
+        key: &ChildKey<'_>,
+        change: &ParentChange,
+        rows: Vec<(Row, Handle)>,
+    ) -> Result<()> {
+        match key.action(change) {
+            Some(ReferentialAction::Cascade) if change.deleted => self.delete_all(&rows).await,
+            Some(ReferentialAction::Cascade) => self.update_all(key, rows, change.new.as_ref()).await,
+            _ => self.update_all(key, rows, None).await,
+        }
     }
 
     /// Locks and reads the rows of a page of index entries, and returns those that still reference the
@@ -368,11 +448,7 @@ impl TableWriter<'_> {
         releases_gaps: bool,
     ) -> Result<Vec<(Row, Handle)>> {
         let table = self.table;
-        let handle = |pair: &LockedPair| match table.is_clustered(key.index) {
-            true => row::handle_of_row_key(table, &pair.key),
-            false => index::handle_of_entry(table, key.index, &pair.key, &pair.value),
-        };
-        let mut handles = page.iter().map(handle).collect::<Result<Vec<_>>>()?;
+        let mut handles = page.iter().map(|pair| child_handle(key, pair)).collect::<Result<Vec<_>>>()?;
         let keys: Vec<Bytes> = handles.iter().map(|handle| row::row_key(table.id, handle)).collect();
         self.locks.prefetch(keys.clone(), KeyMode::Overwrite).await?;
         let available = keys.iter().take_while(|key| self.locks.is_known(key)).count().max(1);
@@ -383,8 +459,17 @@ impl TableWriter<'_> {
         if releases_gaps {
             scanner.release_page(page[..available].iter().map(|pair| pair.key.clone()).collect()).await?;
         }
+        self.read_children(key, handles.into_iter().map(|handle| (handle, range)).collect()).await
+    }
+
+    /// Locks and reads rows, and returns those that still reference the parent of their range.
+    async fn read_children(
+        &mut self,
+        key: &ChildKey<'_>,
+        handles: Vec<(Handle, &KeyRange)>,
+    ) -> Result<Vec<(Row, Handle)>> {
         let mut children = Vec::with_capacity(handles.len());
-        for handle in handles {
+        for (handle, range) in handles {
             // Tables with foreign keys are never partitioned.
             if let Some(row) = self.get_row(&handle, &[]).await?
                 && key.refers(&row, range)?
@@ -435,5 +520,19 @@ impl TableWriter<'_> {
             HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(self.table, row)?
                 .ok_or_else(|| Error::internal("a row has no primary key")),
         }
+    }
+}
+
+/// Returns whether an action rejects the change of a parent that has children.
+fn restricts(action: ReferentialAction) -> bool {
+    !matches!(action, ReferentialAction::Cascade | ReferentialAction::SetNull)
+}
+
+/// Returns the handle of the row that a pair of the child's index belongs to.
+fn child_handle(key: &ChildKey<'_>, pair: &LockedPair) -> Result<Handle> {
+    let table = &key.referrer.table;
+    match table.is_clustered(key.index) {
+        true => row::handle_of_row_key(table, &pair.key),
+        false => index::handle_of_entry(table, key.index, &pair.key, &pair.value),
     }
 }

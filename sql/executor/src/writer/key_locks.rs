@@ -144,6 +144,20 @@ impl<'a> KeyLocks<'a> {
         Ok(())
     }
 
+    /// Locks all of `keys` speculatively and without waiting, or else gives back what is speculative and returns false.
+    pub async fn prefetch_all(&mut self, mut keys: Vec<Bytes>, mode: KeyMode) -> Result<bool> {
+        keys.retain(|key| self.txn.buffered_write(key).is_none());
+        let locked = self.txn.try_lock_keys(keys.clone(), self.options(mode)).await?;
+        let is_complete = locked.len() == keys.len();
+        for (key, locked) in keys.into_iter().zip(locked) {
+            self.record(key, mode, locked, true)?;
+        }
+        if !is_complete {
+            self.release(|locked| locked.speculative).await?;
+        }
+        Ok(is_complete)
+    }
+
     /// Locks a key and returns its current value, which is the transaction's own write if there is one.
     pub async fn lock(&mut self, key: &Bytes, mode: KeyMode) -> Result<Option<Bytes>> {
         let locked = self.keys.get_mut(key).filter(|locked| locked.mode >= mode);

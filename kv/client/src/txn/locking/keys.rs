@@ -390,7 +390,11 @@ impl<'a> KeyLocker<'a> {
         backoff: &mut Backoff,
     ) -> Result<Option<BatchResult>> {
         let (mut request, locks) = self.request(owner, positions);
-        self.waiter.configure(self.txn, &mut request, may_wait && (owner.uses_range_locks || positions.len() == 1));
+        self.waiter.configure(
+            self.txn,
+            &mut request,
+            may_wait && (owner.uses_range_locks || positions.len() == 1),
+        );
         let (primary, waits) = (request.primary_lock.clone(), request.on_conflict() == OnConflict::Wait);
         let mut tentative = Tentative::new(self.txn, owner.clone(), locks);
         let sent = if owner.uses_range_locks {

@@ -186,8 +186,9 @@ impl LockScanner {
             let mut own_row: Option<Bytes> = None;
             while let Some(rest) = self.rest.clone() {
                 let LockScanOptions { reverse, before_statement, .. } = self.options;
-                let (writes, last_write) =
-                    self.txn.with_buffer(|buffer| buffer.page(&rest, reverse, size, buffer.read_savepoint(before_statement)));
+                let (writes, last_write) = self.txn.with_buffer(|buffer| {
+                    buffer.page(&rest, reverse, size, buffer.read_savepoint(before_statement))
+                });
                 let last_write = own_row.take().or(last_write);
                 let range = last_write.as_ref().and_then(|key| self.direction.cut_after(&rest, key).0);
                 // A buffered row may precede the first locked key, and must then be returned without waiting.
@@ -555,9 +556,11 @@ pub(super) async fn try_lock_scans(
         return Ok(None);
     }
     let options = LockScanOptions { wait: LockWait::NoWait, ..options };
-    let mut locked = LockedRanges { pairs: Vec::with_capacity(ranges.len()), txn: txn.clone(), slots: Vec::new() };
+    let mut locked =
+        LockedRanges { pairs: Vec::with_capacity(ranges.len()), txn: txn.clone(), slots: Vec::new() };
     for ranges in ranges.chunks(PARALLEL_REQUESTS) {
-        let mut scanners: Vec<LockScanner> = ranges.iter().map(|range| txn.lock_scan(range.clone(), options)).collect();
+        let mut scanners: Vec<LockScanner> =
+            ranges.iter().map(|range| txn.lock_scan(range.clone(), options)).collect();
         let scans: Vec<_> = scanners.iter_mut().map(|scanner| scanner.read_all(pairs_max)).collect();
         let results: Result<Option<Vec<_>>> = futures::future::join_all(scans).await.into_iter().collect();
         locked.slots.extend(scanners.into_iter().flat_map(|scanner| scanner.page_ranges));

@@ -17,8 +17,8 @@ use super::LockWait;
 use super::update::LockOwner;
 use crate::backoff::{Backoff, BackoffKind};
 use crate::error::{Error, Result};
-use crate::txn::resolver::{flatten_shared_locks, is_surely_held, ttl_ms_left};
 use crate::txn::Transaction;
+use crate::txn::resolver::{flatten_shared_locks, is_surely_held, ttl_ms_left};
 
 /// Time for which a request that must not wait still retries async-commit locks. Their transaction may already
 /// have reported its commit, which other transactions cannot detect without aborting it.
@@ -86,7 +86,12 @@ impl Waiter {
     ///
     /// Fails with `LockNoWait` or `LockWaitTimeout`, or if the lock cannot be resolved. Also fails as
     /// [`Transaction::take_deferred_locks`] does.
-    pub async fn on_blocked(&mut self, txn: &Transaction, owner: &LockOwner, obstacle: Obstacle) -> Result<()> {
+    pub async fn on_blocked(
+        &mut self,
+        txn: &Transaction,
+        owner: &LockOwner,
+        obstacle: Obstacle,
+    ) -> Result<()> {
         let Obstacle { lock, ticket, waited } = obstacle;
         let key = lock.key.clone();
         let LockWait::TimeoutMs(timeout_ms) = self.wait else {

@@ -118,7 +118,9 @@ impl<'a> IdGenerator<'a> {
             match self.effects.reserved_ids() {
                 _ if self.intervals == 0 => self.effects.reserve_ids(self.table.id, interval.clone()),
                 // The next attempt gets all values that are consecutive.
-                Some((table, reserved)) if self.series.align(reserved.end().saturating_add(1)) == *interval.start() => {
+                Some((table, reserved))
+                    if self.series.align(reserved.end().saturating_add(1)) == *interval.start() =>
+                {
                     self.effects.reserve_ids(table, *reserved.start()..=*interval.end());
                 }
                 _ => {}

@@ -3,6 +3,7 @@
 
 use super::{InsertCounts, Inserter, NewRow, dml};
 use crate::bulk::load::{BulkLoad, LoadOutcome, OnDuplicate};
+use rutile_client::LockWait;
 use rutile_error::Result;
 use rutile_planner::plan::InsertPlan;
 
@@ -43,17 +44,29 @@ impl Inserter<'_> {
             return Ok(());
         }
         let load = Box::pin(BulkLoad::begin(&self.plan.table, self.eval, &self.exec.statement)).await?;
+        if load.is_some() {
+            self.writer.references.remember_parents();
+        }
         self.load = load.map_or(BulkLoadState::Disabled, |load| BulkLoadState::Active(Box::new(load)));
         Ok(())
     }
 
     pub(super) async fn load_rows(&mut self, new_rows: Vec<NewRow>) -> Result<()> {
-        for new in new_rows {
+        // The rows cannot be undone, so they are never written tentatively.
+        self.writer.set_lock_wait(LockWait::TimeoutMs(self.ctx.settings.lock_wait_timeout_ms));
+        let mut rows = new_rows.into_iter();
+        loop {
+            if self.writer.references.has_parents() && self.writer.needs_prefetch() {
+                let next = rows.as_slice().iter().map(|new| (new.row.as_slice(), None)).collect();
+                self.writer.prefetch_parents(next).await?;
+            }
+            let Some(new) = rows.next() else { break };
             self.counts.records += 1;
-            if !self.passes(self.writer.check_partition(&new.row))?
-                || !self.check_view(&new.row).await?
-                || !self.passes(self.writer.validate(&new.row))?
-            {
+            if !self.passes(self.writer.check_partition(&new.row))? || !self.check_view(&new.row).await? {
+                continue;
+            }
+            let checked = self.writer.check_new_row(&new.row).await;
+            if !self.passes(checked)? {
                 continue;
             }
             self.track_row_id(&new.row);
@@ -62,7 +75,8 @@ impl Inserter<'_> {
                 load.push(self.counts.records, new.row, new.handle).await?;
             }
         }
-        Ok(())
+        self.writer.finish().await?;
+        self.ctx.charge_writes()
     }
 
     /// Returns whether a row passed a check. Under IGNORE, a failing row is skipped with a warning.
