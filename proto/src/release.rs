@@ -30,6 +30,8 @@ pub enum Feature {
     AutoIncrementEpochs,
     /// Range locks, with the `LockRead` and `UpdateLocks` requests.
     RangeLocks,
+    /// Index entries from which all columns of a non-integer primary key can be read.
+    CoveredPrimaryKeys,
     /// Prepared XA transactions.
     PreparedTransactions,
     /// `GET_LOCK()` locks that are stored as replicated records.
@@ -86,6 +88,7 @@ impl Release {
             Feature::TimestampConversions
             | Feature::AutoIncrementEpochs
             | Feature::RangeLocks
+            | Feature::CoveredPrimaryKeys
             | Feature::PreparedTransactions
             | Feature::NamedLockRecords => Release(0, 3, 0),
         }

@@ -95,6 +95,7 @@ pub async fn begin(
                 return Err(Error::TableExists { table: create.name.name.clone() });
             }
             let mut table = create_table::build_with(create, &selected, entry.info.collation, ctx)?;
+            super::definition::index::cover_primary_key(&mut table.indexes, &[], &ctx.client);
             partition::check(&table, ctx)?;
             id = ids.allocate_for(&table);
             table.renumber(id);

@@ -110,6 +110,7 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
                     ctx.eval
                         .interruptible(|| create_table::add_foreign_keys(&mut table, create, fk_context))?;
                     partition::check(&table, ctx)?;
+                    definition::index::cover_primary_key(&mut table.indexes, &[], &ctx.client);
                     table
                 }
             };

@@ -469,6 +469,10 @@ pub struct IndexInfo {
     /// support the key.
     #[serde(default)]
     pub generated: bool,
+    /// Whether all columns of a non-integer primary key can be read from the entries. It is false for an index
+    /// that was created while the cluster had an older release.
+    #[serde(default)]
+    pub covers_primary_key: bool,
     pub state: SchemaState,
 }
 

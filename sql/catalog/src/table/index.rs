@@ -6,7 +6,8 @@
 //!
 //! Value: `flags ‖ [handle length (2 B) ‖ handle] ‖ restore`. A distinct entry stores its handle in the
 //! value. `restore` is a row value (see `rutile_expr::row`) with the columns that cannot be recovered from
-//! their sort keys, for use by covering reads.
+//! their sort keys, for use by covering reads. They include those of the primary key if
+//! `IndexInfo::covers_primary_key` is set.
 
 use bytes::Bytes;
 use rutile_client::KeyRange;
@@ -193,16 +194,31 @@ pub fn write_value(
             .map_err(|_| Error::internal("a handle is too long"))?;
         value[len_offset..len_offset + 2].copy_from_slice(&length.to_be_bytes());
     }
-    let restored = index.columns.iter().filter(|part| is_restored(table, part));
-    let columns: Vec<(i64, &Datum)> = restored.map(|p| (p.column.0, &row[p.offset])).collect();
+    let columns: Vec<(i64, &Datum)> = restored_parts(table, index).map(|p| (p.column.0, &row[p.offset])).collect();
     if !columns.is_empty() {
         rutile_expr::row::encode(&columns, value);
     }
     Ok(())
 }
 
-/// Returns whether the column is stored in the entry's value because it cannot be recovered from the key.
-pub fn is_restored(table: &TableInfo, part: &IndexColumnInfo) -> bool {
+/// Returns the parts of a non-integer primary key that can be read from the entries of an index, other than its
+/// own. Older releases neither store restore data for them nor decode the handle of a distinct entry.
+pub fn covered_handle_parts<'a>(table: &'a TableInfo, index: &'a IndexInfo) -> impl Iterator<Item = &'a IndexColumnInfo> {
+    let primary = if table.handle == HandleKind::Common { table.primary() } else { None };
+    primary.into_iter().flat_map(|primary| &primary.columns).filter(move |part| {
+        part.prefix.is_none()
+            && !index.columns.iter().any(|own| own.offset == part.offset && own.prefix.is_none())
+            && (index.covers_primary_key || !(index.unique || is_restored(table, part)))
+    })
+}
+
+/// Returns the columns that are stored in the value of an index's entries.
+pub fn restored_parts<'a>(table: &'a TableInfo, index: &'a IndexInfo) -> impl Iterator<Item = &'a IndexColumnInfo> {
+    index.columns.iter().chain(covered_handle_parts(table, index)).filter(move |part| is_restored(table, part))
+}
+
+/// Returns whether a column's value cannot be recovered from the key.
+fn is_restored(table: &TableInfo, part: &IndexColumnInfo) -> bool {
     part.prefix.is_none() && !index_key::is_restorable(&key_part(table.columns[part.offset].key_type(), part))
 }
 

@@ -613,7 +613,7 @@ impl<'a> TableWriter<'a> {
     /// Returns whether the restore data of an entry changes, which can happen without its key changing (`'a'`
     /// to `'A'`).
     fn restore_data_changed(&self, index: &IndexInfo, old: &[Datum], new: &[Datum]) -> bool {
-        index.columns.iter().any(|p| index::is_restored(self.table, p) && old[p.offset] != new[p.offset])
+        index::restored_parts(self.table, index).any(|p| old[p.offset] != new[p.offset])
     }
 
     /// Makes the writer check for duplicates from now on. The check cannot be deferred to commit when rows swap

@@ -45,7 +45,7 @@ pub struct ScanSpec {
 #[derive(Debug, Clone, PartialEq)]
 pub enum ScanSource {
     Rows,
-    /// Index entries with these key parts.
+    /// Index entries with these key parts, which may continue with those of a non-integer handle.
     Entries(Vec<ScanIndexPart>),
 }
 
@@ -271,6 +271,11 @@ impl ScanDecoder {
             _ => self.parts_read,
         };
         for (part, targets) in parts.iter().zip(&self.part_builders).take(parts_read) {
+            if rest.is_empty() {
+                // The parts of a composite handle follow those of the index, but a distinct entry has them in its
+                // value.
+                rest = stored_handle.unwrap_or_default();
+            }
             let key_part = part.key_part();
             if targets.is_empty() {
                 let len = index_key::encoded_len(rest, &key_part)?;

@@ -297,6 +297,7 @@ pub fn alter_table(
     }
     if altered.adds_indexes() {
         drop_superseded(&mut altered.table);
+        index::cover_primary_key(&mut altered.table.indexes, &table.indexes, &ctx.client);
     }
     if altered.needs_rebuild {
         let primary = altered.table.primary().cloned();

@@ -15,6 +15,7 @@ use rutile_catalog::model::partition::{
 use rutile_catalog::model::{CatalogChange, InfoSchema, TableAccess, TableId, TableInfo};
 use rutile_catalog::service::{Catalog, IdAllocator};
 use rutile_catalog::table::{auto_id, row};
+use rutile_catalog::table::index::restored_parts;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{ObjectName, PartitionAction, PartitionDef, PartitionNames};
 use rutile_planner::binder::{BindContext, bind_router};
@@ -430,10 +431,11 @@ fn check_exchangeable(table: &TableInfo, partition: &str, other: &TableInfo) -> 
     {
         return Err(Error::TablesDifferentMetadata);
     }
-    // Rows and index entries are encoded with these IDs, so they must match too.
+    // Rows and index entries are encoded with these IDs and this restore data, so they must match too.
     let ids = |table: &TableInfo| {
         let columns: Vec<_> = table.columns.iter().map(|column| column.id).collect();
-        (columns, table.indexes.iter().map(|index| index.id).collect::<Vec<_>>())
+        let indexes = table.indexes.iter().map(|index| (index.id, restored_parts(table, index).count()));
+        (columns, indexes.collect::<Vec<_>>())
     };
     match ids(table) == ids(other) {
         true => Ok(()),

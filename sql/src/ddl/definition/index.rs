@@ -1,5 +1,8 @@
 //! Index definitions: names, columns, lengths.
 
+use std::sync::Arc;
+
+use rutile_client::{Client, Feature};
 use rutile_expr::types::MysqlType;
 
 use rutile_catalog::model::{ColumnInfo, HandleKind, IndexColumnInfo, IndexId, IndexInfo, SchemaState};
@@ -74,8 +77,16 @@ pub fn build(
         // As in MySQL, USING HASH is ignored.
         using: def.options.using.clone().filter(|using| using == "BTREE"),
         generated: def.options.generated,
+        covers_primary_key: false,
         state: SchemaState::Public,
     })
+}
+
+/// Makes the `indexes` that are not among the `existing` ones cover the primary key, if the cluster supports it.
+pub fn cover_primary_key(indexes: &mut [Arc<IndexInfo>], existing: &[Arc<IndexInfo>], client: &Client) {
+    for index in indexes.iter_mut().filter(|index| existing.iter().all(|old| old.id != index.id)) {
+        Arc::make_mut(index).covers_primary_key = client.supports(Feature::CoveredPrimaryKeys);
+    }
 }
 
 fn find<'a>(columns: &'a [ColumnInfo], name: &str) -> Option<(usize, &'a ColumnInfo)> {

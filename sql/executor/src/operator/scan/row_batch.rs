@@ -45,29 +45,36 @@ pub fn rows_spec(access: &TableAccess, eval: &EvalContext) -> Result<Arc<ScanSpe
 /// Returns the specification for decoding the columns of `access` from the entries of a covering index.
 pub fn entries_spec(access: &TableAccess, index: &IndexInfo) -> Arc<ScanSpec> {
     let table = &access.table;
+    let holds = |part: &IndexColumnInfo, offset: usize| part.offset == offset && part.prefix.is_none();
+    let mut parts: Vec<&IndexColumnInfo> = index.columns.iter().collect();
+    if let (HandleKind::Common, Some(primary)) = (&table.handle, table.primary())
+        && !access.offsets.iter().all(|offset| index.columns.iter().any(|part| holds(part, *offset)))
+    {
+        parts.extend(&primary.columns);
+    }
     let column = |offset: &usize| {
-        let part_index = index.columns.iter().position(|c| c.offset == *offset && c.prefix.is_none());
+        let part_index = parts.iter().position(|part| holds(part, *offset));
         let field_type = table.columns[*offset].ty.clone();
         ScanColumn { field_type, from: part_index.map_or(ScanColumnSource::Handle, ScanColumnSource::Part) }
     };
     let columns = access.offsets.iter().map(column).collect();
-    Arc::new(ScanSpec { source: index_source(table, index), columns })
+    Arc::new(ScanSpec { source: index_source(table, parts), columns })
 }
 
 /// Returns the specification for decoding row keys from index entries.
 pub fn row_keys_spec(access: &TableAccess, index: &IndexInfo) -> Arc<ScanSpec> {
     let key = ScanColumn { field_type: row_key_type(), from: ScanColumnSource::RowKey };
-    Arc::new(ScanSpec { source: index_source(&access.table, index), columns: vec![key] })
+    Arc::new(ScanSpec { source: index_source(&access.table, &index.columns), columns: vec![key] })
 }
 
-fn index_source(table: &TableInfo, index: &IndexInfo) -> ScanSource {
+fn index_source<'a>(table: &TableInfo, parts: impl IntoIterator<Item = &'a IndexColumnInfo>) -> ScanSource {
     let part = |part: &IndexColumnInfo| ScanIndexPart {
         column_id: part.column.0,
         field_type: table.columns[part.offset].key_type().clone(),
         prefix_len: part.prefix,
         descending: part.desc,
     };
-    ScanSource::Entries(index.columns.iter().map(part).collect())
+    ScanSource::Entries(parts.into_iter().map(part).collect())
 }
 
 /// Decodes key-value pairs into batches of one schema.
