@@ -194,7 +194,8 @@ pub fn write_value(
             .map_err(|_| Error::internal("a handle is too long"))?;
         value[len_offset..len_offset + 2].copy_from_slice(&length.to_be_bytes());
     }
-    let columns: Vec<(i64, &Datum)> = restored_parts(table, index).map(|p| (p.column.0, &row[p.offset])).collect();
+    let columns: Vec<(i64, &Datum)> =
+        restored_parts(table, index).map(|p| (p.column.0, &row[p.offset])).collect();
     if !columns.is_empty() {
         rutile_expr::row::encode(&columns, value);
     }
@@ -203,7 +204,10 @@ pub fn write_value(
 
 /// Returns the parts of a non-integer primary key that can be read from the entries of an index, other than its
 /// own. Older releases neither store restore data for them nor decode the handle of a distinct entry.
-pub fn covered_handle_parts<'a>(table: &'a TableInfo, index: &'a IndexInfo) -> impl Iterator<Item = &'a IndexColumnInfo> {
+pub fn covered_handle_parts<'a>(
+    table: &'a TableInfo,
+    index: &'a IndexInfo,
+) -> impl Iterator<Item = &'a IndexColumnInfo> {
     let primary = if table.handle == HandleKind::Common { table.primary() } else { None };
     primary.into_iter().flat_map(|primary| &primary.columns).filter(move |part| {
         part.prefix.is_none()
@@ -213,8 +217,15 @@ pub fn covered_handle_parts<'a>(table: &'a TableInfo, index: &'a IndexInfo) -> i
 }
 
 /// Returns the columns that are stored in the value of an index's entries.
-pub fn restored_parts<'a>(table: &'a TableInfo, index: &'a IndexInfo) -> impl Iterator<Item = &'a IndexColumnInfo> {
-    index.columns.iter().chain(covered_handle_parts(table, index)).filter(move |part| is_restored(table, part))
+pub fn restored_parts<'a>(
+    table: &'a TableInfo,
+    index: &'a IndexInfo,
+) -> impl Iterator<Item = &'a IndexColumnInfo> {
+    index
+        .columns
+        .iter()
+        .chain(covered_handle_parts(table, index))
+        .filter(move |part| is_restored(table, part))
 }
 
 /// Returns whether a column's value cannot be recovered from the key.

@@ -56,6 +56,9 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     if let Some(rows) = scan::locking::open(plan, ctx)? {
         return Ok(rows);
     }
+    if let Some(rows) = scan::skip_scan::open(plan, ctx)? {
+        return Ok(rows);
+    }
     match &plan.node {
         PhysicalNode::PointGet(get) => Ok(self::scan::point_get::open(get, &plan.schema, ctx)),
         PhysicalNode::BatchPointGet(get) => Ok(self::scan::batch_point_get::open(get, &plan.schema, ctx)),

@@ -19,6 +19,7 @@ use crate::plan::range::{AccessConditions, RangeExpr, RangeOp};
 use crate::plan::schema::{ColumnId, Schema};
 use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
 use rutile_catalog::statistics::selectivity::Estimator;
+use rutile_catalog::table::index::covered_handle_parts;
 
 /// Row count assumed for a table without statistics.
 pub use rutile_catalog::statistics::model::PSEUDO_ROWS as TABLE_ROWS_GUESS;
@@ -152,6 +153,19 @@ fn cost(scan: &LogicalScan, path: &AccessPath, order: &[SortKey], rows: f64) -> 
         if order.is_empty() || path.ordered { 0.0 } else { path.rows * (path.rows.max(2.0).log2() * 0.1) };
     let lookups_setup = if path.index.is_some() && !path.covering { 1.0 } else { 0.0 };
     rows * per_row + sort + lookups_setup
+}
+
+/// Returns the factor by which a seek in a table costs more, relative to a scanned row, than in a small one.
+pub fn seek_penalty(scan: &LogicalScan) -> f64 {
+    (scan.stats.rows / LARGE_TABLE_ROWS_MIN).clamp(1.0, LOOKUP_PENALTY_MAX)
+}
+
+/// Returns the secondary indexes that a scan may use and that have one entry for each row.
+pub fn usable_indexes(scan: &LogicalScan) -> impl Iterator<Item = &Arc<IndexInfo>> {
+    scan.table.indexes.iter().filter(move |index| {
+        let usable = index.state.is_public() && !index.invisible && !index.is_multi_valued();
+        usable && !scan.table.is_clustered(index) && is_allowed_by_hints(scan, index)
+    })
 }
 
 /// Returns the cost of a row read through `index`. It falls as the index order correlates with the table
@@ -335,10 +349,7 @@ fn index_merge_path(scan: &LogicalScan) -> Option<AccessPath> {
 fn key_read(scan: &LogicalScan, condition: Expr, shared: &[Expr]) -> Option<(KeyRead, f64)> {
     let mut filters = shared.to_vec();
     split_and(condition, &mut |part| filters.push(part));
-    let indexes = scan.table.indexes.iter().filter(|index| {
-        let usable = index.state.is_public() && !index.invisible && !index.is_multi_valued();
-        usable && !scan.table.is_clustered(index) && is_allowed_by_hints(scan, index)
-    });
+    let indexes = usable_indexes(scan);
     let keys = std::iter::once((None, usable_handle_columns(scan)))
         .chain(indexes.map(|index| (Some(Arc::clone(index)), key_columns(scan, index))));
     let reads = keys.filter_map(|(index, columns)| {
@@ -413,12 +424,13 @@ fn scan_direction(scan: &LogicalScan, columns: &[KeyColumn], order: &[SortKey]) 
     Some(backwards == Some(true))
 }
 
-/// Returns whether an index covers all these columns, through its non-prefix columns or the integer handle.
+/// Returns whether an index covers all these columns, through its non-prefix columns or the handle.
 pub fn covers(table: &TableInfo, index: &IndexInfo, offsets: &[usize]) -> bool {
     let in_index = |offset: usize| index.columns.iter().any(|c| c.offset == offset && c.prefix.is_none());
     let in_handle = |offset: usize| match table.handle {
         HandleKind::Int { offset: handle } => handle == offset,
-        HandleKind::Common | HandleKind::Hidden => false,
+        HandleKind::Common => covered_handle_parts(table, index).any(|part| part.offset == offset),
+        HandleKind::Hidden => false,
     };
     offsets.iter().all(|&offset| in_index(offset) || in_handle(offset))
 }
@@ -438,8 +450,9 @@ pub fn lookup(scan: &LogicalScan, conditions: &[Expr], outer: &Schema) -> Option
                         unique: bool| {
         let value = |column: &KeyColumn| {
             let values = conditions.iter().chain(&scan.filters);
-            let mut values = values.filter_map(|condition| lookup_value(condition, column));
-            values.find(|value| !column.prefix && value.columns().iter().all(|id| outer.contains(*id)))
+            let mut values =
+                values.filter_map(|condition| lookup_value(condition, column, scan.lock.is_none()));
+            values.find(|value| value.columns().iter().all(|id| outer.contains(*id)))
         };
         let values: Vec<Expr> = columns.iter().map_while(value).cloned().collect();
         if values.iter().all(Expr::is_constant) {
@@ -450,11 +463,13 @@ pub fn lookup(scan: &LogicalScan, conditions: &[Expr], outer: &Schema) -> Option
             _ if unique && columns.len() == values.len() => 1.0,
             ndv => (scan.stats.rows / ndv).max(1.0),
         };
+        let (following, selectivity) =
+            following_range(scan, &columns[values.len()..]).unwrap_or((Vec::new(), 1.0));
+        let rows = (rows * selectivity).max(1.0);
         let is_point = index.is_none() && matches!(scan.table.handle, HandleKind::Int { .. });
         let per_key = if is_point { 0.0 } else { RANGE_COST };
         let per_row = if is_point || (index.is_some() && !covering) { FETCH_COST } else { 1.0 };
-        let cost = (per_key + rows * per_row)
-            * (scan.stats.rows / LARGE_TABLE_ROWS_MIN).clamp(1.0, LOOKUP_PENALTY_MAX);
+        let cost = (per_key + rows * per_row) * seek_penalty(scan);
         let rank = match scan.lock {
             Some(_) => locking::path::lookup_rank(scan, index.as_deref(), values.len(), rows, cost),
             None => [cost, 0.0, 0.0],
@@ -463,7 +478,8 @@ pub fn lookup(scan: &LogicalScan, conditions: &[Expr], outer: &Schema) -> Option
             return;
         }
         best_rank = rank;
-        let conditions = AccessConditions { keys: Some(Vec::new()), ..AccessConditions::default() };
+        let conditions =
+            AccessConditions { keys: Some(Vec::new()), columns: following, ..AccessConditions::default() };
         let key_match = KeyMatch { conditions, ..KeyMatch::default() };
         let merged_reads = Vec::new();
         best = Some((
@@ -472,18 +488,25 @@ pub fn lookup(scan: &LogicalScan, conditions: &[Expr], outer: &Schema) -> Option
         ));
     };
     consider(None, usable_handle_columns(scan), true, true);
-    for index in &scan.table.indexes {
-        if index.state.is_public()
-            && !index.invisible
-            && !index.is_multi_valued()
-            && !scan.table.is_clustered(index)
-            && is_allowed_by_hints(scan, index)
-        {
-            let covering = covers(&scan.table, index, &scan.offsets);
-            consider(Some(Arc::clone(index)), key_columns(scan, index), covering, index.unique);
-        }
+    for index in usable_indexes(scan) {
+        let covering = covers(&scan.table, index, &scan.offsets);
+        consider(Some(Arc::clone(index)), key_columns(scan, index), covering, index.unique);
     }
     best
+}
+
+/// Returns the single range that the scan's filters put on the first of the key `columns` that follow those of
+/// a lookup, and its selectivity. As in MySQL, a locking lookup reads all rows of its key.
+fn following_range(scan: &LogicalScan, columns: &[KeyColumn]) -> Option<(Vec<Vec<RangeExpr>>, f64)> {
+    let KeyMatch { conditions, used, .. } = match_key(columns.get(..1)?, &scan.filters);
+    let is_list = |condition: &RangeExpr| {
+        matches!(condition, RangeExpr::In(_) | RangeExpr::NotIn(_) | RangeExpr::Or(_))
+    };
+    if scan.lock.is_some() || conditions.columns.first()?.iter().any(is_list) {
+        return None;
+    }
+    let used: Vec<Expr> = used.iter().map(|i| scan.filters[*i].clone()).collect();
+    Some((conditions.columns, scan.selectivity(&used)))
 }
 
 /// Returns the keys for a point get if the filters fix a whole unique key; there are several if one column

@@ -37,13 +37,15 @@ fn push_side(plan: PhysicalPlan, is_lookup: bool) -> PhysicalPlan {
             let uses_batch_get = is_lookup && !matches!(reader.access.table.handle, HandleKind::Common);
             let should_push = (is_lookup || reader.scanned >= SCANNED_ROWS_MIN)
                 && !uses_batch_get
+                && reader.conditions.skip.is_none()
                 && all_pushable(&reader.filter);
             let gather = GatherOptions { keep_order: reader.keep_order, is_lookup };
             with_gather(make_plan(PhysicalNode::TableReader(reader)), should_push, gather)
         }
         PhysicalNode::IndexReader(reader) => {
-            let should_push =
-                (is_lookup || reader.scanned >= SCANNED_ROWS_MIN) && all_pushable(&reader.filter);
+            let should_push = (is_lookup || reader.scanned >= SCANNED_ROWS_MIN)
+                && reader.conditions.skip.is_none()
+                && all_pushable(&reader.filter);
             let gather = GatherOptions { keep_order: reader.keep_order, is_lookup };
             with_gather(make_plan(PhysicalNode::IndexReader(reader)), should_push, gather)
         }

@@ -67,9 +67,13 @@ pub fn match_key(columns: &[KeyColumn], filters: &[Expr]) -> KeyMatch {
     let mut key_match = match_columns(columns, &filters);
     let mut budget = BRANCH_RANGES_MAX;
     if !key_match.conditions.is_full()
-        && let Some((position, alternatives)) = match_branches(columns, &filters, 1, &mut budget)
+        && let Some(Branches { position, alternatives, exact }) =
+            match_branches(columns, &filters, 1, &mut budget)
     {
         key_match.conditions.alternatives = alternatives;
+        if exact && !key_match.exact.contains(&position) {
+            key_match.exact.push(position);
+        }
         if !key_match.used.contains(&position) {
             key_match.used.push(position);
         }
@@ -129,14 +133,23 @@ fn match_columns(columns: &[KeyColumn], filters: &[&Expr]) -> KeyMatch {
     key_match
 }
 
+/// The ranges of a disjunction over several key columns.
+struct Branches {
+    /// The index of the disjunction among the filters.
+    position: usize,
+    alternatives: Vec<Vec<Vec<RangeExpr>>>,
+    /// Whether every key in the ranges satisfies the disjunction.
+    exact: bool,
+}
+
 /// Matches each branch of the first disjunction over several key columns, such as a row comparison or a row IN
-/// list. Returns the index of that filter and the conditions of its branches, unless they exceed `budget`.
+/// list. Returns `None` if their ranges exceed `budget`.
 fn match_branches(
     columns: &[KeyColumn],
     filters: &[&Expr],
     depth: usize,
     budget: &mut usize,
-) -> Option<(usize, Vec<Vec<Vec<RangeExpr>>>)> {
+) -> Option<Branches> {
     if columns.len() < 2 || depth > BRANCH_DEPTH_MAX || columns.iter().any(|column| column.multi) {
         return None;
     }
@@ -157,20 +170,27 @@ fn match_branches(
     let mut branches = Vec::new();
     operands(filters[position], "or", &mut branches);
     *budget = budget.checked_sub(branches.len().saturating_mul(shared_ranges))?;
-    let mut alternatives = Vec::with_capacity(branches.len());
+    let (mut alternatives, mut exact) = (Vec::with_capacity(branches.len()), true);
     for branch in branches {
         let mut conjuncts = shared.clone();
         operands(branch, "and", &mut conjuncts);
-        if let Some((_, nested)) = match_branches(columns, &conjuncts, depth + 1, budget) {
-            alternatives.extend(nested);
+        if let Some(nested) = match_branches(columns, &conjuncts, depth + 1, budget) {
+            alternatives.extend(nested.alternatives);
+            exact = false;
             continue;
         }
-        let matched = match_columns(columns, &conjuncts).conditions.columns;
+        let matched = match_columns(columns, &conjuncts);
+        exact &= (shared.len()..conjuncts.len()).all(|own| matched.exact.contains(&own));
+        let matched = matched.conditions.columns;
         *budget = budget.checked_sub(matched.iter().map(|on_column| count_ranges(on_column)).product())?;
         alternatives.push(matched);
     }
     let is_useful = alternatives.iter().any(|matched| matched.len() > 1);
-    (is_useful && !alternatives.iter().any(Vec::is_empty)).then_some((position, alternatives))
+    (is_useful && !alternatives.iter().any(Vec::is_empty)).then_some(Branches {
+        position,
+        alternatives,
+        exact,
+    })
 }
 
 /// Collects the operands of a tree of AND or OR.
@@ -187,7 +207,11 @@ fn count_ranges(conditions: &[RangeExpr]) -> usize {
         RangeExpr::In(list) => list.len(),
         RangeExpr::NotIn(list) => list.len() + 1,
         RangeExpr::Or(alternatives) => alternatives.iter().map(|conjuncts| count_ranges(conjuncts)).sum(),
-        RangeExpr::Cmp { .. } | RangeExpr::IsNull | RangeExpr::IsNotNull | RangeExpr::Like { .. } => 1,
+        RangeExpr::Cmp { .. }
+        | RangeExpr::IsNull
+        | RangeExpr::IsNotNull
+        | RangeExpr::Like { .. }
+        | RangeExpr::Guard(_) => 1,
     };
     // When range sets are intersected, each range boundary starts at most one new range.
     1 + conditions.iter().map(|condition| range_count(condition).saturating_sub(1)).sum::<usize>()
@@ -274,13 +298,18 @@ fn conjunction_on(parts: &[Expr], negated: bool, column: &KeyColumn) -> Option<C
 
 fn disjunction_on(parts: &[Expr], negated: bool, column: &KeyColumn) -> Option<ColumnMatch> {
     let (mut disjuncts, mut extent, mut exact) = (Vec::with_capacity(parts.len()), Extent::List, true);
+    let is_guard = |part: &Expr| {
+        !negated && !column.multi && part.field_type().family() == Family::Int && part.is_constant()
+    };
     for part in parts {
-        let found = condition_on(part, negated, column)?;
+        let guard = || is_guard(part).then(|| ColumnMatch::new(RangeExpr::Guard(part.clone()), true));
+        let found = condition_on(part, negated, column).or_else(guard)?;
         extent = extent.max(found.extent);
         exact &= found.exact;
         disjuncts.push(found.conditions);
     }
-    Some(ColumnMatch { conditions: vec![RangeExpr::Or(disjuncts)], extent, exact })
+    let tests_column = disjuncts.iter().any(|conditions| !matches!(conditions[..], [RangeExpr::Guard(_)]));
+    tests_column.then(|| ColumnMatch { conditions: vec![RangeExpr::Or(disjuncts)], extent, exact })
 }
 
 /// Matches a comparison or an IN list whose other operands are constants.
@@ -301,8 +330,7 @@ fn comparison_on(call: &Call, negated: bool, column: &KeyColumn) -> Option<Colum
         |value: &Expr| value.is_constant() && (is_null(value) || form.accepts(value, call, column));
     let exact = !matches!(form, KeyForm::AmbiguousText | KeyForm::Bytes);
     let is_equality = matches!(op, RangeOp::Eq | RangeOp::NullEq);
-    let keeps_order = matches!(form, KeyForm::Value | KeyForm::Double | KeyForm::RoundedDouble);
-    if !(is_equality || keeps_order) || !values.iter().all(is_bound) {
+    if !(is_equality || form.keeps_order()) || !values.iter().all(is_bound) {
         return None;
     }
     let condition = match (op, negated, values) {
@@ -374,6 +402,11 @@ impl KeyForm {
             }
             _ => None,
         }
+    }
+
+    /// Returns whether values in this form are ordered as the key is.
+    fn keeps_order(self) -> bool {
+        matches!(self, KeyForm::Value | KeyForm::Double | KeyForm::RoundedDouble)
     }
 
     /// Returns whether the executor can locate `value` among the values of a column in this form.
@@ -497,17 +530,20 @@ fn negate(op: RangeOp) -> Option<RangeOp> {
     }
 }
 
-/// Returns the other side of an equality with a key column, if its values can be looked up in the key.
-pub fn lookup_value<'e>(condition: &'e Expr, column: &KeyColumn) -> Option<&'e Expr> {
+/// Returns the other side of an equality with a key column, if its values can be looked up in the key. If
+/// `allows_inexact` is set, a lookup may also find rows that fail the equality: the key may hold only a prefix,
+/// or the column may be converted to another numeric type, as when it is compared with a string.
+pub fn lookup_value<'e>(condition: &'e Expr, column: &KeyColumn, allows_inexact: bool) -> Option<&'e Expr> {
     let (id, Expr::Call(call)) = (column.id?, condition) else { return None };
     let ("=", [left, right]) = (call.func.name, call.args.as_slice()) else { return None };
-    let is_column = |expr: &Expr| matches!(expr, Expr::Column { index, .. } if *index == id);
-    let value = match (is_column(left), is_column(right)) {
-        (true, false) => right,
-        (false, true) => left,
-        _ => return None,
+    let is_key_and_value = |(operand, value): &(&Expr, &Expr)| {
+        let is_exact = matches!(operand, Expr::Column { .. }) && !column.prefix;
+        (is_exact || allows_inexact)
+            && KeyForm::of(operand, call, column)
+                .is_some_and(|form| form.keeps_order() && form.accepts(value, call, column))
+            && !value.columns().contains(&id)
     };
-    (!value.columns().contains(&id) && is_comparable(value, call, column)).then_some(value)
+    [(left, right), (right, left)].into_iter().find(is_key_and_value).map(|(_, value)| value)
 }
 
 /// Returns whether `value` is compared with the column in the column's key order.
@@ -603,7 +639,9 @@ mod tests {
         };
         let key_match = match_key(&int_key(), &[call("or", vec![row(1, 2), row(3, 4)])]);
         let lengths: Vec<usize> = key_match.conditions.alternatives.iter().map(Vec::len).collect();
-        assert_eq!((lengths, key_match.exact), (vec![2, 2], Vec::new()));
+        assert_eq!((lengths, key_match.exact), (vec![2, 2], vec![0]));
+        let with_other_column = call("and", vec![row(3, 4), call(">", vec![column(2), Expr::int(0)])]);
+        assert!(match_key(&int_key(), &[call("or", vec![row(1, 2), with_other_column])]).exact.is_empty());
     }
 
     #[test]

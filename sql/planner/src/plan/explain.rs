@@ -7,7 +7,7 @@ use rutile_expr::Expr;
 use super::dml::{InsertSource, InsertValue};
 use super::logical::{CteRows, JoinKind, LimitClause, LockClause, LockWaitPolicy, SortKey};
 use super::physical::{AggregatePhase, PhysicalNode, PhysicalPlan, PointKey, TableAccess};
-use super::range::{AccessConditions, RangeExpr, RangeOp};
+use super::range::{AccessConditions, RangeExpr, RangeOp, SkipRead, SkipRows};
 use super::{ApplyKind, Plan, PlanBody, SubqueryKind};
 use rutile_catalog::model::IndexInfo;
 
@@ -337,14 +337,33 @@ fn ranges(conditions: &AccessConditions, _index: Option<&IndexInfo>) -> String {
     if conditions.is_full() {
         return String::new();
     }
-    if conditions.keys.is_some() {
-        return "range:[in(outer keys)]".to_owned();
-    }
     let format_columns = |columns: &Vec<Vec<RangeExpr>>| {
         let columns =
             columns.iter().map(|conjuncts| conjuncts.iter().map(range).collect::<Vec<_>>().join(" and "));
         format!("[{}]", columns.collect::<Vec<_>>().join("; "))
     };
+    if conditions.keys.is_some() {
+        return match conditions.columns.is_empty() {
+            true => "range:[in(outer keys)]".to_owned(),
+            false => format!("range:[in(outer keys)] then {}", format_columns(&conditions.columns)),
+        };
+    }
+    if let Some(skip) = &conditions.skip {
+        let format_read = |read: &SkipRead| {
+            let rows = match read.rows {
+                SkipRows::All => "all",
+                SkipRows::First => "first",
+                SkipRows::Last => "last",
+            };
+            format!("{rows} of {}", format_columns(&read.columns))
+        };
+        let reads = skip.reads.iter().map(format_read).collect::<Vec<_>>().join(" and ");
+        return format!(
+            "range:{}, skip by:{}, read:{reads}",
+            format_columns(&conditions.columns),
+            skip.prefix_len
+        );
+    }
     let branches = match conditions.alternatives.as_slice() {
         [] => std::slice::from_ref(&conditions.columns),
         alternatives => alternatives,
@@ -369,6 +388,7 @@ fn range(condition: &RangeExpr) -> String {
         RangeExpr::NotIn(list) => format!("not in({})", exprs(list)),
         RangeExpr::IsNull => "is null".into(),
         RangeExpr::IsNotNull => "is not null".into(),
+        RangeExpr::Guard(condition) => format!("all if {condition}"),
         RangeExpr::Like { pattern, .. } => format!("like {pattern}"),
         RangeExpr::Or(alternatives) => {
             let format_disjunct =

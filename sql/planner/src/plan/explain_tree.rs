@@ -14,7 +14,7 @@ use super::dml::InsertSource;
 use super::explain::{RuntimeStats, RuntimeStatsFn};
 use super::logical::{BoundAggregateCall, CteRows, JoinKind, LimitClause, SortKey};
 use super::physical::{AggregatePhase, IndexJoin, PhysicalNode, PhysicalPlan, PointKey, TableAccess};
-use super::range::{AccessConditions, RangeExpr, RangeOp};
+use super::range::{AccessConditions, RangeExpr, RangeOp, SkipRows};
 use super::schema::OutputColumn;
 use super::{ApplyKind, Plan, PlanBody};
 use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
@@ -529,6 +529,11 @@ impl TreeBuilder<'_> {
             step.operation.push_str(reverse);
             return step;
         }
+        if let Some(skip) = &conditions.skip {
+            let reads_all = skip.reads.iter().any(|read| read.rows == SkipRows::All);
+            let purpose = if reads_all { "" } else { " for grouping" };
+            return self.range(&format!("{name} skip scan{purpose}"), access, index, String::new());
+        }
         let mut names = key_names(&access.table, index);
         names.extend(index.into_iter().flat_map(|_| key_names(&access.table, None)));
         let is_point = |conditions: &Vec<RangeExpr>| match &conditions[..] {
@@ -536,11 +541,15 @@ impl TreeBuilder<'_> {
             [RangeExpr::In(keys)] => keys.is_empty() && !self.keys.is_empty(),
             _ => false,
         };
-        let parts = names.into_iter().zip(&conditions.columns).enumerate();
+        // An empty list stands for a key of the index join.
+        let key_count = if conditions.keys.is_some() { self.keys.len() } else { 0 };
+        let mut columns = vec![vec![RangeExpr::In(Vec::new())]; key_count];
+        columns.extend_from_slice(&conditions.columns);
+        let parts = names.into_iter().zip(&columns).enumerate();
         let parts = parts
             .map(|(position, (name, column_conditions))| self.key_part(name, column_conditions, position));
         let parts: Vec<String> = parts.collect();
-        let mut step = match conditions.columns.iter().all(is_point) {
+        let mut step = match columns.iter().all(is_point) {
             true => self.lookup(&format!("{name} lookup"), access, index, parts.join(", ")),
             false => {
                 let ranges = parts.iter().map(|part| format!("({part})")).collect::<Vec<_>>().join(" AND ");
@@ -579,6 +588,7 @@ impl TreeBuilder<'_> {
                     parts.extend(keys.iter().map(|key| format!("{name} <> {}", value(key))))
                 }
                 RangeExpr::IsNull => parts.push(format!("{name} = NULL")),
+                RangeExpr::Guard(condition) => parts.push(value(condition)),
                 RangeExpr::IsNotNull => low = Some("NULL < ".to_owned()),
                 RangeExpr::Like { pattern, .. } => parts.push(format!("{name} like {}", value(pattern))),
                 RangeExpr::Or(alternatives) => {

@@ -13,9 +13,37 @@ pub struct AccessConditions {
     /// The branches of a disjunction over several key columns, each in the form of `columns`. If there are
     /// any, only the keys that also satisfy one of them are scanned.
     pub alternatives: Vec<Vec<Vec<RangeExpr>>>,
-    /// Explicit values of the leading columns, used instead of `columns`. An index join fills them in for
-    /// each batch.
+    /// Explicit values of the leading columns, which an index join fills in for each batch. `columns` then
+    /// applies to the key columns that follow them.
     pub keys: Option<Vec<Vec<Datum>>>,
+    /// The parts of the ranges to read, if the scan skips the rest.
+    pub skip: Option<Box<SkipScan>>,
+}
+
+/// A skip scan or loose index scan: seeks from one value of a key prefix to the next, and reads only some of
+/// the rows that share it. It never makes a filter or an aggregate redundant.
+#[derive(Debug, Clone)]
+pub struct SkipScan {
+    /// Number of leading key columns that form the prefix.
+    pub prefix_len: usize,
+    /// The reads for each prefix.
+    pub reads: Vec<SkipRead>,
+}
+
+/// One read of a [`SkipScan`] among the rows of a prefix.
+#[derive(Debug, Clone)]
+pub struct SkipRead {
+    /// The conditions on the key columns after the prefix.
+    pub columns: Vec<Vec<RangeExpr>>,
+    pub rows: SkipRows,
+}
+
+/// The rows, in key order, that a [`SkipRead`] returns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SkipRows {
+    All,
+    First,
+    Last,
 }
 
 /// A condition on one key column against values that do not depend on the row.
@@ -37,6 +65,9 @@ pub enum RangeExpr {
     },
     /// A disjunction of conjunctions.
     Or(Vec<Vec<RangeExpr>>),
+    /// A disjunct that does not depend on the row, as in `? IS NULL OR c = ?`. It allows all values if it is
+    /// true, and none otherwise.
+    Guard(Expr),
 }
 
 /// A comparison operator in an access condition.
@@ -54,6 +85,6 @@ pub enum RangeOp {
 impl AccessConditions {
     /// Returns whether the whole table or index is scanned.
     pub fn is_full(&self) -> bool {
-        self.columns.is_empty() && self.keys.is_none()
+        self.columns.is_empty() && self.keys.is_none() && self.skip.is_none()
     }
 }

@@ -14,8 +14,8 @@ use rutile_catalog::model::partition::{
 };
 use rutile_catalog::model::{CatalogChange, InfoSchema, TableAccess, TableId, TableInfo};
 use rutile_catalog::service::{Catalog, IdAllocator};
-use rutile_catalog::table::{auto_id, row};
 use rutile_catalog::table::index::restored_parts;
+use rutile_catalog::table::{auto_id, row};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{ObjectName, PartitionAction, PartitionDef, PartitionNames};
 use rutile_planner::binder::{BindContext, bind_router};

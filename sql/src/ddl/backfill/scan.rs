@@ -39,7 +39,9 @@ impl EntryEncoder {
     pub fn new(table: &Arc<TableInfo>, indexes: Vec<Arc<IndexInfo>>, eval: &EvalContext) -> Self {
         let mut offsets: Vec<usize> =
             indexes.iter().flat_map(|index| index.columns.iter().map(|part| part.offset)).collect();
-        offsets.extend(indexes.iter().flat_map(|index| index::restored_parts(table, index)).map(|part| part.offset));
+        offsets.extend(
+            indexes.iter().flat_map(|index| index::restored_parts(table, index)).map(|part| part.offset),
+        );
         offsets.sort_unstable();
         offsets.dedup();
         let eval = Arc::new(eval.for_folding());

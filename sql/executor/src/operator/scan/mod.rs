@@ -12,4 +12,5 @@ pub mod point_get;
 pub mod point_read;
 pub mod row_batch;
 pub(crate) mod row_fetch;
+pub(crate) mod skip_scan;
 pub mod table_reader;

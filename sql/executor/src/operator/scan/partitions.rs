@@ -324,7 +324,9 @@ impl<'a> MonotonicFunction<'a> {
                 Ok(Some(RangeExpr::In(values)))
             }
             RangeExpr::IsNull => Ok(Some(RangeExpr::IsNull)),
-            RangeExpr::NotIn(_) | RangeExpr::IsNotNull | RangeExpr::Like { .. } => Ok(None),
+            RangeExpr::NotIn(_) | RangeExpr::IsNotNull | RangeExpr::Like { .. } | RangeExpr::Guard(_) => {
+                Ok(None)
+            }
             RangeExpr::Or(alternatives) => {
                 let mut disjuncts = Vec::with_capacity(alternatives.len());
                 for alternative in alternatives {

@@ -61,10 +61,7 @@ pub fn for_index(
     eval: &EvalContext,
 ) -> Result<VecDeque<KeyRange>> {
     let table = &access.table;
-    let (prefix, mut parts) = (index_prefix(table, index), index_parts(table, index));
-    if !index.unique {
-        parts.extend(handle_parts(table));
-    }
+    let (prefix, parts) = (index_prefix(table, index), entry_parts(table, index));
     let prefix_len = prefix.len();
     let ranges = ranges(prefix, &parts, conditions, eval)?;
     let first = index.columns.first().filter(|part| part.prefix.is_none() && !part.multi);
@@ -202,7 +199,11 @@ fn listed_values(condition: &RangeExpr, ty: &FieldType, eval: &EvalContext) -> R
             }
             Some(union)
         }
-        RangeExpr::Cmp { .. } | RangeExpr::NotIn(_) | RangeExpr::IsNotNull | RangeExpr::Like { .. } => None,
+        RangeExpr::Cmp { .. }
+        | RangeExpr::NotIn(_)
+        | RangeExpr::IsNotNull
+        | RangeExpr::Like { .. }
+        | RangeExpr::Guard(_) => None,
     })
 }
 
@@ -237,6 +238,15 @@ fn handle_parts(table: &TableInfo) -> Vec<RangeColumn<'_>> {
         (HandleKind::Common, Some(primary)) => index_parts(table, primary),
         _ => Vec::new(),
     }
+}
+
+/// Returns the columns in the keys of an index's entries.
+fn entry_parts<'a>(table: &'a TableInfo, index: &'a IndexInfo) -> Vec<RangeColumn<'a>> {
+    let mut parts = index_parts(table, index);
+    if !index.unique {
+        parts.extend(handle_parts(table));
+    }
+    parts
 }
 
 fn index_parts<'a>(table: &'a TableInfo, index: &'a IndexInfo) -> Vec<RangeColumn<'a>> {
@@ -313,7 +323,9 @@ fn ranges(
     eval: &EvalContext,
 ) -> Result<VecDeque<KeyRange>> {
     if let Some(keys) = &conditions.keys {
-        return prefix_ranges(&prefix, parts, keys);
+        let following = parts.get(keys.first().map_or(0, Vec::len)..).unwrap_or_default();
+        let suffixes = Suffixes(key_intervals(Vec::new(), following, &conditions.columns, eval)?);
+        return prefix_ranges(&prefix, parts, keys, &suffixes);
     }
     let mut union = Vec::with_capacity(conditions.alternatives.len());
     for columns in &conditions.alternatives {
@@ -373,28 +385,67 @@ fn key_intervals(
     Ok(prefixes.into_iter().map(Interval::point).collect())
 }
 
-/// Returns the prefix ranges for explicit values of the leading columns.
+/// The intervals that conditions select on the key columns after a prefix.
+pub(crate) struct Suffixes(Vec<Interval>);
+
+impl Suffixes {
+    /// Evaluates the conditions on the `columns` after the first `prefix_len` of an index, or of the handle.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a condition's value cannot be evaluated or encoded.
+    pub(crate) fn new(
+        table: &TableInfo,
+        index: Option<&IndexInfo>,
+        prefix_len: usize,
+        columns: &[Vec<RangeExpr>],
+        eval: &EvalContext,
+    ) -> Result<Suffixes> {
+        let parts = index.map_or_else(|| handle_parts(table), |index| entry_parts(table, index));
+        Ok(Suffixes(key_intervals(Vec::new(), &parts[prefix_len..], columns, eval)?))
+    }
+
+    /// Returns the sorted ranges of the keys that start with `prefix`.
+    pub(crate) fn ranges<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = KeyRange> + 'a {
+        let bound = move |edge: &Edge| {
+            key(Edge { bytes: [prefix, edge.bytes.as_slice()].concat(), after: edge.after })
+        };
+        let ranges =
+            self.0.iter().map(move |interval| KeyRange::new(bound(&interval.low), bound(&interval.high)));
+        ranges.filter(|range| range.start < range.end)
+    }
+}
+
+/// Returns the sorted, disjoint ranges for explicit values of the leading columns. A value that equals several
+/// values of its column ends its key.
 fn prefix_ranges(
     prefix: &[u8],
     parts: &[RangeColumn<'_>],
     keys: &[Vec<Datum>],
+    suffixes: &Suffixes,
 ) -> Result<VecDeque<KeyRange>> {
-    let mut prefixes = Vec::with_capacity(keys.len());
-    'keys: for key in keys {
-        let mut bytes = prefix.to_vec();
-        for (part, value) in parts.iter().zip(key) {
-            let Some(value) = point_value(value.clone(), part.ty) else { continue 'keys };
-            let encoded = part.encode(&value)?;
-            match part.info {
-                Some(info) if info.desc => bytes.extend(encoded.iter().map(|byte| !byte)),
-                _ => bytes.extend(encoded),
+    let (mut ranges, mut bytes) = (Vec::with_capacity(keys.len()), prefix.to_vec());
+    'keys: for values in keys {
+        bytes.truncate(prefix.len());
+        for (part, value) in parts.iter().zip(values) {
+            match locate_value(value.clone(), part.ty) {
+                ValuePosition::Exact(value) => bytes.extend(part.encode_as_stored(&value)?),
+                ValuePosition::Span(first, last) => {
+                    let mut ends = [part.encode_as_stored(&first)?, part.encode_as_stored(&last)?];
+                    ends.sort_unstable();
+                    let [low, high] = ends.map(|end| [bytes.as_slice(), end.as_slice()].concat());
+                    ranges.push(KeyRange::new(key(Edge::before(low)), key(Edge::after(high))));
+                    continue 'keys;
+                }
+                _ => continue 'keys,
             }
         }
-        prefixes.push(bytes);
+        ranges.extend(suffixes.ranges(&bytes));
     }
-    prefixes.sort_unstable();
-    prefixes.dedup();
-    Ok(prefixes.iter().map(|bytes| KeyRange::prefix(bytes)).collect())
+    // The ranges of two keys are equal or disjoint, as a column value equals only one lookup value.
+    ranges.sort_unstable_by(|a, b| a.start.cmp(&b.start));
+    ranges.dedup_by(|a, b| a.start == b.start);
+    Ok(ranges.into())
 }
 
 fn key(edge: Edge) -> bytes::Bytes {
@@ -436,6 +487,15 @@ impl RangeColumn<'_> {
         Ok(out)
     }
 
+    /// Encodes a value in the column's direction.
+    fn encode_as_stored(&self, value: &Datum) -> Result<Vec<u8>> {
+        let mut bytes = self.encode(value)?;
+        if self.info.is_some_and(|info| info.desc) {
+            bytes.iter_mut().for_each(|byte| *byte = !*byte);
+        }
+        Ok(bytes)
+    }
+
     /// Returns the edge at which the non-NULL values start.
     fn not_null(&self) -> Result<Edge> {
         match self.info {
@@ -473,6 +533,10 @@ impl RangeColumn<'_> {
                 Ok(merge_intervals(intervals))
             }
             RangeExpr::NotIn(list) => self.not_in(list, eval),
+            RangeExpr::Guard(condition) => Ok(match condition.eval_scalar(eval)? {
+                Datum::Null | Datum::Int(0) | Datum::UInt(0) => Vec::new(),
+                _ => vec![Interval { low: Edge::START, high: Edge::END }],
+            }),
             RangeExpr::IsNull => self.null(),
             RangeExpr::IsNotNull => Ok(vec![Interval { low: self.not_null()?, high: Edge::END }]),
             RangeExpr::Like { pattern, escape } => self.like(pattern, *escape, eval),
