@@ -8,6 +8,7 @@ use rutile_expr::Expr;
 
 use super::access_path::{self, AccessPath};
 use super::cardinality::Estimates;
+use crate::plan::exprs::column_id;
 use crate::plan::logical::{JoinKind, JoinMethod, LogicalPlan, LogicalScan};
 use crate::plan::physical::INDEX_JOIN_OUTER_ROWS_MAX;
 use crate::plan::schema::{ColumnId, Schema};
@@ -17,6 +18,9 @@ const PSEUDO_STATS_LOOKUPS_MAX: f64 = 500.0;
 
 /// Maximum number of build rows for which a hash join may switch to lookups at run time.
 pub const LOOKUP_ROWS_MAX: f64 = 16_384.0;
+
+/// Cost of starting a hash join, in scanned rows. It makes the index join the usual join of small inputs.
+pub const HASH_JOIN_COST: f64 = 200.0;
 
 /// A candidate index join and its benefit.
 pub struct IndexJoinChoice {
@@ -63,7 +67,9 @@ pub fn choose<'p>(
         }
         _ => outer_rows,
     };
-    let saved = (lookup.rows_max - lookups) * lookup.path.cost;
+    // Point gets are cheaper than any lookup.
+    let start = if lookup.rows_max > 0.0 { HASH_JOIN_COST } else { 0.0 };
+    let saved = start + (lookup.rows_max - lookups) * lookup.path.cost;
     Some(IndexJoinChoice { lookup, saved, hinted: is_hinted })
 }
 
@@ -77,28 +83,19 @@ pub fn find_lookup(schema: &Schema, inner: &LogicalPlan, conditions: &[Expr]) ->
         .unwrap_or_default();
     let scan = base_scan(inner)?;
     let forbidden = matches!(scan.join_method, Some(JoinMethod::Hash | JoinMethod::Merge));
-    if forbidden || access_path::point_keys(scan).is_some() {
+    let is_point_get = access_path::point_keys(scan).is_some();
+    if forbidden || (is_point_get && scan.lock.is_some()) {
         return None;
     }
     let (path, keys) = access_path::lookup(scan, &join_conditions, schema)?;
     // The alternative is to scan the table using only its own filters.
-    let scan_cost = access_path::choose(scan, &[], None).cost;
-    let rows_max = scan_cost / path.cost;
+    let rows_max = if is_point_get { 0.0 } else { access_path::choose(scan, &[], None).cost / path.cost };
     Some(LookupPath { path, keys, rows_max })
 }
 
 /// Returns the join method that a hint requests for the plan's table.
 pub fn hinted_method(plan: &LogicalPlan) -> Option<JoinMethod> {
     base_scan(plan)?.join_method
-}
-
-/// Returns the cost of scanning a plan's table, or `None` unless it reads exactly one stored table.
-pub fn scan_cost(plan: &LogicalPlan) -> Option<f64> {
-    let scan = base_scan(plan).filter(|scan| !scan.is_virtual)?;
-    Some(match access_path::point_keys(scan) {
-        Some((keys, _)) => keys.len() as f64,
-        None => access_path::choose(scan, &[], None).cost,
-    })
 }
 
 /// Returns the table below a chain of operators, if a key filter on the chain's output can be pushed down to
@@ -121,12 +118,10 @@ fn rewrite_for_table(plan: &LogicalPlan, condition: Expr, outer: &dyn Fn(ColumnI
         LogicalPlan::Scan(_) => return Some(condition),
         LogicalPlan::Filter { input, .. } | LogicalPlan::Distinct { input } => (input, Box::new(Some)),
         LogicalPlan::Project { input, exprs, schema } => {
-            (input, Box::new(|id| column_id(schema.position(id).map(|position| &exprs[position]))))
+            (input, Box::new(|id| column_id(&exprs[schema.position(id)?])))
         }
         LogicalPlan::Aggregate(aggregate) => {
-            let group = |id| {
-                column_id(aggregate.schema.position(id).and_then(|position| aggregate.group.get(position)))
-            };
+            let group = |id| column_id(aggregate.group.get(aggregate.schema.position(id)?)?);
             (&aggregate.input, Box::new(group))
         }
         _ => return None,
@@ -137,11 +132,4 @@ fn rewrite_for_table(plan: &LogicalPlan, condition: Expr, outer: &dyn Fn(ColumnI
     }
     let renamed = condition.map_columns(&|id| if outer(id) { id } else { columns(id).unwrap_or(id) });
     rewrite_for_table(input, renamed, outer)
-}
-
-fn column_id(expr: Option<&Expr>) -> Option<ColumnId> {
-    match expr {
-        Some(Expr::Column { index, .. }) => Some(*index),
-        _ => None,
-    }
 }

@@ -7,16 +7,22 @@
 //! all join trees, including bushy ones, and avoids cross products where possible. For more nodes, a greedy
 //! search repeatedly joins the pair with the smallest result. `STRAIGHT_JOIN` and the `JOIN_FIXED_ORDER` hint
 //! keep the written order.
+//!
+//! Under a LIMIT, the best tree competes with *pipelines*: left-deep nested loops whose first input is read in
+//! the required order, so that they stop after the rows that are needed.
 
 use std::collections::HashMap;
 
-use rutile_expr::Expr;
+use rutile_expr::{EvalContext, Expr};
 
+use super::access_path::{self, TABLE_ROWS_GUESS};
 use super::cardinality::{self, Estimates};
-use super::index_join;
+use super::demand::{Demand, input_demand, rows_read_for};
+use super::index_join::{self, HASH_JOIN_COST, LOOKUP_ROWS_MAX, LookupPath};
 use super::join_graph::{JoinGraph, JoinNode, Mask, NODES_MAX, count_nodes, is_reorderable};
-use crate::optimizer::rules::push_down::join_schema;
-use crate::plan::exprs::children_mut;
+use super::nested_loop::{NestedLoops, Probe, needs_first_match, outer_columns, request_index_join};
+use crate::optimizer::rules::push_down::{join_schema, with_filter};
+use crate::plan::exprs::{self, children, children_mut, locks_rows};
 use crate::plan::logical::{JoinKind, LogicalJoin, LogicalPlan};
 use crate::plan::schema::{ColumnId, Schema};
 
@@ -24,17 +30,117 @@ use crate::plan::schema::{ColumnId, Schema};
 const EXACT_MAX: usize = 12;
 /// Cost of inserting a row into a hash table, relative to a probe.
 const BUILD_COST: f64 = 1.5;
+/// Cost of testing a pair of rows in a join without an equality.
+const PAIR_COST: f64 = 0.2;
+/// Cost of sorting a row.
+const SORT_COST: f64 = 0.5;
+/// Cost of starting to read one table in the inner plan of an Apply.
+const APPLY_START_COST: f64 = 300.0;
+/// Minimum number of rows per key for which stopping at the first match beats a batch of lookups.
+const FIRST_MATCH_ROWS_MIN: f64 = 100.0;
+/// Maximum number of outer rows for which an Apply of several tables may replace a hash join. Its estimate is
+/// too uncertain for more.
+const COMPLEX_APPLY_RUNS_MAX: f64 = 200.0;
+/// Maximum number of operators in a plan whose cost is estimated in detail.
+const COSTED_OPERATORS_MAX: usize = 32;
+/// Maximum number of pairs of nodes that the search for pipelines examines, beyond those for its first driver.
+const PIPELINE_PAIRS_MAX: usize = 1000;
 
-/// Reorders every group of joins in a tree.
-pub fn reorder(mut plan: LogicalPlan) -> LogicalPlan {
-    if matches!(&plan, LogicalPlan::Join(join) if is_reorderable(join)) && count_nodes(&plan) <= NODES_MAX {
-        return build_best_plan(JoinGraph::new(plan, &mut reorder));
+/// Reorders every group of joins in a tree. New parameter slots are allocated from `next_slot`.
+pub fn reorder(plan: LogicalPlan, eval: &EvalContext, next_slot: &mut usize) -> LogicalPlan {
+    let mut loops = NestedLoops::new(&plan, eval, next_slot);
+    visit(plan, None, &mut loops)
+}
+
+fn visit(mut plan: LogicalPlan, demand: Option<&Demand>, loops: &mut NestedLoops<'_>) -> LogicalPlan {
+    if is_graph(&plan) {
+        // The nested loops of locking reads are left to `locking::joins`.
+        let is_snapshot = !locks_rows(&plan);
+        let graph = JoinGraph::new(plan, &mut |input| visit(input, None, loops));
+        let trees = Search::new(&graph, is_snapshot.then_some(&*loops)).run(demand.filter(|_| is_snapshot));
+        return build_best_plan(graph, &trees, loops);
     }
-    for child in children_mut(&mut plan) {
+    let demand = input_demand(&plan, demand);
+    for (position, child) in children_mut(&mut plan).into_iter().enumerate() {
         let input = std::mem::replace(child, LogicalPlan::dual());
-        *child = reorder(input);
+        *child = visit(input, demand.as_ref().filter(|_| position == 0), loops);
     }
     plan
+}
+
+fn is_graph(plan: &LogicalPlan) -> bool {
+    matches!(plan, LogicalPlan::Join(join) if is_reorderable(join)) && count_nodes(plan) <= NODES_MAX
+}
+
+fn all_nodes(graph: &JoinGraph) -> Mask {
+    Mask::MAX >> (Mask::BITS as usize - graph.nodes.len())
+}
+
+/// Estimates the cost of reading the rows of `demand`, or all rows, from a plan with its joins in their best
+/// order.
+pub fn plan_cost(plan: &LogicalPlan, demand: Option<&Demand>) -> f64 {
+    match plan {
+        LogicalPlan::Scan(scan) if scan.is_virtual => TABLE_ROWS_GUESS,
+        LogicalPlan::Scan(scan) => match (access_path::point_keys(scan), demand) {
+            (Some((keys, _)), _) => keys.len() as f64,
+            (None, Some(demand)) => access_path::choose(scan, &demand.order, Some(demand.rows)).cost,
+            (None, None) => access_path::choose(scan, &[], None).cost,
+        },
+        LogicalPlan::CteRead(read) => read.rows,
+        LogicalPlan::Values { rows, .. } => rows.len() as f64,
+        LogicalPlan::Apply(apply) => {
+            let runs = Estimates::default().rows(&apply.outer);
+            plan_cost(&apply.outer, None) + runs * run_cost(&apply.inner, None)
+        }
+        _ if is_graph(plan) && exprs::count_nodes(plan) <= COSTED_OPERATORS_MAX => {
+            let graph = JoinGraph::new(plan.clone(), &mut |input| input);
+            let trees = Search::new(&graph, None).run(demand);
+            trees.get(&all_nodes(&graph)).map_or(f64::INFINITY, |tree| tree.cost)
+        }
+        _ => {
+            let demand = input_demand(plan, demand);
+            let inputs = children(plan).into_iter().enumerate();
+            inputs.map(|(position, input)| plan_cost(input, demand.as_ref().filter(|_| position == 0))).sum()
+        }
+    }
+}
+
+/// Estimates the cost of one run of the inner plan of an Apply.
+pub fn run_cost(plan: &LogicalPlan, demand: Option<&Demand>) -> f64 {
+    start_cost(plan) + plan_cost(plan, demand)
+}
+
+/// Returns the cost of starting to read the tables of a plan.
+pub fn start_cost(plan: &LogicalPlan) -> f64 {
+    match plan {
+        LogicalPlan::Scan(scan) => APPLY_START_COST * access_path::seek_penalty(scan),
+        _ => children(plan).into_iter().map(start_cost).sum(),
+    }
+}
+
+/// Returns the cost of reading the rows of `demand` from a table, if it can be read in their order.
+fn streamed_cost(plan: &LogicalPlan, demand: &Demand) -> Option<f64> {
+    match plan {
+        LogicalPlan::Scan(scan) if !scan.is_virtual => {
+            let path = access_path::choose(scan, &demand.order, Some(demand.rows));
+            (path.ordered || demand.order.is_empty()).then_some(path.cost)
+        }
+        LogicalPlan::Filter { input, .. } | LogicalPlan::Project { input, .. } => {
+            streamed_cost(input, &input_demand(plan, Some(demand))?)
+        }
+        _ => None,
+    }
+}
+
+/// The way in which the right side of a join is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Method {
+    /// As physical planning decides.
+    Any,
+    /// By an index join.
+    Lookup,
+    /// Once for each left row.
+    Apply,
 }
 
 /// The best join tree found for a set of nodes.
@@ -44,15 +150,17 @@ struct JoinTree {
     cost: f64,
     /// The masks of both sides.
     sides: Option<(Mask, Mask)>,
+    method: Method,
 }
 
-fn build_best_plan(mut graph: JoinGraph) -> LogicalPlan {
-    let count = graph.nodes.len();
-    let all_nodes = Mask::MAX >> (Mask::BITS as usize - count);
-    let mut search = Search::new(&graph);
-    let trees = if count <= EXACT_MAX { search.exact(all_nodes) } else { search.greedy() };
+fn build_best_plan(
+    mut graph: JoinGraph,
+    trees: &HashMap<Mask, JoinTree>,
+    loops: &mut NestedLoops<'_>,
+) -> LogicalPlan {
+    let (count, all_nodes) = (graph.nodes.len(), all_nodes(&graph));
     let mut nodes: Vec<Option<JoinNode>> = std::mem::take(&mut graph.nodes).into_iter().map(Some).collect();
-    let plan = build(all_nodes, &graph, &trees, &mut nodes);
+    let plan = build(all_nodes, &graph, trees, &mut nodes, loops);
     // Conditions that no join evaluates: they reference no node, or only the graph's single node.
     let remaining: Vec<Expr> = graph
         .conditions
@@ -66,9 +174,15 @@ fn build_best_plan(mut graph: JoinGraph) -> LogicalPlan {
 /// State of the join order search, with precomputed and memoized estimates.
 struct Search<'g> {
     graph: &'g JoinGraph,
+    /// The builder of probes, if joins may become Apply nodes.
+    loops: Option<&'g NestedLoops<'g>>,
     estimates: Estimates<'g>,
+    /// The cost of reading all rows of each node.
+    costs: Vec<f64>,
     /// The neighbors of each node.
     adjacent: Vec<Mask>,
+    /// The neighbors of each node to which an equality connects it.
+    equated: Vec<Mask>,
     /// For each node, its column in each equivalence class that it belongs to.
     classes: Vec<Vec<(usize, ColumnId)>>,
     /// For each equivalence class, its columns as (node, column, NDV).
@@ -79,9 +193,16 @@ struct Search<'g> {
     dependent: Vec<(Mask, f64)>,
     inner_rows: HashMap<Mask, f64>,
     rows: HashMap<Mask, f64>,
-    /// Cost per lookup into a node, keyed by the node and what it is joined on (classes, then conditions).
-    lookups: HashMap<(usize, Vec<usize>), Option<f64>>,
+    /// Cost per lookup into a node.
+    lookups: HashMap<JoinedOn, Option<f64>>,
+    /// Cost per run of the probe of a node, and the maximum number of runs.
+    probes: HashMap<JoinedOn, Option<(f64, f64)>>,
+    /// Cost per lookup into the first node by a row of the second, the subquery of a semi join.
+    reverse_lookups: HashMap<(usize, usize), Option<f64>>,
 }
+
+/// A node and what it is joined on: the numbers of classes, then those of conditions.
+type JoinedOn = (usize, Vec<usize>);
 
 /// A set of nodes, with its neighbors and the nodes that its members depend on.
 #[derive(Debug, Clone, Copy, Default)]
@@ -136,7 +257,7 @@ fn node_indexes(mask: Mask) -> impl Iterator<Item = usize> {
 }
 
 impl<'g> Search<'g> {
-    fn new(graph: &'g JoinGraph) -> Search<'g> {
+    fn new(graph: &'g JoinGraph, loops: Option<&'g NestedLoops<'g>>) -> Search<'g> {
         let estimates = Estimates::default();
         let mut classes = vec![Vec::new(); graph.nodes.len()];
         let mut members = Vec::with_capacity(graph.classes.len());
@@ -166,24 +287,93 @@ impl<'g> Search<'g> {
         let dependent = graph.nodes.iter().enumerate().filter(|(_, node)| node.kind != JoinKind::Inner);
         let dependent =
             dependent.map(|(index, node)| (1 << index, dependent_factor(graph, node, &estimates)));
+        let cost = |node: &JoinNode| match exprs::count_nodes(&node.plan) <= COSTED_OPERATORS_MAX {
+            true => plan_cost(&node.plan, None),
+            false => node.rows,
+        };
         Search {
+            costs: graph.nodes.iter().map(cost).collect(),
+            equated: equated_nodes(graph),
             adjacent: (0..graph.nodes.len()).map(|index| graph.neighbors(1 << index)).collect(),
             conditions: conditions.collect(),
             dependent: dependent.collect(),
             inner_rows: HashMap::new(),
             rows: HashMap::new(),
             lookups: HashMap::new(),
+            probes: HashMap::new(),
+            reverse_lookups: HashMap::new(),
             graph,
+            loops,
             estimates,
             classes,
             members,
         }
     }
 
+    /// Returns the trees of the cheapest plan for `demand`, and others, by their sets of nodes.
+    fn run(mut self, demand: Option<&Demand>) -> HashMap<Mask, JoinTree> {
+        let (count, all_nodes) = (self.graph.nodes.len(), all_nodes(self.graph));
+        let mut trees = if count <= EXACT_MAX { self.exact(all_nodes) } else { self.greedy() };
+        let (Some(demand), Some(best)) = (demand, trees.get(&all_nodes)) else { return trees };
+        let mut best_cost = best.cost + if demand.order.is_empty() { 0.0 } else { best.rows * SORT_COST };
+        let (graph, rows) = (self.graph, best.rows);
+        let drivers = graph.nodes.iter().enumerate().filter_map(|(index, node)| {
+            let read = rows_read_for(demand.rows, node.rows, rows);
+            if node.kind != JoinKind::Inner || read >= node.rows {
+                return None;
+            }
+            let cost = streamed_cost(&node.plan, &Demand { order: demand.order.clone(), rows: read })?;
+            Some((index, cost, read / node.rows))
+        });
+        for (driver, cost, fraction) in drivers.take(1 + PIPELINE_PAIRS_MAX / count.pow(2)) {
+            if let Some(steps) = self.pipeline(driver, cost, fraction)
+                && let Some(cost) = steps.last().map(|(_, tree)| tree.cost).filter(|cost| *cost < best_cost)
+            {
+                best_cost = cost;
+                trees.extend(steps);
+            }
+        }
+        trees
+    }
+
+    /// Joins the other nodes to a `fraction` of the rows of `driver`, which are read at this `cost`. Each step adds
+    /// the node that leaves the fewest rows. Returns `None` if a node cannot be read by a nested loop.
+    fn pipeline(&mut self, driver: usize, mut cost: f64, fraction: f64) -> Option<Vec<(Mask, JoinTree)>> {
+        let (graph, all_nodes) = (self.graph, all_nodes(self.graph));
+        let (mut joined, mut rows): (Mask, f64) = (1 << driver, graph.nodes[driver].rows);
+        let mut steps = Vec::new();
+        while joined != all_nodes {
+            let outer_rows = (rows * fraction).max(1.0);
+            let mut best: Option<JoinTree> = None;
+            for index in node_indexes(all_nodes & !joined) {
+                let (node, added): (&JoinNode, Mask) = (&graph.nodes[index], 1 << index);
+                if node.requires & !joined != 0 || self.adjacent[index] & joined == 0 {
+                    continue;
+                }
+                let lookup = self.lookup_cost(joined, added).filter(|_| node.kind != JoinKind::NullAwareAnti);
+                let (each, method) = match (lookup, self.apply_cost(joined, added, outer_rows)) {
+                    (Some(lookup), apply) if apply.is_none_or(|apply| lookup <= apply) => {
+                        (lookup, Method::Lookup)
+                    }
+                    (_, Some(apply)) => (apply, Method::Apply),
+                    _ => continue,
+                };
+                let (rows, cost) = (self.estimate_rows(joined | added), cost + outer_rows * each);
+                if best.as_ref().is_none_or(|best| (rows, cost) < (best.rows, best.cost)) {
+                    best = Some(JoinTree { rows, cost, sides: Some((joined, added)), method });
+                }
+            }
+            let tree = best?;
+            (joined, rows, cost) = (joined | tree.sides?.1, tree.rows, tree.cost);
+            steps.push((joined, tree));
+        }
+        Some(steps)
+    }
+
     fn single(&self, index: usize) -> (NodeSet, JoinTree) {
-        let JoinNode { rows, requires, ref plan, .. } = self.graph.nodes[index];
+        let JoinNode { rows, requires, .. } = self.graph.nodes[index];
         let set = NodeSet { mask: 1 << index, neighbors: self.adjacent[index], requires };
-        (set, JoinTree { rows, cost: index_join::scan_cost(plan).unwrap_or(rows), sides: None })
+        (set, JoinTree { rows, cost: self.costs[index], sides: None, method: Method::Any })
     }
 
     /// Finds the cheapest tree by dynamic programming. Masks are visited in ascending order, so all subsets
@@ -218,9 +408,9 @@ impl<'g> Search<'g> {
                         && let Some(sides) = left.join_sides(right)
                         && let (Some(l), Some(r)) = (&trees[sides.0 as usize], &trees[sides.1 as usize])
                     {
-                        let cost = self.join_cost(sides, (l, r), rows);
-                        if trees[mask as usize].as_ref().is_none_or(|best| cost < best.cost) {
-                            trees[mask as usize] = Some(JoinTree { rows, cost, sides: Some(sides) });
+                        let tree = self.join(sides, (l, r), rows);
+                        if trees[mask as usize].as_ref().is_none_or(|best| tree.cost < best.cost) {
+                            trees[mask as usize] = Some(tree);
                         }
                     }
                     part = (part - 1) & mask;
@@ -256,8 +446,8 @@ impl<'g> Search<'g> {
                 }
             }
             let Some((_, rows, sides)) = best else { break };
-            let cost = self.join_cost(sides, (&trees[&sides.0], &trees[&sides.1]), rows);
-            trees.insert(sides.0 | sides.1, JoinTree { rows, cost, sides: Some(sides) });
+            let tree = self.join(sides, (&trees[&sides.0], &trees[&sides.1]), rows);
+            trees.insert(sides.0 | sides.1, tree);
             let (joined, rest): (Vec<NodeSet>, Vec<NodeSet>) =
                 roots.into_iter().partition(|root| root.mask == sides.0 || root.mask == sides.1);
             roots = rest;
@@ -266,20 +456,41 @@ impl<'g> Search<'g> {
         trees
     }
 
-    /// Returns the cost of joining two trees into `rows` rows: the cheaper of a hash join that builds on the
-    /// smaller side and an index join.
-    fn join_cost(&mut self, (l, r): (Mask, Mask), (left, right): (&JoinTree, &JoinTree), rows: f64) -> f64 {
+    /// Joins two trees into `rows` rows by the cheapest method: a hash join that builds on the smaller side, an
+    /// index join or an Apply.
+    fn join(&mut self, (l, r): (Mask, Mask), (left, right): (&JoinTree, &JoinTree), rows: f64) -> JoinTree {
         let (small, large) = (left.rows.min(right.rows), left.rows.max(right.rows));
-        let hashed = left.cost + right.cost + small * BUILD_COST + large;
-        let forwards = self.lookup_cost(l, r).map(|cost_per_row| left.cost + left.rows * cost_per_row);
-        let can_swap = self.graph.nodes[r.trailing_zeros() as usize].kind == JoinKind::Inner;
-        let backwards = if can_swap { self.lookup_cost(r, l) } else { None };
-        let backwards = backwards.map(|cost_per_row| right.cost + right.rows * cost_per_row);
-        [forwards, backwards].into_iter().flatten().fold(hashed, f64::min) + rows
+        let is_hashed = node_indexes(l).any(|index| self.equated[index] & r != 0);
+        let pairs = if is_hashed { 0.0 } else { small * large * PAIR_COST };
+        let mut cost = left.cost + right.cost + HASH_JOIN_COST + small * BUILD_COST + large + pairs;
+        let kind = self.graph.nodes[r.trailing_zeros() as usize].kind;
+        if kind == JoinKind::Semi
+            && right.rows <= LOOKUP_ROWS_MAX
+            && let Some(each) = self.reverse_lookup_cost(l, r)
+        {
+            cost = cost.min(right.cost + HASH_JOIN_COST + right.rows * (BUILD_COST + each));
+        }
+        let both = [(l, r, left), (r, l, right)];
+        let directions = &both[..if kind == JoinKind::Inner { 2 } else { 1 }];
+        for &(from, into, outer) in directions {
+            if let Some(each) = self.lookup_cost(from, into).filter(|_| kind != JoinKind::NullAwareAnti) {
+                cost = cost.min(outer.cost + outer.rows * each);
+            }
+        }
+        let (mut sides, mut method) = ((l, r), Method::Any);
+        for &(from, into, outer) in directions {
+            if outer.cost + outer.rows * APPLY_START_COST < cost
+                && let Some(each) = self.apply_cost(from, into, outer.rows)
+                && outer.cost + outer.rows * each < cost
+            {
+                (cost, sides, method) = (outer.cost + outer.rows * each, (from, into), Method::Apply);
+            }
+        }
+        JoinTree { rows, cost: cost + rows, sides: Some(sides), method }
     }
 
-    /// Returns the cost of looking up one row of `from` in the single node `into`, if that is possible.
-    fn lookup_cost(&mut self, from: Mask, into: Mask) -> Option<f64> {
+    /// Returns what the node `into` is joined on with the nodes in `from`, or `None` if it is not a single node.
+    fn joined_on(&self, from: Mask, into: Mask) -> Option<JoinedOn> {
         let index = into.trailing_zeros() as usize;
         if !into.is_power_of_two() {
             return None;
@@ -290,22 +501,77 @@ impl<'g> Search<'g> {
         let conditions = self.graph.conditions.iter().enumerate();
         let between = conditions.filter(|(_, (_, mask))| mask & into != 0 && mask & !(near | into) == 0);
         let classes = self.classes[index].iter().map(|(class, _)| *class).filter(has_member);
-        let joined_on: Vec<usize> =
-            classes.chain(between.map(|(number, _)| self.members.len() + number)).collect();
-        let key = (index, joined_on);
+        Some((index, classes.chain(between.map(|(number, _)| self.members.len() + number)).collect()))
+    }
+
+    /// Returns the conditions of the join of the nodes in `from` with one more.
+    fn join_conditions(&self, from: Mask, index: usize) -> Vec<Expr> {
+        match self.graph.nodes[index].kind {
+            JoinKind::Inner => self.graph.conditions_between(from & self.adjacent[index], 1 << index, false),
+            _ => self.graph.nodes[index].on.clone(),
+        }
+    }
+
+    /// Returns the cost of looking up one row of `from` in the single node `into`, if that is possible.
+    fn lookup_cost(&mut self, from: Mask, into: Mask) -> Option<f64> {
+        let key = self.joined_on(from, into)?;
         if let Some(cached) = self.lookups.get(&key) {
             return *cached;
         }
-        let node = &self.graph.nodes[index];
-        let is_dependent = node.requires != 0;
-        let mut conditions = self.graph.conditions_between(near, into, is_dependent);
-        conditions.extend_from_slice(&node.on);
-        let columns =
-            node_indexes(near).flat_map(|other| self.graph.nodes[other].plan.schema().columns.clone());
-        let outer = Schema::new(columns.collect());
-        let cost = index_join::find_lookup(&outer, &node.plan, &conditions).map(|lookup| lookup.path.cost);
-        self.lookups.insert(key, cost);
-        cost
+        let lookup = find_lookup(&self.graph.nodes[key.0].plan, &self.join_conditions(from, key.0));
+        *self.lookups.entry(key).or_insert(lookup.map(|lookup| lookup.path.cost))
+    }
+
+    /// Returns the cost of looking up one row of the subquery of a semi join in its `left` side. A hash join does
+    /// that if the subquery has few rows.
+    fn reverse_lookup_cost(&mut self, left: Mask, subquery: Mask) -> Option<f64> {
+        if !left.is_power_of_two() {
+            return None;
+        }
+        let (nodes, key) =
+            (&self.graph.nodes, (left.trailing_zeros() as usize, subquery.trailing_zeros() as usize));
+        let cost = || find_lookup(&nodes[key.0].plan, &nodes[key.1].on).map(|lookup| lookup.path.cost);
+        *self.reverse_lookups.entry(key).or_insert_with(cost)
+    }
+
+    /// Returns the cost of probing the single node `into` for one of `outer_rows` rows of `from`, if an Apply is a
+    /// candidate.
+    fn apply_cost(&mut self, from: Mask, into: Mask, outer_rows: f64) -> Option<f64> {
+        let key = self.joined_on(from, into)?;
+        let probe = match self.probes.get(&key) {
+            Some(cached) => *cached,
+            None => {
+                let probe = self.estimate_probe(key.0, &self.join_conditions(from, key.0));
+                *self.probes.entry(key).or_insert(probe)
+            }
+        };
+        probe.filter(|(_, runs_max)| outer_rows <= *runs_max).map(|(cost, _)| cost)
+    }
+
+    /// Returns the cost of one run of a node's probe and the maximum number of runs. Returns `None` if the
+    /// conditions do not narrow what it reads, or if an index join reads as little.
+    fn estimate_probe(&self, index: usize, conditions: &[Expr]) -> Option<(f64, f64)> {
+        let (loops, JoinNode { plan, kind, .. }) = (self.loops?, &self.graph.nodes[index]);
+        if exprs::count_nodes(plan) > COSTED_OPERATORS_MAX || index_join::hinted_method(plan).is_some() {
+            return None;
+        }
+        let lookup = find_lookup(plan, conditions).filter(|_| *kind != JoinKind::NullAwareAnti);
+        if lookup
+            .as_ref()
+            .is_some_and(|lookup| !needs_first_match(*kind) || lookup.path.rows < FIRST_MATCH_ROWS_MIN)
+        {
+            return None;
+        }
+        let probe = loops.probe(*kind, plan, conditions)?.plan;
+        if lookup.is_none() && plan_cost(&probe, None) >= self.costs[index] {
+            return None;
+        }
+        let is_complex = index_join::base_scan(plan).is_none() && conditions.iter().any(is_equality);
+        let demand = needs_first_match(*kind).then_some(Demand::ANY_ROW);
+        Some((
+            run_cost(&probe, demand.as_ref()),
+            if is_complex { COMPLEX_APPLY_RUNS_MAX } else { f64::INFINITY },
+        ))
     }
 
     /// Estimates the row count of the join of a set, which is independent of the join order.
@@ -366,6 +632,28 @@ impl<'g> Search<'g> {
     }
 }
 
+/// Finds the best way to look up rows in `inner` by the other columns in `conditions`.
+fn find_lookup(inner: &LogicalPlan, conditions: &[Expr]) -> Option<LookupPath> {
+    index_join::find_lookup(&Schema::new(outer_columns(inner, conditions)), inner, conditions)
+}
+
+/// Returns, for each node, the nodes with which it shares an equality that a hash join can use.
+fn equated_nodes(graph: &JoinGraph) -> Vec<Mask> {
+    let conditions =
+        graph.conditions.iter().filter(|(condition, _)| is_equality(condition)).map(|(_, mask)| *mask);
+    let dependent = graph.nodes.iter().enumerate().filter(|(_, node)| node.on.iter().any(is_equality));
+    let dependent = dependent.map(|(index, node)| node.requires | 1 << index);
+    let mut equated = vec![0; graph.nodes.len()];
+    for mask in graph.classes.iter().map(|class| class.mask).chain(conditions).chain(dependent) {
+        node_indexes(mask).for_each(|index| equated[index] |= mask);
+    }
+    equated
+}
+
+fn is_equality(condition: &Expr) -> bool {
+    matches!(condition.function_name(), Some("=" | "<=>"))
+}
+
 fn is_connected(all_nodes: Mask, adjacent: &[Mask]) -> bool {
     let mut reached: Mask = 1;
     loop {
@@ -402,8 +690,9 @@ fn build(
     graph: &JoinGraph,
     trees: &HashMap<Mask, JoinTree>,
     nodes: &mut [Option<JoinNode>],
+    loops: &mut NestedLoops<'_>,
 ) -> LogicalPlan {
-    let Some((left_mask, right_mask)) = trees.get(&mask).and_then(|tree| tree.sides) else {
+    let Some(&JoinTree { sides: Some((left_mask, right_mask)), method, .. }) = trees.get(&mask) else {
         return match nodes.get_mut(mask.trailing_zeros() as usize).and_then(Option::take) {
             Some(node) if mask.count_ones() == 1 => node.plan,
             Some(node) => join_in_written_order(mask, node, graph, nodes),
@@ -414,18 +703,30 @@ fn build(
         .as_mut()
         .filter(|node| node.requires != 0 && right_mask.count_ones() == 1)
         .map(|node| (node.kind, std::mem::take(&mut node.on)));
-    let left = build(left_mask, graph, trees, nodes);
-    let right = build(right_mask, graph, trees, nodes);
+    let left = build(left_mask, graph, trees, nodes, loops);
+    let right = build(right_mask, graph, trees, nodes, loops);
     let conditions = graph.conditions_between(left_mask, right_mask, dependent.is_some());
-    join(left, right, dependent, conditions)
+    let (mut join, above) = join(left, right, dependent, conditions);
+    if method == Method::Apply
+        && let Some(Probe { plan, bindings }) = loops.begin_apply(&join)
+    {
+        let plan = visit(plan, None, loops);
+        return with_filter(loops.finish_apply(join, Probe { plan, bindings }), above);
+    }
+    if method == Method::Lookup {
+        request_index_join(&mut join.right);
+        join.straight = true;
+    }
+    with_filter(LogicalPlan::Join(join), above)
 }
 
+/// Builds a join. Also returns the conditions on its result.
 fn join(
     left: LogicalPlan,
     right: LogicalPlan,
     dependent: Option<(JoinKind, Vec<Expr>)>,
     conditions: Vec<Expr>,
-) -> LogicalPlan {
+) -> (LogicalJoin, Vec<Expr>) {
     let (kind, filter, above) = match dependent {
         None => (JoinKind::Inner, conditions, Vec::new()),
         Some((kind, on)) => (kind, on, conditions),
@@ -434,7 +735,7 @@ fn join(
     let mut join =
         LogicalJoin { kind, left: Box::new(left), right: Box::new(right), filter, schema, straight: false };
     join.schema = join_schema(&join);
-    with_filter(LogicalPlan::Join(join), above)
+    (join, above)
 }
 
 /// Joins the nodes in written order. This is the fallback for sets for which the search found no tree.
@@ -450,12 +751,9 @@ fn join_in_written_order(
         let Some(node) = nodes[index].take() else { continue };
         let dependent = (node.requires != 0).then_some((node.kind, node.on));
         let conditions = graph.conditions_between(joined, 1 << index, dependent.is_some());
-        plan = join(plan, node.plan, dependent, conditions);
+        let (join, above) = join(plan, node.plan, dependent, conditions);
+        plan = with_filter(LogicalPlan::Join(join), above);
         joined |= 1 << index;
     }
     plan
-}
-
-fn with_filter(plan: LogicalPlan, predicates: Vec<Expr>) -> LogicalPlan {
-    if predicates.is_empty() { plan } else { LogicalPlan::Filter { input: Box::new(plan), predicates } }
 }

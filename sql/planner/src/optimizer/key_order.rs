@@ -3,6 +3,7 @@
 use rutile_expr::Expr;
 use rutile_expr::types::field_type::Family;
 
+use crate::plan::exprs::column_id;
 use crate::plan::logical::JoinKind;
 use crate::plan::physical::{HashJoin, PhysicalNode, PhysicalPlan, TableAccess};
 use rutile_catalog::model::{HandleKind, IndexInfo};
@@ -10,7 +11,7 @@ use rutile_catalog::model::{HandleKind, IndexInfo};
 /// Makes `input` keep its order if that makes the rows of each group adjacent. Returns whether it does.
 pub fn try_stream_aggregate(input: &mut PhysicalPlan, keys: &[Expr]) -> bool {
     let order = output_order(input);
-    let is_key = |position: &usize| keys.iter().any(|key| column(key) == Some(*position));
+    let is_key = |position: &usize| keys.iter().any(|key| column_id(key) == Some(*position));
     let is_sorted = !keys.is_empty() && order.get(..keys.len()).is_some_and(|first| first.iter().all(is_key));
     if is_sorted {
         keep_order(input);
@@ -23,8 +24,9 @@ pub fn try_merge_join(join: &mut HashJoin) {
     if join.null_equal || matches!(join.kind, JoinKind::Mark | JoinKind::NullAwareAnti) {
         return;
     }
-    let pair =
-        |(left, right)| join.on.iter().find(|(l, r)| column(l) == Some(left) && column(r) == Some(right));
+    let pair = |(left, right)| {
+        join.on.iter().find(|(l, r)| column_id(l) == Some(left) && column_id(r) == Some(right))
+    };
     let on: Vec<_> = output_order(&join.left)
         .into_iter()
         .zip(output_order(&join.right))
@@ -38,14 +40,11 @@ pub fn try_merge_join(join: &mut HashJoin) {
     }
 }
 
-fn column(expr: &Expr) -> Option<usize> {
-    if let Expr::Column { index, .. } = expr { Some(*index) } else { None }
-}
-
 /// Returns the positions of the columns by which a plan's rows ascend if it keeps its order.
 fn output_order(plan: &PhysicalPlan) -> Vec<usize> {
     let through = |input: &PhysicalPlan, exprs: &[Expr]| {
-        let position_of = |input_position| exprs.iter().position(|expr| column(expr) == Some(input_position));
+        let position_of =
+            |input_position| exprs.iter().position(|expr| column_id(expr) == Some(input_position));
         output_order(input).into_iter().map_while(position_of).collect()
     };
     match &plan.node {

@@ -11,10 +11,11 @@
 //! 7. `rules::generated_columns`: substitute indexed generated columns for their expressions.
 //! 8. `rules::drop_distinct`: remove DISTINCT where rows are already unique.
 //! 9. `locking::joins`: plan the joins of locking reads, so that they lock few rows.
-//! 10. `join_order`: reorder the other joins by cost, using the estimates of `cardinality`.
-//! 11. `rules::min_max`: answer MIN and MAX from the ends of an index.
-//! 12. `rules::prune_columns`: remove unused columns.
-//! 13. `rules::push_topn` and `rules::push_limit`: push limits down.
+//! 10. `rules::min_max`: answer MIN and MAX from the ends of an index.
+//! 11. `rules::push_topn`: push limits below outer joins and subqueries.
+//! 12. `join_order`: reorder the other joins by cost, using the estimates of `cardinality` and `demand`.
+//! 13. `rules::prune_columns`: remove unused columns.
+//! 14. `rules::push_topn` again and `rules::push_limit`: push limits down.
 //!
 //! Then `physical` chooses operators and `access_path` chooses how each table is read. Finally `coprocessor`
 //! pushes operators down to the stores, and `runtime_filters` adds join filters to their scans.
@@ -22,16 +23,19 @@
 pub mod access_path;
 pub mod cardinality;
 mod coprocessor;
+mod demand;
 mod index_join;
 mod join_graph;
 mod join_key;
-pub mod join_order;
+mod join_order;
 mod key_order;
 mod locking;
+mod nested_loop;
 mod physical;
 pub mod ranges;
 pub mod rules;
 mod runtime_filters;
+mod skip_scan;
 
 use std::sync::Arc;
 
@@ -41,7 +45,7 @@ use tokio_util::sync::CancellationToken;
 use crate::plan::dml::{
     Assignment, DeletePlan, InsertPlan, InsertSource, InsertValue, UpdatePlan, ViewCheck,
 };
-use crate::plan::exprs::{bind_outer, first_row, locks_rows};
+use crate::plan::exprs::{bind_outer, first_row};
 use crate::plan::logical::{BoundStatement, LogicalPlan, LogicalStatement, LogicalSubquery};
 use crate::plan::{
     CtePlan, PhysicalNode, PhysicalPlan, Plan, PlanBody, SubqueryKind, SubqueryPlan, SubqueryTiming,
@@ -67,9 +71,7 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
         if let SubqueryTiming::OnDemand { bindings } = &timing {
             bind_outer(&mut plan, bindings);
         }
-        if kind == SubqueryKind::Exists
-            && (matches!(timing, SubqueryTiming::OnDemand { .. }) || locks_rows(&plan))
-        {
+        if kind == SubqueryKind::Exists {
             plan = first_row(plan);
         }
         let plan = Arc::new(optimizer.query(plan)?);
@@ -169,8 +171,9 @@ impl Optimizer<'_> {
         apply(&mut rules::generated_columns::substitute_generated_columns)?;
         apply(&mut rules::drop_distinct::drop_distinct)?;
         apply(&mut |plan| locking::joins::plan_joins(plan, eval, next_slot))?;
-        apply(&mut join_order::reorder)?;
         apply(&mut |plan| rules::min_max::eliminate_min_max(plan, eval))?;
+        apply(&mut rules::push_topn::push_topn)?;
+        apply(&mut |plan| join_order::reorder(plan, eval, next_slot))?;
         apply(&mut rules::prune_columns::prune)?;
         apply(&mut rules::push_topn::push_topn)?;
         apply(&mut rules::push_limit::push_limit)?;

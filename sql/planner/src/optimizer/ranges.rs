@@ -202,7 +202,7 @@ fn operands<'e>(expr: &'e Expr, operator: &str, out: &mut Vec<&'e Expr>) {
 }
 
 /// Returns an upper bound on the number of ranges that the conditions on one column produce.
-fn count_ranges(conditions: &[RangeExpr]) -> usize {
+pub fn count_ranges(conditions: &[RangeExpr]) -> usize {
     let range_count = |condition: &RangeExpr| match condition {
         RangeExpr::In(list) => list.len(),
         RangeExpr::NotIn(list) => list.len() + 1,

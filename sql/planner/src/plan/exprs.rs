@@ -28,6 +28,11 @@ pub fn same_expr(a: &Expr, b: &Expr) -> bool {
     }
 }
 
+/// Returns the id of the column that an expression consists of.
+pub fn column_id(expr: &Expr) -> Option<ColumnId> {
+    if let Expr::Column { index, .. } = expr { Some(*index) } else { None }
+}
+
 /// Replaces each subexpression equal to `exprs[i]` by a reference to `columns[i]`. Volatile expressions match
 /// only if they are identical, as a select list item is with a key that names it.
 pub fn replace(expr: &mut Expr, exprs: &[Expr], columns: &[OutputColumn]) {
@@ -251,13 +256,11 @@ pub fn is_volatile(plan: &LogicalPlan) -> bool {
     any_expr(plan, &varies)
 }
 
-/// Limits the plan of an EXISTS to one row. If it locks rows, its columns are dropped too, so that it need not
-/// read and lock more than an index entry.
-pub fn first_row(mut plan: LogicalPlan) -> LogicalPlan {
-    if locks_rows(&plan) {
-        plan = LogicalPlan::Project { input: Box::new(plan), exprs: Vec::new(), schema: Schema::empty() };
-    }
-    LogicalPlan::Limit { input: Box::new(plan), limit: LimitClause::first(Expr::int(1)) }
+/// Limits the plan of an EXISTS to one row without columns, so that it need not read or lock more than an index
+/// entry.
+pub fn first_row(plan: LogicalPlan) -> LogicalPlan {
+    let input = LogicalPlan::Project { input: Box::new(plan), exprs: Vec::new(), schema: Schema::empty() };
+    LogicalPlan::Limit { input: Box::new(input), limit: LimitClause::first(Expr::int(1)) }
 }
 
 /// Adds a projection that outputs the columns of `plan`, followed by computed ones.

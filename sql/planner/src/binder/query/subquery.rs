@@ -9,7 +9,7 @@
 use rutile_expr::Expr;
 
 use crate::binder::{Binder, ExprScope, ScanPurpose, column_expr, with_filter};
-use crate::plan::exprs::{count_nodes, free_columns, is_volatile};
+use crate::plan::exprs::{count_nodes, free_columns, is_volatile, locks_rows, varies};
 use crate::plan::logical::{LogicalAggregate, LogicalApply, LogicalPlan};
 use crate::plan::schema::{OutputColumn, Schema};
 use crate::plan::{ApplyKind, SubqueryKind};
@@ -20,6 +20,9 @@ use rutile_parser::ast::BinaryOp;
 /// Maximum number of plan nodes in a subquery that may be duplicated by a rewrite. A larger subquery is
 /// evaluated in a single pass.
 const COPIED_NODES_MAX: usize = 40;
+
+/// Maximum number of values in a row whose comparison with a subquery is split into cases by their NULLs.
+const MATCHED_VALUES_MAX: usize = 3;
 
 /// A subquery to run per row of the clause's input; expressions refer to `output`.
 #[derive(Debug, Clone)]
@@ -112,17 +115,57 @@ impl Binder<'_> {
         if left.len() != right.len() || volatile || is_single_row(&plan) {
             return self.quantified(left, if negated { "<>" } else { "=" }, negated, plan, names);
         }
-        let nullable = left.iter().chain(&right).any(|value| !value.field_type().not_null);
-        let conditions = if negated && nullable {
-            let equal = self.compare_with_subquery_row(&left, &right, "=")?;
-            let differs = self.call("is_false", vec![equal])?;
-            vec![self.call("not", vec![differs])?]
-        } else {
-            let pairs = left.iter().cloned().zip(right);
-            pairs.map(|(l, r)| self.call("=", vec![l, r])).collect::<Result<_>>()?
-        };
+        let is_nullable = |(l, r): (&Expr, &Expr)| !(l.field_type().not_null && r.field_type().not_null);
+        // Without one plain equality, a join of rows would have no hash key.
+        if negated && left.iter().zip(&right).all(is_nullable) && has_few_match_cases(&left, &plan) {
+            let cases = self.match_cases(&left, &right, &plan, names)?;
+            let may_match = self.connect("or", cases)?;
+            return self.call("not", vec![may_match]);
+        }
+        let mut conditions = Vec::with_capacity(left.len());
+        for (l, r) in left.iter().zip(&right) {
+            let equal = self.call("=", vec![l.clone(), r.clone()])?;
+            conditions.push(if negated && is_nullable((l, r)) {
+                let differs = self.call("is_false", vec![equal])?;
+                self.call("not", vec![differs])?
+            } else {
+                equal
+            });
+        }
         let exists = self.has_matching_row(&left, plan, conditions, names)?;
         if negated { self.call("not", vec![exists]) } else { Ok(exists) }
+    }
+
+    /// Builds one test for each way in which a row of `plan` can fail to differ from `left`: each pair of values is
+    /// equal, or one of them is NULL. The first test is for an equal row. Each becomes a join on equalities.
+    fn match_cases(
+        &mut self,
+        left: &[Expr],
+        right: &[Expr],
+        plan: &LogicalPlan,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Vec<Expr>> {
+        // Each case has conditions on `left` alone, and conditions on the row.
+        let mut cases: Vec<(Vec<Expr>, Vec<Expr>)> = vec![(Vec::new(), Vec::new())];
+        let and =
+            |conditions: &[Expr], last: Expr| conditions.iter().cloned().chain([last]).collect::<Vec<_>>();
+        for (l, r) in left.iter().zip(right) {
+            for (outer, inner) in std::mem::take(&mut cases) {
+                cases.push((outer.clone(), and(&inner, self.call("=", vec![l.clone(), r.clone()])?)));
+                if !r.field_type().not_null {
+                    cases.push((outer.clone(), and(&inner, self.call("is_null", vec![r.clone()])?)));
+                }
+                if !l.field_type().not_null {
+                    cases.push((and(&outer, self.call("is_null", vec![l.clone()])?), inner));
+                }
+            }
+        }
+        let mut tests = Vec::with_capacity(cases.len());
+        for (outer, inner) in cases {
+            let exists = self.has_matching_row(left, plan.clone(), inner, names)?;
+            tests.push(self.connect("and", and(&outer, exists))?);
+        }
+        Ok(tests)
     }
 
     /// Builds the test for a row of an IN subquery that satisfies `conditions`, its comparisons with `left`.
@@ -191,6 +234,12 @@ impl Binder<'_> {
             ([left], [right]) if can_duplicate && by_equality => self.in_value(left, right, plan, all, names),
             ([left], [right]) if can_duplicate && have_same_ordering(left, right) => {
                 self.compare_with_min_max(left, right, plan, op, all, names)
+            }
+            _ if can_duplicate && has_few_match_cases(&left, &plan) => {
+                let cases = self.match_cases(&left, &right, &plan, names)?.into_iter().enumerate();
+                let whens =
+                    cases.map(|(i, case)| (case, if i == 0 { Expr::bool(!all) } else { Expr::null() }));
+                self.boolean_case(whens.collect(), Some(Expr::bool(all)))
             }
             _ => {
                 let outcome = self.compare_with_subquery_row(&left, &right, op)?;
@@ -342,6 +391,17 @@ impl Binder<'_> {
         let kind = ApplyKind::Value(kind);
         Ok(LogicalPlan::Apply(LogicalApply { outer, inner, kind, bindings: Vec::new(), schema }))
     }
+}
+
+/// Returns whether a comparison of the row `left` with an uncorrelated subquery may copy it for each of its
+/// `match_cases`.
+fn has_few_match_cases(left: &[Expr], plan: &LogicalPlan) -> bool {
+    (2..=MATCHED_VALUES_MAX).contains(&left.len())
+        && left.iter().any(|value| !value.columns().is_empty())
+        && !left.iter().any(|value| varies(value) || value.runs_subquery())
+        && count_nodes(plan) * 3usize.pow(left.len() as u32) <= COPIED_NODES_MAX * 4
+        && free_columns(plan).is_empty()
+        && !locks_rows(plan)
 }
 
 /// Returns whether a plan produces exactly one row: an aggregate without GROUP BY or HAVING.

@@ -8,22 +8,19 @@
 //!
 //! A join that takes only shared locks, on very many rows, is left to `join_order`.
 
-use rutile_expr::{EvalContext, Expr, registry};
+use rutile_expr::{EvalContext, Expr};
 
 use super::path::{guessed_fraction, guessed_lookup_fraction, has_reliable_statistics};
 use crate::optimizer::access_path;
+use crate::optimizer::demand::{Demand, is_ordered_by};
 use crate::optimizer::index_join::{base_scan, find_lookup, hinted_method};
 use crate::optimizer::join_graph::{JoinGraph, JoinNode, Mask, NODES_MAX, count_nodes, is_reorderable};
+use crate::optimizer::nested_loop::{NestedLoops, Probe, outer_columns, request_index_join};
 use crate::optimizer::rules::pull_up::{groupable_key, hashable_key};
-use crate::optimizer::rules::push_down::{apply_schema, join_schema, push_down};
-use crate::plan::exprs::{
-    any_lock, bind_outer, children, children_mut, first_row, for_each_expr, locks_rows, replace, varies,
-};
-use crate::plan::logical::{
-    JoinKind, JoinMethod, LogicalApply, LogicalJoin, LogicalPlan, LogicalScan, SortKey,
-};
-use crate::plan::schema::{ColumnId, OutputColumn, Schema};
-use crate::plan::{ApplyKind, SubqueryKind};
+use crate::optimizer::rules::push_down::{join_schema, with_filter};
+use crate::plan::exprs::{any_lock, children, children_mut, locks_rows, replace, varies};
+use crate::plan::logical::{JoinKind, JoinMethod, LogicalJoin, LogicalPlan, LogicalScan};
+use crate::plan::schema::Schema;
 use rutile_catalog::statistics::model::{PSEUDO_ROWS, PSEUDO_ROWS_MIN};
 
 /// Cost of a row that is locked exclusively, relative to one with a shared lock.
@@ -52,9 +49,8 @@ pub fn plan_joins(mut plan: LogicalPlan, eval: &EvalContext, next_slot: &mut usi
     if !locks_rows(&plan) {
         return plan;
     }
-    let mut next_id = 0;
-    prepare(&mut plan, &mut next_id);
-    JoinPlanner { eval, next_slot, next_id }.visit(plan, None)
+    to_left_joins(&mut plan);
+    JoinPlanner { loops: NestedLoops::new(&plan, eval, next_slot) }.visit(plan, None)
 }
 
 /// Returns whether `outer` has few rows, and `inner` reads only ranges for each of them.
@@ -62,9 +58,8 @@ pub fn probes_few_rows(outer: &LogicalPlan, inner: &LogicalPlan) -> bool {
     footprint(outer).rows <= FEW_ROWS_MAX && footprint(inner).is_restricted()
 }
 
-/// Turns right joins into left joins, and raises `next_id` above all column ids.
-fn prepare(plan: &mut LogicalPlan, next_id: &mut ColumnId) {
-    *next_id = plan.schema().ids().fold(*next_id, |next, id| next.max(id + 1));
+/// Turns right joins into left joins.
+fn to_left_joins(plan: &mut LogicalPlan) {
     if let LogicalPlan::Join(join) = plan
         && join.kind == JoinKind::Right
     {
@@ -72,7 +67,7 @@ fn prepare(plan: &mut LogicalPlan, next_id: &mut ColumnId) {
         join.kind = JoinKind::Left;
         join.schema = join_schema(join);
     }
-    children_mut(plan).into_iter().for_each(|child| prepare(child, next_id));
+    children_mut(plan).into_iter().for_each(to_left_joins);
 }
 
 /// The estimated size of one execution of a plan.
@@ -155,31 +150,18 @@ fn range_rows(scan: &LogicalScan, estimated: f64, guessed: f64) -> f64 {
     rows.max(RANGE_ROWS_MIN).min(table_rows(scan) * RANGES_FRACTION_MAX)
 }
 
-/// The rows that a LIMIT above needs: the first `rows` in this `order`.
-#[derive(Clone)]
-struct Demand {
-    order: Vec<SortKey>,
-    rows: f64,
-}
-
-impl Demand {
-    fn is_ordered_by(&self, schema: &Schema) -> bool {
-        self.order.iter().all(|key| matches!(key.expr, Expr::Column { index, .. } if schema.contains(index)))
-    }
-
-    /// Returns whether `plan` returns the needed rows first, without reading all others.
-    fn is_streamed_by(&self, plan: &LogicalPlan) -> bool {
-        match plan {
-            LogicalPlan::Filter { input, .. } | LogicalPlan::Project { input, .. } => {
-                self.is_streamed_by(input)
-            }
-            LogicalPlan::Scan(scan) if !self.order.is_empty() => {
-                self.is_ordered_by(&scan.schema)
-                    && access_path::choose(scan, &self.order, Some(self.rows)).ordered
-            }
-            LogicalPlan::Scan(_) => true,
-            _ => false,
+/// Returns whether `plan` returns the rows of `demand` first, without reading all others.
+fn is_streamed_by(demand: &Demand, plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Filter { input, .. } | LogicalPlan::Project { input, .. } => {
+            is_streamed_by(demand, input)
         }
+        LogicalPlan::Scan(scan) if !demand.order.is_empty() => {
+            is_ordered_by(&demand.order, &scan.schema)
+                && access_path::choose(scan, &demand.order, Some(demand.rows)).ordered
+        }
+        LogicalPlan::Scan(_) => true,
+        _ => false,
     }
 }
 
@@ -236,9 +218,7 @@ struct JoinOrder {
 }
 
 struct JoinPlanner<'a> {
-    eval: &'a EvalContext,
-    next_slot: &'a mut usize,
-    next_id: ColumnId,
+    loops: NestedLoops<'a>,
 }
 
 impl JoinPlanner<'_> {
@@ -272,7 +252,7 @@ impl JoinPlanner<'_> {
 
     /// Plans a join whose left side must be read first.
     fn join_as_written(&mut self, mut join: LogicalJoin, demand: Option<&Demand>) -> LogicalPlan {
-        let demand = demand.filter(|demand| demand.is_ordered_by(join.left.schema()));
+        let demand = demand.filter(|demand| is_ordered_by(&demand.order, join.left.schema()));
         let step = self.step(footprint(&join.left).rows, demand, join.kind, &join.right, &join.filter);
         *join.left = self.visit(*join.left, demand);
         self.build_join(join, step.method)
@@ -312,7 +292,7 @@ impl JoinPlanner<'_> {
         for condition in &node.on {
             let mask = graph.mask_of(condition);
             let key = groupable_key(condition, &node.plan).filter(|_| mask != 0 && !varies(condition))?;
-            let column = self.new_column(key.field_type().clone());
+            let column = self.loops.new_column(key.field_type().clone());
             let mut condition = condition.clone();
             replace(&mut condition, std::slice::from_ref(&key), std::slice::from_ref(&column));
             conditions.push((condition, mask));
@@ -329,7 +309,7 @@ impl JoinPlanner<'_> {
     /// resulting rows.
     fn join_order(&self, graph: &JoinGraph, driver: &Driver, demand: Option<&Demand>) -> Option<JoinOrder> {
         let first = footprint(driver.plan(graph));
-        let mut demand = demand.filter(|demand| demand.is_streamed_by(driver.plan(graph)));
+        let mut demand = demand.filter(|demand| is_streamed_by(demand, driver.plan(graph)));
         let cost = first.read * first.row_cost * DRIVER_FACTOR;
         let mut order = JoinOrder { steps: Vec::new(), read: first.read, cost };
         let (mut joined, mut rows): (Mask, f64) = (1 << driver.node, first.rows);
@@ -379,8 +359,7 @@ impl JoinPlanner<'_> {
         let is_ordered =
             demand.is_some_and(|demand| !demand.order.is_empty() && demand.rows <= APPLY_RUNS_MAX);
         let apply = || {
-            let (probe, _) = self.probe(kind, inner, conditions)?;
-            let each = footprint(&probe);
+            let each = footprint(&self.loops.probe(kind, inner, conditions)?.plan);
             let is_narrower = each.read < alone.read;
             let is_affordable = outer_rows <= APPLY_RUNS_MAX && outer_rows * each.read <= BULK_ROWS_MIN;
             // Unlike a hash join, an Apply reads nothing if there is no outer row, and keeps their order.
@@ -408,39 +387,6 @@ impl JoinPlanner<'_> {
         };
         let matches = if conditions.is_empty() { alone.rows } else { alone.rows / outer_rows.max(1.0) };
         chosen.unwrap_or_else(|| step(Method::Scan, alone.read, matches))
-    }
-
-    /// Returns the inner side of a join as the inner plan of an Apply, with the bindings of its parameters.
-    /// They start at `next_slot`. Returns `None` if the side must run only once.
-    fn probe(
-        &self,
-        kind: JoinKind,
-        inner: &LogicalPlan,
-        conditions: &[Expr],
-    ) -> Option<(LogicalPlan, Vec<(ColumnId, usize)>)> {
-        if !is_repeatable(inner) || conditions.iter().any(varies) {
-            return None;
-        }
-        let predicates = match (kind, conditions) {
-            (JoinKind::NullAwareAnti, [equality]) => vec![self.equal_or_null(equality, inner)?],
-            (JoinKind::NullAwareAnti, _) => return None,
-            _ => conditions.to_vec(),
-        };
-        let outer = outer_columns(inner, conditions);
-        let bindings: Vec<_> = outer.iter().map(|column| column.id).zip(*self.next_slot..).collect();
-        let mut probe = LogicalPlan::Filter { input: Box::new(inner.clone()), predicates };
-        bind_outer(&mut probe, &bindings);
-        Some((push_down(probe, self.eval), bindings))
-    }
-
-    /// Returns the condition under which a row of `inner` makes `NOT IN` fail, if the outer value is not NULL.
-    fn equal_or_null(&self, equality: &Expr, inner: &LogicalPlan) -> Option<Expr> {
-        let key = hashable_key(equality, inner)?;
-        if !equality.args().iter().any(|arg| arg != key && arg.field_type().not_null) {
-            return None;
-        }
-        let is_null = registry::resolve(self.eval, "is_null", vec![key.clone()]).ok()?;
-        registry::connect(self.eval, "or", vec![equality.clone(), is_null]).ok()
     }
 
     fn build(
@@ -472,8 +418,11 @@ impl JoinPlanner<'_> {
                 above = defer_conditions_of_constant_row(&mut join);
                 request_index_join(&mut join.right);
             }
-            Method::Apply => match self.probe(join.kind, &join.right, &join.filter) {
-                Some((inner, bindings)) => return self.build_apply(join, inner, bindings),
+            Method::Apply => match self.loops.begin_apply(&join) {
+                Some(Probe { plan, bindings }) => {
+                    let plan = self.visit(plan, None);
+                    return self.loops.finish_apply(join, Probe { plan, bindings });
+                }
                 None => *join.right = self.visit(*join.right, None),
             },
             Method::Scan => *join.right = self.visit(*join.right, None),
@@ -481,43 +430,6 @@ impl JoinPlanner<'_> {
         join.straight = true;
         join.schema = join_schema(&join);
         with_filter(LogicalPlan::Join(join), above)
-    }
-
-    /// Replaces a join by an Apply of `inner`, the result of `probe`.
-    fn build_apply(
-        &mut self,
-        join: LogicalJoin,
-        inner: LogicalPlan,
-        bindings: Vec<(ColumnId, usize)>,
-    ) -> LogicalPlan {
-        *self.next_slot += bindings.len();
-        let LogicalJoin { kind: join_kind, left: outer, schema, .. } = join;
-        let (kind, inner, exists) = if matches!(join_kind, JoinKind::Inner | JoinKind::Left) {
-            (ApplyKind::Rows { optional: join_kind == JoinKind::Left }, inner, None)
-        } else {
-            let exists = match schema.columns.last() {
-                Some(mark) if join_kind == JoinKind::Mark => mark.clone(),
-                _ => self.new_column(rutile_expr::FieldType::boolean().with_not_null(true)),
-            };
-            (ApplyKind::Value(SubqueryKind::Exists), first_row(inner), Some(exists))
-        };
-        let outer_schema = outer.schema().clone();
-        let mut apply =
-            LogicalApply { outer, inner: Box::new(self.visit(inner, None)), kind, bindings, schema };
-        apply.schema = apply_schema(&apply, exists.clone());
-        let Some(exists) = exists.filter(|_| join_kind != JoinKind::Mark) else {
-            return LogicalPlan::Apply(apply);
-        };
-        let mut test = Expr::column(exists.id, "exists", exists.ty);
-        if join_kind != JoinKind::Semi {
-            test = registry::resolve(self.eval, "not", vec![test]).expect("NOT accepts a boolean");
-        }
-        project(with_filter(LogicalPlan::Apply(apply), vec![test]), &outer_schema.columns)
-    }
-
-    fn new_column(&mut self, ty: rutile_expr::FieldType) -> OutputColumn {
-        self.next_id += 1;
-        OutputColumn::computed(self.next_id - 1, "", ty)
     }
 }
 
@@ -552,46 +464,4 @@ fn defer_conditions_of_constant_row(join: &mut LogicalJoin) -> Vec<Expr> {
     }
     *join.left = with_filter(std::mem::replace(&mut *join.left, LogicalPlan::dual()), deferred);
     Vec::new()
-}
-
-/// Returns the columns that the conditions of a join take from the side other than `inner`.
-fn outer_columns(inner: &LogicalPlan, conditions: &[Expr]) -> Vec<OutputColumn> {
-    let mut columns: Vec<OutputColumn> = Vec::new();
-    for condition in conditions {
-        condition.visit(&mut |part| {
-            if let Expr::Column { index, field_type, .. } = part
-                && !inner.schema().contains(*index)
-                && !columns.iter().any(|column| column.id == *index)
-            {
-                columns.push(OutputColumn::computed(*index, "", field_type.clone()));
-            }
-            true
-        });
-    }
-    columns
-}
-
-/// Returns whether a plan may run several times instead of once.
-fn is_repeatable(plan: &LogicalPlan) -> bool {
-    let mut is_stable = !matches!(plan, LogicalPlan::CteRead(_) | LogicalPlan::Recursion(_));
-    for_each_expr(plan, &mut |expr| is_stable = is_stable && !varies(expr));
-    is_stable && children(plan).into_iter().all(is_repeatable)
-}
-
-/// Marks the table below a chain of operators as the inner side of an index join.
-fn request_index_join(plan: &mut LogicalPlan) {
-    match plan {
-        LogicalPlan::Scan(scan) => scan.join_method = Some(JoinMethod::Index),
-        _ => children_mut(plan).into_iter().for_each(request_index_join),
-    }
-}
-
-fn project(plan: LogicalPlan, columns: &[OutputColumn]) -> LogicalPlan {
-    let exprs =
-        columns.iter().map(|column| Expr::column(column.id, &column.name, column.ty.clone())).collect();
-    LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(columns.to_vec()) }
-}
-
-fn with_filter(plan: LogicalPlan, predicates: Vec<Expr>) -> LogicalPlan {
-    if predicates.is_empty() { plan } else { LogicalPlan::Filter { input: Box::new(plan), predicates } }
 }

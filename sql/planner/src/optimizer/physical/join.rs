@@ -27,7 +27,7 @@ pub(super) fn join_node<'p>(
         JoinKind::Mark => join.schema.columns.last().cloned(),
         _ => None,
     };
-    let (mut plan, ordered) = pick_join(join, required, estimates)?;
+    let (mut plan, ordered) = pick_join(join, required, rows, estimates)?;
     plan.rows = rows;
     if mark.is_some() {
         plan.schema = Schema::new(plan.schema.columns.iter().cloned().chain(mark).collect());
@@ -38,6 +38,7 @@ pub(super) fn join_node<'p>(
 fn pick_join<'p>(
     join: &'p LogicalJoin,
     required: &RequiredProperties,
+    rows: f64,
     estimates: &Estimates<'p>,
 ) -> Result<(PhysicalPlan, bool)> {
     let LogicalJoin { kind, left, right, filter, straight, .. } = join;
@@ -59,10 +60,7 @@ fn pick_join<'p>(
         filter.iter().any(|part| matches!(hash_key(part, outer.schema(), inner.schema()), Some((false, _))));
     if let Some(choice) = best.filter(|choice| has_hash_key && (choice.hinted || choice.saved > 0.0)) {
         let inner = plan_lookup_side(inner, choice.lookup.path, estimates)?;
-        let (outer, ordered) = match *kind == JoinKind::Left && !required.order.is_empty() {
-            true => (plan_unordered(outer, estimates)?, false),
-            false => plan_outer(outer, required, estimates)?,
-        };
+        let (outer, ordered) = plan_outer(outer, required, rows, estimates)?;
         return Ok((index_join(*kind, outer, inner, &choice.lookup.keys, filter)?, ordered));
     }
     Ok((hash_or_loop(join, estimates)?, false))

@@ -10,9 +10,10 @@ use rutile_expr::Expr;
 use self::join::join_node;
 use super::access_path::{self, AccessPath, TABLE_ROWS_GUESS};
 use super::cardinality::Estimates;
-use super::key_order;
+use super::skip_scan::{self, Groups};
+use super::{demand, key_order};
 use crate::plan::ApplyKind;
-use crate::plan::exprs::{locks_rows, same_expr};
+use crate::plan::exprs::locks_rows;
 use crate::plan::logical::{
     BoundAggregateCall, LimitClause, LogicalAggregate, LogicalApply, LogicalCteRead, LogicalJsonTable,
     LogicalPlan, LogicalRecursion, LogicalScan, LogicalWindow, SortKey,
@@ -43,11 +44,16 @@ fn plan_unordered<'p>(logical: &'p LogicalPlan, estimates: &Estimates<'p>) -> Re
 /// The physical properties that a parent requests: a sort order and a row limit.
 #[derive(Default, Clone)]
 struct RequiredProperties {
+    /// The sort keys, which are all columns.
     order: Vec<SortKey>,
     limit: Option<LimitClause>,
-    /// For a plan with locking reads: the number of rows after which a limit above stops reading. Unlike
-    /// `limit`, it passes through filters and joins, as every row that is read beyond it would be locked.
+    /// The estimated number of rows after which a limit above stops reading. Unlike `limit`, it passes through
+    /// filters, nested loops and stream aggregations.
     rows_wanted: Option<f64>,
+    /// Whether that limit is over locking reads, whose plans do not rely on the estimated effect of filters.
+    locks_rows: bool,
+    /// The values that an aggregate above needs, if it does not need all rows.
+    groups: Option<Groups>,
     /// The access path for the single table below, if it is already chosen.
     path: Option<AccessPath>,
 }
@@ -58,26 +64,61 @@ impl RequiredProperties {
         RequiredProperties { path: self.path.clone(), ..RequiredProperties::default() }
     }
 
-    /// Returns the properties for the outer input of a nested loop that keeps the order of its rows.
-    fn for_outer_input(&self, outer: &LogicalPlan) -> RequiredProperties {
-        let is_outer = |key: &SortKey| key.expr.columns().iter().all(|id| outer.schema().contains(*id));
-        match self.rows_wanted.is_some() && self.order.iter().all(is_outer) {
-            true => RequiredProperties { limit: None, path: None, ..self.clone() },
-            false => RequiredProperties::default(),
-        }
+    /// Returns the properties for the `input` of a filter or nested loop that keeps the order of its rows and
+    /// returns `rows` rows.
+    fn for_streamed_input<'p>(
+        &self,
+        input: &'p LogicalPlan,
+        rows: impl FnOnce() -> f64,
+        estimates: &Estimates<'p>,
+    ) -> RequiredProperties {
+        let rows_wanted = match self.rows_wanted {
+            Some(wanted) if !self.locks_rows => {
+                Some(demand::rows_read_for(wanted, estimates.rows(input), rows()))
+            }
+            wanted => wanted,
+        };
+        RequiredProperties { limit: None, rows_wanted, groups: None, ..self.clone() }
     }
 }
 
-/// Plans the outer input of a nested loop that keeps the order of its rows. Also returns whether they have the
-/// order that is `required` of the loop.
+/// Plans the outer input of a nested loop that keeps the order of its rows and returns `rows` rows. Also returns
+/// whether they have the order that is `required` of the loop.
 fn plan_outer<'p>(
     outer: &'p LogicalPlan,
     required: &RequiredProperties,
+    rows: f64,
     estimates: &Estimates<'p>,
 ) -> Result<(PhysicalPlan, bool)> {
-    let required = required.for_outer_input(outer);
+    // Without a limit, an order does not reduce the rows that are locked.
+    let matters = required.rows_wanted.is_some() || !(required.order.is_empty() || locks_rows(outer));
+    if !matters || !demand::is_ordered_by(&required.order, outer.schema()) {
+        return Ok((plan_unordered(outer, estimates)?, false));
+    }
+    let required =
+        RequiredProperties { path: None, ..required.for_streamed_input(outer, || rows, estimates) };
     let (plan, ordered) = node(outer, &required, estimates)?;
     Ok((plan, ordered && !required.order.is_empty()))
+}
+
+/// Plans the `input` of an aggregate or DISTINCT. Also returns whether the rows of each group are adjacent, and
+/// the groups in the required order.
+fn plan_grouped_input<'p>(
+    grouping: &'p LogicalPlan,
+    input: &'p LogicalPlan,
+    required: &RequiredProperties,
+    estimates: &Estimates<'p>,
+) -> Result<(PhysicalPlan, bool)> {
+    let mut child_required =
+        RequiredProperties { groups: Groups::of(grouping), ..required.without_order_and_limit() };
+    if let Some(wanted) = required.rows_wanted.filter(|_| !required.locks_rows)
+        && let Some(order) = demand::input_order(grouping, &required.order)
+        && let Some(rows) = demand::input_rows(grouping, wanted, estimates)
+    {
+        (child_required.order, child_required.rows_wanted) = (order, Some(rows));
+    }
+    let (plan, ordered) = node(input, &child_required, estimates)?;
+    Ok((plan, ordered && !child_required.order.is_empty()))
 }
 
 /// Plans a node. Also returns whether its output has the required order.
@@ -89,27 +130,47 @@ fn node<'p>(
     let plan = match logical {
         LogicalPlan::Scan(scan) => return plan_scan(scan, required),
         LogicalPlan::Filter { input, predicates } => {
-            let child_required = RequiredProperties { limit: None, ..required.clone() };
+            let child_required = required.for_streamed_input(input, || estimates.rows(logical), estimates);
             let (input, ordered) = node(input, &child_required, estimates)?;
             return Ok((filter(input, predicates)?, ordered));
         }
         LogicalPlan::Project { input, exprs, schema } => {
-            let (input, ordered) = node(input, required, estimates)?;
+            let groups = required.groups.as_ref().and_then(|groups| groups.below_projection(exprs, schema));
+            // If the order cannot be passed down, all input rows are needed.
+            let child_required = match demand::input_order(logical, &required.order) {
+                Some(order) => RequiredProperties { order, groups, ..required.clone() },
+                None => RequiredProperties { groups, ..required.without_order_and_limit() },
+            };
+            let (input, ordered) = node(input, &child_required, estimates)?;
             return Ok((project(input, exprs, schema.clone())?, ordered));
         }
         LogicalPlan::Limit { input, limit } => return plan_limit(input, limit, required, estimates),
-        LogicalPlan::Sort { input, keys } => plan_sort(input, keys, None, required.rows_wanted, estimates)?,
+        LogicalPlan::Sort { input, keys } => {
+            let is_sorted = demand::starts_with(keys, &required.order);
+            let rows_wanted = required.rows_wanted.filter(|_| is_sorted);
+            let limited = RequiredProperties {
+                rows_wanted,
+                locks_rows: required.locks_rows,
+                ..RequiredProperties::default()
+            };
+            return Ok((
+                plan_sort(input, keys, limited, estimates)?,
+                is_sorted && !required.order.is_empty(),
+            ));
+        }
         LogicalPlan::Values { rows, schema } => {
             let (count, rows) = (rows.len() as f64, rows.clone());
             PhysicalPlan { node: PhysicalNode::Values { rows }, schema: schema.clone(), rows: count }
         }
         LogicalPlan::Join(join) => return join_node(join, required, estimates.rows(logical), estimates),
         LogicalPlan::Aggregate(aggregate) => {
-            let input = node(&aggregate.input, &required.without_order_and_limit(), estimates)?.0;
-            aggregate_node(aggregate, input, required, estimates.rows(logical))?
+            let (input, is_sorted) = plan_grouped_input(logical, &aggregate.input, required, estimates)?;
+            let plan = aggregate_node(aggregate, input, is_sorted, required, estimates.rows(logical))?;
+            return Ok((plan, is_sorted && !required.order.is_empty()));
         }
         LogicalPlan::Distinct { input } => {
-            distinct(node(input, &required.without_order_and_limit(), estimates)?.0)
+            let (input, is_sorted) = plan_grouped_input(logical, input, required, estimates)?;
+            return Ok((distinct(input, is_sorted), is_sorted && !required.order.is_empty()));
         }
         LogicalPlan::Union { inputs, schema } => {
             let inputs: Vec<_> =
@@ -212,21 +273,21 @@ fn plan_limit<'p>(
     required: &RequiredProperties,
     estimates: &Estimates<'p>,
 ) -> Result<(PhysicalPlan, bool)> {
-    let rows_wanted = limit.rows_consumed().filter(|_| locks_rows(input));
-    if let LogicalPlan::Sort { input, keys } = input {
-        return Ok((plan_sort(input, keys, Some(limit), rows_wanted, estimates)?, false));
-    }
-    let child_required = RequiredProperties {
-        order: required.order.clone(),
+    let limited = RequiredProperties {
         limit: Some(limit.clone()),
-        rows_wanted,
-        path: None,
+        rows_wanted: limit.rows_consumed(),
+        locks_rows: locks_rows(input),
+        ..RequiredProperties::default()
     };
-    let (input, ordered) = node(input, &child_required, estimates)?;
+    if let LogicalPlan::Sort { input, keys } = input {
+        let ordered = !required.order.is_empty() && demand::starts_with(keys, &required.order);
+        return Ok((plan_sort(input, keys, limited, estimates)?, ordered));
+    }
+    let input = node(input, &limited, estimates)?.0;
     if matches!(input.node, PhysicalNode::PointGet(_)) && limit.offset.is_none() && keeps_first_row(limit) {
         return Ok((input, true));
     }
-    Ok((limit_node(input, limit.clone()), ordered))
+    Ok((limit_node(input, limit.clone()), false))
 }
 
 /// Returns whether a limit is known to let at least one row through.
@@ -244,20 +305,18 @@ fn limit_node(input: PhysicalPlan, limit: LimitClause) -> PhysicalPlan {
     PhysicalPlan { node: PhysicalNode::Limit { input: Box::new(input), limit }, schema, rows }
 }
 
-/// Adds a Sort node, unless the input can be read in the required order.
+/// Adds a Sort node, unless the input can be read in the order of `keys`. `limited` holds the limit above it.
 fn plan_sort<'p>(
     input: &'p LogicalPlan,
     keys: &[SortKey],
-    limit: Option<&LimitClause>,
-    rows_wanted: Option<f64>,
+    limited: RequiredProperties,
     estimates: &Estimates<'p>,
 ) -> Result<PhysicalPlan> {
-    let order = resolve_order(input, keys);
-    let limit = limit.cloned();
+    let limit = limited.limit.clone();
     // If the order cannot be passed down, all input rows are needed.
-    let child_required = match order.is_empty() {
-        true => RequiredProperties::default(),
-        false => RequiredProperties { order, limit: limit.clone(), rows_wanted, path: None },
+    let child_required = match !keys.is_empty() && demand::is_ordered_by(keys, input.schema()) {
+        true => RequiredProperties { order: keys.to_vec(), ..limited },
+        false => RequiredProperties::default(),
     };
     let (input, ordered) = node(input, &child_required, estimates)?;
     if ordered {
@@ -282,12 +341,10 @@ fn window_node<'p>(
     estimates: &Estimates<'p>,
 ) -> Result<(PhysicalPlan, bool)> {
     let order = window.order();
-    let ordered = !required.order.is_empty()
-        && required.order.len() <= order.len()
-        && required.order.iter().zip(&order).all(|(a, b)| a.desc == b.desc && same_expr(&a.expr, &b.expr));
+    let ordered = !required.order.is_empty() && demand::starts_with(&order, &required.order);
     let input = match order.is_empty() {
         true => plan_unordered(&window.input, estimates)?,
-        false => plan_sort(&window.input, &order, None, None, estimates)?,
+        false => plan_sort(&window.input, &order, RequiredProperties::default(), estimates)?,
     };
     let mut calls = window.calls.clone();
     for expr in calls.iter_mut().flat_map(|call| call.function.exprs_mut()) {
@@ -302,26 +359,7 @@ fn window_node<'p>(
     Ok((PhysicalPlan { node: PhysicalNode::Window(node), schema, rows }, ordered))
 }
 
-/// Rewrites sort keys in terms of a projection's input. Returns no keys if any of them is computed.
-fn resolve_order(plan: &LogicalPlan, keys: &[SortKey]) -> Vec<SortKey> {
-    let bare = keys.iter().all(|key| matches!(key.expr, Expr::Column { .. }));
-    let LogicalPlan::Project { exprs, schema, .. } = plan else {
-        return if bare { keys.to_vec() } else { Vec::new() };
-    };
-    let mut input_keys = Vec::with_capacity(keys.len());
-    for key in keys {
-        let Expr::Column { index, .. } = &key.expr else { return Vec::new() };
-        match schema.position(*index).map(|position| &exprs[position]) {
-            Some(expr @ Expr::Column { .. }) => {
-                input_keys.push(SortKey { expr: expr.clone(), desc: key.desc })
-            }
-            _ => return Vec::new(),
-        }
-    }
-    input_keys
-}
-
-fn distinct(input: PhysicalPlan) -> PhysicalPlan {
+fn distinct(input: PhysicalPlan, is_streaming: bool) -> PhysicalPlan {
     let schema = input.schema.clone();
     let group =
         schema.columns.iter().enumerate().map(|(i, c)| Expr::column(i, &c.name, c.ty.clone())).collect();
@@ -331,7 +369,7 @@ fn distinct(input: PhysicalPlan) -> PhysicalPlan {
         input: Box::new(input),
         group,
         calls: Vec::new(),
-        is_streaming: false,
+        is_streaming,
     };
     PhysicalPlan { node: PhysicalNode::Aggregate(aggregate), schema, rows }
 }
@@ -339,6 +377,7 @@ fn distinct(input: PhysicalPlan) -> PhysicalPlan {
 fn aggregate_node(
     aggregate: &LogicalAggregate,
     mut input: PhysicalPlan,
+    is_sorted: bool,
     required: &RequiredProperties,
     rows: f64,
 ) -> Result<PhysicalPlan> {
@@ -350,7 +389,8 @@ fn aggregate_node(
         calls.push(BoundAggregateCall { args, order_by, ..call.clone() });
     }
     // Index join lookups return rows in any order, which rules out stream aggregation.
-    let is_streaming = required.path.is_none() && key_order::try_stream_aggregate(&mut input, &group);
+    let is_streaming =
+        is_sorted || (required.path.is_none() && key_order::try_stream_aggregate(&mut input, &group));
     let node =
         AggregateNode { stage: AggregatePhase::Complete, input: Box::new(input), group, calls, is_streaming };
     Ok(PhysicalPlan { node: PhysicalNode::Aggregate(node), schema: aggregate.schema.clone(), rows })
@@ -363,7 +403,7 @@ fn apply_node<'p>(
     rows: f64,
     estimates: &Estimates<'p>,
 ) -> Result<(PhysicalPlan, bool)> {
-    let (outer, ordered) = plan_outer(&apply.outer, required, estimates)?;
+    let (outer, ordered) = plan_outer(&apply.outer, required, rows, estimates)?;
     let inner = plan_unordered(&apply.inner, estimates)?;
     let mut bindings = Vec::with_capacity(apply.bindings.len());
     for (id, slot) in &apply.bindings {
@@ -435,6 +475,12 @@ fn plan_scan(scan: &LogicalScan, required: &RequiredProperties) -> Result<(Physi
         return Ok((PhysicalPlan { node, schema, rows }, false));
     }
     let path = access_path::choose(scan, &required.order, wanted);
+    // A skip scan provides no order, but the few rows of a loose index scan are cheap to sort.
+    let may_skip = !path.ordered || required.groups.is_some();
+    let path = may_skip
+        .then(|| skip_scan::choose(scan, required.groups.as_ref(), path.cost))
+        .flatten()
+        .unwrap_or(path);
     plan_reader(scan, access, path, required)
 }
 
@@ -472,7 +518,7 @@ fn plan_reader(
     let filter = resolve_all(residual_filters(&scan.filters, &path.key_match.exact), &schema)?;
     let (ordered, scanned) = (path.ordered, path.rows);
     // The limit can be pushed into the reader only if the reader provides the required order.
-    let limit = if required.order.is_empty() || ordered {
+    let limit = if (required.order.is_empty() || ordered) && path.key_match.conditions.skip.is_none() {
         required.limit.clone().or_else(|| scan.limit.clone())
     } else {
         None

@@ -8,17 +8,22 @@
 //! - A scalar subquery on a unique key becomes a left join.
 //!
 //! A subquery remains an Apply, with parameters for its outer columns, if it is a cheap index lookup for few
-//! outer rows, has a LIMIT, or has a non-equality correlation below an aggregate.
+//! outer rows, stops at the first of many matching rows, has a LIMIT, or has a non-equality correlation below an
+//! aggregate.
 
 use std::collections::{HashMap, HashSet};
 
 use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{EvalContext, Expr, registry};
 
+use super::min_max::eliminate_min_max;
 use super::pull_up::{groupable_key, hashable_key, pull_up};
 use super::push_down::{apply_schema, join_schema, push_down};
+use super::push_topn::rows_needed;
 use crate::optimizer::cardinality::{Estimates, equated_columns};
-use crate::optimizer::{locking, physical};
+use crate::optimizer::demand::{Demand, input_demand};
+use crate::optimizer::join_order::{plan_cost, run_cost, start_cost};
+use crate::optimizer::locking;
 use crate::plan::exprs::{
     bind_outer, children, children_mut, first_row, for_each_expr, free_columns, is_volatile, locks_rows,
     replace,
@@ -26,7 +31,6 @@ use crate::plan::exprs::{
 use crate::plan::logical::{
     JoinKind, LimitClause, LogicalAggregate, LogicalApply, LogicalJoin, LogicalJsonTable, LogicalPlan,
 };
-use crate::plan::physical::{PhysicalNode, PhysicalPlan};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema, SchemaRef};
 use crate::plan::{ApplyKind, SubqueryKind};
 
@@ -37,7 +41,7 @@ pub fn decorrelate(plan: LogicalPlan, eval: &EvalContext, next_slot: &mut usize)
     let mut uses = HashMap::new();
     rule.collect_uses(&plan, &mut uses);
     rule.filter_columns.retain(|id, _| uses.get(id) == Some(&1));
-    rule.visit(plan)
+    rule.visit(plan, None)
 }
 
 struct Decorrelate<'a> {
@@ -83,16 +87,23 @@ impl Decorrelate<'_> {
         children(plan).into_iter().for_each(|child| self.collect_uses(child, uses));
     }
 
-    fn visit(&mut self, mut plan: LogicalPlan) -> LogicalPlan {
-        for child in children_mut(&mut plan) {
+    /// Rewrites a tree. `demand` is that of a limit which `push_topn` will move below this node.
+    fn visit(&mut self, mut plan: LogicalPlan, demand: Option<&Demand>) -> LogicalPlan {
+        let passes_limit = match &plan {
+            LogicalPlan::Limit { limit, .. } => rows_needed(limit).is_some(),
+            LogicalPlan::Apply(apply) => matches!(apply.kind, ApplyKind::Value(_)),
+            other => matches!(other, LogicalPlan::Sort { .. } | LogicalPlan::Project { .. }),
+        };
+        let demand = if passes_limit { input_demand(&plan, demand) } else { None };
+        for (position, child) in children_mut(&mut plan).into_iter().enumerate() {
             let input = std::mem::replace(child, LogicalPlan::dual());
-            *child = self.visit(input);
+            *child = self.visit(input, demand.as_ref().filter(|_| position == 0));
         }
         let is_needed = |condition: &Expr, joined: &HashSet<ColumnId>| {
             tested_column(condition).is_none_or(|(column, _)| !joined.contains(&column))
         };
         match plan {
-            LogicalPlan::Apply(apply) => self.apply(apply),
+            LogicalPlan::Apply(apply) => self.apply(apply, demand.as_ref()),
             LogicalPlan::Filter { input, mut predicates } => {
                 predicates.retain(|condition| is_needed(condition, &self.joined));
                 if predicates.is_empty() { *input } else { LogicalPlan::Filter { input, predicates } }
@@ -108,7 +119,7 @@ impl Decorrelate<'_> {
         }
     }
 
-    fn apply(&mut self, apply: LogicalApply) -> LogicalPlan {
+    fn apply(&mut self, apply: LogicalApply, demand: Option<&Demand>) -> LogicalPlan {
         let (kind, output) = match (apply.kind, apply.schema.columns.last()) {
             (ApplyKind::Value(kind), Some(output)) => (kind, output.clone()),
             _ => {
@@ -125,7 +136,7 @@ impl Decorrelate<'_> {
             self.joined.insert(output.id);
             return join;
         }
-        if self.is_apply_cheaper(&apply) {
+        if self.is_apply_cheaper(&apply, demand) {
             return self.keep_apply(apply, Some(output));
         }
         let inner = (*apply.inner).clone();
@@ -207,26 +218,26 @@ impl Decorrelate<'_> {
         LogicalPlan::Apply(applied)
     }
 
-    /// Returns whether running the subquery per outer row is cheaper than scanning its tables.
-    fn is_apply_cheaper(&self, apply: &LogicalApply) -> bool {
+    /// Returns whether running the subquery for each outer row, or for those of `demand`, is cheaper than a join.
+    fn is_apply_cheaper(&self, apply: &LogicalApply, demand: Option<&Demand>) -> bool {
         let outer = push_down(self.parameterized(&apply.outer), self.eval);
-        if locks_rows(&apply.inner) {
+        let inner = push_down(self.parameterized(&apply.inner), self.eval);
+        if locks_rows(&inner) {
             // A join can still become an Apply in `locking::joins`, but could not stop at the first row of MIN
             // or MAX.
-            return locking::joins::probes_few_rows(
-                &outer,
-                &push_down(self.parameterized(&apply.inner), self.eval),
-            );
+            return locking::joins::probes_few_rows(&outer, &inner);
         }
-        if Estimates::default().rows(&outer) > APPLY_OUTER_ROWS_MAX && reads_one_table(&apply.inner) {
-            // An index join batches the lookups.
-            return false;
-        }
-        let full_scan_cost = total_table_rows(&apply.inner);
-        let inner = push_down(self.parameterized(&apply.inner), self.eval);
-        let Ok(inner) = physical::plan(&inner) else { return false };
-        Estimates::default().rows(&outer) * run_cost(&inner, full_scan_cost)
-            < full_scan_cost + Estimates::default().rows(&outer)
+        let runs_max = demand.filter(|_| !locks_rows(&outer)).map_or(f64::INFINITY, |demand| demand.rows);
+        let runs = Estimates::default().rows(&outer).min(runs_max);
+        let scan_cost = total_table_rows(&inner);
+        let join_cost = start_cost(&inner) + scan_cost + runs;
+        // An index join batches the lookups, but reads all matching rows.
+        let lookup_cost =
+            (runs > APPLY_OUTER_ROWS_MAX && reads_one_table(&inner)).then(|| plan_cost(&inner, None));
+        let inner_demand = (apply.kind == ApplyKind::Value(SubqueryKind::Exists)).then_some(Demand::ANY_ROW);
+        let each = run_cost(&eliminate_min_max(inner, self.eval), inner_demand.as_ref());
+        lookup_cost.is_none_or(|lookup_cost| each < lookup_cost && lookup_cost < scan_cost)
+            && runs * each < join_cost
     }
 
     /// Returns a copy of `plan` with its outer columns replaced by parameters, as it would run in an Apply.
@@ -253,7 +264,7 @@ pub fn can_become_join(inner: &LogicalPlan, kind: SubqueryKind) -> bool {
         return is_separable(&input, &conditions)
             && conditions.iter().all(|condition| groupable_key(condition, &input).is_some());
     }
-    let (input, conditions) = pull_up(inner.clone(), true);
+    let (input, conditions) = pull_up(without_limit(inner.clone()), true);
     is_separable(&input, &conditions) && matches_unique_key(&input, &conditions)
 }
 
@@ -263,11 +274,6 @@ fn matches_unique_key(inner: &LogicalPlan, conditions: &[Expr]) -> bool {
     let covered = |key: &Vec<ColumnId>| key.iter().all(|id| fixed.contains(id));
     Estimates::default().unique_keys(inner).iter().any(covered)
 }
-
-/// Minimum cost of one execution of a subquery.
-const RUN_COST: f64 = 100.0;
-/// Cost of reading a row through an index, relative to a scanned row.
-const LOOKUP_COST: f64 = 4.0;
 
 /// Maximum number of outer rows for which a single-table subquery is preferably run per row.
 const APPLY_OUTER_ROWS_MAX: f64 = 2.0;
@@ -288,19 +294,6 @@ fn total_table_rows(plan: &LogicalPlan) -> f64 {
     }
 }
 
-fn run_cost(plan: &PhysicalPlan, full_scan_cost: f64) -> f64 {
-    match &plan.node {
-        PhysicalNode::PointGet(_) | PhysicalNode::BatchPointGet(_) => RUN_COST + plan.rows,
-        PhysicalNode::TableReader(reader) if reader.conditions.is_full() => full_scan_cost,
-        PhysicalNode::IndexReader(reader) if reader.conditions.is_full() => full_scan_cost,
-        PhysicalNode::TableReader(_) | PhysicalNode::IndexReader(_) | PhysicalNode::IndexLookup(_) => {
-            RUN_COST + plan.rows * LOOKUP_COST
-        }
-        PhysicalNode::MemTable(_) => full_scan_cost,
-        _ => plan.inputs().into_iter().map(|input| run_cost(input, full_scan_cost)).sum(),
-    }
-}
-
 /// Returns whether a plan references no column of `outer`.
 fn is_uncorrelated(plan: &LogicalPlan, outer: &SchemaRef) -> bool {
     !free_columns(plan).iter().any(|column| column.columns().iter().any(|id| outer.contains(*id)))
@@ -311,6 +304,14 @@ fn keeps_first_row(limit: &LimitClause) -> bool {
         && matches!(&limit.count, Some(Expr::Literal { value, .. }) if value.as_u64().is_some_and(|n| n > 0))
 }
 
+/// Removes a LIMIT from a subquery of which at most one row is used.
+fn without_limit(plan: LogicalPlan) -> LogicalPlan {
+    match plan {
+        LogicalPlan::Limit { input, limit } if keeps_first_row(&limit) => *input,
+        other => other,
+    }
+}
+
 /// Splits an EXISTS subquery into an uncorrelated plan and the join conditions.
 fn split_correlation(outer: &LogicalPlan, inner: LogicalPlan) -> Option<(LogicalPlan, Vec<Expr>)> {
     let (inner, filter) = pull_up_exists(inner);
@@ -319,12 +320,8 @@ fn split_correlation(outer: &LogicalPlan, inner: LogicalPlan) -> Option<(Logical
 
 /// Returns an EXISTS subquery without its correlated predicates, and those predicates.
 fn pull_up_exists(inner: LogicalPlan) -> (LogicalPlan, Vec<Expr>) {
-    let inner = match inner {
-        LogicalPlan::Limit { input, limit } if keeps_first_row(&limit) => *input,
-        other => other,
-    };
     // The select list of EXISTS is irrelevant, and an outer column in it would prevent decorrelation.
-    let inner = match inner {
+    let inner = match without_limit(inner) {
         LogicalPlan::Project { input, exprs, .. }
             if exprs.iter().flat_map(Expr::columns).any(|id| !input.schema().contains(id)) =>
         {
@@ -486,7 +483,7 @@ fn with_empty_defaults(
 /// Rewrites a scalar subquery that matches a unique key to a left join.
 fn unique_key_join(outer: &LogicalPlan, inner: LogicalPlan, output: OutputColumn) -> Option<LogicalPlan> {
     let first = inner.schema().columns.first()?.clone();
-    let (inner, filter) = pull_up(inner, true);
+    let (inner, filter) = pull_up(without_limit(inner), true);
     let is_unique = matches_unique_key(&inner, &filter);
     if !is_unique || !is_uncorrelated(&inner, outer.schema()) || !inner.schema().contains(first.id) {
         return None;

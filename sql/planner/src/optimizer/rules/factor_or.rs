@@ -4,15 +4,22 @@
 //! `(a = b AND x) OR (a = b AND y)` becomes `a = b AND (x OR y)`, which gives the join a hash key. `(t.a = 1
 //! AND u.b = 2) OR (t.a = 3 AND u.b = 4)` implies `t.a = 1 OR t.a = 3` and `u.b = 2 OR u.b = 4`, which filter
 //! the tables before the join.
+//!
+//! Disjunctions that applications generate are simplified first: constant disjuncts are evaluated, `a = b OR (a
+//! IS NULL AND b IS NULL)` becomes `a <=> b`, and many equalities on one column become an IN list.
 
 use std::collections::HashSet;
 
-use rutile_expr::{EvalContext, Expr, Volatility, registry};
+use rutile_expr::types::field_type::Family;
+use rutile_expr::{Call, EvalContext, Expr, Volatility, registry};
 
-use super::push_down::split_and;
+use super::push_down::{constant_truth, split_and};
 use crate::plan::exprs::{children, children_mut, same_expr};
 use crate::plan::logical::{JoinKind, LogicalPlan};
 use crate::plan::schema::ColumnId;
+
+/// Minimum number of equalities that become an IN list, which is searched instead of being tested one by one.
+const LIST_EQUALITIES_MIN: usize = 8;
 
 /// Applies the rule to a whole tree.
 pub fn factor_or(mut plan: LogicalPlan, eval: &EvalContext) -> LogicalPlan {
@@ -56,10 +63,81 @@ fn factor_all(conditions: Vec<Expr>, tables: &[HashSet<ColumnId>], eval: &EvalCo
         let mut parts = Vec::new();
         split_and(condition, &mut |part| parts.push(part));
         for part in parts {
-            factor_one(part, tables, eval, &mut out);
+            let part = simplify(&part, eval).unwrap_or(part);
+            split_and(part, &mut |part| factor_one(part, tables, eval, &mut out));
         }
     }
     out
+}
+
+/// Returns a simpler condition that is true for the same rows as a disjunction, if there is one.
+fn simplify(condition: &Expr, eval: &EvalContext) -> Option<Expr> {
+    if condition.function_name() != Some("or") || condition.volatility() == Volatility::Volatile {
+        return None;
+    }
+    let mut disjuncts = Vec::new();
+    split_or(condition.clone(), &mut |part| disjuncts.push(part));
+    let (count, mut always_true) = (disjuncts.len(), false);
+    disjuncts.retain(|part| {
+        let truth = if part.is_constant() { constant_truth(&part.clone().fold(eval, false)) } else { None };
+        always_true |= truth == Some(true);
+        truth.is_none()
+    });
+    if always_true || disjuncts.is_empty() {
+        return Some(Expr::bool(always_true));
+    }
+    let merged = match disjuncts.as_slice() {
+        [a, b] => null_safe_equality(a, b, eval).or_else(|| null_safe_equality(b, a, eval)),
+        many if many.len() >= LIST_EQUALITIES_MIN => in_list(many, eval),
+        _ => None,
+    };
+    if merged.is_some() || disjuncts.len() == count {
+        return merged;
+    }
+    registry::connect(eval, "or", disjuncts).ok()
+}
+
+/// Returns `a <=> b` if `equality` is `a = b` and `both_null` is `a IS NULL AND b IS NULL`.
+fn null_safe_equality(equality: &Expr, both_null: &Expr, eval: &EvalContext) -> Option<Expr> {
+    let (Expr::Call(call), Some("and"), [first, second]) =
+        (equality, both_null.function_name(), both_null.args())
+    else {
+        return None;
+    };
+    let ("=", [a, b]) = (call.func.name, call.args.as_slice()) else { return None };
+    let tests = |test: &Expr, value: &Expr| {
+        test.function_name() == Some("is_null") && same_expr(&test.args()[0], value)
+    };
+    let is_match = (tests(first, a) && tests(second, b)) || (tests(first, b) && tests(second, a));
+    is_match.then(|| same_comparison("<=>", call, call.args.clone(), eval))?
+}
+
+/// Returns the IN list for equalities of one integer or string column with constants of the same kind.
+fn in_list(equalities: &[Expr], eval: &EvalContext) -> Option<Expr> {
+    let Expr::Call(first) = equalities.first()? else { return None };
+    let column = first.args.first().filter(|column| matches!(column, Expr::Column { .. }))?;
+    let family = column.field_type().family();
+    let mut args = vec![column.clone()];
+    for equality in equalities {
+        let Expr::Call(call) = equality else { return None };
+        let ("=", [left, value]) = (call.func.name, call.args.as_slice()) else { return None };
+        let is_alike = call.collation == first.collation && value.field_type().family() == family;
+        if !is_alike || !same_expr(left, column) || !value.is_constant() || value.may_raise() {
+            return None;
+        }
+        args.push(value.clone());
+    }
+    matches!(family, Family::Int | Family::String).then(|| same_comparison("in", first, args, eval))?
+}
+
+/// Builds the comparison `name` of `args`, if it converts and collates them as `original` does.
+fn same_comparison(name: &str, original: &Call, args: Vec<Expr>, eval: &EvalContext) -> Option<Expr> {
+    let built = registry::resolve(eval, name, args.clone()).ok()?;
+    let Expr::Call(call) = &built else { return None };
+    let is_same = call.collation == original.collation
+        && call.args.len() == args.len()
+        && call.args.iter().zip(&args).all(|(a, b)| same_expr(a, b));
+    is_same.then_some(built)
 }
 
 fn factor_one(condition: Expr, tables: &[HashSet<ColumnId>], eval: &EvalContext, out: &mut Vec<Expr>) {

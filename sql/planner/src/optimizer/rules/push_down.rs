@@ -107,7 +107,8 @@ fn push_filter(input: LogicalPlan, own: Vec<Expr>, mut outer: Vec<Expr>, eval: &
     with_filter(push(input, ordered, eval), row_wise)
 }
 
-fn with_filter(plan: LogicalPlan, predicates: Vec<Expr>) -> LogicalPlan {
+/// Adds a filter on top of a plan, unless there are no predicates.
+pub fn with_filter(plan: LogicalPlan, predicates: Vec<Expr>) -> LogicalPlan {
     if predicates.is_empty() { plan } else { LogicalPlan::Filter { input: Box::new(plan), predicates } }
 }
 
@@ -127,7 +128,7 @@ pub fn split_and(expr: Expr, visit: &mut dyn FnMut(Expr)) {
 }
 
 /// Returns the truth value of a constant condition.
-fn constant_truth(expr: &Expr) -> Option<bool> {
+pub fn constant_truth(expr: &Expr) -> Option<bool> {
     match expr {
         Expr::Literal { value: Datum::Null, .. } => Some(false),
         Expr::Literal { value: Datum::Int(value), .. } => Some(*value != 0),

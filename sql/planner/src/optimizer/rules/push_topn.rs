@@ -1,24 +1,22 @@
-//! TopN pushdown through unions and outer joins.
+//! TopN pushdown through unions, outer joins and subqueries.
 //!
 //! `ORDER BY … LIMIT` over `UNION ALL` is also applied to each input. Over a left join it is also applied to
 //! the left side if that has all the sort columns, because every left row appears at least once in the
-//! output.
+//! output. The same holds for the rows for which a subquery is evaluated.
 
 use rutile_expr::Expr;
 
-use crate::plan::exprs::children_mut;
+use crate::optimizer::demand::map_order;
+use crate::plan::ApplyKind;
+use crate::plan::exprs::{children_mut, locks_rows};
 use crate::plan::logical::{JoinKind, LimitClause, LogicalPlan, SortKey};
-use crate::plan::schema::SchemaRef;
 
 /// Applies the rule to a whole tree.
 pub fn push_topn(mut plan: LogicalPlan) -> LogicalPlan {
     if let LogicalPlan::Limit { input, limit } = &mut plan
         && let Some(rows) = rows_needed(limit)
     {
-        match &mut **input {
-            LogicalPlan::Sort { input, keys } => push_into(input, Some(keys), rows),
-            other => push_into(other, None, rows),
-        }
+        push_into(input, None, rows);
     }
     for child in children_mut(&mut plan) {
         let input = std::mem::replace(child, LogicalPlan::dual());
@@ -28,7 +26,7 @@ pub fn push_topn(mut plan: LogicalPlan) -> LogicalPlan {
 }
 
 /// Returns the offset plus the count of a limit, if both are constants.
-fn rows_needed(limit: &LimitClause) -> Option<i64> {
+pub fn rows_needed(limit: &LimitClause) -> Option<i64> {
     let number = |expr: &Option<Expr>| match expr {
         None => Some(0),
         Some(Expr::Literal { value, .. }) => value.as_u64(),
@@ -39,9 +37,18 @@ fn rows_needed(limit: &LimitClause) -> Option<i64> {
 }
 
 fn push_into(plan: &mut LogicalPlan, keys: Option<&[SortKey]>, rows: i64) {
+    let push_to_preserved = |side: &mut LogicalPlan| {
+        let is_on_side = |key: &SortKey| key.expr.columns().iter().all(|id| side.schema().contains(*id));
+        if keys.is_none_or(|keys| keys.iter().all(is_on_side)) {
+            add_topn(side, keys.map(<[SortKey]>::to_vec), rows);
+        }
+    };
     match plan {
+        LogicalPlan::Sort { input, keys: own } if keys.is_none() => {
+            push_into(input, Some(own.as_slice()), rows)
+        }
         LogicalPlan::Project { input, exprs, schema } => {
-            let input_keys = keys.map(|keys| map_keys(keys, schema, exprs));
+            let input_keys = keys.map(|keys| map_order(keys, schema, |position| exprs.get(position)));
             match input_keys {
                 None => push_into(input, None, rows),
                 Some(Some(keys)) => push_into(input, Some(&keys), rows),
@@ -56,32 +63,24 @@ fn push_into(plan: &mut LogicalPlan, keys: Option<&[SortKey]>, rows: i64) {
                     .iter()
                     .map(|column| Expr::column(column.id, &column.name, column.ty.clone()))
                     .collect();
-                match keys.map(|keys| map_keys(keys, schema, &columns)) {
+                match keys.map(|keys| map_order(keys, schema, |position| columns.get(position))) {
                     None => add_topn(input, None, rows),
                     Some(Some(keys)) => add_topn(input, Some(keys), rows),
                     Some(None) => {}
                 }
             }
         }
-        LogicalPlan::Join(join) if join.kind == JoinKind::Left => {
-            let left = join.left.schema().clone();
-            let is_on_left = |key: &SortKey| key.expr.columns().iter().all(|id| left.contains(*id));
-            if keys.is_none_or(|keys| keys.iter().all(is_on_left)) {
-                add_topn(&mut join.left, keys.map(<[SortKey]>::to_vec), rows);
-            }
+        LogicalPlan::Join(join) if join.kind == JoinKind::Left => push_to_preserved(&mut join.left),
+        LogicalPlan::Join(join) if join.kind == JoinKind::Mark && !locks_rows(&join.left) => {
+            push_to_preserved(&mut join.left);
+        }
+        LogicalPlan::Apply(apply)
+            if apply.kind != (ApplyKind::Rows { optional: false }) && !locks_rows(&apply.outer) =>
+        {
+            push_to_preserved(&mut apply.outer);
         }
         _ => {}
     }
-}
-
-/// Rewrites sort keys through `exprs`. Returns `None` unless every key is a bare column before and after.
-fn map_keys(keys: &[SortKey], schema: &SchemaRef, exprs: &[Expr]) -> Option<Vec<SortKey>> {
-    let map_key = |key: &SortKey| {
-        let Expr::Column { index, .. } = &key.expr else { return None };
-        let expr = exprs.get(schema.position(*index)?)?;
-        matches!(expr, Expr::Column { .. }).then(|| SortKey { expr: expr.clone(), desc: key.desc })
-    };
-    keys.iter().map(map_key).collect()
 }
 
 /// Adds a sort and a limit on top of a plan, unless it already has a limit.
