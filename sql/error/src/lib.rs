@@ -527,6 +527,8 @@ errors! {
     // Administration: DDL jobs, backup, recovery, consistency checks and plan bindings.
     RestoredTableExists { db: String, table: String } => 1050u16, "42S01", "Table '{db}.{table}' already exists: drop it, or restore AS another name";
     BindingStatementsDiffer => 1105u16, "HY000", "A binding's two statements must be the same but for their hints";
+    ExplainsBaseline => 1105u16, "HY000", "This is the plan of the statement's baseline. The latest statistics give another plan, which replaces it once it proves faster; see rutile_keep_plans";
+    ExplainsCachedPlan => 1105u16, "HY000", "This is the statement's cached plan, which was chosen for similar values";
     DroppedTableNotFound { table: String } => 1105u16, "HY000", "Can't find dropped/truncated table '{table}' in GC safe point";
     InvalidBindingDigest { digest: String } => 1105u16, "HY000", "'{digest}' is not a valid digest: see SHOW BINDINGS";
     BackupFailed { reason: String } => 8124u16, "HY000", "Backup: {reason}";

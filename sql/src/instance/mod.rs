@@ -25,7 +25,7 @@ use super::variables::lookup;
 use super::variables::value_in;
 use super::variables::{VariableValue, VariableValues};
 use crate::config::Config;
-use crate::plan_cache::NonPreparedPlanCache;
+use crate::plan_cache::PlanCache;
 use crate::plan_cache::baseline::PlanBaselines;
 use crate::xa::XaManager;
 use rutile_catalog::Catalog;
@@ -56,8 +56,8 @@ pub struct Instance {
     pub xa: Arc<XaManager>,
     /// Table statistics for the optimizer.
     pub statistics: Arc<Statistics>,
-    /// Non-prepared plan cache.
-    pub plan_cache: Arc<NonPreparedPlanCache>,
+    /// Cached plans of text and prepared statements.
+    pub plan_cache: Arc<PlanCache>,
     /// Startup configuration.
     pub config: Config,
     /// Resource usage of accounts that have limits.

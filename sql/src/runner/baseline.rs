@@ -3,7 +3,7 @@
 //! New statistics may give a SELECT a different plan that is not necessarily better. The statement therefore
 //! keeps running with the plan from its baseline statistics. The new plan then runs in the background, with
 //! its rows discarded, for at most as long as the old plan took. It replaces the accepted plan only if it
-//! finishes in that time.
+//! finishes in that time. A rejected plan is verified again later (`Baseline::begin_verification`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +20,7 @@ use crate::plan_cache::baseline::Baseline;
 use crate::plan_cache::baseline::BaselineStatus;
 use crate::plan_cache::baseline::SharedBaseline;
 use rutile_catalog::model::{TableInfo, TableKind};
-use rutile_catalog::statistics::StatsSnapshot;
-use rutile_error::Result;
+use rutile_error::{Error, Result};
 use rutile_monitor::Execution;
 use rutile_parser::Digest;
 use rutile_parser::ast::Statement;
@@ -42,77 +41,60 @@ pub(crate) struct PlanVerification {
 }
 
 impl Runner<'_> {
-    /// Plans a statement with the statistics of its baseline.
+    /// Plans a statement with the statistics of its baseline. Also returns whether those are the latest. Otherwise
+    /// the plan must not be cached, so that the next execution checks the baseline again.
     pub(super) fn plan_with_baseline(
         &mut self,
         statement: &Statement,
         request: &StatementRequest,
         ctx: &StatementContext,
-    ) -> Result<Plan> {
-        let (text, params) = (&request.text[..], request.params.len());
-        let explain_offset = match statement {
-            Statement::Explain(explain) => Some(explain.statement_offset),
-            Statement::Query(_) if self.frame.settings().plan_baselines => None,
-            _ => return planning::plan(statement, params, ctx),
-        };
-        let query_text = text.get(explain_offset.unwrap_or(0)..).unwrap_or_default();
-        if !self.frame.settings().plan_baselines {
-            return planning::plan(statement, params, ctx);
-        }
-        let plan_with = |basis: &StatsSnapshot| {
-            *ctx.statistics_override.lock() = Some(ctx.statistics.at_snapshot(basis));
-            let plan = planning::plan(statement, params, ctx);
-            *ctx.statistics_override.lock() = None;
-            plan
-        };
-        let generation = ctx.statistics.generation();
-        let key = (self.frame.database.clone(), self.digest_of(query_text));
-        let instance = Arc::clone(self.frame.instance());
-        let baselines = &instance.baselines.by_digest;
-        let existing = baselines.get(&key);
-        let pinned = existing.as_ref().and_then(|baseline| baseline.lock().pinned_basis(generation));
-        if let Some(basis) = pinned {
-            return plan_with(&basis);
-        }
+    ) -> Result<(Plan, bool)> {
+        let (text, params, warnings) = (&request.text[..], request.params.len(), ctx.eval.warnings.count());
         let new_plan = planning::plan(statement, params, ctx)?;
-        // EXPLAIN shows the plan that would run, but does not affect the baseline.
-        if explain_offset.is_some() || !depends_on_statistics(&new_plan) {
-            return Ok(new_plan);
-        }
-        let Some(baseline) = existing else {
-            let entry = Baseline {
-                basis: ctx.statistics.snapshot(new_plan.tables()),
-                generation,
-                status: BaselineStatus::Accepted,
-            };
-            baselines.insert(key, Arc::new(Mutex::new(entry)));
-            return Ok(new_plan);
+        let (query, explain_offset) = match (statement, &new_plan.body) {
+            (Statement::Explain(explain), PlanBody::Explain(body)) => {
+                (&*body.target, Some(explain.statement_offset))
+            }
+            _ => (&new_plan, None),
         };
-        let old_basis = baseline.lock().evaluate(&new_plan, ctx);
-        let Some(basis) = old_basis else { return Ok(new_plan) };
-        let baseline_plan = plan_with(&basis)?;
-        let differs = plan_shape(&baseline_plan) != plan_shape(&new_plan);
-        let mut guard = baseline.lock();
-        match guard.status {
-            BaselineStatus::Pending(_) if differs => {
-                guard.status = BaselineStatus::Verifying;
-                let request =
-                    StatementRequest { params: request.params.clone(), ..StatementRequest::default() };
-                self.frame.statement.verification = Some(PlanVerification {
-                    plan: Arc::new(new_plan),
-                    baseline: Arc::clone(&baseline),
-                    request,
-                });
-            }
-            BaselineStatus::Pending(count) if count >= MATCHES_TO_ACCEPT => {
-                (guard.status, guard.basis) =
-                    (BaselineStatus::Accepted, ctx.statistics.snapshot(new_plan.tables()));
-            }
-            BaselineStatus::Pending(count) => guard.status = BaselineStatus::Pending(count + 1),
-            BaselineStatus::Accepted | BaselineStatus::Rejected | BaselineStatus::Verifying => {}
+        if !self.frame.settings().plan_baselines || !depends_on_statistics(query) {
+            return Ok((new_plan, true));
         }
-        // Not cacheable, so that the next execution checks the baseline again.
-        Ok(Plan { cacheable: false, ..baseline_plan })
+        let query_text = text.get(explain_offset.unwrap_or(0)..).unwrap_or_default();
+        let key = (self.frame.database.clone(), self.digest_of(query_text));
+        let latest = ctx.statistics.snapshot(query.tables());
+        let baselines = &self.frame.instance().baselines.by_digest;
+        let Some(baseline) = baselines.get(&key) else {
+            if explain_offset.is_none() {
+                let entry = Baseline { basis: latest.clone(), latest, status: BaselineStatus::Accepted };
+                baselines.insert(key, Arc::new(Mutex::new(entry)));
+            }
+            return Ok((new_plan, true));
+        };
+        let Some(basis) = baseline.lock().evaluate(latest) else { return Ok((new_plan, true)) };
+        ctx.eval.warnings.truncate(warnings);
+        *ctx.statistics_override.lock() = Some(ctx.statistics.at_snapshot(&basis));
+        let baseline_plan = planning::plan(statement, params, ctx);
+        *ctx.statistics_override.lock() = None;
+        let baseline_plan = baseline_plan?;
+        if plan_shape(&baseline_plan) == plan_shape(&new_plan) {
+            let mut baseline = baseline.lock();
+            match baseline.status {
+                _ if explain_offset.is_some() => {}
+                BaselineStatus::Pending(count) if count >= MATCHES_TO_ACCEPT => baseline.accept(),
+                BaselineStatus::Pending(count) => baseline.status = BaselineStatus::Pending(count + 1),
+                BaselineStatus::Accepted | BaselineStatus::Rejected { .. } | BaselineStatus::Verifying => {}
+            }
+            return Ok((new_plan, false));
+        }
+        if explain_offset.is_some() {
+            planning::note(ctx, &Error::ExplainsBaseline);
+        } else {
+            let request = StatementRequest { params: request.params.clone(), ..StatementRequest::default() };
+            self.frame.statement.verification =
+                Some(PlanVerification { plan: Arc::new(new_plan), baseline, request });
+        }
+        Ok((baseline_plan, false))
     }
 
     /// Returns the digest of `text`. Reuses the running statement's digest if the text is the same.
@@ -135,8 +117,10 @@ impl Runner<'_> {
     /// to the time that the statement took.
     pub(crate) fn spawn_plan_verification(&mut self, verification: PlanVerification, execution: &Execution) {
         let PlanVerification { plan, baseline: shared_baseline, request } = verification;
-        if execution.error != 0 {
-            shared_baseline.lock().status = BaselineStatus::Pending(0);
+        // An accepted plan that is so slow that it gets interrupted must be replaced all the more.
+        let is_comparable =
+            [0, Error::QueryInterrupted.code(), Error::QueryTimeout.code()].contains(&execution.error);
+        if !is_comparable || !shared_baseline.lock().begin_verification(execution.elapsed) {
             return;
         }
         let txn = StatementTxn::autocommit(self.frame.client.clone(), TxnMode::Optimistic, true);
@@ -149,7 +133,6 @@ impl Runner<'_> {
         txn_schema.touch(plan.tables());
         ctx.hold_metadata_locks(txn_schema);
         let ctx = Arc::new(ctx);
-        let basis = ctx.statistics.snapshot(plan.tables());
         let instance = Arc::clone(self.frame.instance());
         let limit = execution.elapsed.max(VERIFICATION_TIMEOUT_MIN);
         tokio::spawn(async move {
@@ -161,10 +144,10 @@ impl Runner<'_> {
                 return;
             }
             if matches!(result, Ok(Ok(()))) {
-                (baseline.status, baseline.basis) = (BaselineStatus::Accepted, basis);
+                baseline.accept();
                 Counters::increment(&instance.baselines.replaced);
             } else {
-                baseline.status = BaselineStatus::Rejected;
+                baseline.status = BaselineStatus::Rejected { timeout: limit, executions: 0 };
                 Counters::increment(&instance.baselines.rejected);
             }
         });

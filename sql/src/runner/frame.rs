@@ -87,6 +87,11 @@ impl Frame {
         Arc::clone(&self.state.variables.read().derived)
     }
 
+    /// Returns the summary that accumulates the executions of `text`. This computes its digest.
+    pub fn summary(&self, text: &[u8]) -> Arc<Summary> {
+        self.instance().statements.summary(text, self.settings().parse, self.database.as_deref())
+    }
+
     /// Reloads the schema if `error` reports a missing database, table or column, and returns whether a newer
     /// schema was found. This makes a table created through one server usable through any other immediately.
     pub async fn reload_schema_if_missing(&self, error: &Error) -> bool {

@@ -39,7 +39,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::frame::{Frame, StatementState};
 use crate::instance::Counters;
-use crate::plan_cache::{CachedPlan, PlanCacheEntry};
+use crate::plan_cache::CachedStatement;
 use crate::transaction::{TransactionState, commit_error};
 use rutile_catalog::metadata_lock::SchemaPin;
 use rutile_catalog::model::{TableAccess, TableId, TableInfo};
@@ -68,8 +68,9 @@ pub struct StatementRequest {
     pub params: Vec<Datum>,
     /// Id of the prepared statement being executed, if any.
     pub prepared: Option<u32>,
-    /// Entry of the non-prepared plan cache that matched the text, in which case parsing was skipped.
-    pub cache_entry: Option<Arc<PlanCacheEntry>>,
+    /// The statement's entry in the plan cache. Unless the statement is prepared, its text was not parsed, and the
+    /// syntax tree that accompanies the request is that of another text with the same shape.
+    pub cached: Option<CachedStatement>,
     /// Channel through which LOAD DATA LOCAL requests a file from the client.
     pub local_files: Option<LocalFiles>,
     /// Variables set by `SET_VAR` hints.
@@ -112,8 +113,6 @@ enum Source<'a> {
 pub struct Runner<'a> {
     pub frame: &'a mut Frame,
     pub txn: &'a mut TransactionState,
-    /// The plan cache slot of the prepared statement that is being executed.
-    pub prepared_plan: Option<&'a mut Option<CachedPlan>>,
 }
 
 impl Runner<'_> {
@@ -249,7 +248,7 @@ impl Runner<'_> {
             let (ctx, plan, properties) = {
                 let txn = self.txn.for_metadata(&self.frame.client);
                 let mut ctx = self.frame.context(self.txn, txn, request, source.is_strict(), cancel.clone());
-                let plan = self.plan(source, request, &ctx);
+                let plan = self.plan(source, request, &mut ctx);
                 let properties =
                     plan.as_ref().map_or_else(|_| PlanProperties::default(), |plan| plan.properties);
                 let is_optimistic = self.txn.open.is_none()

@@ -1,4 +1,4 @@
-//! The planning step: plan caches, SQL bindings, and the entry points into the binder and optimizer.
+//! The planning step: the plan cache, SQL bindings, and the entry points into the binder and optimizer.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,29 +7,32 @@ use serde_json::json;
 
 use super::authorize::check_explain;
 use super::{Runner, Source, StatementRequest};
-use crate::plan_cache::{CachedPlan, PlanCacheEntry};
+use crate::plan_cache;
+use crate::plan_cache::cached_plan::is_same_plan;
 use rutile_catalog::model::TableInfo;
-use rutile_error::Result;
+use rutile_error::{Error, Result};
+use rutile_expr::context::{Warning, WarningLevel};
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::{ExplainTarget, Statement};
-use rutile_parser::parse_one;
+use rutile_parser::{parse_first, parse_one};
 use rutile_planner::binder;
 use rutile_planner::binder::BindContext;
 use rutile_planner::context::StatementContext;
-use rutile_planner::plan::Plan;
 use rutile_planner::plan::explain::describe;
 use rutile_planner::plan::explain_format::tidb_json;
+use rutile_planner::plan::{Plan, PlanBody};
 
 /// Name of the trace table. Queries that read it are not traced.
 const OPTIMIZER_TRACE_TABLE: &str = "OPTIMIZER_TRACE";
 
 impl Runner<'_> {
-    /// Returns the source's cached plan if it is still valid, or builds a new one.
+    /// Returns a cached plan that applies to this execution, or builds a new one. The values of a cached plan's
+    /// slots are added to the parameters in `ctx`.
     pub(super) fn plan(
         &mut self,
         source: Source<'_>,
         request: &StatementRequest,
-        ctx: &StatementContext,
+        ctx: &mut StatementContext,
     ) -> Result<Arc<Plan>> {
         let statement = match source {
             Source::Statement(statement) => statement,
@@ -38,27 +41,68 @@ impl Runner<'_> {
                 return binder::plan_filter(columns, rows, condition, ctx).map(Arc::new);
             }
         };
-        if ctx.txn.locks_reads() {
-            // Plans of other transactions lock nothing.
-            return plan(statement, request.params.len(), ctx).map(Arc::new);
-        }
-        let in_transaction = self.txn.open.is_some();
-        let cached = match request.cache_entry.as_deref() {
-            Some(PlanCacheEntry::Ready(ready)) => Some(&ready.cached),
-            _ => self.prepared_plan.as_deref().and_then(Option::as_ref),
+        let Some(cached) = &request.cached else {
+            let (mut plan, is_latest) = self.plan_with_baseline(statement, request, ctx)?;
+            if let (Statement::Explain(explain), PlanBody::Explain(body)) = (statement, &mut plan.body)
+                && is_latest
+                && matches!(explain.target, ExplainTarget::Statement(_))
+            {
+                self.explain_cached_plan(&mut body.target, explain.statement_offset, ctx);
+            }
+            return Ok(Arc::new(plan));
         };
-        if let Some(cached) = cached
-            && cached.key.matches(ctx, in_transaction)
-            && cached.plan.accepts(&ctx.eval.params)
-        {
-            self.frame.state.plan_from_cache.store(true, Ordering::Relaxed);
-            return Ok(Arc::clone(&cached.plan));
-        }
-        let plan = Arc::new(self.plan_with_baseline(statement, request, ctx)?);
-        if let Some(slot) = &mut self.prepared_plan {
-            **slot = plan.cacheable.then(|| CachedPlan::new(&plan, ctx, in_transaction));
+        let (settings, is_text) = (self.frame.settings(), request.prepared.is_none());
+        let (found, plan) = match cached.find(&settings, ctx) {
+            Some((found, plan)) => {
+                self.frame.state.plan_from_cache.store(true, Ordering::Relaxed);
+                (Some(found), plan)
+            }
+            None => {
+                let parsed = match is_text && !cached.shape.arguments.is_empty() {
+                    true => Some(parse_first(&request.text, cached.shape.options)?),
+                    false => None,
+                };
+                // A literal can cause a warning, for example as the name of a collation.
+                let own_warnings =
+                    parsed.as_ref().map(|parsed| &parsed.warnings).filter(|own| **own != request.warnings);
+                if let Some(warnings) = own_warnings {
+                    self.frame.warnings.clear();
+                    for Warning { level, code, message } in warnings {
+                        self.frame.warnings.push(*level, *code, message.clone());
+                    }
+                }
+                let statement = parsed.as_ref().map_or(statement, |parsed| &parsed.statement);
+                let cache = Arc::clone(&self.frame.instance().plan_cache);
+                let (added, plan) = cache.plan(cached, &settings, ctx, |ctx| {
+                    let (plan, is_latest) = self.plan_with_baseline(statement, request, ctx)?;
+                    Ok((plan, is_latest && own_warnings.is_none()))
+                })?;
+                self.frame.state.plan_from_cache.store(is_text && added.is_some(), Ordering::Relaxed);
+                (added, plan)
+            }
+        };
+        if let Some(found) = found.filter(|_| is_text && self.frame.statement.summary.is_none()) {
+            self.frame.statement.summary = Some(found.summary.get(|| self.frame.summary(&request.text)));
         }
         Ok(plan)
+    }
+
+    /// Replaces the target of EXPLAIN by the cached plan that the statement would run with, if that is another one.
+    fn explain_cached_plan(&self, target: &mut Plan, offset: usize, ctx: &mut StatementContext) {
+        let settings = self.frame.settings();
+        let text = ctx.text.slice(offset.min(ctx.text.len())..);
+        let shape = plan_cache::shape(&text, ctx.database.as_deref(), &settings, false);
+        let Some(Ok(cached)) = shape.map(|shape| self.frame.instance().plan_cache.get(shape)) else { return };
+        let (whole_text, params) = (std::mem::replace(&mut ctx.text, text), ctx.eval.params.len());
+        let found = cached.find(&settings, ctx);
+        ctx.text = whole_text;
+        match found {
+            Some((_, plan)) if !is_same_plan(&plan, target, &|_, _| true) => {
+                *target = Plan::clone(&plan);
+                note(ctx, &Error::ExplainsCachedPlan);
+            }
+            _ => ctx.params_mut().truncate(params),
+        }
     }
 
     /// Records the plan for `information_schema.OPTIMIZER_TRACE`. The trace is empty if the account may not
@@ -82,6 +126,11 @@ impl Runner<'_> {
         let text = String::from_utf8_lossy(&request.text).trim_end_matches([';', ' ', '\n']).to_owned();
         *self.frame.state.optimizer_trace.lock() = Some((text, trace));
     }
+}
+
+/// Adds a note to the statement's warnings.
+pub(super) fn note(ctx: &StatementContext, note: &Error) {
+    ctx.eval.warnings.push(WarningLevel::Note, note.code(), note.to_string());
 }
 
 /// Binds and optimizes a statement, applying the hints of a matching SQL binding.

@@ -6,22 +6,25 @@ use std::sync::Arc;
 use rutile_client::{ReadFrom, ReadView, Timestamp};
 use rutile_executor::operator::scan::point_read::{PointRead, PointRow};
 use rutile_expr::types::Datum;
+use rutile_planner::binder::generic::ShapedText;
 use rutile_planner::context::IsolationLevel;
 
 use super::Frame;
 use super::authorize::authorize;
-use crate::plan_cache::CachedPlan;
+use crate::plan_cache::CachedStatement;
+use crate::plan_cache::cached_plan::CachedPlan;
+use crate::plan_cache::dependencies::Conditions;
 use crate::transaction::TransactionState;
 
 /// Reads the row of a cached point get, if it exists. Returns `None` if the statement would have to wait or
 /// fail; `Runner::run` then handles it.
 pub fn try_read(
-    cached: &CachedPlan,
+    cached: &CachedStatement,
+    text: &[u8],
     params: &[Datum],
     frame: &Frame,
     txn: &TransactionState,
-) -> Option<(Arc<PointRead>, Option<PointRow>)> {
-    let read = Arc::clone(cached.point.as_ref()?);
+) -> Option<(Arc<CachedPlan>, Arc<PointRead>, Option<PointRow>)> {
     let (settings, instance) = (frame.settings(), frame.instance());
     if settings.read_from != ReadFrom::Leader
         || settings.read_staleness_s != 0
@@ -42,19 +45,27 @@ pub fn try_read(
     };
     // Pin the schema so that DDL can see that it is in use.
     let pin = instance.catalog.pin();
-    if !Arc::ptr_eq(&pin.schema, &frame.schema(txn)) {
+    let schema = frame.schema(txn);
+    if !Arc::ptr_eq(&pin.schema, &schema) {
         return None;
     }
-    let versions = (pin.schema.version(), instance.statistics.generation());
-    if !cached.key.matches_parts(versions, frame.database.as_deref(), &settings.plan, txn.open.is_some())
-        || !cached.plan.accepts(params)
-        || authorize(&cached.plan, frame, txn).is_err()
-    {
-        return None;
-    }
+    let conditions = Conditions {
+        database: frame.database.as_deref(),
+        settings: &settings,
+        locks_reads: false,
+        schema: &schema,
+        statistics: &instance.statistics,
+        environment: &*frame.state,
+    };
+    let text = ShapedText { shape: &cached.shape, text };
+    let (found, read, values) = cached.entry.find_point_read(&conditions, text, params)?;
+    authorize(&found.plan, frame, txn).ok()?;
     if let Some(open) = &txn.open {
-        open.touch(cached.plan.tables());
+        open.touch(found.plan.tables());
     }
-    let row = read.read(params, &view)?;
-    Some((read, row))
+    let row = match values.is_empty() || params.is_empty() {
+        true => read.read(if params.is_empty() { &values } else { params }, &view)?,
+        false => read.read(&[params, &values].concat(), &view)?,
+    };
+    Some((found, read, row))
 }

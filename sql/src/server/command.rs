@@ -13,10 +13,11 @@ use super::login::{LoginError, change_user};
 use super::params::{Signature, decode_attributes, decode_execute, decode_long_data};
 use super::response::{write_column, write_end, write_eof, write_error, write_field_list_column, write_ok};
 use super::resultset::RowFormat;
-use crate::session::non_prepared::PlanCacheHit;
 use crate::session::{OkInfo, StatementRequest};
 use rutile_error::{Error, Result};
+use rutile_parser::Parsed;
 use rutile_parser::ast::Statement;
+use rutile_parser::text::shape::Shape;
 use rutile_planner::plan::{DerivedParam, OutputColumn};
 
 const COM_QUIT: u8 = 1;
@@ -156,56 +157,67 @@ impl Conn {
 
     async fn run_text(&mut self, text: Bytes, attributes: Arc<[(String, Datum)]>) -> CommandResult<()> {
         let mut rest = self.client_text(text);
-        if let Some(hit) = self.session.lookup_plan_cache(&rest) {
-            return self.planned_query(hit, rest, attributes).await;
-        }
         loop {
-            let parsed = self.session.parse_query(&rest).and_then(|parsed| {
-                let more = parsed.end < rest.len();
-                let allows_multi = self.capabilities.contains(CapabilityFlags::CLIENT_MULTI_STATEMENTS);
-                let stray =
-                    if parsed.params > 0 { memchr::memchr(b'?', &rest).unwrap_or(0) } else { parsed.end };
-                match parsed.params > 0 || more && !allows_multi {
-                    true => Err(syntax_error(&rest, stray)),
-                    false => Ok(parsed),
+            let allows_multi = self.capabilities.contains(CapabilityFlags::CLIENT_MULTI_STATEMENTS);
+            let shape =
+                self.session.shape(&rest, false).filter(|shape| allows_multi || shape.end == rest.len());
+            let cache = &self.session.instance().plan_cache;
+            let (statement, mut request) = match shape.map(|shape| cache.get(shape)) {
+                Some(Ok(cached)) => {
+                    if cached.shape.end == rest.len() && self.try_text_point_read(&cached, &rest) {
+                        return Ok(());
+                    }
+                    let entry = Arc::clone(&cached.entry);
+                    let request = StatementRequest {
+                        text: rest.slice(..cached.shape.end),
+                        set_vars: Arc::clone(&entry.set_vars),
+                        warnings: entry.warnings.clone(),
+                        cached: Some(cached),
+                        ..StatementRequest::default()
+                    };
+                    (Arc::clone(&entry.statement), request)
                 }
-            });
-            let parsed = match parsed {
-                Ok(parsed) => parsed,
-                Err(error) => {
-                    self.session.record_parse_error(&error);
-                    self.error(&error);
-                    return Ok(());
-                }
+                missed => match self.parse(&rest, missed.and_then(|missed| missed.err()), allows_multi) {
+                    Ok(parsed) => parsed,
+                    Err(error) => {
+                        self.session.record_parse_error(&error);
+                        self.error(&error);
+                        return Ok(());
+                    }
+                },
             };
-            let more = parsed.end < rest.len();
-            let text = rest.slice(..parsed.end);
-            let (set_vars, warnings) = (parsed.set_vars, parsed.warnings);
-            let attributes = Arc::clone(&attributes);
-            let request =
-                StatementRequest { text, set_vars, warnings, attributes, ..StatementRequest::default() };
-            rest = rest.slice(parsed.end..);
-            let succeeded =
-                self.run_statement(Arc::new(parsed.statement), request, RowFormat::Text, more).await?;
+            request.attributes = Arc::clone(&attributes);
+            let (end, more) = (request.text.len(), request.text.len() < rest.len());
+            let succeeded = self.run_statement(statement, request, RowFormat::Text, more).await?;
             if !more || !succeeded {
                 return Ok(());
             }
+            rest = rest.slice(end..);
         }
     }
 
-    /// Executes a hit in the non-prepared plan cache, without parsing the text.
-    async fn planned_query(
-        &mut self,
-        hit: PlanCacheHit,
-        text: Bytes,
-        attributes: Arc<[(String, Datum)]>,
-    ) -> CommandResult<()> {
-        if self.try_text_point_read(&hit, &text) {
-            return Ok(());
+    /// Parses the first statement of `text`, and gives it an entry in the plan cache if it has a `shape`.
+    fn parse(
+        &self,
+        text: &Bytes,
+        shape: Option<Shape>,
+        allows_multi: bool,
+    ) -> Result<(Arc<Statement>, StatementRequest)> {
+        let Parsed { statement, params, warnings, set_vars, end } = self.session.parse_query(text)?;
+        if params > 0 {
+            return Err(syntax_error(text, memchr::memchr(b'?', text).unwrap_or(0)));
         }
-        let Some(statement) = hit.statement() else { return Ok(()) };
-        let request = StatementRequest { attributes, ..hit.into_request(text) };
-        self.run_statement(statement, request, RowFormat::Text, false).await.map(|_| ())
+        if end < text.len() && !allows_multi {
+            return Err(syntax_error(text, end));
+        }
+        let statement = Arc::new(statement);
+        if let Some(shape) = shape.filter(|shape| shape.end == end) {
+            self.session.instance().plan_cache.add_text(&shape, &statement, &set_vars, &warnings);
+        }
+        Ok((
+            statement,
+            StatementRequest { text: text.slice(..end), set_vars, warnings, ..StatementRequest::default() },
+        ))
     }
 
     async fn prepare(&mut self, text: Bytes) {
@@ -264,6 +276,7 @@ impl Conn {
     fn decode_execution(&mut self, body: &Bytes) -> Result<(Arc<Statement>, StatementRequest, bool)> {
         let id = PayloadReader::new(body).u32()?;
         let charset = self.session.settings().client_charset;
+        let cached = self.session.cached_prepared(id);
         let prepared = self.session.prepared.get(id, "mysqld_stmt_execute")?;
         let state = self.statements.entry(id).or_default();
         state.cursor = None;
@@ -281,6 +294,7 @@ impl Conn {
             params: execute.params,
             set_vars: Arc::clone(&prepared.set_vars),
             prepared: Some(id),
+            cached,
             attributes: execute.attributes.into(),
             ..StatementRequest::default()
         };

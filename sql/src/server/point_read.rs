@@ -1,4 +1,4 @@
-//! The point get fast path for COM_STMT_EXECUTE and for hits in the non-prepared plan cache. See
+//! The point get fast path for COM_STMT_EXECUTE and for cached text statements. See
 //! `session::point_read`.
 
 use mysql_common::constants::CapabilityFlags;
@@ -9,7 +9,7 @@ use super::connection::Conn;
 use super::params::{Signature, decode_execute};
 use super::response::{write_column, write_end, write_eof};
 use super::resultset::{NULL_CELL, RowFormat, put_binary_int, put_text};
-use crate::session::non_prepared::PlanCacheHit;
+use crate::plan_cache::CachedStatement;
 use crate::session::point_read::PointReadResult;
 use rutile_executor::operator::scan::point_read::{PointCell, PointRow};
 
@@ -21,9 +21,10 @@ impl Conn {
     pub(super) fn try_point_read(&mut self, payload: &[u8]) -> bool {
         let Some((&COM_STMT_EXECUTE, body)) = payload.split_first() else { return false };
         let Ok(id) = PayloadReader::new(body).u32() else { return false };
-        if self.session.point_read(id).is_none() {
+        let Some(cached) = self.session.cached_prepared(id).filter(|cached| cached.entry.has_point_read())
+        else {
             return false;
-        }
+        };
         let charset = self.session.settings().client_charset;
         let (Some(state), Ok(prepared)) =
             (self.statements.get_mut(&id), self.session.prepared.get(id, "mysqld_stmt_execute"))
@@ -42,16 +43,17 @@ impl Conn {
         if execute.cursor {
             return false;
         }
-        match self.session.try_point_read(id, &execute.params) {
+        let text = prepared.text.clone();
+        match self.session.try_point_read(&cached, Some(id), &text, &execute.params) {
             Some(result) => self.write_point_result(&result, RowFormat::Binary),
             None => false,
         }
     }
 
-    /// Executes a point get from the non-prepared plan cache. Returns `false`, without side effects, for any
+    /// Executes a point get that was sent as text. Returns `false`, without side effects, for any
     /// other statement.
-    pub(super) fn try_text_point_read(&mut self, hit: &PlanCacheHit, text: &[u8]) -> bool {
-        match self.session.try_non_prepared_point_read(hit, text) {
+    pub(super) fn try_text_point_read(&mut self, cached: &CachedStatement, text: &[u8]) -> bool {
+        match self.session.try_point_read(cached, None, text, &[]) {
             Some(result) => self.write_point_result(&result, RowFormat::Text),
             None => false,
         }

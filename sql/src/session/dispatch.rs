@@ -12,7 +12,7 @@ use super::tracking;
 use super::{OkInfo, QueryResult, Session, StateChange, StatementRequest};
 use crate::ddl::mysql_tables;
 use crate::instance::Counters;
-use crate::runner::{Outcome, Runner, authorize, planning};
+use crate::runner::{Outcome, authorize, planning};
 use crate::transaction::{OpenTransaction, commit_error, no_savepoint};
 use crate::variables::TrackTransaction;
 use rutile_catalog::privilege::{AccountName, Privileges};
@@ -79,7 +79,9 @@ impl Session {
                 let inner = Arc::clone(&prepared.statement);
                 let set_vars = Arc::clone(&prepared.set_vars);
                 let text = prepared.text.clone();
-                let request = StatementRequest { text, params, prepared: Some(id), set_vars, ..request };
+                let cached = self.cached_prepared(id);
+                let request =
+                    StatementRequest { text, params, prepared: Some(id), cached, set_vars, ..request };
                 Box::pin(self.dispatch(inner, request, cancel)).await
             }
             Statement::Show(_) | Statement::Describe { .. } => {
@@ -109,12 +111,7 @@ impl Session {
         request: &StatementRequest,
         cancel: CancellationToken,
     ) -> Result<QueryResult> {
-        let prepared_plan = match request.prepared {
-            Some(id) => Some(&mut self.prepared.get(id, "mysqld_stmt_execute")?.plan),
-            None => None,
-        };
-        let mut runner = Runner { frame: &mut self.frame, txn: &mut self.txn, prepared_plan };
-        Ok(match runner.run(statement, request, cancel).await? {
+        Ok(match self.runner().run(statement, request, cancel).await? {
             Outcome::Done(ctx) => QueryResult::Ok(self.effects_ok(&ctx)),
             Outcome::Rows(rows) => QueryResult::Rows(rows),
         })

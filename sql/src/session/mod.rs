@@ -9,8 +9,8 @@ mod authorization;
 mod dispatch;
 mod monitoring;
 mod named_locks;
-pub mod non_prepared;
 mod outcome;
+mod plan_cache;
 pub mod point_read;
 pub mod prepared;
 mod stale_read;
@@ -195,7 +195,7 @@ impl Session {
 
     /// Returns a runner for the session's frame.
     fn runner(&mut self) -> Runner<'_> {
-        Runner { frame: &mut self.frame, txn: &mut self.txn, prepared_plan: None }
+        Runner { frame: &mut self.frame, txn: &mut self.txn }
     }
 
     /// The current database.

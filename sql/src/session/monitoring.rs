@@ -11,7 +11,6 @@ use rutile_expr::context::WarningLevel;
 
 use super::{Session, StatementRequest};
 use crate::instance::now_micros;
-use crate::plan_cache::PlanCacheEntry;
 use crate::runner::StatementState;
 use crate::variables::{VariableValue, lookup, value_in};
 use rutile_error::{Error, Result};
@@ -39,10 +38,13 @@ pub(super) struct PointReadRecord<'a> {
 impl Session {
     /// Captures the information needed to record a statement that is starting.
     pub(super) fn begin_record(&mut self, statement: &Statement, request: &StatementRequest) {
-        let summary = match (request.cache_entry.as_deref(), request.prepared) {
-            (Some(PlanCacheEntry::Ready(ready)), _) => Some(Arc::clone(&ready.summary)),
-            (_, Some(id)) => self.prepared.peek(id).map(|prepared| Arc::clone(&prepared.summary)),
-            _ => None,
+        let summary = match (request.prepared, &request.cached) {
+            (Some(id), _) => self.prepared.peek(id).map(|prepared| Arc::clone(&prepared.summary)),
+            // Otherwise the digest can depend on the arguments, so each cached plan has its own summary.
+            (None, Some(cached)) if cached.shape.arguments.is_empty() => {
+                Some(cached.entry.summary.get(|| self.frame.summary(&request.text)))
+            }
+            (None, _) => None,
         };
         let is_admin = matches!(
             statement,
@@ -112,13 +114,7 @@ impl Session {
         execution: &Execution,
         now: Instant,
     ) {
-        let summary = statement.summary.clone().unwrap_or_else(|| {
-            self.instance.statements.summary(
-                &statement.text,
-                self.settings().parse,
-                self.frame.database.as_deref(),
-            )
-        });
+        let summary = statement.summary.clone().unwrap_or_else(|| self.frame.summary(&statement.text));
         if summary.add(execution, now, &statement.text)
             && let Some(plan) = plan
         {

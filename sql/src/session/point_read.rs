@@ -8,10 +8,9 @@ use std::time::Instant;
 use rutile_expr::types::Datum;
 
 use super::monitoring::PointReadRecord;
-use super::non_prepared::PlanCacheHit;
 use super::{OkInfo, Session};
 use crate::instance::Counters;
-use crate::plan_cache::CachedPlan;
+use crate::plan_cache::CachedStatement;
 use crate::runner::point_read;
 use rutile_executor::operator::scan::point_read::{PointRead, PointRow};
 
@@ -26,47 +25,31 @@ pub struct PointReadResult {
 }
 
 impl Session {
-    /// Returns the point-get fast path of a prepared statement, if its cached plan has one.
-    pub fn point_read(&self, id: u32) -> Option<Arc<PointRead>> {
-        self.prepared.peek(id)?.plan.as_ref()?.point.clone()
-    }
-
-    /// Runs a prepared point get synchronously. Returns `None`, without side effects, if the statement must
-    /// take the normal path.
-    pub fn try_point_read(&mut self, id: u32, params: &[Datum]) -> Option<PointReadResult> {
-        let start = Instant::now();
-        let prepared = self.prepared.peek(id)?;
-        let (read, row) = self.read_point(prepared.plan.as_ref()?, params)?;
-        let record = PointReadRecord { summary: &prepared.summary, start, text: &prepared.text };
-        let now = Instant::now();
-        self.record_point_read(&record, now, u64::from(row.is_some()));
-        Some(self.finish_point_read(read, row, now))
-    }
-
-    /// Runs a point get from the non-prepared plan cache synchronously. Returns `None` if the statement must
-    /// take the normal path.
-    pub fn try_non_prepared_point_read(
+    /// Runs a cached point get synchronously. `prepared` is the statement's id, if it is prepared. Returns `None`,
+    /// without side effects, if the statement must take the normal path.
+    pub fn try_point_read(
         &mut self,
-        hit: &PlanCacheHit,
+        cached: &CachedStatement,
+        prepared: Option<u32>,
         text: &[u8],
-    ) -> Option<PointReadResult> {
-        let start = Instant::now();
-        let (read, row) = self.read_point(hit.cached()?, &hit.params)?;
-        let now = Instant::now();
-        let record = PointReadRecord { summary: hit.summary()?, start, text };
-        self.record_point_read(&record, now, u64::from(row.is_some()));
-        Some(self.finish_point_read(read, row, now))
-    }
-
-    fn read_point(
-        &self,
-        cached: &CachedPlan,
         params: &[Datum],
-    ) -> Option<(Arc<PointRead>, Option<PointRow>)> {
-        if self.password_expired || self.connection_guard.is_some() {
+    ) -> Option<PointReadResult> {
+        if !cached.entry.has_point_read() || self.password_expired || self.connection_guard.is_some() {
             return None;
         }
-        point_read::try_read(cached, params, &self.frame, &self.txn)
+        let start = Instant::now();
+        let (plan, read, row) = point_read::try_read(cached, text, params, &self.frame, &self.txn)?;
+        let summary = match prepared {
+            Some(id) => Arc::clone(&self.prepared.peek(id)?.summary),
+            None => plan.summary.get(|| self.frame.summary(text)),
+        };
+        let now = Instant::now();
+        self.record_point_read(
+            &PointReadRecord { summary: &summary, start, text },
+            now,
+            u64::from(row.is_some()),
+        );
+        Some(self.finish_point_read(read, row, now))
     }
 
     /// Updates the session state and counters as the end of a statement does, and builds the result.

@@ -1,5 +1,4 @@
-//! Prepared statements of a session and their plan cache. A statement is parsed once, planned on its first
-//! execution, and replanned when the schema, statistics or variables that the plan depends on change.
+//! Prepared statements of a session. A statement is parsed once; its plans are in the server's plan cache.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +14,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::Session;
 use super::StatementRequest;
-use crate::plan_cache::CachedPlan;
 use crate::runner::{authorize, planning};
 use rutile_error::{Error, Result};
 use rutile_monitor::statements::Summary;
@@ -23,7 +21,8 @@ use rutile_parser::Parsed;
 use rutile_parser::ast::PrepareSource;
 use rutile_parser::ast::{SetVar, Statement};
 use rutile_parser::parse_first;
-use rutile_planner::context::StatementTxn;
+use rutile_parser::text::shape::Shape;
+use rutile_planner::context::{StatementContext, StatementTxn};
 use rutile_planner::plan::DerivedParam;
 use rutile_planner::plan::Schema;
 use rutile_planner::plan::SchemaRef;
@@ -44,8 +43,8 @@ pub struct Prepared {
     pub columns: SchemaRef,
     /// Statement summary that accumulates the executions.
     pub summary: Arc<Summary>,
-    /// The plan of the last execution.
-    pub plan: Option<CachedPlan>,
+    /// The key of the statement in the plan cache, if its plans can be cached.
+    pub shape: Option<Arc<Shape>>,
 }
 
 /// The prepared statements of a session.
@@ -112,11 +111,6 @@ impl PreparedStatements {
         let id = id.ok_or_else(|| unknown_statement_error(name.to_owned(), "DEALLOCATE PREPARE"))?;
         self.by_id.remove(&id);
         Ok(())
-    }
-
-    /// Invalidates all cached plans.
-    pub fn invalidate_plans(&mut self) {
-        self.by_id.values_mut().for_each(|prepared| prepared.plan = None);
     }
 
     /// Returns the number of prepared statements.
@@ -248,38 +242,54 @@ impl Session {
         if parsed.params > PARAMS_MAX {
             return Err(Error::TooManyPlaceholders);
         }
-        let (columns, derived_params) = self.describe(&parsed.statement, parsed.params)?;
-        for Warning { level, code, message } in parsed.warnings {
-            self.frame.warnings.push(level, code, message);
-        }
-        let statement = Arc::new(parsed.statement);
-        let (params, set_vars) = (parsed.params, parsed.set_vars);
-        let statements = &self.instance.statements;
-        let summary = statements.summary(&text, self.settings().parse, self.frame.database.as_deref());
-        Ok(Prepared { statement, text, params, derived_params, set_vars, columns, summary, plan: None })
-    }
-
-    /// Returns the result columns, as far as they are known without parameter values, and the derived
-    /// parameter types. As in MySQL, unresolved names and missing privileges fail at prepare time.
-    fn describe(
-        &self,
-        statement: &Statement,
-        params: usize,
-    ) -> Result<(SchemaRef, Vec<Option<DerivedParam>>)> {
-        let planned = matches!(
+        let Parsed { statement, params, set_vars, warnings, .. } = parsed;
+        let is_planned = matches!(
             statement,
             Statement::Query(_) | Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_)
         );
-        if !planned {
-            return Ok((Schema::empty(), Vec::new()));
+        let mut prepared = Prepared {
+            statement: Arc::new(statement),
+            params,
+            derived_params: Vec::new(),
+            set_vars,
+            columns: Schema::empty(),
+            summary: self.frame.summary(&text),
+            shape: self.shape(&text, true).filter(|_| is_planned).map(Arc::new),
+            text,
+        };
+        if is_planned {
+            self.describe(&mut prepared)?;
         }
+        for Warning { level, code, message } in warnings {
+            self.frame.warnings.push(level, code, message);
+        }
+        Ok(prepared)
+    }
+
+    /// Finds the result columns, as far as they are known without parameter values, and the derived parameter
+    /// types. As in MySQL, unresolved names and missing privileges fail at prepare time.
+    fn describe(&self, prepared: &mut Prepared) -> Result<()> {
         let txn = StatementTxn::autocommit(self.frame.client.clone(), TxnMode::Optimistic, true);
-        let ctx =
-            self.frame.context(&self.txn, txn, &StatementRequest::default(), false, CancellationToken::new());
-        let into = matches!(statement, Statement::Query(query) if query.into.is_some());
-        let plan = planning::plan(statement, params, &ctx)?;
+        let request = StatementRequest { text: prepared.text.clone(), ..StatementRequest::default() };
+        let mut ctx = self.frame.context(&self.txn, txn, &request, false, CancellationToken::new());
+        let build = |ctx: &StatementContext| planning::plan(&prepared.statement, prepared.params, ctx);
+        // A plan that was built without parameter values serves no execution, unless there are no parameters.
+        let plan = match self.cached_statement(prepared).filter(|_| prepared.params > 0) {
+            None => Arc::new(build(&ctx)?),
+            Some(cached) => {
+                let (cache, settings) = (&self.instance.plan_cache, self.settings());
+                match cached.find(&settings, &mut ctx) {
+                    Some((_, plan)) => plan,
+                    None => cache.plan(&cached, &settings, &mut ctx, |ctx| Ok((build(ctx)?, true)))?.1,
+                }
+            }
+        };
         authorize::check_privileges(&plan, &self.frame)?;
-        Ok((if into { Schema::empty() } else { plan.schema() }, plan.derived_params))
+        if !matches!(&*prepared.statement, Statement::Query(query) if query.into.is_some()) {
+            prepared.columns = plan.schema();
+        }
+        prepared.derived_params.clone_from(&plan.derived_params);
+        Ok(())
     }
 
     /// Runs `PREPARE name FROM 'text' | @var`.

@@ -65,8 +65,8 @@ impl Binding {
 }
 
 /// Returns the digest used to match bindings: that of the statement without its hints.
-pub fn plain_digest(sql: &str, options: ParseOptions) -> [u8; 32] {
-    Digest::new(&without_hints(sql.as_bytes(), options), options).hash()
+pub fn plain_digest(sql: impl AsRef<[u8]>, options: ParseOptions) -> [u8; 32] {
+    Digest::new(&without_hints(sql.as_ref(), options), options).hash()
 }
 
 impl Bindings {
@@ -106,9 +106,12 @@ impl Bindings {
         if self.entries.is_empty() {
             return None;
         }
-        let digest = Digest::new(&without_hints(sql, options), options).hash();
-        let binding =
-            self.entries.iter().find(|stored| stored.enabled && stored.is_for(database, &digest))?;
+        let binding = self.find(database, &plain_digest(sql, options))?;
         Some(with_hints_of(binding.hinted.as_bytes(), sql, options))
+    }
+
+    /// Returns the enabled binding of a [`plain_digest`].
+    pub fn find(&self, database: &str, digest: &[u8; 32]) -> Option<&Binding> {
+        self.entries.iter().find(|stored| stored.enabled && stored.is_for(database, digest))
     }
 }

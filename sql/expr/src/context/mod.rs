@@ -11,7 +11,6 @@ use std::time::Duration;
 pub use self::eval_state::EvalState;
 pub(crate) use self::eval_state::SeededRand;
 use crate::error::{Error, Result};
-use crate::expr::Expr;
 use crate::memory::MemoryTracker;
 use crate::sql_mode::SqlMode;
 use crate::stage::ExecutionStage;
@@ -375,27 +374,6 @@ impl EvalContext {
 }
 
 impl EvalContext {
-    /// Returns the value that a constant expression has in this execution, or `None` if it is not known yet, as
-    /// that of a subquery. Unlike evaluation, this leaves the plan reusable, so the value may affect estimates
-    /// and costs only.
-    #[must_use]
-    pub fn peek(&self, expr: &Expr) -> Option<Datum> {
-        match expr {
-            Expr::Literal { value, .. } => Some(value.clone()),
-            Expr::Param { index, .. } => self.params.get(*index).cloned(),
-            _ if !expr.is_constant() => None,
-            _ => {
-                let known = expr.clone().transform(&mut |part| match part {
-                    Expr::Param { index, field_type } if index < self.params.len() => {
-                        Expr::literal(self.params[index].clone(), field_type)
-                    }
-                    other => other,
-                });
-                known.eval_scalar(&EvalContext { state: Arc::default(), ..self.for_folding() }).ok()
-            }
-        }
-    }
-
     /// Returns a copy for constant folding, with no parameters and a separate warning list.
     #[must_use]
     pub fn for_folding(&self) -> EvalContext {

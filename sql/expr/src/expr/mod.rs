@@ -601,3 +601,26 @@ pub(crate) fn is_infallible(expr: &Expr) -> bool {
     let tests_truth = matches!(call.func.name, "not" | "and" | "or");
     is_safe_function && call.args.iter().all(|arg| is_infallible(arg) && (!tests_truth || is_number(arg)))
 }
+
+impl EvalContext {
+    /// Returns the value that a constant expression has in this execution, or `None` if it is not known yet, as
+    /// that of a subquery. Unlike evaluation, this leaves the plan reusable, so the value may affect estimates
+    /// and costs only.
+    #[must_use]
+    pub fn peek(&self, expr: &Expr) -> Option<Datum> {
+        match expr {
+            Expr::Literal { value, .. } => Some(value.clone()),
+            Expr::Param { index, .. } => self.params.get(*index).cloned(),
+            _ if !expr.is_constant() => None,
+            _ => {
+                let known = expr.clone().transform(&mut |part| match part {
+                    Expr::Param { index, field_type } if index < self.params.len() => {
+                        Expr::literal(self.params[index].clone(), field_type)
+                    }
+                    other => other,
+                });
+                known.eval_scalar(&EvalContext { state: Arc::default(), ..self.for_folding() }).ok()
+            }
+        }
+    }
+}

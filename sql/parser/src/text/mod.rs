@@ -2,5 +2,4 @@
 
 pub mod digest;
 pub mod hint_transfer;
-pub mod normalize;
 pub mod shape;

@@ -43,6 +43,8 @@ pub struct Shape {
     pub end: usize,
     /// The options under which the text was scanned.
     pub options: ParseOptions,
+    /// Whether the text was scanned as a prepared statement.
+    pub is_prepared: bool,
     literals: Vec<LiteralSpan>,
 }
 
@@ -107,10 +109,10 @@ impl Shape {
             .map(u8::from),
         );
         let keeps_comments = has_version_comment(&sql[..token.start]);
-        let shape = Shape { key, arguments: Vec::new(), end: sql.len(), options, literals: Vec::new() };
+        let shape =
+            Shape { key, arguments: Vec::new(), end: sql.len(), options, is_prepared, literals: Vec::new() };
         let copied = if keeps_comments { 0 } else { token.start };
-        Scanner { sql, lexer, token, previous_end: token.start, copied, keeps_comments, shape }
-            .statement(is_prepared)
+        Scanner { sql, lexer, token, previous_end: token.start, copied, keeps_comments, shape }.statement()
     }
 
     /// Parses the scanned text so that literals carry their positions. Also returns, for each argument, whether
@@ -201,13 +203,13 @@ struct Checkpoint<'a> {
 }
 
 impl<'a> Scanner<'a> {
-    fn statement(mut self, is_prepared: bool) -> Option<Shape> {
+    fn statement(mut self) -> Option<Shape> {
         let mut expects_rows = self.is("INSERT") || self.is("REPLACE");
         while !matches!(self.token.kind, Tok::Eof | Tok::Semicolon) {
             self.comments()?;
             match self.token.kind {
                 Tok::Error => return None,
-                _ if is_prepared => self.bump(),
+                _ if self.shape.is_prepared => self.bump(),
                 Tok::Param => return None,
                 _ if self.is("IN") => {
                     self.bump();

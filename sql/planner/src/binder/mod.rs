@@ -11,6 +11,7 @@
 mod default;
 pub mod dml;
 mod expr;
+pub mod generic;
 pub mod hints;
 mod json;
 mod metadata;
@@ -48,6 +49,7 @@ pub use self::query::aggregate::is_aggregate;
 use self::query::select;
 use self::query::subquery;
 pub use default::{bind_defaults, bind_over_columns, bind_rules};
+pub use params::param_types;
 pub use partition::{bind_router, partition_key};
 pub use view::{ViewQuery, is_mergeable, preserves_base_rows, resolve_view, view_columns};
 
@@ -57,25 +59,6 @@ pub struct BindContext<'a> {
     pub statement: &'a StatementContext,
     /// Types of the parameter values; empty while a statement is being prepared.
     pub param_types: &'a [FieldType],
-}
-
-/// Returns the parameter types of one execution. They depend on the values that the client binds, not on
-/// where the parameters are used.
-pub fn param_types(eval: &rutile_expr::EvalContext) -> Vec<FieldType> {
-    use rutile_expr::types::MysqlType;
-    use rutile_expr::types::field_type::LENGTH_UNSPECIFIED;
-    let ty = |value: &Datum| match value {
-        Datum::Null => FieldType::null(),
-        Datum::Int(_) => FieldType::bigint(),
-        Datum::UInt(_) => FieldType::bigint_unsigned(),
-        Datum::Double(_) => FieldType::double(),
-        Datum::Decimal(value) => FieldType::decimal(value.precision(), value.scale()),
-        Datum::String(_) => FieldType::varchar(LENGTH_UNSPECIFIED, eval.connection_collation),
-        Datum::Bytes(_) => FieldType::varchar(LENGTH_UNSPECIFIED, Collation::Binary),
-        Datum::Time(_) => FieldType::new(MysqlType::DateTime).with_decimals(6),
-        Datum::Duration(_) => FieldType::time(6),
-    };
-    eval.params.iter().map(ty).collect()
 }
 
 /// Binds and optimizes a query, a DML statement, or an EXPLAIN of either.
@@ -145,7 +128,7 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
         subqueries: Vec::new(),
         params,
         derived_params: Vec::new(),
-        cacheable: false,
+        estimates: Vec::new(),
         from_binding: false,
         uses,
         properties,
@@ -159,46 +142,8 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
 /// Fails if a name cannot be resolved, a privilege is missing, or the statement is semantically invalid.
 pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> Result<BoundStatement> {
     let mut binder = Binder::new(ctx, params);
-    binder.is_dml = matches!(
-        statement,
-        ast::Statement::Insert(_)
-            | ast::Statement::Update(_)
-            | ast::Statement::Delete(_)
-            | ast::Statement::LoadData(_)
-    );
-    binder.properties.writes = binder.is_dml;
-    binder.implicit_lock = query::locking::implicit_lock(statement, &ctx.statement.txn);
-    statement.for_each_assigned_variable(&mut |name| {
-        binder.assigned_variables.insert(name.to_lowercase());
-    });
-    let mut counted_limit = None;
-    let statement = match statement {
-        ast::Statement::Query(query) => {
-            binder.properties.accesses_files =
-                matches!(query.into, Some(ast::IntoClause::Outfile { .. } | ast::IntoClause::Dumpfile(_)));
-            let rows_max = ctx.statement.settings.plan.select_limit_rows;
-            let limit = (rows_max != u64::MAX && query.limit.is_none()).then(|| Expr::int(rows_max as i64));
-            let limit = LimitClause { count: limit, ..LimitClause::default() };
-            if query::counts_found_rows(&query.body) {
-                let limit =
-                    if query.limit.is_some() { binder.bind_limit(query.limit.as_ref())? } else { limit };
-                counted_limit = Some(limit);
-                binder.cacheable = false;
-                let mut unlimited = ast::Query { limit: None, ..ast::Query::clone(query) };
-                query::clear_calc_found_rows(&mut unlimited.body);
-                LogicalStatement::Query(binder.bind_query(&unlimited, None)?)
-            } else {
-                LogicalStatement::Query(query::with_limit(binder.bind_query(query, None)?, limit))
-            }
-        }
-        ast::Statement::Insert(insert) => LogicalStatement::Insert(binder.bind_insert(insert)?),
-        ast::Statement::LoadData(load) => LogicalStatement::Insert(binder.bind_load(load)?),
-        ast::Statement::Update(update) => LogicalStatement::Update(binder.bind_update(update)?),
-        ast::Statement::Delete(delete) => LogicalStatement::Delete(binder.bind_delete(delete)?),
-        ast::Statement::Do(exprs) => LogicalStatement::Query(binder.bind_do(exprs)?),
-        other => return Err(Error::internal(format!("cannot plan statement {other:?}"))),
-    };
-    Ok(BoundStatement { found_rows_limit: counted_limit, ..binder.finish(statement) })
+    let (body, found_rows_limit) = binder.bind_statement(statement)?;
+    Ok(binder.finish(body, found_rows_limit))
 }
 
 /// Plans a filter over constant rows, for the WHERE clause of SHOW. The plan returns the index of each row
@@ -230,7 +175,7 @@ pub fn plan_filter(
     let input = Box::new(binder.bind_where(values, condition, &Rc::new(ScopeChain::new(scope, None)))?);
     let query =
         LogicalPlan::Project { input, exprs: vec![column_expr(&index)], schema: Schema::new(vec![index]) };
-    let bound = binder.finish(LogicalStatement::Query(query));
+    let bound = binder.finish(LogicalStatement::Query(query), None);
     optimizer::optimize(bound, &ctx.statement.eval, &ctx.statement.cancel)
 }
 
@@ -270,11 +215,14 @@ pub(crate) struct Binder<'a> {
     /// The result metadata of computed columns and subqueries.
     metadata: MetadataScope,
     /// Set while operands that consist only of parameters are being bound.
-    parameter_context: Option<expr::parameter::ParameterContext>,
+    parameter_context: Option<params::ParameterContext>,
     /// Columns that window functions compute.
     window_columns: HashSet<ColumnId>,
     param_deriver: params::ParamDeriver,
-    cacheable: bool,
+    /// Set while a generic plan is being built.
+    recorder: Option<generic::Recorder<'a>>,
+    /// The operands that the columns stand for, while a site of a generic plan is being bound.
+    site_operands: &'a [Expr],
     /// Lower-case names of the user variables that the statement assigns. They are read per row.
     assigned_variables: HashSet<String>,
     /// Volatile values that subqueries take from an enclosing query, by the column id that stands for them.
@@ -350,7 +298,8 @@ impl<'a> Binder<'a> {
             parameter_context: None,
             window_columns: HashSet::new(),
             param_deriver: params::ParamDeriver::new(if ctx.param_types.is_empty() { params } else { 0 }),
-            cacheable: true,
+            recorder: None,
+            site_operands: &[],
             assigned_variables: HashSet::new(),
             volatile_aliases: HashMap::new(),
             assigned_types: HashMap::new(),
@@ -376,19 +325,66 @@ impl<'a> Binder<'a> {
         }
     }
 
+    /// Binds the body of a statement. Also returns its `Plan::found_rows_limit`.
+    fn bind_statement(
+        &mut self,
+        statement: &ast::Statement,
+    ) -> Result<(LogicalStatement, Option<LimitClause>)> {
+        self.is_dml = matches!(
+            statement,
+            ast::Statement::Insert(_)
+                | ast::Statement::Update(_)
+                | ast::Statement::Delete(_)
+                | ast::Statement::LoadData(_)
+        );
+        self.properties.writes = self.is_dml;
+        self.implicit_lock = query::locking::implicit_lock(statement, &self.ctx.statement.txn);
+        statement.for_each_assigned_variable(&mut |name| {
+            self.assigned_variables.insert(name.to_lowercase());
+        });
+        let mut counted_limit = None;
+        let statement = match statement {
+            ast::Statement::Query(query) => {
+                self.properties.accesses_files = matches!(
+                    query.into,
+                    Some(ast::IntoClause::Outfile { .. } | ast::IntoClause::Dumpfile(_))
+                );
+                let rows_max = self.ctx.statement.settings.plan.select_limit_rows;
+                let limit =
+                    (rows_max != u64::MAX && query.limit.is_none()).then(|| Expr::int(rows_max as i64));
+                let limit = LimitClause { count: limit, ..LimitClause::default() };
+                if query::counts_found_rows(&query.body) {
+                    let limit =
+                        if query.limit.is_some() { self.bind_limit(query.limit.as_ref())? } else { limit };
+                    counted_limit = Some(limit);
+                    let mut unlimited = ast::Query { limit: None, ..ast::Query::clone(query) };
+                    query::clear_calc_found_rows(&mut unlimited.body);
+                    LogicalStatement::Query(self.bind_query(&unlimited, None)?)
+                } else {
+                    LogicalStatement::Query(query::with_limit(self.bind_query(query, None)?, limit))
+                }
+            }
+            ast::Statement::Insert(insert) => LogicalStatement::Insert(self.bind_insert(insert)?),
+            ast::Statement::LoadData(load) => LogicalStatement::Insert(self.bind_load(load)?),
+            ast::Statement::Update(update) => LogicalStatement::Update(self.bind_update(update)?),
+            ast::Statement::Delete(delete) => LogicalStatement::Delete(self.bind_delete(delete)?),
+            ast::Statement::Do(exprs) => LogicalStatement::Query(self.bind_do(exprs)?),
+            other => return Err(Error::internal(format!("cannot plan statement {other:?}"))),
+        };
+        Ok((statement, counted_limit))
+    }
+
     /// Combines the statement's body with everything that was collected while it was bound.
-    fn finish(self, statement: LogicalStatement) -> BoundStatement {
-        let param_embedded = self.ctx.statement.eval.state.replace_execution_dependent(false);
+    fn finish(self, statement: LogicalStatement, found_rows_limit: Option<LimitClause>) -> BoundStatement {
         BoundStatement {
             statement,
-            found_rows_limit: None,
+            found_rows_limit,
             ctes: self.bound_ctes,
             subqueries: self.subqueries,
             next_id: self.next_id,
             next_slot: self.next_slot,
             params: self.ctx.param_types.to_vec(),
             derived_params: self.param_deriver.finish(),
-            cacheable: self.cacheable && !param_embedded,
             uses: self.uses.finish(),
             properties: self.properties,
         }
@@ -442,6 +438,8 @@ pub(crate) struct ExprScope<'s> {
     has_input: bool,
     /// Whether the expression being bound is evaluated only under a condition.
     in_branch: bool,
+    /// Whether the expression being bound is part of an assigned value.
+    in_assignment: bool,
     /// In UPDATE: the columns that earlier assignments have changed, so that the plan's values are outdated.
     assigned_columns: Vec<ColumnId>,
     /// In ON DUPLICATE KEY UPDATE: the id of the new row's first column, for `VALUES(c)`.
@@ -460,6 +458,7 @@ impl<'s> ExprScope<'s> {
             applies: Vec::new(),
             has_input: true,
             in_branch: false,
+            in_assignment: false,
             assigned_columns: Vec::new(),
             values_row: None,
         }

@@ -1,17 +1,42 @@
-//! Derives the types of `?` parameters from their context when a statement is prepared (MySQL manual,
-//! "PREPARE Statement").
+//! Parameters (`?`) and the types that they take from their context (MySQL manual, "PREPARE Statement").
 //!
-//! Plans are built for the types of the values that a client binds. The derived types are reported to the
-//! client, and drivers encode values by them: Connector/J marks a number as unsigned only if its parameter is.
+//! The context is used twice:
+//!
+//! - When a statement is prepared, the derived types are reported to the client. Drivers encode values by them:
+//!   Connector/J marks a number as unsigned only if its parameter is.
+//! - When it is executed, a parameter normally has the type of its value. Many drivers bind every value as a
+//!   string, which would turn exact arithmetic into floating-point arithmetic. As in MySQL, a string is therefore
+//!   read as an exact number if the operands next to it are integers or decimals.
 
 use std::cell::RefCell;
 
-use rutile_expr::Expr;
 use rutile_expr::types::field_type::{DECIMAL_PRECISION_MAX, DECIMAL_SCALE_MAX, Family, LENGTH_UNSPECIFIED};
-use rutile_expr::types::{Collation, FieldType, MysqlType};
+use rutile_expr::types::number::{self, Consumed};
+use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
+use rutile_expr::{Expr, registry};
 
+use super::{Binder, ExprScope};
 use crate::plan::DerivedParam;
+use rutile_error::Result;
 use rutile_parser::ast;
+use rutile_parser::ast::{BinaryOp, UnaryOp};
+
+/// Returns the parameter types of one execution. They depend on the values that the client binds, not on
+/// where the parameters are used.
+pub fn param_types(eval: &rutile_expr::EvalContext) -> Vec<FieldType> {
+    let ty = |value: &Datum| match value {
+        Datum::Null => FieldType::null(),
+        Datum::Int(_) => FieldType::bigint(),
+        Datum::UInt(_) => FieldType::bigint_unsigned(),
+        Datum::Double(_) => FieldType::double(),
+        Datum::Decimal(value) => FieldType::decimal(value.precision(), value.scale()),
+        Datum::String(_) => FieldType::varchar(LENGTH_UNSPECIFIED, eval.connection_collation),
+        Datum::Bytes(_) => FieldType::varchar(LENGTH_UNSPECIFIED, Collation::Binary),
+        Datum::Time(_) => FieldType::new(MysqlType::DateTime).with_decimals(6),
+        Datum::Duration(_) => FieldType::time(6),
+    };
+    eval.params.iter().map(ty).collect()
+}
 
 /// Collects the derived type of each parameter. The first context that determines a type wins.
 pub(super) struct ParamDeriver {
@@ -94,4 +119,173 @@ fn widest_type(ty: &FieldType) -> FieldType {
         _ if ty.is_binary_string() => FieldType::varchar(65_535, Collation::Binary),
         _ => DerivedParam::default_type(),
     }
+}
+
+/// The type that parameters take from the operands next to them.
+#[derive(Clone)]
+pub(super) struct ParameterContext {
+    /// BIGINT, BIGINT UNSIGNED or the widest DECIMAL.
+    ty: FieldType,
+    /// Whether a decimal keeps the scale it is written with, as MySQL displays it in the results of IF and CASE.
+    /// Otherwise it has the maximum scale.
+    keeps_scale: bool,
+}
+
+impl Binder<'_> {
+    pub(super) fn bind_param(&self, index: usize) -> Expr {
+        let eval = &self.ctx.statement.eval;
+        let bound_type = self.ctx.param_types.get(index).cloned();
+        let (field_type, context) = match (bound_type, self.parameter_context.clone()) {
+            (Some(bound), Some(context)) if bound.is_string() => (bound, context),
+            // While the statement is being prepared, there is no value yet.
+            (Some(field_type), _) | (None, Some(ParameterContext { ty: field_type, .. })) => {
+                return Expr::Param { index, field_type };
+            }
+            (None, None) => {
+                let field_type = FieldType::varchar(LENGTH_UNSPECIFIED, eval.connection_collation);
+                return Expr::Param { index, field_type };
+            }
+        };
+        // The type depends on the digits, so the plan is valid for this execution only.
+        eval.state.mark_execution_dependent();
+        let text = eval.params.get(index).and_then(Datum::as_bytes).map(String::from_utf8_lossy);
+        match text.and_then(|text| exact_number(text.trim(), &context)) {
+            Some(number) => number,
+            // The conversion reports the malformed number.
+            None => registry::cast(Expr::Param { index, field_type }, context.ty),
+        }
+    }
+
+    /// Binds values that are converted to one type, such as the operands of `+` or the arguments of COALESCE.
+    /// Parameters take their type from the other values. The operands from position `first_branch` on are
+    /// evaluated only if they are needed.
+    pub(super) fn bind_operands(
+        &mut self,
+        operands: &[&ast::Expr],
+        first_branch: Option<usize>,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Vec<Expr>> {
+        let mut bound = vec![Expr::null(); operands.len()];
+        let mut untyped = Vec::new();
+        for (position, operand) in operands.iter().enumerate() {
+            match is_untyped(operand) {
+                true => untyped.push(position),
+                false if first_branch.is_some_and(|first| position >= first) => {
+                    bound[position] = self.bind_branch(operand, names)?;
+                }
+                false => bound[position] = self.bind_expr(operand, names)?,
+            }
+        }
+        if untyped.is_empty() {
+            return Ok(bound);
+        }
+        let context = match untyped.len() == operands.len() {
+            true => self.parameter_context.clone(),
+            false => exact_context(bound.iter().map(Expr::field_type), first_branch == Some(0)),
+        };
+        for position in untyped {
+            bound[position] = self.bind_in_context(operands[position], context.clone(), names)?;
+        }
+        Ok(bound)
+    }
+
+    /// Binds an assigned expression. If it consists of parameters, they take the type of `column`.
+    pub(super) fn bind_assigned(
+        &mut self,
+        value: &ast::Expr,
+        column: &FieldType,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Expr> {
+        if let Some(bound) = self.bind_assigned_site(value, column) {
+            return Ok(bound);
+        }
+        // A bare parameter is converted exactly by the assignment itself.
+        let takes_type = !matches!(value, ast::Expr::Param(_)) && is_untyped(value);
+        let context = if takes_type { exact_context([column], false) } else { None };
+        names.in_assignment = true;
+        let bound = self.bind_in_context(value, context, names);
+        names.in_assignment = false;
+        bound
+    }
+
+    fn bind_in_context(
+        &mut self,
+        expr: &ast::Expr,
+        context: Option<ParameterContext>,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Expr> {
+        let saved = std::mem::replace(&mut self.parameter_context, context);
+        let bound = self.bind_expr(expr, names);
+        self.parameter_context = saved;
+        bound
+    }
+}
+
+/// Returns whether the operands of `op` are converted to one numeric type.
+pub(super) fn is_arithmetic(op: BinaryOp) -> bool {
+    use BinaryOp as B;
+    matches!(op, B::Add | B::Sub | B::Mul | B::Div | B::IntDiv | B::Mod)
+}
+
+/// Returns whether all arguments of a function have the type of its result.
+pub(super) fn has_uniform_arguments(function: &str) -> bool {
+    const NAMES: [&str; 9] =
+        ["abs", "ceil", "ceiling", "coalesce", "floor", "greatest", "ifnull", "least", "mod"];
+    NAMES.iter().any(|name| function.eq_ignore_ascii_case(name))
+}
+
+/// Returns whether the type of an expression depends on parameters alone.
+fn is_untyped(expr: &ast::Expr) -> bool {
+    match expr {
+        ast::Expr::Param(_) => true,
+        ast::Expr::Unary { op: UnaryOp::Neg | UnaryOp::Plus, expr } => is_untyped(expr),
+        // Chains of operators nest on the left, so the right operand is the cheaper one to test.
+        ast::Expr::Binary { op, left, right } => is_arithmetic(*op) && is_untyped(right) && is_untyped(left),
+        ast::Expr::Function(function) => {
+            let takes_type =
+                has_uniform_arguments(&function.name) || function.name.eq_ignore_ascii_case("round");
+            takes_type && function.args.iter().all(is_untyped)
+        }
+        _ => false,
+    }
+}
+
+/// Returns the context that values of `types` give a parameter, if they are all exact numbers.
+fn exact_context<'t>(
+    types: impl IntoIterator<Item = &'t FieldType>,
+    keeps_scale: bool,
+) -> Option<ParameterContext> {
+    let mut context = None;
+    for ty in types {
+        match ty.family() {
+            Family::Null => {}
+            Family::Int if ty.tp != MysqlType::Bit => {
+                context = context.or_else(|| Some(FieldType::bigint().with_unsigned(ty.unsigned)));
+            }
+            Family::Decimal => context = Some(widest_type(ty)),
+            _ => return None,
+        }
+    }
+    context.map(|ty| ParameterContext { ty, keeps_scale })
+}
+
+/// Reads `text` as a constant: an integer if the context is one and the text has only digits, otherwise a
+/// decimal. Returns `None` unless the whole text is a number.
+fn exact_number(text: &str, context: &ParameterContext) -> Option<Expr> {
+    let ty = &context.ty;
+    match text.parse::<u64>().ok().filter(|_| ty.is_integer()) {
+        Some(integer) if ty.unsigned => return Some(Expr::literal(Datum::UInt(integer), ty.clone())),
+        Some(integer) if i64::try_from(integer).is_ok() => {
+            return Some(Expr::literal(Datum::Int(integer as i64), ty.clone()));
+        }
+        _ => {}
+    }
+    let (value, consumed) = number::parse_decimal(text);
+    if consumed != Consumed::All {
+        return None;
+    }
+    let scale_max = if context.keeps_scale { value.scale() } else { DECIMAL_SCALE_MAX };
+    let scale = DECIMAL_PRECISION_MAX.checked_sub(value.int_digits())?.min(u32::from(scale_max)) as u8;
+    let precision = if context.keeps_scale { value.precision() } else { DECIMAL_PRECISION_MAX };
+    Some(Expr::literal(Datum::Decimal(value.rescale(scale)), FieldType::decimal(precision, scale)))
 }

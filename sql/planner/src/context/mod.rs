@@ -105,6 +105,15 @@ impl StatementContext {
             .map_or_else(|| self.statistics.table_stats(table), |statistics| statistics.table_stats(table))
     }
 
+    /// Returns the values of the parameters, for a cached plan to add those of its slots.
+    pub fn params_mut(&mut self) -> &mut Vec<Datum> {
+        if Arc::get_mut(&mut self.eval).is_none() {
+            let (params, warnings) = (self.eval.params.clone(), Arc::clone(&self.eval.warnings));
+            self.eval = Arc::new(EvalContext { params, warnings, ..self.eval.for_folding() });
+        }
+        &mut Arc::get_mut(&mut self.eval).expect("the context is not shared").params
+    }
+
     /// Returns the row rules of a table, or `None` if it has none.
     pub fn row_rules(&self, table: TableId) -> Option<&RowRules> {
         self.rules.get()?.iter().find(|(id, _)| *id == table).map(|(_, rules)| rules)
@@ -127,7 +136,7 @@ pub struct RowRules {
     pub router: Option<Arc<Router>>,
 }
 
-/// Session variables that affect planning. A cached plan is reused only if they are equal.
+/// Session variables that affect planning.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PlanSettings {
     /// `sql_mode`

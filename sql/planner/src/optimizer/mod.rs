@@ -45,6 +45,7 @@ use tokio_util::sync::CancellationToken;
 use crate::plan::dml::{
     Assignment, DeletePlan, InsertPlan, InsertSource, InsertValue, UpdatePlan, ViewCheck,
 };
+use crate::plan::estimate::ScanEstimate;
 use crate::plan::exprs::{bind_outer, first_row};
 use crate::plan::logical::{BoundStatement, LogicalPlan, LogicalStatement, LogicalSubquery};
 use crate::plan::{
@@ -59,7 +60,8 @@ use rutile_error::{Error, Result};
 /// Fails with `QueryInterrupted` if `cancel` fires, or if the plan needs an unsupported operator.
 pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &CancellationToken) -> Result<Plan> {
     rules::ctes::inline_ctes(&mut bound)?;
-    let mut optimizer = Optimizer { eval, cancel, next_slot: bound.next_slot, cte_rows: Vec::new() };
+    let mut optimizer =
+        Optimizer { eval, cancel, next_slot: bound.next_slot, cte_rows: Vec::new(), estimates: Vec::new() };
     let mut ctes = Vec::with_capacity(bound.ctes.len());
     for cte in bound.ctes {
         let plan = optimizer.query(cte.plan)?;
@@ -99,8 +101,7 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
             PlanBody::Delete(DeletePlan { reader: optimizer.query(reader)?, targets, ignore })
         }
     };
-    let BoundStatement { found_rows_limit, params, derived_params, cacheable, uses, mut properties, .. } =
-        bound;
+    let BoundStatement { found_rows_limit, params, derived_params, uses, mut properties, .. } = bound;
     // The statement's own table is the only one that it uses, apart from the views above it.
     let uses_one_table = uses.iter().filter(|used| used.table.view.is_none()).count() == 1;
     properties.addressed_by_key = uses_one_table
@@ -111,6 +112,15 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
             }
             PlanBody::Query(_) | PlanBody::Explain(_) => false,
         };
+    let has_no_choice = uses_one_table
+        && subqueries.is_empty()
+        && ctes.is_empty()
+        && match &body {
+            PlanBody::Query(reader)
+            | PlanBody::Update(UpdatePlan { reader, .. })
+            | PlanBody::Delete(DeletePlan { reader, .. }) => reads_only_by_key(reader),
+            PlanBody::Insert(_) | PlanBody::Explain(_) => false,
+        };
     Ok(Plan {
         body,
         ctes,
@@ -118,7 +128,7 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
         subqueries,
         params,
         derived_params,
-        cacheable,
+        estimates: if has_no_choice { Vec::new() } else { optimizer.estimates },
         from_binding: false,
         uses,
         properties,
@@ -141,11 +151,15 @@ struct Optimizer<'a> {
     next_slot: usize,
     /// Estimated row count of each materialized common table expression.
     cte_rows: Vec<f64>,
+    /// See `Plan::estimates`.
+    estimates: Vec<ScanEstimate>,
 }
 
 impl Optimizer<'_> {
     fn query(&mut self, plan: LogicalPlan) -> Result<PhysicalPlan> {
-        let mut plan = coprocessor::push(physical::plan(&self.rewrite(plan)?)?);
+        let plan = self.rewrite(plan)?;
+        ScanEstimate::collect(&plan, &mut self.estimates);
+        let mut plan = coprocessor::push(physical::plan(&plan)?);
         runtime_filters::add(&mut plan, &mut self.next_slot);
         Ok(plan)
     }

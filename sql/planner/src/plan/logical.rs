@@ -493,8 +493,6 @@ pub struct BoundStatement {
     pub params: Vec<FieldType>,
     /// See `Plan::derived_params`.
     pub derived_params: Vec<Option<super::DerivedParam>>,
-    /// See `Plan::cacheable`.
-    pub cacheable: bool,
     pub uses: Vec<super::TableUse>,
     pub properties: super::PlanProperties,
 }

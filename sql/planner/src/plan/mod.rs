@@ -2,6 +2,7 @@
 //! prints. This module does no I/O.
 
 pub mod dml;
+pub mod estimate;
 pub mod explain;
 pub mod explain_format;
 mod explain_tree;
@@ -29,7 +30,7 @@ use rutile_expr::types::{Datum, FieldType};
 use rutile_catalog::model::TableInfo;
 use rutile_catalog::privilege::Privileges;
 
-/// A bound and optimized statement: immutable, shared between the executions of a prepared statement.
+/// A bound and optimized statement: immutable, and shared between executions by the plan cache.
 #[derive(Debug, Clone)]
 pub struct Plan {
     pub body: PlanBody,
@@ -39,14 +40,14 @@ pub struct Plan {
     pub found_rows_limit: Option<logical::LimitClause>,
     /// The subqueries that are not Apply nodes or joins. Those that run before the body do so in this order.
     pub subqueries: Vec<SubqueryPlan>,
-    /// The parameter (`?`) types that the plan was built for. The slots of `subqueries` follow them.
+    /// The parameter (`?`) types that the plan was built for. The slots of a generic plan follow them, and
+    /// then those of `subqueries`.
     pub params: Vec<FieldType>,
     /// The type of each parameter, if its context determines one. Empty unless the plan was built without
     /// parameter values, to prepare the statement.
     pub derived_params: Vec<Option<DerivedParam>>,
-    /// False if the plan embeds a value of one execution, such as a folded `NOW()` or a user variable, and so
-    /// must not be cached.
-    pub cacheable: bool,
+    /// The row estimates that the plan was chosen for. Empty if it reads one table by key.
+    pub estimates: Vec<estimate::ScanEstimate>,
     /// Whether the plan was built with the hints of a plan binding.
     pub from_binding: bool,
     /// The tables and views of the statement as written, including those that the optimizer eliminated.

@@ -48,7 +48,6 @@ impl Session {
         let mut session_bindings = Bindings::clone(&self.frame.state.bindings.read());
         change(&mut session_bindings)?;
         *self.frame.state.bindings.write() = Arc::new(session_bindings);
-        self.prepared.invalidate_plans();
         Ok(())
     }
 }

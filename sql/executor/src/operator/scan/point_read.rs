@@ -59,7 +59,7 @@ impl PointRead {
         let (true, HandleKind::Int { offset: key }) = (plain, &get.access.table.handle) else { return None };
         let [Expr::Param { index, field_type }] = &get.key.values[..] else { return None };
         let columns = &get.access.table.columns;
-        if field_type.family() != Family::Int || plan.params.get(*index)?.family() != Family::Int {
+        if field_type.family() != Family::Int {
             return None;
         }
         let source = |offset: &usize| {

@@ -1,14 +1,13 @@
 //! Binding of expressions: resolves column names, infers function types and inserts implicit casts.
 
 mod operand;
-pub(super) mod parameter;
 
 use rutile_expr::expr::resumable::is_conditional;
 use rutile_expr::func::control;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
 use rutile_expr::{Call, Expr, SqlMode, Volatility, registry};
 
-use super::{Binder, ExprScope};
+use super::{Binder, ExprScope, params};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_parser::ast::{BinaryOp, Truth, UnaryOp};
@@ -24,15 +23,21 @@ impl Binder<'_> {
 
     fn bind_node(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
         use ast::Expr as E;
+        if let Some(bound) = self.bind_site(expr, names)? {
+            return Ok(bound);
+        }
         match expr {
-            E::Literal(literal, _) => self.bind_literal(literal),
-            E::Column(name) => self.bind_column(name, names),
+            E::Literal(literal, position) => {
+                self.pin(*position);
+                self.bind_literal(literal)
+            }
+            E::Column(name) => self.site_operand(name).map_or_else(|| self.bind_column(name, names), Ok),
             E::Param(index) => Ok(self.bind_param(*index)),
             E::UserVar(name) => self.bind_user_var(name),
             E::SystemVar { scope, name } => self.bind_system_var(*scope, name),
             E::Assign { var, value } => {
                 self.properties.add(rutile_expr::SideEffect::Assigns);
-                self.cacheable = false;
+                self.ctx.statement.eval.state.mark_execution_dependent();
                 let value = self.bind_expr(value, names)?;
                 self.assigned_types
                     .insert(var.to_lowercase(), value.field_type().clone().with_not_null(false));
@@ -231,9 +236,10 @@ impl Binder<'_> {
 
     fn bind_unary(&mut self, op: UnaryOp, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
         // A minus sign before digits is part of the literal, so -9223372036854775808 is a BIGINT.
-        if let (UnaryOp::Neg, ast::Expr::Literal(ast::Literal::Int(value), _)) = (op, expr)
+        if let (UnaryOp::Neg, ast::Expr::Literal(ast::Literal::Int(value), position)) = (op, expr)
             && *value <= 1 << 63
         {
+            self.pin(*position);
             return Ok(Expr::int((*value as i64).wrapping_neg()));
         }
         let value = self.bind_expr(expr, names)?;
@@ -270,7 +276,7 @@ impl Binder<'_> {
             }
             _ => {}
         }
-        let mut args = match parameter::is_arithmetic(op) {
+        let mut args = match params::is_arithmetic(op) {
             true => self.bind_operands(&[left, right], None, names)?,
             false if matches!(op, BinaryOp::And | BinaryOp::Or) => {
                 vec![self.bind_expr(left, names)?, self.bind_branch(right, names)?]
@@ -430,7 +436,7 @@ impl Binder<'_> {
         // The arguments from this position on have the type of the result.
         let first_operand = match name.as_str() {
             "if" => function.args.len().min(1),
-            name if parameter::has_uniform_arguments(name) => 0,
+            name if params::has_uniform_arguments(name) => 0,
             _ => function.args.len(),
         };
         let (others, operands) = function.args.split_at(first_operand);

@@ -14,7 +14,7 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast;
 
 impl Binder<'_> {
-    pub(super) fn bind_literal(&self, literal: &ast::Literal) -> Result<Expr> {
+    pub(in crate::binder) fn bind_literal(&self, literal: &ast::Literal) -> Result<Expr> {
         use ast::Literal as L;
         Ok(match literal {
             L::Null => Expr::null(),
@@ -74,7 +74,7 @@ impl Binder<'_> {
         if let Some(field) = self.load_variables.get(&name.to_lowercase()) {
             return Ok(column_expr(field));
         }
-        self.cacheable = false;
+        self.ctx.statement.eval.state.mark_execution_dependent();
         let mut args = vec![Expr::string(name, Collation::DEFAULT)];
         if !self.assigned_variables.contains(&name.to_lowercase()) {
             return self.call("getvar", args);
@@ -86,7 +86,7 @@ impl Binder<'_> {
     }
 
     pub(super) fn bind_system_var(&mut self, scope: Option<ast::VarScope>, name: &str) -> Result<Expr> {
-        self.cacheable = false;
+        self.ctx.statement.eval.state.mark_execution_dependent();
         let scope = scope.map(|scope| match scope {
             ast::VarScope::Session => VariableScope::Session,
             ast::VarScope::Global | ast::VarScope::Persist | ast::VarScope::PersistOnly => {

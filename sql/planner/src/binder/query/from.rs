@@ -8,6 +8,7 @@ use rutile_expr::Expr;
 use rutile_expr::expr::resumable::is_conditional;
 
 use super::locking::LockableTable;
+use crate::binder::generic::TableLookup;
 use crate::binder::resolved_names::qualified_name;
 use crate::binder::scope::{Clause, Scope, ScopeChain, names_equal};
 use crate::binder::{Binder, ExprScope, ScanPurpose};
@@ -195,10 +196,9 @@ impl Binder<'_> {
         let in_view = !self.views.is_empty();
         let table =
             if in_view { infoschema.permanent(db, &name.name) } else { infoschema.table(db, &name.name) };
-        if let Some(first) = one_of.first()
-            && !in_view
-            && table.is_none_or(|table| needs_privileges(db, table))
-        {
+        let is_checked = !in_view && table.is_none_or(|table| needs_privileges(db, table));
+        let one_of = if is_checked { one_of } else { &[] };
+        if let Some(first) = one_of.first() {
             let access = self.ctx.statement.environment.access();
             let check = |required: &Privileges| access.check_table(*required, db, &name.name);
             if !one_of.iter().any(|required| check(required).is_ok()) {
@@ -212,6 +212,14 @@ impl Binder<'_> {
         let table = table
             .filter(|table| self.redefined_view != Some(table.id))
             .ok_or_else(|| Error::NoSuchTable { db: db.to_owned(), table: name.name.clone() })?;
+        self.record_lookup(|| TableLookup {
+            db: db.to_owned(),
+            name: name.name.clone(),
+            is_in_view: in_view,
+            privileges: one_of.to_vec(),
+            resolved_db: entry.info.name.clone(),
+            table: Arc::clone(table),
+        });
         Ok((entry.info.name.clone(), Arc::clone(table)))
     }
 

@@ -421,13 +421,8 @@ impl Binder<'_> {
 
     pub(super) fn bind_limit(&mut self, limit: Option<&ast::Limit>) -> Result<LimitClause> {
         let Some(limit) = limit else { return Ok(LimitClause::default()) };
-        let chain = Rc::new(ScopeChain::default());
-        let mut names = ExprScope::new(&chain, Clause::Values);
-        for number in std::iter::once(&limit.count).chain(&limit.offset) {
-            self.param_deriver.assign(number, &rutile_expr::FieldType::bigint_unsigned());
-        }
-        let count = Some(self.bind_expr(&limit.count, &mut names)?);
-        let offset = limit.offset.as_ref().map(|offset| self.bind_expr(offset, &mut names)).transpose()?;
+        let count = Some(self.bind_limit_number(&limit.count, false)?);
+        let offset = limit.offset.as_ref().map(|offset| self.bind_limit_number(offset, true)).transpose()?;
         let counts_skipped = offset.is_some() && self.depth == 1 && !self.is_dml;
         Ok(LimitClause { offset, count, counts_skipped })
     }

@@ -51,7 +51,8 @@ pub fn choose(
     let ranged = || paths.iter().filter(|path| !is_full(path));
     let has_equality =
         ranged().any(|path| !path.key_match.range || path.key_match.conditions.columns.len() > 1);
-    let is_estimated = has_reliable_statistics(scan) && !scan.filters.iter().any(has_parameter);
+    let is_estimated =
+        has_reliable_statistics(scan) && !scan.filters.iter().any(|filter| has_unknown_value(filter, scan));
     let is_bulk = is_estimated && ranged().all(|path| path.rows > BULK_ROWS_MIN.max(scan.stats.rows / 2.0));
     // A sort would lock all candidates and leave none to the other workers of a queue.
     let skips_locked = scan.lock.is_some_and(|lock| lock.wait == LockWaitPolicy::SkipLocked);
@@ -124,8 +125,11 @@ fn has_statistics(scan: &LogicalScan) -> bool {
     has_reliable_statistics(scan) || scan.stats.healthy_percent() > 0.0
 }
 
-fn has_parameter(filter: &Expr) -> bool {
-    matches!(filter, Expr::Param { .. }) || filter.args().iter().any(has_parameter)
+fn has_unknown_value(filter: &Expr, scan: &LogicalScan) -> bool {
+    match filter {
+        Expr::Param { .. } => scan.eval.peek(filter).is_none(),
+        _ => filter.args().iter().any(|arg| has_unknown_value(arg, scan)),
+    }
 }
 
 /// Returns the number of columns that identify a row, if the key is unique.

@@ -1,0 +1,789 @@
+//! Generic plans: plans that serve other literals and parameter values than those they were built for.
+//!
+//! The meaning of a literal depends on its value: `n = '5'` compares integers and `n = '5x'` compares doubles. A
+//! generic plan therefore does not treat literals as parameters. It is bound with the literals, and afterwards the
+//! converted constants at certain *sites* are replaced by parameter slots:
+//!
+//! - comparisons, BETWEEN, IN and LIKE in WHERE and ON, and of an aggregate in HAVING,
+//! - assigned values, and the operands of arithmetic in them,
+//! - a large OFFSET.
+//!
+//! Each execution binds the sites again with its own values ([`Substitution::values`]). The plan applies only if
+//! that yields the same expressions apart from the contents of the slots. The optimizer sees only the slots. All
+//! other literals are *pinned*: the plan applies only to texts in which they are identical.
+//!
+//! The rows of `INSERT … VALUES` have no slots. They are bound for each execution, so their number may vary.
+
+use std::cell::RefCell;
+use std::ops::RangeInclusive;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use rutile_expr::types::field_type::{Family, LENGTH_UNSPECIFIED};
+use rutile_expr::types::{Datum, FieldType, MysqlType};
+use rutile_expr::{EvalContext, Expr, Volatility, registry};
+
+use super::scope::{Clause, ScopeChain};
+use super::{BindContext, Binder, ExprScope, is_aggregate, params};
+use crate::optimizer;
+use crate::plan::logical::BoundStatement;
+use crate::plan::{InsertSource, InsertValue, Plan, PlanBody};
+use rutile_catalog::model::TableInfo;
+use rutile_catalog::privilege::Privileges;
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+use rutile_parser::ast::LiteralPosition;
+use rutile_parser::text::shape::{ArgumentKind, Shape, list_capacity};
+
+/// Largest OFFSET that gets a plan of its own.
+const PINNED_OFFSET_MAX: u64 = 20;
+/// Factor by which a larger OFFSET may differ from the one that the plan was built for.
+const OFFSET_FACTOR_MAX: u64 = 4;
+/// Precision up to which decimals have the same representation.
+const NARROW_DECIMAL_DIGITS: u32 = 38;
+
+/// The text of one execution.
+#[derive(Clone, Copy)]
+pub struct ShapedText<'a> {
+    pub shape: &'a Shape,
+    pub text: &'a [u8],
+}
+
+impl<'a> ShapedText<'a> {
+    /// Returns the text of an argument.
+    pub fn argument(self, argument: usize) -> &'a [u8] {
+        &self.text[self.shape.arguments[argument].span.clone()]
+    }
+
+    fn kind(self, position: LiteralPosition) -> ArgumentKind {
+        self.shape.arguments[usize::from(position.argument)].kind
+    }
+
+    /// Returns `template` with the literals of this text. `skipped` counts the literals of earlier rows.
+    fn instantiate(self, template: &ast::Expr, skipped: usize) -> Option<ast::Expr> {
+        if let Some(LiteralPosition { argument, element, .. }) = position(template) {
+            return self.shape.literal(self.text, argument.into(), skipped + usize::from(element));
+        }
+        let mut expr = template.clone();
+        self.replace_literals(&mut expr, skipped)?;
+        Some(expr)
+    }
+
+    fn replace_literals(self, expr: &mut ast::Expr, skipped: usize) -> Option<()> {
+        use ast::Expr as E;
+        let replace = |part: &mut ast::Expr| self.replace_literals(part, skipped);
+        if position(expr).is_some() {
+            *expr = self.instantiate(expr, skipped)?;
+            return Some(());
+        }
+        match expr {
+            E::Literal(..)
+            | E::Column(_)
+            | E::Param(_)
+            | E::UserVar(_)
+            | E::SystemVar { .. }
+            | E::Unit(_) => Some(()),
+            E::Unary { expr, .. }
+            | E::Cast { expr, .. }
+            | E::Collate { expr, .. }
+            | E::ConvertUsing { expr, .. }
+            | E::Interval { value: expr, .. } => replace(expr),
+            E::Binary { left, right, .. } => replace(left).and(replace(right)),
+            E::Function(function) => function.args.iter_mut().try_for_each(replace),
+            E::Row(items) => items.iter_mut().try_for_each(replace),
+            E::Between { expr, low, high, .. } => replace(expr).and(replace(low)).and(replace(high)),
+            E::Like { expr, pattern, escape, .. } => {
+                replace(expr).and(replace(pattern)).and(escape.as_deref_mut().map_or(Some(()), replace))
+            }
+            E::InList { expr, list, .. } => {
+                replace(expr)?;
+                let Some(argument) = self.list_argument(list) else {
+                    return list.iter_mut().try_for_each(replace);
+                };
+                let elements = 0..self.shape.arguments[argument].literal_count();
+                *list = elements
+                    .map(|element| self.shape.literal(self.text, argument, element))
+                    .collect::<Option<_>>()?;
+                Some(())
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the argument that holds all elements of an IN list, if one does.
+    fn list_argument(self, list: &[ast::Expr]) -> Option<usize> {
+        let first = position(list.first()?)?;
+        (self.kind(first) == ArgumentKind::List).then_some(first.argument.into())
+    }
+}
+
+/// Returns the position of a literal, or of a negated one if the sign is part of its argument.
+fn position(expr: &ast::Expr) -> Option<LiteralPosition> {
+    match expr {
+        ast::Expr::Literal(_, position) => position.filter(|position| !position.is_signed),
+        ast::Expr::Unary { op: ast::UnaryOp::Neg, expr } => match **expr {
+            ast::Expr::Literal(_, position) => position.filter(|position| position.is_signed),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// Returns the positions of all literals in an expression.
+fn positions(expr: &ast::Expr) -> Vec<LiteralPosition> {
+    let mut positions = Vec::new();
+    expr.any(&mut |part| {
+        if let ast::Expr::Literal(_, Some(position)) = part {
+            positions.push(*position);
+        }
+        false
+    });
+    positions
+}
+
+/// Returns whether an expression can be bound outside its statement, and calls no function that is more volatile
+/// than `volatility_max`.
+fn is_standalone(expr: &ast::Expr, volatility_max: Volatility) -> bool {
+    use ast::Expr as E;
+    !expr.any(&mut |part| match part {
+        E::Function(call) => {
+            let entry = registry::lookup(&call.name).filter(|_| !is_aggregate(&call.name));
+            call.over.is_some() || entry.is_none_or(|entry| entry.function.volatility > volatility_max)
+        }
+        E::Literal(..) | E::Param(_) | E::UserVar(_) | E::SystemVar { .. } | E::Unit(_) => false,
+        E::Unary { .. } | E::Binary { .. } | E::Interval { .. } | E::Row(_) => false,
+        E::Cast { .. } | E::Collate { .. } | E::ConvertUsing { .. } => false,
+        _ => true,
+    })
+}
+
+/// Returns whether an expression has a part that can differ between executions.
+fn has_input(expr: &ast::Expr) -> bool {
+    use ast::Expr as E;
+    expr.any(&mut |part| {
+        matches!(part, E::Literal(_, Some(_)) | E::Param(_) | E::UserVar(_) | E::SystemVar { .. })
+    })
+}
+
+/// An expression that is bound again for each execution.
+struct Site {
+    /// The syntax tree. Its only columns are named by an index into `operands`.
+    template: ast::Expr,
+    /// The bound operands that are not constant.
+    operands: Vec<Expr>,
+    /// The type of the column to which the value is assigned, if the whole site is one constant.
+    assigned: Option<FieldType>,
+    /// The expression in the plan.
+    bound: Expr,
+    /// The arguments, if the site compares an integer column with plain literals. Integers need no conversion
+    /// there, so they go to the slots without being bound.
+    integer_arguments: Vec<usize>,
+}
+
+impl Site {
+    /// Binds the site, and appends the contents of its slots to `values`, whose first element is that of the
+    /// slot after the client's parameters.
+    fn bind(&self, text: ShapedText<'_>, ctx: BindContext<'_>, values: &mut Vec<Datum>) -> Option<Expr> {
+        let expr = text.instantiate(&self.template, 0)?;
+        let mut binder = Binder::new(ctx, 0);
+        binder.site_operands = &self.operands;
+        let chain = Rc::new(ScopeChain::default());
+        let mut names = ExprScope::new(&chain, Clause::Values);
+        let mut slots = Slots { eval: &ctx.statement.eval, first: ctx.param_types.len(), values };
+        let Some(column) = &self.assigned else {
+            let mut bound = binder.bind_expr(&expr, &mut names).ok()?;
+            let is_padded = matches!(&self.template, ast::Expr::InList { list, .. } if text.list_argument(list).is_some());
+            return slots.replace_operands(&mut bound, is_padded).map(|()| bound);
+        };
+        let mut bound = binder.bind_assigned(&expr, column, &mut names).ok()?;
+        slots.replace(&mut bound, false).map(|()| bound)
+    }
+
+    /// Appends the contents of the slots if the site has `integer_arguments` and they are all plain integers.
+    fn copy_integers(
+        &self,
+        ShapedText { shape, text }: ShapedText<'_>,
+        values: &mut Vec<Datum>,
+    ) -> Option<()> {
+        for &argument in &self.integer_arguments {
+            let count = shape.arguments[argument].literal_count();
+            for element in 0..list_capacity(count) {
+                values.push(Datum::Int(shape.integer(text, argument, element.min(count - 1))?));
+            }
+        }
+        (!self.integer_arguments.is_empty()).then_some(())
+    }
+
+    fn find_integer_arguments(&self) -> Vec<usize> {
+        let is_integer =
+            |ty: &FieldType| ty.family() == Family::Int && !matches!(ty.tp, MysqlType::Year | MysqlType::Bit);
+        let is_comparison = match &self.template {
+            ast::Expr::Binary { op, .. } => op.is_comparison(),
+            template => matches!(template, ast::Expr::Between { .. } | ast::Expr::InList { .. }),
+        };
+        let operands = self.template.children();
+        let arguments: Vec<usize> =
+            operands.iter().filter_map(|operand| Some(position(operand)?.argument.into())).collect();
+        let applies = is_comparison
+            && arguments.len() + 1 == operands.len()
+            && matches!(&self.operands[..], [Expr::Column { field_type, .. }] if is_integer(field_type));
+        if applies { arguments } else { Vec::new() }
+    }
+}
+
+/// Moves constants to parameter slots.
+struct Slots<'a> {
+    eval: &'a EvalContext,
+    /// The number of the client's parameters, which precede the slots.
+    first: usize,
+    values: &'a mut Vec<Datum>,
+}
+
+impl Slots<'_> {
+    /// Replaces the constant operands of the operators that a site was bound to.
+    fn replace_operands(&mut self, expr: &mut Expr, is_padded: bool) -> Option<()> {
+        let Expr::Call(call) = expr else { return Some(()) };
+        let (name, args) = (call.func.name, &mut call.args);
+        match name {
+            "and" | "or" | "not" => args.iter_mut().try_for_each(|arg| self.replace_operands(arg, is_padded)),
+            "+" | "-" | "*" | "/" => args.iter_mut().try_for_each(|arg| self.replace(arg, true)),
+            "like" => args.iter_mut().take(2).try_for_each(|arg| self.replace(arg, false)),
+            "=" | "<=>" | "<>" | "<" | "<=" | ">" | ">=" | "in" => {
+                if name == "in" && is_padded {
+                    let last = args.last()?.clone();
+                    args.resize(1 + list_capacity(args.len() - 1), last);
+                }
+                args.iter_mut().try_for_each(|arg| self.replace(arg, false))
+            }
+            _ => Some(()),
+        }
+    }
+
+    /// Replaces `expr` by a slot if it is a constant. Fails if it cannot be evaluated. The slot's type omits the
+    /// length of the value, which has had its effect on the types of the calls above.
+    fn replace(&mut self, expr: &mut Expr, keeps_precision: bool) -> Option<()> {
+        let mut field_type = expr.field_type().clone();
+        let value = match expr {
+            _ if field_type.family() == Family::Null => return Some(()),
+            Expr::Literal { value, .. } => std::mem::take(value),
+            Expr::Call(_) if self.is_known(expr) => expr.eval_scalar(self.eval).ok()?,
+            _ => return Some(()),
+        };
+        field_type.not_null = !value.is_null();
+        field_type.flen = match field_type.family() {
+            Family::Int if field_type.tp == MysqlType::LongLong => FieldType::bigint().flen,
+            Family::String => LENGTH_UNSPECIFIED,
+            Family::Decimal if !keeps_precision => field_type.flen.max(NARROW_DECIMAL_DIGITS),
+            _ => field_type.flen,
+        };
+        *expr = Expr::Param { index: self.first + self.values.len(), field_type };
+        self.values.push(value);
+        Some(())
+    }
+
+    /// Returns whether an expression can be evaluated before the statement starts.
+    fn is_known(&self, expr: &Expr) -> bool {
+        let mut is_known = expr.is_constant();
+        expr.visit(&mut |part| {
+            is_known &= !matches!(part, Expr::Param { index, .. } if *index >= self.first);
+            is_known
+        });
+        is_known
+    }
+}
+
+/// A number in a LIMIT clause, and the values for which the plan is used.
+struct LimitNumber {
+    template: ast::Expr,
+    range: RangeInclusive<u64>,
+}
+
+impl LimitNumber {
+    fn has_slot(&self) -> bool {
+        self.range.start() != self.range.end()
+    }
+}
+
+/// Returns the value of a number in a LIMIT clause, if it is known and valid.
+fn limit_value(number: &ast::Expr, params: &[Datum]) -> Option<u64> {
+    match number {
+        ast::Expr::Literal(ast::Literal::Int(value), _) => Some(*value),
+        ast::Expr::Param(index) => match params.get(*index)? {
+            Datum::Int(value) => u64::try_from(*value).ok(),
+            Datum::UInt(value) => Some(*value),
+            Datum::String(text) => text.parse().ok(),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+enum Step {
+    Site(Box<Site>),
+    Limit(LimitNumber),
+}
+
+/// The first row of `INSERT … VALUES`, as the template of all rows.
+#[derive(Clone)]
+struct RowTemplate {
+    argument: usize,
+    values: Vec<ast::Expr>,
+    literal_count: usize,
+}
+
+/// Computes what a generic plan needs from the text and the parameters of an execution.
+#[derive(Default)]
+pub struct Substitution {
+    /// In the order of their slots.
+    steps: Vec<Step>,
+    rows: Option<RowTemplate>,
+}
+
+impl Substitution {
+    /// Returns whether the plan is the same for all executions.
+    pub fn is_empty(&self) -> bool {
+        self.steps.is_empty() && self.rows.is_none()
+    }
+
+    /// Returns the contents of the slots that follow the client's parameters, or `None` if the plan does not
+    /// apply. The caller must also reject the plan if this raises warnings.
+    pub fn values(&self, text: ShapedText<'_>, ctx: BindContext<'_>) -> Option<Vec<Datum>> {
+        self.values_with(text, &ctx.statement.eval.params, |site, values| {
+            let bound = ctx.statement.eval.interruptible(|| Ok::<_, Error>(site.bind(text, ctx, values)));
+            (bound.ok()?? == site.bound).then_some(())
+        })
+    }
+
+    /// Like [`Substitution::values`], but also returns `None` if a site would have to be bound.
+    pub fn plain_values(&self, text: ShapedText<'_>, params: &[Datum]) -> Option<Vec<Datum>> {
+        self.values_with(text, params, |_, _| None)
+    }
+
+    fn values_with(
+        &self,
+        text: ShapedText<'_>,
+        params: &[Datum],
+        bind: impl Fn(&Site, &mut Vec<Datum>) -> Option<()>,
+    ) -> Option<Vec<Datum>> {
+        let mut values = Vec::new();
+        for step in &self.steps {
+            match step {
+                Step::Site(site) => {
+                    let start = values.len();
+                    if site.copy_integers(text, &mut values).is_none() {
+                        values.truncate(start);
+                        bind(site, &mut values)?;
+                    }
+                }
+                Step::Limit(number) => {
+                    let value = limit_value(&text.instantiate(&number.template, 0)?, params);
+                    let value = value.filter(|value| number.range.contains(value))?;
+                    if number.has_slot() {
+                        values.push(Datum::Int(value as i64));
+                    }
+                }
+            }
+        }
+        Some(values)
+    }
+
+    /// Returns the plan to execute: `plan`, or a copy with this text's rows. Returns `None` if a row is invalid.
+    pub fn with_rows(
+        &self,
+        plan: &Arc<Plan>,
+        text: ShapedText<'_>,
+        ctx: BindContext<'_>,
+    ) -> Option<Arc<Plan>> {
+        let Some(template) = &self.rows else { return Some(Arc::clone(plan)) };
+        let mut plan = Plan::clone(plan);
+        let ArgumentKind::Rows { count } = text.shape.arguments[template.argument].kind else { return None };
+        let PlanBody::Insert(insert) = &mut plan.body else { return None };
+        let InsertSource::Values(rows) = &mut insert.source else { return None };
+        let first = rows.pop()?;
+        let has_literals: Vec<bool> =
+            template.values.iter().map(|value| position(value).is_some() || has_input(value)).collect();
+        let chain = Rc::new(ScopeChain::default());
+        let mut names = ExprScope::new(&chain, Clause::Values);
+        rows.reserve(count);
+        let bound = Binder::new(ctx, 0).nested(|binder| {
+            for row in 0..count {
+                let mut values = Vec::with_capacity(first.len());
+                for (index, value) in first.iter().enumerate() {
+                    if has_literals.get(index) != Some(&true) {
+                        values.push(value.clone());
+                        continue;
+                    }
+                    let expr = text.instantiate(&template.values[index], row * template.literal_count);
+                    let expr = expr.ok_or_else(|| Error::internal("a row does not match its template"))?;
+                    values.push(InsertValue::Expr(binder.bind_expr(&expr, &mut names)?));
+                }
+                rows.push(values);
+            }
+            Ok(())
+        });
+        bound.ok().map(|()| Arc::new(plan))
+    }
+}
+
+/// A table name that binding resolved.
+pub struct TableLookup {
+    /// The database and the name as written.
+    pub db: String,
+    pub name: String,
+    /// Whether temporary tables were ignored, as they are in a view.
+    pub is_in_view: bool,
+    /// Binding fails unless the account has one of these privileges on the table. Empty if it needs none.
+    pub privileges: Vec<Privileges>,
+    /// The name of the database as it was created.
+    pub resolved_db: String,
+    pub table: Arc<TableInfo>,
+}
+
+/// The result of binding a [`GenericStatement`].
+pub struct Recording {
+    pub substitution: Substitution,
+    /// The contents of the slots for this execution.
+    pub values: Vec<Datum>,
+    /// For each argument, whether it must be identical in all executions.
+    pub is_pinned: Vec<bool>,
+    pub lookups: Vec<TableLookup>,
+}
+
+/// The binder's state while it builds a generic plan.
+pub(super) struct Recorder<'a> {
+    text: ShapedText<'a>,
+    /// False while a statement is prepared, because its parameters have no values yet.
+    has_values: bool,
+    steps: Vec<Step>,
+    values: Vec<Datum>,
+    /// For each argument, whether a step reads it, and whether it was bound outside of steps.
+    is_substituted: Vec<bool>,
+    is_embedded: Vec<bool>,
+    lookups: RefCell<Vec<TableLookup>>,
+}
+
+impl Recorder<'_> {
+    fn add(&mut self, step: Step) {
+        let template = match &step {
+            Step::Site(site) => &site.template,
+            Step::Limit(number) => &number.template,
+        };
+        positions(template)
+            .iter()
+            .for_each(|position| self.is_substituted[usize::from(position.argument)] = true);
+        self.steps.push(step);
+    }
+}
+
+/// A statement that was parsed to build its generic plan.
+pub struct GenericStatement<'a> {
+    text: ShapedText<'a>,
+    statement: ast::Statement,
+    params: usize,
+    is_in_title: Vec<bool>,
+    rows: Option<RowTemplate>,
+}
+
+impl<'a> GenericStatement<'a> {
+    /// Parses a query or a DML statement that has `params` parameter markers.
+    ///
+    /// # Errors
+    ///
+    /// Fails on invalid syntax.
+    pub fn parse(text: ShapedText<'a>, params: usize) -> Result<GenericStatement<'a>> {
+        let (mut statement, is_in_title) = text.shape.parse(text.text)?;
+        let rows = Self::take_rows(&mut statement, text);
+        Ok(GenericStatement { text, statement, params, is_in_title, rows })
+    }
+
+    /// Reduces an INSERT to its first row if all rows can be derived from it.
+    fn take_rows(statement: &mut ast::Statement, text: ShapedText<'_>) -> Option<RowTemplate> {
+        let ast::Statement::Insert(insert) = statement else { return None };
+        let ast::InsertSource::Values(rows) = &mut insert.source else { return None };
+        let kind = ArgumentKind::Rows { count: rows.len() };
+        let argument = text.shape.arguments.iter().position(|argument| argument.kind == kind)?;
+        let literal_count = text.shape.arguments[argument].literal_count() / rows.len();
+        let found: Vec<_> = rows[0].iter().flat_map(positions).collect();
+        let is_simple = |value: &ast::Expr| {
+            *value == ast::Expr::Default(None) || is_standalone(value, Volatility::Volatile)
+        };
+        if found.len() != literal_count
+            || found.iter().any(|position| usize::from(position.argument) != argument)
+            || !rows[0].iter().all(is_simple)
+        {
+            return None;
+        }
+        rows.truncate(1);
+        Some(RowTemplate { argument, values: rows[0].clone(), literal_count })
+    }
+
+    /// Returns, for each argument, whether a plan without slots depends on it.
+    pub fn embedded_arguments(&self) -> Vec<bool> {
+        let arguments = self.text.shape.arguments.iter().zip(&self.is_in_title);
+        arguments
+            .map(|(argument, is_in_title)| *is_in_title || argument.kind != ArgumentKind::Comment)
+            .collect()
+    }
+
+    /// Binds the statement to find its slots and dependencies.
+    ///
+    /// # Errors
+    ///
+    /// Fails if binding fails.
+    pub fn record(&self, ctx: BindContext<'_>) -> Result<Recording> {
+        ctx.statement.eval.interruptible(|| self.bind(ctx).map(|(_, recording)| recording))
+    }
+
+    /// Builds the generic plan. The context's parameters must include the [`Recording::values`], which reserves
+    /// their slots and makes them available to estimates.
+    ///
+    /// # Errors
+    ///
+    /// Fails if binding or optimization fails.
+    pub fn plan(&self, ctx: BindContext<'_>) -> Result<(Plan, Recording)> {
+        ctx.statement.eval.interruptible(|| {
+            let (bound, recording) = self.bind(ctx)?;
+            Ok((optimizer::optimize(bound, &ctx.statement.eval, &ctx.statement.cancel)?, recording))
+        })
+    }
+
+    fn bind(&self, ctx: BindContext<'_>) -> Result<(BoundStatement, Recording)> {
+        let mut binder = Binder::new(ctx, self.params);
+        binder.next_slot = self.params.max(ctx.statement.eval.params.len());
+        binder.recorder = Some(Recorder {
+            text: self.text,
+            has_values: ctx.param_types.len() == self.params,
+            steps: Vec::new(),
+            values: Vec::new(),
+            is_substituted: vec![false; self.is_in_title.len()],
+            is_embedded: vec![false; self.is_in_title.len()],
+            lookups: RefCell::default(),
+        });
+        let (body, found_rows_limit) = binder.bind_statement(&self.statement)?;
+        let recorder =
+            binder.recorder.take().ok_or_else(|| Error::internal("the binder lost its recorder"))?;
+        let mut is_pinned = self.embedded_arguments();
+        for (argument, is_pinned) in is_pinned.iter_mut().enumerate() {
+            let is_row = self.rows.as_ref().is_some_and(|rows| rows.argument == argument);
+            let is_free = recorder.is_substituted[argument] && !recorder.is_embedded[argument];
+            *is_pinned &= self.is_in_title[argument] || !(is_row || is_free);
+        }
+        let recording = Recording {
+            substitution: Substitution { steps: recorder.steps, rows: self.rows.clone() },
+            values: recorder.values,
+            is_pinned,
+            lookups: recorder.lookups.into_inner(),
+        };
+        Ok((binder.finish(body, found_rows_limit), recording))
+    }
+}
+
+impl Binder<'_> {
+    /// Records that a literal becomes part of the plan.
+    pub(super) fn pin(&mut self, position: Option<LiteralPosition>) {
+        if let (Some(recorder), Some(position)) = (&mut self.recorder, position) {
+            recorder.is_embedded[usize::from(position.argument)] = true;
+        }
+    }
+
+    /// Records that the plan depends on what a table name refers to.
+    pub(super) fn record_lookup(&self, lookup: impl FnOnce() -> TableLookup) {
+        if let Some(recorder) = &self.recorder {
+            recorder.lookups.borrow_mut().push(lookup());
+        }
+    }
+
+    fn records_sites(&self) -> bool {
+        self.recorder.as_ref().is_some_and(|recorder| recorder.has_values) && self.views.is_empty()
+    }
+
+    /// Binds `expr` as a site of a generic plan. Returns `None` if it is not one.
+    pub(super) fn bind_site(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Option<Expr>> {
+        use ast::Expr as E;
+        if !self.records_sites() {
+            return Ok(None);
+        }
+        let is_operator = match expr {
+            E::Binary { op, .. } => op.is_comparison() || (names.in_assignment && params::is_arithmetic(*op)),
+            _ => matches!(expr, E::Between { .. } | E::InList { .. } | E::Like { .. }),
+        };
+        if !is_operator {
+            return Ok(None);
+        }
+        let children = expr.children();
+        // Expressions in other clauses are matched with each other, as those of GROUP BY and the select list are.
+        let is_aggregate_call =
+            |operand: &&E| matches!(operand, E::Function(call) if is_aggregate(&call.name));
+        let is_allowed = names.in_assignment
+            || matches!(names.clause, Clause::Where | Clause::On)
+            || (names.clause == Clause::Having && children.iter().any(is_aggregate_call));
+        let has_rows = children.iter().any(|operand| matches!(operand, E::Row(_)));
+        let parts = children.iter().flat_map(|operand| match operand {
+            E::Row(items) => items.iter().collect(),
+            scalar => vec![*scalar],
+        });
+        let (constants, others): (Vec<&E>, Vec<&E>) =
+            parts.partition(|part| is_standalone(part, Volatility::Stable));
+        let is_scalar = |operand: &&E| match operand {
+            E::Column(_) => true,
+            E::Interval { .. } => false,
+            _ => !has_rows,
+        };
+        if !is_allowed
+            || others.is_empty()
+            || !others.iter().all(is_scalar)
+            || !constants.into_iter().any(has_input)
+        {
+            return Ok(None);
+        }
+        let mut operands = Vec::with_capacity(others.len());
+        for operand in others {
+            operands.push(self.bind_expr(operand, names)?);
+        }
+        let template = site_template(expr, self.recorder.as_ref().map(|recorder| recorder.text));
+        let mut site =
+            Site { template, operands, assigned: None, bound: Expr::null(), integer_arguments: Vec::new() };
+        site.integer_arguments = site.find_integer_arguments();
+        match self.record_site(site) {
+            Ok(bound) => Ok(Some(bound)),
+            // Binding an operand has effects, such as adding its subqueries, so it must not be bound twice.
+            Err(site) => {
+                let mut binder = Binder::new(self.ctx, 0);
+                binder.site_operands = &site.operands;
+                let bound = binder.bind_expr(&site_template(expr, None), names)?;
+                positions(&site.template).into_iter().for_each(|position| self.pin(Some(position)));
+                Ok(Some(bound))
+            }
+        }
+    }
+
+    /// Binds an assigned constant as a site of a generic plan. Returns `None` if it is not one.
+    pub(super) fn bind_assigned_site(&mut self, value: &ast::Expr, column: &FieldType) -> Option<Expr> {
+        if !self.records_sites() || !is_standalone(value, Volatility::Stable) || !has_input(value) {
+            return None;
+        }
+        let (template, assigned) = (value.clone(), Some(column.clone()));
+        let site = Site {
+            template,
+            operands: Vec::new(),
+            assigned,
+            bound: Expr::null(),
+            integer_arguments: Vec::new(),
+        };
+        self.record_site(site).ok()
+    }
+
+    /// Binds a site and adds it to the recording. Gives it back if its constants cannot be evaluated in advance
+    /// without an error or a warning.
+    fn record_site(&mut self, site: Site) -> std::result::Result<Expr, Box<Site>> {
+        let (ctx, mut site) = (self.ctx, Box::new(site));
+        let Some(recorder) = &mut self.recorder else { return Err(site) };
+        let (text, eval, start) = (recorder.text, &ctx.statement.eval, recorder.values.len());
+        let list = match &site.template {
+            ast::Expr::InList { list, .. } => text.list_argument(list),
+            _ => None,
+        };
+        let positions = positions(&site.template);
+        let is_whole = |position: &LiteralPosition| {
+            text.kind(*position) == ArgumentKind::Literal || list == Some(position.argument.into())
+        };
+        if !positions.iter().all(is_whole) {
+            return Err(site);
+        }
+        // What the site reads of the execution is read again by the next one, so it does not affect the plan.
+        let (warnings, was_dependent) =
+            (eval.warnings.count(), eval.state.replace_execution_dependent(false));
+        let bound = site.bind(text, ctx, &mut recorder.values);
+        let is_dependent = eval.state.replace_execution_dependent(was_dependent);
+        let has_warnings = eval.warnings.truncate(warnings);
+        let Some(bound) = bound.filter(|_| !has_warnings) else {
+            recorder.values.truncate(start);
+            return Err(site);
+        };
+        let mut integers = Vec::new();
+        if site.copy_integers(text, &mut integers).is_none() || integers != recorder.values[start..] {
+            site.integer_arguments.clear();
+        }
+        if is_dependent || !positions.is_empty() || recorder.values.len() > start {
+            site.bound = bound.clone();
+            recorder.add(Step::Site(site));
+        }
+        Ok(bound)
+    }
+
+    /// Binds the count or the offset of a LIMIT clause. The optimizer gets a parameter's value as a literal.
+    pub(super) fn bind_limit_number(&mut self, number: &ast::Expr, is_offset: bool) -> Result<Expr> {
+        self.param_deriver.assign(number, &FieldType::bigint_unsigned());
+        let eval = &self.ctx.statement.eval;
+        let Some(value) = limit_value(number, &eval.params) else {
+            let chain = Rc::new(ScopeChain::default());
+            return self.bind_expr(number, &mut ExprScope::new(&chain, Clause::Values));
+        };
+        let literal = self.bind_literal(&ast::Literal::Int(value))?;
+        let Some(recorder) = self.recorder.as_mut().filter(|_| has_input(number)) else {
+            if matches!(number, ast::Expr::Param(_)) {
+                eval.state.mark_execution_dependent();
+            }
+            return Ok(literal);
+        };
+        if !is_offset || value <= PINNED_OFFSET_MAX || value > u64::from(u32::MAX) {
+            recorder.add(Step::Limit(LimitNumber { template: number.clone(), range: value..=value }));
+            return Ok(literal);
+        }
+        let range = value / OFFSET_FACTOR_MAX..=value * OFFSET_FACTOR_MAX;
+        recorder.add(Step::Limit(LimitNumber { template: number.clone(), range }));
+        let index = self.ctx.param_types.len() + recorder.values.len();
+        recorder.values.push(Datum::Int(value as i64));
+        Ok(Expr::Param { index, field_type: FieldType::bigint().with_not_null(true) })
+    }
+
+    /// Returns the operand that a column of a site's template stands for.
+    pub(super) fn site_operand(&self, name: &ast::ColumnName) -> Option<Expr> {
+        self.site_operands.first()?;
+        self.site_operands.get(name.name.parse::<usize>().ok()?).cloned()
+    }
+}
+
+/// Returns an operator with numbered columns in place of the operands that are not constant. An IN list that is
+/// one argument of `text` is reduced to its first element.
+fn site_template(expr: &ast::Expr, text: Option<ShapedText<'_>>) -> ast::Expr {
+    use ast::Expr as E;
+    let mut count = 0usize;
+    let mut scalar = |operand: &E| match is_standalone(operand, Volatility::Stable) {
+        true => operand.clone(),
+        false => {
+            count += 1;
+            E::Column(ast::ColumnName::bare((count - 1).to_string()))
+        }
+    };
+    let mut operand = |operand: &E| match operand {
+        E::Row(items) => E::Row(items.iter().map(&mut scalar).collect()),
+        other => scalar(other),
+    };
+    match expr {
+        E::Binary { op, left, right } => {
+            E::Binary { op: *op, left: operand(left).into(), right: operand(right).into() }
+        }
+        E::Between { expr, low, high, negated } => E::Between {
+            expr: operand(expr).into(),
+            low: operand(low).into(),
+            high: operand(high).into(),
+            negated: *negated,
+        },
+        E::Like { expr, pattern, escape, negated } => E::Like {
+            expr: operand(expr).into(),
+            pattern: operand(pattern).into(),
+            escape: escape.as_deref().map(|escape| operand(escape).into()),
+            negated: *negated,
+        },
+        E::InList { expr, list, negated } => {
+            let length = text.and_then(|text| text.list_argument(list)).map_or(list.len(), |_| 1);
+            E::InList {
+                expr: operand(expr).into(),
+                list: list[..length].iter().map(operand).collect(),
+                negated: *negated,
+            }
+        }
+        other => other.clone(),
+    }
+}

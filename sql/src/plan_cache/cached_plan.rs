@@ -1,0 +1,215 @@
+//! One plan in the plan cache: how it is built, and how it is applied to an execution.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::SummaryCache;
+use super::dependencies::{BindingDependency, Conditions, Dependencies};
+use crate::variables::SessionSettings;
+use rutile_executor::operator::scan::point_read::PointRead;
+use rutile_expr::types::Datum;
+use rutile_parser::text::hint_transfer::with_hints_of;
+use rutile_parser::text::shape::Shape;
+use rutile_planner::binder::generic::{GenericStatement, Recording, ShapedText, Substitution};
+use rutile_planner::binder::{BindContext, param_types};
+use rutile_planner::context::StatementContext;
+use rutile_planner::plan::Plan;
+use rutile_planner::plan::estimate::are_similar;
+use rutile_planner::plan::explain::{ExplainNode, describe};
+
+/// Estimated memory of a plan node, of a column of a table that a plan uses, and of a constant.
+const NODE_BYTES: usize = 2048;
+const COLUMN_BYTES: usize = 768;
+const CONSTANT_BYTES: usize = 512;
+
+/// A plan and the executions that it applies to.
+pub struct CachedPlan {
+    pub plan: Arc<Plan>,
+    /// The summary of the executions of a text statement.
+    pub summary: SummaryCache,
+    /// Estimated memory.
+    pub(super) bytes: usize,
+    substitution: Substitution,
+    /// The arguments that the plan embeds, with their text.
+    pinned: Vec<(usize, Box<[u8]>)>,
+    dependencies: Dependencies,
+    point: Option<Arc<PointRead>>,
+    is_used: AtomicBool,
+}
+
+impl CachedPlan {
+    /// Builds the plan to cache for the statement in `ctx`, which has `params` markers and was just planned as
+    /// `specific`. That plan itself is cached, with all literals pinned, unless a generic plan is as good. May raise
+    /// warnings, which the caller must discard.
+    pub(super) fn build(
+        specific: &Arc<Plan>,
+        shape: &Shape,
+        params: usize,
+        settings: &Arc<SessionSettings>,
+        ctx: &mut StatementContext,
+    ) -> Option<CachedPlan> {
+        let is_specific_reusable = is_reusable(ctx);
+        let original = ctx.text.clone();
+        let original = ShapedText { shape, text: &original };
+        let binding = BindingDependency::new(original, &Conditions::new(settings, ctx));
+        let hinted = binding
+            .hinted
+            .as_ref()
+            .map(|hinted| with_hints_of(hinted.as_bytes(), original.text, shape.options));
+        let hinted_shape;
+        let mut text = original;
+        if let Some(hinted) = &hinted {
+            hinted_shape = Shape::scan(hinted, shape.options, b"", shape.is_prepared)?;
+            text = ShapedText { shape: &hinted_shape, text: hinted };
+            let count = shape.arguments.len();
+            if hinted_shape.arguments.len() != count
+                || (0..count).any(|i| text.argument(i) != original.argument(i))
+            {
+                return None;
+            }
+        }
+        let statement = GenericStatement::parse(text, params).ok()?;
+        let types = param_types(&ctx.eval);
+        let first = statement.record(BindContext { statement: ctx, param_types: &types }).ok()?;
+        let mut generic = None;
+        if !first.substitution.is_empty() {
+            ctx.params_mut().extend_from_slice(&first.values);
+            ctx.eval.state.replace_execution_dependent(false);
+            let warnings = ctx.eval.warnings.count();
+            let planned = statement.plan(BindContext { statement: ctx, param_types: &types }).ok();
+            let is_valid = is_reusable(ctx) && ctx.eval.warnings.count() == warnings;
+            ctx.params_mut().truncate(types.len());
+            generic = planned.filter(|(plan, second)| {
+                is_valid && second.values == first.values && is_equivalent(plan, specific)
+            });
+        }
+        let (plan, recording) = match generic {
+            Some((plan, recording)) => {
+                (Arc::new(Plan { from_binding: specific.from_binding, ..plan }), recording)
+            }
+            None if is_specific_reusable => {
+                let (substitution, is_pinned) = (Substitution::default(), statement.embedded_arguments());
+                (Arc::clone(specific), Recording { substitution, is_pinned, ..first })
+            }
+            None => return None,
+        };
+        let Recording { substitution, values, is_pinned, lookups } = recording;
+        let pinned = (0..is_pinned.len()).filter(|argument| is_pinned[*argument]);
+        let pinned: Vec<(usize, Box<[u8]>)> =
+            pinned.map(|argument| (argument, original.argument(argument).into())).collect();
+        let pinned_bytes = |(argument, text): &(usize, Box<[u8]>)| {
+            3 * text.len() + CONSTANT_BYTES * shape.arguments[*argument].literal_count()
+        };
+        let columns: usize = plan.tables().map(|table| table.columns.len()).sum();
+        let bytes = 2 * super::syntax_bytes(shape)
+            + describe(&plan, &|_| None, &|_| None).iter().map(tree_bytes).sum::<usize>()
+            + COLUMN_BYTES * columns
+            + CONSTANT_BYTES * (params + values.len())
+            + pinned.iter().map(pinned_bytes).sum::<usize>();
+        Some(CachedPlan {
+            summary: SummaryCache::default(),
+            bytes,
+            substitution,
+            pinned,
+            dependencies: Dependencies::new(&plan, binding, lookups, &Conditions::new(settings, ctx)),
+            point: PointRead::from_plan(&plan).map(Arc::new),
+            is_used: AtomicBool::new(false),
+            plan,
+        })
+    }
+
+    /// Checks everything but the values of the slots.
+    fn applies(&self, conditions: &Conditions<'_>, text: ShapedText<'_>, params: &[Datum]) -> bool {
+        self.pinned.iter().all(|(argument, pinned)| **pinned == *text.argument(*argument))
+            && self.plan.accepts(params)
+            && self.dependencies.hold(&self.plan, conditions)
+    }
+
+    /// Returns the plan to execute and adds the values of its slots to the context's parameters. Returns `None` and
+    /// leaves the context unchanged if the plan does not apply.
+    pub(super) fn instantiate(
+        &self,
+        shape: &Shape,
+        settings: &Arc<SessionSettings>,
+        ctx: &mut StatementContext,
+    ) -> Option<Arc<Plan>> {
+        let text = ShapedText { shape, text: &ctx.text };
+        if !self.applies(&Conditions::new(settings, ctx), text, &ctx.eval.params) {
+            return None;
+        }
+        let (params, warnings) = (ctx.eval.params.len(), ctx.eval.warnings.count());
+        let bind_ctx = BindContext { statement: ctx, param_types: &self.plan.params };
+        let values = self.substitution.values(text, bind_ctx);
+        let bound = values
+            .and_then(|values| Some((values, self.substitution.with_rows(&self.plan, text, bind_ctx)?)));
+        let has_warnings = ctx.eval.warnings.truncate(warnings);
+        let (values, plan) = bound.filter(|_| !has_warnings)?;
+        if params == 0 {
+            *ctx.params_mut() = values;
+        } else {
+            ctx.params_mut().extend(values);
+        }
+        if !plan
+            .estimates
+            .iter()
+            .all(|estimate| estimate.holds(&ctx.statistics.table_stats(&estimate.table), &ctx.eval))
+        {
+            ctx.params_mut().truncate(params);
+            return None;
+        }
+        Some(plan)
+    }
+
+    pub(super) fn has_point_read(&self) -> bool {
+        self.point.is_some()
+    }
+
+    /// Returns the point get fast path and the values of the slots, if the plan has one and applies.
+    pub(super) fn point_read(
+        &self,
+        conditions: &Conditions<'_>,
+        text: ShapedText<'_>,
+        params: &[Datum],
+    ) -> Option<(Arc<PointRead>, Vec<Datum>)> {
+        let read = self.point.as_ref().filter(|_| self.applies(conditions, text, params))?;
+        Some((Arc::clone(read), self.substitution.plain_values(text, params)?))
+    }
+
+    /// Records a hit. Returns whether it is the first.
+    pub(super) fn mark_used(&self) -> bool {
+        !self.is_used.load(Ordering::Relaxed) && !self.is_used.swap(true, Ordering::Relaxed)
+    }
+}
+
+/// Returns whether the plan that was just built in `ctx` neither embeds a value of this execution nor holds on to
+/// its context.
+fn is_reusable(ctx: &StatementContext) -> bool {
+    !ctx.eval.state.replace_execution_dependent(false) && Arc::strong_count(&ctx.eval) == 1
+}
+
+/// Returns whether a generic plan does the same work as the plan for the values that it was built with. It does not
+/// if an optimization needs the value of a literal.
+fn is_equivalent(generic: &Plan, specific: &Plan) -> bool {
+    let columns = |plan: &Plan| format!("{:?}", plan.schema().columns);
+    generic.properties == specific.properties
+        && columns(generic) == columns(specific)
+        && is_same_plan(generic, specific, &are_similar)
+}
+
+/// Returns whether two plans have the same operators and indexes, with row estimates that `is_close` accepts.
+pub fn is_same_plan(a: &Plan, b: &Plan, is_close: &dyn Fn(f64, f64) -> bool) -> bool {
+    fn are_same(a: &[ExplainNode], b: &[ExplainNode], is_close: &dyn Fn(f64, f64) -> bool) -> bool {
+        a.len() == b.len()
+            && a.iter().zip(b).all(|(a, b)| {
+                (a.name, a.task, &a.object) == (b.name, b.task, &b.object)
+                    && is_close(a.rows.unwrap_or_default(), b.rows.unwrap_or_default())
+                    && are_same(&a.inputs, &b.inputs, is_close)
+            })
+    }
+    are_same(&describe(a, &|_| None, &|_| None), &describe(b, &|_| None, &|_| None), is_close)
+}
+
+/// Estimates the memory of the nodes and expressions that EXPLAIN describes as `node`.
+fn tree_bytes(node: &ExplainNode) -> usize {
+    NODE_BYTES + 16 * node.info.len() + node.inputs.iter().map(tree_bytes).sum::<usize>()
+}
