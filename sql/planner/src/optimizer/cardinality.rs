@@ -14,7 +14,7 @@ use rutile_expr::Expr;
 
 use super::access_path::TABLE_ROWS_GUESS;
 use crate::plan::ApplyKind;
-use crate::plan::logical::{JoinKind, LimitClause, LogicalAggregate, LogicalJoin, LogicalPlan, LogicalScan};
+use crate::plan::logical::{JoinKind, LogicalAggregate, LogicalJoin, LogicalPlan, LogicalScan};
 use crate::plan::schema::{ColumnId, Schema};
 use rutile_catalog::model::HandleKind;
 
@@ -79,7 +79,9 @@ impl<'p> Estimates<'p> {
                 let values = input.schema().ids().map(|id| self.ndv(input, id)).product::<f64>();
                 values.min(self.rows(input))
             }
-            LogicalPlan::Limit { input, limit } => self.rows(input).min(limit_rows(limit)),
+            LogicalPlan::Limit { input, limit } => {
+                self.rows(input).min(limit.count_estimate().unwrap_or(f64::MAX))
+            }
             LogicalPlan::Join(join) => self.join_rows(join),
             LogicalPlan::Aggregate(aggregate) => self.group_count(aggregate),
             LogicalPlan::Union { inputs, .. } => inputs.iter().map(|input| self.rows(input)).sum(),
@@ -320,13 +322,6 @@ fn scan_rows(scan: &LogicalScan) -> f64 {
         return TABLE_ROWS_GUESS;
     }
     scan.rows()
-}
-
-fn limit_rows(limit: &LimitClause) -> f64 {
-    match &limit.count {
-        Some(Expr::Literal { value, .. }) => value.as_u64().unwrap_or(u64::MAX) as f64,
-        _ => f64::MAX,
-    }
 }
 
 /// Returns the columns of `side` that `conditions` equate with an expression outside it.

@@ -226,7 +226,7 @@ fn push_sort(
     make_plan: impl Fn(PhysicalNode) -> PhysicalPlan,
 ) -> PhysicalPlan {
     let can_push = keys.iter().all(|key| can_push_down(&key.expr));
-    let region_limit = limit.as_ref().and_then(per_region_limit).filter(fits_in_heap);
+    let region_limit = limit.as_ref().and_then(LimitClause::without_offset).filter(fits_in_heap);
     let input = match (input.node, region_limit) {
         (PhysicalNode::Gather(gather), Some(region_limit)) if can_push && can_extend(&gather) => {
             let options = GatherOptions::unordered(&gather);
@@ -253,7 +253,7 @@ fn push_limit(
     limit: LimitClause,
     make_plan: impl Fn(PhysicalNode) -> PhysicalPlan,
 ) -> PhysicalPlan {
-    let region_limit = per_region_limit(&limit);
+    let region_limit = limit.without_offset();
     let input = match (input.node, region_limit) {
         (PhysicalNode::Gather(gather), Some(region_limit)) if can_extend(&gather) => {
             let options = GatherOptions::from_gather(&gather);
@@ -270,24 +270,5 @@ fn push_limit(
 
 /// Returns whether a store can hold this many rows in its TopN heap.
 fn fits_in_heap(limit: &LimitClause) -> bool {
-    match &limit.count {
-        Some(Expr::Literal { value, .. }) => value.as_u64().is_some_and(|rows| rows <= HEAP_ROWS_MAX),
-        _ => true,
-    }
-}
-
-/// Returns the limit for each region: the count plus the offset. Returns `None` if that is not known until
-/// execution.
-fn per_region_limit(limit: &LimitClause) -> Option<LimitClause> {
-    let count = limit.count.clone()?;
-    let Some(offset) = &limit.offset else {
-        return Some(LimitClause::first(count));
-    };
-    let number = |expr: &Expr| match expr {
-        Expr::Literal { value, .. } => value.as_u64(),
-        _ => None,
-    };
-    let total = number(offset)?.checked_add(number(&count)?)?;
-    let total = i64::try_from(total).ok()?;
-    Some(LimitClause::first(Expr::int(total)))
+    limit.count_estimate().is_none_or(|rows| rows <= HEAP_ROWS_MAX as f64)
 }

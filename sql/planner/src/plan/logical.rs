@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rutile_expr::types::{Collation, FieldType};
-use rutile_expr::{EvalContext, Expr, agg, window};
+use rutile_expr::{EvalContext, Expr, agg, registry, window};
 
 use super::physical::PartitionPruning;
 use super::schema::{ColumnId, OutputColumn, Schema, SchemaRef};
@@ -380,13 +380,15 @@ pub struct SortKey {
     pub desc: bool,
 }
 
-/// `LIMIT`: literals or parameters.
+/// `LIMIT`: constant expressions.
 #[derive(Debug, Clone, Default)]
 pub struct LimitClause {
     pub offset: Option<Expr>,
     pub count: Option<Expr>,
     /// Whether FOUND_ROWS() counts the rows that the offset skips, as it does for the outermost query.
     pub counts_skipped: bool,
+    /// The values that `offset` and `count` have in the execution that is being planned, for estimates.
+    pub peeked: (Option<u64>, Option<u64>),
 }
 
 /// Assumed value of a parameter in `LIMIT`.
@@ -398,13 +400,45 @@ impl LimitClause {
         LimitClause { count: Some(count), ..LimitClause::default() }
     }
 
+    /// Estimates the count, or returns `None` if there is none or it is unknown.
+    pub fn count_estimate(&self) -> Option<f64> {
+        limit_estimate(self.count.as_ref()?, self.peeked.1)
+    }
+
     /// Estimates the number of input rows that the limit consumes, or returns `None` if it has no count.
     pub fn rows_consumed(&self) -> Option<f64> {
+        let number = |expr: &Expr, peeked| limit_estimate(expr, peeked).unwrap_or(LIMIT_PARAMETER_ESTIMATE);
+        let offset = self.offset.as_ref().map_or(0.0, |offset| number(offset, self.peeked.0));
+        Some(number(self.count.as_ref()?, self.peeked.1) + offset)
+    }
+
+    /// Returns a limit without an offset that lets through all rows that this one consumes. Returns `None` if there
+    /// is no count, or the sum might be invalid.
+    pub fn without_offset(&self) -> Option<LimitClause> {
+        let count = self.count.as_ref()?;
         let number = |expr: &Expr| match expr {
-            Expr::Literal { value, .. } => value.as_u64().unwrap_or(u64::MAX) as f64,
-            _ => LIMIT_PARAMETER_ESTIMATE,
+            Expr::Literal { value, .. } => i64::try_from(value.as_u64()?).ok(),
+            _ => None,
         };
-        Some(number(self.count.as_ref()?) + self.offset.as_ref().map_or(0.0, number))
+        let total = match &self.offset {
+            None => count.clone(),
+            // Only the slot of a generic plan cannot be NULL. Its value is small and not negative.
+            Some(offset @ Expr::Param { field_type, .. }) if field_type.not_null => {
+                let count = Expr::int(number(count).filter(|count| *count <= i64::from(u32::MAX))?);
+                registry::resolve(&EvalContext::default(), "+", vec![offset.clone(), count]).ok()?
+            }
+            Some(offset) => Expr::int(number(offset)?.checked_add(number(count)?)?),
+        };
+        let is_known = self.count_estimate().is_some();
+        let peeked = (None, self.rows_consumed().filter(|_| is_known).map(|rows| rows as u64));
+        Some(LimitClause { peeked, ..LimitClause::first(total) })
+    }
+}
+
+fn limit_estimate(number: &Expr, peeked: Option<u64>) -> Option<f64> {
+    match number {
+        Expr::Literal { value, .. } => Some(value.as_u64().unwrap_or(u64::MAX) as f64),
+        _ => peeked.map(|value| value as f64),
     }
 }
 

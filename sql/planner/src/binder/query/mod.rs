@@ -424,7 +424,8 @@ impl Binder<'_> {
         let count = Some(self.bind_limit_number(&limit.count, false)?);
         let offset = limit.offset.as_ref().map(|offset| self.bind_limit_number(offset, true)).transpose()?;
         let counts_skipped = offset.is_some() && self.depth == 1 && !self.is_dml;
-        Ok(LimitClause { offset, count, counts_skipped })
+        let peek = |number: &Option<Expr>| self.ctx.statement.eval.peek(number.as_ref()?)?.as_u64();
+        Ok(LimitClause { peeked: (peek(&offset), peek(&count)), offset, count, counts_skipped })
     }
 }
 

@@ -297,11 +297,7 @@ fn keeps_first_row(limit: &LimitClause) -> bool {
 
 fn limit_node(input: PhysicalPlan, limit: LimitClause) -> PhysicalPlan {
     let schema = input.schema.clone();
-    let count = match &limit.count {
-        Some(Expr::Literal { value, .. }) => value.as_u64().unwrap_or(u64::MAX) as f64,
-        _ => input.rows,
-    };
-    let rows = input.rows.min(count);
+    let rows = input.rows.min(limit.count_estimate().unwrap_or(f64::MAX));
     PhysicalPlan { node: PhysicalNode::Limit { input: Box::new(input), limit }, schema, rows }
 }
 

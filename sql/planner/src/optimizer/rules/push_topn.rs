@@ -16,7 +16,7 @@ pub fn push_topn(mut plan: LogicalPlan) -> LogicalPlan {
     if let LogicalPlan::Limit { input, limit } = &mut plan
         && let Some(rows) = rows_needed(limit)
     {
-        push_into(input, None, rows);
+        push_into(input, None, &rows);
     }
     for child in children_mut(&mut plan) {
         let input = std::mem::replace(child, LogicalPlan::dual());
@@ -25,18 +25,12 @@ pub fn push_topn(mut plan: LogicalPlan) -> LogicalPlan {
     plan
 }
 
-/// Returns the offset plus the count of a limit, if both are constants.
-pub fn rows_needed(limit: &LimitClause) -> Option<i64> {
-    let number = |expr: &Option<Expr>| match expr {
-        None => Some(0),
-        Some(Expr::Literal { value, .. }) => value.as_u64(),
-        Some(_) => None,
-    };
-    limit.count.as_ref()?;
-    i64::try_from(number(&limit.offset)?.checked_add(number(&limit.count)?)?).ok()
+/// Returns the limit of the rows that `limit` consumes, unless it has no count or is effectively unlimited.
+pub fn rows_needed(limit: &LimitClause) -> Option<LimitClause> {
+    limit.without_offset().filter(|needed| needed.count_estimate().is_some_and(|rows| rows < i64::MAX as f64))
 }
 
-fn push_into(plan: &mut LogicalPlan, keys: Option<&[SortKey]>, rows: i64) {
+fn push_into(plan: &mut LogicalPlan, keys: Option<&[SortKey]>, rows: &LimitClause) {
     let push_to_preserved = |side: &mut LogicalPlan| {
         let is_on_side = |key: &SortKey| key.expr.columns().iter().all(|id| side.schema().contains(*id));
         if keys.is_none_or(|keys| keys.iter().all(is_on_side)) {
@@ -84,7 +78,7 @@ fn push_into(plan: &mut LogicalPlan, keys: Option<&[SortKey]>, rows: i64) {
 }
 
 /// Adds a sort and a limit on top of a plan, unless it already has a limit.
-fn add_topn(plan: &mut LogicalPlan, keys: Option<Vec<SortKey>>, rows: i64) {
+fn add_topn(plan: &mut LogicalPlan, keys: Option<Vec<SortKey>>, rows: &LimitClause) {
     if matches!(plan, LogicalPlan::Limit { .. } | LogicalPlan::Values { .. }) {
         return;
     }
@@ -92,6 +86,5 @@ fn add_topn(plan: &mut LogicalPlan, keys: Option<Vec<SortKey>>, rows: i64) {
     if let Some(keys) = keys.filter(|keys| !keys.is_empty()) {
         input = LogicalPlan::Sort { input: Box::new(input), keys };
     }
-    let limit = LimitClause::first(Expr::int(rows));
-    *plan = LogicalPlan::Limit { input: Box::new(input), limit };
+    *plan = LogicalPlan::Limit { input: Box::new(input), limit: rows.clone() };
 }
