@@ -315,10 +315,12 @@ impl CacheState {
         (std::mem::take(&mut self.entries), std::mem::take(&mut self.bytes))
     }
 
-    /// Returns whether `key`, which has no entry, lies in a gap that is known to be empty.
-    fn is_in_cached_gap(&self, key: &[u8]) -> bool {
-        let mut after = self.entries.range::<[u8], _>((Excluded(key), Unbounded));
-        after.next().is_some_and(|(_, entry)| entry.continuous)
+    /// Returns the entry of `key`. If it has none, the error tells whether it lies in a gap that is known to be empty.
+    fn find(&self, key: &[u8]) -> std::result::Result<&Entry, bool> {
+        match self.entries.range::<[u8], _>((Included(key), Unbounded)).next() {
+            Some((found, entry)) if found[..] == *key => Ok(entry),
+            next => Err(next.is_some_and(|(_, entry)| entry.continuous)),
+        }
     }
 }
 
@@ -369,16 +371,16 @@ impl VersionCache {
         if ts < state.read_ts_min {
             return Err(CacheMiss::Other);
         }
-        let result = match state.entries.get(key) {
-            Some(entry) => {
+        let result = match state.find(key) {
+            Ok(entry) => {
                 let version = |(_, value): (&Bytes, &Bytes)| VersionedValue {
                     value: value.clone(),
                     commit_ts: entry.commit_ts,
                 };
                 entry.read(key, ts)?.map(version)
             }
-            None if state.is_in_cached_gap(key) => None,
-            None => return Err(CacheMiss::Unknown(key.to_vec())),
+            Err(true) => None,
+            Err(false) => return Err(CacheMiss::Unknown(key.to_vec())),
         };
         self.touch();
         Ok(result)
@@ -390,8 +392,9 @@ impl VersionCache {
     pub fn newest_record(&self, key: &[u8], ts: Timestamp) -> Option<Option<(Timestamp, Write)>> {
         let state = self.state.read();
         let gaps_have_no_records = state.read_ts_min.is_zero();
-        let Some(entry) = state.entries.get(key) else {
-            return (gaps_have_no_records && state.is_in_cached_gap(key)).then_some(None);
+        let entry = match state.find(key) {
+            Ok(entry) => entry,
+            Err(is_in_gap) => return (gaps_have_no_records && is_in_gap).then_some(None),
         };
         if entry.pending_changes > 0 {
             return None;
@@ -414,11 +417,11 @@ impl VersionCache {
     #[must_use]
     pub fn is_unlocked(&self, key: &[u8]) -> bool {
         let state = self.state.read();
-        match state.entries.get(key) {
-            Some(entry) => {
+        match state.find(key) {
+            Ok(entry) => {
                 entry.pending_changes == 0 && !entry.locked && !matches!(entry.cached, CachedValue::Unknown)
             }
-            None => state.is_in_cached_gap(key),
+            Err(is_in_gap) => is_in_gap,
         }
     }
 
@@ -597,11 +600,14 @@ impl RecordObserver for VersionCache {
         let Some((key, change)) = to_cache_change(cf, key, value) else { return };
         let mut state = self.state.write();
         let state = &mut *state;
-        let has_entry = state.entries.get_mut(&key).map(|entry| entry.pending_changes += 1).is_some();
-        match has_entry || !state.is_in_cached_gap(&key) {
-            true => {}
+        match state.entries.range_mut::<[u8], _>((Included(&key[..]), Unbounded)).next() {
+            Some((found, entry)) if *found == key => entry.pending_changes += 1,
+            None | Some((_, Entry { continuous: false, .. })) => {}
             // Keys from large write batches are unlikely to be read soon.
-            false if state.changes.len() < NEW_KEYS_MAX && self.quota.has_capacity() => {
+            Some((_, next)) if state.changes.len() >= NEW_KEYS_MAX || !self.quota.has_capacity() => {
+                next.continuous = false;
+            }
+            Some(_) => {
                 let entry = Entry {
                     cached: CachedValue::Absent,
                     continuous: true,
@@ -612,12 +618,6 @@ impl RecordObserver for VersionCache {
                 state.entries.insert(key.clone(), entry);
                 state.bytes += bytes;
                 self.quota.resize(0, bytes);
-            }
-            false => {
-                let mut after = state.entries.range_mut::<[u8], _>((Excluded(&key[..]), Unbounded));
-                if let Some((_, next)) = after.next() {
-                    next.continuous = false;
-                }
             }
         }
         state.changes.push((key, change));

@@ -6,10 +6,10 @@
 //! write is applied. Either the reader sees the lock, or the writer sees the reader's timestamp.
 
 use std::collections::HashMap;
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::LockInfo;
@@ -23,13 +23,14 @@ const SHARD_COUNT: usize = 64;
 const SHARD_IDLE_CAPACITY: usize = 14;
 
 struct InFlightEntry {
-    key: Key,
-    lock: Lock,
+    raw_key: Bytes,
+    /// The lock without its value. The keys of a request usually share it.
+    lock: Arc<Lock>,
 }
 
 #[derive(Default)]
 struct Shard {
-    locks: Mutex<HashMap<Vec<u8>, InFlightEntry, ahash::RandomState>>,
+    locks: Mutex<HashMap<Arc<[u8]>, InFlightEntry, ahash::RandomState>>,
     released: Notify,
 }
 
@@ -39,7 +40,7 @@ struct Inner {
     /// removed.
     lock_count: AtomicUsize,
     shards: Vec<Shard>,
-    hasher: RandomState,
+    hasher: ahash::RandomState,
 }
 
 /// `max_ts` and the in-flight locks of a store. Cheap to clone.
@@ -50,7 +51,8 @@ pub struct ConcurrencyManager(Arc<Inner>);
 #[must_use]
 pub struct InFlightLocks {
     manager: ConcurrencyManager,
-    keys: Vec<Vec<u8>>,
+    keys: Vec<Arc<[u8]>>,
+    last_lock: Option<Arc<Lock>>,
 }
 
 impl Default for ConcurrencyManager {
@@ -59,7 +61,7 @@ impl Default for ConcurrencyManager {
             max_ts: AtomicU64::new(0),
             lock_count: AtomicUsize::new(0),
             shards: (0..SHARD_COUNT).map(|_| Shard::default()).collect(),
-            hasher: RandomState::new(),
+            hasher: ahash::RandomState::new(),
         }))
     }
 }
@@ -84,7 +86,7 @@ impl ConcurrencyManager {
 
     /// Creates an empty set of in-flight locks.
     pub fn in_flight(&self) -> InFlightLocks {
-        InFlightLocks { manager: self.clone(), keys: Vec::new() }
+        InFlightLocks { manager: self.clone(), keys: Vec::new(), last_lock: None }
     }
 
     /// Returns the in-flight lock that blocks a read of `key` at `read_ts`, if any.
@@ -113,12 +115,12 @@ impl ConcurrencyManager {
         }
         let first_in = |shard: &Shard| {
             let locks = shard.locks.lock();
-            let blocking = |e: &&InFlightEntry| {
-                rutile_proto::key::in_range(e.key.encoded(), start, end)
-                    && e.lock.blocks_read(e.key.raw(), read_ts, bypass)
-            };
-            let entry = locks.values().filter(blocking).min_by_key(|entry| entry.key.encoded())?;
-            Some((entry.key.clone(), entry.lock.to_info(entry.key.raw().clone())))
+            let blocking = locks.iter().filter(|(encoded, entry)| {
+                rutile_proto::key::in_range(encoded, start, end)
+                    && entry.lock.blocks_read(&entry.raw_key, read_ts, bypass)
+            });
+            let entry = blocking.map(|(_, entry)| entry).min_by_key(|entry| &entry.raw_key)?;
+            Some((Key::from_raw(&entry.raw_key), entry.lock.to_info(entry.raw_key.clone())))
         };
         self.0.shards.iter().filter_map(first_in).min_by(|a, b| a.0.encoded().cmp(b.0.encoded()))
     }
@@ -157,12 +159,16 @@ impl InFlightLocks {
         let mut locks = self.manager.shard(key.encoded()).locks.lock();
         let lower_bound = self.manager.max_ts().max(lock.start_ts).max(lock.for_update_ts).next();
         lock.min_commit_ts = lock.min_commit_ts.max(lower_bound);
-        let visible = Lock { short_value: None, ..lock.clone() };
+        let value = lock.short_value.take();
+        let visible =
+            self.last_lock.take().filter(|last| **last == *lock).unwrap_or_else(|| Arc::new(lock.clone()));
+        (lock.short_value, self.last_lock) = (value, Some(Arc::clone(&visible)));
+        let encoded: Arc<[u8]> = key.encoded().into();
         let previous =
-            locks.insert(key.encoded().to_vec(), InFlightEntry { key: key.clone(), lock: visible });
+            locks.insert(Arc::clone(&encoded), InFlightEntry { raw_key: key.raw().clone(), lock: visible });
         drop(locks);
         match previous {
-            None => self.keys.push(key.encoded().to_vec()),
+            None => self.keys.push(encoded),
             // The request contains the same key twice.
             Some(entry) => {
                 let same = entry.lock.start_ts == lock.start_ts;

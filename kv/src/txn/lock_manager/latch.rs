@@ -5,8 +5,8 @@
 //! Waiters are served first in, first out. Acquisition is cancel-safe: a cancelled waiter passes the latch
 //! on.
 
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -22,35 +22,70 @@ struct Inner {
     /// The held latches, by key hash.
     shards: Vec<Mutex<HashMap<u64, Waiters, ahash::RandomState>>>,
     /// Not seeded at random, so that a simulation always acquires the latches of a command in the same order.
-    hasher: BuildHasherDefault<DefaultHasher>,
+    hasher: ahash::RandomState,
 }
 
 /// All latches of a store. Cheap to clone.
 #[derive(Clone)]
 pub struct Latches(Arc<Inner>);
 
-/// A held latch.
+/// A latch that is being passed to a waiter.
 struct Latch {
-    /// `None` once released.
+    /// `None` once the waiter has it.
     latches: Option<Arc<Inner>>,
     hash: u64,
 }
 
 /// The latches of one command; released on drop.
 pub struct LatchGuard {
-    _latches: SmallVec<[Latch; 4]>,
+    latches: Arc<Inner>,
+    hashes: SmallVec<[u64; 8]>,
 }
 
 impl Default for Latches {
     fn default() -> Self {
         let shards = (0..SHARD_COUNT).map(|_| Mutex::default()).collect();
-        Latches(Arc::new(Inner { shards, hasher: BuildHasherDefault::new() }))
+        Latches(Arc::new(Inner { shards, hasher: ahash::RandomState::with_seeds(1, 2, 3, 4) }))
     }
 }
 
 impl Inner {
     fn shard(&self, hash: u64) -> &Mutex<HashMap<u64, Waiters, ahash::RandomState>> {
         &self.shards[hash as usize % SHARD_COUNT]
+    }
+
+    /// Takes a latch if it is free, and otherwise joins its queue.
+    fn take_or_queue(&self, hash: u64) -> Option<oneshot::Receiver<Latch>> {
+        match self.shard(hash).lock().entry(hash) {
+            Entry::Occupied(waiters) => {
+                let (sender, receiver) = oneshot::channel();
+                waiters.into_mut().push_back(sender);
+                Some(receiver)
+            }
+            Entry::Vacant(free) => {
+                free.insert(Waiters::new());
+                None
+            }
+        }
+    }
+
+    /// Passes a latch to its first waiter that has not been cancelled, or else frees it.
+    fn release(self: &Arc<Self>, hash: u64) {
+        loop {
+            let next = {
+                let mut shard = self.shard(hash).lock();
+                let Entry::Occupied(mut waiters) = shard.entry(hash) else { return };
+                let Some(next) = waiters.get_mut().pop_front() else {
+                    waiters.remove();
+                    return;
+                };
+                next
+            };
+            match next.send(Latch { latches: Some(Arc::clone(self)), hash }) {
+                Ok(()) => return,
+                Err(mut latch) => latch.latches = None,
+            }
+        }
     }
 }
 
@@ -60,56 +95,30 @@ impl Latches {
         let mut hashes: SmallVec<[u64; 8]> = keys.map(|k| self.0.hasher.hash_one(k)).collect();
         hashes.sort_unstable();
         hashes.dedup();
-        let mut latches = SmallVec::with_capacity(hashes.len());
+        let mut guard =
+            LatchGuard { latches: Arc::clone(&self.0), hashes: SmallVec::with_capacity(hashes.len()) };
         for hash in hashes {
-            latches.push(self.acquire_one(hash).await);
-        }
-        LatchGuard { _latches: latches }
-    }
-
-    async fn acquire_one(&self, hash: u64) -> Latch {
-        let waiting = {
-            let mut shard = self.0.shard(hash).lock();
-            match shard.get_mut(&hash) {
-                Some(waiters) => {
-                    let (sender, receiver) = oneshot::channel();
-                    waiters.push_back(sender);
-                    Some(receiver)
-                }
-                None => {
-                    shard.insert(hash, Waiters::new());
-                    None
-                }
+            if let Some(receiver) = self.0.take_or_queue(hash) {
+                // The sender is only consumed by passing the latch on.
+                let mut latch = receiver.await.expect("a latch outlives its waiters");
+                latch.latches = None;
             }
-        };
-        match waiting {
-            None => Latch { latches: Some(self.0.clone()), hash },
-            // The sender is only consumed by passing the latch on.
-            Some(receiver) => receiver.await.expect("a latch outlives its waiters"),
+            guard.hashes.push(hash);
         }
+        guard
+    }
+}
+
+impl Drop for LatchGuard {
+    fn drop(&mut self) {
+        self.hashes.iter().for_each(|hash| self.latches.release(*hash));
     }
 }
 
 impl Drop for Latch {
     fn drop(&mut self) {
-        let Some(latches) = self.latches.take() else { return };
-        loop {
-            let next = {
-                let mut shard = latches.shard(self.hash).lock();
-                match shard.get_mut(&self.hash).and_then(VecDeque::pop_front) {
-                    None => {
-                        shard.remove(&self.hash);
-                        return;
-                    }
-                    Some(next) => next,
-                }
-            };
-            let latch = Latch { latches: Some(latches.clone()), hash: self.hash };
-            match next.send(latch) {
-                Ok(()) => return,
-                // The waiter was cancelled: disarm its latch and try the next one.
-                Err(mut latch) => latch.latches = None,
-            }
+        if let Some(latches) = self.latches.take() {
+            latches.release(self.hash);
         }
     }
 }
