@@ -32,6 +32,8 @@ pub enum Feature {
     RangeLocks,
     /// Index entries from which all columns of a non-integer primary key can be read.
     CoveredPrimaryKeys,
+    /// Scans of several ranges, and of index entries together with their rows.
+    MultiRangeScans,
     /// Prepared XA transactions.
     PreparedTransactions,
     /// `GET_LOCK()` locks that are stored as replicated records.
@@ -89,6 +91,7 @@ impl Release {
             | Feature::AutoIncrementEpochs
             | Feature::RangeLocks
             | Feature::CoveredPrimaryKeys
+            | Feature::MultiRangeScans
             | Feature::PreparedTransactions
             | Feature::NamedLockRecords => Release(0, 3, 0),
         }

@@ -166,23 +166,36 @@ fn decode_decimal(body: &[u8], field_type: &FieldType) -> Decimal {
 ///
 /// Returns `Corrupt` if the flag byte is missing or invalid, or a string is unterminated.
 pub fn encoded_len(input: &[u8], part: &KeyPart<'_>) -> Result<usize> {
+    part_len(input, value_len(part.field_type), part.descending)
+}
+
+/// Returns the length of an encoded value that is not NULL, without its flag, or `None` if the length varies.
+#[must_use]
+pub fn value_len(field_type: &FieldType) -> Option<usize> {
+    match field_type.family() {
+        Family::Decimal => Some(decimal_size_bytes(field_type.decimal_precision())),
+        Family::String | Family::Json => None,
+        Family::Null => Some(0),
+        _ => Some(8),
+    }
+}
+
+/// Like [`encoded_len`], for a key part of which only the [`value_len`] and the direction are known.
+///
+/// # Errors
+///
+/// Returns `Corrupt` if the flag byte is missing or invalid, or a string is unterminated.
+pub fn part_len(input: &[u8], value_len: Option<usize>, descending: bool) -> Result<usize> {
     let corrupt = || Error::Corrupt { what: "index key".to_string() };
-    let restore_byte = |b: u8| if part.descending { !b } else { b };
-    let flag = restore_byte(*input.first().ok_or_else(corrupt)?);
-    if flag == FLAG_NULL {
-        return Ok(1);
-    }
-    if flag != FLAG_VALUE {
-        return Err(corrupt());
-    }
-    Ok(1 + match part.field_type.family() {
-        Family::Decimal => decimal_size_bytes(part.field_type.decimal_precision()),
-        Family::String | Family::Json => {
+    let restore_byte = |b: u8| if descending { !b } else { b };
+    match (restore_byte(*input.first().ok_or_else(corrupt)?), value_len) {
+        (FLAG_NULL, _) => Ok(1),
+        (FLAG_VALUE, Some(len)) => Ok(1 + len),
+        (FLAG_VALUE, None) => {
             let groups =
                 input[1..].chunks(9).position(|group| group.len() < 9 || restore_byte(group[8]) != 0xFF);
-            (groups.ok_or_else(corrupt)? + 1) * 9
+            Ok(1 + (groups.ok_or_else(corrupt)? + 1) * 9)
         }
-        Family::Null => 0,
-        _ => 8,
-    })
+        _ => Err(corrupt()),
+    }
 }

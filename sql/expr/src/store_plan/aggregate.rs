@@ -3,17 +3,15 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion_physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
 use datafusion_physical_plan::ExecutionPlan;
 use datafusion_physical_plan::aggregates::{AggregateExec, AggregateMode, PhysicalGroupBy};
-use futures::StreamExt;
 
 use crate::context::EvalContext;
 use crate::error::Result;
 use crate::expr::Expr;
 use crate::func::{agg, registry};
-use crate::operator;
 use crate::physical::PhysicalExpression;
 
 /// The aggregation phase that an operator performs.
@@ -29,7 +27,6 @@ pub enum AggregatePhase {
 
 /// Resolved group keys and aggregate calls, which can run in any phase.
 pub struct Grouping {
-    groups: PhysicalGroupBy,
     /// Sort keys of the GROUP BY expressions.
     pub(super) keys: Vec<Expr>,
     pub(super) calls: Vec<GroupAggregate>,
@@ -99,9 +96,7 @@ impl Grouping {
             let call = agg::AggregateCall { name, args: vec![expr], ..agg::AggregateCall::default() };
             built.push(build(call, built.len())?);
         }
-        let named = |(index, key)| (PhysicalExpression::with_schema(key, input, ctx), format!("g{index}"));
-        let groups = PhysicalGroupBy::new_single(keys.iter().cloned().enumerate().map(named).collect());
-        Ok(Grouping { groups, keys, calls: built, ctx: Arc::clone(ctx), order, input: Arc::clone(input) })
+        Ok(Grouping { keys, calls: built, ctx: Arc::clone(ctx), order, input: Arc::clone(input) })
     }
 
     /// Builds the DataFusion operator for a phase. The input of the final phase consists of partial results.
@@ -114,10 +109,14 @@ impl Grouping {
         phase: AggregatePhase,
         input: Arc<dyn ExecutionPlan>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
+        let named = |(index, key)| {
+            (PhysicalExpression::with_schema(key, &self.input, &self.ctx), format!("g{index}"))
+        };
+        let groups = PhysicalGroupBy::new_single(self.keys.iter().cloned().enumerate().map(named).collect());
         let (mode, groups) = match phase {
-            AggregatePhase::Complete => (AggregateMode::Single, self.groups.clone()),
-            AggregatePhase::Partial => (AggregateMode::Partial, self.groups.clone()),
-            AggregatePhase::Final => (AggregateMode::Final, self.groups.as_final()),
+            AggregatePhase::Complete => (AggregateMode::Single, groups),
+            AggregatePhase::Partial => (AggregateMode::Partial, groups),
+            AggregatePhase::Final => (AggregateMode::Final, groups.as_final()),
         };
         let filters = vec![None; self.calls.len()];
         let calls = self.calls.iter().map(|call| Arc::clone(&call.function)).collect();
@@ -136,15 +135,29 @@ impl Grouping {
     ///
     /// # Errors
     ///
-    /// Returns `Internal` if DataFusion rejects the operator.
+    /// Fails if an aggregate cannot describe its state.
     pub fn partial_schema(&self) -> Result<SchemaRef> {
         self.schema(AggregatePhase::Partial)
     }
 
     /// Returns the output schema of a phase.
     pub(super) fn schema(&self, phase: AggregatePhase) -> Result<SchemaRef> {
-        let phase = if phase == AggregatePhase::Final { AggregatePhase::Complete } else { phase };
-        let empty_input = operator::input(futures::stream::empty().boxed(), Arc::clone(&self.input));
-        Ok(self.operator(phase, empty_input)?.schema())
+        let key = |(index, key): (usize, &Expr)| {
+            let data_type = match key {
+                Expr::Column { index, .. } if *index < self.input.fields().len() => {
+                    self.input.field(*index).data_type().clone()
+                }
+                _ => key.field_type().arrow(),
+            };
+            Arc::new(Field::new(format!("g{index}"), data_type, true))
+        };
+        let mut fields: Vec<_> = self.keys.iter().enumerate().map(key).collect();
+        for call in &self.calls {
+            match phase {
+                AggregatePhase::Partial => fields.extend(call.function.state_fields()?),
+                AggregatePhase::Complete | AggregatePhase::Final => fields.push(call.function.field()),
+            }
+        }
+        Ok(Arc::new(Schema::new(fields)))
     }
 }

@@ -1,9 +1,10 @@
-//! Aggregation algorithms that avoid hashing every row. They use the same accumulators and states as
-//! DataFusion's operator.
+//! Aggregation algorithms that are cheaper than DataFusion's operator to start or to run, but cannot spill. They
+//! use the same accumulators and states.
 //!
+//! - Aggregation without keys: one accumulator per call.
 //! - Stream aggregation: the input is ordered by the keys, so a group is complete when the next one starts.
-//! - Partial aggregation of dictionary-encoded batches: rows with the same codes belong to the same group, so
-//!   only one of them is hashed.
+//! - Hash aggregation: in dictionary-encoded batches, rows with the same codes belong to the same group, so only
+//!   one of them is hashed.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use arrow::buffer::BooleanBuffer;
 use arrow::compute::{concat, partition, take};
 use arrow::datatypes::{SchemaRef, UInt8Type};
 use datafusion_common::DataFusionError;
-use datafusion_expr::{EmitTo, GroupsAccumulator};
+use datafusion_expr::{Accumulator, EmitTo, GroupsAccumulator};
 use datafusion_physical_expr::GroupsAccumulatorAdapter;
 use datafusion_physical_plan::aggregates::group_values::{GroupValues, new_group_values};
 use datafusion_physical_plan::aggregates::order::GroupOrdering;
@@ -40,17 +41,33 @@ impl Grouping {
         Ok(run(StreamGrouper { groups: GroupStates::new(self, phase)?, open_key: None }, rows))
     }
 
-    /// Runs the partial phase as hash aggregation over batches that may be dictionary-encoded. Requires at
-    /// least one key.
+    /// Runs a phase without keys, which yields exactly one row.
     ///
     /// # Errors
     ///
     /// Fails if an accumulator or the output schema cannot be created.
-    pub fn partial(self, rows: Batches) -> Result<Batches> {
+    pub fn single_group(self, phase: AggregatePhase, rows: Batches) -> Result<Batches> {
+        let accumulators = self.calls.iter().map(|call| call.function.create_accumulator());
+        let accumulators = accumulators.collect::<Result<_, DataFusionError>>()?;
+        let (schema, memory) = (self.schema(phase)?, self.ctx.memory.reserve());
+        Ok(run(SingleGroup { grouping: self, phase, schema, accumulators, memory }, rows))
+    }
+
+    /// Runs a phase as hash aggregation over batches that may be dictionary-encoded. Requires at least one key.
+    /// Only the partial phase can have more groups than fit in memory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an accumulator or the output schema cannot be created.
+    pub fn hash_aggregate(self, phase: AggregatePhase, rows: Batches) -> Result<Batches> {
         let first_row_args = self.calls.iter().filter(|call| call.is_first).flat_map(|call| &call.args);
-        let (key_columns, first_row_columns) =
-            (referenced_columns(&self.keys), referenced_columns(self.keys.iter().chain(first_row_args)));
-        let groups = GroupStates::new(self, AggregatePhase::Partial)?;
+        let (key_columns, first_row_columns) = match phase {
+            AggregatePhase::Partial => {
+                (referenced_columns(&self.keys), referenced_columns(self.keys.iter().chain(first_row_args)))
+            }
+            AggregatePhase::Complete | AggregatePhase::Final => (Vec::new(), Vec::new()),
+        };
+        let groups = GroupStates::new(self, phase)?;
         Ok(run(
             HashGrouper { key_table: groups.new_key_table()?, groups, key_columns, first_row_columns },
             rows,
@@ -88,6 +105,47 @@ fn run(mut grouper: impl Grouper, rows: Batches) -> Batches {
         Ok::<_, DataFusionError>(futures::stream::iter(slices))
     });
     groups.try_flatten().boxed()
+}
+
+/// Aggregates all rows into one group.
+struct SingleGroup {
+    grouping: Grouping,
+    phase: AggregatePhase,
+    schema: SchemaRef,
+    accumulators: Vec<Box<dyn Accumulator>>,
+    memory: Reservation,
+}
+
+impl Grouper for SingleGroup {
+    fn add(&mut self, rows: &RecordBatch) -> Result<Option<RecordBatch>> {
+        let mut state = 0;
+        for (call, accumulator) in self.grouping.calls.iter().zip(&mut self.accumulators) {
+            if self.phase == AggregatePhase::Final {
+                let end = state + call.function.state_fields()?.len();
+                accumulator.merge_batch(&rows.columns()[state..end])?;
+                state = end;
+            } else {
+                let args = call.args.iter().map(|arg| arg.eval(&self.grouping.ctx, rows));
+                accumulator.update_batch(&args.collect::<Result<Vec<_>>>()?)?;
+            }
+        }
+        self.memory.resize(self.accumulators.iter().map(|accumulator| accumulator.size()).sum())?;
+        Ok(None)
+    }
+
+    fn finish(&mut self) -> Result<Option<RecordBatch>> {
+        let mut columns = Vec::with_capacity(self.schema.fields().len());
+        for accumulator in &mut self.accumulators {
+            if self.phase == AggregatePhase::Partial {
+                for value in accumulator.state()? {
+                    columns.push(value.to_array()?);
+                }
+            } else {
+                columns.push(accumulator.evaluate()?.to_array()?);
+            }
+        }
+        crate::array::from_arrays(&self.schema, columns, 1).map(Some)
+    }
 }
 
 /// The accumulators of all groups, indexed by group number.
@@ -249,7 +307,8 @@ impl HashGrouper {
 impl Grouper for HashGrouper {
     fn add(&mut self, rows: &RecordBatch) -> Result<Option<RecordBatch>> {
         let mut numbers = Vec::new();
-        if let Some((firsts, mut combination_ids)) = self.combinations(rows) {
+        let is_partial = self.groups.phase == AggregatePhase::Partial;
+        if is_partial && let Some((firsts, mut combination_ids)) = self.combinations(rows) {
             let firsts = dictionary::select(rows, &firsts, &self.first_row_columns)?;
             self.key_table.intern(&self.groups.keys(&firsts)?, &mut numbers)?;
             combination_ids.iter_mut().for_each(|first| *first = numbers[*first]);
@@ -258,9 +317,12 @@ impl Grouper for HashGrouper {
             self.key_table.intern(&self.groups.keys(rows)?, &mut numbers)?;
             self.groups.add((rows, &numbers), (rows, &numbers), self.key_table.len())?;
         }
+        let bytes = self.groups.bytes() + self.key_table.size();
+        if !is_partial {
+            return self.groups.memory.resize(bytes).map(|()| None);
+        }
         // A group may be emitted more than once in the partial phase, so flush early and leave half of the
         // quota for expressions.
-        let bytes = self.groups.bytes() + self.key_table.size();
         let fits = bytes <= self.groups.grouping.ctx.memory.quota_bytes() / 2;
         if fits && self.groups.memory.resize(bytes).is_ok() { Ok(None) } else { self.finish() }
     }
@@ -269,7 +331,10 @@ impl Grouper for HashGrouper {
         if self.key_table.is_empty() {
             return Ok(None);
         }
-        let keys = std::mem::replace(&mut self.key_table, self.groups.new_key_table()?).emit(EmitTo::All)?;
+        let keys = self.key_table.emit(EmitTo::All)?;
+        if self.groups.phase == AggregatePhase::Partial {
+            self.key_table = self.groups.new_key_table()?;
+        }
         self.groups.memory.force_resize(0);
         self.groups.emit(keys, EmitTo::All).map(Some)
     }

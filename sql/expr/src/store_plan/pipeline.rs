@@ -73,35 +73,15 @@ fn apply_step(
             let schema = Arc::clone(&output);
             (rows.map(move |rows| Ok(batch::project(&rows?, &exprs, &schema, &ctx)?)).boxed(), output)
         }
-        StoreStep::Aggregate { group, calls, streaming } if !group.is_empty() => {
+        StoreStep::Aggregate { group, calls, streaming } => {
             let grouping = Grouping::new(group, calls, &schema, &ctx)?;
-            let schema = grouping.partial_schema()?;
-            (
-                if *streaming {
-                    grouping.stream_aggregate(AggregatePhase::Partial, rows)
-                } else {
-                    grouping.partial(rows)
-                }?,
-                schema,
-            )
-        }
-        StoreStep::Aggregate { calls, .. } => {
-            // DataFusion's operator needs decoded columns.
-            let needed = step.required_columns().unwrap_or_default();
-            let remap = |at| needed.binary_search(&at).unwrap_or(at);
-            let mut calls = calls.clone();
-            calls
-                .iter_mut()
-                .flat_map(|call| &mut call.args)
-                .for_each(|arg| *arg = arg.clone().map_columns(&remap));
-            let schema = Arc::new(schema.project(&needed)?);
-            let grouping = Grouping::new(&[], &calls, &schema, &ctx)?;
-            let plain = Arc::clone(&schema);
-            let rows =
-                rows.map(move |rows| Ok(dictionary::decode_batch(&rows?.project(&needed)?, &plain)?)).boxed();
-            let operator = grouping.operator(AggregatePhase::Partial, operator::input(rows, schema))?;
-            let schema = operator.schema();
-            (operator.execute(0, Arc::clone(task))?.boxed(), schema)
+            let (schema, phase) = (grouping.partial_schema()?, AggregatePhase::Partial);
+            let groups = match (group.is_empty(), streaming) {
+                (true, _) => grouping.single_group(phase, rows)?,
+                (false, true) => grouping.stream_aggregate(phase, rows)?,
+                (false, false) => grouping.hash_aggregate(phase, rows)?,
+            };
+            (groups, schema)
         }
         StoreStep::TopN { keys, limit } => {
             let ordering = keys.iter().map(|(expr, desc)| PhysicalSortExpr {
