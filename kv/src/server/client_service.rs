@@ -172,6 +172,10 @@ impl ClientService<'_> {
 
     pub async fn kv_scan(&self, req: ScanRequest) -> ScanResponse {
         require!(self.check_timestamps(&[req.version]).await);
+        if !req.more_ranges.is_empty() || req.row_lookup.is_some() {
+            let reason = "only nodes of the cluster may scan several ranges or look up rows";
+            return ScanResponse::from_error(Error::InvalidRequest(reason.to_owned()));
+        }
         let parts =
             scan_parts(&req.start_key, &req.end_key, req.reverse, |start, end| TXN_KEYS.gaps(start, end));
         let mut all = ScanResponse::default();

@@ -6,17 +6,22 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use futures::{Stream, stream};
 use rutile_proto::ids::Timestamp;
-use rutile_proto::kvrpcpb::ScanRequest;
+use rutile_proto::kvrpcpb::{RowLookup, ScanRequest};
+use rutile_proto::release::Feature;
 use rutile_proto::{codec, kvrpcpb};
 
 use crate::backoff::Backoff;
 use crate::error::Result;
+use crate::read_from::ReadFrom;
+use crate::region_cache::Region;
 use crate::sender::SendOutcome;
 use crate::txn::snapshot::extract_lock;
 use crate::txn::{KeyRange, KvPair, RESPONSE_BYTES_MAX, ScanOptions, Snapshot, Transaction};
 
 /// Number of pairs in the first page, unless the limit is smaller. Later pages grow.
 const FIRST_PAGE_SIZE: usize = 128;
+/// Number of pairs in the first page of a scan of several ranges.
+const FIRST_MULTI_RANGE_PAGE_SIZE: usize = 512;
 /// Maximum number of pairs per page.
 const PAGE_SIZE_MAX: usize = 4096;
 
@@ -24,22 +29,22 @@ const PAGE_SIZE_MAX: usize = 4096;
 type BufferedWrite = (Bytes, Option<Bytes>);
 
 /// The buffered writes that a scan has yet to read.
-pub(super) struct OwnWrites {
-    pub txn: Transaction,
+struct OwnWrites {
+    txn: Transaction,
     /// The savepoint as of which the scan sees the writes.
-    pub savepoint: usize,
+    savepoint: usize,
     /// Whether the transaction's snapshot overlay applies.
-    pub has_overlay: bool,
-    pub rest: KeyRange,
+    has_overlay: bool,
+    /// The ranges in which to look for them, in scan order.
+    rest: VecDeque<KeyRange>,
 }
 
-/// Reads a range page by page in key order (descending if reversed), merged with the transaction's buffered
+/// Reads ranges page by page in key order (descending if reversed), merged with the transaction's buffered
 /// writes if it has any. Cancel-safe: the page of a dropped `next_page` is read again.
 pub struct TxnScanner {
     snapshot: Snapshot,
-    /// The part of the range not yet read from the stores, up to where `own_writes` begin.
-    range: KeyRange,
-    at_end: bool,
+    /// The parts of the ranges not yet read from the stores, in scan order, up to where `own_writes` begin.
+    ranges: VecDeque<KeyRange>,
     reverse: bool,
     key_only: bool,
     changed_since: Option<Timestamp>,
@@ -48,55 +53,122 @@ pub struct TxnScanner {
     page_size: usize,
     buffered: VecDeque<BufferedWrite>,
     own_writes: Option<OwnWrites>,
+    /// Set if the pairs are index entries whose rows the stores should read too.
+    row_lookup: Option<RowLookup>,
+    /// The rows that arrived with the last page.
+    rows: Vec<kvrpcpb::KvPair>,
 }
 
 impl TxnScanner {
-    pub(crate) fn new(snapshot: Snapshot, range: KeyRange, options: ScanOptions) -> Self {
+    /// Creates a scanner over disjoint ranges in ascending order.
+    pub(crate) fn new(snapshot: Snapshot, mut ranges: VecDeque<KeyRange>, options: ScanOptions) -> Self {
+        ranges.retain(|range| !range.is_empty());
+        if options.reverse {
+            ranges.make_contiguous().reverse();
+        }
         TxnScanner {
-            at_end: range.is_empty(),
+            page_size: if ranges.len() > 1 { FIRST_MULTI_RANGE_PAGE_SIZE } else { FIRST_PAGE_SIZE },
             snapshot,
-            range,
+            ranges,
             reverse: options.reverse,
             key_only: options.key_only,
             changed_since: options.changed_since,
             track_changes: options.track_changes,
             limit_left: options.limit.unwrap_or(usize::MAX),
-            page_size: FIRST_PAGE_SIZE,
             buffered: VecDeque::new(),
             own_writes: None,
+            row_lookup: None,
+            rows: Vec::new(),
         }
     }
 
-    /// Merges a transaction's writes into the scan. They are read page by page, so a scan that stops early costs the
-    /// same in a transaction of any size.
-    pub(super) fn merging(mut self, own_writes: OwnWrites) -> Self {
-        self.read_own_writes(own_writes);
+    /// Merges a transaction's writes as of a savepoint into the scan. They are read page by page, so a scan that
+    /// stops early costs the same in a transaction of any size.
+    pub(super) fn merging(mut self, txn: Transaction, savepoint: usize, has_overlay: bool) -> Self {
+        let rest = std::mem::take(&mut self.ranges);
+        self.read_own_writes(OwnWrites { txn, savepoint, has_overlay, rest });
         self
     }
 
-    /// Takes the next page of buffered writes, and continues the scan with the part of the range that it covers.
-    fn read_own_writes(&mut self, own: OwnWrites) {
-        let (mut part, mut rest) = (own.rest.clone(), None);
-        let mut writes = own.txn.with_buffer(|buffer| {
-            let (mut writes, last) = buffer.page(&part, self.reverse, self.page_size, own.savepoint);
-            if self.reverse {
-                writes.reverse();
+    /// Takes the next page of buffered writes, and continues the scan with the parts of the ranges that it covers.
+    fn read_own_writes(&mut self, mut own: OwnWrites) {
+        own.txn.with_buffer(|buffer| {
+            while self.buffered.len() < self.page_size
+                && let Some(mut part) = own.rest.pop_front()
+            {
+                let (mut writes, last) = buffer.page(&part, self.reverse, self.page_size, own.savepoint);
+                if self.reverse {
+                    writes.reverse();
+                }
+                let is_cut = last.is_some();
+                if let Some(KeyRange { start: last, end: next }) = last.map(|last| KeyRange::point(&last)) {
+                    let rest = if self.reverse {
+                        KeyRange::new(std::mem::replace(&mut part.start, last.clone()), last)
+                    } else {
+                        KeyRange::new(next.clone(), std::mem::replace(&mut part.end, next))
+                    };
+                    if !rest.is_empty() {
+                        own.rest.push_front(rest);
+                    }
+                }
+                if own.has_overlay {
+                    writes = buffer.overlay.apply(&part, writes);
+                }
+                if self.reverse {
+                    writes.reverse();
+                }
+                self.buffered.extend(writes);
+                self.ranges.push_back(part);
+                if is_cut {
+                    break;
+                }
             }
-            if let Some(KeyRange { start: last, end: next }) = last.map(|last| KeyRange::point(&last)) {
-                rest = Some(if self.reverse {
-                    KeyRange::new(std::mem::replace(&mut part.start, last.clone()), last)
-                } else {
-                    KeyRange::new(next.clone(), std::mem::replace(&mut part.end, next))
-                });
-            }
-            if own.has_overlay { buffer.overlay.apply(&part, writes) } else { writes }
         });
-        if self.reverse {
-            writes.reverse();
+        self.own_writes = Some(own).filter(|own| !own.rest.is_empty());
+    }
+
+    /// Sets the size of the first page, for a caller that expects to need only about that many pairs.
+    #[must_use]
+    pub fn with_first_page(self, pairs: usize) -> Self {
+        TxnScanner { page_size: pairs.clamp(1, PAGE_SIZE_MAX), ..self }
+    }
+
+    /// Asks the stores to send the rows of the scanned index entries along with them, or no longer to do so. See
+    /// [`TxnScanner::take_rows`].
+    pub fn set_row_lookup(&mut self, lookup: Option<RowLookup>) {
+        let is_leader_read = self.snapshot.replica_mode() == ReadFrom::Leader;
+        self.row_lookup =
+            lookup.filter(|_| is_leader_read && self.snapshot.core().supports(Feature::MultiRangeScans));
+    }
+
+    /// Returns the row of each of the first entries in the last page, or `None` where the store did not send it.
+    /// These are the committed rows, regardless of the transaction's own writes.
+    pub fn take_rows(&mut self) -> impl Iterator<Item = Option<KvPair>> + use<> {
+        let row =
+            |row: kvrpcpb::KvPair| (!row.key.is_empty()).then_some(KvPair { key: row.key, value: row.value });
+        std::mem::take(&mut self.rows).into_iter().map(row)
+    }
+
+    /// Returns the ranges that have not been read from the stores, in scan order, unless buffered writes remain.
+    #[must_use]
+    pub fn unread_ranges(&self) -> Option<&VecDeque<KeyRange>> {
+        (self.buffered.is_empty() && self.own_writes.is_none()).then_some(&self.ranges)
+    }
+
+    /// Passes over at most `pairs_max` pairs, and at most a page, without reading their values. Returns their
+    /// number, which is 0 at the end and if there are buffered writes to merge.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`TxnScanner::next_page`] does.
+    pub async fn skip(&mut self, pairs_max: usize) -> Result<usize> {
+        let limit = pairs_max.min(self.limit_left).min(PAGE_SIZE_MAX);
+        let mut skipped = 0;
+        while skipped == 0 && limit > 0 && self.buffered.is_empty() && !self.ranges.is_empty() {
+            skipped = self.fetch(limit, limit, true).await?.len();
         }
-        (self.at_end, self.buffered) = (part.is_empty(), writes.into());
-        self.range = part;
-        self.own_writes = rest.filter(|rest| !rest.is_empty()).map(|rest| OwnWrites { rest, ..own });
+        self.limit_left -= skipped;
+        Ok(skipped)
     }
 
     /// Returns the next non-empty page, or `None` at the end.
@@ -107,12 +179,12 @@ impl TxnScanner {
     /// GC safe point.
     pub async fn next_page(&mut self) -> Result<Option<Vec<KvPair>>> {
         while self.limit_left > 0 {
-            if self.at_end && self.buffered.is_empty() {
+            if self.ranges.is_empty() && self.buffered.is_empty() {
                 let Some(own_writes) = self.own_writes.take() else { return Ok(None) };
                 own_writes.txn.with_state(|state| state.check_running())?;
                 self.read_own_writes(own_writes);
             }
-            let stored = if self.at_end { Vec::new() } else { self.fetch().await? };
+            let stored = self.fetch_page().await?;
             let mut merged = if self.buffered.is_empty() { stored } else { self.merge(stored) };
             merged.truncate(self.limit_left);
             if !merged.is_empty() {
@@ -126,8 +198,8 @@ impl TxnScanner {
     /// Returns up to `size` stored pairs from the first region, and the part of the range that is left.
     pub(crate) async fn first_page(mut self, size: usize) -> Result<(Vec<KvPair>, Option<KeyRange>)> {
         self.page_size = size;
-        let pairs = self.fetch().await?;
-        Ok((pairs, (!self.at_end).then_some(self.range)))
+        let pairs = self.fetch_page().await?;
+        Ok((pairs, self.ranges.pop_front()))
     }
 
     /// Converts the scanner into a stream of pages, which keeps a pending request in flight between polls.
@@ -159,8 +231,9 @@ impl TxnScanner {
     fn merge(&mut self, stored: Vec<KvPair>) -> Vec<KvPair> {
         let reverse = self.reverse;
         let order = |a: &Bytes, b: &Bytes| if reverse { b.cmp(a) } else { a.cmp(b) };
-        let last = if self.at_end { None } else { stored.last().map(|p| p.key.clone()) };
-        if !self.at_end && last.is_none() {
+        let at_end = self.ranges.is_empty();
+        let last = if at_end { None } else { stored.last().map(|p| p.key.clone()) };
+        if !at_end && last.is_none() {
             return stored;
         }
         let mut out = Vec::with_capacity(stored.len() + 1);
@@ -188,33 +261,39 @@ impl TxnScanner {
         }
     }
 
-    /// Fetches the next pairs from the store and advances `range`. The result may be empty.
-    async fn fetch(&mut self) -> Result<Vec<KvPair>> {
-        let mut backoff = Backoff::new(Backoff::READ_MS);
-        let limit = self.limit_left.saturating_add(self.buffered.len()).min(self.page_size);
-        self.page_size = (self.page_size * 2).min(PAGE_SIZE_MAX);
-        if let Some(private) = self.snapshot.core().private_keys_for(&self.range.start) {
-            let pairs = private.page(&self.range, self.reverse, limit, self.key_only);
+    /// Fetches the next page of stored pairs, which may be empty.
+    async fn fetch_page(&mut self) -> Result<Vec<KvPair>> {
+        let size = self.page_size;
+        self.page_size = (size * if size < FIRST_PAGE_SIZE { 4 } else { 2 }).min(PAGE_SIZE_MAX);
+        self.fetch(self.limit_left.saturating_add(self.buffered.len()).min(size), size, self.key_only).await
+    }
+
+    /// Fetches at most `limit` pairs of at most `ranges_max` ranges from one store, and advances `ranges`. The
+    /// result may be empty.
+    async fn fetch(&mut self, limit: usize, ranges_max: usize, key_only: bool) -> Result<Vec<KvPair>> {
+        self.rows.clear();
+        let Some(first) = self.ranges.front().cloned() else { return Ok(Vec::new()) };
+        if let Some(private) = self.snapshot.core().private_keys_for(&first.start) {
+            let pairs = private.page(&first, self.reverse, limit, key_only);
             match pairs.last() {
-                Some(last) if pairs.len() == limit => self.move_past(&last.key.clone()),
-                _ => self.at_end = true,
+                Some(last) if pairs.len() == limit => self.move_past(&last.key),
+                _ => self.move_past_ranges(1, first),
             }
             return Ok(pairs);
         }
+        let mut backoff = Backoff::new(Backoff::READ_MS);
         loop {
-            let cluster = self.snapshot.core().cluster.clone();
+            let cluster = &self.snapshot.core().cluster;
             let region = if self.reverse {
-                let end = if self.range.end.is_empty() {
-                    Vec::new()
-                } else {
-                    codec::encoded_bytes(&self.range.end)
-                };
+                let end = if first.end.is_empty() { Vec::new() } else { codec::encoded_bytes(&first.end) };
                 cluster.locate_before(&end, &mut backoff).await?
             } else {
-                cluster.locate(&codec::encoded_bytes(&self.range.start), &mut backoff).await?
+                cluster.locate(&codec::encoded_bytes(&first.start), &mut backoff).await?
             };
-            let within = self.range.clamp_to(&region)?;
-            let request = self.request(&within, limit);
+            let within = first.clamp_to(&region)?;
+            let more = self.more_ranges(&region, ranges_max)?;
+            let (count, last_range) = (1 + more.len(), more.last().unwrap_or(&within).clone());
+            let request = self.request(within, more, limit, key_only);
             let (from, snapshot) = (self.snapshot.replica_mode(), &self.snapshot);
             let sent =
                 cluster.read(&region, request, from, |c| snapshot.fill_context(c), &mut backoff).await?;
@@ -234,23 +313,42 @@ impl TxnScanner {
             }
             // For cancel safety, there is no await between advancing the range and returning the pairs.
             if region_done {
-                self.move_past_range(within);
+                self.move_past_ranges(count, last_range);
             } else if let Some(last) = pairs.last() {
                 self.move_past(&last.key);
             }
+            self.rows = response.rows;
+            self.rows.truncate(pairs.len());
             return Ok(pairs);
         }
     }
 
-    fn request(&self, range: &KeyRange, limit: usize) -> ScanRequest {
-        let KeyRange { start, end } = range.clone();
-        let (start_key, end_key) = if self.reverse { (end, start) } else { (start, end) };
+    /// Returns the parts of the ranges after the first that can be read from `region` in the same request.
+    fn more_ranges(&self, region: &Region, ranges_max: usize) -> Result<Vec<KeyRange>> {
+        let core = self.snapshot.core();
+        if self.ranges.len() < 2 || self.changed_since.is_some() || !core.supports(Feature::MultiRangeScans) {
+            return Ok(Vec::new());
+        }
+        let (start, end) = region.txn_bounds()?;
+        let parts = self.ranges.iter().take(ranges_max).skip(1).map(|range| range.intersection(&start, &end));
+        Ok(parts
+            .take_while(|part| !part.is_empty() && core.private_keys_for(&part.start).is_none())
+            .collect())
+    }
+
+    fn request(&self, first: KeyRange, more: Vec<KeyRange>, limit: usize, key_only: bool) -> ScanRequest {
+        let (start_key, end_key) =
+            if self.reverse { (first.end, first.start) } else { (first.start, first.end) };
+        let to_proto = |range: KeyRange| kvrpcpb::KeyRange { start_key: range.start, end_key: range.end };
         ScanRequest {
             start_key,
             end_key,
+            more_ranges: more.into_iter().map(to_proto).collect(),
+            // Merging buffered writes would separate the entries from their rows.
+            row_lookup: self.row_lookup.as_ref().filter(|_| !key_only && self.buffered.is_empty()).cloned(),
             limit: limit as u32,
             version: self.snapshot.ts().0,
-            key_only: self.key_only,
+            key_only,
             reverse: self.reverse,
             max_bytes: RESPONSE_BYTES_MAX,
             changed_since: self.changed_since.map_or(0, |ts| ts.0),
@@ -259,26 +357,27 @@ impl TxnScanner {
         }
     }
 
+    /// Removes everything up to and including `last` from the ranges.
     fn move_past(&mut self, last: &Bytes) {
+        while self.ranges.pop_front_if(|range| !range.contains(last)).is_some() {}
+        let Some(range) = self.ranges.front_mut() else { return };
         if self.reverse {
-            self.range.end = last.clone();
+            range.end = last.clone();
         } else {
-            let mut next = Vec::with_capacity(last.len() + 1);
-            next.extend_from_slice(last);
-            next.push(0);
-            self.range.start = next.into();
+            range.start = [&last[..], &[0]].concat().into();
         }
-        self.at_end = self.range.is_empty() || (self.reverse && self.range.end.is_empty());
+        if range.is_empty() || (self.reverse && range.end.is_empty()) {
+            self.ranges.pop_front();
+        }
     }
 
-    /// Removes `read`, which is its first part in scan order, from the range.
-    fn move_past_range(&mut self, read: KeyRange) {
-        if read == self.range {
-            self.at_end = true;
-        } else if self.reverse {
-            self.range.end = read.start;
-        } else {
-            self.range.start = read.end;
+    /// Removes the first `count` ranges, of the last of which only the part `read` has been read.
+    fn move_past_ranges(&mut self, count: usize, read: KeyRange) {
+        self.ranges.drain(..count - 1);
+        match self.ranges.front_mut() {
+            Some(range) if *range != read && self.reverse => range.end = read.start,
+            Some(range) if *range != read => range.start = read.end,
+            _ => drop(self.ranges.pop_front()),
         }
     }
 }

@@ -261,7 +261,7 @@ impl Snapshot {
     /// Returns a scanner over a range.
     #[must_use]
     pub fn scan(&self, range: KeyRange, options: ScanOptions) -> TxnScanner {
-        TxnScanner::new(self.clone(), range, options)
+        TxnScanner::new(self.clone(), [range].into(), options)
     }
 
     /// Exports the first part of the request's range as a backup file.

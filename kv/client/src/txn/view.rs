@@ -1,6 +1,6 @@
 //! The read view of a statement: a snapshot, optionally overlaid with a transaction's buffered writes.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
@@ -8,7 +8,6 @@ use rutile_proto::ids::Timestamp;
 use crate::error::Result;
 use crate::read_from::ReadFrom;
 use crate::txn::membuffer::MemBuffer;
-use crate::txn::scanner::OwnWrites;
 use crate::txn::{CoprRequest, CoprStream, KeyRange, ScanOptions, Snapshot, Transaction, TxnScanner};
 
 /// The read view of one statement, created from a [`Snapshot`] or by [`Transaction::view`]. Cheap to clone.
@@ -109,11 +108,16 @@ impl ReadView {
     /// the scan are not visible. The scan fails if the transaction ends before it has read its writes.
     #[must_use]
     pub fn scan(&self, range: KeyRange, options: ScanOptions) -> TxnScanner {
-        let scanner = TxnScanner::new(self.snapshot.clone(), range.clone(), options);
+        self.scan_ranges([range].into(), options)
+    }
+
+    /// Like [`ReadView::scan`], for disjoint ranges in ascending order. One request reads many ranges.
+    #[must_use]
+    pub fn scan_ranges(&self, ranges: VecDeque<KeyRange>, options: ScanOptions) -> TxnScanner {
+        let scanner = TxnScanner::new(self.snapshot.clone(), ranges, options);
         let Some(txn) = &self.txn else { return scanner };
-        let (savepoint, has_overlay) =
-            (txn.with_buffer(|buffer| buffer.read_savepoint(self.before_statement)), self.has_overlay);
-        scanner.merging(OwnWrites { txn: txn.clone(), savepoint, has_overlay, rest: range })
+        let savepoint = txn.with_buffer(|buffer| buffer.read_savepoint(self.before_statement));
+        scanner.merging(txn.clone(), savepoint, self.has_overlay)
     }
 
     /// Returns whether the ranges contain data that the stores do not have: buffered writes or private keys.
@@ -140,7 +144,9 @@ impl ReadView {
         CoprStream::new(self.snapshot.clone(), ranges, request)
     }
 
-    fn buffered_write(&self, key: &[u8]) -> Option<Option<Bytes>> {
+    /// Returns the transaction's own value of `key` if it has one, where the inner `None` is a delete.
+    #[must_use]
+    pub fn buffered_write(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.txn.as_ref().and_then(|txn| txn.with_buffer(|buffer| self.in_buffer(buffer, key)))
     }
 

@@ -2,7 +2,7 @@
 
 use rutile_proto::ids::Timestamp;
 
-use super::{CacheKey, CachedValue, Entry, FILL_BYTES_MAX, successor};
+use super::{CacheKey, CachedValue, Entry, FILL_BYTES_MAX, KEY_SPACE_END, successor};
 use crate::engine::{Cf, IterOptions};
 use crate::mvcc::key::{append_ts, split_ts};
 use crate::mvcc::pair::Arena;
@@ -63,7 +63,7 @@ impl LoadedChunk {
         let to = match &snapshot.region().end_key {
             _ if valid => successor(&key),
             _ if !to.is_empty() => to.to_vec(),
-            end if end.is_empty() => vec![0xff; 16],
+            end if end.is_empty() => KEY_SPACE_END.to_vec(),
             end => end.to_vec(),
         };
         let mut locks = snapshot.iter(Cf::Lock, bounds(&to));

@@ -4,7 +4,7 @@
 //! A cache hit opens no cursors over versions, locks or LSM levels. The keys of a region are ordered, and
 //! each entry records whether any key can lie between it and its predecessor (`continuous`), so range reads
 //! are served too, as in ScyllaDB's row cache. After a miss, a whole chunk of the key space is loaded
-//! ([`VersionCache::fill`]).
+//! ([`VersionCache::fill_around`]).
 //!
 //! Invariant: every entry matches the engine. The region's apply thread reports each change twice: before it
 //! is visible in the engine (the key has a pending change, so reads go to the engine), and after it is
@@ -15,6 +15,7 @@
 //! among the in-flight writes, which the read checks first.
 
 mod chunk;
+mod fill_position;
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -31,7 +32,7 @@ use smallvec::SmallVec;
 
 use self::chunk::LoadedChunk;
 use super::Result;
-use super::key::split_ts;
+use super::key::{Key, split_ts};
 use super::pair::PairKey;
 use super::point_getter::VersionedValue;
 use super::write::{Write, WriteRef, WriteType};
@@ -50,6 +51,9 @@ const MISSES_BEFORE_FILL: u32 = if cfg!(test) { 1 } else { 32 };
 const DELETED_KEYS_MAX: usize = 512;
 /// Regions that have not been read for this long may be evicted.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The end of the last region, which sorts after every encoded key in use.
+const KEY_SPACE_END: [u8; 16] = [0xff; 16];
 
 /// An encoded key. Row keys with an integer handle fit inline.
 type CacheKey = SmallVec<[u8; 32]>;
@@ -114,7 +118,7 @@ struct CacheState {
 /// The reason why a read must go to the engine.
 #[derive(Debug, PartialEq, Eq)]
 pub enum CacheMiss {
-    /// Nothing is cached from this key onwards.
+    /// This key, or the gap next to it in the direction of the scan, is not cached.
     Unknown(Vec<u8>),
     /// The read needs an older version, the key is locked or has a pending change, the value is too long, or
     /// a scan meets too many deleted keys.
@@ -303,6 +307,23 @@ impl Entry {
 }
 
 impl CacheState {
+    fn get(&self, key: &[u8], ts: Timestamp) -> std::result::Result<Option<VersionedValue>, CacheMiss> {
+        if ts < self.read_ts_min {
+            return Err(CacheMiss::Other);
+        }
+        match self.find(key) {
+            Ok(entry) => {
+                let version = |(_, value): (&Bytes, &Bytes)| VersionedValue {
+                    value: value.clone(),
+                    commit_ts: entry.commit_ts,
+                };
+                Ok(entry.read(key, ts)?.map(version))
+            }
+            Err(true) => Ok(None),
+            Err(false) => Err(CacheMiss::Unknown(key.to_vec())),
+        }
+    }
+
     /// Returns whether change notifications can safely be skipped.
     fn is_unused(&self) -> bool {
         self.entries.is_empty() && self.changes.is_empty() && !self.is_filling
@@ -354,6 +375,12 @@ impl VersionCache {
         self.misses.fetch_add(1, Ordering::Relaxed) >= MISSES_BEFORE_FILL
     }
 
+    /// Returns whether the store's quota allows another fill.
+    #[must_use]
+    pub fn has_capacity(&self) -> bool {
+        self.quota.has_capacity()
+    }
+
     fn touch(&self) {
         let now = self.quota.now();
         if self.used_at.load(Ordering::Relaxed) != now {
@@ -367,23 +394,24 @@ impl VersionCache {
     ///
     /// Returns a `CacheMiss` if the read must go to the engine.
     pub fn get(&self, key: &[u8], ts: Timestamp) -> std::result::Result<Option<VersionedValue>, CacheMiss> {
-        let state = self.state.read();
-        if ts < state.read_ts_min {
-            return Err(CacheMiss::Other);
-        }
-        let result = match state.find(key) {
-            Ok(entry) => {
-                let version = |(_, value): (&Bytes, &Bytes)| VersionedValue {
-                    value: value.clone(),
-                    commit_ts: entry.commit_ts,
-                };
-                entry.read(key, ts)?.map(version)
-            }
-            Err(true) => None,
-            Err(false) => return Err(CacheMiss::Unknown(key.to_vec())),
-        };
+        let version = self.state.read().get(key, ts)?;
         self.touch();
-        Ok(result)
+        Ok(version)
+    }
+
+    /// Like [`VersionCache::get`], for each of several keys.
+    #[must_use]
+    pub fn get_all(
+        &self,
+        keys: &[Key],
+        ts: Timestamp,
+    ) -> Vec<std::result::Result<Option<VersionedValue>, CacheMiss>> {
+        let state = self.state.read();
+        let versions: Vec<_> = keys.iter().map(|key| state.get(key.encoded(), ts)).collect();
+        if versions.iter().any(std::result::Result::is_ok) {
+            self.touch();
+        }
+        versions
     }
 
     /// Returns the newest write record of an encoded key, if it is at or below `ts`. The outer `None` is a
@@ -465,6 +493,46 @@ impl VersionCache {
             last = Some(key);
         }
         Err(CacheMiss::Unknown(last.map_or_else(|| lower.to_vec(), |key| successor(key))))
+    }
+
+    /// Like [`VersionCache::scan`], in descending order.
+    ///
+    /// # Errors
+    ///
+    /// Returns a `CacheMiss` on reaching a key or gap that the cache cannot serve.
+    pub fn scan_reverse(
+        &self,
+        lower: &[u8],
+        upper: &[u8],
+        ts: Timestamp,
+        visitor: &mut dyn FnMut(&Bytes, &Bytes) -> bool,
+    ) -> std::result::Result<(), CacheMiss> {
+        let state = self.state.read();
+        if ts < state.read_ts_min {
+            return Err(CacheMiss::Other);
+        }
+        // The range is fully cached down to this key.
+        let mut last = if upper.is_empty() { &KEY_SPACE_END[..] } else { upper };
+        let above = state.entries.range::<[u8], _>((Included(last), Unbounded)).next();
+        let mut deleted_keys = 0;
+        let mut continuous = above.is_some_and(|(_, entry)| entry.continuous);
+        for (key, entry) in state.entries.range::<[u8], _>((Unbounded, Excluded(last))).rev() {
+            if !continuous {
+                break;
+            }
+            let pair = if key[..] < *lower { None } else { entry.read(key, ts)? };
+            deleted_keys = if pair.is_some() { 0 } else { deleted_keys + 1 };
+            if deleted_keys > DELETED_KEYS_MAX {
+                return Err(CacheMiss::Other);
+            }
+            let is_done = pair.is_some_and(|(raw, value)| !visitor(raw, value)) || key[..] <= *lower;
+            if is_done {
+                self.touch();
+                return Ok(());
+            }
+            (last, continuous) = (&key[..], entry.continuous);
+        }
+        Err(CacheMiss::Unknown(last.to_vec()))
     }
 
     /// Starts a fill at `from`, unless one is already in progress. The snapshot must be taken after this

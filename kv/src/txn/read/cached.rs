@@ -1,25 +1,35 @@
 //! Serves reads from the version cache, and fills it after misses. See `mvcc::version_cache`.
+//!
+//! A fill costs as much as a hundred reads from the engine, so it runs on another thread and no read waits for it.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
 
-use rutile_proto::ids::RegionId;
-use rutile_proto::kvrpcpb::{Context, IsolationLevel};
+use parking_lot::Mutex;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::{CommandPri, Context, IsolationLevel};
 
 use super::replica::ReadScope;
 use crate::metrics;
 use crate::mvcc::ReadOptions;
+use crate::mvcc::key::Key;
+use crate::mvcc::point_getter::VersionedValue;
 use crate::mvcc::version_cache::{CacheMiss, VersionCache};
-use crate::raftstore::FlowCounter;
+use crate::raftstore::{FlowCounter, RaftKv};
 use crate::txn::error::Result;
 use crate::txn::scheduler::Scheduler;
 
+/// Maximum number of keys around which one read has the cache filled.
+const FILL_KEYS_MAX: usize = 256;
+/// Maximum number of reads whose fills are waiting. The misses of further reads are ignored.
+const QUEUED_FILLS_MAX: usize = 16;
+
 /// A leader read that tries the version cache first.
 pub struct CachedRead {
-    region_id: RegionId,
     /// The region's cache and read counter, if the cache may be used now.
     cache: Option<(Arc<VersionCache>, Arc<FlowCounter>)>,
-    /// The key at which to fill the cache after a miss.
-    fill_from: Option<Vec<u8>>,
+    /// The encoded keys around which to fill the cache.
+    missed: Vec<Vec<u8>>,
 }
 
 impl CachedRead {
@@ -30,20 +40,103 @@ impl CachedRead {
         read: impl FnOnce(&VersionCache, &FlowCounter) -> std::result::Result<T, CacheMiss>,
     ) -> Option<T> {
         let result = match &self.cache {
-            Some((cache, flow)) => read(cache, flow),
+            Some((cache, flow)) => read(cache, flow).inspect(|_| count(true)).inspect_err(|_| count(false)),
             None => Err(CacheMiss::Unknown(from.to_vec())),
         };
-        if self.cache.is_some() {
-            let counter =
-                if result.is_ok() { &metrics::VERSION_CACHE_HITS } else { &metrics::VERSION_CACHE_MISSES };
-            counter.inc();
+        self.hit(result)
+    }
+
+    /// Returns the version of each key, or `None` for a key that must be read from the engine.
+    pub fn try_get_all(&mut self, keys: &[Key], ts: Timestamp) -> Vec<Option<Option<VersionedValue>>> {
+        let Some((cache, flow)) = &self.cache else {
+            keys.iter().for_each(|key| self.fill_around(key.encoded().to_vec()));
+            return vec![None; keys.len()];
+        };
+        let versions = cache.get_all(keys, ts);
+        let (mut hits, mut bytes) = (0, 0);
+        for (key, version) in keys.iter().zip(&versions) {
+            if let Ok(version) = version {
+                hits += 1;
+                bytes += key.raw().len() + version.as_ref().map_or(0, |version| version.value.len());
+            }
         }
+        flow.add(hits as u64, bytes as u64);
+        count(hits == keys.len());
+        versions.into_iter().map(|version| self.hit(version)).collect()
+    }
+
+    /// Returns whether the read has met a key that is not cached.
+    #[must_use]
+    pub fn has_missed(&self) -> bool {
+        !self.missed.is_empty()
+    }
+
+    /// Asks for an encoded key and its neighbors to be cached.
+    pub fn fill_around(&mut self, key: Vec<u8>) {
+        if self.missed.len() < FILL_KEYS_MAX {
+            self.missed.push(key);
+        }
+    }
+
+    fn hit<T>(&mut self, result: std::result::Result<T, CacheMiss>) -> Option<T> {
         match result {
             Ok(value) => return Some(value),
-            Err(CacheMiss::Unknown(from)) => self.fill_from = Some(from),
+            Err(CacheMiss::Unknown(key)) => self.fill_around(key),
             Err(CacheMiss::Other) => {}
         }
         None
+    }
+}
+
+fn count(is_hit: bool) {
+    let counter = if is_hit { &metrics::VERSION_CACHE_HITS } else { &metrics::VERSION_CACHE_MISSES };
+    counter.inc();
+}
+
+/// The misses of one read.
+struct FillRequest {
+    ctx: Context,
+    cache: Arc<VersionCache>,
+    keys: Vec<Vec<u8>>,
+}
+
+/// The fills that a store has yet to run, one at a time.
+#[derive(Default)]
+pub struct FillQueue(Mutex<FillQueueState>);
+
+#[derive(Default)]
+struct FillQueueState {
+    requests: VecDeque<FillRequest>,
+    is_draining: bool,
+}
+
+impl FillQueue {
+    /// Adds a request if there is room. Returns whether the caller must start draining the queue.
+    fn push(&self, request: FillRequest) -> bool {
+        let mut state = self.0.lock();
+        if state.requests.len() < QUEUED_FILLS_MAX {
+            state.requests.push_back(request);
+        }
+        !std::mem::replace(&mut state.is_draining, true)
+    }
+
+    fn pop(&self) -> Option<FillRequest> {
+        let mut state = self.0.lock();
+        state.is_draining = !state.requests.is_empty();
+        state.requests.pop_front()
+    }
+
+    /// Runs fills until the queue is empty. The reference is weak so that they do not keep a stopped store open.
+    fn drain(&self, raft: &Weak<dyn RaftKv>) {
+        while let Some(FillRequest { ctx, cache, keys }) = self.pop() {
+            for key in keys {
+                let Some(raft) = raft.upgrade().filter(|_| cache.has_capacity()) else { break };
+                if let Err(error) = cache.fill_around(&key, || raft.try_snapshot(&ctx)?.ok()) {
+                    tracing::warn!(region_id = ctx.region_id, %error, "failed to fill the version cache");
+                    break;
+                }
+            }
+        }
     }
 }
 
@@ -67,19 +160,20 @@ impl Scheduler {
         if !is_cacheable {
             return Ok(None);
         }
-        let region_id = ctx.region_id();
-        let Some(cache) = self.version_caches().get(region_id) else {
-            return Ok(Some(CachedRead { region_id, cache: None, fill_from: None }));
+        let Some(cache) = self.version_caches().get(ctx.region_id()) else {
+            return Ok(Some(CachedRead { cache: None, missed: Vec::new() }));
         };
         self.begin_scoped_read(options, scope).await?;
         let flow = self.raft().check_cached_read(ctx, &*cache).inspect(|_| cache.observe_epoch(ctx));
-        Ok(Some(CachedRead { region_id, cache: flow.map(|flow| (cache, flow)), fill_from: None }))
+        Ok(Some(CachedRead { cache: flow.map(|flow| (cache, flow)), missed: Vec::new() }))
     }
 
-    /// Fills the cache after a read that missed, so that nearby reads can hit.
+    /// Has the cache filled after a read that missed, so that nearby reads can hit.
     pub fn fill_cache(&self, ctx: &Context, read: Option<CachedRead>) {
-        let Some(CachedRead { region_id, fill_from: Some(from), .. }) = read else { return };
-        let caches = self.version_caches();
+        let Some(read) = read.filter(|read| read.has_missed() && ctx.priority() != CommandPri::Low) else {
+            return;
+        };
+        let (caches, region_id) = (self.version_caches(), ctx.region_id());
         let Some(cache) = caches.get(region_id).or_else(|| caches.create(region_id)) else { return };
         if !cache.should_fill() || !caches.has_capacity() {
             return;
@@ -87,11 +181,14 @@ impl Scheduler {
         if !self.raft().set_record_observer(region_id, Arc::clone(&cache) as _) {
             return;
         }
-        let Some(fill) = cache.fill(from) else { return };
-        if let Some(Ok(snapshot)) = self.raft().try_snapshot(ctx)
-            && let Err(error) = fill.load(&snapshot)
-        {
-            tracing::warn!(%region_id, %error, "failed to fill the version cache");
+        if !self.fill_queue().push(FillRequest { ctx: ctx.clone(), cache, keys: read.missed }) {
+            return;
+        }
+        let (queue, raft) = (Arc::clone(self.fill_queue()), Arc::downgrade(self.raft()));
+        match tokio::runtime::Handle::try_current() {
+            // Unit tests and the simulation are deterministic.
+            Ok(runtime) if !cfg!(test) => drop(runtime.spawn_blocking(move || queue.drain(&raft))),
+            _ => queue.drain(&raft),
         }
     }
 }

@@ -32,6 +32,7 @@ use super::lock_manager::lock_wait::LockWaitQueues;
 use super::lock_manager::memory_locks::{MemoryLocks, RegionView};
 use super::lock_manager::range_latch::{RangeLatchGuard, RangeLatches};
 use super::lock_manager::span::KeySpan;
+use super::read::cached::FillQueue;
 use crate::engine::Cf;
 use crate::mvcc::key::Key;
 use crate::mvcc::reader::MvccReader;
@@ -82,6 +83,7 @@ struct Inner {
     resolved: ResolvedTs,
     store_rpc: OnceLock<Arc<dyn StoreRpc>>,
     version_caches: VersionCaches,
+    fill_queue: Arc<FillQueue>,
 }
 
 /// Runs transactional commands on a store. Cheap to clone.
@@ -150,6 +152,7 @@ impl Scheduler {
             resolved: ResolvedTs::default(),
             store_rpc: OnceLock::new(),
             version_caches: VersionCaches::default(),
+            fill_queue: Arc::default(),
         });
         inner.raft.observe(Arc::new(LockHandover::new(&inner)));
         Scheduler(inner)
@@ -219,6 +222,11 @@ impl Scheduler {
     #[must_use]
     pub fn version_caches(&self) -> &VersionCaches {
         &self.0.version_caches
+    }
+
+    /// Returns the pending fills of the version caches.
+    pub(in crate::txn) fn fill_queue(&self) -> &Arc<FillQueue> {
+        &self.0.fill_queue
     }
 
     /// Returns the lock wait queues.

@@ -118,9 +118,20 @@ impl History {
                 }
                 _ => {
                     let limit = if from % 2 == 0 { 100 } else { 3 };
-                    let (start_key, end_key, version) = (start, end, ts);
-                    let request =
-                        ScanRequest { context, start_key, end_key, limit, version, ..Default::default() };
+                    let reverse = to % 2 == 0;
+                    let (start_key, end_key) = if reverse { (end, start) } else { (start, end) };
+                    let more = if reverse { (from / 4, from / 2) } else { (to + 1, to + 4) };
+                    let more = KeyRange { start_key: b(&key(more.0)), end_key: b(&key(more.1)) };
+                    let request = ScanRequest {
+                        context,
+                        start_key,
+                        end_key,
+                        more_ranges: vec![more; usize::from(from % 3 == 0)],
+                        limit,
+                        reverse,
+                        version: ts,
+                        ..Default::default()
+                    };
                     format!("{:?}", scheduler.scan(&request).await)
                 }
             };

@@ -1,40 +1,19 @@
 //! The `KvBatchGet` command.
 
 use rutile_proto::ids::Timestamp;
-use rutile_proto::kvrpcpb::{BatchGetRequest, BatchGetResponse, KvPair};
+use rutile_proto::kvrpcpb::{BatchGetRequest, BatchGetResponse, Context, KvPair};
 
 use super::bytes_max;
 use crate::mvcc::key::Key;
-use crate::mvcc::point_getter::PointGetter;
-use crate::mvcc::version_cache::{CacheMiss, VersionCache};
+use crate::mvcc::point_getter::{PointGetter, VersionedValue};
 use crate::mvcc::{Error as MvccError, ReadOptions};
-use crate::raftstore::FlowCounter;
 use crate::txn::commands::keys;
 use crate::txn::error::{Error, Result};
 use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::{Scheduler, key_not_in_region};
 
-/// Reads all keys from the version cache.
-fn cached_pairs(
-    cache: &VersionCache,
-    flow: &FlowCounter,
-    keys: &[Key],
-    ts: Timestamp,
-    req: &BatchGetRequest,
-) -> std::result::Result<Vec<KvPair>, CacheMiss> {
-    let mut pairs = Vec::with_capacity(keys.len());
-    let mut bytes = 0;
-    for key in keys {
-        let Some(version) = cache.get(key.encoded(), ts)? else { continue };
-        bytes += key.raw().len() + version.value.len();
-        if bytes >= bytes_max(req.max_bytes) {
-            return Err(CacheMiss::Other);
-        }
-        let commit_ts = if req.need_commit_ts { version.commit_ts.0 } else { 0 };
-        pairs.push(KvPair { key: key.raw().clone(), value: version.value, commit_ts, error: None });
-    }
-    flow.add(keys.len() as u64, bytes as u64);
-    Ok(pairs)
+fn pair(key: &Key, version: VersionedValue) -> KvPair {
+    KvPair { key: key.raw().clone(), value: version.value, commit_ts: version.commit_ts.0, error: None }
 }
 
 impl Scheduler {
@@ -50,48 +29,70 @@ impl Scheduler {
         if ctx.report_locks {
             self.report_locks(&ctx, options.ts, &keys).await?;
         }
-        let mut cached = self.begin_cached_read(&ctx, &options, ReadScope::Keys(&keys)).await?;
-        if let (Some(cached_entry), [first, ..]) = (&mut cached, &keys[..])
-            && let Some(pairs) = cached_entry
-                .try_read(first.encoded(), |cache, flow| cached_pairs(cache, flow, &keys, options.ts, req))
-        {
-            self.check_safe_point(options.ts)?;
-            return Ok(BatchGetResponse { pairs, ..BatchGetResponse::default() });
+        let read = self.read_keys(&ctx, &options, &keys, bytes_max(req.max_bytes)).await?;
+        let left_off = (keys.len() - read.len()) as u32;
+        let mut pairs: Vec<KvPair> = read.into_iter().flatten().collect();
+        if !req.need_commit_ts {
+            pairs.iter_mut().for_each(|pair| pair.commit_ts = 0);
         }
-        let snapshot = self.read_snapshot(&ctx, &options, ReadScope::Keys(&keys)).await?;
+        Ok(BatchGetResponse { pairs, left_off, ..BatchGetResponse::default() })
+    }
+
+    /// Reads keys of one region, from the version cache where possible, until their size reaches `bytes_max`.
+    /// Returns an element for each key that was read: its value, the error caused by its lock, or `None`.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a region or storage error, a rejected timestamp, or a blocking in-flight lock.
+    pub(super) async fn read_keys(
+        &self,
+        ctx: &Context,
+        options: &ReadOptions,
+        keys: &[Key],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<KvPair>>> {
+        let mut cached = self.begin_cached_read(ctx, options, ReadScope::Keys(keys)).await?;
+        let hits = match &mut cached {
+            Some(cached) => cached.try_get_all(keys, options.ts),
+            None => vec![None; keys.len()],
+        };
+        let snapshot = match !keys.is_empty() && hits.iter().all(Option::is_some) {
+            true => None,
+            false => Some(self.read_snapshot(ctx, options, ReadScope::Keys(keys)).await?),
+        };
         self.check_safe_point(options.ts)?;
-        let mut getter = PointGetter::new(&snapshot, &options);
-        let mut pairs = Vec::with_capacity(keys.len());
-        let (mut bytes, bytes_max) = (0, bytes_max(req.max_bytes));
-        let mut unread = 0;
-        for (i, key) in keys.iter().enumerate() {
+        let mut engine = snapshot.as_ref().map(|snapshot| (snapshot, PointGetter::new(snapshot, options)));
+        let (mut pairs, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+        for (key, hit) in keys.iter().zip(hits) {
             if bytes >= bytes_max {
-                unread = keys.len() - i;
                 break;
             }
-            if !snapshot.contains(key.encoded()) {
-                return Err(key_not_in_region(key.raw(), snapshot.region()).into());
-            }
-            match getter.get(key) {
-                Ok(None) => {}
+            let version = match (hit, &mut engine) {
+                (None, Some((snapshot, getter))) => {
+                    if !snapshot.contains(key.encoded()) {
+                        return Err(key_not_in_region(key.raw(), snapshot.region()).into());
+                    }
+                    let version = getter.get(key);
+                    let found = version.as_ref().ok().and_then(Option::as_ref);
+                    snapshot.count_read(1, found.map_or(0, |found| key.raw().len() + found.value.len()));
+                    version
+                }
+                (hit, _) => Ok(hit.flatten()),
+            };
+            pairs.push(match version {
+                Ok(None) => None,
                 Ok(Some(version)) => {
                     bytes += key.raw().len() + version.value.len();
-                    pairs.push(KvPair {
-                        key: key.raw().clone(),
-                        value: version.value,
-                        commit_ts: if req.need_commit_ts { version.commit_ts.0 } else { 0 },
-                        error: None,
-                    });
+                    Some(pair(key, version))
                 }
                 Err(e @ (MvccError::KeyIsLocked(_) | MvccError::RcCheckTs(_))) => {
                     let error = Some(Box::new(Error::from(e).split()?));
-                    pairs.push(KvPair { key: key.raw().clone(), error, ..KvPair::default() });
+                    Some(KvPair { key: key.raw().clone(), error, ..KvPair::default() })
                 }
                 Err(e) => return Err(e.into()),
-            }
+            });
         }
-        snapshot.count_read(keys.len() - unread, bytes);
-        self.fill_cache(&ctx, cached);
-        Ok(BatchGetResponse { pairs, left_off: unread as u32, ..BatchGetResponse::default() })
+        self.fill_cache(ctx, cached);
+        Ok(pairs)
     }
 }

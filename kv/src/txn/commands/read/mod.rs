@@ -4,10 +4,11 @@ mod batch_get;
 mod export;
 mod get;
 mod mvcc_get_by_key;
+mod row_lookup;
 mod scan;
 mod scan_lock;
 
-/// Scans of more pairs than this run on a blocking thread.
+/// Scans of more pairs than this read the engine on a blocking thread.
 const INLINE_SCAN_LIMIT: u32 = 512;
 
 /// Converts a request's `max_bytes` to a limit. Zero means unlimited.

@@ -1,10 +1,12 @@
 //! The `KvScan` command.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
-use rutile_proto::kvrpcpb::{self, IsolationLevel, KvPair, ScanRequest, ScanResponse};
+use rutile_proto::kvrpcpb::{self, Context, IsolationLevel, KvPair, ScanRequest, ScanResponse};
 
 use super::{INLINE_SCAN_LIMIT, bytes_max};
 use crate::mvcc::changes::changed_since;
@@ -15,10 +17,18 @@ use crate::mvcc::{self, ReadOptions};
 use crate::raftstore::region::change_journal::ChangeJournal;
 use crate::raftstore::{FlowCounter, RegionSnapshot};
 use crate::txn::error::{Error, Result};
+use crate::txn::read::cached::CachedRead;
 use crate::txn::read::encoded_bound;
 use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::Scheduler;
 use crate::txn::scheduler::blocking::run_blocking;
+
+/// Scans of more pairs than this bypass the version cache, whose lock they would hold for too long.
+const CACHED_SCAN_LIMIT: u32 = 4096;
+/// Scans of more ranges than this read the engine on a blocking thread.
+const INLINE_RANGES_MAX: usize = 256;
+/// After a miss, the cache is filled around one pair of this many.
+const PAIRS_PER_FILL: usize = 128;
 
 impl Scheduler {
     /// Returns the change journal of the snapshot's region. A newly created journal covers commits from now
@@ -31,7 +41,7 @@ impl Scheduler {
         Some(journal)
     }
 
-    /// Scans a range at a timestamp. Fewer than `limit` pairs means that the region's part of the range is
+    /// Scans ranges at a timestamp. Fewer than `limit` pairs means that the region's part of the ranges is
     /// exhausted, unless the response is marked `cut_short` by the byte limit.
     ///
     /// # Errors
@@ -41,42 +51,113 @@ impl Scheduler {
         let ctx = req.context.clone().unwrap_or_default();
         let mut options = ReadOptions::from_context(&ctx, Timestamp(req.version));
         options.key_only = req.key_only;
-        let bounds = (&req.start_key, &req.end_key);
-        let (start, end) = if req.reverse { (bounds.1, bounds.0) } else { bounds };
-        let (lower, upper) = (encoded_bound(start), encoded_bound(end));
-        let page = PageLimits { limit: req.limit as usize, bytes_max: bytes_max(req.max_bytes) };
-        let reverse = req.reverse;
-        let is_short = (1..=INLINE_SCAN_LIMIT).contains(&req.limit) && !reverse && req.changed_since == 0;
-        let mut cached = match is_short {
-            true => self.begin_cached_read(&ctx, &options, ReadScope::Range(start, end)).await?,
+        let (lowest, highest) = span(req)?;
+        if req.changed_since > 0 {
+            return Box::pin(self.scan_changes(&ctx, options, req)).await;
+        }
+        let mut scan = PageScan::new(req, options);
+        let mut cached = match (1..=CACHED_SCAN_LIMIT).contains(&req.limit) {
+            true => self.begin_cached_read(&ctx, &scan.options, ReadScope::Range(lowest, highest)).await?,
             false => None,
         };
-        if let Some(cached_entry) = &mut cached {
-            let read = |cache: &VersionCache, flow: &FlowCounter| {
-                cached_pairs(cache, flow, &lower, &upper, &options, page)
-            };
-            if let Some((pairs, cut_short)) = cached_entry.try_read(&lower, read) {
-                self.check_safe_point(options.ts)?;
-                return Ok(ScanResponse { pairs, cut_short, ..ScanResponse::default() });
+        if let Some(cached) = &mut cached {
+            scan.read_cached(cached);
+        }
+        if req.limit == 0 || !scan.is_done() {
+            let scope = ReadScope::Range(lowest, highest);
+            scan = Box::pin(self.scan_engine(&ctx, req, scope, scan, cached)).await?;
+        }
+        self.check_safe_point(scan.options.ts)?;
+        let PageScan { pairs, bytes, limit, bytes_max, options, .. } = scan;
+        let rows = match &req.row_lookup {
+            Some(lookup) if !pairs.is_empty() => {
+                let bytes_left = bytes_max.saturating_sub(bytes);
+                Box::pin(self.rows_of_entries(&ctx, &options, lookup, &pairs, bytes_left)).await
             }
-        }
-        let snapshot = self.read_snapshot(&ctx, &options, ReadScope::Range(start, end)).await?;
-        self.check_safe_point(options.ts)?;
-        if req.changed_since > 0 {
-            let journal =
-                if req.follows_changes && lower < upper { self.journal(&snapshot).await } else { None };
-            return changed_keys(snapshot, journal, lower, upper, options, req).await;
-        }
-        let (pairs, cut_short) = if req.limit <= INLINE_SCAN_LIMIT {
-            let pairs = scan_pairs(&snapshot, &lower, &upper, reverse, options, page)?;
-            self.fill_cache(&ctx, cached);
-            pairs
-        } else {
-            let work = move || scan_pairs(&snapshot, &lower, &upper, reverse, options, page);
-            run_blocking(ctx.priority(), work).await??
+            _ => Vec::new(),
         };
-        Ok(ScanResponse { pairs, cut_short, ..ScanResponse::default() })
+        let cut_short = pairs.len() < limit && bytes >= bytes_max;
+        Ok(ScanResponse { pairs, rows, cut_short, ..ScanResponse::default() })
     }
+
+    /// Completes a page from the engine, after the cache could not serve its next range.
+    async fn scan_engine(
+        &self,
+        ctx: &Context,
+        req: &ScanRequest,
+        scope: ReadScope<'_>,
+        mut scan: PageScan,
+        mut cached: Option<CachedRead>,
+    ) -> Result<PageScan> {
+        let snapshot = self.read_snapshot(ctx, &scan.options, scope).await?;
+        self.check_safe_point(scan.options.ts)?;
+        let is_short = req.limit <= INLINE_SCAN_LIMIT;
+        if is_short && scan.ranges.len() <= INLINE_RANGES_MAX {
+            while !scan.is_done() {
+                scan.read_engine(&snapshot)?;
+                if let Some(cached) = &mut cached {
+                    scan.read_cached(cached);
+                }
+            }
+        } else {
+            let work = move || {
+                while !scan.is_done() {
+                    scan.read_engine(&snapshot)?;
+                }
+                Ok::<_, Error>(scan)
+            };
+            scan = run_blocking(ctx.priority(), work).await??;
+        }
+        // Long scans of whole rows would crowd out the keys that are read often.
+        let may_fill = is_short || req.key_only || req.row_lookup.is_some();
+        if let Some(mut cached) = cached.filter(|cached| may_fill && cached.has_missed()) {
+            for pair in scan.pairs.iter().step_by(PAIRS_PER_FILL).skip(1).filter(|pair| pair.error.is_none())
+            {
+                cached.fill_around(codec::encoded_bytes(&pair.key));
+            }
+            self.fill_cache(ctx, Some(cached));
+        }
+        Ok(scan)
+    }
+
+    /// Scans for the keys that changed after `req.changed_since`.
+    async fn scan_changes(
+        &self,
+        ctx: &Context,
+        options: ReadOptions,
+        req: &ScanRequest,
+    ) -> Result<ScanResponse> {
+        if req.reverse || !req.more_ranges.is_empty() {
+            return Err(Error::InvalidRequest("changed_since needs a forward scan of one range".to_owned()));
+        }
+        let (start, end) = (&req.start_key, &req.end_key);
+        let snapshot = self.read_snapshot(ctx, &options, ReadScope::Range(start, end)).await?;
+        self.check_safe_point(options.ts)?;
+        let (lower, upper) = (encoded_bound(start), encoded_bound(end));
+        let journal = if req.follows_changes && lower < upper { self.journal(&snapshot).await } else { None };
+        changed_keys(snapshot, journal, lower, upper, options, req).await
+    }
+}
+
+/// Returns the lower and upper bounds of a request's ranges, in scan order.
+fn ranges(req: &ScanRequest) -> impl Iterator<Item = (&Bytes, &Bytes)> {
+    let first = if req.reverse { (&req.end_key, &req.start_key) } else { (&req.start_key, &req.end_key) };
+    std::iter::once(first).chain(req.more_ranges.iter().map(|range| (&range.start_key, &range.end_key)))
+}
+
+/// Returns the bounds of a range that contains all ranges of a request, after checking their order.
+fn span(req: &ScanRequest) -> Result<(&Bytes, &Bytes)> {
+    let mut ranges = ranges(req);
+    let mut span = ranges.next().expect("a scan has a first range");
+    for range in ranges {
+        let (below, above) = if req.reverse { (range, span) } else { (span, range) };
+        let is_ascending = |(start, end): (&Bytes, &Bytes)| end.is_empty() || start <= end;
+        if below.1.is_empty() || below.1 > above.0 || !is_ascending(below) || !is_ascending(above) {
+            return Err(Error::InvalidRequest("the ranges of a scan are not in order".to_owned()));
+        }
+        span = (below.0, above.1);
+    }
+    Ok(span)
 }
 
 /// Returns the keys in a range that changed after a timestamp.
@@ -88,9 +169,6 @@ async fn changed_keys(
     options: ReadOptions,
     req: &ScanRequest,
 ) -> Result<ScanResponse> {
-    if req.reverse {
-        return Err(Error::InvalidRequest("changed_since does not support reverse scans".to_owned()));
-    }
     let (since, limit) = (Timestamp(req.changed_since), req.limit as usize);
     let work = move || changed_since(&snapshot, journal.as_deref(), &lower, &upper, &options, since, limit);
     let priority = req.context.as_ref().map(kvrpcpb::Context::priority).unwrap_or_default();
@@ -106,100 +184,121 @@ async fn changed_keys(
     }
 }
 
-/// The limits of one page of results.
-#[derive(Clone, Copy)]
-struct PageLimits {
+/// A scan that collects one page of pairs.
+struct PageScan {
+    /// The encoded lower and upper bounds of the unread ranges, in scan order.
+    ranges: VecDeque<(Vec<u8>, Vec<u8>)>,
+    reverse: bool,
+    options: ReadOptions,
+    pairs: Vec<KvPair>,
+    bytes: usize,
     limit: usize,
     bytes_max: usize,
 }
 
-impl PageLimits {
-    fn has_room(self, pairs: usize, bytes: usize) -> bool {
-        pairs < self.limit && bytes < self.bytes_max
-    }
-}
-
-/// A page of pairs, and whether the byte limit cut it short.
-type ScanPage = (Vec<KvPair>, bool);
-
-/// Reads a page from the version cache.
-fn cached_pairs(
-    cache: &VersionCache,
-    flow: &FlowCounter,
-    lower: &[u8],
-    upper: &[u8],
-    options: &ReadOptions,
-    page: PageLimits,
-) -> std::result::Result<ScanPage, CacheMiss> {
-    let mut pairs = Vec::with_capacity(page.limit.min(128));
-    let mut bytes = 0;
-    cache.scan(lower, upper, options.ts, &mut |key, value| {
-        let value = if options.key_only { Bytes::new() } else { value.clone() };
-        bytes += key.len() + value.len();
-        pairs.push(KvPair { key: key.clone(), value, ..KvPair::default() });
-        page.has_room(pairs.len(), bytes)
-    })?;
-    flow.add(pairs.len() as u64, bytes as u64);
-    let cut_short = pairs.len() < page.limit && bytes >= page.bytes_max;
-    Ok((pairs, cut_short))
-}
-
-/// Reads a page on the fast path. Fails if the page covers a blocking lock.
-fn scan_pairs_fast(
-    snapshot: &RegionSnapshot,
-    lower: &[u8],
-    upper: &[u8],
-    options: ReadOptions,
-    page: PageLimits,
-) -> Result<ScanPage> {
-    let mut pairs = Vec::with_capacity(page.limit.min(1024));
-    let mut bytes = 0;
-    let mut arena = Arena::default();
-    let mut scanner = MvccScanner::new(snapshot, lower, upper, false, options);
-    scanner.visit(&mut |key: PairKey<'_>, value: &[u8]| {
-        let (key, value) = (arena.key(key)?, arena.value(value));
-        bytes += key.len() + value.len();
-        pairs.push(KvPair { key, value, ..KvPair::default() });
-        Ok::<bool, Error>(page.has_room(pairs.len(), bytes))
-    })?;
-    snapshot.count_read(pairs.len(), bytes);
-    let cut_short = pairs.len() < page.limit && bytes >= page.bytes_max;
-    Ok((pairs, cut_short))
-}
-
-fn scan_pairs(
-    snapshot: &RegionSnapshot,
-    lower: &[u8],
-    upper: &[u8],
-    reverse: bool,
-    options: ReadOptions,
-    page: PageLimits,
-) -> Result<ScanPage> {
-    let mut pairs = Vec::with_capacity(page.limit.min(1024));
-    if page.limit == 0 {
-        return Ok((pairs, false));
-    }
-    if !reverse && options.isolation == IsolationLevel::Si {
-        match scan_pairs_fast(snapshot, lower, upper, options.clone(), page) {
-            Err(Error::Mvcc(mvcc::Error::KeyIsLocked(_))) => {}
-            result => return result,
+impl PageScan {
+    fn new(req: &ScanRequest, options: ReadOptions) -> PageScan {
+        PageScan {
+            ranges: ranges(req).map(|(start, end)| (encoded_bound(start), encoded_bound(end))).collect(),
+            reverse: req.reverse,
+            options,
+            pairs: Vec::with_capacity((req.limit as usize).min(16)),
+            bytes: 0,
+            limit: req.limit as usize,
+            bytes_max: bytes_max(req.max_bytes),
         }
     }
-    let mut bytes = 0;
-    let mut scanner = MvccScanner::new(snapshot, lower, upper, reverse, options);
-    while page.has_room(pairs.len(), bytes)
-        && let Some((key, item)) = scanner.next()?
-    {
-        bytes += key.len();
-        pairs.push(match item {
-            Ok(version) => {
-                bytes += version.value.len();
-                KvPair { key, value: version.value, ..KvPair::default() }
-            }
-            Err(e) => KvPair { error: Some(Box::new(Error::from(e).split()?)), ..KvPair::default() },
-        });
+
+    fn has_room(&self) -> bool {
+        self.pairs.len() < self.limit && self.bytes < self.bytes_max
     }
-    snapshot.count_read(pairs.len(), bytes);
-    let cut_short = pairs.len() < page.limit && bytes >= page.bytes_max;
-    Ok((pairs, cut_short))
+
+    fn is_done(&self) -> bool {
+        self.ranges.is_empty() || !self.has_room()
+    }
+
+    /// Appends a pair and returns whether there is room for another.
+    fn push(&mut self, key: Bytes, value: Bytes) -> bool {
+        self.bytes += key.len() + value.len();
+        self.pairs.push(KvPair { key, value, ..KvPair::default() });
+        self.has_room()
+    }
+
+    /// Removes the pairs that were added since the page had this length and size.
+    fn truncate(&mut self, (len, bytes): (usize, usize)) {
+        self.pairs.truncate(len);
+        self.bytes = bytes;
+    }
+
+    /// Reads ranges from the version cache, up to the first that it cannot serve completely.
+    fn read_cached(&mut self, cached: &mut CachedRead) {
+        while self.has_room()
+            && let Some((lower, upper)) = self.ranges.pop_front()
+        {
+            let before = (self.pairs.len(), self.bytes);
+            let (ts, key_only, reverse) = (self.options.ts, self.options.key_only, self.reverse);
+            let read = |cache: &VersionCache, flow: &FlowCounter| {
+                let mut push = |key: &Bytes, value: &Bytes| {
+                    self.push(key.clone(), if key_only { Bytes::new() } else { value.clone() })
+                };
+                match reverse {
+                    true => cache.scan_reverse(&lower, &upper, ts, &mut push)?,
+                    false => cache.scan(&lower, &upper, ts, &mut push)?,
+                }
+                flow.add((self.pairs.len() - before.0) as u64, (self.bytes - before.1) as u64);
+                Ok::<(), CacheMiss>(())
+            };
+            if cached.try_read(if reverse { &upper } else { &lower }, read).is_none() {
+                self.truncate(before);
+                self.ranges.push_front((lower, upper));
+                return;
+            }
+        }
+    }
+
+    /// Reads the next range from the engine.
+    fn read_engine(&mut self, snapshot: &RegionSnapshot) -> Result<()> {
+        let Some((lower, upper)) = self.ranges.pop_front() else { return Ok(()) };
+        let before = (self.pairs.len(), self.bytes);
+        let (reverse, options) = (self.reverse, self.options.clone());
+        let scanner = || MvccScanner::new(snapshot, &lower, &upper, reverse, options.clone());
+        let is_simple = !reverse && options.isolation == IsolationLevel::Si;
+        if !is_simple || !self.read_unless_locked(scanner())? {
+            self.truncate(before);
+            self.read_with_locks(scanner())?;
+        }
+        snapshot.count_read(self.pairs.len() - before.0, self.bytes - before.1);
+        Ok(())
+    }
+
+    /// Reads a range on the scanner's fast path. Returns false if the pairs are invalid because of a lock.
+    fn read_unless_locked(&mut self, mut scanner: MvccScanner) -> Result<bool> {
+        let mut arena = Arena::default();
+        let visited = scanner.visit(&mut |key: PairKey<'_>, value: &[u8]| {
+            Ok::<bool, Error>(self.push(arena.key(key)?, arena.value(value)))
+        });
+        match visited {
+            Err(Error::Mvcc(mvcc::Error::KeyIsLocked(_))) => Ok(false),
+            visited => visited.map(|_| true),
+        }
+    }
+
+    /// Reads a range, with an error in place of each locked key.
+    fn read_with_locks(&mut self, mut scanner: MvccScanner) -> Result<()> {
+        while self.has_room()
+            && let Some((key, item)) = scanner.next()?
+        {
+            match item {
+                Ok(version) => {
+                    self.push(key, version.value);
+                }
+                Err(e) => {
+                    self.bytes += key.len();
+                    self.pairs
+                        .push(KvPair { error: Some(Box::new(Error::from(e).split()?)), ..KvPair::default() });
+                }
+            }
+        }
+        Ok(())
+    }
 }
