@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use rutile_expr::store_plan::wire;
+use rutile_expr::store_plan::{StoreStep, wire};
 use rutile_expr::{EvalContext, MemoryTracker};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::CommandPri;
@@ -22,7 +22,7 @@ use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::key_not_in_region;
 use crate::txn::{self, Scheduler};
 
-/// Pages of up to this many rows run on the calling thread, because waking a worker would cost more.
+/// Unfiltered pages of up to this many rows run on the calling thread, because waking a worker would cost more.
 const INLINE_ROWS_MAX: u64 = 64;
 /// Backoff suggested to callers when the store is busy.
 const BUSY_BACKOFF_MS: u64 = 20;
@@ -129,6 +129,7 @@ impl Endpoint {
             fill_cache: ctx.priority() != CommandPri::Low,
             cache: Arc::clone(&self.cache),
         };
+        let is_filtered = plan.steps.iter().any(|step| matches!(step, StoreStep::Filter(_)));
         let task = PageTask {
             plan,
             ctx: eval,
@@ -137,7 +138,7 @@ impl Endpoint {
             parts: if desc { 1 } else { self.threads.min(request.parts_max as usize) },
             cancelled: Arc::clone(&cancel.0),
         };
-        let page = if (1..=INLINE_ROWS_MAX).contains(&request.paging_size) {
+        let page = if (1..=INLINE_ROWS_MAX).contains(&request.paging_size) && !is_filtered {
             run_catching_panics(task)?
         } else {
             self.run_in_pool(ctx.priority(), task).await?

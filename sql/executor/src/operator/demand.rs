@@ -1,4 +1,6 @@
-//! Row demand: tells locking scans how many rows a LIMIT above them still needs.
+//! Row demand: tells scans how many rows a LIMIT above them needs.
+//!
+//! For snapshot reads, the number is a hint: it sets the size of the first batch, and later batches grow.
 //!
 //! A locking scan locks every row that it returns, so it must not run ahead of its consumer as other scans do.
 //! Operators that stream their input pass the demand down in the [`ExecContext`]; those that consume their whole
@@ -10,6 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::{StreamExt, TryStreamExt};
 
+use super::limit::Offset;
 use super::{ExecContext, RowStream};
 use crate::operator;
 use rutile_error::Result;
@@ -48,7 +51,18 @@ impl Demand {
 impl ExecContext {
     /// Returns the context for an input that is read to its end.
     pub(crate) fn without_demand(&self) -> ExecContext {
-        ExecContext { demand: None, ..self.clone() }
+        ExecContext { demand: None, rows_wanted: None, ..self.clone() }
+    }
+
+    /// Returns whether an operator should avoid reading its input ahead of its own consumer.
+    pub(crate) fn has_demand(&self) -> bool {
+        self.demand.is_some() || self.rows_wanted.is_some()
+    }
+
+    /// Returns the number of rows that a reader will probably have to produce, not counting those it may skip.
+    pub(crate) fn first_batch_rows(&self) -> Option<usize> {
+        let skipped = self.offset.as_ref().map_or(0, Offset::rows_left);
+        self.rows_wanted.map(|rows| rows.saturating_sub(skipped).max(1))
     }
 
     /// Returns the context for the outer input of a join that locks both inputs.
@@ -76,15 +90,16 @@ impl ExecContext {
 ///
 /// Fails if the plan cannot be opened.
 pub(crate) fn open(plan: &PhysicalPlan, rows: usize, ctx: &ExecContext) -> Result<RowStream> {
+    let rows_wanted = Some(rows).filter(|rows| *rows != usize::MAX);
     if !ctx.may_lock() || !plan.locks_rows() {
-        return operator::open(plan, ctx);
+        return operator::open(plan, &ExecContext { rows_wanted, ..ctx.clone() });
     }
     if rows == usize::MAX {
         return operator::open(plan, &ctx.without_demand());
     }
     let remaining = Arc::new(AtomicUsize::new(rows));
     let demand = Demand { remaining: Arc::clone(&remaining), total: rows, fan_out: 1 };
-    let input = operator::open(plan, &ExecContext { demand: Some(demand), ..ctx.clone() })?;
+    let input = operator::open(plan, &ExecContext { demand: Some(demand), rows_wanted, ..ctx.clone() })?;
     let counted = input.inspect_ok(move |batch| {
         let left = remaining.load(Ordering::Relaxed).saturating_sub(batch.num_rows());
         remaining.store(left, Ordering::Relaxed);

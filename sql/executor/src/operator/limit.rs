@@ -1,16 +1,18 @@
 //! The LIMIT operator.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use arrow::record_batch::RecordBatch;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use rutile_expr::types::Datum;
 use rutile_expr::{EvalContext, Expr};
 
-use super::{ExecContext, RowStream};
+use super::{ExecContext, RowStream, demand};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 use rutile_planner::plan::logical::LimitClause;
+use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
 
 /// The number of rows to skip and the number to return.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,17 +52,82 @@ fn rows(value: &Datum) -> Result<usize> {
     Ok(usize::try_from(number).unwrap_or(usize::MAX))
 }
 
+/// The rows of an OFFSET that remain to be skipped. A reader may skip some before it returns its first batch,
+/// without decoding them or looking them up. The LIMIT operator discards the rest.
+#[derive(Clone)]
+pub(crate) struct Offset(Arc<AtomicUsize>);
+
+impl Offset {
+    pub(crate) fn rows_left(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn record_skipped(&self, rows: usize) {
+        self.0.fetch_sub(rows, Ordering::Relaxed);
+    }
+}
+
+pub(crate) fn open(input: &PhysicalPlan, clause: &LimitClause, ctx: &ExecContext) -> Result<RowStream> {
+    let bounds = bounds(clause, &ctx.eval)?;
+    if bounds.skip == 0 || bounds.count == 0 || !returns_every_key(input) {
+        return Ok(apply(demand::open(input, bounds.fetch(), ctx)?, clause, bounds, ctx));
+    }
+    let offset = Offset(Arc::new(AtomicUsize::new(bounds.skip)));
+    let skipping = ExecContext { offset: Some(offset.clone()), ..ctx.clone() };
+    let mut input = demand::open(input, bounds.fetch(), &skipping)?.fuse();
+    let statement = clause.counts_skipped.then(|| Arc::clone(&ctx.statement));
+    let rows = async move {
+        let first = input.try_next().await?;
+        let rows = futures::stream::iter(first.map(Ok)).chain(input);
+        let left = Bounds { skip: offset.rows_left(), ..bounds };
+        Ok::<_, Error>(limited_after(rows.boxed(), left, bounds.skip - left.skip, statement))
+    };
+    Ok(futures::stream::once(rows).try_flatten().boxed())
+}
+
+/// Returns whether a plan has exactly one row for each key that its reader scans, in the same order.
+fn returns_every_key(plan: &PhysicalPlan) -> bool {
+    if plan.access().is_some_and(|access| access.lock.is_some()) {
+        return false;
+    }
+    match &plan.node {
+        PhysicalNode::Project { input, exprs } => {
+            !exprs.iter().any(Expr::is_row_wise) && returns_every_key(input)
+        }
+        PhysicalNode::Gather(gather) => match &gather.input.node {
+            // The limit for each region is a copy of the one above, and includes the offset.
+            PhysicalNode::Limit { input, .. } => returns_every_key(input),
+            _ => returns_every_key(&gather.input),
+        },
+        PhysicalNode::TableReader(reader) => reader.filter.is_empty(),
+        PhysicalNode::IndexReader(reader) => reader.filter.is_empty(),
+        PhysicalNode::IndexLookup(reader) => {
+            reader.filter.is_empty() && reader.merged_reads.is_empty() && !reader.index.is_multi_valued()
+        }
+        _ => false,
+    }
+}
+
 /// Applies `clause`, which evaluated to `bounds`, and records the rows for FOUND_ROWS() if it asks for that.
 pub fn apply(input: RowStream, clause: &LimitClause, bounds: Bounds, ctx: &ExecContext) -> RowStream {
-    if !clause.counts_skipped {
-        return limited(input, bounds);
-    }
+    limited_after(input, bounds, 0, clause.counts_skipped.then(|| Arc::clone(&ctx.statement)))
+}
+
+/// Returns the rows within `bounds`. If there is a statement, records all rows that were read for its
+/// FOUND_ROWS(), including those that were `skipped` before the input.
+fn limited_after(
+    input: RowStream,
+    bounds: Bounds,
+    skipped: usize,
+    statement: Option<Arc<StatementContext>>,
+) -> RowStream {
+    let Some(statement) = statement else { return limited(input, bounds) };
     let fetched = limited(input, Bounds { skip: 0, count: bounds.fetch() });
-    limit_with_found_rows(fetched, bounds, Arc::clone(&ctx.statement))
+    count_found_rows(fetched, bounds, skipped as u64, statement)
 }
 
 /// Returns the rows within `bounds`, and drops the input once there are enough.
-pub(crate) fn limited(input: RowStream, bounds: Bounds) -> RowStream {
+fn limited(input: RowStream, bounds: Bounds) -> RowStream {
     let state = (input, bounds.skip, bounds.count);
     futures::stream::try_unfold(state, |(mut input, mut skip, mut remaining)| async move {
         while remaining > 0 {
@@ -88,7 +155,16 @@ pub fn limit_with_found_rows(
     bounds: Bounds,
     statement: Arc<StatementContext>,
 ) -> RowStream {
-    let state = (input, bounds.skip, bounds.count, 0);
+    count_found_rows(input, bounds, 0, statement)
+}
+
+fn count_found_rows(
+    input: RowStream,
+    bounds: Bounds,
+    found_before: u64,
+    statement: Arc<StatementContext>,
+) -> RowStream {
+    let state = (input, bounds.skip, bounds.count, found_before);
     futures::stream::try_unfold(state, move |(mut input, mut skip, mut remaining, mut found_rows)| {
         let statement = Arc::clone(&statement);
         async move {

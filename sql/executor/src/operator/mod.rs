@@ -50,7 +50,7 @@ pub fn open(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
 }
 
 fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
-    if ctx.demand.is_some() && demand::ends_at(&plan.node) {
+    if ctx.has_demand() && demand::ends_at(&plan.node) {
         return open_node(plan, &ctx.without_demand());
     }
     if let Some(rows) = scan::locking::open(plan, ctx)? {
@@ -62,8 +62,8 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     match &plan.node {
         PhysicalNode::PointGet(get) => Ok(self::scan::point_get::open(get, &plan.schema, ctx)),
         PhysicalNode::BatchPointGet(get) => Ok(self::scan::batch_point_get::open(get, &plan.schema, ctx)),
-        PhysicalNode::TableReader(reader) => self::scan::table_reader::open(reader, &plan.schema, ctx),
-        PhysicalNode::IndexReader(reader) => self::scan::index_reader::open(reader, &plan.schema, ctx),
+        PhysicalNode::TableReader(reader) => self::scan::reader::open_table(reader, plan, ctx),
+        PhysicalNode::IndexReader(reader) => self::scan::reader::open_index(reader, plan, ctx),
         PhysicalNode::IndexLookup(reader) => self::scan::index_lookup::open(reader, plan, ctx),
         PhysicalNode::MemTable(table) => Ok(self::scan::mem_table::open(table, &plan.schema, ctx)),
         PhysicalNode::Values { rows } if rows.iter().flatten().any(Expr::is_row_wise) => {
@@ -93,10 +93,7 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
         PhysicalNode::IndexJoin(join) => self::join::index_join::open(join, plan, ctx),
         PhysicalNode::Aggregate(aggregate) => self::aggregate::open(aggregate, plan, ctx),
         PhysicalNode::Sort { input, keys, limit } => self::sort::open(input, keys, limit.as_ref(), ctx),
-        PhysicalNode::Limit { input, limit } => {
-            let bounds = self::limit::bounds(limit, &ctx.eval)?;
-            Ok(self::limit::apply(demand::open(input, bounds.fetch(), ctx)?, limit, bounds, ctx))
-        }
+        PhysicalNode::Limit { input, limit } => self::limit::open(input, limit, ctx),
         PhysicalNode::Union { inputs } => union(inputs, &plan.schema, ctx),
         PhysicalNode::Gather(gather) => self::scan::gather::open(gather, plan, ctx),
         PhysicalNode::Apply(apply) => self::join::apply::open(apply, &plan.schema, ctx),
@@ -160,6 +157,10 @@ pub struct ExecContext {
     semi_consistent_join: Option<Arc<PhysicalPlan>>,
     /// The rows that a LIMIT above still needs, if there is a locking scan below it.
     demand: Option<demand::Demand>,
+    /// The number of rows after which a LIMIT or subquery above will probably stop reading.
+    rows_wanted: Option<usize>,
+    /// The rows of an OFFSET above that the reader below may skip.
+    offset: Option<limit::Offset>,
 }
 
 impl ExecContext {
@@ -179,6 +180,8 @@ impl ExecContext {
             semi_consistent: None,
             semi_consistent_join: None,
             demand: None,
+            rows_wanted: None,
+            offset: None,
         }
     }
 

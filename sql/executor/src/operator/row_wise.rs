@@ -92,7 +92,7 @@ impl RowProgram {
 
 /// Splits batches into slices that start with one row and double up to `rows_max`, so that a LIMIT above
 /// stops the evaluation early.
-fn in_slices(input: RowStream, rows_max: usize, ctx: &ExecContext) -> RowStream {
+pub(super) fn in_slices(input: RowStream, rows_max: usize, ctx: &ExecContext) -> RowStream {
     let start = (input, None::<RecordBatch>, 1_usize);
     let slices = futures::stream::try_unfold(start, move |(mut input, rest, rows)| async move {
         let batch = match rest {

@@ -210,6 +210,14 @@ impl ScanDecoder {
         }
     }
 
+    /// Sizes the next batch for `rows` rows, unless it has been started.
+    pub fn reserve(&mut self, rows: usize) {
+        if self.rows == 0 {
+            self.needs_alloc |= rows > self.capacity;
+            self.capacity = rows;
+        }
+    }
+
     /// Decodes and appends one pair. A key or value that is not needed may be empty.
     ///
     /// # Errors

@@ -1,4 +1,6 @@
 //! GROUP BY, DISTINCT and aggregate functions, in one stage or in two.
+//!
+//! DataFusion's operator, which is costly to start, runs only for a hash aggregation of a large input.
 
 pub(crate) mod window;
 
@@ -11,6 +13,7 @@ use arrow::datatypes::SchemaRef as ArrowSchemaRef;
 use arrow::record_batch::RecordBatch;
 use arrow::row::{RowConverter, Rows, SortField};
 use futures::{StreamExt, TryStreamExt};
+use rutile_expr::operator::Batches;
 use rutile_expr::store_plan::aggregate::{AggregatePhase, Grouping};
 use rutile_expr::types::field_type::Family;
 use rutile_expr::{Expr, registry};
@@ -32,55 +35,112 @@ pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext)
         let batch = filter::batch(&schema, Vec::new(), 1)?;
         return Ok(futures::stream::once(async move { Ok(batch) }).boxed());
     }
-    if node.stage == AggregatePhase::Final
+    let (mut node, mut stage) = (node, node.stage);
+    if stage == AggregatePhase::Final
         && let PhysicalNode::Gather(gather) = &node.input.node
         && let PhysicalNode::Aggregate(partial) = &gather.input.node
         && gather::runs_locally(gather, ctx)?
     {
         // The plan is not pushed down, so a single stage is enough.
-        let single_stage = AggregateNode { stage: AggregatePhase::Complete, ..partial.clone() };
-        return open(&single_stage, plan, ctx);
+        (node, stage) = (partial, AggregatePhase::Complete);
     }
+    let input = operator::open(&node.input, ctx)?;
     // Positive and negative zero are equal, but the byte keys of the small-input path would distinguish them.
     let bytewise = node.group.iter().all(|expr| expr.field_type().family() != Family::Double);
-    if node.calls.is_empty() && node.stage == AggregatePhase::Complete && bytewise {
-        return distinct(node, plan, ctx);
+    let stops_early = node.is_streaming && ctx.has_demand();
+    if node.calls.is_empty() && stage == AggregatePhase::Complete && bytewise && !stops_early {
+        return Ok(distinct(node, input, schema, ctx));
     }
-    grouped(node, plan, ctx, None)
+    let grouping = grouping(node, ctx)?;
+    let order = grouping.order().to_vec();
+    let groups = match stage {
+        _ if node.group.is_empty() => from_batches(grouping.single_group(stage, datafusion::batches(input))?),
+        _ if node.is_streaming => from_batches(grouping.stream_aggregate(stage, datafusion::batches(input))?),
+        AggregatePhase::Partial => from_batches(grouping.hash_aggregate(stage, datafusion::batches(input))?),
+        AggregatePhase::Complete | AggregatePhase::Final => {
+            let (input_schema, ctx) = (node.input.schema.arrow(), ctx.clone());
+            let groups = async move {
+                match small_input::read(input).await? {
+                    Buffered::Small(batches) => {
+                        let rows = futures::stream::iter(batches.into_iter().map(Ok)).boxed();
+                        Ok(from_batches(grouping.hash_aggregate(stage, rows)?))
+                    }
+                    Buffered::Large(rows) => spilling(&grouping, stage, rows, input_schema, &ctx),
+                }
+            };
+            futures::stream::once(groups).try_flatten().boxed()
+        }
+    };
+    Ok(if stage == AggregatePhase::Partial { groups } else { in_plan_order(groups, order, schema) })
+}
+
+fn from_batches(batches: Batches) -> RowStream {
+    batches.map_err(Error::from).boxed()
+}
+
+/// Runs DataFusion's hash aggregation, which can spill to disk. `input_schema` describes the input of the
+/// complete phase.
+fn spilling(
+    grouping: &Grouping,
+    stage: AggregatePhase,
+    input: RowStream,
+    input_schema: ArrowSchemaRef,
+    ctx: &ExecContext,
+) -> Result<RowStream> {
+    let input_schema = if stage == AggregatePhase::Final { grouping.partial_schema()? } else { input_schema };
+    datafusion::run(grouping.operator(stage, datafusion::input(input, input_schema))?, ctx.task())
+}
+
+/// Converts complete groups to the plan's schema; see [`Grouping::order`].
+fn in_plan_order(groups: RowStream, order: Vec<usize>, schema: ArrowSchemaRef) -> RowStream {
+    let reordered = groups.map(move |batch| {
+        let batch = batch?;
+        let columns = order.iter().map(|position| Arc::clone(batch.column(*position))).collect();
+        filter::batch(&schema, columns, batch.num_rows())
+    });
+    reordered.boxed()
 }
 
 /// Runs DISTINCT (grouping without calls). A small input is deduplicated directly as one batch.
-fn distinct(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
-    let input = operator::open(&node.input, ctx)?;
-    let (node, plan, ctx) = (node.clone(), plan.clone(), ctx.clone());
+fn distinct(node: &AggregateNode, input: RowStream, schema: ArrowSchemaRef, ctx: &ExecContext) -> RowStream {
+    let (group, is_streaming) = (node.group.clone(), node.is_streaming);
+    let (input_schema, ctx) = (node.input.schema.arrow(), ctx.clone());
     let rows = async move {
         match small_input::read(input).await? {
             Buffered::Small(batches) => {
-                let batch = concat_batches(&node.input.schema.arrow(), &batches)?;
-                let distinct = distinct_rows(&batch, &node, &plan, &ctx)?;
-                Ok(futures::stream::once(async move { Ok(distinct) }).boxed())
+                let distinct =
+                    distinct_rows(&concat_batches(&input_schema, &batches)?, &group, &schema, &ctx);
+                Ok::<_, Error>(futures::stream::iter([distinct]).boxed())
             }
-            Buffered::Large(rows) => grouped(&node, &plan, &ctx, Some(rows)),
+            Buffered::Large(rows) => {
+                let (grouping, stage) =
+                    (Grouping::new(&group, &[], &input_schema, &ctx.eval)?, AggregatePhase::Complete);
+                let order = grouping.order().to_vec();
+                let groups = match is_streaming {
+                    true => from_batches(grouping.stream_aggregate(stage, datafusion::batches(rows))?),
+                    false => spilling(&grouping, stage, rows, input_schema, &ctx)?,
+                };
+                Ok(in_plan_order(groups, order, schema))
+            }
         }
     };
-    Ok(futures::stream::once(rows).try_flatten().boxed())
+    futures::stream::once(rows).try_flatten().boxed()
 }
 
 /// Returns the first row of each set of rows with equal keys.
 fn distinct_rows(
     batch: &RecordBatch,
-    node: &AggregateNode,
-    plan: &PhysicalPlan,
+    group: &[Expr],
+    schema: &ArrowSchemaRef,
     ctx: &ExecContext,
 ) -> Result<RecordBatch> {
-    let values =
-        node.group.iter().map(|expr| Ok(expr.eval(&ctx.eval, batch)?)).collect::<Result<Vec<_>>>()?;
-    let rows = keys(&node.group, &values, batch, ctx)?;
+    let values = group.iter().map(|expr| Ok(expr.eval(&ctx.eval, batch)?)).collect::<Result<Vec<_>>>()?;
+    let rows = keys(group, &values, batch, ctx)?;
     let mut seen = AHashSet::with_capacity(rows.num_rows());
     let first: UInt32Array =
         (0..rows.num_rows()).filter(|row| seen.insert(rows.row(*row).data())).map(|row| row as u32).collect();
     let columns = values.iter().map(|value| take(value, &first, None)).collect::<Result<Vec<_>, _>>()?;
-    filter::batch(&plan.schema.arrow(), columns, first.len())
+    filter::batch(schema, columns, first.len())
 }
 
 /// Encodes row keys that are bytewise equal exactly when SQL considers the rows equal. `values` are the
@@ -100,45 +160,6 @@ pub(crate) fn keys(
         keys.push(key);
     }
     Ok(RowConverter::new(fields)?.convert_columns(&keys)?)
-}
-
-/// Runs the general aggregation operator. `input` is the input stream, if it is already open.
-fn grouped(
-    node: &AggregateNode,
-    plan: &PhysicalPlan,
-    ctx: &ExecContext,
-    input: Option<RowStream>,
-) -> Result<RowStream> {
-    let schema = plan.schema.arrow();
-    let grouping = grouping(node, ctx)?;
-    let input_schema = match node.stage {
-        AggregatePhase::Final => grouping.partial_schema()?,
-        AggregatePhase::Complete | AggregatePhase::Partial => node.input.schema.arrow(),
-    };
-    let input = match input {
-        Some(input) => input,
-        None => operator::open(&node.input, ctx)?,
-    };
-    let order = grouping.order().to_vec();
-    let rows = match node.is_streaming {
-        true => {
-            grouping.stream_aggregate(node.stage, datafusion::batches(input))?.map_err(Error::from).boxed()
-        }
-        false => datafusion::run(
-            grouping.operator(node.stage, datafusion::input(input, input_schema))?,
-            ctx.task(),
-        )?,
-    };
-    if node.stage == AggregatePhase::Partial {
-        return Ok(rows);
-    }
-    Ok(rows
-        .map(move |batch| {
-            let batch = batch?;
-            let columns = order.iter().map(|position| Arc::clone(batch.column(*position))).collect();
-            filter::batch(&schema, columns, batch.num_rows())
-        })
-        .boxed())
 }
 
 /// Returns the output schema of a partial stage.

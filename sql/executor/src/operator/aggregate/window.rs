@@ -70,7 +70,9 @@ struct WindowState {
     eval: Arc<EvalContext>,
     /// The buffered rows of partitions that may be incomplete.
     pending: Vec<BufferedRows>,
-    spill_manager: SpillManager,
+    /// Created when the first rows are spilled.
+    spill_manager: Option<SpillManager>,
+    input_schema: arrow::datatypes::SchemaRef,
     /// The spill files of the pending rows, in order.
     spill_files: Vec<Arc<dyn SpillFile>>,
     output: WindowOutput,
@@ -108,7 +110,6 @@ impl WindowState {
         } else {
             partition_keys + node.order_by.len()
         };
-        let metrics = SpillMetrics::new(&ExecutionPlanMetricsSet::new(), 0);
         Ok(WindowState {
             exprs,
             partition_keys,
@@ -119,7 +120,8 @@ impl WindowState {
             schema: Arc::clone(schema),
             eval: Arc::clone(&ctx.eval),
             pending: Vec::new(),
-            spill_manager: SpillManager::new(ctx.task().runtime_env(), metrics, node.input.schema.arrow()),
+            spill_manager: None,
+            input_schema: node.input.schema.arrow(),
             spill_files: Vec::new(),
             output: WindowOutput::default(),
             last: None,
@@ -174,8 +176,12 @@ impl WindowState {
         if rows > self.eval.memory.quota_bytes() / 4 {
             let rows: Vec<RecordBatch> =
                 self.pending.iter_mut().filter_map(|part| part.rows.take()).collect();
-            self.spill_files
-                .extend(self.spill_manager.spill_record_batch_and_finish(&rows, "rows of a window")?);
+            let manager = self.spill_manager.get_or_insert_with(|| {
+                let metrics = SpillMetrics::new(&ExecutionPlanMetricsSet::new(), 0);
+                let runtime = rutile_expr::operator::task_context(&self.eval.memory).runtime_env();
+                SpillManager::new(runtime, metrics, Arc::clone(&self.input_schema))
+            });
+            self.spill_files.extend(manager.spill_record_batch_and_finish(&rows, "rows of a window")?);
         }
         Ok(self.reservation.resize(self.pending.iter().map(|part| part.bytes(&self.exprs)).sum())?)
     }
@@ -217,7 +223,7 @@ impl WindowState {
         }
         let files = std::mem::take(&mut self.spill_files).into_iter();
         let files = files
-            .map(|file| self.spill_manager.read_spill_as_stream(file, None))
+            .filter_map(|file| Some(self.spill_manager.as_ref()?.read_spill_as_stream(file, None)))
             .collect::<Result<Vec<_>, _>>()?;
         let spilled = futures::stream::iter(files).flatten().map(|batch| batch.map_err(Error::from));
         let spilled = Some(spilled.boxed());

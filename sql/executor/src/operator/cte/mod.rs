@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arrow::record_batch::RecordBatch;
-use datafusion_execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use futures::{StreamExt, TryStreamExt};
+use rutile_expr::Reservation;
 use tokio::sync::OnceCell;
 
 use super::filter;
@@ -29,7 +29,7 @@ pub struct MaterializedCte {
 struct MaterializedRows {
     batches: Vec<RecordBatch>,
     /// The batches' share of the statement's memory quota, released when they are dropped.
-    _memory: MemoryReservation,
+    _memory: Reservation,
 }
 
 impl MaterializedCte {
@@ -48,13 +48,12 @@ impl MaterializedCte {
             return Ok(&[]);
         }
         let computed = self.rows.get_or_try_init(|| async {
-            let memory = MemoryConsumer::new("common table expression")
-                .register(&ctx.task().runtime_env().memory_pool);
+            let mut memory = ctx.statement.memory.reserve();
             let mut batches = Vec::new();
             let mut rows = operator::open(&self.plan, ctx)?;
             while let Some(batch) = rows.next().await {
                 let batch = batch?;
-                memory.try_grow(batch.get_array_memory_size())?;
+                memory.grow(batch.get_array_memory_size())?;
                 batches.push(batch);
             }
             Ok::<_, rutile_error::Error>(MaterializedRows { batches, _memory: memory })

@@ -11,28 +11,44 @@ use rutile_expr::types::Datum;
 
 use crate::operator;
 use crate::operator::explain::OriginalNodes;
-use crate::operator::filter;
 use crate::operator::subquery::ResultCache;
 use crate::operator::{ExecContext, RowStream};
+use crate::operator::{filter, row_wise};
 use rutile_error::Result;
-use rutile_planner::plan::physical::PhysicalApply;
+use rutile_planner::plan::physical::{PhysicalApply, PhysicalPlan};
 use rutile_planner::plan::{ApplyKind, SchemaRef};
 
 /// Maximum number of outer rows whose inner rows are buffered at a time.
 const OUTER_ROWS_MAX: usize = 64;
+
+/// The plan that runs for each outer row.
+struct Subplan {
+    inner: PhysicalPlan,
+    /// Positions of outer columns and the parameter slots they fill.
+    bindings: Vec<(usize, usize)>,
+    outer_schema: SchemaRef,
+}
 
 pub(crate) fn open(apply: &PhysicalApply, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
     let outer = match apply.kind {
         ApplyKind::Value(_) => operator::open(&apply.outer, ctx)?,
         ApplyKind::Rows { .. } => operator::open(&apply.outer, &ctx.with_fan_out())?,
     };
-    let copy = Arc::new(apply.clone());
+    let outer = match apply.kind {
+        ApplyKind::Value(_) if ctx.rows_wanted.is_none() => outer,
+        _ => row_wise::in_slices(outer, OUTER_ROWS_MAX, ctx),
+    };
+    let copy = Arc::new(Subplan {
+        inner: (*apply.inner).clone(),
+        bindings: apply.bindings.clone(),
+        outer_schema: Arc::clone(&apply.outer.schema),
+    });
     if let Some(profile) = &ctx.profile {
         profile.add_copy(&OriginalNodes::from_plan(&apply.inner), &copy.inner);
     }
-    let apply = copy;
+    let (kind, apply) = (&apply.kind, copy);
     let (schema, ctx) = (Arc::clone(schema), ctx.without_demand());
-    let kind = match apply.kind {
+    let kind = match *kind {
         ApplyKind::Value(kind) => kind,
         ApplyKind::Rows { optional } => return Ok(open_rows(outer, apply, optional, schema, ctx)),
     };
@@ -60,31 +76,21 @@ pub(crate) fn open(apply: &PhysicalApply, schema: &SchemaRef, ctx: &ExecContext)
 }
 
 /// Returns the correlated values of an outer row.
-fn outer_values(apply: &PhysicalApply, batch: &RecordBatch, row: usize) -> Vec<Datum> {
+fn outer_values(apply: &Subplan, batch: &RecordBatch, row: usize) -> Vec<Datum> {
     let value =
-        |position: usize| datum_at(batch.column(position), &apply.outer.schema.columns[position].ty, row);
+        |position: usize| datum_at(batch.column(position), &apply.outer_schema.columns[position].ty, row);
     apply.bindings.iter().map(|(position, _)| value(*position)).collect()
 }
 
 /// Runs a lateral join: appends each inner row to a copy of its outer row.
 fn open_rows(
     outer: RowStream,
-    apply: Arc<PhysicalApply>,
+    apply: Arc<Subplan>,
     optional: bool,
     schema: SchemaRef,
     ctx: ExecContext,
 ) -> RowStream {
-    let slices = outer.flat_map(|batch| {
-        let parts = match batch {
-            Ok(batch) => (0..batch.num_rows())
-                .step_by(OUTER_ROWS_MAX)
-                .map(|from| Ok(batch.slice(from, OUTER_ROWS_MAX.min(batch.num_rows() - from))))
-                .collect(),
-            Err(error) => vec![Err(error)],
-        };
-        futures::stream::iter(parts)
-    });
-    let joined = slices.then(move |batch| {
+    let joined = outer.then(move |batch| {
         let (apply, schema, ctx) = (Arc::clone(&apply), Arc::clone(&schema), ctx.clone());
         async move { join_rows(&apply, optional, batch?, &schema, &ctx).await }
     });
@@ -92,7 +98,7 @@ fn open_rows(
 }
 
 async fn join_rows(
-    apply: &PhysicalApply,
+    apply: &Subplan,
     optional: bool,
     batch: RecordBatch,
     schema: &SchemaRef,

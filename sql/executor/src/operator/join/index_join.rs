@@ -1,47 +1,78 @@
-//! Index join: looks up the keys of a batch of outer rows together, then hash-joins the fetched rows with
-//! that batch.
+//! Index nested-loop join: looks up the keys of a batch of outer rows together, then matches the fetched rows with
+//! that batch. The output has the order of the outer rows.
 
 use std::sync::Arc;
 
-use arrow::datatypes::Schema;
 use arrow::record_batch::RecordBatch;
-use datafusion_common::{JoinSide, JoinType, NullEquality};
-use datafusion_physical_plan::joins::{HashJoinExec, PartitionMode};
+use datafusion_common::utils::memory::RecordBatchMemoryCounter;
 use futures::{StreamExt, TryStreamExt};
 use rutile_expr::Expr;
 use rutile_expr::array::datum_at;
-use rutile_expr::physical::PhysicalExpression;
 use rutile_expr::types::Datum;
 
+use super::matcher::{JoinSpec, Matcher};
 use crate::operator;
-use crate::operator::demand::Demand;
+use crate::operator::demand::{self, Demand};
 use crate::operator::explain::OriginalNodes;
-use crate::operator::limit::Bounds;
 use crate::operator::{ExecContext, RowStream};
-use crate::operator::{datafusion, demand, filter, join, limit};
 use rutile_catalog::model::{HandleKind, IndexInfo};
 use rutile_error::{Error, Result};
-use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::logical::JoinKind;
 use rutile_planner::plan::physical::{INDEX_JOIN_OUTER_ROWS_MAX, IndexJoin, PhysicalNode, PhysicalPlan};
 use rutile_planner::plan::range::RangeExpr;
 
-/// Number of outer rows in the first lookup batch.
-const OUTER_ROWS_MIN: usize = 64;
+/// Number of outer rows in the first lookup batch, unless fewer rows are wanted.
+const FIRST_OUTER_ROWS: usize = 1024;
+/// Number of outer rows in the first lookup batch of a statement that may lock rows.
+const FIRST_LOCKING_OUTER_ROWS: usize = 64;
 
 pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
-    let may_fan_out = !matches!(node.kind, JoinKind::Semi | JoinKind::Anti) && !has_unique_inner(node);
+    if !matches!(node.kind, JoinKind::Inner | JoinKind::Left | JoinKind::Semi | JoinKind::Anti) {
+        return Err(Error::internal("unsupported join kind for an index join"));
+    }
+    let tests_existence = matches!(node.kind, JoinKind::Semi | JoinKind::Anti);
+    let may_fan_out = !tests_existence && !has_unique_inner(node);
     let reads_ahead = !ctx.may_lock() || !node.outer.locks_rows();
     let mut outer_ctx = if may_fan_out { ctx.with_fan_out() } else { ctx.clone() };
     if !reads_ahead && node.inner.locks_rows() {
         outer_ctx = outer_ctx.paced();
     }
     let outer = operator::open(&node.outer, &outer_ctx)?;
-    let originals = ctx.profile.as_ref().map(|_| OriginalNodes::from_plan(&node.inner));
-    let (node, schema, ctx) = (Arc::new(node.clone()), Arc::clone(&plan.schema), ctx.clone());
-    let joined = chunks(outer, node.outer.schema.arrow(), reads_ahead, outer_ctx.demand)
-        .map(move |chunk| join_chunk(&node, chunk?, &schema, originals.as_ref(), &ctx));
-    Ok(joined.try_flatten().boxed())
+    let first_rows = match ctx.rows_wanted {
+        _ if ctx.may_lock() => FIRST_LOCKING_OUTER_ROWS,
+        Some(rows) if may_fan_out => (rows as f64 / node.inner.rows.max(1.0)).ceil() as usize,
+        Some(rows) => rows,
+        None => FIRST_OUTER_ROWS,
+    };
+    let spec = JoinSpec {
+        kind: node.kind,
+        left: &node.outer,
+        right: &node.inner,
+        on: &node.on,
+        null_equal: false,
+        filter: &node.filter,
+        probes_with_left: true,
+    };
+    let mut lookups = Box::new(Lookups {
+        kind: node.kind,
+        keys: node.keys.clone(),
+        inner: (*node.inner).clone(),
+        is_partitioned: has_partitions(&node.inner),
+        first_row_decides: tests_existence && joins_every_inner_row(node),
+        originals: ctx.profile.as_ref().map(|_| OriginalNodes::from_plan(&node.inner)),
+        matcher: Matcher::new(&spec, plan.schema.arrow(), ctx),
+        ctx: ctx.clone(),
+    });
+    let first_rows = first_rows.clamp(1, FIRST_OUTER_ROWS);
+    let chunks = chunks(outer, node.outer.schema.arrow(), first_rows, reads_ahead, outer_ctx.demand);
+    Ok(chunks.map(move |chunk| lookups.join(chunk?)).try_flatten().boxed())
+}
+
+fn has_partitions(inner: &PhysicalPlan) -> bool {
+    match inner.access() {
+        Some(access) => access.partitions.is_some(),
+        None => inner.inputs().into_iter().any(has_partitions),
+    }
 }
 
 /// Returns the key by which the inner side is read.
@@ -72,10 +103,11 @@ fn joins_every_inner_row(node: &IndexJoin) -> bool {
 fn chunks(
     outer: RowStream,
     schema: arrow::datatypes::SchemaRef,
+    first_rows: usize,
     reads_ahead: bool,
     demand: Option<Demand>,
 ) -> RowStream {
-    let state = (outer.fuse(), Vec::<RecordBatch>::new(), OUTER_ROWS_MIN, 0);
+    let state = (outer.fuse(), Vec::<RecordBatch>::new(), first_rows, 0);
     futures::stream::try_unfold(state, move |(mut outer, mut buffered, size_max, returned)| {
         let schema = Arc::clone(&schema);
         let size = demand.as_ref().map_or(size_max, |demand| demand.batch_rows(returned).min(size_max));
@@ -90,91 +122,106 @@ fn chunks(
             if rows == 0 {
                 return Ok(None);
             }
-            let batch = arrow::compute::concat_batches(&schema, &buffered)?;
+            let mut batch = match buffered.len() {
+                1 => buffered.swap_remove(0),
+                _ => arrow::compute::concat_batches(&schema, &std::mem::take(&mut buffered))?,
+            };
             let len = size.min(rows);
-            let rest = batch.slice(len, rows - len);
-            let buffered = if rest.num_rows() > 0 { vec![rest] } else { Vec::new() };
+            if len < rows {
+                buffered.push(batch.slice(len, rows - len));
+                batch = batch.slice(0, len);
+            }
             let size_max = (size_max * 4).min(INDEX_JOIN_OUTER_ROWS_MAX);
-            Ok(Some((batch.slice(0, len), (outer, buffered, size_max, returned + len))))
+            Ok(Some((batch, (outer, buffered, size_max, returned + len))))
         }
     })
     .boxed()
 }
 
-fn join_chunk(
-    node: &Arc<IndexJoin>,
-    chunk: RecordBatch,
-    schema: &SchemaRef,
-    originals: Option<&OriginalNodes>,
-    ctx: &ExecContext,
-) -> Result<RowStream> {
-    let mut inner = (*node.inner).clone();
-    set_keys(&mut inner, lookup_keys(&node.keys, std::slice::from_ref(&chunk), ctx)?)?;
-    if let (Some(profile), Some(originals)) = (&ctx.profile, originals) {
-        profile.add_copy(originals, &inner);
-    }
-    let is_single_lookup = chunk.num_rows() == 1 && ctx.may_lock() && inner.locks_rows();
-    match node.kind {
-        JoinKind::Semi | JoinKind::Anti if is_single_lookup && joins_every_inner_row(node) => {
-            let first = limit::limited(demand::open(&inner, 1, ctx)?, Bounds { skip: 0, count: 1 });
-            hash_join(node, chunk, first, schema, ctx)
+/// The inner side of an index join.
+struct Lookups {
+    kind: JoinKind,
+    keys: Vec<Expr>,
+    /// A copy of the inner plan, whose keys are replaced for each batch.
+    inner: PhysicalPlan,
+    is_partitioned: bool,
+    /// Whether the first inner row decides a semi or anti join.
+    first_row_decides: bool,
+    originals: Option<OriginalNodes>,
+    matcher: Arc<Matcher>,
+    ctx: ExecContext,
+}
+
+impl Lookups {
+    /// Joins a batch of outer rows. The inner rows of a single one are streamed, so that they can end early.
+    fn join(&mut self, chunk: RecordBatch) -> Result<RowStream> {
+        let (ctx, matcher) = (&self.ctx, Arc::clone(&self.matcher));
+        // The keys of a batch also narrow the partition pruning, which the next batch must not inherit.
+        let mut copy = self.is_partitioned.then(|| self.inner.clone());
+        let inner = copy.as_mut().unwrap_or(&mut self.inner);
+        set_keys(inner, lookup_keys(&self.keys, std::slice::from_ref(&chunk), ctx)?)?;
+        if let (Some(profile), Some(originals)) = (&ctx.profile, &self.originals) {
+            profile.add_copy(originals, inner);
         }
-        JoinKind::Inner if is_single_lookup && ctx.demand.is_some() => {
-            // The inner scan locks only as many rows as are pulled from it.
-            let inner_rows = operator::open(&inner, ctx)?;
-            let (node, schema, ctx) = (Arc::clone(node), Arc::clone(schema), ctx.clone());
-            let joined = inner_rows.map(move |batch| {
-                hash_join(&node, chunk.clone(), futures::stream::iter([batch]).boxed(), &schema, &ctx)
-            });
-            Ok(joined.try_flatten().boxed())
+        let is_single = chunk.num_rows() == 1;
+        match self.kind {
+            JoinKind::Semi | JoinKind::Anti if is_single => {
+                let rows = match self.first_row_decides {
+                    true => demand::open(inner, 1, ctx)?,
+                    false => operator::open(inner, &ctx.without_demand())?,
+                };
+                let keeps_matched = self.kind == JoinKind::Semi;
+                Ok(futures::stream::once(test_existence(matcher, chunk, rows, keeps_matched)).boxed())
+            }
+            // A locking scan locks only as many rows as are pulled from it.
+            JoinKind::Inner if is_single => {
+                let joined = operator::open(inner, ctx)?.map(move |batch| {
+                    let table = matcher.table(vec![batch?])?;
+                    matcher.probe(&table, chunk.clone()).map(futures::stream::iter)
+                });
+                Ok(joined.try_flatten().boxed())
+            }
+            _ => {
+                let mut rows = operator::open(inner, &ctx.without_demand())?;
+                let mut memory = ctx.statement.memory.reserve();
+                let joined = async move {
+                    let (mut batches, mut counter) = (Vec::new(), RecordBatchMemoryCounter::new());
+                    while let Some(batch) = rows.try_next().await? {
+                        // The reader holds the memory of one batch, and the table that of all.
+                        if let Some(previous) = batches.last() {
+                            memory.grow(counter.count_batch(previous))?;
+                        }
+                        batches.push(batch);
+                    }
+                    drop((rows, memory));
+                    matcher.probe(&matcher.table(batches)?, chunk).map(futures::stream::iter)
+                };
+                Ok(futures::stream::once(joined).try_flatten().boxed())
+            }
         }
-        _ => hash_join(node, chunk, operator::open(&inner, &ctx.without_demand())?, schema, ctx),
     }
 }
 
-/// Joins a batch of outer rows with the inner rows that were found for it.
-fn hash_join(
-    node: &IndexJoin,
-    chunk: RecordBatch,
-    inner: RowStream,
-    schema: &SchemaRef,
-    ctx: &ExecContext,
-) -> Result<RowStream> {
-    let inner_input = datafusion::input(inner, node.inner.schema.arrow());
-    let outer = futures::stream::once(async move { Ok(chunk) }).boxed();
-    let outer = datafusion::input(outer, node.outer.schema.arrow());
-    let (outer_schema, inner_schema) = (node.outer.schema.arrow(), node.inner.schema.arrow());
-    let key = |expr: &Expr, names: &Schema| PhysicalExpression::with_schema(expr.clone(), names, &ctx.eval);
-    let on = node
-        .on
-        .iter()
-        .map(|(outer, inner)| (key(inner, inner_schema.as_ref()), key(outer, outer_schema.as_ref())))
-        .collect();
-    let inputs = [(&*node.outer, JoinSide::Right), (&*node.inner, JoinSide::Left)];
-    let condition = join::condition(&node.filter, inputs, ctx);
-    let kind = match node.kind {
-        JoinKind::Inner => JoinType::Inner,
-        JoinKind::Left => JoinType::Right,
-        JoinKind::Semi => JoinType::RightSemi,
-        JoinKind::Anti => JoinType::RightAnti,
-        JoinKind::Right | JoinKind::NullAwareAnti | JoinKind::Mark => {
-            return Err(Error::internal("unsupported join kind for an index join"));
-        }
+/// Runs a semi or anti join of one outer row, reading inner rows only until one matches.
+async fn test_existence(
+    matcher: Arc<Matcher>,
+    outer: RecordBatch,
+    mut inner: RowStream,
+    keeps_matched: bool,
+) -> Result<RecordBatch> {
+    let join = |inner: Vec<RecordBatch>| -> Result<RecordBatch> {
+        let last = matcher
+            .probe(&matcher.table(inner)?, outer.clone())?
+            .try_fold(None, |_, batch| batch.map(Some))?;
+        last.ok_or_else(|| Error::internal("a join of one row has no result"))
     };
-    let (mode, nulls) = (PartitionMode::CollectLeft, NullEquality::NullEqualsNothing);
-    let operator = HashJoinExec::try_new(inner_input, outer, on, condition, &kind, None, mode, nulls, false)?;
-    let rows = datafusion::run(Arc::new(operator), ctx.task())?;
-    // The operator outputs the inner columns first.
-    let split =
-        if matches!(node.kind, JoinKind::Inner | JoinKind::Left) { node.inner.schema.len() } else { 0 };
-    let schema = schema.arrow();
-    Ok(rows
-        .map(move |batch| {
-            let batch = batch?;
-            let (inner_columns, outer) = batch.columns().split_at(split);
-            filter::batch(&schema, outer.iter().chain(inner_columns).cloned().collect(), batch.num_rows())
-        })
-        .boxed())
+    while let Some(batch) = inner.try_next().await? {
+        let joined = join(vec![batch])?;
+        if (joined.num_rows() > 0) == keeps_matched {
+            return Ok(joined);
+        }
+    }
+    join(Vec::new())
 }
 
 /// Evaluates the lookup keys of `rows`, omitting keys that contain NULL.

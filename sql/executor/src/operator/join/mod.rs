@@ -1,8 +1,9 @@
 //! Join operators: hash join and merge join for equi-joins, and otherwise a nested loop join over one side
-//! held in memory.
+//! held in memory. Small inputs are joined by the `matcher`, and large ones by DataFusion's operators.
 
 pub mod apply;
 pub mod index_join;
+mod matcher;
 pub(crate) mod runtime_filter;
 pub(crate) mod spill;
 
@@ -22,6 +23,7 @@ use futures::{StreamExt, TryStreamExt};
 use rutile_expr::Expr;
 use rutile_expr::physical::PhysicalExpression;
 
+use self::matcher::{JoinSpec, Matcher};
 use super::cooperative::with_yielding;
 use super::explain::OriginalNodes;
 use super::small_input;
@@ -42,10 +44,11 @@ pub(crate) fn hash_join(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext)
         return hash_join_on_demand(join, plan, ctx);
     }
     if join.is_merge_join {
-        return merge_join(join, &plan.schema, ctx);
+        return merge_join(join, &plan.schema, &ctx.without_demand());
     }
-    let (build, probe) = join.build_and_probe();
-    let build = operator::open(build, ctx)?;
+    let ((build, probe), whole) = (join.build_and_probe(), ctx.without_demand());
+    let build = operator::open(build, &whole)?;
+    let ctx = if follows_probe(join) { ctx } else { &whole };
     if join.lookup.is_none() && join.runtime_filters.is_empty() {
         return run_hash_join(join, (build, operator::open(probe, ctx)?), &plan.schema, ctx);
     }
@@ -78,40 +81,59 @@ pub(crate) fn hash_join(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext)
     Ok(futures::stream::once(joined).try_flatten().boxed())
 }
 
-/// Opens a hash join below a LIMIT, which passes its demand to the probe side if that drives the output.
-fn hash_join_on_demand(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
-    let follows_probe = match join.kind {
+/// Returns whether each output row of a hash join is produced for a row of its probe side.
+fn follows_probe(join: &HashJoin) -> bool {
+    match join.kind {
         JoinKind::Inner => true,
         JoinKind::Right => !join.build_right,
         JoinKind::Left | JoinKind::Semi | JoinKind::Anti | JoinKind::Mark => join.build_right,
         JoinKind::NullAwareAnti => false,
-    };
+    }
+}
+
+/// Opens a hash join below a LIMIT, which passes its demand to the probe side if that drives the output.
+fn hash_join_on_demand(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     let (build, probe) = join.build_and_probe();
-    if !follows_probe || join.is_merge_join || join.lookup.is_some() || !probe.locks_rows() {
+    if !follows_probe(join) || join.is_merge_join || join.lookup.is_some() || !probe.locks_rows() {
         return hash_join(join, plan, &ctx.without_demand());
     }
     let (build, join) = (operator::open(build, &ctx.without_demand())?, Arc::new(join.clone()));
     let sides = runtime_filter::with_runtime_filters(&join, build, &ctx.with_fan_out())?;
-    let (schema, ctx) = (Arc::clone(&plan.schema), ctx.clone());
-    Ok(by_probe_batch(sides, move |sides| run_hash_join(&join, sides, &schema, &ctx)))
+    run_hash_join(&join, sides, &plan.schema, ctx)
 }
 
-/// Runs `join` once for each batch of the probe side if the build side is small. DataFusion's joins read ahead
-/// to fill their output batches, which would lock rows that are not needed.
-fn by_probe_batch(
+/// Joins a build and a probe stream with the matcher if both are small, and otherwise with `join_large`.
+/// `follows_probe` says that the matcher's probe side is the probe stream.
+///
+/// If few rows are needed, the probe stream may then have any size. DataFusion's joins read ahead to fill their
+/// output batches, which would read and lock rows that are not needed.
+fn by_size(
+    matcher: Arc<Matcher>,
     (build, probe): (RowStream, RowStream),
-    join: impl Fn((RowStream, RowStream)) -> Result<RowStream> + Send + 'static,
+    follows_probe: bool,
+    ctx: &ExecContext,
+    join_large: impl FnOnce((RowStream, RowStream)) -> Result<RowStream> + Send + 'static,
 ) -> RowStream {
+    let streams_probe = follows_probe && ctx.has_demand();
+    let replay = |batches: Vec<RecordBatch>| -> RowStream {
+        futures::stream::iter(batches.into_iter().map(Ok)).boxed()
+    };
     let joined = async move {
         let build = match small_input::read(build).await? {
             Buffered::Small(batches) => batches,
-            Buffered::Large(build) => return join((build, probe)),
+            Buffered::Large(build) => return join_large((build, probe)),
         };
-        let joined = probe.map(move |batch| {
-            let build = futures::stream::iter(build.clone().into_iter().map(Ok)).boxed();
-            join((build, futures::stream::iter([Ok(batch?)]).boxed()))
-        });
-        Ok(joined.try_flatten().boxed())
+        let (table, rows) = if streams_probe {
+            (build, probe)
+        } else {
+            match small_input::read(probe).await? {
+                Buffered::Small(probe) if follows_probe => (build, replay(probe)),
+                Buffered::Small(probe) => (probe, replay(build)),
+                Buffered::Large(probe) => return join_large((replay(build), probe)),
+            }
+        };
+        let table = matcher.table(table)?;
+        Ok(matcher.join(table, rows))
     };
     futures::stream::once(joined).try_flatten().boxed()
 }
@@ -127,8 +149,20 @@ fn run_hash_join(
         // A single NULL affects all rows, so this join cannot be partitioned for spilling.
         return in_memory(join, sides, schema, ctx);
     }
-    let join = Arc::new(join.without_inputs());
-    Ok(spill::run(join, sides, Arc::clone(schema), ctx.clone(), 0))
+    let follows_probe = follows_probe(join);
+    let spec = JoinSpec {
+        kind: join.kind,
+        left: &join.left,
+        right: &join.right,
+        on: &join.on,
+        null_equal: join.null_equal,
+        filter: &join.filter,
+        probes_with_left: follows_probe == join.build_right,
+    };
+    let matcher = Matcher::new(&spec, schema.arrow(), ctx);
+    let (join, schema, whole) = (join.without_inputs(), Arc::clone(schema), ctx.without_demand());
+    let join_large = move |sides| Ok(spill::run(Arc::new(join), sides, schema, whole, 0));
+    Ok(by_size(matcher, sides, follows_probe, ctx, join_large))
 }
 
 /// Hash-joins the build and probe streams with the whole build side in memory.
@@ -184,12 +218,25 @@ fn merge_join(join: &HashJoin, schema: &SchemaRef, ctx: &ExecContext) -> Result<
 pub(crate) fn loop_join(join: &LoopJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     let whole = ctx.without_demand();
     let left = operator::open(&join.left, &whole)?;
-    if ctx.demand.is_none() || !matches!(join.kind, JoinKind::Inner | JoinKind::Right) {
-        return run_loop_join(join, (left, operator::open(&join.right, &whole)?), &plan.schema, ctx);
-    }
-    let right = operator::open(&join.right, &ctx.with_fan_out())?;
+    let follows_right =
+        join.kind == JoinKind::Right || (join.kind == JoinKind::Inner && ctx.demand.is_some());
+    let right = match follows_right {
+        true => operator::open(&join.right, &ctx.with_fan_out())?,
+        false => operator::open(&join.right, &whole)?,
+    };
+    let spec = JoinSpec {
+        kind: join.kind,
+        left: &join.left,
+        right: &join.right,
+        on: &[],
+        null_equal: false,
+        filter: &join.filter,
+        probes_with_left: !follows_right,
+    };
+    let matcher = Matcher::new(&spec, plan.schema.arrow(), ctx);
     let (join, schema) = (join.clone(), Arc::clone(&plan.schema));
-    Ok(by_probe_batch((left, right), move |sides| run_loop_join(&join, sides, &schema, &whole)))
+    let join_large = move |sides| run_loop_join(&join, sides, &schema, &whole);
+    Ok(by_size(matcher, (left, right), follows_right, ctx, join_large))
 }
 
 fn run_loop_join(
@@ -266,7 +313,7 @@ fn join_filter(
 }
 
 /// Builds a join filter over the concatenated columns of two inputs, each assigned to a side of the operator.
-pub(crate) fn condition(
+fn condition(
     conditions: &[Expr],
     inputs: [(&PhysicalPlan, JoinSide); 2],
     ctx: &ExecContext,

@@ -8,14 +8,14 @@ use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
 use prost::Message;
-use rutile_client::{CoprRequest, CoprStream, KeyRange, ReadView};
+use rutile_client::{CoprRequest, CoprStream, Feature, KeyRange, ReadView};
 use rutile_expr::store_plan::scan::{PREFIX_LEN, ScanSpec};
-use rutile_expr::store_plan::{StorePlan, StoreStep, wire};
+use rutile_expr::store_plan::{StorePlan, StoreStep, can_push_down, wire};
 use rutile_expr::{Expr, Warnings};
 use rutile_proto::copr;
 
 use super::row_batch::{entries_spec, rows_spec};
-use super::{key_ranges, partitions, table_reader};
+use super::{key_ranges, partitions, reader};
 use crate::operator;
 use crate::operator::explain::{CoprocessorStats, OriginalNodes};
 use crate::operator::{ExecContext, RowStream};
@@ -24,18 +24,23 @@ use rutile_catalog::model::HandleKind;
 use rutile_error::{Error, Result};
 use rutile_planner::plan::logical::{BoundAggregateCall, LimitClause};
 use rutile_planner::plan::physical::{Gather, PhysicalNode, PhysicalPlan, TableAccess};
+use rutile_planner::plan::range::AccessConditions;
 
 /// Number of rows in a region's first page if the query has a limit.
 const FIRST_PAGE_ROWS: u64 = 256;
 
-/// A chain that needs at most this many rows runs locally, however long its range is.
-const LOCAL_ROWS_MAX: usize = 32;
+/// A chain that is expected to stop within this many scanned rows runs locally, however long its range is.
+const LOCAL_ROWS_MAX: f64 = 512.0;
 
 /// Ranges that span at most this many handles are read locally, whatever the plan estimated.
 const LOCAL_HANDLES_MAX: u64 = 512;
 
-/// Up to this many lookup ranges of unknown size are read locally, one after the other.
+/// Up to this many lookup ranges are read locally, whatever their size.
 const LOCAL_RANGES_MAX: usize = 4;
+
+/// Limits on the lookups that are read locally if one request can scan many ranges.
+const BATCHED_RANGES_MAX: usize = 512;
+const BATCHED_ROWS_MAX: f64 = 4096.0;
 
 /// Returns whether this execution runs the chain in the SQL server, as far as that can be decided before
 /// reading.
@@ -43,7 +48,8 @@ pub(crate) fn runs_locally(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
     if !ctx.statement.uses_coprocessor() {
         return Ok(true);
     }
-    if rows_scanned_max(&gather.input, usize::MAX, ctx)? <= LOCAL_ROWS_MAX {
+    let needed = ctx.first_batch_rows().map_or(f64::INFINITY, |rows| rows as f64);
+    if !gather.is_lookup && rows_scanned(&gather.input, needed, ctx)? <= LOCAL_ROWS_MAX {
         return Ok(true);
     }
     let mut leaf = &*gather.input;
@@ -62,10 +68,18 @@ pub(crate) fn runs_locally(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
         // The partitions must be merged in order, which the coprocessor path cannot do.
         return Ok(true);
     }
-    let ranges = match &leaf.node {
-        PhysicalNode::IndexReader(reader) if gather.is_lookup => {
-            key_ranges::for_index(&reader.access, &reader.index, &reader.conditions, &ctx.eval)?
+    let lookups = match &leaf.node {
+        PhysicalNode::IndexReader(reader) if gather.is_lookup => Some((&reader.conditions, reader.scanned)),
+        PhysicalNode::TableReader(reader) if gather.is_lookup => Some((&reader.conditions, reader.scanned)),
+        _ => None,
+    };
+    if let Some((conditions, scanned)) = lookups {
+        let ranges = conditions.keys.as_ref().map_or(1, Vec::len);
+        if !should_use_coprocessor(ranges, for_all_keys(scanned, conditions), ctx) {
+            return Ok(true);
         }
+    }
+    let ranges = match &leaf.node {
         PhysicalNode::TableReader(reader) if !reader.conditions.is_full() => {
             key_ranges::for_table(&reader.access, &reader.conditions, &ctx.eval)?
         }
@@ -73,14 +87,11 @@ pub(crate) fn runs_locally(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
     };
     if let PhysicalNode::TableReader(reader) = &leaf.node
         && ranges.len() as u64 <= LOCAL_HANDLES_MAX
-        && table_reader::single_rows(reader, &ranges).is_some()
+        && reader::single_rows(reader, &ranges).is_some()
     {
         return Ok(true);
     }
-    if gather.is_lookup {
-        return Ok(!should_use_coprocessor(&ranges, ctx));
-    }
-    if matches!(table_access(leaf)?.table.handle, HandleKind::Common) {
+    if gather.is_lookup || matches!(table_access(leaf)?.table.handle, HandleKind::Common) {
         return Ok(false);
     }
     let mut spans = ranges.iter().map(|range| {
@@ -99,25 +110,49 @@ fn reads_whole_scan(plan: &PhysicalPlan) -> bool {
         || plan.inputs().into_iter().any(reads_whole_scan)
 }
 
-/// Returns the number of rows that a chain scans to produce `needed` rows, or `usize::MAX` if that is
-/// unbounded.
-fn rows_scanned_max(plan: &PhysicalPlan, needed: usize, ctx: &ExecContext) -> Result<usize> {
+/// Estimates the number of rows that a chain scans to produce `needed` rows. It is infinite if the chain does not
+/// stop early.
+fn rows_scanned(plan: &PhysicalPlan, needed: f64, ctx: &ExecContext) -> Result<f64> {
     let within = |clause: Option<&LimitClause>| match clause {
-        Some(clause) => Ok(needed.min(limit::bounds(clause, &ctx.eval)?.fetch())),
+        Some(clause) => Ok(needed.min(limit::bounds(clause, &ctx.eval)?.fetch() as f64)),
         None => Ok::<_, Error>(needed),
     };
+    let scaled = |rows: f64, input_rows: f64| rows * (input_rows / plan.rows.max(1.0)).max(1.0);
+    let read = |limit: Option<&LimitClause>, filter: &[Expr], scanned: f64| {
+        within(limit).map(|rows| if filter.is_empty() { rows } else { scaled(rows, scanned) })
+    };
     match &plan.node {
-        PhysicalNode::Project { input, .. } => rows_scanned_max(input, needed, ctx),
-        PhysicalNode::Limit { input, limit } => rows_scanned_max(input, within(Some(limit))?, ctx),
-        PhysicalNode::TableReader(reader) if reader.filter.is_empty() => within(reader.limit.as_ref()),
-        PhysicalNode::IndexReader(reader) if reader.filter.is_empty() => within(reader.limit.as_ref()),
-        _ => Ok(usize::MAX),
+        PhysicalNode::Project { input, .. } => rows_scanned(input, needed, ctx),
+        PhysicalNode::Limit { input, limit } => rows_scanned(input, within(Some(limit))?, ctx),
+        PhysicalNode::Aggregate(node) if node.is_streaming => {
+            rows_scanned(&node.input, scaled(needed, node.input.rows), ctx)
+        }
+        PhysicalNode::TableReader(reader) => read(reader.limit.as_ref(), &reader.filter, reader.scanned),
+        PhysicalNode::IndexReader(reader) => read(reader.limit.as_ref(), &reader.filter, reader.scanned),
+        _ => Ok(f64::INFINITY),
     }
 }
 
-/// Returns whether these small ranges are numerous enough to read with one coprocessor request.
-pub(crate) fn should_use_coprocessor(ranges: &VecDeque<KeyRange>, ctx: &ExecContext) -> bool {
-    ctx.statement.uses_coprocessor() && ranges.len() > LOCAL_RANGES_MAX
+/// Scales a reader's estimate, which on the inner side of an index join is for one key, to this execution.
+pub(super) fn for_all_keys(rows: f64, conditions: &AccessConditions) -> f64 {
+    rows * conditions.keys.as_ref().map_or(1, Vec::len) as f64
+}
+
+/// Returns whether lookup ranges with this many rows in all are worth a coprocessor request.
+pub(super) fn should_use_coprocessor(ranges: usize, rows: f64, ctx: &ExecContext) -> bool {
+    let is_batched = || {
+        ranges <= BATCHED_RANGES_MAX
+            && rows <= BATCHED_ROWS_MAX
+            && ctx.statement.client.supports(Feature::MultiRangeScans)
+    };
+    ranges > LOCAL_RANGES_MAX && ctx.statement.uses_coprocessor() && !is_batched()
+}
+
+/// Returns whether the coprocessor can apply a filter in this execution.
+pub(super) fn can_filter(predicates: &[Expr], ctx: &ExecContext) -> bool {
+    ctx.statement.uses_coprocessor()
+        && predicates.iter().all(can_push_down)
+        && stores_support(predicates, ctx)
 }
 
 /// Returns whether all stores, some of which may run an older release, can evaluate these expressions.
@@ -125,7 +160,7 @@ pub(crate) fn stores_support<'e>(
     exprs: impl IntoIterator<Item = &'e rutile_expr::Expr>,
     ctx: &ExecContext,
 ) -> bool {
-    ctx.statement.client.supports(rutile_client::Feature::TimestampConversions)
+    ctx.statement.client.supports(Feature::TimestampConversions)
         || !exprs.into_iter().any(rutile_expr::timestamp::has_conversion)
 }
 
@@ -143,7 +178,7 @@ pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> R
         return operator::open(&gather.input, ctx);
     }
     let mut request = build_request(&StorePlan { scan: spec, desc, steps }, gather.keep_order, ctx);
-    if fetch_limit.is_some() {
+    if fetch_limit.is_some() || (ctx.rows_wanted.is_some() && !reads_whole_scan(&gather.input)) {
         request.first_page_rows = FIRST_PAGE_ROWS;
         // An ordered query with a limit usually finds its rows in the first region.
         request.concurrency = if gather.keep_order { 1 } else { request.concurrency };

@@ -1,27 +1,29 @@
 //! Index lookup: scans an index for handles, then reads their rows.
 //!
-//! A few rows are fetched with batch gets. Many rows are read with a coprocessor request, which returns only
-//! the needed columns of the rows that pass the filter.
+//! The store that scans the entries sends the rows that it holds along with them, and the others are fetched with
+//! batch gets. Very many rows are read with a coprocessor request, which returns only the needed columns of the
+//! rows that pass the filter.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
 use arrow::array::AsArray;
-use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use rutile_client::{KeyRange, KvPair, ReadView};
-use rutile_expr::Reservation;
-use rutile_expr::store_plan::{StorePlan, StoreStep, can_push_down};
+use rutile_client::{KeyRange, ReadView};
+use rutile_expr::store_plan::{StorePlan, StoreStep};
+use rutile_expr::{Expr, Reservation, index_key};
+use rutile_proto::kvrpcpb::{RowLookup, row_lookup};
 
-use super::row_batch::{BatchDecoder, row_keys_spec, rows_spec};
-use super::row_fetch::RowFetch;
-use super::table_reader::{PagedScan, row_limit};
+use super::paged_scan::PagedScan;
+use super::reader::row_limit;
+use super::row_batch::{BatchDecoder, FEW_ROWS, row_keys_spec};
+use super::row_fetch::{RowFetch, RowSlot};
 use super::{gather, key_ranges};
 use crate::operator::{ExecContext, RowStream};
 use crate::operator::{filter, limit};
-use rutile_catalog::model::IndexInfo;
+use rutile_catalog::model::{IndexInfo, TableInfo};
 use rutile_catalog::table::index::handle_of_entry;
 use rutile_catalog::table::row::{row_key, table_of_key};
 use rutile_error::Result;
@@ -32,59 +34,77 @@ use rutile_planner::plan::range::AccessConditions;
 const FETCH_BATCH_KEYS_MIN: usize = 8192;
 /// Minimum number of rows for a coprocessor request instead of batch gets.
 const COPROCESSOR_ROWS_MIN: usize = 256;
+/// Number of rows above which the coprocessor reads them, if it can, rather than the store sending them whole.
+const WHOLE_ROWS_MAX: usize = 20_000;
 /// Estimated overhead per key in the set of seen rows.
 const SEEN_BYTES: usize = 48;
 
 pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     let bounds = reader.limit.as_ref().map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
-    let decoder = BatchDecoder::for_rows(&reader.access, plan.schema.arrow(), &ctx.eval, 64)?;
-    let in_any_order = !reader.keep_order && bounds.is_none();
-    let entry_bounds = bounds.filter(|_| reader.filter.is_empty());
+    let decoder = BatchDecoder::for_rows(&reader.access, plan.schema.arrow(), &ctx.eval, FEW_ROWS)?;
+    let in_any_order = !reader.keep_order && bounds.is_none() && ctx.rows_wanted.is_none();
+    // A row repeats if it matches several elements of a multi-valued index or several branches of an index merge.
+    let may_repeat = reader.index.is_multi_valued() || !reader.merged_reads.is_empty();
+    let expected_rows = gather::for_all_keys(plan.rows, &reader.conditions);
     let source = |index: Option<&Arc<IndexInfo>>, conditions: &AccessConditions| -> Result<KeySource> {
         let ranges = match index {
             Some(index) => key_ranges::for_index(&reader.access, index, conditions, &ctx.eval)?,
             None => key_ranges::for_table(&reader.access, conditions, &ctx.eval)?,
         };
-        let use_coprocessor = index.is_some() && in_any_order && gather::should_use_coprocessor(&ranges, ctx);
+        let use_coprocessor = index.is_some()
+            && in_any_order
+            && gather::should_use_coprocessor(ranges.len(), expected_rows, ctx);
         let entries = match use_coprocessor {
             true => Entries::PendingRequest(ranges),
-            false => Entries::Scan(PagedScan::new(
-                ranges,
-                reader.desc,
-                reader.keep_order,
-                index.is_none(),
-                entry_bounds,
-            )),
+            false => {
+                let pages = PagedScan::new(ranges, reader.desc, reader.keep_order, index.is_none());
+                Entries::Scan(pages.for_demand(bounds, may_repeat || !reader.filter.is_empty(), ctx))
+            }
         };
         Ok(KeySource { index: index.cloned(), entries })
     };
     let first = source(Some(&reader.index), &reader.conditions);
     let merged = reader.merged_reads.iter().map(|read| source(read.index.as_ref(), &read.conditions));
-    let sources = std::iter::once(first).chain(merged).collect::<Result<VecDeque<_>>>()?;
+    let mut sources = std::iter::once(first).chain(merged).collect::<Result<VecDeque<_>>>()?;
     // As in MySQL, the rows of a single range are returned in index order even if no order was requested.
-    let push_down = sources.iter().all(|source| matches!(source.entries, Entries::PendingRequest(_)))
-        || (in_any_order && reader.feeds_aggregate);
-    let push_down = push_down
-        && ctx.statement.uses_coprocessor()
-        && reader.filter.iter().all(can_push_down)
-        && gather::stores_support(&reader.filter, ctx);
-    let state = IndexLookupState {
-        reader: reader.clone(),
+    let may_push_down = (sources.iter().all(|source| matches!(source.entries, Entries::PendingRequest(_)))
+        || (in_any_order && reader.feeds_aggregate))
+        && gather::can_filter(&reader.filter, ctx);
+    if !may_push_down || expected_rows <= WHOLE_ROWS_MAX as f64 {
+        for source in &mut sources {
+            if let (Some(index), Entries::Scan(pages)) = (&source.index, &mut source.entries) {
+                pages.set_row_lookup(Some(describe_key(&reader.access.table, index)));
+            }
+        }
+    }
+    // The state is boxed because the stream moves it for each batch.
+    let state = Box::new(IndexLookupState {
+        table: Arc::clone(&reader.access.table),
+        filter: reader.filter.clone(),
         decoder,
         sources,
         fetch: RowFetch::default(),
         coprocessor_rows: None,
-        coprocessor_schema: push_down.then(|| plan.schema.arrow()),
+        may_push_down,
+        keys_read: 0,
         node: ctx.profile.as_ref().map_or(0, |profile| profile.key(plan)),
         ctx: ctx.clone(),
         remaining: row_limit(bounds),
-        seen: HashSet::new(),
-        seen_memory: ctx.statement.memory.reserve(),
-    };
+        seen: may_repeat.then(|| (HashSet::new(), ctx.statement.memory.reserve())),
+    });
     Ok(futures::stream::try_unfold(state, |mut state| async move {
         Ok(state.next().await?.map(|batch| (batch, state)))
     })
     .boxed())
+}
+
+/// Describes the key of an index to the stores.
+fn describe_key(table: &TableInfo, index: &IndexInfo) -> RowLookup {
+    let parts = index.columns.iter().map(|part| row_lookup::Part {
+        value_len: index_key::value_len(table.columns[part.offset].key_type()).map(|len| len as u32),
+        descending: part.desc,
+    });
+    RowLookup { parts: parts.collect() }
 }
 
 /// Ranges of an index, or of the table, that yield row keys.
@@ -105,7 +125,8 @@ enum Entries {
 }
 
 struct IndexLookupState {
-    reader: IndexLookup,
+    table: Arc<TableInfo>,
+    filter: Vec<Expr>,
     decoder: BatchDecoder,
     /// The sources that are not exhausted.
     sources: VecDeque<KeySource>,
@@ -113,16 +134,15 @@ struct IndexLookupState {
     fetch: RowFetch,
     /// The rows of the last page of entries, if the coprocessor reads them.
     coprocessor_rows: Option<RowStream>,
-    /// The output schema if the coprocessor may read the rows, which requires that their order does not
-    /// matter.
-    coprocessor_schema: Option<SchemaRef>,
+    /// Whether the coprocessor may read the rows, which requires that their order does not matter.
+    may_push_down: bool,
+    keys_read: usize,
     /// The key of this node in the EXPLAIN ANALYZE profile.
     node: usize,
     ctx: ExecContext,
     remaining: usize,
-    /// Row keys already returned, if a row can be found more than once.
-    seen: HashSet<Bytes>,
-    seen_memory: Reservation,
+    /// The row keys already returned and their memory, if a row can be found more than once.
+    seen: Option<(HashSet<Bytes>, Reservation)>,
 }
 
 impl IndexLookupState {
@@ -135,20 +155,26 @@ impl IndexLookupState {
                     batch => return Ok(batch),
                 }
             }
+            let is_at_end =
+                |source: &KeySource| matches!(&source.entries, Entries::Scan(pages) if pages.is_at_end());
+            if self.fetch.is_empty() && self.sources.iter().all(is_at_end) {
+                break;
+            }
             let view = self.ctx.view().await?;
-            let Some(rows) = self.fetch.next(&view).await? else {
-                let Some(keys) = self.next_keys(&view).await? else { return Ok(None) };
-                let keys = self.dedup_keys(keys)?;
-                self.coprocessor_rows = self.read_via_coprocessor(&keys, &view)?;
+            if self.fetch.is_empty() {
+                let Some(mut slots) = self.next_keys(&view).await? else { break };
+                self.remove_seen(&mut slots)?;
+                self.coprocessor_rows = self.read_via_coprocessor(&slots, &view);
                 if self.coprocessor_rows.is_none() {
-                    self.fetch = RowFetch::new(keys);
+                    self.fetch = RowFetch::from_slots(slots);
                 }
-                continue;
-            };
-            let batch = self.decoder.decode(&rows)?;
-            let batch = filter::filter(batch, &self.reader.filter, &self.ctx.eval)?;
+            }
+            let Some(rows) = self.fetch.next(&view).await? else { continue };
+            let batch = filter::filter(self.decoder.decode(&rows)?, &self.filter, &self.ctx.eval)?;
+            if batch.num_rows() > self.remaining {
+                return Ok(Some(batch.slice(0, std::mem::take(&mut self.remaining))));
+            }
             if batch.num_rows() > 0 {
-                let batch = batch.slice(0, batch.num_rows().min(self.remaining));
                 self.remaining -= batch.num_rows();
                 return Ok(Some(batch));
             }
@@ -158,58 +184,67 @@ impl IndexLookupState {
 
     /// Reads the rows of many keys with a coprocessor request. Returns `None` if they must be fetched with
     /// batch gets.
-    fn read_via_coprocessor(&self, keys: &[Bytes], view: &ReadView) -> Result<Option<RowStream>> {
-        let Some(schema) = self.coprocessor_schema.clone().filter(|_| keys.len() >= COPROCESSOR_ROWS_MIN)
-        else {
-            return Ok(None);
-        };
-        let mut keys: Vec<&Bytes> = keys.iter().collect();
+    fn read_via_coprocessor(&self, slots: &[RowSlot], view: &ReadView) -> Option<RowStream> {
+        if !self.may_push_down || slots.len() < COPROCESSOR_ROWS_MIN {
+            return None;
+        }
+        if slots.iter().filter(|(_, value)| value.is_none()).count() < slots.len() / 2 {
+            return None;
+        }
+        let mut keys: Vec<&Bytes> = slots.iter().map(|(key, _)| key).collect();
         keys.sort_unstable();
         keys.dedup();
         let range = |key: &Bytes| KeyRange::new(key.clone(), [&key[..], &[0]].concat());
         let ranges: Vec<KeyRange> = keys.into_iter().map(range).collect();
         if view.has_local_data(&ranges) {
-            return Ok(None);
+            return None;
         }
-        let scan = rows_spec(&self.reader.access, &self.ctx.eval)?;
-        let plan =
-            StorePlan { scan, desc: false, steps: vec![StoreStep::Filter(self.reader.filter.clone())] };
+        let steps = vec![StoreStep::Filter(self.filter.clone())];
+        let plan = StorePlan { scan: self.decoder.spec(), desc: false, steps };
         let request = gather::build_request(&plan, true, &self.ctx);
-        Ok(Some(gather::send_request(view, ranges, request, schema, self.node, &self.ctx)))
+        Some(gather::send_request(view, ranges, request, self.decoder.schema(), self.node, &self.ctx))
     }
 
-    /// Returns the row keys of the next page of entries.
-    async fn next_keys(&mut self, view: &ReadView) -> Result<Option<Vec<Bytes>>> {
-        let access = &self.reader.access;
+    /// Returns the row keys of the next page of entries, with the rows that arrived with them.
+    async fn next_keys(&mut self, view: &ReadView) -> Result<Option<Vec<RowSlot>>> {
         while let Some(KeySource { index, entries }) = self.sources.front_mut() {
-            let keys = match entries {
+            let mut slots = Vec::new();
+            match entries {
                 Entries::Scan(pages) => {
-                    let key = |entry: KvPair| {
-                        let Some(index) = &index else { return Ok(entry.key) };
-                        let handle = handle_of_entry(&access.table, index, &entry.key, &entry.value)?;
-                        Ok(row_key(table_of_key(&entry.key), &handle))
-                    };
-                    let page = pages.next(view).await?.unwrap_or_default();
-                    page.into_iter().map(key).collect::<Result<Vec<Bytes>>>()?
+                    if self.may_push_down && self.keys_read > WHOLE_ROWS_MAX {
+                        pages.set_row_lookup(None);
+                    }
+                    let page = pages.next(view, &self.ctx).await?.unwrap_or_default();
+                    let mut rows = pages.take_rows();
+                    slots.reserve(page.len());
+                    for entry in page {
+                        let row = rows.next().flatten().filter(|row| view.buffered_write(&row.key).is_none());
+                        slots.push(match (row, index.as_ref()) {
+                            (Some(row), _) => (row.key, Some(row.value)),
+                            (None, None) => (entry.key, None),
+                            (None, Some(index)) => {
+                                let handle = handle_of_entry(&self.table, index, &entry.key, &entry.value)?;
+                                (row_key(table_of_key(&entry.key), &handle), None)
+                            }
+                        });
+                    }
                 }
                 Entries::Responses(responses) => {
                     // A batch holds the keys of only one range, so collect several before fetching.
-                    let mut keys = Vec::new();
-                    while keys.len() < FETCH_BATCH_KEYS_MIN
+                    while slots.len() < FETCH_BATCH_KEYS_MIN
                         && let Some(batch) = responses.try_next().await?
                     {
                         let row_keys = batch.column(0).as_binary::<i32>().iter().flatten();
-                        keys.extend(row_keys.map(Bytes::copy_from_slice));
+                        slots.extend(row_keys.map(|key| (Bytes::copy_from_slice(key), None)));
                     }
-                    keys
                 }
                 Entries::PendingRequest(ranges) => {
                     let mut ranges: Vec<KeyRange> = std::mem::take(ranges).into();
                     ranges.sort_by(|a, b| a.start.cmp(&b.start));
                     *entries = match index.as_ref().filter(|_| !view.has_local_data(&ranges)) {
-                        None => Entries::Scan(PagedScan::new(ranges.into(), false, false, false, None)),
+                        None => Entries::Scan(PagedScan::new(ranges.into(), false, false, false)),
                         Some(index) => {
-                            let scan = row_keys_spec(access, index);
+                            let scan = row_keys_spec(&self.table, index);
                             let schema = scan.arrow();
                             let plan = StorePlan { scan, desc: false, steps: Vec::new() };
                             let request = gather::build_request(&plan, false, &self.ctx);
@@ -220,9 +255,10 @@ impl IndexLookupState {
                     };
                     continue;
                 }
-            };
-            if !keys.is_empty() {
-                return Ok(Some(keys));
+            }
+            if !slots.is_empty() {
+                self.keys_read += slots.len();
+                return Ok(Some(slots));
             }
             self.sources.pop_front();
         }
@@ -230,13 +266,12 @@ impl IndexLookupState {
     }
 
     /// Removes the keys of rows that were already returned.
-    fn dedup_keys(&mut self, mut keys: Vec<Bytes>) -> Result<Vec<Bytes>> {
-        // A row repeats if it matches several elements of a multi-valued index or several branches of an
-        // index merge.
-        if self.reader.index.is_multi_valued() || !self.reader.merged_reads.is_empty() {
-            keys.retain(|key| self.seen.insert(key.clone()));
-            self.seen_memory.grow(keys.iter().map(|key| key.len() + SEEN_BYTES).sum())?;
+    fn remove_seen(&mut self, slots: &mut Vec<RowSlot>) -> Result<()> {
+        if let Some((seen, memory)) = &mut self.seen {
+            // A key is copied because it may share the buffer of a whole response.
+            slots.retain(|(key, _)| seen.insert(Bytes::copy_from_slice(key)));
+            memory.grow(slots.iter().map(|(key, _)| key.len() + SEEN_BYTES).sum())?;
         }
-        Ok(keys)
+        Ok(())
     }
 }

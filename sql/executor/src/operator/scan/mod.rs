@@ -3,14 +3,14 @@
 pub mod batch_point_get;
 pub mod gather;
 pub mod index_lookup;
-pub mod index_reader;
 pub mod key_ranges;
 pub(crate) mod locking;
 pub mod mem_table;
+mod paged_scan;
 pub mod partitions;
 pub mod point_get;
 pub mod point_read;
+pub(crate) mod reader;
 pub mod row_batch;
 pub(crate) mod row_fetch;
 pub(crate) mod skip_scan;
-pub mod table_reader;

@@ -17,6 +17,9 @@ use rutile_error::Result;
 use rutile_planner::plan::logical::{ROW_KEY_OFFSET, row_key_type};
 use rutile_planner::plan::physical::TableAccess;
 
+/// Initial capacity of a decoder that does not know the size of its first page.
+pub(super) const FEW_ROWS: usize = 8;
+
 /// Returns the specification for decoding the columns of `access` from table rows.
 ///
 /// # Errors
@@ -62,9 +65,9 @@ pub fn entries_spec(access: &TableAccess, index: &IndexInfo) -> Arc<ScanSpec> {
 }
 
 /// Returns the specification for decoding row keys from index entries.
-pub fn row_keys_spec(access: &TableAccess, index: &IndexInfo) -> Arc<ScanSpec> {
+pub fn row_keys_spec(table: &TableInfo, index: &IndexInfo) -> Arc<ScanSpec> {
     let key = ScanColumn { field_type: row_key_type(), from: ScanColumnSource::RowKey };
-    Arc::new(ScanSpec { source: index_source(&access.table, &index.columns), columns: vec![key] })
+    Arc::new(ScanSpec { source: index_source(table, &index.columns), columns: vec![key] })
 }
 
 fn index_source<'a>(table: &TableInfo, parts: impl IntoIterator<Item = &'a IndexColumnInfo>) -> ScanSource {
@@ -80,6 +83,7 @@ fn index_source<'a>(table: &TableInfo, parts: impl IntoIterator<Item = &'a Index
 /// Decodes key-value pairs into batches of one schema.
 pub struct BatchDecoder {
     decoder: ScanDecoder,
+    spec: Arc<ScanSpec>,
     schema: SchemaRef,
     /// Memory reserved for the last pairs and their batch, which the caller uses until the next call.
     reservation: Reservation,
@@ -99,13 +103,7 @@ impl BatchDecoder {
         eval: &Arc<EvalContext>,
         capacity: usize,
     ) -> Result<Self> {
-        let decoder = ScanDecoder::new(rows_spec(access, eval)?, capacity);
-        Ok(BatchDecoder {
-            decoder,
-            schema,
-            reservation: eval.memory.reserve(),
-            stage: Arc::clone(&eval.stage),
-        })
+        Ok(BatchDecoder::new(rows_spec(access, eval)?, schema, eval, capacity))
     }
 
     /// Creates a decoder for the entries of a covering index.
@@ -115,8 +113,23 @@ impl BatchDecoder {
         schema: SchemaRef,
         eval: &Arc<EvalContext>,
     ) -> Self {
-        let decoder = ScanDecoder::new(entries_spec(access, index), 64);
-        BatchDecoder { decoder, schema, reservation: eval.memory.reserve(), stage: Arc::clone(&eval.stage) }
+        BatchDecoder::new(entries_spec(access, index), schema, eval, FEW_ROWS)
+    }
+
+    fn new(spec: Arc<ScanSpec>, schema: SchemaRef, eval: &EvalContext, capacity: usize) -> Self {
+        let decoder = ScanDecoder::new(Arc::clone(&spec), capacity);
+        BatchDecoder {
+            decoder,
+            spec,
+            schema,
+            reservation: eval.memory.reserve(),
+            stage: Arc::clone(&eval.stage),
+        }
+    }
+
+    /// Returns the specification of the decoded columns.
+    pub fn spec(&self) -> Arc<ScanSpec> {
+        Arc::clone(&self.spec)
     }
 
     /// Returns the schema of the batches.
@@ -138,6 +151,7 @@ impl BatchDecoder {
         let bytes: usize = pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
         self.reservation.resize(2 * bytes)?;
         self.stage.add_examined(pairs.len() as u64);
+        self.decoder.reserve(pairs.len());
         for pair in pairs {
             self.decoder.push(&pair.key, &pair.value)?;
         }

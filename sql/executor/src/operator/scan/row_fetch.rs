@@ -1,45 +1,54 @@
 //! Fetches rows by key with paged batch gets, preserving the order of the keys.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
 
 use bytes::Bytes;
 use rutile_client::{KvPair, ReadView};
 
 use rutile_error::Result;
 
-/// The keys whose rows remain to be fetched.
+/// The key of a row, and its value if that has arrived already.
+pub(super) type RowSlot = (Bytes, Option<Bytes>);
+
+/// The keys whose rows remain to be returned.
 #[derive(Default)]
 pub(crate) struct RowFetch {
-    keys: VecDeque<Bytes>,
-    /// Rows that arrived before those of earlier keys.
-    prefetched: HashMap<Bytes, Bytes>,
+    slots: VecDeque<RowSlot>,
 }
 
 impl RowFetch {
     pub(crate) fn new(keys: Vec<Bytes>) -> RowFetch {
-        RowFetch { keys: keys.into(), prefetched: HashMap::new() }
+        RowFetch { slots: keys.into_iter().map(|key| (key, None)).collect() }
+    }
+
+    pub(super) fn from_slots(slots: Vec<RowSlot>) -> RowFetch {
+        RowFetch { slots: slots.into() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.slots.is_empty()
     }
 
     /// Returns the existing rows of the next keys, as many as fit in one response, or `None` when all keys
     /// have been read.
     pub(crate) async fn next(&mut self, view: &ReadView) -> Result<Option<Vec<KvPair>>> {
-        if self.keys.is_empty() {
+        if self.slots.is_empty() {
             return Ok(None);
         }
-        let unread = self.keys.iter().filter(|key| !self.prefetched.contains_key(*key)).cloned().collect();
-        let (values, remaining) = view.batch_get_page(unread).await?;
-        if self.prefetched.is_empty() {
-            self.prefetched = values;
-        } else {
-            self.prefetched.extend(values);
-        }
-        let remaining: HashSet<Bytes> = remaining.into_iter().collect();
-        let mut rows = Vec::with_capacity(self.keys.len());
-        while let Some(key) = self.keys.pop_front_if(|key| !remaining.contains(key)) {
-            if let Some(value) = self.prefetched.remove(&key) {
-                rows.push(KvPair { key, value });
+        let unread = self.slots.iter().filter(|(_, value)| value.is_none()).map(|(key, _)| key.clone());
+        let (unread, mut complete) = (unread.collect::<Vec<_>>(), self.slots.len());
+        if !unread.is_empty() {
+            let (mut values, remaining) = Box::pin(view.batch_get_page(unread)).await?;
+            for (key, value) in self.slots.iter_mut().filter(|(_, value)| value.is_none()) {
+                *value = values.remove(key);
             }
+            let remaining: HashSet<Bytes> = remaining.into_iter().collect();
+            complete = self.slots.iter().position(|(key, _)| remaining.contains(key)).unwrap_or(complete);
         }
+        let mut rows = Vec::with_capacity(complete);
+        rows.extend(
+            self.slots.drain(..complete).filter_map(|(key, value)| Some(KvPair { key, value: value? })),
+        );
         Ok(Some(rows))
     }
 }

@@ -1,0 +1,357 @@
+//! Joins batches directly, which is much cheaper to set up than one of DataFusion's operators.
+//!
+//! One side is held in memory as a [`Table`], and batches of the other side probe it. The result has the order of
+//! a nested loop: that of the probe rows, and for each of them that of the table's rows.
+
+use std::sync::Arc;
+
+use arrow::array::{
+    Array, ArrayRef, AsArray, BooleanArray, DynComparator, UInt32Array, make_comparator, new_null_array,
+};
+use arrow::buffer::NullBuffer;
+use arrow::compute::{SortOptions, concat_batches, take};
+use arrow::datatypes::{DataType, Field, Float64Type, Schema, SchemaRef, UInt32Type};
+use arrow::record_batch::RecordBatch;
+use datafusion_common::hash_utils::{RandomState, create_hashes};
+use futures::{StreamExt, TryStreamExt};
+use rutile_expr::expr::eval::bools_to_ints;
+use rutile_expr::{EvalContext, Expr, Reservation};
+
+use crate::operator::datafusion::BATCH_ROWS_MAX;
+use crate::operator::{ExecContext, RowStream, filter};
+use rutile_error::Result;
+use rutile_planner::plan::logical::JoinKind;
+use rutile_planner::plan::physical::PhysicalPlan;
+
+/// Maximum number of rows in a table that is searched without hashing.
+const UNHASHED_ROWS_MAX: usize = 8;
+/// Memory of a table's hash index per row.
+const INDEX_BYTES_PER_ROW: usize = 24;
+/// The end of a chain of rows.
+const END: u32 = u32::MAX;
+
+/// The conditions and output of a join.
+pub(super) struct Matcher {
+    /// The join kind, with the probe side as the preserved one: inner, left, semi, anti or mark.
+    kind: JoinKind,
+    probes_with_left: bool,
+    probe_keys: Vec<Expr>,
+    table_keys: Vec<Expr>,
+    null_equal: bool,
+    filter: Option<PairFilter>,
+    table_schema: SchemaRef,
+    schema: SchemaRef,
+    eval: Arc<EvalContext>,
+}
+
+/// The conditions on pairs of rows with equal keys.
+struct PairFilter {
+    /// Conditions over `columns`.
+    predicates: Vec<Expr>,
+    /// Whether each column is on the probe side, and its position there or in the table.
+    columns: Vec<(bool, usize)>,
+    /// The schema of `columns`, followed by the number of the pair.
+    schema: SchemaRef,
+}
+
+/// A join as the plan describes it.
+pub(super) struct JoinSpec<'p> {
+    /// Any kind but the null-aware anti join.
+    pub kind: JoinKind,
+    pub left: &'p PhysicalPlan,
+    pub right: &'p PhysicalPlan,
+    pub on: &'p [(Expr, Expr)],
+    pub null_equal: bool,
+    pub filter: &'p [Expr],
+    /// Whether the left side probes. Only an inner join has a choice; otherwise the preserved side must probe.
+    pub probes_with_left: bool,
+}
+
+/// The rows of one side, chained by the hash of their keys.
+pub(super) struct Table {
+    rows: RecordBatch,
+    keys: Vec<ArrayRef>,
+    /// The first row of each bucket. The length is a power of two.
+    heads: Vec<u32>,
+    next: Vec<u32>,
+    _memory: Reservation,
+}
+
+impl Matcher {
+    pub(super) fn new(spec: &JoinSpec<'_>, schema: SchemaRef, ctx: &ExecContext) -> Arc<Matcher> {
+        let JoinSpec { kind, left, right, on, null_equal, filter, probes_with_left } = *spec;
+        let keys = |of_left: bool| on.iter().map(|(l, r)| if of_left { l } else { r }).cloned().collect();
+        Arc::new(Matcher {
+            kind: if kind == JoinKind::Right { JoinKind::Left } else { kind },
+            probes_with_left,
+            probe_keys: keys(probes_with_left),
+            table_keys: keys(!probes_with_left),
+            null_equal,
+            filter: (!filter.is_empty()).then(|| PairFilter::new(spec)),
+            table_schema: if probes_with_left { right } else { left }.schema.arrow(),
+            schema,
+            eval: Arc::clone(&ctx.eval),
+        })
+    }
+
+    /// Builds the table of these rows.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a key cannot be evaluated or the memory quota is exceeded.
+    pub(super) fn table(&self, mut batches: Vec<RecordBatch>) -> Result<Arc<Table>> {
+        let mut memory = self.eval.memory.reserve();
+        let rows = match batches.len() {
+            1 => batches.swap_remove(0),
+            _ => concat_batches(&self.table_schema, &batches)?,
+        };
+        let count = rows.num_rows();
+        let keys = self.keys(&self.table_keys, &rows)?;
+        let is_hashed = count > UNHASHED_ROWS_MAX && !keys.is_empty();
+        if is_hashed {
+            let sizes = rows.columns().iter().map(|column| column.to_data().get_slice_memory_size());
+            memory.grow(sizes.sum::<Result<usize, _>>()? + count * INDEX_BYTES_PER_ROW)?;
+        }
+        let buckets = if is_hashed { (2 * count).next_power_of_two() } else { 1 };
+        let (mut heads, mut next) = (vec![END; buckets], vec![END; count]);
+        let (hashes, nulls) = (hashes(&keys, count, buckets)?, self.unmatchable(&keys));
+        for row in (0..count).rev().filter(|row| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(*row))) {
+            next[row] = std::mem::replace(&mut heads[bucket(&hashes, row, buckets)], row as u32);
+        }
+        Ok(Arc::new(Table { rows, keys, heads, next, _memory: memory }))
+    }
+
+    /// Joins each batch of `rows` with a table.
+    pub(super) fn join(self: Arc<Self>, table: Arc<Table>, rows: RowStream) -> RowStream {
+        let joined = rows.map(move |batch| self.probe(&table, batch?).map(futures::stream::iter));
+        joined.try_flatten().boxed()
+    }
+
+    /// Returns the batches that result from joining `rows` with a table. Some may be empty.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a key cannot be evaluated.
+    pub(super) fn probe(self: &Arc<Self>, table: &Arc<Table>, rows: RecordBatch) -> Result<Probe> {
+        let keys = self.keys(&self.probe_keys, &rows)?;
+        let pairs = keys.iter().zip(&table.keys);
+        let comparators = pairs.map(|(a, b)| make_comparator(a.as_ref(), b.as_ref(), SortOptions::default()));
+        Ok(Probe {
+            comparators: comparators.collect::<Result<_, _>>()?,
+            hashes: hashes(&keys, rows.num_rows(), table.heads.len())?,
+            nulls: self.unmatchable(&keys),
+            matcher: Arc::clone(self),
+            table: Arc::clone(table),
+            rows,
+            row: 0,
+            resume_at: None,
+            has_matched: false,
+        })
+    }
+
+    fn keys(&self, exprs: &[Expr], rows: &RecordBatch) -> Result<Vec<ArrayRef>> {
+        let key = |expr: &Expr| -> Result<ArrayRef> {
+            let values = expr.eval(&self.eval, rows)?;
+            Ok(match values.as_primitive_opt::<Float64Type>() {
+                // Adding zero makes a negative zero positive.
+                Some(doubles) => Arc::new(doubles.unary::<_, Float64Type>(|value| value + 0.0)),
+                None => values,
+            })
+        };
+        exprs.iter().map(key).collect()
+    }
+
+    /// Returns a mask in which the rows that can match nothing because of a NULL key are null.
+    fn unmatchable(&self, keys: &[ArrayRef]) -> Option<NullBuffer> {
+        let add = |nulls: Option<NullBuffer>, key: &ArrayRef| {
+            NullBuffer::union(nulls.as_ref(), key.logical_nulls().as_ref())
+        };
+        if self.null_equal { None } else { keys.iter().fold(None, add) }
+    }
+
+    /// Returns whether the output depends only on whether a probe row has a match.
+    fn tests_existence(&self) -> bool {
+        !matches!(self.kind, JoinKind::Inner | JoinKind::Left)
+    }
+}
+
+/// Returns the hash of each row's keys, or nothing if there is only one bucket.
+fn hashes(keys: &[ArrayRef], rows: usize, buckets: usize) -> Result<Vec<u64>> {
+    if buckets == 1 {
+        return Ok(Vec::new());
+    }
+    let mut hashes = vec![0; rows];
+    create_hashes(keys, &RandomState::with_seed(0), &mut hashes)?;
+    Ok(hashes)
+}
+
+fn bucket(hashes: &[u64], row: usize, buckets: usize) -> usize {
+    hashes.get(row).map_or(0, |hash| *hash as usize & (buckets - 1))
+}
+
+impl PairFilter {
+    fn new(spec: &JoinSpec<'_>) -> PairFilter {
+        let mut used: Vec<usize> = spec.filter.iter().flat_map(Expr::columns).collect();
+        used.sort_unstable();
+        used.dedup();
+        let (left, right) = (spec.left.schema.arrow(), spec.right.schema.arrow());
+        let (mut columns, mut fields) = (Vec::with_capacity(used.len()), Vec::with_capacity(used.len() + 1));
+        for &position in &used {
+            let (is_left, side, position) = match position.checked_sub(left.fields().len()) {
+                None => (true, &left, position),
+                Some(position) => (false, &right, position),
+            };
+            columns.push((is_left == spec.probes_with_left, position));
+            fields.push(Arc::clone(&side.fields()[position]));
+        }
+        fields.push(Arc::new(Field::new("", DataType::UInt32, false)));
+        let compact = |position: usize| used.binary_search(&position).unwrap_or(position);
+        let predicates =
+            spec.filter.iter().map(|predicate| predicate.clone().map_columns(&compact)).collect();
+        PairFilter { predicates, columns, schema: Arc::new(Schema::new(fields)) }
+    }
+}
+
+/// Pairs of a probe row and a table row, ordered by the former.
+type Pairs = Vec<(u32, u32)>;
+
+/// The join of one batch with a table, which considers a bounded number of pairs for each output batch.
+pub(super) struct Probe {
+    matcher: Arc<Matcher>,
+    table: Arc<Table>,
+    rows: RecordBatch,
+    /// For each key, compares a probe row with a table row.
+    comparators: Vec<DynComparator>,
+    hashes: Vec<u64>,
+    nulls: Option<NullBuffer>,
+    /// The first probe row that is not finished.
+    row: usize,
+    /// The table row at which the search for `row` continues, if it has begun.
+    resume_at: Option<u32>,
+    /// Whether `row` had a match in an earlier batch.
+    has_matched: bool,
+}
+
+impl Iterator for Probe {
+    type Item = Result<RecordBatch>;
+
+    fn next(&mut self) -> Option<Result<RecordBatch>> {
+        (self.row < self.rows.num_rows()).then(|| self.next_batch())
+    }
+}
+
+impl Probe {
+    fn next_batch(&mut self) -> Result<RecordBatch> {
+        let first = self.row;
+        let pairs = self.pairs_with_equal_keys();
+        let pairs = self.filtered(pairs)?;
+        let matched_before = std::mem::take(&mut self.has_matched);
+        if self.resume_at.is_some() {
+            let has_matched = (matched_before && self.row == first)
+                || pairs.last().is_some_and(|(row, _)| *row as usize == self.row);
+            if has_matched && self.matcher.tests_existence() {
+                (self.row, self.resume_at) = (self.row + 1, None);
+            } else {
+                self.has_matched = has_matched;
+            }
+        }
+        let finished = first as u32..self.row as u32;
+        let mut matched = vec![false; if self.matcher.kind == JoinKind::Inner { 0 } else { finished.len() }];
+        for row in pairs.iter().map(|(row, _)| *row as usize).chain(matched_before.then_some(first)) {
+            if let Some(matched) = matched.get_mut(row - first) {
+                *matched = true;
+            }
+        }
+        let rows_where = |wanted: bool| {
+            finished.clone().zip(&matched).filter(move |(_, m)| **m == wanted).map(|(row, _)| row)
+        };
+        let (probe_rows, other): (Vec<u32>, Vec<ArrayRef>) = match self.matcher.kind {
+            JoinKind::Semi => (rows_where(true).collect(), Vec::new()),
+            JoinKind::Anti => (rows_where(false).collect(), Vec::new()),
+            JoinKind::Mark => {
+                (finished.clone().collect(), vec![bools_to_ints(&BooleanArray::from(matched.clone()))])
+            }
+            _ => {
+                let (mut pairs, has_rows) = (pairs, self.table.rows.num_rows() > 0);
+                let before = pairs.len();
+                pairs.extend(rows_where(false).map(|row| (row, END)));
+                let table_rows = if pairs.len() == before {
+                    UInt32Array::from_iter_values(pairs.iter().map(|(_, row)| *row))
+                } else {
+                    pairs.sort_by_key(|(row, _)| *row);
+                    pairs.iter().map(|(_, row)| Some(*row).filter(|row| *row != END)).collect()
+                };
+                let column = |column: &ArrayRef| match has_rows {
+                    true => take(column, &table_rows, None),
+                    false => Ok(new_null_array(column.data_type(), table_rows.len())),
+                };
+                let columns = self.table.rows.columns().iter().map(column).collect::<Result<_, _>>()?;
+                (pairs.into_iter().map(|(row, _)| row).collect(), columns)
+            }
+        };
+        self.output(probe_rows, other)
+    }
+
+    /// Advances through the probe rows until a batch is full of pairs.
+    fn pairs_with_equal_keys(&mut self) -> Pairs {
+        let needs_one = self.matcher.tests_existence() && self.matcher.filter.is_none();
+        let (table, mut pairs) = (&*self.table, Vec::with_capacity(self.rows.num_rows() - self.row));
+        while self.row < self.rows.num_rows() {
+            let row = self.row;
+            let mut candidate = match self.resume_at.take() {
+                Some(candidate) => candidate,
+                None if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) => END,
+                None => table.heads[bucket(&self.hashes, row, table.heads.len())],
+            };
+            while candidate != END {
+                if pairs.len() == BATCH_ROWS_MAX {
+                    self.resume_at = Some(candidate);
+                    return pairs;
+                }
+                if self.comparators.iter().all(|compare| compare(row, candidate as usize).is_eq()) {
+                    pairs.push((row as u32, candidate));
+                    if needs_one {
+                        break;
+                    }
+                }
+                candidate = table.next[candidate as usize];
+            }
+            self.row += 1;
+        }
+        pairs
+    }
+
+    /// Returns the pairs that pass the filter.
+    fn filtered(&self, pairs: Pairs) -> Result<Pairs> {
+        let Some(pair_filter) = self.matcher.filter.as_ref().filter(|_| !pairs.is_empty()) else {
+            return Ok(pairs);
+        };
+        let probe_rows = UInt32Array::from_iter_values(pairs.iter().map(|(row, _)| *row));
+        let table_rows = UInt32Array::from_iter_values(pairs.iter().map(|(_, row)| *row));
+        let column = |&(is_probe, position): &(bool, usize)| match is_probe {
+            true => take(self.rows.column(position), &probe_rows, None),
+            false => take(self.table.rows.column(position), &table_rows, None),
+        };
+        let mut columns = pair_filter.columns.iter().map(column).collect::<Result<Vec<_>, _>>()?;
+        columns.push(Arc::new(UInt32Array::from_iter_values(0..pairs.len() as u32)));
+        let batch = filter::batch(&pair_filter.schema, columns, pairs.len())?;
+        let passed = filter::filter(batch, &pair_filter.predicates, &self.matcher.eval)?;
+        let numbers = passed.column(pair_filter.columns.len()).as_primitive::<UInt32Type>();
+        Ok(numbers.values().iter().map(|number| pairs[*number as usize]).collect())
+    }
+
+    /// Builds an output batch from rows of the probe side and the columns that go with them.
+    fn output(&self, probe_rows: Vec<u32>, other: Vec<ArrayRef>) -> Result<RecordBatch> {
+        let count = probe_rows.len();
+        let probe = if probe_rows.iter().copied().eq(0..self.rows.num_rows() as u32) {
+            self.rows.columns().to_vec()
+        } else {
+            let indices = UInt32Array::from(probe_rows);
+            self.rows.columns().iter().map(|column| take(column, &indices, None)).collect::<Result<_, _>>()?
+        };
+        let (mut columns, right) =
+            if self.matcher.probes_with_left { (probe, other) } else { (other, probe) };
+        columns.extend(right);
+        filter::batch(&self.matcher.schema, columns, count)
+    }
+}

@@ -1,0 +1,186 @@
+//! Table scan and covering index scan: reads key ranges and decodes their pairs page by page.
+//!
+//! A scan whose filter has rejected many rows was misestimated, and leaves the rest of its ranges to the
+//! coprocessor.
+
+use std::collections::VecDeque;
+
+use arrow::record_batch::RecordBatch;
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use rutile_client::{KeyRange, ReadView};
+use rutile_expr::store_plan::{StorePlan, StoreStep};
+use rutile_expr::{Expr, index_key};
+
+use super::paged_scan::PagedScan;
+use super::row_batch::{BatchDecoder, FEW_ROWS};
+use super::row_fetch::RowFetch;
+use super::{gather, key_ranges};
+use crate::operator::limit::Bounds;
+use crate::operator::{ExecContext, RowStream};
+use crate::operator::{filter, limit};
+use rutile_catalog::model::HandleKind;
+use rutile_catalog::table::index::key_part;
+use rutile_catalog::table::row::PREFIX_LEN;
+use rutile_error::Result;
+use rutile_planner::plan::physical::{IndexReader, PhysicalPlan, TableReader};
+
+/// Number of rejected rows after which the coprocessor continues a scan.
+const REJECTED_ROWS_MAX: usize = 1024;
+
+pub(crate) fn open_table(reader: &TableReader, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
+    let ranges = key_ranges::for_table(&reader.access, &reader.conditions, &ctx.eval)?;
+    let bounds = reader.limit.as_ref().map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
+    let decoder = BatchDecoder::for_rows(&reader.access, plan.schema.arrow(), &ctx.eval, FEW_ROWS)?;
+    let rows = match single_rows(reader, &ranges) {
+        Some(keys) => RowSource::Keys(RowFetch::new(keys)),
+        None => {
+            let pages = PagedScan::new(ranges, reader.desc, reader.keep_order, decoder.keys_only());
+            RowSource::Ranges(pages.for_demand(bounds, !reader.filter.is_empty(), ctx))
+        }
+    };
+    Ok(open(rows, decoder, &reader.filter, bounds, plan, ctx))
+}
+
+pub(crate) fn open_index(reader: &IndexReader, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
+    let ranges = key_ranges::for_index(&reader.access, &reader.index, &reader.conditions, &ctx.eval)?;
+    let bounds = reader.limit.as_ref().map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
+    let decoder =
+        BatchDecoder::for_index_entries(&reader.access, &reader.index, plan.schema.arrow(), &ctx.eval);
+    let pages = PagedScan::new(ranges, reader.desc, reader.keep_order, decoder.keys_only());
+    let rows = RowSource::Ranges(pages.for_demand(bounds, !reader.filter.is_empty(), ctx));
+    Ok(open(rows, decoder, &reader.filter, bounds, plan, ctx))
+}
+
+fn open(
+    rows: RowSource,
+    decoder: BatchDecoder,
+    filter: &[Expr],
+    bounds: Option<Bounds>,
+    plan: &PhysicalPlan,
+    ctx: &ExecContext,
+) -> RowStream {
+    // The state is boxed because the stream moves it for each batch.
+    let state = Box::new(ReaderState {
+        rows,
+        decoder,
+        filter: filter.to_vec(),
+        node: ctx.profile.as_ref().map_or(0, |profile| profile.key(plan)),
+        ctx: ctx.clone(),
+        remaining: row_limit(bounds),
+        rejected: 0,
+    });
+    futures::stream::try_unfold(state, |mut state| async move {
+        Ok(state.next().await?.map(|batch| (batch, state)))
+    })
+    .boxed()
+}
+
+/// Returns the maximum number of rows that a reader must produce.
+pub(crate) fn row_limit(bounds: Option<Bounds>) -> usize {
+    bounds.map_or(usize::MAX, Bounds::fetch)
+}
+
+/// If there are several ranges and each holds at most one row, returns their keys for a batch get.
+pub(crate) fn single_rows(reader: &TableReader, ranges: &VecDeque<KeyRange>) -> Option<Vec<Bytes>> {
+    if ranges.len() < 2 || reader.keep_order || reader.limit.is_some() {
+        return None;
+    }
+    let table = &reader.access.table;
+    if let (HandleKind::Common, Some(primary)) = (&table.handle, table.primary()) {
+        let key = |range: &KeyRange| {
+            let mut rest = range.start.get(PREFIX_LEN..)?;
+            for part in &primary.columns {
+                let part = key_part(table.columns[part.offset].key_type(), part);
+                rest = rest.get(index_key::encoded_len(rest, &part).ok()?..)?;
+            }
+            (rest.is_empty() && range.end <= KeyRange::prefix(&range.start).end).then(|| range.start.clone())
+        };
+        return ranges.iter().map(key).collect();
+    }
+    let handle = |key: &Bytes| {
+        let handle = key.get(PREFIX_LEN..)?;
+        Some(u64::from_be_bytes(handle.try_into().ok()?))
+    };
+    let key = |range: &KeyRange| {
+        let next = handle(&range.start)?.checked_add(1);
+        (next.is_some() && next == handle(&range.end)).then(|| range.start.clone())
+    };
+    ranges.iter().map(key).collect()
+}
+
+/// The way the rows are read.
+enum RowSource {
+    Ranges(PagedScan),
+    Keys(RowFetch),
+    /// The coprocessor's rows, which have passed the filter.
+    Filtered(RowStream),
+}
+
+struct ReaderState {
+    rows: RowSource,
+    decoder: BatchDecoder,
+    filter: Vec<Expr>,
+    /// The key of this node in the EXPLAIN ANALYZE profile.
+    node: usize,
+    ctx: ExecContext,
+    remaining: usize,
+    /// Number of rows that have failed the filter.
+    rejected: usize,
+}
+
+impl ReaderState {
+    async fn next(&mut self) -> Result<Option<RecordBatch>> {
+        while self.remaining > 0 && !self.is_at_end() {
+            self.ctx.statement.check_cancelled()?;
+            let Some(batch) = self.read().await? else { break };
+            if batch.num_rows() > self.remaining {
+                return Ok(Some(batch.slice(0, std::mem::take(&mut self.remaining))));
+            }
+            if batch.num_rows() > 0 {
+                self.remaining -= batch.num_rows();
+                return Ok(Some(batch));
+            }
+        }
+        Ok(None)
+    }
+
+    fn is_at_end(&self) -> bool {
+        matches!(&self.rows, RowSource::Ranges(pages) if pages.is_at_end())
+    }
+
+    /// Returns the rows of the next page that pass the filter.
+    async fn read(&mut self) -> Result<Option<RecordBatch>> {
+        let view = self.ctx.view().await?;
+        if self.rejected > REJECTED_ROWS_MAX
+            && let Some(rows) = self.continue_in_coprocessor(&view)
+        {
+            self.rows = RowSource::Filtered(rows);
+        }
+        let pairs = match &mut self.rows {
+            RowSource::Ranges(pages) => pages.next(&view, &self.ctx).await?,
+            RowSource::Keys(fetch) => fetch.next(&view).await?,
+            RowSource::Filtered(rows) => return rows.try_next().await,
+        };
+        let Some(pairs) = pairs else { return Ok(None) };
+        let batch = filter::filter(self.decoder.decode(&pairs)?, &self.filter, &self.ctx.eval)?;
+        self.rejected += pairs.len() - batch.num_rows();
+        Ok(Some(batch))
+    }
+
+    /// Sends the unread ranges to the coprocessor, if it can read and filter them.
+    fn continue_in_coprocessor(&self, view: &ReadView) -> Option<RowStream> {
+        let RowSource::Ranges(pages) = &self.rows else { return None };
+        if !gather::can_filter(&self.filter, &self.ctx) {
+            return None;
+        }
+        let ranges = pages.unread_ranges().filter(|ranges| !view.has_local_data(ranges))?;
+        let steps = vec![StoreStep::Filter(self.filter.clone())];
+        let plan = StorePlan { scan: self.decoder.spec(), desc: pages.is_descending(), steps };
+        let mut request = gather::build_request(&plan, true, &self.ctx);
+        if let Some(rows) = self.ctx.rows_wanted {
+            (request.first_page_rows, request.concurrency) = (rows.max(1) as u64, 1);
+        }
+        Some(gather::send_request(view, ranges, request, self.decoder.schema(), self.node, &self.ctx))
+    }
+}
