@@ -11,8 +11,8 @@ use rutile_expr::types::Datum;
 use rutile_parser::text::hint_transfer::with_hints_of;
 use rutile_parser::text::shape::Shape;
 use rutile_planner::binder::generic::{GenericStatement, Recording, ShapedText, Substitution};
-use rutile_planner::binder::{BindContext, param_types};
-use rutile_planner::context::StatementContext;
+use rutile_planner::binder::{BindContext, bind_all_rules, param_types};
+use rutile_planner::context::{StatementContext, TableRules};
 use rutile_planner::plan::Plan;
 use rutile_planner::plan::estimate::are_similar;
 use rutile_planner::plan::explain::{ExplainNode, describe};
@@ -33,6 +33,8 @@ pub struct CachedPlan {
     /// The arguments that the plan embeds, with their text.
     pinned: Vec<(usize, Box<[u8]>)>,
     dependencies: Dependencies,
+    /// The rules of the tables that the plan may modify, unless they depend on the execution.
+    rules: Option<TableRules>,
     point: Option<Arc<PointRead>>,
     is_used: AtomicBool,
 }
@@ -100,7 +102,11 @@ impl CachedPlan {
         let pinned_bytes = |(argument, text): &(usize, Box<[u8]>)| {
             3 * text.len() + CONSTANT_BYTES * shape.arguments[*argument].literal_count()
         };
-        let columns: usize = plan.tables().map(|table| table.columns.len()).sum();
+        let dependencies = Dependencies::new(&plan, binding, lookups, &Conditions::new(settings, ctx));
+        let warnings = ctx.eval.warnings.count();
+        let rules = bind_all_rules(plan.changed_tables().chain(&dependencies.related), ctx).ok();
+        let rules = rules.filter(|_| plan.properties.writes && is_reusable(ctx) && ctx.eval.warnings.count() == warnings);
+        let columns: usize = plan.tables().chain(&dependencies.related).map(|table| table.columns.len()).sum();
         let bytes = 2 * super::syntax_bytes(shape)
             + describe(&plan, &|_| None, &|_| None).iter().map(tree_bytes).sum::<usize>()
             + COLUMN_BYTES * columns
@@ -111,7 +117,8 @@ impl CachedPlan {
             bytes,
             substitution,
             pinned,
-            dependencies: Dependencies::new(&plan, binding, lookups, &Conditions::new(settings, ctx)),
+            dependencies,
+            rules,
             point: PointRead::from_plan(&plan).map(Arc::new),
             is_used: AtomicBool::new(false),
             plan,
@@ -156,6 +163,9 @@ impl CachedPlan {
         {
             ctx.params_mut().truncate(params);
             return None;
+        }
+        if let Some(rules) = &self.rules {
+            ctx.rules = Arc::clone(rules).into();
         }
         Some(plan)
     }

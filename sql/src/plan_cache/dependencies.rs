@@ -71,7 +71,7 @@ pub(super) struct Dependencies {
     binding: BindingDependency,
     lookups: Vec<TableLookup>,
     /// The tables that foreign keys connect to those that the plan modifies.
-    related: Vec<Arc<TableInfo>>,
+    pub related: Vec<Arc<TableInfo>>,
     statistics: StatsSnapshot,
     /// The last schema version and statistics generation in which the dependencies were found unchanged.
     schema_version: AtomicI64,

@@ -102,7 +102,7 @@ impl Frame {
                 | Error::BadField { .. }
                 | Error::UnknownTable { .. }
         );
-        missing && self.instance().catalog.refresh_if_stale().await.unwrap_or(false)
+        missing && Box::pin(self.instance().catalog.refresh_if_stale()).await.unwrap_or(false)
     }
 
     /// Creates the context for one execution of a statement.

@@ -47,7 +47,7 @@ use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_error::{Error, Result};
 use rutile_expr::checkpoint::THREAD_STACK_BYTES;
 use rutile_parser::ast::{Expr, LoadConflict, SetExpr, SetVar, Statement};
-use rutile_planner::binder::{BindContext, is_aggregate};
+use rutile_planner::binder::{bind_all_rules, is_aggregate};
 use rutile_planner::context::{
     IsolationLevel, LocalFiles, Output, ResultRows, StatementContext, StatementTxn,
 };
@@ -228,7 +228,10 @@ impl Runner<'_> {
     ) -> Result<Outcome> {
         let mut autocommit = (IsolationLevel::RepeatableRead, false);
         if source.may_use_tables() {
-            self.frame.instance().catalog.catch_up().await;
+            let catalog = &self.frame.instance().catalog;
+            if !catalog.has_lease() {
+                Box::pin(catalog.catch_up()).await;
+            }
             self.txn.open_implicitly(&self.frame.settings());
             if self.txn.open.is_none() {
                 autocommit = self.take_autocommit_characteristics();
@@ -281,7 +284,7 @@ impl Runner<'_> {
             if cancel.is_cancelled() {
                 return Err(error);
             } else if error == Error::TableChanging {
-                match self.await_schema(version, start, &cancel).await {
+                match Box::pin(self.await_schema(version, start, &cancel)).await {
                     Err(Error::Deadlock) => return Err(Box::pin(self.abort_on_deadlock()).await),
                     result => result?,
                 }
@@ -290,7 +293,7 @@ impl Runner<'_> {
             } else if is_retryable && attempts < ATTEMPTS_MAX {
                 Counters::increment(&self.frame.instance().counters.retries);
                 if !was_optimistic {
-                    tokio::time::sleep(retry_backoff(attempts)).await;
+                    Box::pin(tokio::time::sleep(retry_backoff(attempts))).await;
                 }
                 attempts += 1;
                 reserved_ids = allocated_ids.filter(|_| error != Error::SchemaChanged);
@@ -394,7 +397,7 @@ impl Runner<'_> {
         authorize::authorize(&plan, self.frame, self.txn)?;
         if let Some(open) = &mut self.txn.open {
             if plan.properties.writes || plan.properties.locks_rows {
-                self.frame.statement.savepoint = Some(open.begin_statement(&self.frame.client).await?);
+                self.frame.statement.savepoint = Some(Box::pin(open.begin_statement(&self.frame.client)).await?);
             }
             if matches!(plan.body, PlanBody::Query(_)) {
                 open.check_readable(plan.tables())?;
@@ -404,7 +407,10 @@ impl Runner<'_> {
         let related: Vec<_> =
             plan.changed_tables().flat_map(|table| ctx.schema.related_tables(table)).collect();
         self.acquire_metadata_locks(plan.tables().chain(&related), ctx, pin)?;
-        bind_rules(plan.changed_tables().chain(&related), ctx)?;
+        // A cached plan brings its rules along.
+        if plan.properties.writes && ctx.rules.get().is_none() {
+            let _ = ctx.rules.set(bind_all_rules(plan.changed_tables().chain(&related), ctx)?);
+        }
         if self.frame.settings().traces_plans && matches!(source, Source::Statement(_)) {
             self.trace_plan(request, &plan);
         }
@@ -479,13 +485,13 @@ impl Runner<'_> {
                 )
             });
             if let Some(gate) = &gate {
-                gate.wait().await?;
+                Box::pin(gate.wait()).await?;
             }
             let committed = Box::pin(txn.commit_with_gate(gate.map(|gate| gate as _))).await;
             if let Err(error) = committed {
                 self.txn.is_undetermined |= matches!(error, rutile_client::Error::ResultUndetermined(_));
                 let client = &self.frame.client;
-                return Err(match commit_error(error, &ctx.schema, client, &ctx.eval, Some(txn)).await {
+                return Err(match Box::pin(commit_error(error, &ctx.schema, client, &ctx.eval, Some(txn))).await {
                     Error::LockWaitTimeout if ctx.cancel.is_cancelled() => Error::QueryInterrupted,
                     error => error,
                 });
@@ -606,19 +612,6 @@ async fn execute_on_thread(plan: Arc<Plan>, ctx: Arc<StatementContext>) -> Resul
         .spawn(move || drop(sender.send(runtime.block_on(execution))))
         .map_err(|error| Error::internal(format!("cannot start a thread for the statement: {error}")))?;
     receiver.await.unwrap_or_else(|_| Err(Error::internal("the statement's thread panicked")))
-}
-
-/// Binds the row rules of the tables and stores them in the context for the write path.
-fn bind_rules<'t>(tables: impl Iterator<Item = &'t Arc<TableInfo>>, ctx: &StatementContext) -> Result<()> {
-    let bind_ctx = BindContext { statement: ctx, param_types: &[] };
-    let mut bound = Vec::new();
-    for table in tables.filter(|table| table.has_row_rules()) {
-        bound.push((table.id, rutile_planner::binder::bind_rules(table, bind_ctx)?));
-    }
-    if !bound.is_empty() {
-        let _ = ctx.rules.set(bound);
-    }
-    Ok(())
 }
 
 /// Returns error 1114 for a temporary table that exceeds the server's memory quota.

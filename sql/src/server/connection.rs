@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use mysql_common::constants::CapabilityFlags;
 use rutile_expr::Reservation;
 use rutile_expr::types::Charset;
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 use super::Shared;
 use super::compression::Algorithm;
@@ -136,16 +138,20 @@ impl Conn {
     async fn run(&mut self) {
         let ended = self.session.connection().ended.clone();
         let shutdown = self.shared.instance.shutdown.clone();
+        // These futures outlive the commands, so that a command does not register and deregister them.
+        let (mut on_end, mut on_shutdown) = (pin!(ended.cancelled()), pin!(shutdown.cancelled()));
+        let mut idle = pin!(tokio::time::sleep(Duration::ZERO));
         loop {
             let settings = self.session.settings();
             self.io.begin_command();
             self.io.set_payload_bytes_max(settings.max_allowed_packet as usize);
-            let idle_max = Duration::from_secs(settings.wait_timeout_s);
+            idle.as_mut().reset(Instant::now() + Duration::from_secs(settings.wait_timeout_s));
             let payload = tokio::select! {
                 biased;
-                payload = self.io.read_within(idle_max) => payload,
-                () = ended.cancelled() => return,
-                () = shutdown.cancelled() => return self.send_final_error(&Error::ServerShutdown).await,
+                payload = self.io.read() => payload,
+                () = &mut idle => Err(PacketError::TimedOut),
+                () = &mut on_end => return,
+                () = &mut on_shutdown => return self.send_final_error(&Error::ServerShutdown).await,
             };
             let outcome = match payload {
                 // After a stall, a command can arrive before the lease task has closed the connection.

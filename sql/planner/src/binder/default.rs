@@ -2,13 +2,14 @@
 
 use std::collections::HashSet;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use rutile_expr::types::{FieldType, MysqlType};
 use rutile_expr::{Expr, registry};
 
 use super::scope::{Clause, Scope, ScopeChain};
 use super::{BindContext, Binder, ExprScope};
-use crate::context::RowRules;
+use crate::context::{RowRules, StatementContext, TableRules};
 use crate::plan::schema::OutputColumn;
 use rutile_catalog::model::{ColumnDefault, ColumnInfo, TableInfo};
 use rutile_error::{Error, Result};
@@ -43,6 +44,19 @@ pub fn bind_rules(table: &TableInfo, ctx: BindContext<'_>) -> Result<RowRules> {
         }
     }
     Ok(rules)
+}
+
+/// Binds the rules of those of `tables` that have any, for `StatementContext::rules`.
+///
+/// # Errors
+///
+/// Fails as [`bind_rules`] does.
+pub fn bind_all_rules<'t>(
+    tables: impl Iterator<Item = &'t Arc<TableInfo>>,
+    statement: &StatementContext,
+) -> Result<TableRules> {
+    let ctx = BindContext { statement, param_types: &[] };
+    tables.filter(|table| table.has_row_rules()).map(|table| Ok((table.id, bind_rules(table, ctx)?))).collect()
 }
 
 /// Parses and binds an expression over `columns`, which are referenced by offset.

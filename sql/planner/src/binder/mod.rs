@@ -48,7 +48,7 @@ use self::query::aggregate;
 pub use self::query::aggregate::is_aggregate;
 use self::query::select;
 use self::query::subquery;
-pub use default::{bind_defaults, bind_over_columns, bind_rules};
+pub use default::{bind_all_rules, bind_defaults, bind_over_columns, bind_rules};
 pub use params::param_types;
 pub use partition::{bind_router, partition_key};
 pub use view::{ViewQuery, is_mergeable, preserves_base_rows, resolve_view, view_columns};

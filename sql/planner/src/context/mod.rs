@@ -86,7 +86,7 @@ pub struct StatementContext {
     /// Metadata locks of an autocommit statement, held until it ends.
     pub metadata_locks: OnceLock<TransactionSchema>,
     /// Row rules of the tables that the statement may modify. Tables without rules are omitted.
-    pub rules: OnceLock<Vec<(TableId, RowRules)>>,
+    pub rules: OnceLock<TableRules>,
 }
 
 impl StatementContext {
@@ -124,6 +124,9 @@ impl StatementContext {
         self.row_rules(table).map_or(&[], |rules| &rules.generated)
     }
 }
+
+/// The [`RowRules`] of several tables.
+pub type TableRules = Arc<[(TableId, RowRules)]>;
 
 /// Per-row expressions of a table, bound to its row layout (`Expr::Column(offset)`).
 #[derive(Debug, Default)]
