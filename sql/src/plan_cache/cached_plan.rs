@@ -105,8 +105,10 @@ impl CachedPlan {
         let dependencies = Dependencies::new(&plan, binding, lookups, &Conditions::new(settings, ctx));
         let warnings = ctx.eval.warnings.count();
         let rules = bind_all_rules(plan.changed_tables().chain(&dependencies.related), ctx).ok();
-        let rules = rules.filter(|_| plan.properties.writes && is_reusable(ctx) && ctx.eval.warnings.count() == warnings);
-        let columns: usize = plan.tables().chain(&dependencies.related).map(|table| table.columns.len()).sum();
+        let rules = rules
+            .filter(|_| plan.properties.writes && is_reusable(ctx) && ctx.eval.warnings.count() == warnings);
+        let columns: usize =
+            plan.tables().chain(&dependencies.related).map(|table| table.columns.len()).sum();
         let bytes = 2 * super::syntax_bytes(shape)
             + describe(&plan, &|_| None, &|_| None).iter().map(tree_bytes).sum::<usize>()
             + COLUMN_BYTES * columns

@@ -397,7 +397,8 @@ impl Runner<'_> {
         authorize::authorize(&plan, self.frame, self.txn)?;
         if let Some(open) = &mut self.txn.open {
             if plan.properties.writes || plan.properties.locks_rows {
-                self.frame.statement.savepoint = Some(Box::pin(open.begin_statement(&self.frame.client)).await?);
+                self.frame.statement.savepoint =
+                    Some(Box::pin(open.begin_statement(&self.frame.client)).await?);
             }
             if matches!(plan.body, PlanBody::Query(_)) {
                 open.check_readable(plan.tables())?;
@@ -491,10 +492,12 @@ impl Runner<'_> {
             if let Err(error) = committed {
                 self.txn.is_undetermined |= matches!(error, rutile_client::Error::ResultUndetermined(_));
                 let client = &self.frame.client;
-                return Err(match Box::pin(commit_error(error, &ctx.schema, client, &ctx.eval, Some(txn))).await {
-                    Error::LockWaitTimeout if ctx.cancel.is_cancelled() => Error::QueryInterrupted,
-                    error => error,
-                });
+                return Err(
+                    match Box::pin(commit_error(error, &ctx.schema, client, &ctx.eval, Some(txn))).await {
+                        Error::LockWaitTimeout if ctx.cancel.is_cancelled() => Error::QueryInterrupted,
+                        error => error,
+                    },
+                );
             }
         }
         if ctx.txn.is_explicit()

@@ -56,7 +56,10 @@ pub fn bind_all_rules<'t>(
     statement: &StatementContext,
 ) -> Result<TableRules> {
     let ctx = BindContext { statement, param_types: &[] };
-    tables.filter(|table| table.has_row_rules()).map(|table| Ok((table.id, bind_rules(table, ctx)?))).collect()
+    tables
+        .filter(|table| table.has_row_rules())
+        .map(|table| Ok((table.id, bind_rules(table, ctx)?)))
+        .collect()
 }
 
 /// Parses and binds an expression over `columns`, which are referenced by offset.

@@ -128,7 +128,9 @@ async fn new_plan_replaces_baseline_only_if_faster() -> Result<()> {
     // The first read after so many changes pays for the cleanup, so get it out of the way.
     conn.query_drop("SELECT SUM(n) FROM t").await?;
     conn.query_drop("SELECT SUM(n) FROM t FORCE INDEX (kf) WHERE flag > ''").await?;
-    ensure!(is_lookup(&mut conn).await?, "the new statistics should favor an index lookup");
+    ensure!(!is_lookup(&mut conn).await?, "EXPLAIN should show the plan that runs");
+    let notes: Vec<(String, u16, String)> = conn.query("SHOW WARNINGS").await?;
+    ensure!(notes.iter().any(|(_, _, message)| message.contains("baseline")), "{notes:?}");
     conn.query_drop(QUERY).await?;
     ensure!(wait_for_verifications(&mut conn, 2).await? == (1, 1));
     ensure!(!is_lookup(&mut conn).await?);

@@ -1,5 +1,5 @@
-//! Non-prepared plan cache: statements that differ only in literals share a plan, and return the same results
-//! as if planned separately.
+//! The plan cache: statements that differ only in literals share a plan, and return the same results as if planned
+//! separately.
 
 use anyhow::{Result, ensure};
 use mysql_async::prelude::Queryable;
@@ -67,9 +67,9 @@ async fn statements_differing_in_literals_share_a_plan() -> Result<()> {
     ensure!(query_cached(&mut conn, "SELECT id FROM t WHERE id>0 LIMIT 1").await?.0.len() == 1);
     ensure!(query_cached(&mut conn, "SELECT id FROM t WHERE id>0 LIMIT 2").await?.0.len() == 2);
     ensure!(query_cached(&mut conn, "SELECT id FROM t WHERE id>1 LIMIT 2").await?.0.len() == 2);
-    // Plans that depend on the literals are not cached.
-    for n in [10, 20, 10] {
-        ensure!(!query_cached(&mut conn, &format!("SELECT id FROM t WHERE n={n}")).await?.1, "n={n}");
+    for (n, rows, is_hit) in [(10, 2, false), (20, 1, true), (10, 2, true)] {
+        let result = query_cached(&mut conn, &format!("SELECT id FROM t WHERE n={n}")).await?;
+        ensure!((result.0.len(), result.1) == (rows, is_hit), "n={n}: {result:?}");
     }
 
     // DML statements.
@@ -141,6 +141,131 @@ async fn parameters_may_change_their_types() -> Result<()> {
     ensure!(largest == Some(LARGEST) && none == Some(None), "{largest:?} {none:?}");
     let all: Vec<i32> = conn.exec("SELECT id FROM d.t ORDER BY id LIMIT ?", (LARGEST,)).await?;
     ensure!(all == [1, 2, 3], "{all:?}");
+    drop(conn);
+    db.stop()
+}
+
+/// Returns the column names, rows and warnings of a statement, or its error.
+async fn outcome(conn: &mut Conn, sql: &str) -> Result<String> {
+    let rows: Vec<Row> = match conn.query(sql).await {
+        Ok(rows) => rows,
+        Err(error) => return Ok(error.to_string()),
+    };
+    let names: Vec<String> =
+        rows.iter().take(1).flat_map(Row::columns_ref).map(|column| column.name_str().into_owned()).collect();
+    let warnings: Vec<(String, u16, String)> = conn.query("SHOW WARNINGS").await?;
+    Ok(format!("{names:?} {rows:?} {warnings:?}"))
+}
+
+async fn run_all(conn: &mut Conn, statements: &[&str]) -> Result<()> {
+    for sql in statements {
+        conn.query_drop(*sql).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cached_plans_keep_the_meaning_of_literals() -> Result<()> {
+    let mut db = Playground::start()?;
+    let (mut cached, mut fresh) = (db.connect("").await?, db.connect("").await?);
+    let setup = [
+        "CREATE DATABASE d",
+        "USE d",
+        "CREATE TABLE t (id INT PRIMARY KEY, n INT, p DECIMAL(6,2), d DATE, y YEAR, s VARCHAR(9), KEY (n), KEY (d))",
+        "INSERT INTO t VALUES (1, 5, 5.5, '2020-01-02', 2005, '5'), (2, 6, 5, '2021-01-01', 1999, '5x'), \
+         (3, NULL, NULL, NULL, NULL, NULL)",
+    ];
+    run_all(&mut cached, &setup).await?;
+    run_all(&mut fresh, &["USE d", "SET rutile_text_plan_cache = OFF"]).await?;
+    let values = [
+        "5",
+        "6",
+        "20200102",
+        "99",
+        "5.0",
+        "5.5",
+        "5.499",
+        "'5'",
+        "'6'",
+        "'5.5'",
+        "'5x'",
+        "'2020-01-02'",
+        "'x'",
+    ];
+    for template in [
+        "SELECT id FROM t WHERE n <= $ ORDER BY id",
+        "SELECT id FROM t WHERE p = $ OR y = $ ORDER BY id",
+        "SELECT id FROM t WHERE d >= $ ORDER BY id",
+        "SELECT id FROM t WHERE n NOT IN (7, $, -1) ORDER BY id",
+        "SELECT a.id, $ FROM t a JOIN t b ON b.id = a.id AND b.s LIKE $ ORDER BY 1",
+        "SELECT (SELECT COUNT(*) FROM t WHERE n > $), 1 + /* $ */ 1",
+    ] {
+        for value in values {
+            let sql = template.replace('$', value);
+            let (actual, expected) = (outcome(&mut cached, &sql).await?, outcome(&mut fresh, &sql).await?);
+            ensure!(actual == expected, "{sql}: {actual} instead of {expected}");
+        }
+    }
+    for (list, ids, is_hit) in
+        [("1, 2", 2, false), ("3, 9, 9", 1, true), ("9, 1, 2, 3", 3, true), ("8, 9", 0, true)]
+    {
+        let result =
+            query_cached(&mut cached, &format!("/* {list} */ SELECT id FROM t WHERE id IN ({list})")).await?;
+        ensure!((result.0.len(), result.1) == (ids, is_hit), "{list}: {result:?}");
+    }
+    let mut is_hit = false;
+    for rows in ["(4, 1), (5, 2)", "(6, NULL), (7, '3')", "(8, -4), (9, 4.6), (10, TRUE)"] {
+        is_hit = query_cached(&mut cached, &format!("INSERT INTO t (id, n) VALUES {rows}")).await?.1;
+    }
+    let inserted: Vec<Option<i32>> = cached.query("SELECT n FROM t WHERE id > 5 ORDER BY id").await?;
+    ensure!(is_hit && inserted == [None, Some(3), Some(-4), Some(5), Some(1)], "{is_hit} {inserted:?}");
+    drop((cached, fresh));
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn plan_is_replaced_only_if_a_dependency_changes() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    let setup = [
+        "SET GLOBAL rutile_auto_analyze = OFF",
+        "SET rutile_keep_plans = OFF",
+        "CREATE DATABASE d",
+        "USE d",
+        "CREATE TABLE t (id INT PRIMARY KEY, n INT, m INT, KEY (n))",
+        "CREATE TABLE u (id INT PRIMARY KEY)",
+        "INSERT INTO t WITH RECURSIVE r AS (SELECT 1 i UNION ALL SELECT i + 1 FROM r WHERE i < 900) \
+         SELECT i, IF(i < 10, i, 0), i FROM r",
+        "INSERT INTO u VALUES (1), (2)",
+        "ANALYZE TABLE t, u",
+        "CREATE VIEW v AS SELECT id, n, m FROM t",
+    ];
+    run_all(&mut conn, &setup).await?;
+    // A prepared statement reports a hit only if an earlier execution built its plan.
+    let execute = async |conn: &mut Conn, n: i32| -> Result<(Option<i64>, bool)> {
+        let sum: Option<Option<i64>> =
+            conn.exec_first("SELECT SUM(m) FROM v JOIN u USING (id) WHERE n = ?", (n,)).await?;
+        let is_hit: Option<bool> = conn.query_first("SELECT @@last_plan_from_cache").await?;
+        Ok((sum.flatten(), is_hit == Some(true)))
+    };
+    ensure!(execute(&mut conn, 1).await? == (Some(1), false));
+    ensure!(execute(&mut conn, 0).await? == (None, false), "a frequent value needs its own plan");
+    for (change, sum, is_hit) in [
+        ("DO 0", Some(2), true),
+        ("CREATE TABLE w (id INT PRIMARY KEY)", Some(2), true),
+        ("ANALYZE TABLE w", Some(2), true),
+        ("CREATE TEMPORARY TABLE t (id INT)", Some(2), true),
+        ("CREATE TEMPORARY TABLE u (id INT)", None, false),
+        ("DROP TEMPORARY TABLE t, u", Some(2), true),
+        ("ANALYZE TABLE t", Some(2), false),
+        ("ALTER TABLE t ADD COLUMN x INT", Some(2), false),
+        ("CREATE OR REPLACE VIEW v AS SELECT id, n, 10 * m AS m FROM t", Some(20), false),
+        ("SET sql_select_limit = 0", None, false),
+    ] {
+        conn.query_drop(change).await?;
+        let actual = execute(&mut conn, 2).await?;
+        ensure!(actual == (sum, is_hit), "after {change}: {actual:?}");
+    }
     drop(conn);
     db.stop()
 }
