@@ -62,6 +62,7 @@ bench: setup-bench ## Run the benchmarks beside MariaDB, Galera, etcd and, if se
 	scripts/bench-sysbench.sh
 	BENCH_NODES=3 scripts/bench-sysbench.sh
 	scripts/bench-tpcc.sh
+	scripts/bench-everyday.sh
 	scripts/bench-features.sh
 	scripts/bench-rows.sh
 	scripts/bench-ddl.sh
