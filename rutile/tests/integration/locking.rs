@@ -361,3 +361,36 @@ async fn optimistic_autocommit_gives_up_at_the_first_lock() {
     }
     playground.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scan_sees_many_own_writes_as_of_its_start() {
+    let playground = playground(|_| ()).await;
+    let (client, name) = (playground.client(), "own");
+    six_rows(&client, name).await;
+    let txn = begin(&client).await;
+    let mut expected: BTreeMap<Bytes, Bytes> = (0..6).map(|i| (key(name, i * 10), "old".into())).collect();
+    for number in (0..2000).filter(|number| number % 20 != 0) {
+        if number % 7 == 3 {
+            txn.delete(key(name, number)).unwrap();
+            expected.remove(&key(name, number));
+        } else {
+            txn.put(key(name, number), "new").unwrap();
+            expected.insert(key(name, number), "new".into());
+        }
+    }
+    let mut scanners = Vec::new();
+    for reverse in [false, true] {
+        let options = rutile_client::ScanOptions { reverse, ..Default::default() };
+        scanners.push((reverse, txn.scan(all(name), options).await.unwrap()));
+    }
+    (0..3000).for_each(|number| txn.put(key(name, number), "later").unwrap());
+    for (reverse, scanner) in scanners {
+        let mut pairs: Vec<_> =
+            scanner.collect().await.unwrap().into_iter().map(|pair| (pair.key, pair.value)).collect();
+        if reverse {
+            pairs.reverse();
+        }
+        assert_eq!(pairs, Vec::from_iter(expected.clone()), "reverse: {reverse}");
+    }
+    playground.shutdown().await;
+}

@@ -2,6 +2,7 @@
 
 mod async_commit;
 mod cached_reads;
+mod deleted_keys;
 mod gc;
 mod lock_read;
 mod lost_locks;

@@ -116,3 +116,18 @@ async fn open_transaction_does_not_block_load() -> Result<()> {
     ensure!(counts(&mut conn, "t").await? == (ROWS + 1, ROWS + 1));
     db.stop()
 }
+
+#[tokio::test]
+async fn bulk_load_leaves_no_orphans() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = prepare(&db).await?;
+    conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY, n INT, FOREIGN KEY (n) REFERENCES n (n))").await?;
+    // This transaction begins while the table has its old id.
+    let mut other = db.connect("shop").await?;
+    other.query_drop("BEGIN").await?;
+    other.query_drop("SELECT * FROM source WHERE id = 1").await?;
+    conn.query_drop("INSERT INTO t SELECT id, id % 200 FROM source WHERE id < 20000").await?;
+    let deleted = other.query_drop("DELETE FROM n WHERE n = 7").await;
+    ensure!(deleted.is_err(), "a parent of loaded rows was deleted");
+    db.stop()
+}

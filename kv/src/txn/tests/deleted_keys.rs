@@ -1,0 +1,103 @@
+//! Tests of scans over runs of deleted keys, which the store learns to skip.
+
+use std::collections::BTreeSet;
+
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::update_locks_request::Action;
+use rutile_proto::kvrpcpb::*;
+
+use super::lock_read::{range, scan};
+use super::{TxnHarness, b, mutation, prewrite_request, put};
+use crate::engine::{Cf, IterOptions};
+
+const KEYS: usize = 30;
+
+fn key(index: usize) -> String {
+    format!("k{index:02}")
+}
+
+impl TxnHarness {
+    /// Scans all keys from the engine.
+    async fn scan_engine(&self, version: u64, reverse: bool) -> Vec<String> {
+        let context = Some(Context { not_fill_cache: true, ..Context::default() });
+        let (start_key, end_key) = if reverse { (b("l"), b("k")) } else { (b("k"), b("l")) };
+        self.scan(ScanRequest {
+            context,
+            start_key,
+            end_key,
+            limit: 100,
+            version,
+            reverse,
+            ..Default::default()
+        })
+        .await
+    }
+
+    /// Returns the number of write records that a scan of the newest data steps over.
+    fn unskipped_records(&self) -> usize {
+        let request = Context::default();
+        let snapshot = self.scheduler.raft().try_snapshot(&request).unwrap().unwrap();
+        let (snapshot, _) = snapshot.skipping_empty_ranges(&[], &[], false, Timestamp::MAX);
+        let (mut cursor, mut records) = (snapshot.iter(Cf::Write, IterOptions::default()), 0);
+        let mut valid = cursor.seek_to_first().unwrap();
+        while valid {
+            records += 1;
+            valid = cursor.next().unwrap();
+        }
+        records
+    }
+}
+
+#[tokio::test]
+async fn deleted_head_is_skipped_until_it_is_written() {
+    let s = TxnHarness::new();
+    s.write(5, 6, (0..8).map(|index| put(&key(index), "1")).collect()).await;
+    s.write(10, 11, (0..7).map(|index| mutation(Op::Del, &key(index), "")).collect()).await;
+    assert_eq!(s.unskipped_records(), 15);
+    assert_eq!(s.grant(scan(20, "k", "l")).await.entries.len(), 1);
+    assert_eq!(s.unskipped_records(), 1);
+    assert_eq!(s.grant(scan(20, "k", "l")).await.newest_commit_ts, 11, "skipped deletions count as read");
+    s.update(20, Action::Release, &[], &[range("k", "l")]).await.unwrap();
+    assert_eq!(s.scan_engine(8, false).await.len(), 8, "an earlier read still sees the rows");
+
+    s.prewrite(prewrite_request(30, vec![put(&key(3), "2")])).await.unwrap();
+    for _ in 0..2 {
+        assert_eq!(s.scan_engine(40, false).await, ["locked by 30", "k07=1"]);
+        assert_eq!(s.blocker(scan(40, "k", "l")).await, Some(30));
+    }
+    s.commit(30, 31, &[&key(3)]).await.unwrap();
+    assert_eq!(s.scan_engine(50, true).await, ["k07=1", "k03=2"]);
+}
+
+#[tokio::test]
+async fn scans_agree_with_a_model_that_mostly_deletes() {
+    for seed in 0..20 {
+        let (s, mut rng) = (TxnHarness::new(), StdRng::seed_from_u64(seed));
+        // The keys that exist after each commit. Commit `n` has the timestamp `2 * n + 1`.
+        let mut history = vec![BTreeSet::new()];
+        for commit in 1..120 {
+            let (index, mut keys) = (rng.random_range(0..KEYS), history[commit - 1].clone());
+            let op = if rng.random_bool(0.2) { Op::Put } else { Op::Del };
+            keys.remove(&index);
+            keys.extend((op == Op::Put).then_some(index));
+            history.push(keys);
+            s.write(2 * commit as u64, 2 * commit as u64 + 1, vec![mutation(op, &key(index), "v")]).await;
+
+            let read = if rng.random_bool(0.7) { commit } else { rng.random_range(0..=commit) };
+            let mut expected: Vec<String> =
+                history[read].iter().map(|index| format!("{}=v", key(*index))).collect();
+            let reverse = rng.random_bool(0.5);
+            if reverse {
+                expected.reverse();
+            }
+            assert_eq!(
+                s.scan_engine(2 * read as u64 + 1, reverse).await,
+                expected,
+                "seed {seed}, commit {commit}"
+            );
+        }
+        assert!(s.unskipped_records() < 119, "seed {seed}: nothing is skipped");
+    }
+}
