@@ -136,6 +136,13 @@ fn long_row_lists() {
 }
 
 #[test]
+fn long_string_list() {
+    let values: Vec<String> = (0..50_000).map(|value| format!("'{value}'")).collect();
+    let table = "CREATE TABLE t (s VARCHAR(9))".to_owned();
+    plan_within_timeout(vec![table, format!("SELECT * FROM t WHERE s IN ({})", values.join(", "))]);
+}
+
+#[test]
 fn predicate_does_not_double_in_each_derived_table() {
     let sql = nested("SELECT a FROM t", 50, |_, inner| format!("SELECT a + a AS a FROM ({inner}) d"));
     plan_within_timeout(vec![table("t"), format!("SELECT * FROM ({sql}) d WHERE a > 0")]);

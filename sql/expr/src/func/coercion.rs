@@ -3,6 +3,7 @@
 //!
 //! See "Collation Coercibility in Expressions" in the MySQL manual.
 
+use crate::checkpoint::checkpoint;
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::{Call, Coercibility, Expr};
@@ -61,6 +62,7 @@ const INHERITS_COLLATION: &[&str] = &[
 /// Returns the collation derivation of an expression.
 #[must_use]
 pub fn derivation(expr: &Expr) -> Derivation {
+    checkpoint(1);
     let field_type = expr.field_type();
     let collation = field_type.collation;
     let with = |coercibility, ascii| Derivation { collation, coercibility, ascii };

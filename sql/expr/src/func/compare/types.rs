@@ -418,6 +418,8 @@ fn unify(ctx: &EvalContext, args: Vec<Expr>, name: &str) -> Result<(Vec<Expr>, C
         coercion::aggregate_to_compare(ctx, &args.iter().collect::<Vec<_>>(), name)?;
     }
     let mut kind: Option<CompareAs> = None;
+    // The collation of all operands together, once it is needed.
+    let mut common: Option<Collation> = None;
     for arg in &args[1..] {
         if arg.field_type().family() == Family::Null && args.len() > 2 {
             continue;
@@ -426,8 +428,11 @@ fn unify(ctx: &EvalContext, args: Vec<Expr>, name: &str) -> Result<(Vec<Expr>, C
         kind = Some(match (kind, next) {
             (None, next) => next,
             (Some(CompareAs::String(_)), CompareAs::String(_)) => {
-                let operands: Vec<&Expr> = args.iter().collect();
-                CompareAs::String(coercion::aggregate_to_compare(ctx, &operands, name)?)
+                let aggregate =
+                    || coercion::aggregate_to_compare(ctx, &args.iter().collect::<Vec<_>>(), name);
+                let collation = common.map_or_else(aggregate, Ok)?;
+                common = Some(collation);
+                CompareAs::String(collation)
             }
             (Some(a), b) if a == b => a,
             (Some(CompareAs::Time(x)), CompareAs::Time(y)) => CompareAs::Time(x.max(y)),
