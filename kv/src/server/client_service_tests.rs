@@ -79,6 +79,16 @@ macro_rules! assert_refused {
 }
 
 #[tokio::test]
+async fn scans_that_could_reach_reserved_keys_indirectly_are_refused() {
+    let service = store().await;
+    let client = ClientService(&service);
+    assert_refused! { client, "only nodes of the cluster":
+        kv_scan(ScanRequest { more_ranges: vec![Default::default()] });
+        kv_scan(ScanRequest { row_lookup: Some(Default::default()) });
+    }
+}
+
+#[tokio::test]
 async fn transactional_requests_for_reserved_keys_are_refused() {
     let service = store().await;
     let client = ClientService(&service);

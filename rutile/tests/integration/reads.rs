@@ -159,6 +159,52 @@ async fn large_values_span_several_responses() {
     playground.shutdown().await;
 }
 
+/// The ranges end inside regions, cross their boundaries and include the transaction's own writes.
+#[tokio::test(flavor = "multi_thread")]
+async fn scan_of_several_ranges_returns_each_key_once() {
+    let playground = playground(|_| {}).await;
+    for (transport, client) in clients(&playground).await {
+        let mut keys: Vec<Bytes> = (0..40).map(|i| key(transport, i)).collect();
+        keys.sort();
+        write(&client, optimistic(), &keys, "v").await.unwrap();
+        for at in [7, 20, 21] {
+            client.split_region(&keys[at]).await.unwrap();
+        }
+        let bounds = [(1, 3), (3, 4), (5, 9), (10, 10), (12, 15), (18, 25), (30, 39)];
+        let ranges = bounds.map(|(from, to)| KeyRange::new(keys[from].clone(), keys[to].clone()));
+        let txn = client.begin(optimistic()).await.unwrap();
+        let ts = txn.read_ts().await.unwrap();
+        for deleted in [None, Some(13)] {
+            if let Some(deleted) = deleted {
+                txn.delete(keys[deleted].clone()).unwrap();
+                txn.put(keys[16].clone(), "outside the ranges").unwrap();
+            }
+            for (reverse, first_page) in [(false, 1), (false, 100), (true, 1), (true, 100)] {
+                let positions =
+                    bounds.iter().flat_map(|(from, to)| *from..*to).filter(|at| Some(*at) != deleted);
+                let mut expected: Vec<&Bytes> = positions.map(|at| &keys[at]).collect();
+                if reverse {
+                    expected.reverse();
+                }
+                let options = ScanOptions { reverse, ..ScanOptions::default() };
+                let mut scanner =
+                    txn.view(ts).scan_ranges(ranges.clone().into(), options).with_first_page(first_page);
+                let skipped = scanner.skip(3).await.unwrap();
+                assert_eq!(skipped, if deleted.is_some() { 0 } else { 3 }, "{transport}");
+                let pairs = scanner.collect().await.unwrap();
+                let found: Vec<&Bytes> = pairs.iter().map(|pair| &pair.key).collect();
+                assert_eq!(
+                    found,
+                    expected[skipped..],
+                    "{transport}, reverse: {reverse}, first page: {first_page}"
+                );
+            }
+        }
+        txn.rollback().await.unwrap();
+    }
+    playground.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn cross_store_deadlock_aborts_one_transaction() {
     let playground = three_stores().await;

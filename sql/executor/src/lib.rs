@@ -2,8 +2,8 @@
 //!
 //! [`execute`] first runs a statement's uncorrelated subqueries, whose values become parameters, and then its
 //! body. A query is opened from the leaves up (`operator::open`): each node becomes a stream of batches over
-//! its inputs' streams. Readers, filters and projections are implemented here; sorting, hash joins and
-//! aggregation use DataFusion's operators. A point get builds no operator tree. Dropping a stream cancels
+//! its inputs' streams. Sorting, hash joins and hash aggregation of large inputs use DataFusion's
+//! operators; the others are implemented here. A point get builds no operator tree. Dropping a stream cancels
 //! everything below it.
 //!
 //! - `operator`: query operators (scans, locking reads, joins, aggregation, sorting).
