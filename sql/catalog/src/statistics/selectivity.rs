@@ -72,7 +72,7 @@ pub struct Estimator<'a> {
     table: &'a TableInfo,
     offset_of: &'a dyn Fn(usize) -> Option<usize>,
     eval: &'a EvalContext,
-    /// A copy of `eval` whose warnings are discarded.
+    /// The context in which constants are converted to the types of columns.
     scratch: OnceCell<EvalContext>,
 }
 
@@ -231,7 +231,7 @@ impl<'a> Conjunction<'a> {
                 let is_low = call.func.name.starts_with('>') != swapped;
                 let end = RangeBound { key: estimator.key(value, offset), inclusive };
                 let column = self.column(offset);
-                column.has_known_bound |= end.key.is_some() || estimator.value(value).is_some();
+                column.has_known_bound |= end.key.is_some() || estimator.eval.peek(value).is_some();
                 match is_low {
                     true => keep_tighter(&mut column.low, end, true),
                     false => keep_tighter(&mut column.high, end, false),
@@ -249,7 +249,7 @@ impl<'a> Conjunction<'a> {
             }
             ("between", [value, low, high]) if low.is_constant() && high.is_constant() => {
                 let Some(offset) = estimator.offset(value) else { return false };
-                let is_known = estimator.value(low).is_some();
+                let is_known = estimator.eval.peek(low).is_some();
                 let low = RangeBound { key: estimator.key(low, offset), inclusive: true };
                 let high = RangeBound { key: estimator.key(high, offset), inclusive: true };
                 let column = self.column(offset);
@@ -447,27 +447,10 @@ impl Estimator<'_> {
         self.stats.column(self.table, offset)
     }
 
-    fn scratch(&self) -> &EvalContext {
-        self.scratch
-            .get_or_init(|| EvalContext { params: self.eval.params.clone(), ..self.eval.for_folding() })
-    }
-
-    /// Evaluates a constant expression, or returns `None` if its value is not known yet.
-    fn value(&self, expr: &Expr) -> Option<Datum> {
-        match expr {
-            Expr::Literal { value, .. } => Some(value.clone()),
-            Expr::Param { index, .. } => self.eval.params.get(*index).cloned(),
-            _ if expr.is_constant() && !has_unknown_parameter(expr, self.eval) => {
-                expr.eval_scalar(self.scratch()).ok()
-            }
-            _ => None,
-        }
-    }
-
     /// Encodes a constant as a key of the column, or returns `None` if its value is not known yet.
     fn key(&self, value: &Expr, offset: usize) -> Option<Vec<u8>> {
         self.column(offset)?;
-        self.column_key(self.value(value)?, value.field_type(), offset)
+        self.column_key(self.eval.peek(value)?, value.field_type(), offset)
     }
 
     /// Converts a value to the column's type and encodes it as a key. Rounding is harmless for estimates.
@@ -484,7 +467,7 @@ impl Estimator<'_> {
                 None => Datum::UInt(if to.tp == MysqlType::Enum { u64::MAX } else { 0 }),
             },
             (family, value) if family == from.family() && family != Family::Decimal => value,
-            (_, value) => convert::cast(self.scratch(), &value, from, to).ok()?,
+            (_, value) => convert::cast(self.scratch.get_or_init(EvalContext::default), &value, from, to).ok()?,
         };
         encode_key(&converted, to)
     }
@@ -521,7 +504,7 @@ impl Estimator<'_> {
                     "<>" | "!=" if !value[0].is_constant() => None,
                     "<>" | "!=" => others(offset, self.equal_set(offset, value)),
                     _ if counted == Counted::InRanges && !value[0].is_constant() => None,
-                    "<=>" if self.value(&value[0]) == Some(Datum::Null) => nulls(offset),
+                    "<=>" if self.eval.peek(&value[0]) == Some(Datum::Null) => nulls(offset),
                     _ => Some((offset, self.equal_set(offset, value))),
                 }
             }
@@ -548,7 +531,7 @@ impl Estimator<'_> {
     }
 
     fn other_selectivity(&self, filter: &Expr, counted: Counted) -> Option<f64> {
-        if let Some(value) = self.value(filter) {
+        if let Some(value) = self.eval.peek(filter) {
             return Some(f64::from(!is_false(&value)));
         }
         let Expr::Call(call) = filter else { return None };
@@ -613,9 +596,9 @@ impl Estimator<'_> {
     /// Estimates the condition that a column equals one of `values`.
     fn equal_set(&self, offset: usize, values: &[Expr]) -> ValueSet {
         // The plan cache pads lists by repeating their last value.
-        let last = values.last().filter(|_| values.len() > 1).and_then(|last| self.value(last));
+        let last = values.last().filter(|_| values.len() > 1).and_then(|last| self.eval.peek(last));
         let repeats =
-            values.iter().rev().skip(1).take_while(|value| last.is_some() && self.value(value) == last);
+            values.iter().rev().skip(1).take_while(|value| last.is_some() && self.eval.peek(value) == last);
         let values = &values[..values.len() - repeats.count()];
         let Some(column) = self.column(offset) else {
             let selectivity = (values.len() as f64 / self.stats.ndv(self.table, offset)).min(1.0);
@@ -624,7 +607,7 @@ impl Estimator<'_> {
         let step = values.len().div_ceil(LIST_VALUES_MAX).max(1);
         let mut keys = Vec::new();
         for expr in values.iter().step_by(step) {
-            match self.value(expr) {
+            match self.eval.peek(expr) {
                 Some(Datum::Null) => {}
                 value => keys.push(value.and_then(|value| self.column_key(value, expr.field_type(), offset))),
             }
@@ -673,7 +656,7 @@ impl Estimator<'_> {
     fn like_range(&self, offset: usize, pattern: &Expr) -> Option<(RangeBound, RangeBound)> {
         let ty = &self.table.columns[offset].ty;
         self.column(offset).filter(|_| ty.is_string())?;
-        let pattern = self.value(pattern)?;
+        let pattern = self.eval.peek(pattern)?;
         let (mut prefix, mut chars, mut end) = (String::new(), pattern.as_str()?.chars(), "");
         while let Some(next) = chars.next() {
             match next {
@@ -696,7 +679,7 @@ impl Estimator<'_> {
         if let Some((low, high)) = self.like_range(offset, pattern) {
             return self.range_selectivity(offset, Some(&low), Some(&high));
         }
-        let selectivity = match self.value(pattern).as_ref().map(Datum::as_bytes) {
+        let selectivity = match self.eval.peek(pattern).as_ref().map(Datum::as_bytes) {
             Some(None) => 0.0,
             Some(Some(text @ [b'%' | b'_', ..])) => {
                 let is_all = counted == Counted::InRanges || text.iter().all(|byte| *byte == b'%');
@@ -705,14 +688,6 @@ impl Estimator<'_> {
             _ => CLOSED_RANGE_SELECTIVITY,
         };
         selectivity * self.not_null_selectivity(offset)
-    }
-}
-
-/// Returns whether an expression has a parameter whose value is not in `eval`, such as a subquery's result.
-fn has_unknown_parameter(expr: &Expr, eval: &EvalContext) -> bool {
-    match expr {
-        Expr::Param { index, .. } => *index >= eval.params.len(),
-        _ => expr.args().iter().any(|arg| has_unknown_parameter(arg, eval)),
     }
 }
 

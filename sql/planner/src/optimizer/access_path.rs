@@ -458,8 +458,10 @@ pub fn lookup(scan: &LogicalScan, conditions: &[Expr], outer: &Schema) -> Option
         if values.iter().all(Expr::is_constant) {
             return;
         }
-        let column_ndv = |column: &KeyColumn| column.id.and_then(|id| scan.ndv(id)).unwrap_or(1.0);
-        let rows = match columns[..values.len()].iter().map(column_ndv).product::<f64>() {
+        let ids: Vec<ColumnId> = columns[..values.len()].iter().filter_map(|column| column.id).collect();
+        // The index's own statistics also account for key parts that are prefixes.
+        let ndv = index.as_ref().and_then(|index| scan.stats.prefix_ndv(index, values.len()));
+        let rows = match ndv.unwrap_or_else(|| scan.joint_ndv(&ids)) {
             _ if unique && columns.len() == values.len() => 1.0,
             ndv => (scan.stats.rows / ndv).max(1.0),
         };

@@ -268,8 +268,8 @@ fn condition_on(filter: &Expr, negated: bool, column: &KeyColumn) -> Option<Colu
             let condition = elements_condition(call, is_column, column).filter(|_| !negated)?;
             Some(ColumnMatch::new(condition, false))
         }
-        (_, false, args) if column.ty.is_timestamp() && args.iter().any(is_local_time) => {
-            Some(ColumnMatch::new(local_time_condition(call, is_column)?, false))
+        (_, _, args) if column.ty.is_timestamp() && args.iter().any(is_local_time) => {
+            Some(ColumnMatch::new(local_time_condition(call, negated, is_column)?, false))
         }
         ("is_null", _, [value]) if is_column(value) => {
             Some(ColumnMatch::new(if negated { RangeExpr::IsNotNull } else { RangeExpr::IsNull }, true))
@@ -421,7 +421,7 @@ impl KeyForm {
 
 /// Derives a condition on a TIMESTAMP column from a comparison of its local time with constants. A local time
 /// can occur twice, so the condition covers both instants, and the comparison must remain as a filter.
-fn local_time_condition(call: &Call, is_column: impl Fn(&Expr) -> bool) -> Option<RangeExpr> {
+fn local_time_condition(call: &Call, negated: bool, is_column: impl Fn(&Expr) -> bool) -> Option<RangeExpr> {
     let is_local = |expr: &Expr| timestamp::instant_of(expr).is_some_and(&is_column);
     let (op, values) = match (call.func.name, call.args.as_slice()) {
         ("in", [left, list @ ..]) if is_local(left) => (RangeOp::Eq, list),
@@ -435,6 +435,7 @@ fn local_time_condition(call: &Call, is_column: impl Fn(&Expr) -> bool) -> Optio
     if !values.iter().all(is_bound) {
         return None;
     }
+    let op = if negated { negate(op)? } else { op };
     let instants = |value: &Expr| [timestamp::earliest(value.clone()), timestamp::latest(value.clone())];
     let [earliest, latest] = instants(values.first()?);
     Some(match op {
