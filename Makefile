@@ -4,7 +4,7 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/rutile/target
 export RUTILE_VENV := $(HOME)/.cache/rutile/venv
 RUN_ARGS ?=
 
-.PHONY: setup setup-bench rocksdb build run lint doc fmt test-build test slt slt-peer fuzz-sql fuzz-schedules bench bench-tpch soak dist
+.PHONY: setup setup-bench rocksdb build run lint doc fmt test-build test slt slt-peer fuzz-sql fuzz-plans fuzz-schedules bench bench-tpch soak dist
 
 setup: ## Install the packages that building and testing need.
 	@scripts/setup.sh
@@ -51,6 +51,9 @@ slt-peer: rocksdb ## Run the SQL cases against another MySQL server: make slt-pe
 
 fuzz-sql: build ## Run random statements, compared with MYSQL_PEER=host:port if set. Options: FUZZ_SECONDS, FUZZ_SEED.
 	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile $(CARGO_TARGET_DIR)/release/rutile-fuzz
+
+fuzz-plans: build ## Compare chosen plans with forced ones. Options: PLAN_ROWS, PLAN_QUERIES, FUZZ_ROUNDS, FUZZ_SEED.
+	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile $(CARGO_TARGET_DIR)/release/rutile-plans
 
 fuzz-schedules: ## Compare concurrent schedules with MYSQL_PEER=host:port. Options: SCHEDULES, FUZZ_SEED.
 	@[ -n "$(MYSQL_PEER)" ] || { echo "name a disposable MySQL server: make fuzz-schedules MYSQL_PEER=host:port"; exit 2; }

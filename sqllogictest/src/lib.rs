@@ -7,6 +7,7 @@
 //! The pseudo-statement `LOGIN name [password]` reconnects as that user, without a current database.
 
 pub mod fuzz;
+pub mod plans;
 pub mod schedules;
 
 use std::path::{Path, PathBuf};

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use rutile_slt::fuzz::{Corpus, FuzzTarget, Limits, fuzz_mutations, partition};
+use rutile_slt::plans::{self, Session};
 use rutile_slt::schedules::{Case, Engine, Server, Verdict, case_files, replay};
 use rutile_slt::{Mode, cases_dir, files, run_file, run_file_on_tikv};
 use rutile_tests::process::Playground;
@@ -97,6 +98,24 @@ async fn recorded_schedules_have_mysqls_outcomes() -> Result<()> {
     }
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     drop(server);
+    db.stop()
+}
+
+/// Plans use an index wherever MySQL does, and examine few rows.
+#[tokio::test]
+async fn plans_examine_few_rows() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut session = Session::open(&("127.0.0.1".to_owned(), db.ports.sql)).await?;
+    let mut failures = plans::check_ranges(&mut session).await?;
+    failures.extend(plans::check_bounds(&mut session).await?);
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    let mut findings = Vec::new();
+    for seed in 1..=2 {
+        findings.extend(plans::compare_with_forced(&mut session, seed, 3000, 100).await?);
+    }
+    // So few queries cannot resolve the limit of 1%, which `make fuzz-plans` checks.
+    ensure!(findings.len() < 4, "2% of the plans are bad:\n{}", findings.join("\n"));
+    drop(session);
     db.stop()
 }
 

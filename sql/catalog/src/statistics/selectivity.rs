@@ -467,7 +467,9 @@ impl Estimator<'_> {
                 None => Datum::UInt(if to.tp == MysqlType::Enum { u64::MAX } else { 0 }),
             },
             (family, value) if family == from.family() && family != Family::Decimal => value,
-            (_, value) => convert::cast(self.scratch.get_or_init(EvalContext::default), &value, from, to).ok()?,
+            (_, value) => {
+                convert::cast(self.scratch.get_or_init(EvalContext::default), &value, from, to).ok()?
+            }
         };
         encode_key(&converted, to)
     }
