@@ -139,7 +139,8 @@ pub fn project(plan: LogicalPlan, columns: Vec<OutputColumn>) -> LogicalPlan {
     LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(columns) }
 }
 
-fn first_unused_id(plan: &LogicalPlan) -> ColumnId {
+/// Returns one more than the highest column id in a plan.
+pub fn first_unused_id(plan: &LogicalPlan) -> ColumnId {
     let own = plan.schema().ids().map(|id| id + 1);
     own.chain(children(plan).into_iter().map(first_unused_id)).max().unwrap_or(0)
 }

@@ -10,6 +10,7 @@ mod pipeline;
 mod plan_cache;
 mod privileges;
 mod result_metadata;
+mod rows_examined;
 mod sessions;
 mod statistics;
 mod timestamps;

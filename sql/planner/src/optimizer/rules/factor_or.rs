@@ -113,7 +113,7 @@ fn null_safe_equality(equality: &Expr, both_null: &Expr, eval: &EvalContext) -> 
 }
 
 /// Returns the IN list for equalities of one integer or string column with constants of the same kind.
-fn in_list(equalities: &[Expr], eval: &EvalContext) -> Option<Expr> {
+pub fn in_list(equalities: &[Expr], eval: &EvalContext) -> Option<Expr> {
     let Expr::Call(first) = equalities.first()? else { return None };
     let column = first.args.first().filter(|column| matches!(column, Expr::Column { .. }))?;
     let family = column.field_type().family();

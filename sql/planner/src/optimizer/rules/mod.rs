@@ -13,3 +13,4 @@ pub mod pull_up;
 pub mod push_down;
 pub mod push_limit;
 pub mod push_topn;
+pub mod row_lists;
