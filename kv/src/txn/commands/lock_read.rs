@@ -89,6 +89,7 @@ impl<'a> LockRead<'a> {
             primary: self.req.primary_lock.clone(),
             ttl: self.req.lock_ttl,
             range_lock_id: self.req.range_lock_id,
+            is_scan: self.req.scan.is_some(),
         }
     }
 

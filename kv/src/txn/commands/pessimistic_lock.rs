@@ -109,6 +109,7 @@ impl Scheduler {
                         primary: props.primary.clone(),
                         ttl: props.ttl,
                         range_lock_id: 0,
+                        is_scan: false,
                     };
                     self.enqueue(&mut latched.reader, &request.key, wait, place)?;
                     return Ok(Attempt::Waiting(Box::new(info.clone())));

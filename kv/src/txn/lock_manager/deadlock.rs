@@ -1,7 +1,7 @@
 //! The wait-for graph of transactions blocked on pessimistic locks.
 //!
-//! An edge means that one transaction waits for another on a key. The transaction whose edge would close a
-//! cycle is the deadlock victim. The graph is pure: it reads no clock and takes no locks.
+//! An edge means that one transaction waits for another on a key. An edge that would close a cycle is
+//! refused, and its waiter is usually the deadlock victim. The graph is pure: it reads no clock and takes no locks.
 //!
 //! Every store keeps a graph of its own waiters, which detects local deadlocks immediately. The store that
 //! leads the first region also keeps a cluster-wide graph; see `server::deadlock`.
@@ -176,10 +176,28 @@ fn deadlock(
 ) -> kvrpcpb::Deadlock {
     let mut wait_chain: Vec<_> = path.iter().map(|(w, e)| wait_entry(*w, e.holder, &e.key)).collect();
     wait_chain.push(wait_entry(waiter, holder, key));
-    let closing = path.last().map_or_else(|| key.clone(), |(_, e)| e.key.clone());
+    describe(wait_chain)
+}
+
+/// Describes a deadlock to the transaction that its victim waits for, which becomes the victim instead.
+///
+/// # Panics
+///
+/// Panics if the deadlock has no waits.
+#[must_use]
+pub fn for_next_waiter(deadlock: kvrpcpb::Deadlock) -> kvrpcpb::Deadlock {
+    let mut wait_chain = deadlock.wait_chain;
+    wait_chain.rotate_left(1);
+    describe(wait_chain)
+}
+
+/// Describes a cycle of waits to the transaction of the last one.
+fn describe(wait_chain: Vec<kvrpcpb::WaitForEntry>) -> kvrpcpb::Deadlock {
+    let last = &wait_chain[wait_chain.len() - 1];
+    let closing = wait_chain[wait_chain.len().saturating_sub(2)].key.clone();
     kvrpcpb::Deadlock {
-        lock_ts: holder.0,
-        lock_key: key.clone(),
+        lock_ts: last.wait_for_txn,
+        lock_key: last.key.clone(),
         deadlock_key_hash: key_hash(&closing),
         deadlock_key: closing,
         wait_chain,

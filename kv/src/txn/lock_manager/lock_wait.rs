@@ -26,7 +26,7 @@ use rutile_proto::kvrpcpb::{Deadlock, WaitForEntry};
 use smallvec::SmallVec;
 use tokio::sync::{Notify, mpsc};
 
-use super::deadlock::{Edge, WaitForGraph, key_hash};
+use super::deadlock::{Edge, WaitForGraph, for_next_waiter, key_hash};
 use super::mode::{Access, Holder, LockMode, Standing};
 use super::span::KeySpan;
 use crate::metrics;
@@ -48,6 +48,8 @@ pub struct WaitRequest {
     pub ttl: u64,
     /// The id of the range locks that the request takes, or zero.
     pub range_lock_id: u64,
+    /// Whether the request is a scan, which holds the gap before the key while it waits.
+    pub is_scan: bool,
 }
 
 /// The channel from a queue to one waiting request.
@@ -71,6 +73,8 @@ struct Waiter {
     edges: SmallVec<[(Timestamp, Instant); 1]>,
     /// The transactions that have since locked the gap around the key in order to wait at its end.
     later_scans: Txns,
+    /// Whether a scan was made a deadlock victim in its place.
+    has_priority: bool,
     /// `None` while the waiter is parked.
     signal: Option<Arc<Signal>>,
 }
@@ -271,6 +275,7 @@ impl LockWaitQueues {
                 queued_at: now,
                 edges: SmallVec::new(),
                 later_scans: Txns::new(),
+                has_priority: false,
                 signal: Some(Arc::clone(&signal)),
             };
             queue.waiters.insert(ticket, waiter);
@@ -333,6 +338,15 @@ impl LockWaitQueues {
         }
         let state = self.0.state.lock();
         state.queues.range::<[u8], _>(span.bounds()).map(|(_, queue)| queue.key.clone()).collect()
+    }
+
+    /// Returns whether a transaction waits to insert into an encoded span, and has won a deadlock against a scan.
+    #[must_use]
+    pub fn has_priority_in(&self, start_ts: Timestamp, span: &KeySpan) -> bool {
+        let state = self.0.state.lock();
+        let mut waiters =
+            state.queues.range::<[u8], _>(span.bounds()).flat_map(|(_, queue)| queue.waiters.values());
+        waiters.any(|waiter| waiter.has_priority && waiter.request.start_ts == start_ts)
     }
 
     /// Returns the first waiter for `key` that is ahead of `place` and satisfies `blocks`.
@@ -428,17 +442,21 @@ impl LockWaitQueues {
         }
     }
 
-    /// Brings the edges of a queue up to date, removes the waiters whose new edges would close a cycle, and
-    /// wakes others.
+    /// Brings the edges of a queue up to date, removes a victim from each cycle that a new edge would close, and
+    /// wakes other waiters.
     fn refresh(&self, state: &mut WaitState, encoded: &[u8], wake: Wake) {
-        let Some(queue) = state.queues.get_mut(encoded) else { return };
-        let blockers = loop {
+        let (queue, blockers) = loop {
+            let Some(queue) = state.queues.get_mut(encoded) else { return };
             let blockers = queue.blockers();
-            match self.update_edges(&mut state.graph, queue, &blockers) {
-                Ok(()) => break blockers,
-                Err((ticket, deadlock)) => {
-                    self.abort(&mut state.graph, queue, ticket, Removal::Deadlock(Box::new(deadlock)))
-                }
+            let Err((ticket, deadlock)) = self.update_edges(&mut state.graph, queue, &blockers) else {
+                break (queue, blockers);
+            };
+            let (victim_key, ticket, deadlock) = choose_victim(state, encoded, ticket, deadlock);
+            if let Some(queue) = state.queues.get_mut(&victim_key) {
+                self.abort(&mut state.graph, queue, ticket, Removal::Deadlock(Box::new(deadlock)));
+            }
+            if victim_key != encoded {
+                self.refresh(state, &victim_key, Wake::Front);
             }
         };
         for (waiter, blockers) in queue.waiters.values().zip(&blockers) {
@@ -640,6 +658,30 @@ fn aged_entry(waiter: Timestamp, holder: Timestamp, key: &Key, since: Instant) -
     WaitForEntry { wait_time: since.elapsed().as_millis() as u64, ..entry(waiter, holder, key.raw()) }
 }
 
+/// Chooses the victim of the cycle that the waiter with `ticket` in the queue of `encoded` would close. Returns the
+/// victim's encoded key and ticket, and the cycle from its point of view.
+///
+/// The victim is that waiter, unless it is an insert that a waiting scan blocks. Scans that queue for the last row of
+/// a range all hold the gap after it, so each one would otherwise get the row only to fail at its own insert.
+fn choose_victim(
+    state: &mut WaitState,
+    encoded: &[u8],
+    ticket: u64,
+    deadlock: Deadlock,
+) -> (Vec<u8>, u64, Deadlock) {
+    let queue = &state.queues[encoded];
+    if !queue.exists
+        && queue.waiters[&ticket].request.mode.access(false) == Access::Exclusive
+        && let Some((key, scan)) = deadlock.wait_chain.first().and_then(|wait| find_ticket(state, wait))
+        && state.queues[&key].waiters[&scan].request.is_scan
+        && let Some(insert) = state.queues.get_mut(encoded).and_then(|queue| queue.waiters.get_mut(&ticket))
+    {
+        insert.has_priority = true;
+        return (key, scan, for_next_waiter(deadlock));
+    }
+    (encoded.to_vec(), ticket, deadlock)
+}
+
 /// Returns the encoded key and ticket of a wait.
 fn find_ticket(state: &WaitState, wait: &WaitForEntry) -> Option<(Vec<u8>, u64)> {
     let encoded = rutile_proto::codec::encoded_bytes(&wait.key);
@@ -727,6 +769,7 @@ mod tests {
             primary: Bytes::new(),
             ttl: 0,
             range_lock_id: 0,
+            is_scan: false,
         };
         let holder = Holder { start_ts: Timestamp(holder), ttl: 0, shared: false, is_range: false };
         waits.enqueue(place, key, request, true, || vec![holder]);

@@ -345,6 +345,28 @@ async fn inserts_into_a_shared_gap_deadlock() {
     first.await.unwrap().unwrap();
 }
 
+/// The pattern `SELECT MAX(n) … FOR UPDATE`, then `INSERT`, must make progress however many clients run it.
+#[tokio::test]
+async fn insert_outlives_the_scans_that_wait_for_its_transaction() {
+    let s = TxnHarness::with_rows(&["b"]).await;
+    let last_row = |start_ts| scan_with(start_ts, "a", "z", |scan| (scan.reverse, scan.limit) = (true, 1));
+    s.grant(last_row(10)).await;
+    let scans = [s.queue(last_row(20)).await, s.queue(last_row(30)).await];
+    let insert = s.spawn_lock_read(exclusive(10, &["c"]));
+    for (scan, start_ts) in scans.into_iter().zip([20, 30]) {
+        let deadlock = scan.await.unwrap().unwrap_err().deadlock.unwrap();
+        assert_eq!((deadlock.lock_ts, deadlock.lock_key, deadlock.deadlock_key), (10, b("b"), b("c")));
+        assert_eq!(deadlock.wait_chain.last().unwrap().txn, start_ts);
+    }
+    // A scan that arrives before the victims have rolled back leaves the gap to the insert.
+    let late = s.queue(last_row(40)).await;
+    s.release(20, &[]).await;
+    s.release(30, &[]).await;
+    insert.await.unwrap().unwrap();
+    s.release(10, &["c"]).await;
+    assert_eq!(entries(&late.await.unwrap().unwrap()), ["b=1"]);
+}
+
 #[tokio::test]
 async fn deadlock_through_an_earlier_waiter_is_detected() {
     let s = TxnHarness::with_rows(&["a", "b"]).await;
