@@ -6,9 +6,9 @@ use std::sync::Arc;
 use arrow::record_batch::RecordBatch;
 use datafusion_common::utils::memory::RecordBatchMemoryCounter;
 use futures::{StreamExt, TryStreamExt};
-use rutile_expr::Expr;
 use rutile_expr::array::datum_at;
 use rutile_expr::types::Datum;
+use rutile_expr::{Expr, registry};
 
 use super::matcher::{JoinSpec, Matcher};
 use crate::operator;
@@ -37,7 +37,8 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
     if !reads_ahead && node.inner.locks_rows() {
         outer_ctx = outer_ctx.paced();
     }
-    let outer = operator::open(&node.outer, &outer_ctx)?;
+    let filtered = if reads_ahead { None } else { without_null_keys(node, ctx)? };
+    let outer = operator::open(filtered.as_ref().unwrap_or(&*node.outer), &outer_ctx)?;
     let first_rows = match ctx.rows_wanted {
         _ if ctx.may_lock() => FIRST_LOCKING_OUTER_ROWS,
         Some(rows) if may_fan_out => (rows as f64 / node.inner.rows.max(1.0)).ceil() as usize,
@@ -66,6 +67,41 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
     let first_rows = first_rows.clamp(1, FIRST_OUTER_ROWS);
     let chunks = chunks(outer, node.outer.schema.arrow(), first_rows, reads_ahead, outer_ctx.demand);
     Ok(chunks.map(move |chunk| lookups.join(chunk?)).try_flatten().boxed())
+}
+
+/// Returns a copy of a locking outer side whose scan rejects NULL keys, if that releases their rows. MySQL adds this
+/// condition to the outer table of an inner join.
+fn without_null_keys(node: &IndexJoin, ctx: &ExecContext) -> Result<Option<PhysicalPlan>> {
+    // A profile knows the nodes by their addresses.
+    if node.kind != JoinKind::Inner || ctx.statement.txn.locks_gaps() || ctx.profile.is_some() {
+        return Ok(None);
+    }
+    let mut outer = None;
+    for key in node.keys.iter().filter(|key| !key.field_type().not_null) {
+        reject_null(outer.get_or_insert_with(|| (*node.outer).clone()), key, ctx)?;
+    }
+    Ok(outer)
+}
+
+/// Adds `column IS NOT NULL` to the scan that provides a column of `plan`, if only columns are selected in between.
+fn reject_null(plan: &mut PhysicalPlan, column: &Expr, ctx: &ExecContext) -> Result<()> {
+    let Expr::Column { index, .. } = column else { return Ok(()) };
+    let filter = match &mut plan.node {
+        PhysicalNode::Project { input, exprs }
+            if exprs.iter().all(|expr| matches!(expr, Expr::Column { .. })) =>
+        {
+            return reject_null(input, &exprs[*index], ctx);
+        }
+        PhysicalNode::Gather(gather) => return reject_null(&mut gather.input, column, ctx),
+        PhysicalNode::BatchPointGet(get) => &mut get.filter,
+        PhysicalNode::TableReader(scan) if scan.limit.is_none() => &mut scan.filter,
+        PhysicalNode::IndexReader(scan) if scan.limit.is_none() => &mut scan.filter,
+        PhysicalNode::IndexLookup(scan) if scan.limit.is_none() => &mut scan.filter,
+        _ => return Ok(()),
+    };
+    let is_null = registry::resolve(&ctx.eval, "is_null", vec![column.clone()])?;
+    filter.push(registry::resolve(&ctx.eval, "not", vec![is_null])?);
+    Ok(())
 }
 
 fn has_partitions(inner: &PhysicalPlan) -> bool {
