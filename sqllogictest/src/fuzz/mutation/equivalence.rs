@@ -37,11 +37,8 @@ pub async fn change_time_zone(rng: &mut StdRng, watchdog: &mut Watchdog<'_>) -> 
 /// Runs a query with and without the plan cache, the binary protocol, pushdown and indexes, and records any
 /// difference in its result.
 pub async fn check_query(rng: &mut StdRng, watchdog: &mut Watchdog<'_>, sql: &str) -> Result<()> {
-    let (tokens, text) = (Tokens::new(sql), sql.to_lowercase());
-    if !tokens.is_query()
-        || tokens.has(VOLATILE_WORDS)
-        || VOLATILE_TEXT.iter().any(|part| text.contains(part))
-    {
+    let tokens = Tokens::new(sql);
+    if !tokens.is_query() || is_volatile(sql) {
         return Ok(());
     }
     // Fill the plan cache in another time zone, and with other values.
@@ -82,10 +79,13 @@ pub async fn check_query(rng: &mut StdRng, watchdog: &mut Watchdog<'_>, sql: &st
             _ => None,
         };
         let Some(difference) = difference else { continue };
-        let is_exempt = changes_plan
-            && (zone_dependent_tables(watchdog).await?.iter().any(|table| tokens.has(table))
-                || reads_arbitrary_row(watchdog, sql).await?);
-        // The query is repeated, because a view can hide a volatile function.
+        let views = view_definitions(watchdog, &tokens).await?;
+        let is_exempt = is_volatile(&views)
+            || changes_plan
+                && (Tokens::new(&views).has(ORDER_WORDS)
+                    || zone_dependent_tables(watchdog).await?.iter().any(|table| tokens.has(table))
+                    || reads_arbitrary_row(watchdog, sql).await?);
+        // The query is repeated, because a nested view can hide a volatile function.
         if !is_exempt
             && run_without(watchdog, "rutile_text_plan_cache", sql).await? == Outcome::Rows(expected)
         {
@@ -94,6 +94,21 @@ pub async fn check_query(rng: &mut StdRng, watchdog: &mut Watchdog<'_>, sql: &st
         break;
     }
     Ok(())
+}
+
+/// Returns whether the result of a query can change from one execution to the next.
+fn is_volatile(sql: &str) -> bool {
+    let text = sql.to_lowercase();
+    Tokens::new(sql).has(VOLATILE_WORDS) || VOLATILE_TEXT.iter().any(|part| text.contains(part))
+}
+
+/// Returns the concatenated queries of the views that a statement names.
+async fn view_definitions(watchdog: &mut Watchdog<'_>, tokens: &Tokens) -> Result<String> {
+    let query = "SELECT CONCAT(table_name, ' ', view_definition) FROM information_schema.views \
+        WHERE table_schema = 'fuzz'";
+    let views = names(watchdog, query).await?;
+    let named = views.iter().filter_map(|view| view.split_once(' ')).filter(|(name, _)| tokens.has(name));
+    Ok(named.map(|(_, definition)| definition).collect::<Vec<_>>().join(" "))
 }
 
 /// Returns whether a query takes a column from an arbitrary row of a group, so that its result is undefined.
