@@ -70,7 +70,7 @@ impl CachedPlan {
                 return None;
             }
         }
-        let statement = GenericStatement::parse(text, params).ok()?;
+        let statement = ctx.eval.interruptible(|| GenericStatement::parse(text, params)).ok()?;
         let types = param_types(&ctx.eval);
         let first = statement.record(BindContext { statement: ctx, param_types: &types }).ok()?;
         let mut generic = None;

@@ -273,7 +273,7 @@ impl Runner<'_> {
             });
             let error = match self.attempt(source, plan, request, &ctx, pin).await {
                 Ok(outcome) => return Ok(outcome),
-                Err(error) => error,
+                Err(error) => planning::with_slot_values(error, request.params.len(), &ctx),
             };
             Box::pin(self.abort(&ctx, &error)).await;
             let was_optimistic = properties.writes && ctx.txn.is_first_attempt();

@@ -11,7 +11,9 @@ use crate::plan_cache;
 use crate::plan_cache::cached_plan::is_same_plan;
 use rutile_catalog::model::TableInfo;
 use rutile_error::{Error, Result};
+use rutile_expr::Expr;
 use rutile_expr::context::{Warning, WarningLevel};
+use rutile_expr::expr::eval::infer_type;
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::{ExplainTarget, Statement};
 use rutile_parser::{parse_first, parse_one};
@@ -59,7 +61,9 @@ impl Runner<'_> {
             }
             None => {
                 let parsed = match is_text && !cached.shape.arguments.is_empty() {
-                    true => Some(parse_first(&request.text, cached.shape.options)?),
+                    true => {
+                        Some(ctx.eval.interruptible(|| parse_first(&request.text, cached.shape.options))?)
+                    }
                     false => None,
                 };
                 // A literal can cause a warning, for example as the name of a collation.
@@ -126,6 +130,24 @@ impl Runner<'_> {
         let text = String::from_utf8_lossy(&request.text).trim_end_matches([';', ' ', '\n']).to_owned();
         *self.frame.state.optimizer_trace.lock() = Some((text, trace));
     }
+}
+
+/// Replaces the slots of a cached plan, which start at `first_slot`, by their values in the expression that an
+/// out-of-range error quotes.
+pub(super) fn with_slot_values(mut error: Error, first_slot: usize, ctx: &StatementContext) -> Error {
+    let Error::Mysql { state: "22003", message, .. } = &mut error else { return error };
+    let mut parts = message.split('?');
+    let mut replaced = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let rest = part.trim_start_matches(|c: char| c.is_ascii_digit());
+        let slot = part[..part.len() - rest.len()].parse::<usize>().ok().filter(|slot| *slot >= first_slot);
+        replaced += &match slot.and_then(|slot| ctx.eval.params.get(slot)) {
+            Some(value) => format!("{}{rest}", Expr::literal(value.clone(), infer_type(value))),
+            None => format!("?{part}"),
+        };
+    }
+    *message = replaced;
+    error
 }
 
 /// Adds a note to the statement's warnings.

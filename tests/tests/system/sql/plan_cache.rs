@@ -213,6 +213,9 @@ async fn cached_plans_keep_the_meaning_of_literals() -> Result<()> {
             query_cached(&mut cached, &format!("/* {list} */ SELECT id FROM t WHERE id IN ({list})")).await?;
         ensure!((result.0.len(), result.1) == (ids, is_hit), "{list}: {result:?}");
     }
+    cached.query_drop("UPDATE t SET n = n + 9000000000000000000 WHERE id = 9").await?;
+    let overflow = outcome(&mut cached, "UPDATE t SET n = n + 9223372036854775807 WHERE id = 1").await?;
+    ensure!(overflow.contains("(n + 9223372036854775807)"), "{overflow}");
     let mut is_hit = false;
     for rows in ["(4, 1), (5, 2)", "(6, NULL), (7, '3')", "(8, -4), (9, 4.6), (10, TRUE)"] {
         is_hit = query_cached(&mut cached, &format!("INSERT INTO t (id, n) VALUES {rows}")).await?.1;
