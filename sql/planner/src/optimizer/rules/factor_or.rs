@@ -131,7 +131,7 @@ pub fn in_list(equalities: &[Expr], eval: &EvalContext) -> Option<Expr> {
 }
 
 /// Builds the comparison `name` of `args`, if it converts and collates them as `original` does.
-fn same_comparison(name: &str, original: &Call, args: Vec<Expr>, eval: &EvalContext) -> Option<Expr> {
+pub fn same_comparison(name: &str, original: &Call, args: Vec<Expr>, eval: &EvalContext) -> Option<Expr> {
     let built = registry::resolve(eval, name, args.clone()).ok()?;
     let Expr::Call(call) = &built else { return None };
     let is_same = call.collation == original.collation

@@ -3,12 +3,17 @@
 //! The list is bound as a disjunction, which a filter tests branch by branch for every row. Unless key ranges make
 //! that filter redundant, a hash table is faster. The IN lists that it implies for single columns remain as
 //! filters, so that their indexes can still be used.
+//!
+//! A very long IN or NOT IN list of single values also becomes a join if a filter would search it linearly.
 
+use rutile_expr::types::field_type::Family;
+use rutile_expr::types::{Collation, FieldType};
 use rutile_expr::{EvalContext, Expr};
 
-use super::factor_or::{in_list, split_or};
+use super::factor_or::{in_list, same_comparison, split_or};
 use super::push_down::split_and;
 use crate::optimizer::access_path;
+use crate::optimizer::join_key::hash_keys;
 use crate::optimizer::nested_loop::first_unused_id;
 use crate::plan::exprs::{children_mut, column_id, same_expr};
 use crate::plan::logical::{JoinKind, LogicalJoin, LogicalPlan, LogicalScan};
@@ -16,6 +21,8 @@ use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 
 /// Minimum number of rows in a list that becomes a join.
 const ROWS_MIN: usize = 100;
+/// Minimum number of single values in a list that becomes a join.
+const VALUES_MIN: usize = 1000;
 
 /// Applies the rule to a whole tree.
 pub fn join_row_lists(mut plan: LogicalPlan, eval: &EvalContext) -> LogicalPlan {
@@ -28,58 +35,75 @@ fn visit(plan: &mut LogicalPlan, next_id: &mut ColumnId, eval: &EvalContext) {
     children_mut(plan).into_iter().for_each(|child| visit(child, next_id, eval));
     if let LogicalPlan::Scan(scan) = plan
         && scan.lock.is_none()
-        && let Some(join) = semi_join(scan, next_id, eval)
+        && let Some(join) = list_join(scan, next_id, eval)
     {
         *plan = LogicalPlan::Join(join);
     }
 }
 
-/// Returns the join that replaces the first long row list among the filters of a scan.
-fn semi_join(scan: &LogicalScan, next_id: &mut ColumnId, eval: &EvalContext) -> Option<LogicalJoin> {
+/// Returns the join that replaces the first long list among the filters of a scan.
+fn list_join(scan: &LogicalScan, next_id: &mut ColumnId, eval: &EvalContext) -> Option<LogicalJoin> {
     let mut filters = scan.filters.iter().enumerate();
-    let (position, equalities) =
-        filters.find_map(|(position, filter)| Some((position, equalities(filter)?)))?;
+    let (position, (kind, rows)) =
+        filters.find_map(|(position, filter)| Some((position, list(filter, eval)?)))?;
     if access_path::choose(scan, &[], None).key_match.exact.contains(&position) {
         return None;
     }
     let mut scan = scan.clone();
     scan.filters.remove(position);
-    scan.filters.extend(equalities.iter().filter_map(|on_column| in_list(on_column, eval)));
     let (mut columns, mut filter) = (Vec::new(), Vec::new());
-    for on_column in &equalities {
-        let Expr::Call(mut call) = on_column[0].clone() else { return None };
-        let ty = call.args[1].field_type().clone().with_not_null(false);
+    for (column, first) in rows[0].iter().enumerate() {
+        let Expr::Call(mut call) = first.clone() else { return None };
+        let equalities: Vec<Expr> = rows.iter().map(|row| row[column].clone()).collect();
+        scan.filters.extend((rows[0].len() > 1).then(|| in_list(&equalities, eval)).flatten());
+        let types = equalities.iter().map(|equality| equality.args()[1].field_type());
+        let mut ty = types.max_by_key(|ty| ty.flen)?.clone().with_not_null(false);
+        if ty.is_string() && !ty.is_binary_string() && call.collation != Collation::Binary {
+            ty.collation = call.collation;
+        }
         call.args[1] = Expr::column(*next_id, "", ty.clone());
+        hash_keys(call.args[0].clone(), call.args[1].clone(), call.collation)?;
         columns.push(OutputColumn::computed(*next_id, "", ty));
         filter.push(Expr::Call(call));
         *next_id += 1;
     }
-    let row = |row: usize| equalities.iter().map(|on_column| on_column[row].args()[1].clone()).collect();
-    let list = LogicalPlan::Values {
-        rows: (0..equalities[0].len()).map(row).collect(),
-        schema: Schema::new(columns),
-    };
-    let (schema, left, right) = (scan.schema.clone(), Box::new(LogicalPlan::Scan(scan)), Box::new(list));
-    Some(LogicalJoin { kind: JoinKind::Semi, left, right, filter, schema, straight: false })
+    let rows =
+        rows.iter().map(|row| row.iter().map(|equality| equality.args()[1].clone()).collect()).collect();
+    let right = Box::new(LogicalPlan::Values { rows, schema: Schema::new(columns) });
+    let (schema, left) = (scan.schema.clone(), Box::new(LogicalPlan::Scan(scan)));
+    Some(LogicalJoin { kind, left, right, filter, schema, straight: false })
 }
 
-/// Returns the equalities of a long row list: for each column, one per row.
-fn equalities(filter: &Expr) -> Option<Vec<Vec<Expr>>> {
-    if filter.function_name() != Some("or") {
-        return None;
-    }
+/// Returns the kind of join for a long list, and the equalities of each of its rows.
+fn list(filter: &Expr, eval: &EvalContext) -> Option<(JoinKind, Vec<Vec<Expr>>)> {
+    let (kind, filter) = match (filter.function_name(), filter.args()) {
+        (Some("not"), [negated]) => (JoinKind::NullAwareAnti, negated),
+        _ => (JoinKind::Semi, filter),
+    };
+    let Expr::Call(call) = filter else { return None };
     let mut rows: Vec<Vec<Expr>> = Vec::new();
-    split_or(filter.clone(), &mut |branch| {
-        let mut row = Vec::new();
-        split_and(branch, &mut |part| row.push(part));
-        rows.push(row);
-    });
+    match (call.func.name, call.args.as_slice()) {
+        ("or", _) if kind == JoinKind::Semi => split_or(filter.clone(), &mut |branch| {
+            let mut row = Vec::new();
+            split_and(branch, &mut |part| row.push(part));
+            rows.push(row);
+        }),
+        ("in", [column, values @ ..]) if values.len() >= VALUES_MIN && !is_searched(column.field_type()) => {
+            for value in values {
+                rows.push(vec![same_comparison("=", call, vec![column.clone(), value.clone()], eval)?]);
+            }
+        }
+        _ => return None,
+    }
     let is_like_first =
         |row: &Vec<Expr>| row.len() == rows[0].len() && row.iter().zip(&rows[0]).all(|(a, b)| is_alike(a, b));
-    if rows.len() < ROWS_MIN || !rows.iter().all(is_like_first) {
-        return None;
-    }
-    Some((0..rows[0].len()).map(|column| rows.iter().map(|row| row[column].clone()).collect()).collect())
+    let is_list = rows.len() >= ROWS_MIN && rows.iter().all(is_like_first);
+    is_list.then_some((kind, rows))
+}
+
+/// Returns whether a filter finds a value of this type in an IN list without comparing it with each item.
+fn is_searched(ty: &FieldType) -> bool {
+    ty.is_string() || (ty.family() == Family::Int && !ty.unsigned)
 }
 
 /// Returns whether both conditions equate the same column with constants of one representation.
@@ -95,6 +119,7 @@ fn is_alike(condition: &Expr, other: &Expr) -> bool {
         && same_expr(column, other_column)
         && value.is_constant()
         && !value.may_raise()
+        && ty.decimals == other_ty.decimals
         && (ty.family(), ty.collation, ty.arrow())
             == (other_ty.family(), other_ty.collation, other_ty.arrow())
 }
