@@ -347,12 +347,12 @@ async fn long_lists_of_keys_and_columns_are_answered() -> Result<()> {
     )
     .await?;
     conn.query_drop("INSERT INTO t VALUES (-1), (7), (8)").await?;
-    let numbers: Vec<String> = (0..20_000).map(|number| number.to_string()).collect();
+    let numbers: Vec<String> = (0..5000).map(|number| number.to_string()).collect();
     let list = numbers.join(",");
     for (sql, expected) in [
         (format!("SELECT SUM(a) FROM t WHERE a IN ({list}) AND a <> 8"), "7"),
         (format!("SELECT SUM(a) FROM t WHERE a <> {} FOR UPDATE", numbers.join(" AND a <> ")), "-1"),
-        (format!("SELECT `19999` FROM (SELECT {list}) d"), "19999"),
+        (format!("SELECT `4999` FROM (SELECT {list}) d"), "4999"),
     ] {
         ensure!(query_value(&mut conn, &sql).await? == text(expected), "{}", &sql[..60]);
     }

@@ -7,6 +7,7 @@
 mod position;
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
 
 use rutile_client::KeyRange;
 use rutile_expr::func::string::like::Pattern;
@@ -22,7 +23,7 @@ use super::partitions;
 use rutile_catalog::model::{ColumnId, HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
 use rutile_catalog::table::index::{encode_value, index_prefix, key_part};
 use rutile_catalog::table::row::{Handle, row_prefix, with_table_id};
-use rutile_error::Result;
+use rutile_error::{Error, Result};
 use rutile_planner::plan::physical::TableAccess;
 use rutile_planner::plan::range::{AccessConditions, RangeExpr, RangeOp};
 
@@ -511,6 +512,7 @@ impl RangeColumn<'_> {
             [condition] => {
                 Ok(intersect(&self.intersect_conditions(&[], eval)?, &self.intervals(condition, eval)?))
             }
+            _ if eval.killed.load(Ordering::Relaxed) => Err(Error::QueryInterrupted),
             // Each `<>` adds an interval, so intersecting one condition at a time would take quadratic time.
             _ => {
                 let (left, right) = conditions.split_at(conditions.len() / 2);
