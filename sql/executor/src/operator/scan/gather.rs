@@ -64,6 +64,15 @@ pub(crate) fn runs_locally(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
             return Ok(true);
         }
     }
+    let is_filtered_descending = match &leaf.node {
+        PhysicalNode::TableReader(reader) => reader.desc && !reader.filter.is_empty(),
+        PhysicalNode::IndexReader(reader) => reader.desc && !reader.filter.is_empty(),
+        _ => false,
+    };
+    if is_filtered_descending && ctx.rows_wanted.is_some() && !reads_whole_scan(&gather.input) {
+        // If the scan is long, its reader has the stores continue it in the faster direction.
+        return Ok(true);
+    }
     if gather.keep_order && partitions::ids(table_access(leaf)?, &ctx.eval)?.len() > 1 {
         // The partitions must be merged in order, which the coprocessor path cannot do.
         return Ok(true);

@@ -1,6 +1,7 @@
 //! Operators that read tables and indexes: point gets, range scans, index lookups and coprocessor requests.
 
 pub mod batch_point_get;
+mod descending;
 pub mod gather;
 pub mod index_lookup;
 pub mod key_ranges;

@@ -12,6 +12,7 @@ use rutile_client::{KeyRange, ReadView};
 use rutile_expr::store_plan::{StorePlan, StoreStep};
 use rutile_expr::{Expr, index_key};
 
+use super::descending::{DescendingScan, Windows};
 use super::paged_scan::PagedScan;
 use super::row_batch::{BatchDecoder, FEW_ROWS};
 use super::row_fetch::RowFetch;
@@ -27,6 +28,8 @@ use rutile_planner::plan::physical::{IndexReader, PhysicalPlan, TableReader};
 
 /// Number of rejected rows after which the coprocessor continues a scan.
 const REJECTED_ROWS_MAX: usize = 1024;
+/// The limit for a descending scan, in which a row costs more.
+const REJECTED_DESCENDING_ROWS_MAX: usize = 256;
 
 pub(crate) fn open_table(reader: &TableReader, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     let ranges = key_ranges::for_table(&reader.access, &reader.conditions, &ctx.eval)?;
@@ -69,6 +72,7 @@ fn open(
         ctx: ctx.clone(),
         remaining: row_limit(bounds),
         rejected: 0,
+        windows: None,
     });
     futures::stream::try_unfold(state, |mut state| async move {
         Ok(state.next().await?.map(|batch| (batch, state)))
@@ -127,6 +131,8 @@ struct ReaderState {
     remaining: usize,
     /// Number of rows that have failed the filter.
     rejected: usize,
+    /// The windows in which a descending scan continues, once it has rejected too many rows.
+    windows: Option<Windows>,
 }
 
 impl ReaderState {
@@ -152,7 +158,7 @@ impl ReaderState {
     /// Returns the rows of the next page that pass the filter.
     async fn read(&mut self) -> Result<Option<RecordBatch>> {
         let view = self.ctx.view().await?;
-        if self.rejected > REJECTED_ROWS_MAX
+        if (self.rejected > REJECTED_ROWS_MAX || self.windows.is_some())
             && let Some(rows) = self.continue_in_coprocessor(&view)
         {
             self.rows = RowSource::Filtered(rows);
@@ -165,22 +171,37 @@ impl ReaderState {
         let Some(pairs) = pairs else { return Ok(None) };
         let batch = filter::filter(self.decoder.decode(&pairs)?, &self.filter, &self.ctx.eval)?;
         self.rejected += pairs.len() - batch.num_rows();
+        if self.rejected > REJECTED_DESCENDING_ROWS_MAX
+            && matches!(&self.rows, RowSource::Ranges(pages) if pages.is_descending())
+        {
+            self.windows = Windows::after(&pairs);
+        }
         Ok(Some(batch))
     }
 
     /// Sends the unread ranges to the coprocessor, if it can read and filter them.
-    fn continue_in_coprocessor(&self, view: &ReadView) -> Option<RowStream> {
+    fn continue_in_coprocessor(&mut self, view: &ReadView) -> Option<RowStream> {
         let RowSource::Ranges(pages) = &self.rows else { return None };
         if !gather::can_filter(&self.filter, &self.ctx) {
             return None;
         }
         let ranges = pages.unread_ranges().filter(|ranges| !view.has_local_data(ranges))?;
         let steps = vec![StoreStep::Filter(self.filter.clone())];
-        let plan = StorePlan { scan: self.decoder.spec(), desc: pages.is_descending(), steps };
+        let mut plan = StorePlan { scan: self.decoder.spec(), desc: pages.is_descending(), steps };
         let mut request = gather::build_request(&plan, true, &self.ctx);
         if let Some(rows) = self.ctx.rows_wanted {
             (request.first_page_rows, request.concurrency) = (rows.max(1) as u64, 1);
         }
-        Some(gather::send_request(view, ranges, request, self.decoder.schema(), self.node, &self.ctx))
+        let (schema, node) = (self.decoder.schema(), self.node);
+        let Some(windows) = self.windows.take() else {
+            return Some(gather::send_request(view, ranges, request, schema, node, &self.ctx));
+        };
+        plan.desc = false;
+        let (forward, view, ctx) =
+            (gather::build_request(&plan, true, &self.ctx), view.clone(), self.ctx.clone());
+        Some(
+            DescendingScan { view, ranges, windows, forward, backward: request, schema, node, ctx }
+                .into_rows(),
+        )
     }
 }
