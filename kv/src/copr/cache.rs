@@ -247,13 +247,15 @@ impl CacheReader {
                 keys.partition_point(|changed| *changed < key)
             };
             let is_unchanged = |range: &&Range| keys.is_empty() || before(&range.start) == before(&range.end);
-            let ranges = ranges.iter().take(within).take_while(is_unchanged).count();
-            if ranges == 0 {
+            if !is_unchanged(&range) {
                 keys.truncate(before(&end));
                 return ScanSegment::Dirty { block, keys };
             }
             return match block.columns(&self.spec) {
-                Some(_) => ScanSegment::Cached { block, ranges },
+                Some(_) => {
+                    let ranges = ranges.iter().take(within).take_while(is_unchanged).count();
+                    ScanSegment::Cached { block, ranges }
+                }
                 None => ScanSegment::Uncached { end, rows: block.rows },
             };
         }
