@@ -1,15 +1,14 @@
 //! The client entry point. A process normally has one per cluster.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use rutile_proto::coprocessor;
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::{
-    GetLockWaitInfoRequest, KeySample, MvccGetByKeyRequest, MvccInfo, MvccWrite, Op, SplitRegionRequest,
-    UnsafeDestroyRangeRequest, WaitForEntry,
+    KeySample, MvccGetByKeyRequest, MvccInfo, MvccWrite, Op, SplitRegionRequest, UnsafeDestroyRangeRequest,
+    WaitForEntry,
 };
 use rutile_proto::release::{Feature, Release};
 
@@ -24,9 +23,6 @@ use crate::transport::{StoreRequest, StoreResponse, Transport};
 use crate::txn::{
     KeyRange, PreparedTransaction, PrivateKeys, Snapshot, Transaction, TxnCore, TxnOptions, gc,
 };
-
-/// Time that a store has to report its lock waits.
-const LOCK_WAITS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A client of one cluster. Cheap to clone.
 #[derive(Clone)]
@@ -265,20 +261,9 @@ impl Client {
     ///
     /// Fails if PD is unreachable.
     pub async fn lock_waits(&self) -> Result<Vec<WaitForEntry>> {
-        let transport = self.core.cluster.transport();
-        let mut calls = Vec::new();
-        for store in self.pd().all_stores().await? {
-            let Some(id) = store.id().if_set() else { continue };
-            let request = StoreRequest::GetLockWaitInfo(GetLockWaitInfoRequest::default());
-            calls.push(tokio::time::timeout(LOCK_WAITS_TIMEOUT, transport.store(id, request)));
-        }
-        let mut waits = Vec::new();
-        for response in futures::future::join_all(calls).await {
-            if let Ok(Ok(StoreResponse::GetLockWaitInfo(response))) = response {
-                waits.extend(response.entries);
-            }
-        }
-        Ok(waits)
+        let stores = self.pd().all_stores().await?;
+        let ids = stores.iter().filter_map(|store| store.id().if_set()).collect();
+        Ok(self.core.cluster.lock_waits(ids).await)
     }
 
     /// Deletes all versions in a range on every store, bypassing transactions. Use it only for data that is

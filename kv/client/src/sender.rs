@@ -2,9 +2,10 @@
 //! backing off and retrying.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rutile_proto::ids::{ClusterId, PeerId, RegionId, StoreId, Timestamp};
-use rutile_proto::kvrpcpb::Context;
+use rutile_proto::kvrpcpb::{Context, GetLockWaitInfoRequest, WaitForEntry};
 use rutile_proto::{errorpb, metapb};
 
 use crate::backoff::{Backoff, BackoffKind};
@@ -13,8 +14,11 @@ use crate::pd_client::PdClient;
 use crate::random;
 use crate::read_from::{AvoidedStores, ReadFrom};
 use crate::region_cache::{Region, RegionCache};
-use crate::transport::{StoreResponse, StoreRpc, Transport};
+use crate::transport::{StoreRequest, StoreResponse, StoreRpc, Transport};
 use crate::tso::TsoBatcher;
+
+/// Time that a store has to report its lock waits.
+const LOCK_WAITS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Access to the cluster for the upper layers: timestamps, the region cache and requests to regions.
 pub struct ClusterHandle {
@@ -147,6 +151,22 @@ impl ClusterHandle {
     #[must_use]
     pub fn transport(&self) -> &Arc<dyn Transport> {
         &self.transport
+    }
+
+    /// Returns the lock waits on those of `stores` that respond, one entry per waiter and blocker.
+    pub async fn lock_waits(&self, stores: Vec<StoreId>) -> Vec<WaitForEntry> {
+        let mut calls = Vec::with_capacity(stores.len());
+        for store in stores {
+            let request = StoreRequest::GetLockWaitInfo(GetLockWaitInfoRequest::default());
+            calls.push(tokio::time::timeout(LOCK_WAITS_TIMEOUT, self.transport.store(store, request)));
+        }
+        let mut waits = Vec::new();
+        for response in futures::future::join_all(calls).await {
+            if let Ok(Ok(StoreResponse::GetLockWaitInfo(response))) = response {
+                waits.extend(response.entries);
+            }
+        }
+        waits
     }
 
     /// Returns the PD client.

@@ -65,7 +65,7 @@ pub struct TxnOptions {
 
 /// A point to which writes can be rolled back. Rolling back to it invalidates all later savepoints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Savepoint(usize);
+pub struct Savepoint(pub(super) usize);
 
 /// A transaction. Cheap to clone; all clones are the same transaction.
 ///

@@ -20,11 +20,13 @@ mod tentative;
 mod update;
 mod waiter;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::codec;
+use rutile_proto::ids::{StoreId, Timestamp};
 use rutile_proto::kvrpcpb::LockReadRequest;
 
 pub(crate) use self::held::{HeldLock, HeldLocks};
@@ -33,7 +35,7 @@ pub use self::scanner::{LockScanOptions, LockScanner, LockedPair, LockedRanges};
 use self::tentative::Tentative;
 pub(crate) use self::update::{LockOwner, LockSet};
 use crate::error::{Error, Result};
-use crate::txn::{KeyRange, Snapshot, Transaction, TxnMode};
+use crate::txn::{KeyRange, Savepoint, Snapshot, Transaction, TxnMode};
 
 /// Policy for waiting on another transaction's lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -315,6 +317,28 @@ impl Transaction {
                 }
             }
         });
+    }
+
+    /// Keeps the locks of the deletes since `savepoint` that other transactions are waiting for, even if the deletes
+    /// are rolled back. InnoDB makes an implicit lock explicit when another transaction meets it. If a store does not
+    /// answer, nobody is assumed to wait there.
+    pub fn keep_awaited_locks(&self, savepoint: Savepoint) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut keys: Vec<Bytes> = self.with_state(|state| {
+                let is_implicit_delete = |key: &&Bytes| {
+                    state.buffer.get(key) == Some(None)
+                        && state.locks.get(key).is_some_and(|lock| lock.implicit)
+                };
+                state.buffer.written_since(savepoint.0).filter(is_implicit_delete).cloned().collect()
+            });
+            let cluster = &self.core().cluster;
+            let leader = |key: &Bytes| cluster.regions().cached(&codec::encoded_bytes(key))?.leader_store();
+            let stores: HashSet<StoreId> = keys.iter().filter_map(leader).collect();
+            let mut waits = cluster.lock_waits(stores.into_iter().collect()).await;
+            waits.retain(|wait| Some(Timestamp(wait.wait_for_txn)) == self.try_start_ts());
+            keys.retain(|key| waits.iter().any(|wait| wait.key == *key));
+            self.keep_locks(&keys);
+        })
     }
 
     /// Releases the locks that only protected writes that have since been rolled back: the write intents of
