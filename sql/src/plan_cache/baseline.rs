@@ -61,6 +61,10 @@ impl Baseline {
     /// Returns the statistics to plan the statement with, or `None` to use the `latest`.
     pub(crate) fn evaluate(&mut self, latest: StatsSnapshot) -> Option<StatsSnapshot> {
         if self.latest != latest {
+            // The statistics of a dropped table say nothing about the one that replaced it.
+            if !self.basis.has_same_tables(&latest) {
+                self.basis = latest.clone();
+            }
             self.status =
                 if self.basis == latest { BaselineStatus::Accepted } else { BaselineStatus::Pending(0) };
             self.latest = latest;

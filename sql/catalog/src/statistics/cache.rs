@@ -63,6 +63,13 @@ impl StatsEntry {
 #[derive(Debug, Clone, Default)]
 pub struct StatsSnapshot(Vec<(TableId, Option<Arc<StoredStats>>)>);
 
+impl StatsSnapshot {
+    /// Returns whether both snapshots are of the same tables. A table that was created again is another table.
+    pub fn has_same_tables(&self, other: &StatsSnapshot) -> bool {
+        self.0.iter().map(|(table, _)| table).eq(other.0.iter().map(|(table, _)| table))
+    }
+}
+
 impl PartialEq for StatsSnapshot {
     fn eq(&self, other: &StatsSnapshot) -> bool {
         let version = |(table, stored): &(TableId, Option<Arc<StoredStats>>)| {
