@@ -1,4 +1,4 @@
--- The shapes of the everyday benchmark. Each follows a statement or transaction of the application that it names.
+-- The shapes of the everyday benchmark. Each is modelled on the statements of the application that it names.
 --
 --   {post}, {item}, …   a random id of that kind, the same throughout one execution
 --   {digit}             a random digit
