@@ -373,7 +373,7 @@ impl Session {
                 open.pin(&self.instance.catalog, &self.instance.catalog.snapshot(), self.connection.id);
                 open.take_snapshot(&self.frame.client).await?;
             }
-            open.activity.read = true;
+            (open.activity.read, open.activity.uses_storage) = (true, true);
         }
         if settings.track_transaction == TrackTransaction::Characteristics {
             let text = tracking::characteristics(begin, requested_isolation, &open);

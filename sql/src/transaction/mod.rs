@@ -97,6 +97,8 @@ impl TransactionState {
 pub struct TransactionActivity {
     pub read: bool,
     pub wrote: bool,
+    /// A table or the snapshot was used since the start, or since a rollback to before the first use.
+    pub uses_storage: bool,
     /// A result set was sent.
     pub sent_result_set: bool,
 }
@@ -106,6 +108,7 @@ impl TransactionActivity {
     pub fn add(&mut self, plan: &Plan) {
         self.read |= plan.uses.iter().any(|used| !used.writes);
         self.wrote |= plan.uses.iter().any(|used| used.writes);
+        self.uses_storage |= !plan.uses.is_empty();
     }
 }
 
@@ -370,7 +373,7 @@ impl OpenTransaction {
         let savepoint = self.transaction(client).await?.savepoint();
         let name = name.to_lowercase();
         self.savepoints.retain(|(other, _)| *other != name);
-        self.savepoints.push((name, (self.activity.read || self.activity.wrote).then_some(savepoint)));
+        self.savepoints.push((name, self.activity.uses_storage.then_some(savepoint)));
         Ok(())
     }
 
@@ -394,7 +397,7 @@ impl OpenTransaction {
             return Ok(());
         }
         let aborted = self.abort().await;
-        self.cell = Arc::default();
+        (self.cell, self.activity.uses_storage) = (Arc::default(), false);
         self.transaction(client).await?;
         aborted
     }
