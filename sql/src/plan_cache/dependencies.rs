@@ -1,4 +1,4 @@
-//! What a plan was built from, apart from the text and the parameters of its statement.
+//! The dependencies of a cached plan: all inputs of planning except the statement's text and parameters.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};

@@ -87,7 +87,7 @@ impl Default for PlanCache {
     }
 }
 
-/// What the texts with one shape have in common.
+/// The syntax tree and the plans that all statements with one shape share.
 pub struct Entry {
     /// The syntax tree of the first text. Its literals and column names are not those of other texts.
     pub statement: Arc<Statement>,

@@ -321,7 +321,7 @@ impl Transaction {
 
     /// Keeps the locks of the deletes since `savepoint` that other transactions are waiting for, even if the deletes
     /// are rolled back. InnoDB makes an implicit lock explicit when another transaction meets it. If a store does not
-    /// answer, nobody is assumed to wait there.
+    /// answer, its keys are assumed to have no waiters.
     pub fn keep_awaited_locks(&self, savepoint: Savepoint) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let mut keys: Vec<Bytes> = self.with_state(|state| {
