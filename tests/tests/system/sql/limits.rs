@@ -205,9 +205,13 @@ async fn exceeding_memory_quota_fails_only_that_statement() -> Result<()> {
     other.query_drop("COMMIT").await?;
     drop((conn, other));
     let mut last = db.connect("").await?;
-    let (_, used): (String, u64) =
-        last.query_first("SHOW STATUS LIKE 'Rutile_memory_used_bytes'").await?.expect("a counter");
-    ensure!(used < 1 << 20, "{used} bytes are still charged");
+    // An automatic ANALYZE of the table may hold its sample for a while.
+    until_async("no memory is charged", async || {
+        let (_, used): (String, u64) =
+            last.query_first("SHOW STATUS LIKE 'Rutile_memory_used_bytes'").await?.expect("a counter");
+        Ok(used < 1 << 20)
+    })
+    .await?;
     db.stop()
 }
 
