@@ -107,7 +107,15 @@ fn one_machine_of_three_is_enough_to_recover() -> Result<()> {
     cluster.wait_for_replicas()?;
     cluster.pd[0].kill();
     cluster.kv[0].kill();
-    wait_until("the new ones serve", || Ok(sql(port, "SELECT COUNT(*) FROM shop.item")? == "2000"))?;
+    let served =
+        wait_until("the new ones serve", || Ok(sql(port, "SELECT COUNT(*) FROM shop.item")? == "2000"));
+    if let Err(error) = served {
+        return Err(error.context(format!(
+            "the stores logged:\n{}\n{}",
+            cluster.kv[1].log(),
+            cluster.kv[2].log()
+        )));
+    }
     expect_failure(cluster.admin("doctor"), "is unreachable")
 }
 
