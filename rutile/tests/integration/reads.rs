@@ -189,7 +189,11 @@ async fn scan_of_several_ranges_returns_each_key_once() {
                 let options = ScanOptions { reverse, ..ScanOptions::default() };
                 let mut scanner =
                     txn.view(ts).scan_ranges(ranges.clone().into(), options).with_first_page(first_page);
-                let skipped = scanner.skip(3).await.unwrap();
+                // One call makes one request, which reads a single range until the client knows the release.
+                let mut skipped = 0;
+                for _ in 0..3 {
+                    skipped += scanner.skip(3 - skipped).await.unwrap();
+                }
                 assert_eq!(skipped, if deleted.is_some() { 0 } else { 3 }, "{transport}");
                 let pairs = scanner.collect().await.unwrap();
                 let found: Vec<&Bytes> = pairs.iter().map(|pair| &pair.key).collect();
