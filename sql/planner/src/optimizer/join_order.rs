@@ -60,12 +60,27 @@ fn visit(mut plan: LogicalPlan, demand: Option<&Demand>, loops: &mut NestedLoops
         let trees = Search::new(&graph, is_snapshot.then_some(&*loops)).run(demand.filter(|_| is_snapshot));
         return build_best_plan(graph, &trees, loops);
     }
-    let demand = input_demand(&plan, demand);
+    let (demand, is_apply) = (input_demand(&plan, demand), matches!(plan, LogicalPlan::Apply(_)));
     for (position, child) in children_mut(&mut plan).into_iter().enumerate() {
         let input = std::mem::replace(child, LogicalPlan::dual());
-        *child = visit(input, demand.as_ref().filter(|_| position == 0), loops);
+        *child = match position {
+            0 => visit(input, demand.as_ref(), loops),
+            _ if is_apply => visit_probe(input, loops),
+            _ => visit(input, None, loops),
+        };
     }
     plan
+}
+
+/// Reorders the joins of a plan that runs for each outer row. A limit without an order does not count: some runs
+/// may find no row, and a pipeline that does not start from the outer values would read all its input each time.
+fn visit_probe(plan: LogicalPlan, loops: &mut NestedLoops<'_>) -> LogicalPlan {
+    match plan {
+        LogicalPlan::Limit { input, limit } if !matches!(*input, LogicalPlan::Sort { .. }) => {
+            LogicalPlan::Limit { input: Box::new(visit(*input, None, loops)), limit }
+        }
+        other => visit(other, None, loops),
+    }
 }
 
 fn is_graph(plan: &LogicalPlan) -> bool {
@@ -105,9 +120,9 @@ pub fn plan_cost(plan: &LogicalPlan, demand: Option<&Demand>) -> f64 {
     }
 }
 
-/// Estimates the cost of one run of the inner plan of an Apply.
+/// Estimates the cost of one run of the inner plan of an Apply. A join is not assumed to stop early.
 pub fn run_cost(plan: &LogicalPlan, demand: Option<&Demand>) -> f64 {
-    start_cost(plan) + plan_cost(plan, demand)
+    start_cost(plan) + plan_cost(plan, demand.filter(|_| index_join::base_scan(plan).is_some()))
 }
 
 /// Returns the cost of starting to read the tables of a plan.
@@ -710,7 +725,7 @@ fn build(
     if method == Method::Apply
         && let Some(Probe { plan, bindings }) = loops.begin_apply(&join)
     {
-        let plan = visit(plan, None, loops);
+        let plan = visit_probe(plan, loops);
         return with_filter(loops.finish_apply(join, Probe { plan, bindings }), above);
     }
     if method == Method::Lookup {
