@@ -197,7 +197,7 @@ impl<'p> Estimates<'p> {
     }
 
     /// Returns whether a join may output a left row more than once.
-    fn may_duplicate_left(&self, join: &'p LogicalJoin) -> bool {
+    pub fn may_duplicate_left(&self, join: &'p LogicalJoin) -> bool {
         match join.kind {
             JoinKind::Semi | JoinKind::Anti | JoinKind::NullAwareAnti | JoinKind::Mark => false,
             JoinKind::Right => true,

@@ -13,10 +13,10 @@
 //! 9. `rules::row_lists`: turn long row IN lists into semi joins.
 //! 10. `locking::joins`: plan the joins of locking reads, so that they lock few rows.
 //! 11. `rules::min_max`: answer MIN and MAX from the ends of an index.
-//! 12. `rules::push_topn`: push limits below outer joins and subqueries.
-//! 13. `join_order`: reorder the other joins by cost, using the estimates of `cardinality` and `demand`.
-//! 14. `rules::prune_columns`: remove unused columns.
-//! 15. `rules::push_topn` again and `rules::push_limit`: push limits down.
+//! 12. `rules::prune_columns`: remove unused columns and outer joins; then `rules::drop_distinct` again.
+//! 13. `rules::push_topn`: push limits below outer joins and subqueries.
+//! 14. `join_order`: reorder the other joins by cost, using the estimates of `cardinality` and `demand`.
+//! 15. `rules::prune_columns` and `rules::push_topn` again, and `rules::push_limit`: push limits down.
 //!
 //! Then `physical` chooses operators and `access_path` chooses how each table is read. Finally `coprocessor`
 //! pushes operators down to the stores, and `runtime_filters` adds join filters to their scans.
@@ -188,6 +188,8 @@ impl Optimizer<'_> {
         apply(&mut |plan| rules::row_lists::join_row_lists(plan, eval))?;
         apply(&mut |plan| locking::joins::plan_joins(plan, eval, next_slot))?;
         apply(&mut |plan| rules::min_max::eliminate_min_max(plan, eval))?;
+        apply(&mut rules::prune_columns::prune)?;
+        apply(&mut rules::drop_distinct::drop_distinct)?;
         apply(&mut rules::push_topn::push_topn)?;
         apply(&mut |plan| join_order::reorder(plan, eval, next_slot))?;
         apply(&mut rules::prune_columns::prune)?;

@@ -1,20 +1,24 @@
 //! Column pruning: removes columns that no operator reads. Virtual columns that depend on the time zone are
 //! replaced by their expressions here, where it is known whether they are read.
+//!
+//! A left join none of whose right columns is read is removed too, if it cannot repeat a left row or repeated rows
+//! do not affect the result. ORMs generate such joins when they count the rows of a list.
 
 use std::collections::HashSet;
 
 use rutile_expr::Expr;
 
+use crate::optimizer::cardinality::Estimates;
 use crate::optimizer::rules::push_down::{apply_schema, join_schema};
 use crate::plan::ApplyKind;
-use crate::plan::exprs::substitute_column;
-use crate::plan::logical::{JoinKind, LogicalAggregate, LogicalPlan, LogicalScan};
+use crate::plan::exprs::{for_each_expr, is_volatile, locks_rows, substitute_column, varies};
+use crate::plan::logical::{BoundAggregateCall, JoinKind, LogicalAggregate, LogicalJoin, LogicalPlan, LogicalScan};
 use crate::plan::schema::{ColumnId, Schema};
 
 /// Applies the rule to a whole tree. All output columns of the root are needed.
 pub fn prune(plan: LogicalPlan) -> LogicalPlan {
     let needed = plan.schema().ids().collect();
-    prune_node(plan, &needed)
+    prune_node(plan, &needed, false)
 }
 
 type ColumnSet = HashSet<ColumnId>;
@@ -25,7 +29,12 @@ fn with_columns<'e>(needed: &ColumnSet, exprs: impl IntoIterator<Item = &'e Expr
     columns
 }
 
-fn prune_node(plan: LogicalPlan, needed: &ColumnSet) -> LogicalPlan {
+/// Prunes `plan` to the `needed` columns. If `is_set`, the parent ignores how often each row occurs.
+fn prune_node(plan: LogicalPlan, needed: &ColumnSet, is_set: bool) -> LogicalPlan {
+    // A volatile expression tells equal rows apart.
+    let mut is_stable = true;
+    for_each_expr(&plan, &mut |expr| is_stable = is_stable && !varies(expr));
+    let is_set = is_set && is_stable;
     match plan {
         LogicalPlan::Scan(scan) if !scan.zoned_columns.is_empty() => compute_zoned_columns(scan, needed),
         LogicalPlan::Scan(scan) => LogicalPlan::Scan(prune_scan(scan, needed)),
@@ -41,7 +50,7 @@ fn prune_node(plan: LogicalPlan, needed: &ColumnSet) -> LogicalPlan {
         }
         LogicalPlan::Filter { input, predicates } => {
             let child_needed = with_columns(needed, &predicates);
-            LogicalPlan::Filter { input: Box::new(prune_node(*input, &child_needed)), predicates }
+            LogicalPlan::Filter { input: Box::new(prune_node(*input, &child_needed, is_set)), predicates }
         }
         LogicalPlan::Project { input, exprs, schema } => {
             // An expression that assigns a user variable is evaluated even if its value is unused.
@@ -49,26 +58,23 @@ fn prune_node(plan: LogicalPlan, needed: &ColumnSet) -> LogicalPlan {
             let retained = columns.filter(|(column, expr)| needed.contains(&column.id) || expr.may_assign());
             let (columns, exprs): (Vec<_>, Vec<_>) = retained.unzip();
             let child_needed = with_columns(&ColumnSet::new(), &exprs);
-            let input = Box::new(prune_node(*input, &child_needed));
+            let input = Box::new(prune_node(*input, &child_needed, is_set));
             LogicalPlan::Project { input, exprs, schema: Schema::new(columns) }
         }
         LogicalPlan::Join(mut join) => {
-            // A mark join whose mark is unused can be removed.
-            if join.kind == JoinKind::Mark
-                && join.schema.columns.last().is_some_and(|mark| !needed.contains(&mark.id))
-            {
-                return prune_node(*join.left, needed);
+            if is_redundant(&join, needed, is_set) {
+                return prune_node(*join.left, needed, is_set);
             }
             let child_needed = with_columns(needed, &join.filter);
-            join.left = Box::new(prune_node(*join.left, &child_needed));
-            join.right = Box::new(prune_node(*join.right, &child_needed));
+            join.left = Box::new(prune_node(*join.left, &child_needed, is_set));
+            join.right = Box::new(prune_node(*join.right, &child_needed, is_set));
             join.schema = join_schema(&join);
             LogicalPlan::Join(join)
         }
         LogicalPlan::JsonTable(mut table) => {
             let child_needed = with_columns(needed, [&table.document]);
             let input = std::mem::replace(&mut *table.input, LogicalPlan::dual());
-            LogicalPlan::JsonTable(table.with_input(prune_node(input, &child_needed)))
+            LogicalPlan::JsonTable(table.with_input(prune_node(input, &child_needed, false)))
         }
         LogicalPlan::Window(mut window) => {
             window.calls.retain(|call| needed.contains(&call.output.id));
@@ -76,22 +82,22 @@ fn prune_node(plan: LogicalPlan, needed: &ColumnSet) -> LogicalPlan {
                 with_columns(needed, window.calls.iter().flat_map(|call| call.function.exprs()));
             let input = std::mem::replace(&mut *window.input, LogicalPlan::dual());
             if window.calls.is_empty() {
-                return prune_node(input, &child_needed);
+                return prune_node(input, &child_needed, false);
             }
             let child_needed = with_columns(&child_needed, window.order().iter().map(|key| &key.expr));
-            LogicalPlan::Window(window.with_input(prune_node(input, &child_needed)))
+            LogicalPlan::Window(window.with_input(prune_node(input, &child_needed, false)))
         }
-        LogicalPlan::Aggregate(aggregate) => prune_aggregate(aggregate, needed),
+        LogicalPlan::Aggregate(aggregate) => prune_aggregate(aggregate, needed, is_stable),
         LogicalPlan::Distinct { input } => {
             let child_needed = input.schema().ids().collect();
-            LogicalPlan::Distinct { input: Box::new(prune_node(*input, &child_needed)) }
+            LogicalPlan::Distinct { input: Box::new(prune_node(*input, &child_needed, true)) }
         }
         LogicalPlan::Sort { input, keys } => {
             let child_needed = with_columns(needed, keys.iter().map(|key| &key.expr));
-            LogicalPlan::Sort { input: Box::new(prune_node(*input, &child_needed)), keys }
+            LogicalPlan::Sort { input: Box::new(prune_node(*input, &child_needed, is_set)), keys }
         }
         LogicalPlan::Limit { input, limit } => {
-            LogicalPlan::Limit { input: Box::new(prune_node(*input, needed)), limit }
+            LogicalPlan::Limit { input: Box::new(prune_node(*input, needed, false)), limit }
         }
         LogicalPlan::Union { inputs, schema } => {
             LogicalPlan::Union { inputs: inputs.into_iter().map(prune).collect(), schema }
@@ -105,14 +111,28 @@ fn prune_node(plan: LogicalPlan, needed: &ColumnSet) -> LogicalPlan {
             let mut child_needed = needed.clone();
             child_needed.extend(apply.bindings.iter().map(|(id, _)| *id));
             let output = apply.schema.columns.last().cloned();
-            apply.outer = Box::new(prune_node(*apply.outer, &child_needed));
+            apply.outer = Box::new(prune_node(*apply.outer, &child_needed, false));
             apply.inner = Box::new(match apply.kind {
-                ApplyKind::Rows { .. } => prune_node(*apply.inner, needed),
+                ApplyKind::Rows { .. } => prune_node(*apply.inner, needed, false),
                 ApplyKind::Value(_) => prune(*apply.inner),
             });
             apply.schema = apply_schema(&apply, output);
             LogicalPlan::Apply(apply)
         }
+    }
+}
+
+/// Returns whether the left side alone provides all that the parent needs of a join.
+fn is_redundant(join: &LogicalJoin, needed: &ColumnSet, is_set: bool) -> bool {
+    match join.kind {
+        JoinKind::Mark => join.schema.columns.last().is_some_and(|mark| !needed.contains(&mark.id)),
+        JoinKind::Left => {
+            let has_effects =
+                || locks_rows(&join.right) || is_volatile(&join.right) || join.filter.iter().any(varies);
+            let keeps_rows = || is_set || !Estimates::default().may_duplicate_left(join);
+            join.right.schema().ids().all(|id| !needed.contains(&id)) && keeps_rows() && !has_effects()
+        }
+        _ => false,
     }
 }
 
@@ -152,7 +172,7 @@ fn compute_zoned_columns(mut scan: LogicalScan, needed: &ColumnSet) -> LogicalPl
     }
 }
 
-fn prune_aggregate(aggregate: LogicalAggregate, needed: &ColumnSet) -> LogicalPlan {
+fn prune_aggregate(aggregate: LogicalAggregate, needed: &ColumnSet, is_stable: bool) -> LogicalPlan {
     let LogicalAggregate { input, group, calls, schema } = aggregate;
     let calls: Vec<_> = calls.into_iter().filter(|call| needed.contains(&call.output.id)).collect();
     let mut child_needed = with_columns(&ColumnSet::new(), &group);
@@ -162,6 +182,9 @@ fn prune_aggregate(aggregate: LogicalAggregate, needed: &ColumnSet) -> LogicalPl
     }
     let mut columns: Vec<_> = schema.columns.iter().take(group.len()).cloned().collect();
     columns.extend(calls.iter().map(|call| call.output.clone()));
-    let input = Box::new(prune_node(*input, &child_needed));
+    let ignores_duplicates =
+        |call: &BoundAggregateCall| call.distinct || matches!(call.name.as_str(), "min" | "max" | "first_row");
+    let is_set = is_stable && calls.iter().all(ignores_duplicates);
+    let input = Box::new(prune_node(*input, &child_needed, is_set));
     LogicalPlan::Aggregate(LogicalAggregate { input, group, calls, schema: Schema::new(columns) })
 }
