@@ -14,6 +14,7 @@ use rutile_expr::Expr;
 
 use super::access_path::TABLE_ROWS_GUESS;
 use crate::plan::ApplyKind;
+use crate::plan::exprs::column_id;
 use crate::plan::logical::{JoinKind, LogicalAggregate, LogicalJoin, LogicalPlan, LogicalScan};
 use crate::plan::schema::{ColumnId, Schema};
 use rutile_catalog::model::HandleKind;
@@ -99,11 +100,14 @@ impl<'p> Estimates<'p> {
         rows
     }
 
-    /// Estimates the row count of a plan's table before filters.
+    /// Estimates the row count of a plan's table before filters and limits.
     pub fn base_rows(&self, plan: &'p LogicalPlan) -> f64 {
         match plan {
             LogicalPlan::Scan(scan) if !scan.is_virtual => scan.stats.rows.max(1.0),
-            LogicalPlan::Filter { input, .. } | LogicalPlan::Project { input, .. } => self.base_rows(input),
+            LogicalPlan::Filter { input, .. }
+            | LogicalPlan::Project { input, .. }
+            | LogicalPlan::Sort { input, .. }
+            | LogicalPlan::Limit { input, .. } => self.base_rows(input),
             other => self.rows(other),
         }
     }
@@ -246,6 +250,18 @@ impl<'p> Estimates<'p> {
         if pairs.is_empty() {
             return 1.0;
         }
+        // If a constant was propagated to both columns of a pair, the filters have already applied their equality.
+        let applied = pairs.iter().filter_map(|(l, r)| Some(fixed_fraction(left, *l)?.min(fixed_fraction(right, *r)?)));
+        (self.unfiltered_selectivity(left, right, pairs) / applied.product::<f64>()).min(1.0)
+    }
+
+    /// Estimates the fraction of the pairs of the tables' rows that are equal on all the column pairs.
+    fn unfiltered_selectivity(
+        &self,
+        left: &'p LogicalPlan,
+        right: &'p LogicalPlan,
+        pairs: &[(ColumnId, ColumnId)],
+    ) -> f64 {
         let unique_key_ndv = |plan: &'p LogicalPlan, pick: &dyn Fn(&(ColumnId, ColumnId)) -> ColumnId| {
             let covered = |key: &&Vec<ColumnId>| key.iter().all(|id| pairs.iter().any(|p| pick(p) == *id));
             self.unique_keys(plan).iter().find(covered).map(|key| self.key_ndv(plan, key))
@@ -301,6 +317,23 @@ impl<'p> Estimates<'p> {
         fractions
             .fold(None, |least: Option<f64>, part| Some(least.map_or(part, |least| least.min(part))))
             .map_or(SEMI_JOIN_SELECTIVITY, |part| part.clamp(0.0, 1.0) * 0.9)
+    }
+}
+
+/// Estimates the fraction of a table's rows that pass its filter `column = constant`, if it has one.
+fn fixed_fraction(plan: &LogicalPlan, id: ColumnId) -> Option<f64> {
+    match plan {
+        _ if !plan.schema().contains(id) => None,
+        LogicalPlan::Scan(scan) if !scan.is_virtual => {
+            let fixes = |filter: &&Expr| match (filter.function_name(), filter.args()) {
+                (Some("="), [column, value]) => column_id(column) == Some(id) && value.is_constant(),
+                _ => false,
+            };
+            Some(scan.selectivity(std::slice::from_ref(scan.filters.iter().find(fixes)?)))
+        }
+        LogicalPlan::Filter { input, .. } | LogicalPlan::Project { input, .. } => fixed_fraction(input, id),
+        LogicalPlan::Join(join) => fixed_fraction(&join.left, id).or_else(|| fixed_fraction(&join.right, id)),
+        _ => None,
     }
 }
 

@@ -322,7 +322,8 @@ fn plan_sort<'p>(
         });
     }
     let keys = sort_keys(keys, &input.schema)?;
-    let (schema, rows) = (input.schema.clone(), input.rows);
+    let count = limit.as_ref().and_then(LimitClause::count_estimate);
+    let (schema, rows) = (input.schema.clone(), input.rows.min(count.unwrap_or(f64::MAX)));
     Ok(PhysicalPlan { node: PhysicalNode::Sort { input: Box::new(input), keys, limit }, schema, rows })
 }
 
