@@ -61,6 +61,14 @@ pub struct AccessPath {
 }
 
 impl AccessPath {
+    /// Returns the cost of this path of `scan` for comparison with the cost of a [`lookup`], in which a row that is
+    /// read through an index costs a batch get. Among the paths of one table it counts less, so that an index is
+    /// used where MySQL would use it.
+    pub fn cost_in_join(&self, scan: &LogicalScan) -> f64 {
+        let fetches_rows = self.index.is_some() && !self.covering && scan.lock.is_none();
+        if fetches_rows { self.cost * FETCH_COST / LOOKUP_COST_PER_ROW } else { self.cost }
+    }
+
     /// Returns whether `other` is at least as good in every respect and its ranges come from more filters.
     /// Estimates cannot be trusted to tell such paths apart.
     pub fn is_dominated_by(&self, other: &AccessPath, covering_matters: bool, order_matters: bool) -> bool {

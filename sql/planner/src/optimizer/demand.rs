@@ -60,11 +60,11 @@ pub fn is_ordered_by(order: &[SortKey], schema: &Schema) -> bool {
 /// Estimates how many of `input` rows are read until they have yielded `wanted` of their `output` rows.
 ///
 /// The rows that yield nothing may all come first, as old rows do in a search for recent ones. The estimate is
-/// therefore the geometric mean of that case and of an even distribution.
+/// therefore a geometric mean of that case and of an even distribution, which counts twice.
 pub fn rows_read_for(wanted: f64, input: f64, output: f64) -> f64 {
     let even = (wanted * input / output).min(input);
     let worst = (input - output + wanted).min(input).max(even);
-    (even * worst).sqrt().max(1.0)
+    (even * even * worst).cbrt().max(1.0)
 }
 
 /// Estimates how many rows a streaming operator reads from its first input to return `wanted` rows. Returns

@@ -98,8 +98,8 @@ pub fn plan_cost(plan: &LogicalPlan, demand: Option<&Demand>) -> f64 {
         LogicalPlan::Scan(scan) if scan.is_virtual => TABLE_ROWS_GUESS,
         LogicalPlan::Scan(scan) => match (access_path::point_keys(scan), demand) {
             (Some((keys, _)), _) => keys.len() as f64,
-            (None, Some(demand)) => access_path::choose(scan, &demand.order, Some(demand.rows)).cost,
-            (None, None) => access_path::choose(scan, &[], None).cost,
+            (None, Some(demand)) => access_path::choose(scan, &demand.order, Some(demand.rows)).cost_in_join(scan),
+            (None, None) => access_path::choose(scan, &[], None).cost_in_join(scan),
         },
         LogicalPlan::CteRead(read) => read.rows,
         LogicalPlan::Values { rows, .. } => rows.len() as f64,
@@ -138,7 +138,7 @@ fn streamed_cost(plan: &LogicalPlan, demand: &Demand) -> Option<f64> {
     match plan {
         LogicalPlan::Scan(scan) if !scan.is_virtual => {
             let path = access_path::choose(scan, &demand.order, Some(demand.rows));
-            (path.ordered || demand.order.is_empty()).then_some(path.cost)
+            (path.ordered || demand.order.is_empty()).then(|| path.cost_in_join(scan))
         }
         LogicalPlan::Filter { input, .. } | LogicalPlan::Project { input, .. } => {
             streamed_cost(input, &input_demand(plan, Some(demand))?)

@@ -17,6 +17,7 @@ use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{EvalContext, Expr, registry};
 
 use super::min_max::eliminate_min_max;
+use super::prune_columns::prune;
 use super::pull_up::{groupable_key, hashable_key, pull_up};
 use super::push_down::{apply_schema, join_schema, push_down};
 use super::push_topn::rows_needed;
@@ -24,6 +25,7 @@ use crate::optimizer::cardinality::{Estimates, equated_columns};
 use crate::optimizer::demand::{Demand, input_demand};
 use crate::optimizer::join_order::{plan_cost, run_cost, start_cost};
 use crate::optimizer::locking;
+use crate::optimizer::nested_loop::project;
 use crate::plan::exprs::{
     bind_outer, children, children_mut, first_row, for_each_expr, free_columns, is_volatile, locks_rows,
     replace,
@@ -227,6 +229,9 @@ impl Decorrelate<'_> {
             // or MAX.
             return locking::joins::probes_few_rows(&outer, &inner);
         }
+        let is_exists = apply.kind == ApplyKind::Value(SubqueryKind::Exists);
+        // The columns that are read decide which indexes cover the subquery.
+        let inner = prune(if is_exists { project(inner, Vec::new()) } else { inner });
         let runs_max = demand.filter(|_| !locks_rows(&outer)).map_or(f64::INFINITY, |demand| demand.rows);
         let runs = Estimates::default().rows(&outer).min(runs_max);
         let scan_cost = total_table_rows(&inner);
@@ -234,7 +239,7 @@ impl Decorrelate<'_> {
         // An index join batches the lookups, but reads all matching rows.
         let lookup_cost =
             (runs > APPLY_OUTER_ROWS_MAX && reads_one_table(&inner)).then(|| plan_cost(&inner, None));
-        let inner_demand = (apply.kind == ApplyKind::Value(SubqueryKind::Exists)).then_some(Demand::ANY_ROW);
+        let inner_demand = is_exists.then_some(Demand::ANY_ROW);
         let each = run_cost(&eliminate_min_max(inner, self.eval), inner_demand.as_ref());
         lookup_cost.is_none_or(|lookup_cost| each < lookup_cost && lookup_cost < scan_cost)
             && runs * each < join_cost
