@@ -41,20 +41,19 @@ pub struct LookupPath {
     pub rows_max: f64,
 }
 
-/// Returns the index join of `outer` into `inner`, if a usable key exists. `saved` says whether it is
-/// worthwhile.
+/// Returns the index join of `outer_rows` rows of `outer` into `inner`, if a usable key exists. `saved` says
+/// whether it is worthwhile.
 pub fn choose<'p>(
     kind: JoinKind,
-    outer: &'p LogicalPlan,
+    (outer, outer_rows): (&'p LogicalPlan, f64),
     inner: &'p LogicalPlan,
     conditions: &[Expr],
     estimates: &Estimates<'p>,
 ) -> Option<IndexJoinChoice> {
-    if !matches!(kind, JoinKind::Inner | JoinKind::Left | JoinKind::Semi | JoinKind::Anti) {
+    if matches!(kind, JoinKind::Right | JoinKind::NullAwareAnti) {
         return None;
     }
     let scan = base_scan(inner)?;
-    let outer_rows = estimates.rows(outer);
     let is_hinted = scan.join_method == Some(JoinMethod::Index);
     if scan.stats.is_pseudo() && outer_rows > PSEUDO_STATS_LOOKUPS_MAX && !is_hinted {
         return None;

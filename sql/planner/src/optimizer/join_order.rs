@@ -134,7 +134,7 @@ pub fn start_cost(plan: &LogicalPlan) -> f64 {
 }
 
 /// Returns the cost of reading the rows of `demand` from a table, if it can be read in their order.
-fn streamed_cost(plan: &LogicalPlan, demand: &Demand) -> Option<f64> {
+pub fn streamed_cost(plan: &LogicalPlan, demand: &Demand) -> Option<f64> {
     match plan {
         LogicalPlan::Scan(scan) if !scan.is_virtual => {
             let path = access_path::choose(scan, &demand.order, Some(demand.rows));

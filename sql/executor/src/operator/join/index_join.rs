@@ -27,10 +27,10 @@ const FIRST_OUTER_ROWS: usize = 1024;
 const FIRST_LOCKING_OUTER_ROWS: usize = 64;
 
 pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
-    if !matches!(node.kind, JoinKind::Inner | JoinKind::Left | JoinKind::Semi | JoinKind::Anti) {
+    if matches!(node.kind, JoinKind::Right | JoinKind::NullAwareAnti) {
         return Err(Error::internal("unsupported join kind for an index join"));
     }
-    let tests_existence = matches!(node.kind, JoinKind::Semi | JoinKind::Anti);
+    let tests_existence = !matches!(node.kind, JoinKind::Inner | JoinKind::Left);
     let may_fan_out = !tests_existence && !has_unique_inner(node);
     let reads_ahead = !ctx.may_lock() || !node.outer.locks_rows();
     let mut outer_ctx = if may_fan_out { ctx.with_fan_out() } else { ctx.clone() };

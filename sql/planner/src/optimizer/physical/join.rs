@@ -5,7 +5,9 @@ use rutile_expr::Expr;
 use super::{RequiredProperties, node, plan_outer, plan_unordered, resolve_all, resolve_columns};
 use crate::optimizer::access_path::AccessPath;
 use crate::optimizer::cardinality::Estimates;
+use crate::optimizer::demand::Demand;
 use crate::optimizer::index_join::{self, IndexJoinChoice, LOOKUP_ROWS_MAX};
+use crate::optimizer::join_order::streamed_cost;
 use crate::optimizer::key_order;
 use crate::plan::logical::{JoinKind, JoinMethod, LogicalJoin, LogicalPlan};
 use crate::plan::physical::{HashJoin, IndexJoin, LoopJoin, PhysicalNode, PhysicalPlan, ProbeLookup};
@@ -42,10 +44,17 @@ fn pick_join<'p>(
     estimates: &Estimates<'p>,
 ) -> Result<(PhysicalPlan, bool)> {
     let LogicalJoin { kind, left, right, filter, straight, .. } = join;
-    let forwards = index_join::choose(*kind, left, right, filter, estimates);
+    // The join order search has applied the demand to the other kinds.
+    let is_streamed = |rows: &f64| {
+        *kind == JoinKind::Mark
+            && !required.locks_rows
+            && streamed_cost(left, &Demand { order: required.order.clone(), rows: *rows }).is_some()
+    };
+    let left_rows = estimates.rows(left).min(required.rows_wanted.filter(is_streamed).unwrap_or(f64::MAX));
+    let forwards = index_join::choose(*kind, (left, left_rows), right, filter, estimates);
     // An inner join can be swapped to look up in the left table.
     let can_swap = *kind == JoinKind::Inner && !straight;
-    let backwards = can_swap.then(|| index_join::choose(*kind, right, left, filter, estimates)).flatten();
+    let backwards = can_swap.then(|| index_join::choose(*kind, (right, estimates.rows(right)), left, filter, estimates)).flatten();
     let benefit = |choice: &Option<IndexJoinChoice>| match choice {
         Some(choice) if choice.hinted => f64::MAX,
         Some(choice) => choice.saved,
