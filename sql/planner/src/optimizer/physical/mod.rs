@@ -26,6 +26,9 @@ use crate::plan::physical::{
 use crate::plan::schema::{Schema, SchemaRef};
 use rutile_error::{Error, Result};
 
+/// Number of keys of a batch point get that cost as much as one key of a range scan.
+const RANGE_GETS: f64 = 4.0;
+
 /// Converts a logical plan to a physical plan.
 ///
 /// # Errors
@@ -438,10 +441,16 @@ fn plan_scan(scan: &LogicalScan, required: &RequiredProperties) -> Result<(Physi
     }
     let limit = required.limit.as_ref().or(scan.limit.as_ref());
     let wanted = required.rows_wanted.or_else(|| limit.and_then(LimitClause::rows_consumed));
-    // A batch point get locks all its keys, in ascending order.
+    // A batch point get reads all its keys, and locks them in ascending order.
     let needs_range_scan = |keys: usize| {
         let stops_early = wanted.is_some_and(|rows| rows < keys as f64);
-        scan.lock.is_some() && keys > 1 && (stops_early || required.order.first().is_some_and(|key| key.desc))
+        match scan.lock {
+            Some(_) => keys > 1 && (stops_early || required.order.first().is_some_and(|key| key.desc)),
+            None => {
+                stops_early
+                    && access_path::choose(scan, &required.order, wanted).cost < keys as f64 / RANGE_GETS
+            }
+        }
     };
     // A point get locks the row, which a shared lock on a covering index does not.
     let locks_entries_only = || {
