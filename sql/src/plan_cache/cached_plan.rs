@@ -113,6 +113,7 @@ impl CachedPlan {
             + describe(&plan, &|_| None, &|_| None).iter().map(tree_bytes).sum::<usize>()
             + COLUMN_BYTES * columns
             + CONSTANT_BYTES * (params + values.len())
+            + values.iter().filter_map(Datum::as_bytes).map(|bytes| 2 * bytes.len()).sum::<usize>()
             + pinned.iter().map(pinned_bytes).sum::<usize>();
         Some(CachedPlan {
             summary: SummaryCache::default(),

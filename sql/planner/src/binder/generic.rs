@@ -4,7 +4,7 @@
 //! generic plan therefore does not treat literals as parameters. It is bound with the literals, and afterwards the
 //! converted constants at certain *sites* are replaced by parameter slots:
 //!
-//! - comparisons, BETWEEN, IN and LIKE in WHERE and ON, and of an aggregate in HAVING,
+//! - comparisons, BETWEEN, IN, LIKE and FIELD, except where they may have to match a key of GROUP BY or DISTINCT,
 //! - assigned values, and the operands of arithmetic in them,
 //! - a large OFFSET.
 //!
@@ -178,9 +178,21 @@ struct Site {
     /// The arguments, if the site compares an integer column with plain literals. Integers need no conversion
     /// there, so they go to the slots without being bound.
     integer_arguments: Vec<usize>,
+    /// The execution that built the plan, if nothing but its literals decided the contents of the slots.
+    first: Option<SiteValues>,
+}
+
+/// The text of a site's arguments, and the contents of its slots for them.
+struct SiteValues {
+    arguments: Vec<(usize, Box<[u8]>)>,
+    values: Vec<Datum>,
 }
 
 impl Site {
+    fn new(template: ast::Expr, operands: Vec<Expr>, assigned: Option<FieldType>) -> Site {
+        Site { template, operands, assigned, bound: Expr::null(), integer_arguments: Vec::new(), first: None }
+    }
+
     /// Binds the site, and appends the contents of its slots to `values`, whose first element is that of the
     /// slot after the client's parameters.
     fn bind(&self, text: ShapedText<'_>, ctx: BindContext<'_>, values: &mut Vec<Datum>) -> Option<Expr> {
@@ -212,6 +224,14 @@ impl Site {
             }
         }
         (!self.integer_arguments.is_empty()).then_some(())
+    }
+
+    /// Appends the contents of the slots if the literals are those that the plan was built with, as they always are
+    /// in `state = 'open'`.
+    fn copy_unchanged(&self, text: ShapedText<'_>, values: &mut Vec<Datum>) -> Option<()> {
+        let first = self.first.as_ref()?;
+        let is_same = first.arguments.iter().all(|(argument, first)| **first == *text.argument(*argument));
+        is_same.then(|| values.extend_from_slice(&first.values))
     }
 
     fn find_integer_arguments(&self) -> Vec<usize> {
@@ -247,6 +267,7 @@ impl Slots<'_> {
         match name {
             "and" | "or" | "not" => args.iter_mut().try_for_each(|arg| self.replace_operands(arg, is_padded)),
             "+" | "-" | "*" | "/" => args.iter_mut().try_for_each(|arg| self.replace(arg, true)),
+            "field" => args.iter_mut().try_for_each(|arg| self.replace(arg, false)),
             "like" => args.iter_mut().take(2).try_for_each(|arg| self.replace(arg, false)),
             "=" | "<=>" | "<>" | "<" | "<=" | ">" | ">=" | "in" => {
                 if name == "in" && is_padded {
@@ -372,7 +393,7 @@ impl Substitution {
                     let start = values.len();
                     if site.copy_integers(text, &mut values).is_none() {
                         values.truncate(start);
-                        bind(site, &mut values)?;
+                        site.copy_unchanged(text, &mut values).or_else(|| bind(site, &mut values))?;
                     }
                 }
                 Step::Limit(number) => {
@@ -605,16 +626,21 @@ impl Binder<'_> {
         }
         let is_operator = match expr {
             E::Binary { op, .. } => op.is_comparison() || (names.in_assignment && params::is_arithmetic(*op)),
+            E::Function(call) => {
+                call.name.eq_ignore_ascii_case("field") && call.schema.is_none() && call.over.is_none()
+            }
             _ => matches!(expr, E::Between { .. } | E::InList { .. } | E::Like { .. }),
         };
         if !is_operator {
             return Ok(None);
         }
         let children = expr.children();
-        // Expressions in other clauses are matched with each other, as those of GROUP BY and the select list are.
+        // Other expressions are matched with the keys of GROUP BY or DISTINCT, and slots would keep them apart.
         let is_aggregate_call =
             |operand: &&E| matches!(operand, E::Function(call) if is_aggregate(&call.name));
         let is_allowed = names.in_assignment
+            || names.in_aggregate
+            || names.is_ungrouped
             || matches!(names.clause, Clause::Where | Clause::On)
             || (names.clause == Clause::Having && children.iter().any(is_aggregate_call));
         let has_rows = children.iter().any(|operand| matches!(operand, E::Row(_)));
@@ -641,8 +667,7 @@ impl Binder<'_> {
             operands.push(self.bind_expr(operand, names)?);
         }
         let template = site_template(expr, self.recorder.as_ref().map(|recorder| recorder.text));
-        let mut site =
-            Site { template, operands, assigned: None, bound: Expr::null(), integer_arguments: Vec::new() };
+        let mut site = Site::new(template, operands, None);
         site.integer_arguments = site.find_integer_arguments();
         match self.record_site(site) {
             Ok(bound) => Ok(Some(bound)),
@@ -662,15 +687,7 @@ impl Binder<'_> {
         if !self.records_sites() || !is_standalone(value, Volatility::Stable) || !has_input(value) {
             return None;
         }
-        let (template, assigned) = (value.clone(), Some(column.clone()));
-        let site = Site {
-            template,
-            operands: Vec::new(),
-            assigned,
-            bound: Expr::null(),
-            integer_arguments: Vec::new(),
-        };
-        self.record_site(site).ok()
+        self.record_site(Site::new(value.clone(), Vec::new(), Some(column.clone()))).ok()
     }
 
     /// Binds a site and adds it to the recording. Gives it back if its constants cannot be evaluated in advance
@@ -703,6 +720,11 @@ impl Binder<'_> {
         let mut integers = Vec::new();
         if site.copy_integers(text, &mut integers).is_none() || integers != recorder.values[start..] {
             site.integer_arguments.clear();
+        }
+        if !is_dependent {
+            let arguments = positions.iter().map(|position| usize::from(position.argument));
+            let arguments = arguments.map(|argument| (argument, text.argument(argument).into())).collect();
+            site.first = Some(SiteValues { arguments, values: recorder.values[start..].to_vec() });
         }
         if is_dependent || !positions.is_empty() || recorder.values.len() > start {
             site.bound = bound.clone();
@@ -783,6 +805,11 @@ fn site_template(expr: &ast::Expr, text: Option<ShapedText<'_>>) -> ast::Expr {
                 list: list[..length].iter().map(operand).collect(),
                 negated: *negated,
             }
+        }
+        E::Function(call) => {
+            let mut template = call.clone();
+            template.args = call.args.iter().map(operand).collect();
+            E::Function(template)
         }
         other => other.clone(),
     }

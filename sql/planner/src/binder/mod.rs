@@ -440,6 +440,8 @@ pub(crate) struct ExprScope<'s> {
     in_branch: bool,
     /// Whether the expression being bound is part of an assigned value.
     in_assignment: bool,
+    /// Whether this is the select list or ORDER BY of a query block without GROUP BY and DISTINCT.
+    is_ungrouped: bool,
     /// In UPDATE: the columns that earlier assignments have changed, so that the plan's values are outdated.
     assigned_columns: Vec<ColumnId>,
     /// In ON DUPLICATE KEY UPDATE: the id of the new row's first column, for `VALUES(c)`.
@@ -459,6 +461,7 @@ impl<'s> ExprScope<'s> {
             has_input: true,
             in_branch: false,
             in_assignment: false,
+            is_ungrouped: false,
             assigned_columns: Vec::new(),
             values_row: None,
         }

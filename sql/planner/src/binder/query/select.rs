@@ -114,8 +114,10 @@ impl Binder<'_> {
             ast::SelectItem::Wildcard | ast::SelectItem::TableWildcard(_) => None,
         });
         chain.items.replace(titles.collect());
+        let is_ungrouped = select.group_by.is_empty() && !select.distinct;
         {
             let mut names = ExprScope::new(chain, Clause::FieldList).with_aggregates(&mut aggregates);
+            names.is_ungrouped = is_ungrouped;
             for item in &select.items {
                 let position = self.uses.position();
                 self.bind_item(item, &mut names, &mut items)?;
@@ -142,6 +144,7 @@ impl Binder<'_> {
         for (i, key) in order_by.iter().enumerate() {
             let mut names =
                 ExprScope::new(chain, Clause::OrderBy).with_aggregates(&mut aggregates).with_items(&items);
+            names.is_ungrouped = is_ungrouped;
             let expr = self.bind_order_key(&key.expr, &mut names, &items)?;
             let key_applies = std::mem::take(&mut names.applies);
             // A single row needs no sorting, but the keys must still be valid.
