@@ -24,6 +24,7 @@ use rutile_expr::types::{Datum, FieldType, MysqlType};
 use rutile_expr::{EvalContext, Expr, Volatility, registry};
 
 use super::scope::{Clause, ScopeChain};
+use super::titles::{self, Title};
 use super::{BindContext, Binder, ExprScope, is_aggregate, params};
 use crate::optimizer;
 use crate::plan::logical::BoundStatement;
@@ -358,6 +359,7 @@ pub struct Substitution {
     /// In the order of their slots.
     steps: Vec<Step>,
     rows: Option<RowTemplate>,
+    titles: Vec<Title>,
 }
 
 impl Substitution {
@@ -408,15 +410,18 @@ impl Substitution {
         Some(values)
     }
 
-    /// Returns the plan to execute: `plan`, or a copy with this text's rows. Returns `None` if a row is invalid.
-    pub fn with_rows(
-        &self,
-        plan: &Arc<Plan>,
-        text: ShapedText<'_>,
-        ctx: BindContext<'_>,
-    ) -> Option<Arc<Plan>> {
-        let Some(template) = &self.rows else { return Some(Arc::clone(plan)) };
+    /// Returns the plan to execute: `plan`, or a copy with this text's rows or column names. Returns `None` if one
+    /// of them is invalid.
+    pub fn apply(&self, plan: &Arc<Plan>, text: ShapedText<'_>, ctx: BindContext<'_>) -> Option<Arc<Plan>> {
+        if self.rows.is_none() && titles::are_unchanged(&self.titles, text.shape, text.text) {
+            return Some(Arc::clone(plan));
+        }
         let mut plan = Plan::clone(plan);
+        if let PlanBody::Query(query) = &mut plan.body {
+            query.schema = titles::renamed(&query.schema, &self.titles, text.shape, text.text)?;
+            return Some(Arc::new(plan));
+        }
+        let template = self.rows.as_ref()?;
         let ArgumentKind::Rows { count } = text.shape.arguments[template.argument].kind else { return None };
         let PlanBody::Insert(insert) = &mut plan.body else { return None };
         let InsertSource::Values(rows) = &mut insert.source else { return None };
@@ -481,6 +486,8 @@ pub(super) struct Recorder<'a> {
     is_substituted: Vec<bool>,
     is_embedded: Vec<bool>,
     lookups: RefCell<Vec<TableLookup>>,
+    /// The column names that follow the text. Literals in other names are pinned.
+    titles: Vec<Title>,
 }
 
 impl Recorder<'_> {
@@ -579,6 +586,7 @@ impl<'a> GenericStatement<'a> {
             is_substituted: vec![false; self.is_in_title.len()],
             is_embedded: vec![false; self.is_in_title.len()],
             lookups: RefCell::default(),
+            titles: Title::find_all(&self.statement, self.text.shape, self.text.text),
         });
         let (body, found_rows_limit) = binder.bind_statement(&self.statement)?;
         let recorder =
@@ -587,10 +595,11 @@ impl<'a> GenericStatement<'a> {
         for (argument, is_pinned) in is_pinned.iter_mut().enumerate() {
             let is_row = self.rows.as_ref().is_some_and(|rows| rows.argument == argument);
             let is_free = recorder.is_substituted[argument] && !recorder.is_embedded[argument];
-            *is_pinned &= self.is_in_title[argument] || !(is_row || is_free);
+            let is_renamed = recorder.titles.iter().any(|title| title.arguments.contains(&argument));
+            *is_pinned &= (self.is_in_title[argument] && !is_renamed) || !(is_row || is_free);
         }
         let recording = Recording {
-            substitution: Substitution { steps: recorder.steps, rows: self.rows.clone() },
+            substitution: Substitution { steps: recorder.steps, rows: self.rows.clone(), titles: recorder.titles },
             values: recorder.values,
             is_pinned,
             lookups: recorder.lookups.into_inner(),
@@ -604,6 +613,13 @@ impl Binder<'_> {
     pub(super) fn pin(&mut self, position: Option<LiteralPosition>) {
         if let (Some(recorder), Some(position)) = (&mut self.recorder, position) {
             recorder.is_embedded[usize::from(position.argument)] = true;
+        }
+    }
+
+    /// Records that the statement has a derived table, whose column names can affect more than the result's.
+    pub(super) fn pin_titles(&mut self) {
+        if let Some(recorder) = self.recorder.as_mut().filter(|_| self.views.is_empty()) {
+            recorder.titles.clear();
         }
     }
 

@@ -20,6 +20,7 @@ mod partition;
 mod query;
 mod resolved_names;
 mod scope;
+mod titles;
 mod types;
 mod uses;
 mod view;

@@ -199,6 +199,10 @@ async fn cached_plans_keep_the_meaning_of_literals() -> Result<()> {
         "SELECT id FROM t WHERE n NOT IN (7, $, -1) ORDER BY id",
         "SELECT a.id, $ FROM t a JOIN t b ON b.id = a.id AND b.s LIKE $ ORDER BY 1",
         "SELECT (SELECT COUNT(*) FROM t WHERE n > $), 1 + /* $ */ 1",
+        "SELECT id, n > $, CASE WHEN p = $ THEN 'yes' END FROM t ORDER BY FIELD(s, $, '5x'), id",
+        "SELECT SUM(s LIKE $), MAX(n) > $ FROM t",
+        "SELECT n > $ AS k, COUNT(*) FROM t GROUP BY n > $ WITH ROLLUP",
+        "SELECT id, n > $ FROM t ORDER BY `n > 5`, id",
     ] {
         for value in values {
             let sql = template.replace('$', value);

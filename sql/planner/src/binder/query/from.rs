@@ -81,6 +81,7 @@ impl Binder<'_> {
                 let chain = if *lateral { Some(lateral_scope()) } else { outer.cloned() };
                 let plan = self.bind_query(query, chain.as_ref())?;
                 self.describe_derived(&plan, query);
+                self.pin_titles();
                 derived(self.materialize_if_volatile(plan, alias, outer.is_some()), alias, columns)
             }
             ast::TableRef::JsonTable(table) => {

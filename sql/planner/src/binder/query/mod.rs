@@ -129,6 +129,7 @@ impl Binder<'_> {
                 self.ctes.extend(hidden);
                 let plan = plan?;
                 self.describe_derived(&plan, &cte.query);
+                self.pin_titles();
                 let schema = plan.schema().clone();
                 self.add_bound_cte(&cte.name, plan);
                 cte.bound.set(Some(self.bound_ctes.len() - 1));
