@@ -329,3 +329,27 @@ fn with_first_row(insert: &Insert) -> Option<Statement> {
         ..*insert
     })))
 }
+
+#[cfg(test)]
+mod tests {
+    use rutile_parser::{ParseOptions, parse_one};
+
+    use super::*;
+
+    #[test]
+    fn old_shapes_are_evicted_at_the_memory_limit() {
+        let (cache, options) = (PlanCache::default(), ParseOptions::default());
+        let statement = Arc::new(parse_one(b"SELECT 1", options).expect("valid syntax").statement);
+        let shape = |number: usize| {
+            let text = format!("SELECT c{number}{}", "x".repeat(30_000));
+            Shape::scan(text.as_bytes(), options, b"", false).expect("a query has a shape")
+        };
+        let fitting = CACHE_BYTES_MAX as usize / syntax_bytes(&shape(0));
+        let shapes: Vec<Shape> = (0..2 * fitting).map(shape).collect();
+        for shape in &shapes {
+            cache.add_text(shape, &statement, &Arc::default(), &[]);
+        }
+        let kept = shapes.into_iter().filter_map(|shape| cache.get(shape).ok()).count();
+        assert!((fitting / 2..=fitting).contains(&kept), "{kept} of at most {fitting} entries");
+    }
+}

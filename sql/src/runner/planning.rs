@@ -77,12 +77,10 @@ impl Runner<'_> {
                 }
                 let statement = parsed.as_ref().map_or(statement, |parsed| &parsed.statement);
                 let cache = Arc::clone(&self.frame.instance().plan_cache);
-                let (added, plan) = cache.plan(cached, &settings, ctx, |ctx| {
+                cache.plan(cached, &settings, ctx, |ctx| {
                     let (plan, is_latest) = self.plan_with_baseline(statement, request, ctx)?;
                     Ok((plan, is_latest && own_warnings.is_none()))
-                })?;
-                self.frame.state.plan_from_cache.store(is_text && added.is_some(), Ordering::Relaxed);
-                (added, plan)
+                })?
             }
         };
         if let Some(found) = found.filter(|_| is_text && self.frame.statement.summary.is_none()) {

@@ -18,11 +18,11 @@ async fn query_cached(conn: &mut Conn, sql: &str) -> Result<(Vec<String>, bool)>
     Ok((formatted, cached == Some(1)))
 }
 
-/// Runs three statements of the same shape: a cache miss, a first hit and a hit with other literals.
-async fn query_three(conn: &mut Conn, sqls: [&str; 3]) -> Result<Vec<(Vec<String>, bool)>> {
+/// Runs three statements of the same shape: one that is only noted, one that builds the plan, and a hit.
+async fn query_three(conn: &mut Conn, sqls: [impl AsRef<str>; 3]) -> Result<Vec<(Vec<String>, bool)>> {
     let mut results = Vec::new();
     for sql in sqls {
-        results.push(query_cached(conn, sql).await?);
+        results.push(query_cached(conn, sql.as_ref()).await?);
     }
     Ok(results)
 }
@@ -45,7 +45,7 @@ async fn statements_differing_in_literals_share_a_plan() -> Result<()> {
     )
     .await?;
     let cached: Vec<bool> = points.iter().map(|(_, cached)| *cached).collect();
-    ensure!(cached == [false, true, true], "{points:?}");
+    ensure!(cached == [false, false, true], "{points:?}");
     ensure!(points[0].0 == ["'one', '1'"], "{points:?}");
     ensure!(points[1].0 == ["NULL, '18446744073709551615'"] && points[2].0.is_empty(), "{points:?}");
 
@@ -67,7 +67,7 @@ async fn statements_differing_in_literals_share_a_plan() -> Result<()> {
     ensure!(query_cached(&mut conn, "SELECT id FROM t WHERE id>0 LIMIT 1").await?.0.len() == 1);
     ensure!(query_cached(&mut conn, "SELECT id FROM t WHERE id>0 LIMIT 2").await?.0.len() == 2);
     ensure!(query_cached(&mut conn, "SELECT id FROM t WHERE id>1 LIMIT 2").await?.0.len() == 2);
-    for (n, rows, is_hit) in [(10, 2, false), (20, 1, true), (10, 2, true)] {
+    for (n, rows, is_hit) in [(10, 2, false), (20, 1, false), (10, 2, true)] {
         let result = query_cached(&mut conn, &format!("SELECT id FROM t WHERE n={n}")).await?;
         ensure!((result.0.len(), result.1) == (rows, is_hit), "n={n}: {result:?}");
     }
@@ -211,11 +211,19 @@ async fn cached_plans_keep_the_meaning_of_literals() -> Result<()> {
         }
     }
     for (list, ids, is_hit) in
-        [("1, 2", 2, false), ("3, 9, 9", 1, true), ("9, 1, 2, 3", 3, true), ("8, 9", 0, true)]
+        [("1, 2", 2, false), ("3, 9, 9", 1, false), ("9, 1, 2, 3", 3, true), ("8, 9", 0, true)]
     {
         let result =
             query_cached(&mut cached, &format!("/* {list} */ SELECT id FROM t WHERE id IN ({list})")).await?;
         ensure!((result.0.len(), result.1) == (ids, is_hit), "{list}: {result:?}");
+    }
+    for template in [
+        "SELECT EXISTS (SELECT 1 FROM t WHERE n = $)",
+        "SELECT y, SUM(CASE WHEN n > $ THEN p ELSE 0 END) AS total FROM t GROUP BY y",
+        "SELECT id, n = $ FROM t ORDER BY FIELD(id, $, 1)",
+    ] {
+        let results = query_three(&mut cached, ["5", "6", "77"].map(|value| template.replace('$', value))).await?;
+        ensure!(results[2].1, "{template} is planned again");
     }
     cached.query_drop("UPDATE t SET n = n + 9000000000000000000 WHERE id = 9").await?;
     let overflow = outcome(&mut cached, "UPDATE t SET n = n + 9223372036854775807 WHERE id = 1").await?;
@@ -248,7 +256,6 @@ async fn plan_is_replaced_only_if_a_dependency_changes() -> Result<()> {
         "CREATE VIEW v AS SELECT id, n, m FROM t",
     ];
     run_all(&mut conn, &setup).await?;
-    // A prepared statement reports a hit only if an earlier execution built its plan.
     let execute = async |conn: &mut Conn, n: i32| -> Result<(Option<i64>, bool)> {
         let sum: Option<Option<i64>> =
             conn.exec_first("SELECT SUM(m) FROM v JOIN u USING (id) WHERE n = ?", (n,)).await?;
