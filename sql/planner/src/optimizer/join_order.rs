@@ -9,7 +9,7 @@
 //! keep the written order.
 //!
 //! Under a LIMIT, the best tree competes with *pipelines*: left-deep nested loops whose first input is read in
-//! the required order, so that they stop after the rows that are needed.
+//! the required order, or sorted first, so that they stop after the rows that are needed.
 
 use std::collections::HashMap;
 
@@ -17,7 +17,7 @@ use rutile_expr::{EvalContext, Expr};
 
 use super::access_path::{self, TABLE_ROWS_GUESS};
 use super::cardinality::{self, Estimates};
-use super::demand::{Demand, input_demand, rows_read_for};
+use super::demand::{Demand, input_demand, is_ordered_by, rows_read_for};
 use super::index_join::{self, HASH_JOIN_COST, LOOKUP_ROWS_MAX, LookupPath};
 use super::join_graph::{JoinGraph, JoinNode, Mask, NODES_MAX, count_nodes, is_reorderable};
 use super::nested_loop::{NestedLoops, Probe, needs_first_match, outer_columns, request_index_join};
@@ -32,8 +32,10 @@ const EXACT_MAX: usize = 12;
 const BUILD_COST: f64 = 1.5;
 /// Cost of testing a pair of rows in a join without an equality.
 const PAIR_COST: f64 = 0.2;
-/// Cost of sorting a row.
+/// Cost of sorting a row under a limit, which keeps only the first rows.
 const SORT_COST: f64 = 0.5;
+/// Cost of one comparison in a sort that keeps all rows.
+const COMPARISON_COST: f64 = 0.3;
 /// Cost of starting to read one table in the inner plan of an Apply.
 const APPLY_START_COST: f64 = 300.0;
 /// Minimum number of rows per key for which stopping at the first match beats a batch of lookups.
@@ -56,8 +58,14 @@ fn visit(mut plan: LogicalPlan, demand: Option<&Demand>, loops: &mut NestedLoops
     if is_graph(&plan) {
         // The nested loops of locking reads are left to `locking::joins`.
         let is_snapshot = !locks_rows(&plan);
-        let graph = JoinGraph::new(plan, &mut |input| visit(input, None, loops));
+        let mut graph = JoinGraph::new(plan, &mut |input| visit(input, None, loops));
         let trees = Search::new(&graph, is_snapshot.then_some(&*loops)).run(demand.filter(|_| is_snapshot));
+        for (index, node) in graph.nodes.iter_mut().enumerate() {
+            if let (Some(demand), Some(JoinTree { method: Method::Sort, .. })) = (demand, trees.get(&(1 << index))) {
+                let input = Box::new(std::mem::replace(&mut node.plan, LogicalPlan::dual()));
+                node.plan = LogicalPlan::Sort { input, keys: demand.order.clone() };
+            }
+        }
         return build_best_plan(graph, &trees, loops);
     }
     let (demand, is_apply) = (input_demand(&plan, demand), matches!(plan, LogicalPlan::Apply(_)));
@@ -147,7 +155,7 @@ pub fn streamed_cost(plan: &LogicalPlan, demand: &Demand) -> Option<f64> {
     }
 }
 
-/// The way in which the right side of a join is read.
+/// The way in which the right side of a join, or the first input of a pipeline, is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Method {
     /// As physical planning decides.
@@ -156,6 +164,8 @@ enum Method {
     Lookup,
     /// Once for each left row.
     Apply,
+    /// Whole, and then sorted in the required order.
+    Sort,
 }
 
 /// The best join tree found for a set of nodes.
@@ -332,22 +342,30 @@ impl<'g> Search<'g> {
         let (Some(demand), Some(best)) = (demand, trees.get(&all_nodes)) else { return trees };
         let mut best_cost = best.cost + if demand.order.is_empty() { 0.0 } else { best.rows * SORT_COST };
         let (graph, rows) = (self.graph, best.rows);
-        let drivers = graph.nodes.iter().enumerate().filter_map(|(index, node)| {
+        let drivers = graph.nodes.iter().zip(self.costs.clone()).enumerate().filter_map(|(index, (node, whole))| {
             let read = rows_read_for(demand.rows, node.rows, rows);
             if node.kind != JoinKind::Inner || read >= node.rows {
                 return None;
             }
-            let cost = streamed_cost(&node.plan, &Demand { order: demand.order.clone(), rows: read })?;
-            Some((index, cost, read / node.rows))
+            let (cost, method) = match streamed_cost(&node.plan, &Demand { order: demand.order.clone(), rows: read }) {
+                Some(cost) => (cost, Method::Any),
+                None if !demand.order.is_empty() && is_ordered_by(&demand.order, node.plan.schema()) => {
+                    (whole + node.rows * node.rows.log2() * COMPARISON_COST, Method::Sort)
+                }
+                None => return None,
+            };
+            Some((index, JoinTree { rows: node.rows, cost, sides: None, method }, read / node.rows))
         });
-        for (driver, cost, fraction) in drivers.take(1 + PIPELINE_PAIRS_MAX / count.pow(2)) {
-            if let Some(steps) = self.pipeline(driver, cost, fraction)
+        let mut best_steps = Vec::new();
+        for (driver, first, fraction) in drivers.take(1 + PIPELINE_PAIRS_MAX / count.pow(2)) {
+            if let Some(mut steps) = self.pipeline(driver, first.cost, fraction)
                 && let Some(cost) = steps.last().map(|(_, tree)| tree.cost).filter(|cost| *cost < best_cost)
             {
-                best_cost = cost;
-                trees.extend(steps);
+                steps.push((1 << driver, first));
+                (best_cost, best_steps) = (cost, steps);
             }
         }
+        trees.extend(best_steps);
         trees
     }
 
