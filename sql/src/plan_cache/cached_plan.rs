@@ -150,8 +150,8 @@ impl CachedPlan {
         let (params, warnings) = (ctx.eval.params.len(), ctx.eval.warnings.count());
         let bind_ctx = BindContext { statement: ctx, param_types: &self.plan.params };
         let values = self.substitution.values(text, bind_ctx);
-        let bound = values
-            .and_then(|values| Some((values, self.substitution.apply(&self.plan, text, bind_ctx)?)));
+        let bound =
+            values.and_then(|values| Some((values, self.substitution.apply(&self.plan, text, bind_ctx)?)));
         let has_warnings = ctx.eval.warnings.truncate(warnings);
         let (values, plan) = bound.filter(|_| !has_warnings)?;
         if params == 0 {

@@ -599,7 +599,11 @@ impl<'a> GenericStatement<'a> {
             *is_pinned &= (self.is_in_title[argument] && !is_renamed) || !(is_row || is_free);
         }
         let recording = Recording {
-            substitution: Substitution { steps: recorder.steps, rows: self.rows.clone(), titles: recorder.titles },
+            substitution: Substitution {
+                steps: recorder.steps,
+                rows: self.rows.clone(),
+                titles: recorder.titles,
+            },
             values: recorder.values,
             is_pinned,
             lookups: recorder.lookups.into_inner(),

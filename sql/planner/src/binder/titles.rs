@@ -51,7 +51,8 @@ impl Title {
         let arguments = all.partition_point(|argument| argument.span.start < start)
             ..all.partition_point(|argument| argument.span.end <= end);
         let inside = all.get(arguments.clone())?;
-        let (prefix_bytes, suffix_bytes) = (inside.first()?.span.start - start, end - inside.last()?.span.end);
+        let (prefix_bytes, suffix_bytes) =
+            (inside.first()?.span.start - start, end - inside.last()?.span.end);
         Some(Title { name: name.to_owned(), arguments, prefix_bytes, suffix_bytes })
     }
 

@@ -88,7 +88,8 @@ pub fn find_lookup(schema: &Schema, inner: &LogicalPlan, conditions: &[Expr]) ->
     }
     let (path, keys) = access_path::lookup(scan, &join_conditions, schema)?;
     // The alternative is to scan the table using only its own filters.
-    let rows_max = if is_point_get { 0.0 } else { access_path::choose(scan, &[], None).cost_in_join(scan) / path.cost };
+    let rows_max =
+        if is_point_get { 0.0 } else { access_path::choose(scan, &[], None).cost_in_join(scan) / path.cost };
     Some(LookupPath { path, keys, rows_max })
 }
 

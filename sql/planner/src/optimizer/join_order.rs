@@ -61,7 +61,9 @@ fn visit(mut plan: LogicalPlan, demand: Option<&Demand>, loops: &mut NestedLoops
         let mut graph = JoinGraph::new(plan, &mut |input| visit(input, None, loops));
         let trees = Search::new(&graph, is_snapshot.then_some(&*loops)).run(demand.filter(|_| is_snapshot));
         for (index, node) in graph.nodes.iter_mut().enumerate() {
-            if let (Some(demand), Some(JoinTree { method: Method::Sort, .. })) = (demand, trees.get(&(1 << index))) {
+            if let (Some(demand), Some(JoinTree { method: Method::Sort, .. })) =
+                (demand, trees.get(&(1 << index)))
+            {
                 let input = Box::new(std::mem::replace(&mut node.plan, LogicalPlan::dual()));
                 node.plan = LogicalPlan::Sort { input, keys: demand.order.clone() };
             }
@@ -106,7 +108,9 @@ pub fn plan_cost(plan: &LogicalPlan, demand: Option<&Demand>) -> f64 {
         LogicalPlan::Scan(scan) if scan.is_virtual => TABLE_ROWS_GUESS,
         LogicalPlan::Scan(scan) => match (access_path::point_keys(scan), demand) {
             (Some((keys, _)), _) => keys.len() as f64,
-            (None, Some(demand)) => access_path::choose(scan, &demand.order, Some(demand.rows)).cost_in_join(scan),
+            (None, Some(demand)) => {
+                access_path::choose(scan, &demand.order, Some(demand.rows)).cost_in_join(scan)
+            }
             (None, None) => access_path::choose(scan, &[], None).cost_in_join(scan),
         },
         LogicalPlan::CteRead(read) => read.rows,
@@ -342,20 +346,24 @@ impl<'g> Search<'g> {
         let (Some(demand), Some(best)) = (demand, trees.get(&all_nodes)) else { return trees };
         let mut best_cost = best.cost + if demand.order.is_empty() { 0.0 } else { best.rows * SORT_COST };
         let (graph, rows) = (self.graph, best.rows);
-        let drivers = graph.nodes.iter().zip(self.costs.clone()).enumerate().filter_map(|(index, (node, whole))| {
-            let read = rows_read_for(demand.rows, node.rows, rows);
-            if node.kind != JoinKind::Inner || read >= node.rows {
-                return None;
-            }
-            let (cost, method) = match streamed_cost(&node.plan, &Demand { order: demand.order.clone(), rows: read }) {
-                Some(cost) => (cost, Method::Any),
-                None if !demand.order.is_empty() && is_ordered_by(&demand.order, node.plan.schema()) => {
-                    (whole + node.rows * node.rows.log2() * COMPARISON_COST, Method::Sort)
+        let drivers =
+            graph.nodes.iter().zip(self.costs.clone()).enumerate().filter_map(|(index, (node, whole))| {
+                let read = rows_read_for(demand.rows, node.rows, rows);
+                if node.kind != JoinKind::Inner || read >= node.rows {
+                    return None;
                 }
-                None => return None,
-            };
-            Some((index, JoinTree { rows: node.rows, cost, sides: None, method }, read / node.rows))
-        });
+                let (cost, method) =
+                    match streamed_cost(&node.plan, &Demand { order: demand.order.clone(), rows: read }) {
+                        Some(cost) => (cost, Method::Any),
+                        None if !demand.order.is_empty()
+                            && is_ordered_by(&demand.order, node.plan.schema()) =>
+                        {
+                            (whole + node.rows * node.rows.log2() * COMPARISON_COST, Method::Sort)
+                        }
+                        None => return None,
+                    };
+                Some((index, JoinTree { rows: node.rows, cost, sides: None, method }, read / node.rows))
+            });
         let mut best_steps = Vec::new();
         for (driver, first, fraction) in drivers.take(1 + PIPELINE_PAIRS_MAX / count.pow(2)) {
             if let Some(mut steps) = self.pipeline(driver, first.cost, fraction)

@@ -222,7 +222,8 @@ async fn cached_plans_keep_the_meaning_of_literals() -> Result<()> {
         "SELECT y, SUM(CASE WHEN n > $ THEN p ELSE 0 END) AS total FROM t GROUP BY y",
         "SELECT id, n = $ FROM t ORDER BY FIELD(id, $, 1)",
     ] {
-        let results = query_three(&mut cached, ["5", "6", "77"].map(|value| template.replace('$', value))).await?;
+        let results =
+            query_three(&mut cached, ["5", "6", "77"].map(|value| template.replace('$', value))).await?;
         ensure!(results[2].1, "{template} is planned again");
     }
     cached.query_drop("UPDATE t SET n = n + 9000000000000000000 WHERE id = 9").await?;

@@ -54,7 +54,9 @@ fn pick_join<'p>(
     let forwards = index_join::choose(*kind, (left, left_rows), right, filter, estimates);
     // An inner join can be swapped to look up in the left table.
     let can_swap = *kind == JoinKind::Inner && !straight;
-    let backwards = can_swap.then(|| index_join::choose(*kind, (right, estimates.rows(right)), left, filter, estimates)).flatten();
+    let backwards = can_swap
+        .then(|| index_join::choose(*kind, (right, estimates.rows(right)), left, filter, estimates))
+        .flatten();
     let benefit = |choice: &Option<IndexJoinChoice>| match choice {
         Some(choice) if choice.hinted => f64::MAX,
         Some(choice) => choice.saved,

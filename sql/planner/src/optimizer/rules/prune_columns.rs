@@ -12,7 +12,9 @@ use crate::optimizer::cardinality::Estimates;
 use crate::optimizer::rules::push_down::{apply_schema, join_schema};
 use crate::plan::ApplyKind;
 use crate::plan::exprs::{for_each_expr, is_volatile, locks_rows, substitute_column, varies};
-use crate::plan::logical::{BoundAggregateCall, JoinKind, LogicalAggregate, LogicalJoin, LogicalPlan, LogicalScan};
+use crate::plan::logical::{
+    BoundAggregateCall, JoinKind, LogicalAggregate, LogicalJoin, LogicalPlan, LogicalScan,
+};
 use crate::plan::schema::{ColumnId, Schema};
 
 /// Applies the rule to a whole tree. All output columns of the root are needed.
@@ -182,8 +184,9 @@ fn prune_aggregate(aggregate: LogicalAggregate, needed: &ColumnSet, is_stable: b
     }
     let mut columns: Vec<_> = schema.columns.iter().take(group.len()).cloned().collect();
     columns.extend(calls.iter().map(|call| call.output.clone()));
-    let ignores_duplicates =
-        |call: &BoundAggregateCall| call.distinct || matches!(call.name.as_str(), "min" | "max" | "first_row");
+    let ignores_duplicates = |call: &BoundAggregateCall| {
+        call.distinct || matches!(call.name.as_str(), "min" | "max" | "first_row")
+    };
     let is_set = is_stable && calls.iter().all(ignores_duplicates);
     let input = Box::new(prune_node(*input, &child_needed, is_set));
     LogicalPlan::Aggregate(LogicalAggregate { input, group, calls, schema: Schema::new(columns) })
