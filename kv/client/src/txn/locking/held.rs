@@ -36,6 +36,9 @@ pub(crate) struct HeldLock {
     pub shared: bool,
     /// Whether the lock only protects a write, and can be released if that is rolled back.
     pub implicit: bool,
+    /// Whether a read that locks gaps has returned the transaction's own write of the key. If that write is rolled
+    /// back, a range lock replaces this lock.
+    pub leaves_gap: bool,
     /// A timestamp after which the key has not been committed. With `PessimisticLock`, it is the lock's
     /// `for_update_ts`.
     pub locked_at: Timestamp,
@@ -164,6 +167,13 @@ impl HeldLocks {
     pub(super) fn make_explicit(&mut self, key: &[u8]) {
         if let Some(lock) = self.keys.get_mut(key) {
             lock.implicit = false;
+        }
+    }
+
+    /// Sets [`HeldLock::leaves_gap`] of the lock on `key`.
+    pub(super) fn leave_gap(&mut self, key: &[u8]) {
+        if let Some(lock) = self.keys.get_mut(key) {
+            lock.leaves_gap = true;
         }
     }
 

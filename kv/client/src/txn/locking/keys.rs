@@ -175,7 +175,10 @@ impl<'a> KeyLocker<'a> {
                         || lock.exists || (lock.blind && state.buffer.visible(key, true).is_none());
                     if lock.implicit && !self.for_writes && (options.absent == AbsentKey::Gap || is_stored())
                     {
-                        state.locks.make_explicit(key);
+                        match state.buffer.visible(key, options.before_statement) {
+                            Some(Some(_)) if !is_stored() => state.locks.leave_gap(key),
+                            _ => state.locks.make_explicit(key),
+                        }
                     }
                     if lock.shared && !options.shared {
                         upgrades.push(position);

@@ -342,13 +342,24 @@ impl Transaction {
     }
 
     /// Releases the locks that only protected writes that have since been rolled back: the write intents of
-    /// absent keys, and the locks of [`Transaction::lock_writes`]. InnoDB's implicit locks vanish likewise.
+    /// absent keys, and the locks of [`Transaction::lock_writes`]. InnoDB's implicit locks vanish likewise. A key
+    /// that was also read keeps a gap lock, or its key lock if the cluster has no range locks.
     ///
     /// # Errors
     ///
     /// Fails as [`Transaction::unlock_keys`] does.
     pub async fn release_undone_locks(&self) -> Result<()> {
-        let keys = self.with_state(|state| state.locks.take_undone());
+        let (mut keys, read) = self.with_state(|state| {
+            let keys = state.locks.take_undone();
+            let is_unread = |key: &Bytes| state.locks.get(key).is_none_or(|lock| !lock.leaves_gap);
+            keys.into_iter().partition::<Vec<Bytes>, _>(is_unread)
+        });
+        if !read.is_empty() {
+            let gaps: Vec<KeyRange> = read.iter().map(|key| KeyRange::point(key)).collect();
+            if Box::pin(self.try_lock_ranges(gaps, false)).await? {
+                keys.extend(read);
+            }
+        }
         if keys.is_empty() { Ok(()) } else { self.unlock_keys(keys).await }
     }
 
