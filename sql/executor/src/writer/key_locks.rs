@@ -3,6 +3,9 @@
 //! InnoDB locks keys one at a time, and never holds a later key while it waits for an earlier one. To get the same
 //! result with few requests, a writer first locks the keys of many rows speculatively, without waiting. It then
 //! asks for them one by one, and gives back those that it has not reached before it waits for any other.
+//!
+//! Some written keys are not known in advance, such as the index entries of a replaced row. They are locked before
+//! the writer takes its next key, as long as that costs few requests, and otherwise at the end of the chunk.
 
 use std::sync::Arc;
 
@@ -12,6 +15,9 @@ use rutile_client::{AbsentKey, LockOptions, LockWait, LockedValue, Transaction, 
 use rutile_expr::{MemoryTracker, Reservation};
 
 use rutile_error::Result;
+
+/// Number of requests that a writer spends on locking its writes before its next key, not counting those that wait.
+const ORDERING_REQUESTS_MAX: usize = 8;
 
 /// The purpose of a key lock. Each mode includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,6 +56,8 @@ pub(crate) struct KeyLocks<'a> {
     blocked: bool,
     /// The deleted keys that a check has met since the writes were last locked. InnoDB makes their locks explicit.
     rechecked: Vec<Bytes>,
+    /// The requests that count towards [`ORDERING_REQUESTS_MAX`].
+    ordering_requests: usize,
 }
 
 impl<'a> KeyLocks<'a> {
@@ -70,6 +78,7 @@ impl<'a> KeyLocks<'a> {
             prefetched: false,
             blocked: false,
             rechecked: Vec::new(),
+            ordering_requests: 0,
         }
     }
 
@@ -160,18 +169,55 @@ impl<'a> KeyLocks<'a> {
 
     /// Locks a key and returns its current value, which is the transaction's own write if there is one.
     pub async fn lock(&mut self, key: &Bytes, mode: KeyMode) -> Result<Option<Bytes>> {
+        let written = self.txn.buffered_write(key);
+        if written.is_none()
+            && self.keeps_order()
+            && self.keys.get(key).is_none_or(|locked| locked.speculative || locked.mode < mode)
+            && self.txn.has_unlocked_writes()
+        {
+            Box::pin(self.lock_earlier_writes()).await?;
+        }
         let locked = self.keys.get_mut(key).filter(|locked| locked.mode >= mode);
         let committed = locked.map(|locked| {
             locked.speculative = false;
             locked.value.clone()
         });
-        let written = self.txn.buffered_write(key);
         if written == Some(None) {
             self.rechecked.push(key.clone());
         }
         match written.or(committed) {
             Some(value) => Ok(value),
             None => Box::pin(self.request(key, mode)).await,
+        }
+    }
+
+    /// Writes a key that need not be unique.
+    pub async fn put(&mut self, key: Bytes, value: Bytes) -> Result<()> {
+        // Once the key is written, a speculative lock on it can no longer be given back.
+        if self.keeps_order()
+            && self.keys.get(&key).is_some_and(|locked| locked.speculative)
+            && self.txn.has_unlocked_writes()
+        {
+            Box::pin(self.lock_earlier_writes()).await?;
+        }
+        Ok(self.txn.put(key, value)?)
+    }
+
+    /// Returns whether the writes so far are locked before the next key is taken.
+    fn keeps_order(&self) -> bool {
+        self.ordering_requests < ORDERING_REQUESTS_MAX
+            && self.wait != LockWait::NoWait
+            && !self.txn.defers_write_locks()
+    }
+
+    /// Locks the writes so far. The speculative locks are given back only if that has to wait.
+    async fn lock_earlier_writes(&mut self) -> Result<()> {
+        match self.txn.lock_writes(LockWait::NoWait).await {
+            Err(rutile_client::Error::LockNoWait { .. }) => self.prepare_to_wait().await,
+            result => {
+                self.ordering_requests += 1;
+                Ok(result?)
+            }
         }
     }
 

@@ -465,7 +465,7 @@ impl<'a> TableWriter<'a> {
     /// Writes a key of `row` in `index`, after checking that it is free if it must be unique.
     async fn put_entry(&mut self, index: &IndexInfo, entry: IndexEntry, row: &[Datum]) -> Result<()> {
         if !entry.distinct {
-            return Ok(self.txn.put(entry.key, entry.value)?);
+            return self.locks.put(entry.key, entry.value).await;
         }
         if self.is_checked_at_commit() || self.locks.lock(&entry.key, self.unique_mode).await?.is_none() {
             match self.txn.insert(entry.key, entry.value) {
@@ -560,7 +560,7 @@ impl<'a> TableWriter<'a> {
             if !index.state.is_writable() {
                 continue;
             }
-            if moved && entry.distinct {
+            if moved {
                 self.put_entry(index, entry, new).await?;
             } else if is_outdated || !index.state.is_public() {
                 self.txn.put(entry.key, entry.value)?;

@@ -233,7 +233,25 @@ impl Transaction {
         if self.mode() == TxnMode::Optimistic || self.defers_write_locks() {
             return Ok(());
         }
-        let (keys, savepoint) = self.with_state(|state| {
+        let (keys, savepoint) = self.unlocked_writes();
+        if !keys.is_empty() {
+            self.lock_written_keys(&keys, wait).await?;
+            self.with_state(|state| {
+                state.locks.writes_locked_until = savepoint.min(state.buffer.savepoint())
+            });
+        }
+        Ok(())
+    }
+
+    /// Returns whether [`Transaction::lock_writes`] would request any lock.
+    #[must_use]
+    pub fn has_unlocked_writes(&self) -> bool {
+        self.mode() == TxnMode::Pessimistic && !self.defers_write_locks() && !self.unlocked_writes().0.is_empty()
+    }
+
+    /// Returns the written keys that have no exclusive lock, in the order written, and the current savepoint.
+    fn unlocked_writes(&self) -> (Vec<Bytes>, usize) {
+        self.with_state(|state| {
             let is_unlocked = |key: &&Bytes| {
                 state.locks.get(key).is_none_or(|lock| lock.shared)
                     && self.core().private_keys_for(key).is_none()
@@ -245,14 +263,7 @@ impl Transaction {
                 state.locks.writes_locked_until = savepoint;
             }
             (keys, savepoint)
-        });
-        if !keys.is_empty() {
-            self.lock_written_keys(&keys, wait).await?;
-            self.with_state(|state| {
-                state.locks.writes_locked_until = savepoint.min(state.buffer.savepoint())
-            });
-        }
-        Ok(())
+        })
     }
 
     /// Takes the write locks that were deferred, without waiting, and defers no more.
