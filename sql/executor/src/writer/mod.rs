@@ -524,18 +524,27 @@ impl<'a> TableWriter<'a> {
             self.update_in_place(old, new, new_handle).await?;
         } else {
             // A duplicate primary key is detected before any index is touched.
-            if let Some(primary) =
-                self.table.primary().filter(|_| self.has_clustered_key() && !self.is_checked_at_commit())
-            {
-                let key = row::row_key(self.physical(new)?.id, new_handle);
-                if self.locks.lock(&key, self.unique_mode).await?.is_some() {
-                    return Err(index::duplicate_entry_error(self.eval, self.table, primary, new));
-                }
+            if let Some(duplicate) = self.lock_new_handle(new, new_handle).await? {
+                return Err(duplicate);
             }
             self.remove_record(old, old_handle)?;
             Box::pin(self.add_record(new, new_handle)).await?;
         }
         Ok(())
+    }
+
+    /// Locks the primary key that a row is about to get. Returns the duplicate entry error if another row has it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the row has no writable partition or the key cannot be locked.
+    pub(crate) async fn lock_new_handle(&mut self, row: &[Datum], handle: &Handle) -> Result<Option<Error>> {
+        let primary =
+            self.table.primary().filter(|_| self.has_clustered_key() && !self.is_checked_at_commit());
+        let Some(primary) = primary else { return Ok(None) };
+        let key = row::row_key(self.physical(row)?.id, handle);
+        let exists = self.locks.lock(&key, self.unique_mode).await?.is_some();
+        Ok(exists.then(|| index::duplicate_entry_error(self.eval, self.table, primary, row)))
     }
 
     async fn update_in_place(&mut self, old: &[Datum], new: &[Datum], handle: &Handle) -> Result<()> {

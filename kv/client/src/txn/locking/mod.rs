@@ -246,7 +246,9 @@ impl Transaction {
     /// Returns whether [`Transaction::lock_writes`] would request any lock.
     #[must_use]
     pub fn has_unlocked_writes(&self) -> bool {
-        self.mode() == TxnMode::Pessimistic && !self.defers_write_locks() && !self.unlocked_writes().0.is_empty()
+        self.mode() == TxnMode::Pessimistic
+            && !self.defers_write_locks()
+            && !self.unlocked_writes().0.is_empty()
     }
 
     /// Returns the written keys that have no exclusive lock, in the order written, and the current savepoint.

@@ -660,7 +660,6 @@ pub(crate) async fn replace_row(inserter: &mut Inserter<'_>, new: &NewRow) -> Re
         }
         let old = inserter.writer.get_row(&conflict.handle, &new.row).await?;
         let old = old.ok_or_else(|| Error::internal("an index entry has no row"))?;
-        inserter.writer.delete_one(&old, &conflict.handle, Some(new.row.as_slice())).await?;
         let last_unique = inserter.table().indexes.iter().rfind(|index| index.unique);
         let is_in_place =
             last_unique.is_some_and(|index| index.id == conflict.index.id) && !inserter.writer.has_children();
@@ -668,6 +667,20 @@ pub(crate) async fn replace_row(inserter: &mut Inserter<'_>, new: &NewRow) -> Re
             inserter.counts.deleted += 1;
             inserter.add_affected(1);
         }
+        if is_in_place && conflict.handle != new.handle {
+            // Another transaction may have inserted the primary key during a wait. MySQL's update then fails, but
+            // only under READ COMMITTED, because otherwise a gap lock keeps that insert out.
+            let duplicate = inserter.writer.lock_new_handle(&new.row, &new.handle).await?;
+            if let Some(duplicate) = duplicate.filter(|_| !inserter.ctx.txn.locks_gaps()) {
+                return Err(duplicate);
+            }
+        } else if is_in_place && inserter.table().indexes.iter().filter(|index| index.unique).count() == 1 {
+            // The index entries that stay the same are neither locked nor written.
+            inserter.writer.update(&old, &new.handle, &new.row, &new.handle).await?;
+            inserter.count_inserted(new);
+            return Ok(());
+        }
+        inserter.writer.delete_one(&old, &conflict.handle, Some(new.row.as_slice())).await?;
     }
     inserter.insert(new).await?;
     inserter.writer.apply_referential_actions().await
