@@ -159,10 +159,34 @@ impl SampleReader<'_> {
 struct ColumnSample {
     offset: usize,
     /// The keys of the non-NULL values with their row indexes, sorted.
-    keys: Vec<(Vec<u8>, u32)>,
+    keys: Vec<(SortKey, u32)>,
     /// Number of sampled rows, including those that are NULL.
     rows: usize,
     bytes: usize,
+}
+
+/// A key whose first bytes are stored inline, so that most comparisons follow no pointer. It sorts like its bytes.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SortKey {
+    /// The first `INLINE_BYTES` as a big-endian number, padded with zeros.
+    head: u128,
+    tail: Box<[u8]>,
+    len: usize,
+}
+
+impl SortKey {
+    const INLINE_BYTES: usize = size_of::<u128>();
+
+    fn new(key: &[u8]) -> SortKey {
+        let (first, tail) = key.split_at(key.len().min(Self::INLINE_BYTES));
+        let mut head = [0; Self::INLINE_BYTES];
+        head[..first.len()].copy_from_slice(first);
+        SortKey { head: u128::from_be_bytes(head), tail: tail.into(), len: key.len() }
+    }
+
+    fn bytes(&self) -> Vec<u8> {
+        [&self.head.to_be_bytes()[..self.len.min(Self::INLINE_BYTES)], &self.tail].concat()
+    }
 }
 
 /// A run of equal values in the sorted keys.
@@ -189,7 +213,7 @@ impl ColumnSample {
             let (value, bytes) = reader.value(offset, row)?;
             values.bytes += bytes;
             if !value.is_null() {
-                values.keys.extend(encode(&value).map(|key| (key, row as u32)));
+                values.keys.extend(encode(&value).map(|key| (SortKey::new(&key), row as u32)));
             }
         }
         values.keys.sort_unstable();
@@ -245,7 +269,7 @@ impl ColumnSample {
         let top = self.frequent(&runs, reader)?;
         for &index in &top {
             let (run, (value, _)) = (&runs[index], reader.value(self.offset, self.row(runs[index].start))?);
-            let key = self.keys[run.start].0.clone();
+            let key = self.keys[run.start].0.bytes();
             stats.top_n.push(TopValue { value, key, fraction: run.len as f64 / total });
         }
         stats.top_n.sort_by(|a, b| b.fraction.total_cmp(&a.fraction));
@@ -327,7 +351,7 @@ impl ColumnSample {
             }
             let end = |run: &ValueRun| -> Result<(Datum, Vec<u8>)> {
                 let (value, _) = reader.value(self.offset, self.row(run.start))?;
-                Ok((truncate_value(value), self.keys[run.start].0.clone()))
+                Ok((truncate_value(value), self.keys[run.start].0.bytes()))
             };
             let ((low, low_key), (high, high_key)) = (end(runs[first])?, end(run)?);
             // A rare value in the sample also stands for values that were missed.
@@ -440,6 +464,17 @@ mod tests {
 
     fn column(stats: &TableStats, table: &TableInfo, offset: usize) -> ColumnStats {
         stats.columns[&table.columns[offset].id].clone()
+    }
+
+    #[test]
+    fn sort_keys_order_like_their_bytes() {
+        let lengths = [0, 1, 15, 16, 17, 40];
+        let with_last = |len: usize| [0, 1].map(|last| [vec![0; len], vec![last]].concat());
+        let keys: Vec<Vec<u8>> = lengths.into_iter().flat_map(with_last).collect();
+        for a in &keys {
+            assert_eq!(&SortKey::new(a).bytes(), a);
+            keys.iter().for_each(|b| assert_eq!(SortKey::new(a).cmp(&SortKey::new(b)), a.cmp(b)));
+        }
     }
 
     #[test]

@@ -18,6 +18,8 @@ pub struct Statistics {
     tables: DashMap<TableId, StatsEntry>,
     /// Changes from this server's commits that have not been flushed to the cluster.
     pending: Mutex<ahash::AHashMap<TableId, TableCounts>>,
+    /// Held during a flush, so that a second one returns only after all earlier changes are stored.
+    flush_lock: tokio::sync::Mutex<()>,
     /// Incremented whenever a table's statistics are replaced, which may make earlier plans obsolete.
     generation: AtomicU64,
     /// The cluster's statistics version as last loaded.
@@ -260,6 +262,7 @@ impl Statistics {
     ///
     /// Fails if the transaction that updates the counts fails.
     pub async fn flush(&self, client: &Client) -> Result<()> {
+        let _guard = self.flush_lock.lock().await;
         let changes: Vec<(TableId, TableCounts)> = self.pending.lock().drain().collect();
         if changes.is_empty() {
             return Ok(());

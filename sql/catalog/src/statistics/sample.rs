@@ -22,6 +22,8 @@ use rutile_error::Result;
 const BYTES_MAX: usize = 128 << 20;
 /// Approximate maximum number of rows that are scanned for one sample.
 const SCAN_ROWS_MAX: usize = 20_000_000;
+/// Number of sampled rows that share one allocation.
+const ROWS_PER_BUFFER: usize = 256;
 
 /// A uniform sample of a table's rows.
 #[derive(Debug)]
@@ -86,7 +88,17 @@ pub async fn read(
     let rows = counted.filter(|_| is_truncated).unwrap_or(reservoir.offered as f64);
     let mut pairs = reservoir.pairs;
     pairs.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+    pairs.chunks_mut(ROWS_PER_BUFFER).for_each(make_contiguous);
     Ok(RowSample { pairs, rows, ts, reservation })
+}
+
+/// Moves rows into one buffer. They are read in order once per column, which is slow if they are scattered.
+fn make_contiguous(pairs: &mut [KvPair]) {
+    let parts: Vec<&[u8]> = pairs.iter().flat_map(|pair| [&pair.key[..], &pair.value[..]]).collect();
+    let mut buffer = Bytes::from(parts.concat());
+    for pair in pairs {
+        *pair = KvPair { key: buffer.split_to(pair.key.len()), value: buffer.split_to(pair.value.len()) };
+    }
 }
 
 /// A uniform sample of the rows offered so far, bounded in rows and bytes.

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use rutile_expr::types::{Collation, Datum, FieldType};
 
 use crate::session::{QueryResult, Session};
@@ -14,6 +15,9 @@ use rutile_executor::system_tables::{batch, string};
 use rutile_parser::ast::{Analyze, HistogramClause, ObjectName};
 use rutile_planner::context::{Output, ResultRows, StatementContext};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
+
+/// Number of tables that one statement analyzes at a time, so that scanning overlaps with sorting.
+const CONCURRENT_TABLES: usize = 3;
 
 /// Result rows of a maintenance statement for one table.
 pub(crate) struct TableMessages {
@@ -41,29 +45,32 @@ impl Session {
         analyze: &Analyze,
         ctx: &Arc<StatementContext>,
     ) -> Result<QueryResult> {
-        let mut rows = Vec::new();
-        for name in &analyze.tables {
-            let db = match &name.schema {
-                Some(schema) => schema.clone(),
-                None => ctx.current_database()?.to_owned(),
-            };
-            let op = if analyze.histogram.is_some() { "histogram" } else { "analyze" };
-            let mut messages = TableMessages { rows: Vec::new(), table: format!("{db}.{}", name.name), op };
-            match &analyze.histogram {
-                Some(_) if analyze.tables.len() > 1 => {
-                    messages.table = String::new();
-                    messages.push(
-                        "Error",
-                        "Only one table can be specified while modifying histogram statistics.",
-                    );
-                    rows = messages.rows;
-                    break;
-                }
-                Some(clause) => self.histogram(name, &db, clause, &mut messages, ctx).await?,
-                None => self.analyze_table(name, &db, &mut messages, ctx).await?,
+        let database = |name: &ObjectName| match &name.schema {
+            Some(schema) => Ok(schema.clone()),
+            None => ctx.current_database().map(str::to_owned),
+        };
+        let rows = match (&analyze.histogram, analyze.tables.as_slice()) {
+            (Some(clause), [name]) => {
+                let db = database(name)?;
+                let table = format!("{db}.{}", name.name);
+                let mut messages = TableMessages { rows: Vec::new(), table, op: "histogram" };
+                self.histogram(name, &db, clause, &mut messages, ctx).await?;
+                messages.rows
             }
-            rows.append(&mut messages.rows);
-        }
+            (Some(_), _) => {
+                let mut messages = TableMessages { rows: Vec::new(), table: String::new(), op: "histogram" };
+                messages
+                    .push("Error", "Only one table can be specified while modifying histogram statistics.");
+                messages.rows
+            }
+            (None, names) => {
+                let mut analyses = Vec::new();
+                for name in names {
+                    analyses.push(self.analyze_table(name, database(name)?, ctx).boxed());
+                }
+                stream::iter(analyses).buffered(CONCURRENT_TABLES).try_concat().await?
+            }
+        };
         Ok(self.output_to_result(output(&rows)?, Arc::clone(ctx)))
     }
 
@@ -71,25 +78,25 @@ impl Session {
         ctx.schema.table(db, &name.name).filter(|table| table.kind == TableKind::Base).cloned()
     }
 
+    /// Analyzes one table and returns its message rows.
     async fn analyze_table(
-        &mut self,
+        &self,
         name: &ObjectName,
-        db: &str,
-        messages: &mut TableMessages,
+        db: String,
         ctx: &Arc<StatementContext>,
-    ) -> Result<()> {
-        if ctx.schema.table(db, &name.name).is_some_and(|table| table.kind == TableKind::View) {
+    ) -> Result<Vec<Vec<Datum>>> {
+        let mut messages =
+            TableMessages { rows: Vec::new(), table: format!("{db}.{}", name.name), op: "analyze" };
+        if ctx.schema.table(&db, &name.name).is_some_and(|table| table.kind == TableKind::View) {
             messages.reject_view();
-            return Ok(());
-        }
-        let Some(table) = self.base_table(name, db, ctx) else {
-            messages.push("Error", format!("Table '{db}.{}' doesn't exist", name.name));
+        } else if let Some(table) = self.base_table(name, &db, ctx) {
+            self.collect_statistics(&table, &HistogramRequests::new(), ctx).await?;
+            messages.push("status", "OK");
+        } else {
+            messages.push("Error", format!("Table '{}' doesn't exist", messages.table));
             messages.push("status", "Operation failed");
-            return Ok(());
-        };
-        self.collect_statistics(&table, &HistogramRequests::new(), ctx).await?;
-        messages.push("status", "OK");
-        Ok(())
+        }
+        Ok(messages.rows)
     }
 
     pub(crate) async fn collect_statistics(
