@@ -12,7 +12,7 @@ use rutile_client::{
     Client, Error, KeyRange, LockOptions, LockWait, StoreRequest, StoreResponse, Timestamp, Transport,
 };
 use rutile_proto::kvrpcpb::{
-    CommitRequest, Context, KeyError, Mutation, Op, PessimisticLockRequest, PrewriteRequest, PrewriteResponse,
+    CommitRequest, Context, KeyError, Mutation, Op, PessimisticLockRequest, PrewriteRequest, PrewriteResponse, ScanLockRequest,
 };
 
 /// Lock TTL: long enough to observe the lock alive, short enough to wait for its expiry.
@@ -27,6 +27,8 @@ struct CrashingClient {
     /// All keys of the transaction except the primary.
     secondaries: Vec<Bytes>,
     async_commit: bool,
+    /// The number of keys that its locks claim the transaction has.
+    txn_size: u64,
 }
 
 impl CrashingClient {
@@ -35,7 +37,7 @@ impl CrashingClient {
         let transport = GrpcTransport::connect(&[playground.addresses().pd.to_string()]).await.unwrap();
         let start_ts = client.timestamp().await.unwrap();
         let (primary, secondaries) = (keys[0].clone(), keys[1..].to_vec());
-        CrashingClient { client, transport, start_ts, primary, secondaries, async_commit }
+        CrashingClient { client, transport, start_ts, primary, secondaries, async_commit, txn_size: 1 }
     }
 
     async fn send(&self, key: &Bytes, request: impl FnOnce(Context) -> StoreRequest) -> StoreResponse {
@@ -58,7 +60,7 @@ impl CrashingClient {
                 primary_lock: self.primary.clone(),
                 start_version: self.start_ts.0,
                 lock_ttl: TTL_MS,
-                txn_size: 1,
+                txn_size: self.txn_size,
                 min_commit_ts: self.start_ts.0 + 1,
                 use_async_commit: self.async_commit,
                 secondaries: if is_primary { self.secondaries.clone() } else { Vec::new() },
@@ -97,6 +99,23 @@ impl CrashingClient {
         };
         match self.send(key, request).await {
             StoreResponse::Commit(response) => response.error,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Returns the number of the transaction's locks in the region of its primary.
+    async fn lock_count(&self) -> usize {
+        let request = |context| {
+            StoreRequest::ScanLock(ScanLockRequest {
+                context: Some(context),
+                max_version: self.start_ts.0,
+                ..Default::default()
+            })
+        };
+        match self.send(&self.primary, request).await {
+            StoreResponse::ScanLock(response) => {
+                response.locks.iter().filter(|lock| lock.lock_version == self.start_ts.0).count()
+            }
             other => panic!("{other:?}"),
         }
     }
@@ -190,6 +209,25 @@ async fn two_phase_crash_after_primary_commit_rolls_forward() {
         assert_eq!(crashed.commit(&keys[2], commit_ts).await, None);
         expect_all(&client, &keys, "next", transport).await;
     }
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_reader_of_many_locks_resolves_a_whole_region() {
+    let playground = playground(|_| ()).await;
+    let client = playground.client();
+    let keys: Vec<Bytes> = (0..40).map(|i| key("large", i)).collect();
+    let crashed = CrashingClient { txn_size: 1000, ..CrashingClient::begin(&playground, &keys, false).await };
+    crashed.prewrite_all(&keys).await;
+    assert_eq!(crashed.commit(&keys[0], client.timestamp().await.unwrap()).await, None);
+    assert_eq!(read(&client, &keys[1]).await.as_deref(), Some("new"));
+    write(&client, optimistic(), &keys[2..3], "next").await.unwrap();
+    assert_eq!(crashed.lock_count().await, keys.len() - 3);
+    let snapshot = client.snapshot(client.timestamp().await.unwrap());
+    for k in &keys[3..30] {
+        assert_eq!(snapshot.get(k).await.unwrap().as_deref(), Some(&b"new"[..]));
+    }
+    assert_eq!(crashed.lock_count().await, 0);
     playground.shutdown().await;
 }
 

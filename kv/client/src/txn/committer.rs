@@ -37,7 +37,7 @@ use crate::txn::heartbeat::keep_alive;
 use crate::txn::locking::{LockOwner, LockSet};
 use crate::txn::mutations::{TxnMutation, build_mutations};
 use crate::txn::read_set::ReadValidator;
-use crate::txn::resolver::{flatten_shared_locks, is_surely_held, key_is_locked, resolve_request};
+use crate::txn::resolver::{ResolveScope, flatten_shared_locks, is_surely_held, key_is_locked, resolve_request};
 use crate::txn::transaction::TxnState;
 use crate::txn::{KeyRange, Transaction, TxnCore, TxnMode};
 
@@ -52,6 +52,8 @@ const ONE_PHASE_ENTRY_BYTES_MAX: usize = 32 << 20;
 const PARALLEL_BATCHES: usize = 8;
 /// Maximum number of concurrent requests that commit secondary keys, for which other transactions may be queued.
 const PARALLEL_COMMITS: usize = 32;
+/// Maximum number of keys in those requests together. Other writes to their regions are applied after them.
+const PARALLEL_COMMIT_KEYS_MAX: usize = 4 * batch::KEYS_MAX;
 /// Maximum time for which the result of a commit is held back until its range locks are released.
 const RELEASE_WAIT_MAX: Duration = Duration::from_secs(3);
 const TTL_MS_MIN: u64 = 3_000;
@@ -498,7 +500,8 @@ impl Committer {
                 || waited_too_long && (lock.lock_for_update_ts > 0 || lock.unresolvable)
         };
         let winner = locks.iter().find(has_priority).filter(|_| may_hold_locks).cloned();
-        let resolution = Box::pin(self.core.resolver.resolve(locks, Timestamp::ZERO, backoff)).await?;
+        // A prewrite reports all locks on its keys at once.
+        let resolution = Box::pin(self.core.resolver.resolve(locks, Timestamp::ZERO, ResolveScope::Keys, backoff)).await?;
         if resolution.wait {
             if let Some(lock) = winner.as_ref().or(self.fails_on_locks.then_some(&first)) {
                 return Err(give_up(lock));
@@ -653,8 +656,11 @@ impl Committer {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         while !pending.is_empty() {
             let batches = self.unlock_batches(std::mem::take(&mut pending), &mut backoff).await?;
-            for batches in batches.chunks(PARALLEL_COMMITS) {
-                let calls = batches.iter().map(|(region, items)| {
+            let mut rest = &batches[..];
+            while !rest.is_empty() {
+                let round;
+                (round, rest) = rest.split_at(commit_round_len(rest));
+                let calls = round.iter().map(|(region, items)| {
                     let mut backoff = backoff.clone();
                     async move {
                         (self.commit_batch(region, items, commit_ts, &mut backoff).await, items, backoff)
@@ -711,6 +717,16 @@ impl Committer {
     fn keys(&self, items: &[usize]) -> Vec<Bytes> {
         items.iter().map(|i| self.items[*i].key.clone()).collect()
     }
+}
+
+/// Returns how many leading batches are committed concurrently, which is at least one.
+fn commit_round_len(batches: &[Batch]) -> usize {
+    let mut keys = 0;
+    let fits = |(_, items): &&Batch| {
+        keys += items.len();
+        keys <= PARALLEL_COMMIT_KEYS_MAX
+    };
+    batches.iter().take(PARALLEL_COMMITS).take_while(fits).count().max(1)
 }
 
 /// Returns the lock TTL, which grows with the square root of the size because larger transactions take longer

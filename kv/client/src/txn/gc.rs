@@ -3,14 +3,14 @@
 
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
-use rutile_proto::kvrpcpb::{LockInfo, ScanLockRequest};
+use rutile_proto::kvrpcpb::ScanLockRequest;
 use rutile_proto::reserved;
 
 use crate::backoff::Backoff;
 use crate::error::{Error, Result};
 use crate::sender::SendOutcome;
 use crate::txn::TxnCore;
-use crate::txn::resolver::{LockResolver, flatten_shared_locks};
+use crate::txn::resolver::{LockResolver, ResolveScope, flatten_shared_locks};
 
 /// Maximum number of locks per `ScanLock` request.
 const LOCKS_MAX: u32 = 1024;
@@ -49,10 +49,11 @@ pub(crate) async fn resolve_locks_for_gc(core: &TxnCore, safe_point: Timestamp) 
             let (sql_locks, other_locks): (Vec<_>, Vec<_>) = flatten_shared_locks(response.locks)
                 .into_iter()
                 .partition(|lock| reserved::TXN_KEYS.contains(&lock.key));
-            let other_locks: Vec<_> =
-                other_locks.into_iter().map(|lock| LockInfo { txn_size: 0, ..lock }).collect();
-            for (resolver, locks) in [(&*core.resolver, sql_locks), (&unreserved_resolver, other_locks)] {
-                let resolution = resolver.resolve(locks, Timestamp::ZERO, &mut backoff).await?;
+            for (resolver, locks, scope) in [
+                (&*core.resolver, sql_locks, ResolveScope::Regions),
+                (&unreserved_resolver, other_locks, ResolveScope::Keys),
+            ] {
+                let resolution = resolver.resolve(locks, Timestamp::ZERO, scope, &mut backoff).await?;
                 if let Some(oldest) = resolution.oldest_alive {
                     usable = usable.min(oldest.prev());
                 }

@@ -23,8 +23,32 @@ use crate::sender::{ClusterHandle, SendOutcome};
 
 /// Maximum number of cached transaction statuses.
 const CACHE_MAX: usize = 4096;
-/// Transaction size from which all of its locks in a region are resolved at once.
+/// Transaction size from which all of its locks in a region may be resolved at once.
 const LITE_TXN_SIZE_MAX: u64 = 256;
+/// Number of times that an operation resolves only the locks that it has met.
+const LITE_RESOLUTIONS_MAX: u32 = 16;
+
+/// The locks of a large finished transaction that a resolution covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ResolveScope {
+    /// Only the given locks.
+    Keys,
+    /// All of its locks in the regions of the given ones.
+    Regions,
+}
+
+/// Counts the resolutions of one operation. A region can hold millions of locks, so only an operation that keeps
+/// meeting locks waits for all of them.
+#[derive(Default)]
+pub(crate) struct ResolutionCount(u32);
+
+impl ResolutionCount {
+    /// Counts a resolution and returns its scope.
+    pub fn next_scope(&mut self) -> ResolveScope {
+        self.0 = self.0.saturating_add(1);
+        if self.0 <= LITE_RESOLUTIONS_MAX { ResolveScope::Keys } else { ResolveScope::Regions }
+    }
+}
 
 /// Status of the transaction that owns a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +110,7 @@ impl LockResolver {
         &self,
         locks: Vec<LockInfo>,
         reader_ts: Timestamp,
+        scope: ResolveScope,
         backoff: &mut Backoff,
     ) -> Result<Resolution> {
         let mut resolution = Resolution { ttl_ms_left: u64::MAX, ..Resolution::default() };
@@ -115,7 +140,7 @@ impl LockResolver {
             }
         }
         for (status, locks) in finished.into_values() {
-            self.finish(status, locks, backoff).await?;
+            self.finish(status, locks, scope, backoff).await?;
         }
         Ok(resolution)
     }
@@ -258,14 +283,14 @@ impl LockResolver {
     }
 
     /// Commits or rolls back the given locks of one transaction.
-    async fn finish(&self, status: TxnStatus, locks: Vec<LockInfo>, backoff: &mut Backoff) -> Result<()> {
+    async fn finish(&self, status: TxnStatus, locks: Vec<LockInfo>, scope: ResolveScope, backoff: &mut Backoff) -> Result<()> {
         let lock_ts = locks[0].lock_version;
         let (pessimistic, prewritten): (Vec<_>, Vec<_>) =
             locks.into_iter().partition(|l| l.lock_type() == Op::PessimisticLock);
         for lock in &pessimistic {
             self.release_pessimistic(lock, backoff).await?;
         }
-        if prewritten.iter().any(|l| l.txn_size >= LITE_TXN_SIZE_MAX) {
+        if scope == ResolveScope::Regions && prewritten.iter().any(|l| l.txn_size >= LITE_TXN_SIZE_MAX) {
             return self.resolve_regions(lock_ts, status, prewritten, backoff).await;
         }
         let keys = prewritten.into_iter().map(|l| l.key).collect();

@@ -18,7 +18,7 @@ use crate::read_from::ReadFrom;
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
 use crate::txn::active_ts::ActiveTsGuard;
-use crate::txn::resolver::key_is_locked;
+use crate::txn::resolver::{ResolutionCount, key_is_locked};
 use crate::txn::{KeyRange, RESPONSE_BYTES_MAX, ScanOptions, TxnCore, TxnScanner};
 
 /// Maximum number of keys per `BatchGet` request.
@@ -32,6 +32,14 @@ struct BatchGetPage {
     unread: Vec<Bytes>,
 }
 
+/// The locks that the reads of a snapshot have met.
+#[derive(Default)]
+struct MetLocks {
+    /// Start timestamps of live locks whose transactions will commit after the snapshot.
+    ignored: Vec<u64>,
+    resolutions: ResolutionCount,
+}
+
 /// The committed data as of a timestamp. Cheap to clone.
 ///
 /// At `Timestamp::MAX`, each read sees the latest committed version, but several reads may see different
@@ -41,8 +49,7 @@ pub struct Snapshot {
     core: Arc<TxnCore>,
     ts: Timestamp,
     from: ReadFrom,
-    /// Start timestamps of live locks whose transactions will commit after `ts`.
-    ignored: Arc<Mutex<Vec<u64>>>,
+    locks: Arc<Mutex<MetLocks>>,
     /// Whether point reads fail with `WriteConflict` if a locking read of the key would have to wait.
     reports_locks: bool,
     /// Whether requests are sent at low priority.
@@ -53,8 +60,8 @@ pub struct Snapshot {
 
 impl Snapshot {
     pub(crate) fn new(core: Arc<TxnCore>, ts: Timestamp) -> Self {
-        let (from, ignored) = (ReadFrom::Leader, Arc::default());
-        Snapshot { core, ts, from, ignored, reports_locks: false, background: false, _gc_guard: None }
+        let (from, locks) = (ReadFrom::Leader, Arc::default());
+        Snapshot { core, ts, from, locks, reports_locks: false, background: false, _gc_guard: None }
     }
 
     /// Returns a snapshot whose point reads fail with `WriteConflict` if another transaction has locked the key.
@@ -70,7 +77,8 @@ impl Snapshot {
 
     /// Returns a snapshot that ignores the locks of the given transaction.
     pub(crate) fn ignoring_locks_of(self, start_ts: Timestamp) -> Self {
-        Snapshot { ignored: Arc::new(Mutex::new(vec![start_ts.0])), ..self }
+        let locks = MetLocks { ignored: vec![start_ts.0], ..MetLocks::default() };
+        Snapshot { locks: Arc::new(Mutex::new(locks)), ..self }
     }
 
     /// Returns a snapshot that reads from the given replicas.
@@ -291,9 +299,10 @@ impl Snapshot {
             return Err(Error::would_wait(first.key.clone(), self.ts, Timestamp(first.lock_version)));
         }
         let failure = key_is_locked(first);
-        let resolution = Box::pin(self.core.resolver.resolve(locks, self.ts, backoff)).await?;
+        let scope = self.locks.lock().resolutions.next_scope();
+        let resolution = Box::pin(self.core.resolver.resolve(locks, self.ts, scope, backoff)).await?;
         if !resolution.ignore.is_empty() {
-            self.ignored.lock().extend(resolution.ignore);
+            self.locks.lock().ignored.extend(resolution.ignore);
         }
         if resolution.wait {
             backoff.wait(BackoffKind::TxnLock, failure).await?;
@@ -306,9 +315,9 @@ impl Snapshot {
         if self.background {
             context.set_priority(CommandPri::Low);
         }
-        let ignored = self.ignored.lock();
-        if !ignored.is_empty() {
-            context.resolved_locks.clone_from(&ignored);
+        let locks = self.locks.lock();
+        if !locks.ignored.is_empty() {
+            context.resolved_locks.clone_from(&locks.ignored);
         }
     }
 }

@@ -18,7 +18,7 @@ use super::update::LockOwner;
 use crate::backoff::{Backoff, BackoffKind};
 use crate::error::{Error, Result};
 use crate::txn::Transaction;
-use crate::txn::resolver::{flatten_shared_locks, is_surely_held, ttl_ms_left};
+use crate::txn::resolver::{ResolutionCount, flatten_shared_locks, is_surely_held, ttl_ms_left};
 
 /// Time for which a request that must not wait still retries async-commit locks. Their transaction may already
 /// have reported its commit, which other transactions cannot detect without aborting it.
@@ -40,6 +40,7 @@ pub(super) struct Waiter {
     grace: Backoff,
     /// Transactions that were found alive, whose locks are skipped without asking again.
     alive: Vec<u64>,
+    resolutions: ResolutionCount,
 }
 
 impl Waiter {
@@ -52,6 +53,7 @@ impl Waiter {
             inspects_first: false,
             grace: Backoff::new(ASYNC_COMMIT_GRACE_MS),
             alive: Vec::new(),
+            resolutions: ResolutionCount::default(),
         }
     }
 
@@ -114,8 +116,8 @@ impl Waiter {
         let (locks, now) = (flatten_shared_locks(vec![lock]), owner.estimated_now());
         let is_expired = |lock: &LockInfo| ttl_ms_left(lock.lock_version, lock.lock_ttl, now) == 0;
         if waited || self.inspects_first || locks.iter().any(is_expired) {
-            let mut backoff = Backoff::new(Backoff::WRITE_MS);
-            if !owner.core.resolver.resolve(locks, Timestamp::ZERO, &mut backoff).await?.wait {
+            let (scope, mut backoff) = (self.resolutions.next_scope(), Backoff::new(Backoff::WRITE_MS));
+            if !owner.core.resolver.resolve(locks, Timestamp::ZERO, scope, &mut backoff).await?.wait {
                 self.inspects_first = true;
                 if ticket == 0 {
                     self.key = None;
@@ -157,8 +159,9 @@ impl Waiter {
             let others = locks.split_off(1);
             let async_locks = locks.iter().chain(&others).filter(|lock| lock.use_async_commit);
             let prewritten_ms = async_locks.map(|lock| Timestamp(lock.min_commit_ts).physical_ms()).max();
-            if !resolver.resolve(locks, Timestamp::ZERO, &mut backoff).await?.wait {
-                resolver.resolve(others, Timestamp::ZERO, &mut backoff).await?;
+            let scope = self.resolutions.next_scope();
+            if !resolver.resolve(locks, Timestamp::ZERO, scope, &mut backoff).await?.wait {
+                resolver.resolve(others, Timestamp::ZERO, scope, &mut backoff).await?;
                 removed = true;
             } else if let Some(prewritten_ms) = prewritten_ms
                 && owner.core.cluster.timestamp().await?.physical_ms()
