@@ -148,6 +148,9 @@ pub enum Error {
     /// committed.
     #[error("the commit timestamp is past the transaction's deadline")]
     CommitTsRejected,
+    /// The transaction's [`CommitGate`](crate::CommitGate) cancelled the commit; nothing was committed.
+    #[error("the commit was cancelled")]
+    Cancelled,
     /// The transaction was already committed or rolled back, which is a bug in the caller.
     #[error("the transaction has ended")]
     TransactionEnded,

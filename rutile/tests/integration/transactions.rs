@@ -2,11 +2,11 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::support::*;
 use bytes::Bytes;
-use rutile_client::{AbsentKey, Client, Error, KeyRange, LockOptions, LockWait, ScanOptions, TxnOptions};
+use rutile_client::{AbsentKey, Client, CommitGate, Error, KeyRange, LockOptions, LockWait, ScanOptions, Timestamp, TxnOptions};
 
 fn txn_modes() -> [(&'static str, TxnOptions); 3] {
     let autocommit = TxnOptions { autocommit: true, waits_for_locks: true, ..optimistic() };
@@ -43,6 +43,46 @@ async fn commits_of_every_size_are_visible_to_all_clients() {
 
 /// Each commit may prewrite some of the keys first; none may block until its lock wait times out.
 /// `COMMIT_ROUNDS` sets the number of commits per writer.
+/// A gate that cancels the commit after it has been asked a number of times.
+struct CancelAfter(AtomicUsize);
+
+#[async_trait::async_trait]
+impl CommitGate for CancelAfter {
+    fn max_commit_ts(&self) -> Timestamp {
+        Timestamp::MAX
+    }
+
+    async fn allows_commit(&self, _: Timestamp) -> bool {
+        true
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_err()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commit_is_cancelled_between_prewrite_requests() {
+    let playground = playground(|_| ()).await;
+    let client = playground.client();
+    let keys: Vec<Bytes> = (0..300).map(|i| key("cancel", i)).collect();
+    for k in [&keys[100], &keys[200]] {
+        client.split_region(k).await.unwrap();
+    }
+    write(&client, optimistic(), &keys, "old").await.unwrap();
+    for (options, requests) in [(optimistic(), 2), (pessimistic(), 0), (pessimistic(), 2)] {
+        let txn = client.begin(options).await.unwrap();
+        txn.lock_keys(keys.clone(), LockOptions::default()).await.unwrap();
+        keys.iter().for_each(|k| txn.put(k.clone(), "new").unwrap());
+        let result = txn.commit_with_gate(Some(Arc::new(CancelAfter(AtomicUsize::new(requests))))).await;
+        assert!(matches!(result, Err(Error::Cancelled)), "{result:?}");
+        let values = client.snapshot(client.timestamp().await.unwrap()).batch_get(keys.clone()).await.unwrap();
+        assert!(values.len() == keys.len() && values.values().all(|value| value == "old"));
+        write(&client, pessimistic(), &keys, "old").await.unwrap();
+    }
+    playground.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn multi_region_commits_do_not_deadlock() {
     let playground = playground(|_| ()).await;

@@ -638,6 +638,7 @@ impl From<rutile_client::Error> for Error {
             E::AlreadyExists { key } => Error::DupEntry { entry: hex::encode(&key), key: "?".to_owned() },
             E::ResultUndetermined(_) => Error::ResultUndetermined,
             E::CommitTsRejected => Error::SchemaChanged,
+            E::Cancelled => Error::QueryInterrupted,
             E::TransactionEnded | E::Raw(_) | E::Coprocessor(_) | E::Protocol(_) => {
                 Error::internal(error.to_string())
             }

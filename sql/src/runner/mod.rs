@@ -492,12 +492,7 @@ impl Runner<'_> {
             if let Err(error) = committed {
                 self.txn.is_undetermined |= matches!(error, rutile_client::Error::ResultUndetermined(_));
                 let client = &self.frame.client;
-                return Err(
-                    match Box::pin(commit_error(error, &ctx.schema, client, &ctx.eval, Some(txn))).await {
-                        Error::LockWaitTimeout if ctx.cancel.is_cancelled() => Error::QueryInterrupted,
-                        error => error,
-                    },
-                );
+                return Err(Box::pin(commit_error(error, &ctx.schema, client, &ctx.eval, Some(txn))).await);
             }
         }
         if ctx.txn.is_explicit()

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
-use rutile_proto::kvrpcpb::prewrite_request::ForUpdateTsConstraint;
+use rutile_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
 use rutile_proto::kvrpcpb::{
     BatchRollbackRequest, CommitRequest, Context, DiskFullOpt, KeyError, LockInfo, Mutation, Op,
     PrewriteRequest, PrewriteResponse, RangeLock,
@@ -206,6 +206,10 @@ impl Committer {
         };
         let prewritten = match prewritten {
             Ok(prewritten) => prewritten,
+            Err(Error::Cancelled) if !self.prewrite_may_commit.load(Ordering::Relaxed) => {
+                Box::pin(self.roll_back_in_background()).await;
+                return Err(Error::Cancelled);
+            }
             Err(error) => return Err(Box::pin(self.on_prewrite_failure(error, &backoff)).await),
         };
         if prewritten.one_pc_commit_ts > 0 {
@@ -295,7 +299,10 @@ impl Committer {
             let calls = batches.iter().map(|(region, items)| {
                 let mut backoff = backoff.clone();
                 async move {
-                    let result = self.prewrite_batch(region, items, false, floor, &mut backoff).await;
+                    let result = match self.may_cancel_prewrite() && self.is_cancelled() {
+                        true => Err(Error::Cancelled),
+                        false => self.prewrite_batch(region, items, false, floor, &mut backoff).await,
+                    };
                     (result, items, backoff)
                 }
             });
@@ -321,6 +328,15 @@ impl Committer {
             backoff.set_maybe_executed();
         }
         failure.map_or(Ok(to_retry), Err)
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.gate.as_ref().is_some_and(|gate| gate.is_cancelled())
+    }
+
+    /// Returns whether only the commit of the primary key can commit the transaction.
+    fn may_cancel_prewrite(&self) -> bool {
+        !self.async_commit && !self.prewrite_may_commit.load(Ordering::Relaxed)
     }
 
     async fn group_by_region(&self, items: Vec<usize>, backoff: &mut Backoff) -> Result<Vec<Batch>> {
@@ -368,6 +384,7 @@ impl Committer {
         backoff: &mut Backoff,
     ) -> Result<Option<PrewriteResult>> {
         let mut request = self.prewrite_request(items, one_pc, floor);
+        items.iter().for_each(|i| self.items[*i].is_sent.store(true, Ordering::Relaxed));
         if one_pc || request.use_async_commit {
             self.prewrite_may_commit.store(true, Ordering::Relaxed);
         }
@@ -506,8 +523,8 @@ impl Committer {
             if let Some(lock) = winner.as_ref().or(self.fails_on_locks.then_some(&first)) {
                 return Err(give_up(lock));
             }
-            if self.gate.as_ref().is_some_and(|gate| gate.is_cancelled()) {
-                return Err(key_is_locked(&first));
+            if self.is_cancelled() {
+                return Err(Error::Cancelled);
             }
             lock_backoff.wait(BackoffKind::TxnLock, key_is_locked(&first)).await?;
         }
@@ -533,25 +550,42 @@ impl Committer {
         }
         // A single rejected request has written nothing, so only earlier pessimistic locks remain.
         let nothing_written = !self.multi_batch.load(Ordering::Relaxed) && !backoff.maybe_executed();
-        let cleanup = if nothing_written { self.release_locks().await } else { self.roll_back().await };
+        let cleanup = if nothing_written { self.release_locks(self.locked_items().collect()).await } else { self.roll_back().await };
         if let Err(failure) = cleanup {
             tracing::warn!(error = %failure, start_ts = %self.start_ts, "locks of a failed commit are left to expire");
         }
         error
     }
 
-    /// Releases the pessimistic key locks.
-    async fn release_locks(&self) -> Result<()> {
+    /// Releases the pessimistic locks on the keys of some mutations.
+    async fn release_locks(&self, mut items: Vec<usize>) -> Result<()> {
         if self.for_update_ts.is_zero() {
             return Ok(());
         }
-        let keys = self.locked_items().map(|i| self.items[i].key.clone()).collect();
-        self.owner.release(LockSet { keys, ranges: Vec::new() }).await
+        items.retain(|i| self.items[*i].action != PessimisticAction::SkipPessimisticCheck);
+        self.owner.release(LockSet { keys: self.keys(&items), ranges: Vec::new() }).await
     }
 
+    /// Rolls back the keys that may have been prewritten, and releases the pessimistic locks on the others.
     async fn roll_back(&self) -> Result<()> {
+        let (sent, unsent) = self.locked_items().partition(|i| self.items[*i].is_sent.load(Ordering::Relaxed));
+        self.roll_back_keys(sent).await?;
+        self.release_locks(unsent).await
+    }
+
+    /// Rolls back the primary key, so that whoever meets another lock can resolve it, and leaves the rest to a task.
+    async fn roll_back_in_background(self) {
+        let primary = self.locked_items().find(|i| self.items[*i].key == self.primary);
+        let decided = self.roll_back_keys(primary.into_iter().collect()).await;
+        tokio::spawn(async move {
+            if let Err(error) = decided.and(self.roll_back().await) {
+                tracing::warn!(%error, start_ts = %self.start_ts, "locks of a cancelled commit are left to expire");
+            }
+        });
+    }
+
+    async fn roll_back_keys(&self, mut pending: Vec<usize>) -> Result<()> {
         let mut backoff = Backoff::new(Backoff::READ_MS);
-        let mut pending: Vec<usize> = self.locked_items().collect();
         while !pending.is_empty() {
             for (region, items) in self.unlock_batches(std::mem::take(&mut pending), &mut backoff).await? {
                 let request = BatchRollbackRequest {

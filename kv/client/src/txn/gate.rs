@@ -17,7 +17,7 @@ pub trait CommitGate: Send + Sync {
     /// locks are kept alive meanwhile.
     async fn allows_commit(&self, ts: Timestamp) -> bool;
 
-    /// Returns whether the commit should stop waiting for other transactions' locks. It then fails as it does
-    /// after a lock wait timeout.
+    /// Returns whether the commit should give up. It then fails with `Cancelled` instead of waiting for a lock, or
+    /// of sending another prewrite request of a two-phase commit.
     fn is_cancelled(&self) -> bool;
 }

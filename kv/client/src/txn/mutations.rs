@@ -1,5 +1,7 @@
 //! Builds the prewrite mutations of a transaction from its write buffer and locks.
 
+use std::sync::atomic::AtomicBool;
+
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::Op;
@@ -9,7 +11,6 @@ use crate::txn::locking::HeldLock;
 use crate::txn::transaction::TxnState;
 
 /// The mutation of one key.
-#[derive(Clone)]
 pub(super) struct TxnMutation {
     pub op: Op,
     pub key: Bytes,
@@ -17,6 +18,8 @@ pub(super) struct TxnMutation {
     pub action: PessimisticAction,
     /// The `for_update_ts` that the key's pessimistic lock must have, or zero for any.
     pub expected_for_update_ts: Timestamp,
+    /// Whether a prewrite request has included the mutation.
+    pub is_sent: AtomicBool,
 }
 
 impl TxnMutation {
@@ -43,7 +46,7 @@ pub(super) fn build_mutations(state: &TxnState, pessimistic: bool) -> Vec<TxnMut
         };
         let expected_for_update_ts =
             lock.filter(|lock| lock.forced).map_or(Timestamp::ZERO, |lock| lock.locked_at);
-        TxnMutation { op, key: key.clone(), value, action, expected_for_update_ts }
+        TxnMutation { op, key: key.clone(), value, action, expected_for_update_ts, is_sent: AtomicBool::new(false) }
     };
     let mut items = Vec::with_capacity(state.buffer.iter().size_hint().0.max(state.locks.keys().len()));
     for (key, entry) in state.buffer.iter() {

@@ -416,8 +416,8 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// Returns `Error::CommitTsRejected` if the gate rejects the timestamp, in addition to the errors of
-    /// [`Transaction::commit`].
+    /// Returns `Error::CommitTsRejected` if the gate rejects the timestamp and `Error::Cancelled` if it cancels
+    /// the commit, in addition to the errors of [`Transaction::commit`].
     pub async fn commit_with_gate(&self, gate: Option<Arc<dyn CommitGate>>) -> Result<Option<Timestamp>> {
         let mut state = self.end()?;
         state.buffer.clear_undo();

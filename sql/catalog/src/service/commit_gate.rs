@@ -27,7 +27,7 @@ pub struct SchemaGate {
     expirations: AtomicU64,
     /// The tables used by the transaction. `None` for a statement that is simply retried from the start.
     tables: Option<TouchedTables>,
-    /// Ends the lock waits of an autocommit statement, which happen during its commit.
+    /// Interrupts the commit of an autocommit statement.
     cancel: Option<CancellationToken>,
 }
 
