@@ -102,8 +102,8 @@ impl Peer {
         if self.applying_conf_changes.front() == Some(&index) {
             self.applying_conf_changes.pop_front();
         }
-        // A snapshot received in the meantime already includes the change.
-        let superseded = index <= self.raft.store().truncated().index;
+        // A snapshot received in the meantime already includes the change, even before it is persisted.
+        let superseded = index < self.raft.raft.raft_log.first_index();
         let Some((region, change)) = changed.filter(|_| !superseded) else { return false };
         match self.raft.apply_conf_change(&change) {
             Ok(state) => assert!(
