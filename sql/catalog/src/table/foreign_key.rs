@@ -169,13 +169,15 @@ impl<'a> ChildKey<'a> {
         })
     }
 
+    /// Returns whether two versions of a parent row have the same referenced key.
+    pub fn has_same_key(&self, old: &[Datum], new: &[Datum]) -> bool {
+        self.offsets.iter().all(|(parent_offset, _)| old[*parent_offset] == new[*parent_offset])
+    }
+
     /// Returns the referential action for the children of this row, or `None` if the referenced key is
     /// unchanged.
     pub fn action(&self, change: &ParentChange) -> Option<ReferentialAction> {
-        let key_unchanged = |new: &Vec<Datum>| {
-            self.offsets.iter().all(|(parent_offset, _)| change.old[*parent_offset] == new[*parent_offset])
-        };
-        if change.new.as_ref().is_some_and(key_unchanged) {
+        if change.new.as_ref().is_some_and(|new| self.has_same_key(&change.old, new)) {
             return None;
         }
         let key = self.referrer.foreign_key();

@@ -292,6 +292,9 @@ async fn write_changes(
     writer: &mut TableWriter<'_>,
     changes: Vec<RowChange>,
 ) -> Result<u64> {
+    if !plan.ignore && writer.has_children() && Box::pin(writer.try_update_parents(&changes)).await? {
+        return Ok(changes.len() as u64);
+    }
     let mut changed_rows = 0;
     let one_by_one = plan.ignore || writer.is_self_referencing();
     for change in changes {

@@ -10,17 +10,18 @@
 //! READ COMMITTED locks no gaps, and instead looks for children once more afterwards.
 //!
 //! The children of several parents are first locked together, without waiting. If that is not possible, those locks
-//! are given back and the parents are handled one by one.
+//! are given back and the parents are handled one by one. Several updated parents are likewise written tentatively
+//! before their children, and undone if anything fails or would have to wait.
 
 use std::collections::HashSet;
 
 use ahash::AHashSet;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use rutile_client::{KeyRange, LockScanOptions, LockScanner, LockedPair, TxnMode};
+use rutile_client::{KeyRange, LockScanOptions, LockScanner, LockWait, LockedPair, TxnMode};
 use rutile_expr::types::Datum;
 
-use super::{KeyMode, TableWriter};
+use super::{KeyMode, TableWriter, is_row_error};
 use rutile_catalog::model::{HandleKind, ReferentialAction, TableInfo};
 use rutile_catalog::table::constraint::{RowContext, generate};
 use rutile_catalog::table::foreign_key::{
@@ -37,6 +38,9 @@ const DEPTH_MAX: usize = 15;
 const BATCH_PARENTS_MAX: usize = 64;
 /// Maximum number of children of each of those rows.
 const BATCH_CHILDREN_MAX: usize = 64;
+/// Minimum number of updated rows that are written before their children. An attempt that fails late keeps the locks
+/// on the children of later rows, which is not worth the few requests that fewer rows would save.
+const BATCH_UPDATES_MIN: usize = 8;
 /// Maximum number of children that a cascade locks and changes at a time.
 const CASCADE_PAGE_ROWS: usize = 1024;
 
@@ -52,6 +56,21 @@ pub(crate) struct ForeignKeyState<'a> {
     parent_changes: Vec<ParentChange>,
     /// The number of cascade levels that led to this writer.
     depth: usize,
+    /// Whether the actions of updated rows are always queued, because the writes are tentative.
+    queues_actions: bool,
+}
+
+/// A child row, and the change of the parent that it refers to.
+struct Child<'c> {
+    row: Row,
+    handle: Handle,
+    change: &'c ParentChange,
+}
+
+/// A changed parent, and the range of its children in their index.
+struct ChildRange<'c> {
+    change: &'c ParentChange,
+    range: KeyRange,
 }
 
 /// An update of one row.
@@ -227,9 +246,49 @@ impl<'a> TableWriter<'a> {
         self.remove_record(row, handle)
     }
 
+    /// Updates several rows and then their children, without waiting. Returns false if the rows must be updated one by
+    /// one instead, which finds the error or the wait that comes first in InnoDB.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a lock is lost, the statement is cancelled, or a resource is unavailable.
+    pub async fn try_update_parents(&mut self, changes: &[RowChange]) -> Result<bool> {
+        let has_actions = |change: &RowChange| {
+            self.references.children.iter().any(|child| !child.has_same_key(&change.old, &change.new))
+        };
+        if changes.len() < BATCH_UPDATES_MIN
+            || self.txn.mode() != TxnMode::Pessimistic
+            || !changes.iter().any(has_actions)
+            || !self.descendants_form_tree()
+        {
+            return Ok(false);
+        }
+        let (savepoint, wait) = (self.txn.savepoint(), self.locks.wait);
+        (self.locks.wait, self.references.queues_actions) = (LockWait::NoWait, true);
+        let result = Box::pin(self.update_in_order(changes)).await;
+        (self.locks.wait, self.references.queues_actions) = (wait, false);
+        match result {
+            Ok(()) => Ok(true),
+            Err(error) if error != Error::LockNowait && !is_row_error(&error) => Err(error),
+            Err(_) => {
+                self.undo_row(savepoint);
+                self.finish().await.map(|()| false)
+            }
+        }
+    }
+
+    /// Updates rows, and applies the referential actions that are still queued afterwards.
+    async fn update_in_order(&mut self, changes: &[RowChange]) -> Result<()> {
+        for change in changes {
+            self.update(&change.old, &change.old_handle, &change.new, &change.new_handle).await?;
+        }
+        self.apply_nested_actions().await
+    }
+
     /// Applies the queued referential actions of a row that is yet to be written, unless they could depend on it.
     pub(super) async fn apply_actions_before_write(&mut self) -> Result<()> {
         if self.references.parent_changes.is_empty()
+            || self.references.queues_actions
             || self.txn.mode() != TxnMode::Pessimistic
             || !self.descendants_form_tree()
         {
@@ -293,7 +352,7 @@ impl<'a> TableWriter<'a> {
                 |change: &&ParentChange| child.action(change).is_some_and(|action| !restricts(action));
             let changes: Vec<&ParentChange> = changes.iter().filter(cascades).collect();
             for batch in changes.chunks(BATCH_PARENTS_MAX) {
-                if batch.len() > 1 && self.try_cascade_deletes(child, batch).await? {
+                if batch.len() > 1 && self.try_cascade_together(child, batch).await? {
                     continue;
                 }
                 for change in batch {
@@ -345,28 +404,38 @@ impl<'a> TableWriter<'a> {
         Ok(false)
     }
 
-    /// Deletes the children of several deleted rows, or sets their references to NULL. Returns false, without having
-    /// changed or locked anything, if the rows must be handled one by one.
-    async fn try_cascade_deletes(&self, child: &ChildKey<'_>, changes: &[&ParentChange]) -> Result<bool> {
+    /// Deletes or updates the children of several rows. Returns false, without having changed or locked anything, if
+    /// the rows must be handled one by one.
+    async fn try_cascade_together(&self, child: &ChildKey<'_>, changes: &[&ParentChange]) -> Result<bool> {
         // The order of the parents must not matter, so no row may be reached in two ways.
         let is_hierarchy = self.references.children.len() == 1 && self.is_self_referencing();
-        if !changes.iter().all(|change| change.deleted)
+        if !changes.iter().all(|change| change.deleted == changes[0].deleted)
             || self.relies_on_entry_lock(child)
             || !(is_hierarchy || self.descendants_form_tree())
         {
             return Ok(false);
         }
-        let mut ranges: Vec<KeyRange> = Vec::with_capacity(changes.len());
-        for change in changes {
-            let range = child.range(self.eval, &change.old)?.filter(|range| !ranges.contains(range));
-            ranges.extend(range);
+        let (mut parents, mut targets) = (Vec::<ChildRange<'_>>::with_capacity(changes.len()), Vec::new());
+        for &change in changes {
+            let Some(range) = child.range(self.eval, &change.old)? else { continue };
+            // In a non-unique key, this parent would also take along the children that an earlier one has moved.
+            if targets.contains(&range) {
+                return Ok(false);
+            }
+            if let Some(new) = change.new.as_ref().filter(|_| !change.deleted) {
+                targets.extend(child.range(self.eval, new)?);
+            }
+            if parents.iter().all(|parent| parent.range != range) {
+                parents.push(ChildRange { change, range });
+            }
         }
+        let ranges: Vec<KeyRange> = parents.iter().map(|parent| parent.range.clone()).collect();
         let locked = self.txn.try_lock_scans(&ranges, LockScanOptions::default(), BATCH_CHILDREN_MAX).await?;
         let Some(locked) = locked else { return Ok(false) };
         let mut handles = Vec::new();
-        for (range, pairs) in ranges.iter().zip(&locked.pairs) {
+        for (parent, pairs) in parents.iter().zip(&locked.pairs) {
             for pair in pairs {
-                handles.push((child_handle(child, pair)?, range));
+                handles.push((child_handle(child, pair)?, parent));
             }
         }
         if handles.is_empty() {
@@ -379,7 +448,7 @@ impl<'a> TableWriter<'a> {
             return Ok(false);
         }
         let children = writer.read_children(child, handles).await?;
-        writer.apply_action(child, changes[0], children).await?;
+        writer.apply_action(child, children).await?;
         Ok(true)
     }
 
@@ -389,6 +458,7 @@ impl<'a> TableWriter<'a> {
         self.ctx.txn.check_may_lock_ranges()?;
         let options = LockScanOptions { wait: self.locks.wait, ..LockScanOptions::default() };
         let mut scanner = self.txn.lock_scan(range.clone(), options);
+        let parent = ChildRange { change, range };
         // Gaps are cheaper to keep, and do no harm while new children wait for the parent's row anyway.
         let releases_gaps = self.relies_on_entry_lock(child);
         if releases_gaps {
@@ -399,8 +469,8 @@ impl<'a> TableWriter<'a> {
                 continue;
             }
             let mut writer = self.child_writer(child).await?;
-            let children = writer.children(child, &range, page, &mut scanner, releases_gaps).await?;
-            writer.apply_action(child, change, children).await?;
+            let children = writer.children(child, &parent, page, &mut scanner, releases_gaps).await?;
+            writer.apply_action(child, children).await?;
         }
         Ok(())
     }
@@ -418,35 +488,31 @@ impl<'a> TableWriter<'a> {
         let mut writer = TableWriter::new(self.ctx, self.eval, &child.referrer.table).await?;
         writer.set_lock_wait(self.locks.wait);
         writer.references.depth = self.references.depth + 1;
+        writer.references.queues_actions = self.references.queues_actions;
         // The parent may not have been written yet.
         writer.references.parents.retain(|parent| parent.key.name != child.referrer.foreign_key().name);
         Ok(writer)
     }
 
-    /// Applies the referential action for `change` to rows of this writer's table.
-    async fn apply_action(
-        &mut self,
-        key: &ChildKey<'_>,
-        change: &ParentChange,
-        rows: Vec<(Row, Handle)>,
-    ) -> Result<()> {
+    /// Applies a referential action to rows of this writer's table, whose parents were all deleted or all updated.
+    async fn apply_action(&mut self, key: &ChildKey<'_>, children: Vec<Child<'_>>) -> Result<()> {
+        let Some(&Child { change, .. }) = children.first() else { return self.finish().await };
         match key.action(change) {
-            Some(ReferentialAction::Cascade) if change.deleted => self.delete_all(&rows).await,
-            Some(ReferentialAction::Cascade) => self.update_all(key, rows, change.new.as_ref()).await,
-            _ => self.update_all(key, rows, None).await,
+            Some(ReferentialAction::Cascade) if change.deleted => self.delete_all(&children).await,
+            action => self.update_all(key, children, action == Some(ReferentialAction::Cascade)).await,
         }
     }
 
     /// Locks and reads the rows of a page of index entries, and returns those that still reference the
     /// parent. The page ends before a row that another transaction has locked, or after it if it is the first.
-    async fn children(
+    async fn children<'c>(
         &mut self,
         key: &ChildKey<'_>,
-        range: &KeyRange,
+        parent: &ChildRange<'c>,
         page: Vec<LockedPair>,
         scanner: &mut LockScanner,
         releases_gaps: bool,
-    ) -> Result<Vec<(Row, Handle)>> {
+    ) -> Result<Vec<Child<'c>>> {
         let table = self.table;
         let mut handles = page.iter().map(|pair| child_handle(key, pair)).collect::<Result<Vec<_>>>()?;
         let keys: Vec<Bytes> = handles.iter().map(|handle| row::row_key(table.id, handle)).collect();
@@ -459,42 +525,39 @@ impl<'a> TableWriter<'a> {
         if releases_gaps {
             scanner.release_page(page[..available].iter().map(|pair| pair.key.clone()).collect()).await?;
         }
-        self.read_children(key, handles.into_iter().map(|handle| (handle, range)).collect()).await
+        self.read_children(key, handles.into_iter().map(|handle| (handle, parent)).collect()).await
     }
 
     /// Locks and reads rows, and returns those that still reference the parent of their range.
-    async fn read_children(
+    async fn read_children<'c>(
         &mut self,
         key: &ChildKey<'_>,
-        handles: Vec<(Handle, &KeyRange)>,
-    ) -> Result<Vec<(Row, Handle)>> {
+        handles: Vec<(Handle, &ChildRange<'c>)>,
+    ) -> Result<Vec<Child<'c>>> {
         let mut children = Vec::with_capacity(handles.len());
-        for (handle, range) in handles {
+        for (handle, parent) in handles {
             // Tables with foreign keys are never partitioned.
             if let Some(row) = self.get_row(&handle, &[]).await?
-                && key.refers(&row, range)?
+                && key.refers(&row, &parent.range)?
             {
-                children.push((row, handle));
+                children.push(Child { row, handle, change: parent.change });
             }
         }
         Ok(children)
     }
 
-    async fn delete_all(&mut self, rows: &[(Row, Handle)]) -> Result<()> {
-        for (row, handle) in rows {
+    async fn delete_all(&mut self, children: &[Child<'_>]) -> Result<()> {
+        for Child { row, handle, .. } in children {
             self.delete(row, handle)?;
         }
         self.apply_nested_actions().await
     }
 
-    async fn update_all(
-        &mut self,
-        key: &ChildKey<'_>,
-        rows: Vec<(Row, Handle)>,
-        parent: Option<&Vec<Datum>>,
-    ) -> Result<()> {
-        let mut changes = Vec::with_capacity(rows.len());
-        for (old, old_handle) in rows {
+    /// Gives children the new values of their parents if the action `cascades`, and otherwise NULL.
+    async fn update_all(&mut self, key: &ChildKey<'_>, children: Vec<Child<'_>>, cascades: bool) -> Result<()> {
+        let mut changes = Vec::with_capacity(children.len());
+        for Child { row: old, handle: old_handle, change } in children {
+            let parent = change.new.as_ref().filter(|_| cascades);
             let mut new = key.updated_child(self.eval, &old, parent)?;
             let generated = self.ctx.generated_columns(self.table.id);
             generate(self.eval, self.table, generated, &mut new, RowContext::for_update(1, false))?;
@@ -503,10 +566,7 @@ impl<'a> TableWriter<'a> {
         }
         self.disable_lazy_check();
         self.prefetch_changes(&changes).await?;
-        for change in &changes {
-            self.update(&change.old, &change.old_handle, &change.new, &change.new_handle).await?;
-        }
-        self.apply_nested_actions().await
+        self.update_in_order(&changes).await
     }
 
     /// Returns the handle of an updated row whose previous handle was `old`.
