@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use rutile_expr::background;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::import_sstpb::{Pair, Range, SstMeta, WriteBatch};
 use rutile_proto::{codec, key, kvrpcpb};
@@ -113,7 +112,6 @@ impl SstFileSet<'_> {
                 encode_put(&mut record, ts, is_short.then_some(&value[..]));
                 self.put(1, ts, &key, &data_key, &record)?;
             }
-            background::throttle();
         }
         Ok(())
     }

@@ -324,10 +324,12 @@ impl Service {
         let Some(importer) = self.0.importer.clone() else {
             return error_response("SST import is not enabled on this store");
         };
-        let write = move || importer.write(&meta, batches);
         let written = match priority {
-            CommandPri::Low => background::run(write).await.map_err(|error| error.to_string()),
-            _ => tokio::task::spawn_blocking(write).await.map_err(|error| error.to_string()),
+            CommandPri::Low => {
+                let write = move || importer.write(&meta, batches.inspect(|_| background::throttle()));
+                background::run(write).await.map_err(|error| error.to_string())
+            }
+            _ => tokio::task::spawn_blocking(move || importer.write(&meta, batches)).await.map_err(|error| error.to_string()),
         };
         match written {
             Ok(Ok(metas)) => WriteResponse { metas, error: None },

@@ -3,7 +3,7 @@
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use rutile_client::{KvPair, Timestamp};
-use rutile_expr::{Reservation, background};
+use rutile_expr::Reservation;
 use rutile_proto::kvrpcpb::CommandPri;
 use tokio::sync::mpsc;
 
@@ -78,7 +78,7 @@ pub async fn ingest_all(
                 bytes += pair.key.len() + pair.value.len();
                 pairs.push(pair);
             }
-            background::throttle();
+            priority.throttle();
             last = pairs.last().cloned();
             count += pairs.len() as u64;
             expected = pairs.len();

@@ -25,6 +25,13 @@ pub enum Priority {
 }
 
 impl Priority {
+    /// Blocks the thread for a while if it does background work and has competed with clients for a CPU.
+    pub fn throttle(self) {
+        if self == Priority::Background {
+            background::throttle();
+        }
+    }
+
     /// Runs CPU-bound work off the async runtime at this priority.
     ///
     /// # Errors
@@ -52,7 +59,7 @@ impl Priority {
 pub async fn spill(sorted: &mut Vec<SortedSource>, prefix_len: usize, priority: Priority) -> Result<()> {
     let in_memory: Vec<SortedSource> =
         sorted.extract_if(.., |sorted| matches!(sorted, SortedSource::InMemory(_))).collect();
-    let run = priority.run(move || Run::write(&mut MergeIterator::new(in_memory, prefix_len)?)).await?;
+    let run = priority.run(move || Run::write(&mut MergeIterator::new(in_memory, prefix_len)?, priority)).await?;
     sorted.push(SortedSource::OnDisk(run));
     Ok(())
 }

@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rutile_client::KvPair;
-use rutile_expr::background;
 
+use super::Priority;
 use rutile_error::{Error, Result};
 
 /// Approximate size of the frames in which runs are written and read.
@@ -177,7 +177,7 @@ impl Run {
     /// # Errors
     ///
     /// Fails if the merge fails or the temporary file cannot be written.
-    pub fn write(merge: &mut MergeIterator) -> Result<Run> {
+    pub fn write(merge: &mut MergeIterator, priority: Priority) -> Result<Run> {
         let mut file = BufWriter::with_capacity(FRAME_BYTES, Run::create().map_err(io_error)?);
         let mut frame = BytesMut::with_capacity(FRAME_BYTES + (4 << 10));
         loop {
@@ -186,7 +186,7 @@ impl Run {
                 let len = (frame.len() as u64).to_le_bytes();
                 file.write_all(&len).and_then(|()| file.write_all(&frame)).map_err(io_error)?;
                 frame.clear();
-                background::throttle();
+                priority.throttle();
             }
             let Some(pair) = pair else { break };
             for bytes in [&pair.key, &pair.value] {
@@ -323,7 +323,7 @@ mod tests {
             }
             SortedSource::InMemory(builder.sorted())
         };
-        let run = Run::write(&mut MergeIterator::new(vec![chunk(0), chunk(1)], 1).unwrap()).unwrap();
+        let run = Run::write(&mut MergeIterator::new(vec![chunk(0), chunk(1)], 1).unwrap(), Priority::Foreground).unwrap();
         let mut merge = MergeIterator::new(vec![SortedSource::OnDisk(run), chunk(2)], 1).unwrap();
         for i in 0..40_000 {
             let pair = merge.next().unwrap().unwrap();
