@@ -42,7 +42,7 @@ pub struct AutoAnalyze {
 }
 
 /// Analyzes a table and stores the result. `histograms` requests MySQL histograms in addition to those that
-/// its columns already have.
+/// its columns already have. An analysis that `is_automatic` yields the CPU to clients.
 ///
 /// # Errors
 ///
@@ -53,6 +53,7 @@ pub async fn analyze(
     table: &Arc<TableInfo>,
     histograms: &HistogramRequests,
     memory: &Arc<MemoryTracker>,
+    is_automatic: bool,
 ) -> Result<()> {
     // Flush first, so that earlier changes are not added on top of the new row count.
     statistics.flush(client).await?;
@@ -66,8 +67,12 @@ pub async fn analyze(
     let counted = statistics.counts(table.id).map(|counts| counts.rows as f64);
     let sample = sample::read(client, table, counted, memory).await?;
     let info = Arc::clone(table);
-    let built = background::run(move || build::table(&info, &sample, &requests));
-    let stats = built.await.map_err(|error| Error::internal(format!("statistics: {error}")))??;
+    let build = move || build::table(&info, &sample, &requests);
+    let built = match is_automatic {
+        true => background::run(build).await,
+        false => tokio::task::spawn_blocking(build).await.map_err(Into::into),
+    };
+    let stats = built.map_err(|error| Error::internal(format!("statistics: {error}")))??;
     let stored = StoredStats::from_stats(&stats);
     store::put(client, table.id, &stored, true).await?;
     statistics.install(table.id, stored);
@@ -204,7 +209,7 @@ impl StatsWorker {
             let duration = AUTO_ANALYZE_INTERVAL_MIN / AUTO_ANALYZE_PAUSE_FACTOR;
             self.analyzed.insert(table.id, LastAnalysis { ended: started, duration, modified: 0 });
             let memory = Arc::new(MemoryTracker::with_budget(&self.memory, self.memory.limit_bytes() / 2));
-            match analyze(&self.client, &self.statistics, &table, &HistogramRequests::new(), &memory).await {
+            match analyze(&self.client, &self.statistics, &table, &HistogramRequests::new(), &memory, true).await {
                 Ok(()) => {
                     let last =
                         LastAnalysis { ended: Instant::now(), duration: started.elapsed(), modified: 0 };

@@ -107,7 +107,7 @@ impl Session {
     ) -> Result<()> {
         let statistics = &self.instance.statistics;
         tokio::select! {
-            done = worker::analyze(&self.instance.client, statistics, table, histograms, &ctx.memory) => done,
+            done = worker::analyze(&self.instance.client, statistics, table, histograms, &ctx.memory, false) => done,
             () = ctx.cancel.cancelled() => Err(rutile_error::Error::QueryInterrupted),
         }
     }
