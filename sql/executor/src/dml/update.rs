@@ -103,7 +103,7 @@ async fn update_chunk(
 ) -> Result<()> {
     let mut changes: Vec<Vec<RowChange>> = plan.targets.iter().map(|_| Vec::new()).collect();
     let (mut reservation, mut uncharged_bytes) = (None, 0);
-    for Candidate { row, handles } in chunk {
+    for Candidate { mut row, handles } in chunk {
         counts.read += 1;
         if handles.iter().all(Option::is_none) {
             continue;
@@ -121,8 +121,8 @@ async fn update_chunk(
             counts.matched += 1;
             let row_ctx = RowContext::for_update(counts.read, plan.ignore);
             let change =
-                build_change(plan, &ctx.statement, eval, target_index, (&row, &changed), handle, row_ctx)?;
-            if let Some(change) = &change {
+                build_change(plan, &ctx.statement, eval, target_index, (&mut row, &mut changed), handle, row_ctx)?;
+            if let Some(change) = change.as_ref().filter(|_| !plan.checks.is_empty()) {
                 // Include the generated and auto-updated columns.
                 let first = plan.targets[target_index].first_column;
                 changed[first..first + change.new.len()].clone_from_slice(&change.new);
@@ -187,23 +187,26 @@ async fn check_views(
     Ok(true)
 }
 
-/// Builds the change for one target row, or returns `None` if the row is unchanged.
+/// Builds the change for one target row, or returns `None` if the row is unchanged. The target's values are moved out
+/// of the reader's row and its changed copy, unless a view's check option may still read them.
 fn build_change(
     plan: &UpdatePlan,
     ctx: &StatementContext,
     eval: &EvalContext,
     target_index: usize,
-    (row, changed): (&[Datum], &[Datum]),
+    (row, changed): (&mut [Datum], &mut [Datum]),
     old_handle: Handle,
     row_ctx: RowContext,
 ) -> Result<Option<RowChange>> {
     let target = &plan.targets[target_index];
-    let old = dml::target_row(target, row);
-    let new = dml::target_row(target, changed);
-    if old == new {
+    if dml::target_row(target, row) == dml::target_row(target, changed) {
         return Ok(None);
     }
-    let mut new = new.to_vec();
+    let take = |row: &mut [Datum]| -> Row {
+        let values = &mut row[target.first_column..][..target.table.columns.len()];
+        if plan.checks.is_empty() { values.iter_mut().map(std::mem::take).collect() } else { values.to_vec() }
+    };
+    let (old, mut new) = (take(row), take(changed));
     let assigned = |offset| plan.assignments.iter().any(|a| a.target == target_index && a.column == offset);
     dml::fill_automatic_columns(ctx, eval, &target.table, &mut new, assigned, row_ctx)?;
     let new_handle = match target.table.handle {
@@ -211,7 +214,7 @@ fn build_change(
         HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(&target.table, &new)?
             .ok_or_else(|| Error::internal("a row has no primary key"))?,
     };
-    Ok(Some(RowChange { old: old.to_vec(), old_handle, new, new_handle }))
+    Ok(Some(RowChange { old, old_handle, new, new_handle }))
 }
 
 /// Reapplies a change to the row's current value, which another alias of the table or a cascade may just have

@@ -273,7 +273,11 @@ impl<'a> TableWriter<'a> {
             let rows = changes.iter().map(|change| (change.new.as_slice(), Some(change.old.as_slice())));
             Box::pin(self.prefetch_parents(rows.collect())).await?;
             let (mut keys, mut before, mut after) = (Vec::new(), Vec::new(), Vec::new());
-            for change in changes.iter().filter(|change| self.physical(&change.new).is_ok()) {
+            let may_have_new_keys = |change: &&RowChange| {
+                let is_changed = |index: &IndexInfo| index.unique && !has_same_values(index, &change.old, &change.new);
+                self.router.is_some() || self.table.indexes.iter().any(|index| is_changed(index))
+            };
+            for change in changes.iter().filter(may_have_new_keys).filter(|change| self.physical(&change.new).is_ok()) {
                 before.clear();
                 self.push_keys(&change.old, &change.old_handle, true, &mut before)?;
                 self.push_keys(&change.new, &change.new_handle, true, &mut after)?;
@@ -553,6 +557,9 @@ impl<'a> TableWriter<'a> {
             if table.is_clustered(index) || !index.state.is_deletable() {
                 continue;
             }
+            if index.state.is_public() && has_same_values(index, old, new) && !self.restore_data_changed(index, old, new) {
+                continue;
+            }
             if index.is_multi_valued() {
                 Box::pin(self.update_multi_valued(index, old, new, handle)).await?;
                 continue;
@@ -653,6 +660,11 @@ pub(crate) fn is_row_error(error: &Error) -> bool {
             | Error::PdUnavailable { .. }
             | Error::DiskFull { .. }
     )
+}
+
+/// Returns whether two versions of a row have identical values in the columns of an index.
+fn has_same_values(index: &IndexInfo, old: &[Datum], new: &[Datum]) -> bool {
+    index.columns.iter().all(|part| old[part.offset] == new[part.offset])
 }
 
 /// Returns the entries of a row in an index.
