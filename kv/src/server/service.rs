@@ -329,7 +329,9 @@ impl Service {
                 let write = move || importer.write(&meta, batches.inspect(|_| background::throttle()));
                 background::run(write).await.map_err(|error| error.to_string())
             }
-            _ => tokio::task::spawn_blocking(move || importer.write(&meta, batches)).await.map_err(|error| error.to_string()),
+            _ => tokio::task::spawn_blocking(move || importer.write(&meta, batches))
+                .await
+                .map_err(|error| error.to_string()),
         };
         match written {
             Ok(Ok(metas)) => WriteResponse { metas, error: None },

@@ -229,6 +229,23 @@ async fn phantom_waits_or_fails_the_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn commit_in_one_region_releases_the_ranges_in_others() {
+    let playground = playground(|_| ()).await;
+    for (name, client) in protocols(&playground).await {
+        let keys = six_rows(&client, name).await;
+        let txn = begin(&client).await;
+        let mut scanner = txn.lock_scan(all(name), LockScanOptions::default());
+        while scanner.next_page(10).await.unwrap().is_some() {}
+        txn.put(keys[2].clone(), "new").unwrap();
+        assert_eq!(locked_rows(&client, name).await.len(), keys.len(), "{name}");
+        txn.commit().await.unwrap();
+        assert_eq!(read(&client, &keys[2]).await.as_deref(), Some("new"), "{name}");
+        assert!(locked_rows(&client, name).await.is_empty(), "{name}");
+    }
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn released_page_keeps_only_the_chosen_keys() {
     let playground = playground(|_| ()).await;
     for (name, client) in protocols(&playground).await {

@@ -12,7 +12,8 @@ use rutile_client::{
     Client, Error, KeyRange, LockOptions, LockWait, StoreRequest, StoreResponse, Timestamp, Transport,
 };
 use rutile_proto::kvrpcpb::{
-    CommitRequest, Context, KeyError, Mutation, Op, PessimisticLockRequest, PrewriteRequest, PrewriteResponse, ScanLockRequest,
+    CommitRequest, Context, KeyError, Mutation, Op, PessimisticLockRequest, PrewriteRequest,
+    PrewriteResponse, ScanLockRequest,
 };
 
 /// Lock TTL: long enough to observe the lock alive, short enough to wait for its expiry.

@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::support::*;
 use bytes::Bytes;
-use rutile_client::{AbsentKey, Client, CommitGate, Error, KeyRange, LockOptions, LockWait, ScanOptions, Timestamp, TxnOptions};
+use rutile_client::{
+    AbsentKey, Client, CommitGate, Error, KeyRange, LockOptions, LockWait, ScanOptions, Timestamp, TxnOptions,
+};
 
 fn txn_modes() -> [(&'static str, TxnOptions); 3] {
     let autocommit = TxnOptions { autocommit: true, waits_for_locks: true, ..optimistic() };
@@ -76,7 +78,8 @@ async fn commit_is_cancelled_between_prewrite_requests() {
         keys.iter().for_each(|k| txn.put(k.clone(), "new").unwrap());
         let result = txn.commit_with_gate(Some(Arc::new(CancelAfter(AtomicUsize::new(requests))))).await;
         assert!(matches!(result, Err(Error::Cancelled)), "{result:?}");
-        let values = client.snapshot(client.timestamp().await.unwrap()).batch_get(keys.clone()).await.unwrap();
+        let values =
+            client.snapshot(client.timestamp().await.unwrap()).batch_get(keys.clone()).await.unwrap();
         assert!(values.len() == keys.len() && values.values().all(|value| value == "old"));
         write(&client, pessimistic(), &keys, "old").await.unwrap();
     }

@@ -7,7 +7,7 @@
 //! | async commit | all prewrites succeed; commit_ts is the largest min_commit_ts | commit all keys |
 //! | 2PC | the primary key is committed | commit the secondary keys |
 //!
-//! Range locks are validated atomically by 1PC if they all lie in its region. Otherwise they rule out both 1PC and
+//! Range locks are validated by 1PC if its store leads all of their regions. Otherwise they rule out both 1PC and
 //! async commit, and are validated at the commit timestamp, before the primary is committed.
 //!
 //! If the response to the deciding request is lost, the result is undetermined. Heartbeats keep the primary
@@ -37,7 +37,9 @@ use crate::txn::heartbeat::keep_alive;
 use crate::txn::locking::{LockOwner, LockSet};
 use crate::txn::mutations::{TxnMutation, build_mutations};
 use crate::txn::read_set::ReadValidator;
-use crate::txn::resolver::{ResolveScope, flatten_shared_locks, is_surely_held, key_is_locked, resolve_request};
+use crate::txn::resolver::{
+    ResolveScope, flatten_shared_locks, is_surely_held, key_is_locked, resolve_request,
+};
 use crate::txn::transaction::TxnState;
 use crate::txn::{KeyRange, Transaction, TxnCore, TxnMode};
 
@@ -105,6 +107,8 @@ pub(crate) struct Committer {
 struct PrewriteResult {
     /// The commit timestamp if the transaction committed with 1PC, otherwise 0.
     one_pc_commit_ts: u64,
+    /// The region of a one-phase commit, in which it has released the range locks.
+    one_pc_region: Option<Arc<Region>>,
     min_commit_ts: u64,
     /// Whether any batch fell back from async commit.
     fell_back: bool,
@@ -196,7 +200,7 @@ impl Committer {
         result
     }
 
-    /// Runs the protocol. It clears `held_ranges` if that has released them.
+    /// Runs the protocol. It removes the locks that this has released from `held_ranges`.
     async fn execute(self, held_ranges: &mut Vec<RangeLock>) -> Result<Timestamp> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let all_items: Vec<usize> = (0..self.items.len()).collect();
@@ -214,8 +218,8 @@ impl Committer {
         };
         if prewritten.one_pc_commit_ts > 0 {
             // The attempt that committed may have been interrupted before it released the range locks.
-            if !backoff.maybe_executed() {
-                held_ranges.clear();
+            if let Some(region) = prewritten.one_pc_region.filter(|_| !backoff.maybe_executed()) {
+                held_ranges.retain(|lock| !is_in_region(lock, &region));
             }
             return Ok(Timestamp(prewritten.one_pc_commit_ts));
         }
@@ -259,7 +263,8 @@ impl Committer {
             };
             try_one_pc &= batches.len() == 1;
             if let [(region, items)] = &batches[..] {
-                try_one_pc = try_one_pc && self.has_all_range_locks_in(region);
+                try_one_pc = try_one_pc && self.has_all_range_locks_at_leader_of(region);
+                total.one_pc_region = try_one_pc.then(|| Arc::clone(region));
                 match self.prewrite_batch(region, items, try_one_pc, floor, backoff).await? {
                     Some(part) => total.merge(&part),
                     None => pending.clone_from(items),
@@ -273,14 +278,14 @@ impl Committer {
         }
     }
 
-    fn has_all_range_locks_in(&self, region: &Region) -> bool {
-        self.range_locks.is_empty()
-            || region.txn_bounds().is_ok_and(|(start, end)| {
-                self.range_locks.iter().all(|lock| {
-                    let range = KeyRange::new(lock.start_key.clone(), lock.end_key.clone());
-                    range.intersection(&start, &end) == range
-                })
-            })
+    /// Returns whether each range lock lies in one region that has the same leader store as `region`.
+    fn has_all_range_locks_at_leader_of(&self, region: &Region) -> bool {
+        self.range_locks.iter().all(|lock| {
+            is_in_region(lock, region)
+                || self.core.cluster.regions().cached(&codec::encoded_bytes(&lock.start_key)).is_some_and(
+                    |other| other.leader_store() == region.leader_store() && is_in_region(lock, &other),
+                )
+        })
     }
 
     /// Prewrites several batches concurrently and returns the mutations whose regions moved.
@@ -424,7 +429,12 @@ impl Committer {
         let has_locks = items.iter().any(|i| self.items[*i].is_locked());
         let fell_back = self.async_commit && has_locks && response.min_commit_ts == 0;
         let one_pc_commit_ts = if one_pc { response.one_pc_commit_ts } else { 0 };
-        PrewriteResult { one_pc_commit_ts, min_commit_ts: response.min_commit_ts, fell_back }
+        PrewriteResult {
+            one_pc_commit_ts,
+            one_pc_region: None,
+            min_commit_ts: response.min_commit_ts,
+            fell_back,
+        }
     }
 
     fn prewrite_request(&self, items: &[usize], one_pc: bool, floor: u64) -> PrewriteRequest {
@@ -518,7 +528,8 @@ impl Committer {
         };
         let winner = locks.iter().find(has_priority).filter(|_| may_hold_locks).cloned();
         // A prewrite reports all locks on its keys at once.
-        let resolution = Box::pin(self.core.resolver.resolve(locks, Timestamp::ZERO, ResolveScope::Keys, backoff)).await?;
+        let resolution =
+            Box::pin(self.core.resolver.resolve(locks, Timestamp::ZERO, ResolveScope::Keys, backoff)).await?;
         if resolution.wait {
             if let Some(lock) = winner.as_ref().or(self.fails_on_locks.then_some(&first)) {
                 return Err(give_up(lock));
@@ -550,7 +561,11 @@ impl Committer {
         }
         // A single rejected request has written nothing, so only earlier pessimistic locks remain.
         let nothing_written = !self.multi_batch.load(Ordering::Relaxed) && !backoff.maybe_executed();
-        let cleanup = if nothing_written { self.release_locks(self.locked_items().collect()).await } else { self.roll_back().await };
+        let cleanup = if nothing_written {
+            self.release_locks(self.locked_items().collect()).await
+        } else {
+            self.roll_back().await
+        };
         if let Err(failure) = cleanup {
             tracing::warn!(error = %failure, start_ts = %self.start_ts, "locks of a failed commit are left to expire");
         }
@@ -568,7 +583,8 @@ impl Committer {
 
     /// Rolls back the keys that may have been prewritten, and releases the pessimistic locks on the others.
     async fn roll_back(&self) -> Result<()> {
-        let (sent, unsent) = self.locked_items().partition(|i| self.items[*i].is_sent.load(Ordering::Relaxed));
+        let (sent, unsent) =
+            self.locked_items().partition(|i| self.items[*i].is_sent.load(Ordering::Relaxed));
         self.roll_back_keys(sent).await?;
         self.release_locks(unsent).await
     }
@@ -751,6 +767,12 @@ impl Committer {
     fn keys(&self, items: &[usize]) -> Vec<Bytes> {
         items.iter().map(|i| self.items[*i].key.clone()).collect()
     }
+}
+
+/// Returns whether a range lock lies entirely in a region.
+fn is_in_region(lock: &RangeLock, region: &Region) -> bool {
+    let range = KeyRange::new(lock.start_key.clone(), lock.end_key.clone());
+    region.txn_bounds().is_ok_and(|(start, end)| range.intersection(&start, &end) == range)
 }
 
 /// Returns how many leading batches are committed concurrently, which is at least one.

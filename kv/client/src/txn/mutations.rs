@@ -46,7 +46,14 @@ pub(super) fn build_mutations(state: &TxnState, pessimistic: bool) -> Vec<TxnMut
         };
         let expected_for_update_ts =
             lock.filter(|lock| lock.forced).map_or(Timestamp::ZERO, |lock| lock.locked_at);
-        TxnMutation { op, key: key.clone(), value, action, expected_for_update_ts, is_sent: AtomicBool::new(false) }
+        TxnMutation {
+            op,
+            key: key.clone(),
+            value,
+            action,
+            expected_for_update_ts,
+            is_sent: AtomicBool::new(false),
+        }
     };
     let mut items = Vec::with_capacity(state.buffer.iter().size_hint().0.max(state.locks.keys().len()));
     for (key, entry) in state.buffer.iter() {

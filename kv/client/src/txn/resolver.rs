@@ -283,7 +283,13 @@ impl LockResolver {
     }
 
     /// Commits or rolls back the given locks of one transaction.
-    async fn finish(&self, status: TxnStatus, locks: Vec<LockInfo>, scope: ResolveScope, backoff: &mut Backoff) -> Result<()> {
+    async fn finish(
+        &self,
+        status: TxnStatus,
+        locks: Vec<LockInfo>,
+        scope: ResolveScope,
+        backoff: &mut Backoff,
+    ) -> Result<()> {
         let lock_ts = locks[0].lock_version;
         let (pessimistic, prewritten): (Vec<_>, Vec<_>) =
             locks.into_iter().partition(|l| l.lock_type() == Op::PessimisticLock);

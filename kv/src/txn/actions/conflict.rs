@@ -39,7 +39,8 @@ pub fn find_conflict(
     }
     let ranges = reader.memory().range_holders(key.encoded());
     let has_waiters = reader.waiters().has_waiters(key);
-    let mut holders = locks.iter().map(|found| found.lock.start_ts).chain(ranges.iter().map(|holder| holder.start_ts));
+    let mut holders =
+        locks.iter().map(|found| found.lock.start_ts).chain(ranges.iter().map(|holder| holder.start_ts));
     if !has_waiters && holders.all(|holder| holder == claim.start_ts) {
         return Ok(None);
     }

@@ -39,13 +39,14 @@ impl Scheduler {
     pub async fn prewrite(&self, req: PrewriteRequest) -> Result<PrewriteResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let use_async_commit = req.use_async_commit;
-        let ranges = RangeLocks::new(Timestamp(req.start_version), &req.range_locks);
+        let (ranges, other_ranges) =
+            self.split_range_locks(&ctx, Timestamp(req.start_version), &req.range_locks);
         let (mut props, mutations) = parse_request(&ctx, req)?;
         if mutations.iter().any(|m| m.checks_absence()) {
             self.observe_ts(props.start_ts).await?;
         }
         self.check_safe_point(props.start_ts)?;
-        if ranges.hull.is_some() {
+        if ranges.hull.is_some() || other_ranges.hull.is_some() {
             // Whatever is written into the ranges after their validation must not commit earlier.
             self.observe_ts(props.min_commit_ts.prev().max(props.for_update_ts)).await?;
         }
@@ -56,7 +57,13 @@ impl Scheduler {
             if props.kind != CommitKind::TwoPhase {
                 self.sync_max_ts(&latched).await?;
             }
-            let outcome = self.try_prewrite(&mut latched, &mut props, &mutations, &ranges, is_range_latched);
+            let outcome = self.try_prewrite(
+                &mut latched,
+                &mut props,
+                &mutations,
+                (&ranges, &other_ranges),
+                is_range_latched,
+            );
             latched.reader.memory().check_current()?;
             match outcome? {
                 Some(outcome) => break (latched, outcome),
@@ -94,21 +101,28 @@ impl Scheduler {
     }
 
     /// Prewrites all keys, falling back to two-phase commit if necessary, and validates the range locks of a
-    /// one-phase commit. Returns `None` if one is lost, and its range must be latched to validate it.
+    /// one-phase commit. Returns `None` if one is lost, and its range must be latched to validate it. The locks in
+    /// other regions can be validated only if this store still holds them.
     fn try_prewrite(
         &self,
         latched: &mut LatchedCommand,
         props: &mut PrewriteProps,
         mutations: &[Mutation],
-        ranges: &RangeLocks,
+        (ranges, other_ranges): (&RangeLocks, &RangeLocks),
         is_range_latched: bool,
     ) -> Result<Option<PrewriteOutcome>> {
         let mut outcome = self.prewrite_all(&mut latched.reader, props, mutations)?;
+        // The commit timestamp is already chosen, so a lock that expires after these checks has done its job.
+        if props.kind == CommitKind::OnePhase
+            && matches!(outcome, PrewriteOutcome::Prewritten(..))
+            && !self.holds_range_locks(other_ranges)
+        {
+            outcome = PrewriteOutcome::FallBack;
+        }
         if matches!(outcome, PrewriteOutcome::FallBack) {
             props.kind = CommitKind::TwoPhase;
             outcome = self.prewrite_all(&mut latched.reader, props, mutations)?;
         }
-        // The commit timestamp is already chosen, so a lock that expires after this check has done its job.
         if let (Some(hull), PrewriteOutcome::Prewritten(..)) = (&ranges.hull, &outcome)
             && props.kind == CommitKind::OnePhase
         {

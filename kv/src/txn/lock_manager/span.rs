@@ -60,6 +60,12 @@ impl KeySpan {
         in_range(key, &self.start, &self.end)
     }
 
+    /// Returns whether a span of encoded keys lies entirely in a region.
+    #[must_use]
+    pub fn is_within(&self, region: &metapb::Region) -> bool {
+        self.intersection(&KeySpan::of_region(region)).as_ref() == Some(self)
+    }
+
     /// Returns whether the spans have a key in common.
     #[must_use]
     pub fn overlaps(&self, other: &KeySpan) -> bool {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{Context, RangeLock};
+use rutile_proto::metapb;
 use tokio::sync::watch;
 
 use super::{LatchedCommand, Scheduler, key_not_in_region};
@@ -21,6 +22,11 @@ use crate::txn::lock_manager::span::KeySpan;
 
 /// Interval at which expired range locks are removed from regions that receive no commands.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Returns whether a lock lies entirely in a region.
+fn is_in_region(lock: &RangeLock, region: &metapb::Region) -> bool {
+    KeySpan::new(&lock.start_key, &lock.end_key).is_none_or(|raw| raw.encoded().is_within(region))
+}
 
 /// Range locks of one transaction, as named by a request.
 #[derive(Default)]
@@ -62,7 +68,7 @@ impl LatchedCommand {
     /// Fails with a region error if it does not.
     pub fn check_range(&self, range: &KeySpan) -> Result<()> {
         let (region, encoded) = (self.snapshot.region(), range.encoded());
-        if encoded.intersection(&KeySpan::of_region(region)).as_ref() == Some(&encoded) {
+        if encoded.is_within(region) {
             return Ok(());
         }
         let outside = if self.snapshot.contains(&encoded.start) { &range.end } else { &range.start };
@@ -116,6 +122,41 @@ impl Scheduler {
             self.on_ranges_changed(locks);
         }
         Ok(())
+    }
+
+    /// Parses the range locks of a one-phase commit, and returns those in the request's region and the others.
+    #[must_use]
+    pub fn split_range_locks(
+        &self,
+        ctx: &Context,
+        start_ts: Timestamp,
+        locks: &[RangeLock],
+    ) -> (RangeLocks, RangeLocks) {
+        let status = if locks.is_empty() { None } else { self.raft().peer_status(ctx.region_id()) };
+        // Under another epoch than the client's, the request fails on a lock outside the region and is sent again.
+        let Some(status) = status.filter(|status| status.region.region_epoch == ctx.region_epoch) else {
+            return (RangeLocks::new(start_ts, locks), RangeLocks::default());
+        };
+        let (inside, outside): (Vec<_>, Vec<_>) =
+            locks.iter().cloned().partition(|lock| is_in_region(lock, &status.region));
+        (RangeLocks::new(start_ts, &inside), RangeLocks::new(start_ts, &outside))
+    }
+
+    /// Returns whether each range lock is still held in a region that this store leads under a valid lease.
+    #[must_use]
+    pub fn holds_range_locks(&self, locks: &RangeLocks) -> bool {
+        locks.locks.iter().all(|(id, span)| {
+            let region = self.raft().region_by_key(&span.start);
+            region.and_then(|region| self.raft().peer_status(region.id())).is_some_and(|status| {
+                status.has_lease
+                    && span.is_within(&status.region)
+                    && self
+                        .memory_locks()
+                        .view(&status.region, status.term)
+                        .missing_range(locks.start_ts, *id, span)
+                        .is_empty()
+            })
+        })
     }
 
     /// Releases range locks and wakes the waiters in them.

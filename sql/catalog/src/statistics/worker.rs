@@ -209,7 +209,9 @@ impl StatsWorker {
             let duration = AUTO_ANALYZE_INTERVAL_MIN / AUTO_ANALYZE_PAUSE_FACTOR;
             self.analyzed.insert(table.id, LastAnalysis { ended: started, duration, modified: 0 });
             let memory = Arc::new(MemoryTracker::with_budget(&self.memory, self.memory.limit_bytes() / 2));
-            match analyze(&self.client, &self.statistics, &table, &HistogramRequests::new(), &memory, true).await {
+            match analyze(&self.client, &self.statistics, &table, &HistogramRequests::new(), &memory, true)
+                .await
+            {
                 Ok(()) => {
                     let last =
                         LastAnalysis { ended: Instant::now(), duration: started.elapsed(), modified: 0 };

@@ -59,7 +59,8 @@ impl Priority {
 pub async fn spill(sorted: &mut Vec<SortedSource>, prefix_len: usize, priority: Priority) -> Result<()> {
     let in_memory: Vec<SortedSource> =
         sorted.extract_if(.., |sorted| matches!(sorted, SortedSource::InMemory(_))).collect();
-    let run = priority.run(move || Run::write(&mut MergeIterator::new(in_memory, prefix_len)?, priority)).await?;
+    let run =
+        priority.run(move || Run::write(&mut MergeIterator::new(in_memory, prefix_len)?, priority)).await?;
     sorted.push(SortedSource::OnDisk(run));
     Ok(())
 }

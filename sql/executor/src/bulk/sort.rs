@@ -323,7 +323,9 @@ mod tests {
             }
             SortedSource::InMemory(builder.sorted())
         };
-        let run = Run::write(&mut MergeIterator::new(vec![chunk(0), chunk(1)], 1).unwrap(), Priority::Foreground).unwrap();
+        let run =
+            Run::write(&mut MergeIterator::new(vec![chunk(0), chunk(1)], 1).unwrap(), Priority::Foreground)
+                .unwrap();
         let mut merge = MergeIterator::new(vec![SortedSource::OnDisk(run), chunk(2)], 1).unwrap();
         for i in 0..40_000 {
             let pair = merge.next().unwrap().unwrap();

@@ -120,8 +120,15 @@ async fn update_chunk(
             let Some(handle) = handle.filter(|_| is_assigned(plan, target_index)) else { continue };
             counts.matched += 1;
             let row_ctx = RowContext::for_update(counts.read, plan.ignore);
-            let change =
-                build_change(plan, &ctx.statement, eval, target_index, (&mut row, &mut changed), handle, row_ctx)?;
+            let change = build_change(
+                plan,
+                &ctx.statement,
+                eval,
+                target_index,
+                (&mut row, &mut changed),
+                handle,
+                row_ctx,
+            )?;
             if let Some(change) = change.as_ref().filter(|_| !plan.checks.is_empty()) {
                 // Include the generated and auto-updated columns.
                 let first = plan.targets[target_index].first_column;

@@ -554,7 +554,12 @@ impl<'a> TableWriter<'a> {
     }
 
     /// Gives children the new values of their parents if the action `cascades`, and otherwise NULL.
-    async fn update_all(&mut self, key: &ChildKey<'_>, children: Vec<Child<'_>>, cascades: bool) -> Result<()> {
+    async fn update_all(
+        &mut self,
+        key: &ChildKey<'_>,
+        children: Vec<Child<'_>>,
+        cascades: bool,
+    ) -> Result<()> {
         let mut changes = Vec::with_capacity(children.len());
         for Child { row: old, handle: old_handle, change } in children {
             let parent = change.new.as_ref().filter(|_| cascades);

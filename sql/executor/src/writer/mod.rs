@@ -274,10 +274,13 @@ impl<'a> TableWriter<'a> {
             Box::pin(self.prefetch_parents(rows.collect())).await?;
             let (mut keys, mut before, mut after) = (Vec::new(), Vec::new(), Vec::new());
             let may_have_new_keys = |change: &&RowChange| {
-                let is_changed = |index: &IndexInfo| index.unique && !has_same_values(index, &change.old, &change.new);
+                let is_changed =
+                    |index: &IndexInfo| index.unique && !has_same_values(index, &change.old, &change.new);
                 self.router.is_some() || self.table.indexes.iter().any(|index| is_changed(index))
             };
-            for change in changes.iter().filter(may_have_new_keys).filter(|change| self.physical(&change.new).is_ok()) {
+            for change in
+                changes.iter().filter(may_have_new_keys).filter(|change| self.physical(&change.new).is_ok())
+            {
                 before.clear();
                 self.push_keys(&change.old, &change.old_handle, true, &mut before)?;
                 self.push_keys(&change.new, &change.new_handle, true, &mut after)?;
@@ -557,7 +560,10 @@ impl<'a> TableWriter<'a> {
             if table.is_clustered(index) || !index.state.is_deletable() {
                 continue;
             }
-            if index.state.is_public() && has_same_values(index, old, new) && !self.restore_data_changed(index, old, new) {
+            if index.state.is_public()
+                && has_same_values(index, old, new)
+                && !self.restore_data_changed(index, old, new)
+            {
                 continue;
             }
             if index.is_multi_valued() {
