@@ -47,6 +47,6 @@ pub use transport::{PdRequest, PdResponse, StoreRequest, StoreResponse, Transpor
 pub use txn::{
     AbsentKey, CommitGate, CoprPage, CoprRequest, CoprStats, CoprStream, KeyRange, KvPair, LockOptions,
     LockScanOptions, LockScanner, LockWait, LockedPair, LockedRanges, LockedValue, PreparedTransaction,
-    PrivateKeys, PrivateWrites, ReadView, Savepoint, ScanOptions, Snapshot, Transaction, TxnMode, TxnOptions,
-    TxnScanner,
+    PrivateKeys, PrivateWrites, RangeSlot, ReadView, Savepoint, ScanOptions, Snapshot, Transaction, TxnMode,
+    TxnOptions, TxnScanner,
 };

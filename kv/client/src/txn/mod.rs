@@ -39,6 +39,7 @@ pub use self::copr::{CoprPage, CoprRequest, CoprStats, CoprStream};
 pub use gate::CommitGate;
 pub use locking::{
     AbsentKey, LockOptions, LockScanOptions, LockScanner, LockWait, LockedPair, LockedRanges, LockedValue,
+    RangeSlot,
 };
 pub use prepared::{PreparedTransaction, PrivateWrites};
 pub use private::PrivateKeys;

@@ -138,7 +138,7 @@ impl<'a> KeyLocks<'a> {
             return Ok(());
         }
         let blind: Vec<bool> = keys.iter().map(|key| is_blind(key)).collect();
-        // A gap lock cannot be given back, so a missing parent gets one only in its turn.
+        // A missing parent gets a gap lock only in its turn.
         let mut options = self.options(mode);
         let omits_gaps = options.absent == AbsentKey::Gap;
         if omits_gaps {

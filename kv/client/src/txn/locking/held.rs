@@ -56,9 +56,9 @@ pub(super) enum Protection {
     ReadAt(Timestamp),
 }
 
-/// Identifies a range in [`HeldLocks`].
+/// Identifies one of the ranges that a transaction has locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct RangeSlot(u64);
+pub struct RangeSlot(u64);
 
 type Ranges = BTreeMap<RangeSlot, (KeyRange, Protection)>;
 

@@ -40,8 +40,8 @@ const CAUTIOUS_UPGRADES_MAX: usize = 8;
 enum Progress {
     /// The key must be requested.
     Pending,
-    /// A store has returned the key. A gap lock on it has the given slot.
-    Returned(Option<RangeSlot>),
+    /// A store has returned the key.
+    Returned,
     /// The result was known without a request.
     Known,
     /// The key also occurs at this earlier position.
@@ -52,7 +52,7 @@ enum Progress {
 #[derive(Default)]
 struct BatchResult {
     /// The results of the leading keys.
-    values: Vec<(LockedValue, Option<RangeSlot>)>,
+    values: Vec<LockedValue>,
     obstacle: Option<Box<Obstacle>>,
     skipped_locks: Vec<LockInfo>,
 }
@@ -130,7 +130,8 @@ impl<'a> KeyLocker<'a> {
         self.txn.with_state(|state| {
             for (position, key) in self.keys[..self.results.len()].iter().enumerate() {
                 if let Progress::Repeats(first) = self.progress[position] {
-                    self.results[position] = LockedValue { acquired: false, ..self.results[first].clone() };
+                    self.results[position] =
+                        LockedValue { acquired: false, gap: None, ..self.results[first].clone() };
                 } else {
                     let write = state.buffer.visible(key, self.options.before_statement);
                     self.results[position].apply_write(write, self.options);
@@ -345,8 +346,8 @@ impl<'a> KeyLocker<'a> {
             {
                 conflict = Some((position, obstacle));
             }
-            for (&position, (value, gap)) in positions.iter().zip(result.values) {
-                (self.results[position], self.progress[position]) = (value, Progress::Returned(gap));
+            for (&position, value) in positions.iter().zip(result.values) {
+                (self.results[position], self.progress[position]) = (value, Progress::Returned);
                 self.horizon = self.horizon.max(position + 1);
             }
             skipped_locks.extend(result.skipped_locks);
@@ -431,7 +432,7 @@ impl<'a> KeyLocker<'a> {
         let (values, is_misdirected) = self.record(owner, positions, &mut response, &template, &primary)?;
         tentative.disarm();
         if is_misdirected && owner.uses_range_locks {
-            let keys = positions.iter().zip(&values).filter(|(_, (value, _))| value.acquired);
+            let keys = positions.iter().zip(&values).filter(|(_, value)| value.acquired);
             let keys: Vec<Bytes> = keys.map(|(position, _)| self.keys[*position].clone()).collect();
             Box::pin(point_at_primary(self.txn, owner, keys)).await?;
         }
@@ -488,7 +489,7 @@ impl<'a> KeyLocker<'a> {
         response: &mut LockReadResponse,
         template: &HeldLock,
         requested_primary: &Bytes,
-    ) -> Result<(Vec<(LockedValue, Option<RangeSlot>)>, bool)> {
+    ) -> Result<(Vec<LockedValue>, bool)> {
         let options = self.options;
         let locks_absent = match options.absent {
             AbsentKey::WriteIntent => true,
@@ -529,10 +530,8 @@ impl<'a> KeyLocker<'a> {
                     }
                     first_locked = first_locked.or(Some(key));
                 }
-                values.push((
-                    LockedValue { exists, value, skipped: entry.skipped, acquired },
-                    gaps.get(key).copied(),
-                ));
+                let gap = gaps.get(key).copied();
+                values.push(LockedValue { exists, value, skipped: entry.skipped, acquired, gap });
             }
             let Some(first_locked) = first_locked else { return Ok((values, false)) };
             if locks.primary().is_none() {
@@ -547,10 +546,11 @@ impl<'a> KeyLocker<'a> {
     async fn give_back_after(&mut self, position: usize) -> Result<()> {
         let (mut keys, mut gaps) = (Vec::new(), Vec::new());
         for later in position + 1..self.horizon {
-            if let Progress::Returned(gap) = self.progress[later] {
+            if self.progress[later] == Progress::Returned {
                 self.progress[later] = Progress::Pending;
-                gaps.extend(gap);
-                if std::mem::take(&mut self.results[later]).acquired {
+                let result = std::mem::take(&mut self.results[later]);
+                gaps.extend(result.gap);
+                if result.acquired {
                     keys.push(self.keys[later].clone());
                 }
             }

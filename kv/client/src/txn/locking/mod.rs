@@ -29,6 +29,7 @@ use rutile_proto::codec;
 use rutile_proto::ids::{StoreId, Timestamp};
 use rutile_proto::kvrpcpb::LockReadRequest;
 
+pub use self::held::RangeSlot;
 pub(crate) use self::held::{HeldLock, HeldLocks};
 use self::keys::KeyLocker;
 pub use self::scanner::{LockScanOptions, LockScanner, LockedPair, LockedRanges};
@@ -94,6 +95,8 @@ pub struct LockedValue {
     pub skipped: bool,
     /// Whether the call took a new key lock, which [`Transaction::unlock_keys`] can give back.
     pub acquired: bool,
+    /// The gap lock that the call took on an absent key, which [`Transaction::unlock_ranges`] can give back.
+    pub gap: Option<RangeSlot>,
 }
 
 impl Transaction {
@@ -189,7 +192,7 @@ impl Transaction {
                 let acquired = is_stored(key)
                     && (exists || options.absent != AbsentKey::Ignore)
                     && state.locks.hold(key, HeldLock { exists, shared, ..HeldLock::default() });
-                let mut locked = LockedValue { exists, value, skipped: false, acquired };
+                let mut locked = LockedValue { exists, value, skipped: false, acquired, gap: None };
                 locked.apply_write(state.buffer.visible(key, options.before_statement), options);
                 locked
             };
@@ -319,6 +322,16 @@ impl Transaction {
     pub async fn unlock_keys(&self, mut keys: Vec<Bytes>) -> Result<()> {
         self.with_state(|state| keys.retain(|key| state.buffer.get(key).is_none()));
         self.give_back(LockSet { keys, ranges: Vec::new() }).await
+    }
+
+    /// Releases range locks, such as that of [`LockedValue::gap`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable.
+    pub async fn unlock_ranges(&self, slots: &[RangeSlot]) -> Result<()> {
+        let ranges = self.with_state(|state| state.locks.forget_ranges(slots));
+        self.give_back(LockSet { keys: Vec::new(), ranges }).await
     }
 
     /// Keeps the locks on those `keys` that may exist in the store even if their writes are rolled back.

@@ -303,8 +303,7 @@ impl LockScanner {
             if !skipped_locks.is_empty()
                 && Box::pin(self.waiter.remove_leftovers(owner, skipped_locks)).await?
             {
-                let ranges = self.txn.with_state(|state| state.locks.forget_ranges(&slots));
-                self.txn.give_back(LockSet { keys: Vec::new(), ranges }).await?;
+                self.txn.unlock_ranges(&slots).await?;
                 continue;
             }
             self.page_ranges.extend(slots);
@@ -540,8 +539,7 @@ impl LockedRanges {
     ///
     /// Fails if a region stays unavailable.
     pub async fn release(self) -> Result<()> {
-        let ranges = self.txn.with_state(|state| state.locks.forget_ranges(&self.slots));
-        self.txn.give_back(LockSet { keys: Vec::new(), ranges }).await
+        self.txn.unlock_ranges(&self.slots).await
     }
 }
 
@@ -590,8 +588,7 @@ pub(super) fn try_lock_ranges(
                 is_complete &= is_locked;
             }
             if !is_complete {
-                let ranges = txn.with_state(|state| state.locks.forget_ranges(&slots));
-                txn.give_back(LockSet { keys: Vec::new(), ranges }).await?;
+                txn.unlock_ranges(&slots).await?;
                 return Ok(false);
             }
         }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use parking_lot::Mutex;
 use rutile_client::{
-    AbsentKey, KeyRange, KvPair, LockOptions, LockScanOptions, LockScanner, LockWait, LockedValue,
+    AbsentKey, KeyRange, KvPair, LockOptions, LockScanOptions, LockScanner, LockWait, LockedValue, RangeSlot,
     Transaction,
 };
 use rutile_expr::store_plan::{StorePlan, StoreStep, can_push_down};
@@ -116,6 +116,8 @@ struct Entry {
     skipped: bool,
     /// Whether the page took a new key lock on `key`.
     acquired: bool,
+    /// The gap lock that a search for this key alone has taken.
+    gap: Option<RangeSlot>,
     /// The row key that the entry refers to, if known, and whether the page took a new lock on it.
     row: Option<(Bytes, bool)>,
 }
@@ -393,7 +395,6 @@ impl LockingReader {
                 let rows = needed.saturating_add(read_ahead).min(PAGE_ROWS_MAX);
                 Box::pin(self.scan_page(txn, index.as_deref(), rows)).await?
             }
-            // The gap lock on an absent key cannot be given back, so single keys are never locked ahead.
             false => self.lock_single_keys(txn, index.as_deref(), needed.min(PAGE_ROWS_MAX)).await?,
         };
         self.page = Page { index, is_scanned, entries, ..Page::default() };
@@ -445,6 +446,7 @@ impl LockingReader {
             key,
             skipped: locked.skipped,
             acquired: locked.acquired,
+            gap: locked.gap,
             row: None,
         };
         Ok(keys.into_iter().zip(locked).map(entry).collect())
@@ -487,6 +489,7 @@ impl LockingReader {
                 pair: row,
                 skipped: pair.skipped,
                 acquired: false,
+                gap: None,
                 row: None,
             });
         }
@@ -617,6 +620,10 @@ impl LockingReader {
         if self.page.is_scanned {
             let last = self.page.entries[len - 1].key.clone();
             return Ok(Box::pin(self.scanner()?.rewind_to(&last)).await?);
+        }
+        let gaps: Vec<RangeSlot> = excess.iter().filter_map(|entry| entry.gap).collect();
+        if !gaps.is_empty() {
+            Box::pin(txn.unlock_ranges(&gaps)).await?;
         }
         for entry in excess.into_iter().rev() {
             self.searches
