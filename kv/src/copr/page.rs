@@ -73,8 +73,9 @@ pub fn run(task: PageTask) -> Result<PageResult, Error> {
         .and_then(StoreStep::required_columns)
         .unwrap_or_else(|| (0..input.spec.columns.len()).collect());
     let is_blocking = steps.iter().any(StoreStep::is_blocking);
+    let is_distinct = matches!(steps.last(), Some(StoreStep::Aggregate { calls, .. }) if calls.is_empty());
     let bounds = PageBounds {
-        rows: if is_blocking || rows_max == 0 { usize::MAX } else { rows_max as usize },
+        rows: if (is_blocking && !is_distinct) || rows_max == 0 { usize::MAX } else { rows_max as usize },
         bytes: if is_blocking { usize::MAX } else { PAGE_BYTES_MAX },
         keys: if parts > 1 { SPLIT_AFTER_KEYS } else { u64::MAX },
         time: if is_blocking { COLLECT_TIME_MAX } else { ROWS_TIME_MAX },

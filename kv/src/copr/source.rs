@@ -157,7 +157,9 @@ impl BatchSource {
         let table =
             |range: Option<&Range>| range.and_then(|range| range.start.get(..PREFIX_LEN).map(<[u8]>::to_vec));
         let is_single_table = table(input.ranges.front()) == table(input.ranges.back());
-        let can_use_cache = plain && is_single_table && !input.desc && bounds.rows >= BATCH_ROWS_MAX;
+        // A filter may have to scan many rows to fill even a small page.
+        let may_be_long = bounds.rows >= BATCH_ROWS_MAX || !input.filter.is_empty();
+        let can_use_cache = plain && is_single_table && !input.desc && may_be_long;
         let first = input.ranges.front().filter(|_| can_use_cache).cloned();
         let cache_reader = first.as_ref().and_then(|first| input.cache.open(&input.scan(first)));
         let is_lookup = input.ranges.len() > SCANNED_RANGES_MAX;

@@ -107,16 +107,13 @@ pub(crate) fn open(plan: &PhysicalPlan, rows: usize, ctx: &ExecContext) -> Resul
     Ok(counted.boxed())
 }
 
-/// Returns whether an operator reads all of its input, however few of its own rows are needed.
+/// Returns whether an operator reads all of its input, however few of its own rows are needed. An aggregate decides
+/// that itself.
 pub(super) fn ends_at(node: &PhysicalNode) -> bool {
-    match node {
-        PhysicalNode::Aggregate(aggregate) => !aggregate.is_streaming,
-        PhysicalNode::Sort { .. }
-        | PhysicalNode::Window(_)
-        | PhysicalNode::CteRead(_)
-        | PhysicalNode::Recursion(_) => true,
-        _ => false,
-    }
+    matches!(
+        node,
+        PhysicalNode::Sort { .. } | PhysicalNode::Window(_) | PhysicalNode::CteRead(_) | PhysicalNode::Recursion(_)
+    )
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
 use rutile_client::Client;
 use rutile_proto::codec;
+use rutile_proto::kvrpcpb::{RowLookup, row_lookup};
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::Playground;
 
@@ -82,8 +83,8 @@ async fn fill(conn: &mut Conn) -> Result<()> {
     Ok(())
 }
 
-/// Finds the table's row key prefix by scanning, because its id is not exposed.
-async fn row_key_prefix(client: &Client) -> Result<Vec<u8>> {
+/// Finds the row key prefix of the table that has `rows_min` rows or more by scanning, because its id is not exposed.
+async fn row_key_prefix(client: &Client, rows_min: usize) -> Result<Vec<u8>> {
     let snapshot = client.snapshot(client.timestamp().await?);
     let mut best = (0, Vec::new());
     for id in 1..400i64 {
@@ -92,7 +93,7 @@ async fn row_key_prefix(client: &Client) -> Result<Vec<u8>> {
         prefix.extend_from_slice(b"_r");
         let mut scanner = snapshot.scan(rutile_client::KeyRange::prefix(&prefix), Default::default());
         let mut rows = 0;
-        while rows < 5000
+        while rows < rows_min
             && let Some(page) = scanner.next_page().await?
         {
             rows += page.len();
@@ -101,7 +102,7 @@ async fn row_key_prefix(client: &Client) -> Result<Vec<u8>> {
             best = (rows, prefix);
         }
     }
-    ensure!(best.0 >= 5000, "the table is not found");
+    ensure!(best.0 >= rows_min, "the table is not found");
     Ok(best.1)
 }
 
@@ -136,7 +137,7 @@ async fn pushdown_matches_local_execution() -> Result<()> {
 
     // Split regions while the queries run.
     let client = Client::connect(&[format!("127.0.0.1:{}", db.ports.pd)]).await?;
-    let prefix = row_key_prefix(&client).await?;
+    let prefix = row_key_prefix(&client, 5000).await?;
     let splitting = Arc::new(AtomicBool::new(true));
     let splitter = tokio::spawn({
         let (client, prefix, splitting) = (client.clone(), prefix.clone(), Arc::clone(&splitting));
@@ -174,6 +175,47 @@ async fn pushdown_matches_local_execution() -> Result<()> {
     let counted: Option<i64> = conn.query_first("SELECT COUNT(*) FROM t").await?;
     ensure!(counted == Some(ROWS), "{counted:?}");
     drop(conn);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn store_follows_index_entries_to_rows_in_other_regions() -> Result<()> {
+    let db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE c").await?;
+    conn.query_drop("CREATE TABLE c.t (id BIGINT PRIMARY KEY, g BIGINT NOT NULL, v INT, KEY (g))").await?;
+    // The order of the index alternates between the regions.
+    let ids: Vec<i64> = (0..400).map(|g| g % 4 * 100 + g / 4).collect();
+    let rows: Vec<_> = ids.iter().enumerate().map(|(g, id)| format!("({id}, {g}, {g})")).collect();
+    conn.query_drop(format!("INSERT INTO c.t VALUES {}", rows.join(","))).await?;
+    let client = Client::connect(&[format!("127.0.0.1:{}", db.ports.pd)]).await?;
+    client.refresh_release().await?;
+    let prefix = row_key_prefix(&client, ids.len()).await?;
+    for handle in [0, 100, 200, 300] {
+        client.split_region(&split_key(&prefix, handle)).await?;
+    }
+    let snapshot = client.snapshot(client.timestamp().await?);
+    conn.query_drop("UPDATE c.t SET v = -1 WHERE id % 7 = 0").await?;
+
+    let entries = rutile_client::KeyRange::prefix(&[&prefix[..prefix.len() - 1], b"i"].concat());
+    let part = row_lookup::Part { value_len: Some(8), descending: false };
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let rows = loop {
+        let mut scanner = snapshot.scan(entries.clone(), Default::default()).with_first_page(ids.len());
+        scanner.set_row_lookup(Some(RowLookup { parts: vec![part] }));
+        scanner.next_page().await?;
+        let rows: Vec<_> = scanner.take_rows().flatten().collect();
+        if rows.len() == ids.len() {
+            break rows;
+        }
+        // A region that is new or hibernating may have no lease until it is read.
+        ensure!(Instant::now() < deadline, "only {} rows came with their entries", rows.len());
+        snapshot.scan(rutile_client::KeyRange::prefix(&prefix), Default::default()).collect().await?;
+    };
+    for (row, id) in rows.into_iter().zip(ids) {
+        ensure!(row.key == split_key(&prefix, id), "the row of {id} is out of place");
+        ensure!(snapshot.get(&row.key).await? == Some(row.value), "the row of {id} has another version");
+    }
     Ok(())
 }
 

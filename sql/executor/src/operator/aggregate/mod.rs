@@ -2,13 +2,13 @@
 //!
 //! DataFusion's operator, which is costly to start, runs only for a hash aggregation of a large input.
 
+pub(crate) mod distinct;
 pub(crate) mod window;
 
 use std::sync::Arc;
 
-use ahash::AHashSet;
-use arrow::array::{Array, ArrayRef, UInt32Array};
-use arrow::compute::{concat_batches, take};
+use arrow::array::{Array, ArrayRef};
+use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef as ArrowSchemaRef;
 use arrow::record_batch::RecordBatch;
 use arrow::row::{RowConverter, Rows, SortField};
@@ -18,6 +18,7 @@ use rutile_expr::store_plan::aggregate::{AggregatePhase, Grouping};
 use rutile_expr::types::field_type::Family;
 use rutile_expr::{Expr, registry};
 
+use self::distinct::SeenRows;
 use super::scan::gather;
 use super::small_input;
 use super::small_input::Buffered;
@@ -35,6 +36,8 @@ pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext)
         let batch = filter::batch(&schema, Vec::new(), 1)?;
         return Ok(futures::stream::once(async move { Ok(batch) }).boxed());
     }
+    let hashed = (!node.is_streaming && ctx.has_demand()).then(|| input_context(node, plan, ctx));
+    let ctx = hashed.as_ref().unwrap_or(ctx);
     let (mut node, mut stage) = (node, node.stage);
     if stage == AggregatePhase::Final
         && let PhysicalNode::Gather(gather) = &node.input.node
@@ -45,10 +48,20 @@ pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext)
         (node, stage) = (partial, AggregatePhase::Complete);
     }
     let input = operator::open(&node.input, ctx)?;
-    // Positive and negative zero are equal, but the byte keys of the small-input path would distinguish them.
-    let bytewise = node.group.iter().all(|expr| expr.field_type().family() != Family::Double);
-    let stops_early = node.is_streaming && ctx.has_demand();
-    if node.calls.is_empty() && stage == AggregatePhase::Complete && bytewise && !stops_early {
+    if !node.is_streaming && ctx.has_demand() {
+        let rows = match stage {
+            AggregatePhase::Final => {
+                in_plan_order(input, grouping(node, ctx)?.order().to_vec(), Arc::clone(&schema))
+            }
+            AggregatePhase::Complete | AggregatePhase::Partial => {
+                let (group, schema, eval) = (node.group.clone(), Arc::clone(&schema), Arc::clone(&ctx.eval));
+                input.map(move |batch| filter::project(&batch?, &group, &schema, &eval)).boxed()
+            }
+        };
+        let seen = SeenRows::new(node.group.iter().map(Expr::field_type), ctx);
+        return Ok(distinct::incremental(rows, seen, schema, ctx));
+    }
+    if is_bytewise_distinct(node) && stage == AggregatePhase::Complete && !ctx.has_demand() {
         return Ok(distinct(node, input, schema, ctx));
     }
     let grouping = grouping(node, ctx)?;
@@ -72,6 +85,22 @@ pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext)
         }
     };
     Ok(if stage == AggregatePhase::Partial { groups } else { in_plan_order(groups, order, schema) })
+}
+
+/// Returns whether a node is a DISTINCT whose rows [`SeenRows`] can compare. It would tell positive from negative
+/// zero.
+fn is_bytewise_distinct(node: &AggregateNode) -> bool {
+    node.calls.is_empty() && node.group.iter().all(|expr| expr.field_type().family() != Family::Double)
+}
+
+/// Returns the context for the input of a hash aggregation below a LIMIT. A demand remains only for a DISTINCT that
+/// is expected to stop early.
+fn input_context(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext) -> ExecContext {
+    let may_stop = is_bytewise_distinct(node) && node.stage != AggregatePhase::Partial && ctx.demand.is_none();
+    let wanted = ctx.rows_wanted.filter(|wanted| may_stop && (*wanted as f64) < plan.rows);
+    // The duplicates of a row may be adjacent or spread evenly, so take the geometric mean.
+    let duplicates = source_plan(node).map_or(1.0, |source| source.rows / plan.rows).max(1.0).sqrt();
+    ExecContext { rows_wanted: wanted.map(|rows| (rows as f64 * duplicates) as usize), ..ctx.without_demand() }
 }
 
 fn from_batches(batches: Batches) -> RowStream {
@@ -108,8 +137,8 @@ fn distinct(node: &AggregateNode, input: RowStream, schema: ArrowSchemaRef, ctx:
     let rows = async move {
         match small_input::read(input).await? {
             Buffered::Small(batches) => {
-                let distinct =
-                    distinct_rows(&concat_batches(&input_schema, &batches)?, &group, &schema, &ctx);
+                let rows = filter::project(&concat_batches(&input_schema, &batches)?, &group, &schema, &ctx.eval)?;
+                let distinct = SeenRows::new(group.iter().map(Expr::field_type), &ctx).insert(&rows, &ctx);
                 Ok::<_, Error>(futures::stream::iter([distinct]).boxed())
             }
             Buffered::Large(rows) => {
@@ -125,22 +154,6 @@ fn distinct(node: &AggregateNode, input: RowStream, schema: ArrowSchemaRef, ctx:
         }
     };
     futures::stream::once(rows).try_flatten().boxed()
-}
-
-/// Returns the first row of each set of rows with equal keys.
-fn distinct_rows(
-    batch: &RecordBatch,
-    group: &[Expr],
-    schema: &ArrowSchemaRef,
-    ctx: &ExecContext,
-) -> Result<RecordBatch> {
-    let values = group.iter().map(|expr| Ok(expr.eval(&ctx.eval, batch)?)).collect::<Result<Vec<_>>>()?;
-    let rows = keys(group, &values, batch, ctx)?;
-    let mut seen = AHashSet::with_capacity(rows.num_rows());
-    let first: UInt32Array =
-        (0..rows.num_rows()).filter(|row| seen.insert(rows.row(*row).data())).map(|row| row as u32).collect();
-    let columns = values.iter().map(|value| take(value, &first, None)).collect::<Result<Vec<_>, _>>()?;
-    filter::batch(schema, columns, first.len())
 }
 
 /// Encodes row keys that are bytewise equal exactly when SQL considers the rows equal. `values` are the

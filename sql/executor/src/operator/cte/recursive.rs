@@ -5,11 +5,10 @@
 //! determines the row order, and so which rows a LIMIT returns. All rows are buffered until the recursion
 //! ends, so an endless recursion fails before returning any result.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, BooleanArray};
-use arrow::compute::{concat_batches, filter_record_batch};
+use arrow::array::{Array, ArrayRef};
+use arrow::compute::concat_batches;
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
 use rutile_expr::array::{ColumnBuilder, DatumReader};
@@ -17,11 +16,12 @@ use rutile_expr::convert::assignment;
 use rutile_expr::convert::assignment::AssignTarget;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType};
-use rutile_expr::{EvalContext, Expr, OnBadValue, Reservation};
+use rutile_expr::{EvalContext, OnBadValue, Reservation};
 
 use crate::operator;
+use crate::operator::aggregate::distinct::SeenRows;
 use crate::operator::{ExecContext, RowStream};
-use crate::operator::{aggregate, filter, limit};
+use crate::operator::{filter, limit};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::physical::PhysicalRecursion;
 use rutile_planner::plan::schema::OutputColumn;
@@ -30,8 +30,6 @@ use rutile_planner::plan::{PhysicalPlan, SchemaRef};
 /// Number of small batches above which they are compacted, once all steps have processed them. Many
 /// recursions produce one row per iteration.
 const SMALL_BATCHES_MAX: usize = 1024;
-/// Estimated overhead per row in the set of seen rows.
-const SEEN_ROW_BYTES: usize = 48;
 
 pub(crate) fn open(recursion: &Arc<PhysicalRecursion>, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
     let (recursion, schema, ctx) = (Arc::clone(recursion), Arc::clone(schema), ctx.clone());
@@ -57,8 +55,8 @@ struct RecursionRows {
     recent: Vec<RecordBatch>,
     rows: usize,
     rows_max: usize,
-    /// The keys of all rows, for UNION DISTINCT.
-    seen: Option<HashSet<Box<[u8]>>>,
+    /// All rows, for UNION DISTINCT.
+    seen: Option<SeenRows>,
     /// The context in which values are converted to the CTE's column types.
     eval: Arc<EvalContext>,
     reservation: Reservation,
@@ -66,13 +64,14 @@ struct RecursionRows {
 
 impl RecursionRows {
     fn new(schema: SchemaRef, recursion: &PhysicalRecursion, ctx: &ExecContext) -> Result<RecursionRows> {
+        let types = schema.columns.iter().map(|column| &column.ty);
         Ok(RecursionRows {
+            seen: recursion.distinct.then(|| SeenRows::new(types, ctx)),
             schema,
             processed: Vec::new(),
             recent: Vec::new(),
             rows: 0,
             rows_max: limit::bounds(&recursion.limit, &ctx.eval)?.fetch(),
-            seen: recursion.distinct.then(HashSet::new),
             eval: store_context(&ctx.eval),
             reservation: ctx.statement.memory.reserve(),
         })
@@ -113,8 +112,8 @@ impl RecursionRows {
             && let Some(batch) = rows.next().await
         {
             let mut batch = self.converted(&batch?, plan)?;
-            if self.seen.is_some() {
-                batch = self.unseen(batch, ctx)?;
+            if let Some(seen) = &mut self.seen {
+                batch = seen.insert(&batch, ctx)?;
             }
             if batch.num_rows() > 0 {
                 self.reservation.grow(batch.get_array_memory_size())?;
@@ -131,21 +130,6 @@ impl RecursionRows {
             convert(batch.column(position), &plan.schema.columns[position].ty, column, &self.eval)
         });
         filter::batch(&self.schema.arrow(), columns.collect::<Result<_>>()?, batch.num_rows())
-    }
-
-    /// Removes the rows that were already produced.
-    fn unseen(&mut self, batch: RecordBatch, ctx: &ExecContext) -> Result<RecordBatch> {
-        let columns = self.schema.columns.iter().enumerate();
-        let exprs: Vec<Expr> = columns.map(|(i, c)| Expr::column(i, &c.name, c.ty.clone())).collect();
-        let keys = aggregate::keys(&exprs, batch.columns(), &batch, ctx)?;
-        let Some(seen) = &mut self.seen else { return Ok(batch) };
-        let (mut new, mut bytes) = (Vec::with_capacity(batch.num_rows()), 0);
-        for key in &keys {
-            new.push(!seen.contains(key.data()) && seen.insert(key.data().into()));
-            bytes += if new.ends_with(&[true]) { key.data().len() + SEEN_ROW_BYTES } else { 0 };
-        }
-        self.reservation.grow(bytes)?;
-        Ok(filter_record_batch(&batch, &BooleanArray::from(new))?)
     }
 
     /// Merges the recent batches into one.

@@ -136,6 +136,8 @@ fn rows_scanned(plan: &PhysicalPlan, needed: f64, ctx: &ExecContext) -> Result<f
         PhysicalNode::Aggregate(node) if node.is_streaming => {
             rows_scanned(&node.input, scaled(needed, node.input.rows), ctx)
         }
+        // The demand on a hash DISTINCT already allows for its duplicates.
+        PhysicalNode::Aggregate(node) if node.calls.is_empty() => rows_scanned(&node.input, needed, ctx),
         PhysicalNode::TableReader(reader) => read(reader.limit.as_ref(), &reader.filter, reader.scanned),
         PhysicalNode::IndexReader(reader) => read(reader.limit.as_ref(), &reader.filter, reader.scanned),
         _ => Ok(f64::INFINITY),
@@ -187,7 +189,8 @@ pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> R
         return operator::open(&gather.input, ctx);
     }
     let mut request = build_request(&StorePlan { scan: spec, desc, steps }, gather.keep_order, ctx);
-    if fetch_limit.is_some() || (ctx.rows_wanted.is_some() && !reads_whole_scan(&gather.input)) {
+    let is_distinct = matches!(&gather.input.node, PhysicalNode::Aggregate(node) if node.calls.is_empty());
+    if fetch_limit.is_some() || (ctx.rows_wanted.is_some() && (is_distinct || !reads_whole_scan(&gather.input))) {
         request.first_page_rows = FIRST_PAGE_ROWS;
         // An ordered query with a limit usually finds its rows in the first region.
         request.concurrency = if gather.keep_order { 1 } else { request.concurrency };
