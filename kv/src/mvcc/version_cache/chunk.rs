@@ -2,7 +2,8 @@
 
 use rutile_proto::ids::Timestamp;
 
-use super::{CacheKey, CachedValue, Entry, FILL_BYTES_MAX, KEY_SPACE_END, successor};
+use super::key_map::KeyMap;
+use super::{CachedValue, Entry, FILL_BYTES_MAX, KEY_SPACE_END, successor};
 use crate::engine::{Cf, IterOptions};
 use crate::mvcc::key::{append_ts, split_ts};
 use crate::mvcc::pair::Arena;
@@ -18,7 +19,9 @@ const VALUE_LEN_MAX: usize = 4 << 10;
 
 /// The cache entries loaded by one fill.
 pub(super) struct LoadedChunk {
-    pub(super) entries: Vec<(CacheKey, Entry)>,
+    pub(super) entries: KeyMap<Entry>,
+    /// Total size of the entries.
+    pub(super) bytes: usize,
     /// Exclusive end of the chunk.
     pub(super) to: Vec<u8>,
     pub(super) ends_region: bool,
@@ -35,25 +38,25 @@ impl LoadedChunk {
         };
         let mut cursor = snapshot.iter(Cf::Write, bounds(&versioned_bound(to)));
         let mut arena = Arena::default();
-        let (mut entries, mut bytes, mut removed_at) = (Vec::new(), 0, Timestamp::ZERO);
+        let (mut entries, mut bytes, mut removed_at) = (KeyMap::default(), 0, Timestamp::ZERO);
         let mut valid = cursor.seek_to_first()?;
-        let (mut key, mut keys) = (CacheKey::new(), 0);
+        let (mut key, mut keys) = (Vec::new(), 0);
         while valid && keys < KEYS_MAX && bytes < FILL_BYTES_MAX {
-            key = split_ts(cursor.key())?.0.into();
+            let (current, newest_ts) = split_ts(cursor.key())?;
+            current.clone_into(&mut key);
             // The successor of a key still sorts before that key's versions.
             if key[..] < *from {
                 valid = skip_key(&mut cursor, &key)?;
                 continue;
             }
             keys += 1;
-            let newest_ts = split_ts(cursor.key())?.1;
             match newest_entry(&mut cursor, snapshot, &key, &mut arena)? {
                 None | Some(Entry { cached: CachedValue::Absent, .. }) => {
                     removed_at = removed_at.max(newest_ts)
                 }
                 Some(entry) => {
                     bytes += entry.bytes(&key);
-                    entries.push((key.clone(), entry));
+                    entries.push(&key, entry);
                 }
             }
             valid = skip_key(&mut cursor, &key)?;
@@ -68,23 +71,24 @@ impl LoadedChunk {
         };
         let mut locks = snapshot.iter(Cf::Lock, bounds(&to));
         let mut locked = locks.seek_to_first()?;
-        let mut lock_only_entries = Vec::new();
         while locked {
             let key = locks.key();
-            match entries.binary_search_by(|(cached_key, _)| cached_key[..].cmp(key)) {
-                Ok(index) => entries[index].1.locked = true,
-                Err(_) => lock_only_entries.push((
-                    key.into(),
-                    Entry { cached: CachedValue::Absent, continuous: true, locked: true, ..Entry::default() },
-                )),
+            match entries.get_mut(key) {
+                Some(entry) => entry.locked = true,
+                None => {
+                    let entry = Entry {
+                        cached: CachedValue::Absent,
+                        continuous: true,
+                        locked: true,
+                        ..Entry::default()
+                    };
+                    bytes += entry.bytes(key);
+                    entries.insert(key, entry);
+                }
             }
             locked = locks.next()?;
         }
-        if !lock_only_entries.is_empty() {
-            entries.extend(lock_only_entries);
-            entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-        }
-        Ok(LoadedChunk { entries, to, ends_region, removed_at })
+        Ok(LoadedChunk { entries, bytes, to, ends_region, removed_at })
     }
 }
 

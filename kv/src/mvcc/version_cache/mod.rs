@@ -16,9 +16,8 @@
 
 mod chunk;
 mod fill_position;
+mod key_map;
 
-use std::collections::BTreeMap;
-use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -31,6 +30,7 @@ use rutile_proto::kvrpcpb::Context;
 use smallvec::SmallVec;
 
 use self::chunk::LoadedChunk;
+use self::key_map::KeyMap;
 use super::Result;
 use super::key::{Key, split_ts};
 use super::pair::PairKey;
@@ -42,7 +42,7 @@ use crate::raftstore::{RecordObserver, RegionSnapshot};
 /// Maximum number of bytes loaded by one fill.
 const FILL_BYTES_MAX: usize = 512 << 10;
 /// Memory overhead of an entry, excluding its key and value.
-const ENTRY_OVERHEAD_BYTES: usize = 160;
+const ENTRY_OVERHEAD_BYTES: usize = 128;
 /// Maximum number of new keys admitted from one write batch.
 const NEW_KEYS_MAX: usize = if cfg!(test) { 2 } else { 256 };
 /// Number of misses in a region before its cache is filled.
@@ -100,7 +100,7 @@ enum CacheChange {
 
 #[derive(Default)]
 struct CacheState {
-    entries: BTreeMap<CacheKey, Entry>,
+    entries: KeyMap<Entry>,
     /// Keys without an entry have no record newer than this. Reads below it may need their old versions and
     /// bypass the cache.
     read_ts_min: Timestamp,
@@ -307,11 +307,17 @@ impl Entry {
 }
 
 impl CacheState {
-    fn get(&self, key: &[u8], ts: Timestamp) -> std::result::Result<Option<VersionedValue>, CacheMiss> {
+    /// Returns the version of a key at `ts`. See [`KeyMap::seek`] for `last_leaf`.
+    fn get(
+        &self,
+        key: &[u8],
+        ts: Timestamp,
+        last_leaf: &mut usize,
+    ) -> std::result::Result<Option<VersionedValue>, CacheMiss> {
         if ts < self.read_ts_min {
             return Err(CacheMiss::Other);
         }
-        match self.find(key) {
+        match self.find_near(key, last_leaf) {
             Ok(entry) => {
                 let version = |(_, value): (&Bytes, &Bytes)| VersionedValue {
                     value: value.clone(),
@@ -330,7 +336,7 @@ impl CacheState {
     }
 
     /// Removes all entries but keeps the pending changes. Returns the entries and their size in bytes.
-    fn clear(&mut self) -> (BTreeMap<CacheKey, Entry>, usize) {
+    fn clear(&mut self) -> (KeyMap<Entry>, usize) {
         self.generation += 1;
         self.read_ts_min = Timestamp::ZERO;
         (std::mem::take(&mut self.entries), std::mem::take(&mut self.bytes))
@@ -338,8 +344,12 @@ impl CacheState {
 
     /// Returns the entry of `key`. If it has none, the error tells whether it lies in a gap that is known to be empty.
     fn find(&self, key: &[u8]) -> std::result::Result<&Entry, bool> {
-        match self.entries.range::<[u8], _>((Included(key), Unbounded)).next() {
-            Some((found, entry)) if found[..] == *key => Ok(entry),
+        self.find_near(key, &mut 0)
+    }
+
+    fn find_near(&self, key: &[u8], last_leaf: &mut usize) -> std::result::Result<&Entry, bool> {
+        match self.entries.seek(key, last_leaf) {
+            Some((found, entry)) if found == key => Ok(entry),
             next => Err(next.is_some_and(|(_, entry)| entry.continuous)),
         }
     }
@@ -394,7 +404,7 @@ impl VersionCache {
     ///
     /// Returns a `CacheMiss` if the read must go to the engine.
     pub fn get(&self, key: &[u8], ts: Timestamp) -> std::result::Result<Option<VersionedValue>, CacheMiss> {
-        let version = self.state.read().get(key, ts)?;
+        let version = self.state.read().get(key, ts, &mut 0)?;
         self.touch();
         Ok(version)
     }
@@ -406,8 +416,8 @@ impl VersionCache {
         keys: &[Key],
         ts: Timestamp,
     ) -> Vec<std::result::Result<Option<VersionedValue>, CacheMiss>> {
-        let state = self.state.read();
-        let versions: Vec<_> = keys.iter().map(|key| state.get(key.encoded(), ts)).collect();
+        let (state, mut last_leaf) = (self.state.read(), 0);
+        let versions: Vec<_> = keys.iter().map(|key| state.get(key.encoded(), ts, &mut last_leaf)).collect();
         if versions.iter().any(std::result::Result::is_ok) {
             self.touch();
         }
@@ -471,13 +481,13 @@ impl VersionCache {
             return Err(CacheMiss::Other);
         }
         // The range is fully cached up to this key.
-        let mut last: Option<&CacheKey> = None;
+        let mut last: Option<&[u8]> = None;
         let mut deleted_keys = 0;
-        for (key, entry) in state.entries.range::<[u8], _>((Included(lower), Unbounded)) {
-            if !entry.continuous && (last.is_some() || key[..] != *lower) {
+        for (key, entry) in state.entries.iter_from(lower) {
+            if !entry.continuous && (last.is_some() || key != lower) {
                 break;
             }
-            if matches!(entry.cached, CachedValue::RegionEnd) || !upper.is_empty() && key[..] >= *upper {
+            if matches!(entry.cached, CachedValue::RegionEnd) || !upper.is_empty() && key >= upper {
                 self.touch();
                 return Ok(());
             }
@@ -492,7 +502,7 @@ impl VersionCache {
             }
             last = Some(key);
         }
-        Err(CacheMiss::Unknown(last.map_or_else(|| lower.to_vec(), |key| successor(key))))
+        Err(CacheMiss::Unknown(last.map_or_else(|| lower.to_vec(), successor)))
     }
 
     /// Like [`VersionCache::scan`], in descending order.
@@ -513,24 +523,24 @@ impl VersionCache {
         }
         // The range is fully cached down to this key.
         let mut last = if upper.is_empty() { &KEY_SPACE_END[..] } else { upper };
-        let above = state.entries.range::<[u8], _>((Included(last), Unbounded)).next();
+        let above = state.entries.iter_from(last).next();
         let mut deleted_keys = 0;
         let mut continuous = above.is_some_and(|(_, entry)| entry.continuous);
-        for (key, entry) in state.entries.range::<[u8], _>((Unbounded, Excluded(last))).rev() {
+        for (key, entry) in state.entries.iter_before(last) {
             if !continuous {
                 break;
             }
-            let pair = if key[..] < *lower { None } else { entry.read(key, ts)? };
+            let pair = if key < lower { None } else { entry.read(key, ts)? };
             deleted_keys = if pair.is_some() { 0 } else { deleted_keys + 1 };
             if deleted_keys > DELETED_KEYS_MAX {
                 return Err(CacheMiss::Other);
             }
-            let is_done = pair.is_some_and(|(raw, value)| !visitor(raw, value)) || key[..] <= *lower;
+            let is_done = pair.is_some_and(|(raw, value)| !visitor(raw, value)) || key <= lower;
             if is_done {
                 self.touch();
                 return Ok(());
             }
-            (last, continuous) = (&key[..], entry.continuous);
+            (last, continuous) = (key, entry.continuous);
         }
         Err(CacheMiss::Unknown(last.to_vec()))
     }
@@ -544,8 +554,8 @@ impl VersionCache {
             return None;
         }
         self.is_active.store(true, Ordering::SeqCst);
-        let next = state.entries.range::<[u8], _>((Excluded(&from[..]), Unbounded)).next();
-        let to = next.map(|(key, _)| key.to_vec()).unwrap_or_default();
+        let next = state.entries.iter_from(&from).map(|(key, _)| key).find(|key| **key != from[..]);
+        let to = next.unwrap_or_default().to_vec();
         Some(CacheFill { cache: self, generation: state.generation, from, to })
     }
 
@@ -556,64 +566,61 @@ impl VersionCache {
             return;
         }
         let before = state.bytes;
-        let replaced_entries = state.entries.range::<[u8], _>((Included(from), Excluded(&chunk.to[..])));
-        let replaced_keys: Vec<CacheKey> = replaced_entries.map(|(key, _)| key.clone()).collect();
-        let is_start_continuous = match replaced_keys.first() {
-            Some(first) if first[..] == *from => {
-                state.entries.get(first).is_some_and(|entry| entry.continuous)
-            }
-            _ => false,
-        };
-        let previous = state.entries.range::<[u8], _>((Unbounded, Excluded(from))).next_back();
-        let extends_previous = previous.is_some_and(|(key, _)| successor(key) == from);
-        for key in replaced_keys {
-            if let Some(entry) = state.entries.remove(&key) {
-                state.bytes -= entry.bytes(&key);
-            }
-        }
+        let is_start_continuous = state.find(from).is_ok_and(|entry| entry.continuous);
+        let extends_previous =
+            state.entries.iter_before(from).next().is_some_and(|(key, _)| successor(key) == from);
         let bound = |continuous| Entry { cached: CachedValue::Absent, continuous, ..Entry::default() };
         let mut entries = chunk.entries;
-        match entries.first_mut() {
+        match entries.get_mut(from) {
             _ if extends_previous => {}
-            Some((key, first)) if key[..] == *from => first.continuous = is_start_continuous,
-            _ => entries.insert(0, (from.into(), bound(is_start_continuous))),
+            Some(first) => first.continuous = is_start_continuous,
+            None => {
+                let start = bound(is_start_continuous);
+                state.bytes += start.bytes(from);
+                entries.insert(from, start);
+            }
         }
-        for (key, entry) in entries {
-            state.bytes += entry.bytes(&key);
-            state.entries.insert(key, entry);
-        }
+        state.bytes += chunk.bytes;
+        let replaced = state.entries.replace(from, &chunk.to, entries);
+        state.bytes -= replaced.iter_from(&[]).map(|(key, entry)| entry.bytes(key)).sum::<usize>();
         match state.entries.get_mut(&chunk.to[..]) {
             Some(next) => next.continuous = true,
             None => {
                 let cached = if chunk.ends_region { CachedValue::RegionEnd } else { CachedValue::Absent };
                 let entry = Entry { cached, ..bound(true) };
                 state.bytes += entry.bytes(&chunk.to);
-                state.entries.insert(chunk.to[..].into(), entry);
+                state.entries.insert(&chunk.to, entry);
             }
         }
         state.read_ts_min = state.read_ts_min.max(chunk.removed_at);
         let pending = state.changes.iter().map(|(key, _)| key);
         let changed: Vec<CacheKey> = state.changed_during_fill.iter().chain(pending).cloned().collect();
         for key in changed.into_iter().filter(|key| key[..] >= *from && key[..] < chunk.to[..]) {
-            state.bytes -= state.entries.get(&key).map_or(0, |entry| entry.bytes(&key));
-            let entry = state.entries.entry(key.clone()).or_insert_with(|| bound(true));
-            (entry.cached, entry.locked) = (CachedValue::Unknown, false);
-            state.bytes += entry.bytes(&key);
+            let unknown = Entry { continuous: true, ..Entry::default() };
+            state.bytes += unknown.bytes(&key);
+            match state.entries.get_mut(&key) {
+                Some(entry) => {
+                    state.bytes -= entry.bytes(&key);
+                    (entry.cached, entry.locked) = (CachedValue::Unknown, false);
+                }
+                None => state.entries.insert(&key, unknown),
+            }
         }
         self.quota.resize(before, state.bytes);
     }
 }
 
 impl CacheFill<'_> {
-    /// Loads the chunk from `snapshot` into the cache.
+    /// Loads the chunk from `snapshot` into the cache. Returns its end, if keys that are not cached follow.
     ///
     /// # Errors
     ///
     /// Fails if storage cannot be read or a record is corrupt.
-    pub fn load(self, snapshot: &RegionSnapshot) -> Result<()> {
+    pub fn load(self, snapshot: &RegionSnapshot) -> Result<Option<Vec<u8>>> {
         let chunk = LoadedChunk::read(snapshot, &self.from, &self.to)?;
+        let next = (!chunk.ends_region && chunk.to != self.to).then(|| chunk.to.clone());
         self.cache.insert_chunk(chunk, &self.from, self.generation);
-        Ok(())
+        Ok(next)
     }
 }
 
@@ -668,11 +675,11 @@ impl RecordObserver for VersionCache {
         let Some((key, change)) = to_cache_change(cf, key, value) else { return };
         let mut state = self.state.write();
         let state = &mut *state;
-        match state.entries.range_mut::<[u8], _>((Included(&key[..]), Unbounded)).next() {
-            Some((found, entry)) if *found == key => entry.pending_changes += 1,
-            None | Some((_, Entry { continuous: false, .. })) => {}
+        match state.entries.seek_mut(&key) {
+            Some((entry, true)) => entry.pending_changes += 1,
+            None | Some((Entry { continuous: false, .. }, _)) => {}
             // Keys from large write batches are unlikely to be read soon.
-            Some((_, next)) if state.changes.len() >= NEW_KEYS_MAX || !self.quota.has_capacity() => {
+            Some((next, _)) if state.changes.len() >= NEW_KEYS_MAX || !self.quota.has_capacity() => {
                 next.continuous = false;
             }
             Some(_) => {
@@ -683,7 +690,7 @@ impl RecordObserver for VersionCache {
                     ..Entry::default()
                 };
                 let bytes = entry.bytes(&key);
-                state.entries.insert(key.clone(), entry);
+                state.entries.insert(&key, entry);
                 state.bytes += bytes;
                 self.quota.resize(0, bytes);
             }

@@ -112,7 +112,10 @@ pub(crate) fn open(plan: &PhysicalPlan, rows: usize, ctx: &ExecContext) -> Resul
 pub(super) fn ends_at(node: &PhysicalNode) -> bool {
     matches!(
         node,
-        PhysicalNode::Sort { .. } | PhysicalNode::Window(_) | PhysicalNode::CteRead(_) | PhysicalNode::Recursion(_)
+        PhysicalNode::Sort { .. }
+            | PhysicalNode::Window(_)
+            | PhysicalNode::CteRead(_)
+            | PhysicalNode::Recursion(_)
     )
 }
 

@@ -62,7 +62,12 @@ impl SeenRows {
 }
 
 /// Removes the duplicates from `rows`, without reading ahead until the set of seen rows is full.
-pub(super) fn incremental(rows: RowStream, seen: SeenRows, schema: SchemaRef, ctx: &ExecContext) -> RowStream {
+pub(super) fn incremental(
+    rows: RowStream,
+    seen: SeenRows,
+    schema: SchemaRef,
+    ctx: &ExecContext,
+) -> RowStream {
     let state = Some(Box::new((rows, seen, schema, ctx.clone())));
     let parts = futures::stream::try_unfold(state, |state| async move {
         let Some(mut state) = state else { return Ok::<_, Error>(None) };

@@ -96,11 +96,15 @@ fn is_bytewise_distinct(node: &AggregateNode) -> bool {
 /// Returns the context for the input of a hash aggregation below a LIMIT. A demand remains only for a DISTINCT that
 /// is expected to stop early.
 fn input_context(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext) -> ExecContext {
-    let may_stop = is_bytewise_distinct(node) && node.stage != AggregatePhase::Partial && ctx.demand.is_none();
+    let may_stop =
+        is_bytewise_distinct(node) && node.stage != AggregatePhase::Partial && ctx.demand.is_none();
     let wanted = ctx.rows_wanted.filter(|wanted| may_stop && (*wanted as f64) < plan.rows);
     // The duplicates of a row may be adjacent or spread evenly, so take the geometric mean.
     let duplicates = source_plan(node).map_or(1.0, |source| source.rows / plan.rows).max(1.0).sqrt();
-    ExecContext { rows_wanted: wanted.map(|rows| (rows as f64 * duplicates) as usize), ..ctx.without_demand() }
+    ExecContext {
+        rows_wanted: wanted.map(|rows| (rows as f64 * duplicates) as usize),
+        ..ctx.without_demand()
+    }
 }
 
 fn from_batches(batches: Batches) -> RowStream {
@@ -137,7 +141,8 @@ fn distinct(node: &AggregateNode, input: RowStream, schema: ArrowSchemaRef, ctx:
     let rows = async move {
         match small_input::read(input).await? {
             Buffered::Small(batches) => {
-                let rows = filter::project(&concat_batches(&input_schema, &batches)?, &group, &schema, &ctx.eval)?;
+                let rows =
+                    filter::project(&concat_batches(&input_schema, &batches)?, &group, &schema, &ctx.eval)?;
                 let distinct = SeenRows::new(group.iter().map(Expr::field_type), &ctx).insert(&rows, &ctx);
                 Ok::<_, Error>(futures::stream::iter([distinct]).boxed())
             }

@@ -190,7 +190,9 @@ pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> R
     }
     let mut request = build_request(&StorePlan { scan: spec, desc, steps }, gather.keep_order, ctx);
     let is_distinct = matches!(&gather.input.node, PhysicalNode::Aggregate(node) if node.calls.is_empty());
-    if fetch_limit.is_some() || (ctx.rows_wanted.is_some() && (is_distinct || !reads_whole_scan(&gather.input))) {
+    if fetch_limit.is_some()
+        || (ctx.rows_wanted.is_some() && (is_distinct || !reads_whole_scan(&gather.input)))
+    {
         request.first_page_rows = FIRST_PAGE_ROWS;
         // An ordered query with a limit usually finds its rows in the first region.
         request.concurrency = if gather.keep_order { 1 } else { request.concurrency };
