@@ -28,6 +28,11 @@ pub use rutile_catalog::statistics::model::PSEUDO_ROWS as TABLE_ROWS_GUESS;
 const LOOKUP_COST_PER_ROW: f64 = 4.0;
 /// Cost of a row read through an index whose order matches the table's.
 const LOOKUP_COST_PER_ROW_CORRELATED: f64 = 2.0;
+/// Number of rows that an index scan without a limit reads before its lookups start to miss the caches.
+const CACHED_LOOKUPS_MAX: f64 = 20_000.0;
+/// Factor by which further lookups cost more. A table scan thus replaces an index that selects over a tenth of a
+/// very large table.
+const UNCACHED_LOOKUP_FACTOR: f64 = 2.5;
 /// Cost of the seek for one key in a batch of range lookups.
 const RANGE_COST: f64 = 50.0;
 /// Cost of one row in a batch get.
@@ -103,13 +108,18 @@ pub fn choose(scan: &LogicalScan, order: &[SortKey], wanted: Option<f64>) -> Acc
     if forced && !is_handle_allowed_by_hints(scan) && paths[1..].iter().any(is_usable) {
         paths.remove(0);
     }
-    let limit = wanted.map(|wanted| (wanted, scan.rows()));
+    let matching = if wanted.is_some() || !order.is_empty() { scan.rows() } else { f64::INFINITY };
     for path in &mut paths {
-        let read = match limit.filter(|_| path.ordered || order.is_empty()) {
-            Some((wanted, matching)) => rows_read(scan, path, wanted, matching),
+        let read = match wanted.filter(|_| path.ordered || order.is_empty()) {
+            Some(wanted) => rows_read(scan, path, wanted, matching),
             None => path.rows,
         };
-        path.cost = cost(scan, path, order, read);
+        let sorted = match scan.lock {
+            _ if order.is_empty() || path.ordered => 0.0,
+            None => path.rows.min(matching),
+            Some(_) => path.rows,
+        };
+        path.cost = read_cost(scan, path, read) + sorted * sorted.max(2.0).log2() * 0.1;
     }
     let best = if scan.lock.is_some() {
         locking::path::choose(scan, &paths, order, wanted)
@@ -150,17 +160,16 @@ fn rows_read(scan: &LogicalScan, path: &AccessPath, wanted: f64, matching: f64) 
 }
 
 /// Returns the cost of a path that reads `rows` of its rows.
-fn cost(scan: &LogicalScan, path: &AccessPath, order: &[SortKey], rows: f64) -> f64 {
+fn read_cost(scan: &LogicalScan, path: &AccessPath, rows: f64) -> f64 {
     let per_row = match &path.index {
-        Some(index) if !path.covering => lookup_cost(scan, index),
-        _ => 1.0,
+        None => return rows,
+        // An index entry is smaller than a row.
+        Some(_) if path.covering => return rows * 0.8,
+        Some(index) => lookup_cost(scan, index),
     };
-    // An index entry is smaller than a row.
-    let per_row = if path.index.is_some() && path.covering { 0.8 } else { per_row };
-    let sort =
-        if order.is_empty() || path.ordered { 0.0 } else { path.rows * (path.rows.max(2.0).log2() * 0.1) };
-    let lookups_setup = if path.index.is_some() && !path.covering { 1.0 } else { 0.0 };
-    rows * per_row + sort + lookups_setup
+    let reads_all = rows >= path.rows && scan.lock.is_none();
+    let uncached = if reads_all { (rows - CACHED_LOOKUPS_MAX).max(0.0) } else { 0.0 };
+    1.0 + (rows + uncached * (UNCACHED_LOOKUP_FACTOR - 1.0)) * per_row
 }
 
 /// Returns the factor by which a seek in a table costs more, relative to a scanned row, than in a small one.
