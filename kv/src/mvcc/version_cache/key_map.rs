@@ -29,6 +29,15 @@ struct Leaf<V> {
     keys: Vec<u8>,
     ends: Vec<u32>,
     values: Vec<V>,
+    /// The length of the prefix that all keys share, and the [`head`] of each. A search reads few whole keys.
+    prefix_len: usize,
+    heads: Vec<u32>,
+}
+
+/// Returns the four bytes that follow a prefix. Keys with that prefix and different heads are ordered by them.
+fn head(key: &[u8], prefix_len: usize) -> u32 {
+    (prefix_len..prefix_len + 4)
+        .fold(0, |head, at| head << 8 | key.get(at).map_or(0, |byte| u32::from(*byte)))
 }
 
 impl<V> Leaf<V> {
@@ -38,6 +47,8 @@ impl<V> Leaf<V> {
             keys: Vec::with_capacity(key_bytes),
             ends: Vec::with_capacity(len),
             values: Vec::with_capacity(len),
+            prefix_len: 0,
+            heads: Vec::with_capacity(len),
         })
     }
 
@@ -59,7 +70,13 @@ impl<V> Leaf<V> {
 
     /// Returns the number of keys below `key`.
     fn rank(&self, key: &[u8]) -> usize {
-        let (mut low, mut high) = (0, self.len());
+        let prefix = &self.first[..self.prefix_len];
+        if !key.starts_with(prefix) {
+            return if key < prefix { 0 } else { self.len() };
+        }
+        let wanted = head(key, self.prefix_len);
+        let mut low = self.heads.partition_point(|head| *head < wanted);
+        let mut high = low + self.heads[low..].iter().take_while(|head| **head == wanted).count();
         while low < high {
             let middle = low.midpoint(high);
             if self.key(middle) < key { low = middle + 1 } else { high = middle }
@@ -68,6 +85,7 @@ impl<V> Leaf<V> {
     }
 
     fn insert(&mut self, index: usize, key: &[u8], value: V) {
+        let keeps_prefix = self.len() > 0 && key.starts_with(&self.first[..self.prefix_len]);
         let (start, len) = (self.start(index), self.keys.len());
         self.keys.extend_from_slice(key);
         if start < len {
@@ -80,15 +98,33 @@ impl<V> Leaf<V> {
         if index == 0 {
             self.first = SmallVec::from_slice(key);
         }
+        if keeps_prefix { self.heads.insert(index, head(key, self.prefix_len)) } else { self.compute_heads() }
+    }
+
+    fn compute_heads(&mut self) {
+        self.prefix_len = self.first.iter().zip(self.key(self.len() - 1)).take_while(|(a, b)| a == b).count();
+        self.heads.clear();
+        for index in 0..self.len() {
+            self.heads.push(head(self.key(index), self.prefix_len));
+        }
     }
 
     /// Moves the entries from `index` on to a new leaf.
     fn split_off(&mut self, index: usize) -> Box<Self> {
         let (start, first) = (self.start(index), SmallVec::from_slice(self.key(index)));
         let ends = self.ends.drain(index..).map(|end| end - start as u32).collect();
-        let rest =
-            Leaf { first, keys: self.keys.split_off(start), ends, values: self.values.split_off(index) };
+        let (keys, values) = (self.keys.split_off(start), self.values.split_off(index));
+        let mut rest = Leaf {
+            first,
+            keys,
+            ends,
+            values,
+            prefix_len: 0,
+            heads: Vec::with_capacity(self.heads.len() - index),
+        };
+        self.compute_heads();
         self.shrink_to_fit();
+        rest.compute_heads();
         Box::new(rest)
     }
 
@@ -98,12 +134,14 @@ impl<V> Leaf<V> {
         self.ends.extend(next.ends.iter().map(|end| start + end));
         self.values.reserve_exact(next.len());
         self.values.append(&mut next.values);
+        self.compute_heads();
     }
 
     fn shrink_to_fit(&mut self) {
         self.keys.shrink_to_fit();
         self.ends.shrink_to_fit();
         self.values.shrink_to_fit();
+        self.heads.shrink_to_fit();
     }
 }
 
@@ -238,7 +276,7 @@ mod tests {
     fn behaves_like_a_btree_map() {
         let mut rng = StdRng::seed_from_u64(1);
         let mut random_key =
-            || -> Vec<u8> { (0..rng.random_range(0..5)).map(|_| rng.random_range(0..4)).collect() };
+            || -> Vec<u8> { (0..rng.random_range(0..8)).map(|_| rng.random_range(0..2)).collect() };
         let (mut map, mut model, mut last_leaf) = (KeyMap::default(), BTreeMap::<Vec<u8>, u32>::new(), 0);
         for step in 0..2000 {
             let key = random_key();

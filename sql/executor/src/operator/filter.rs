@@ -32,6 +32,19 @@ pub fn project(
     Ok(rutile_expr::batch::project(input, exprs, schema, eval)?)
 }
 
+/// Returns the columns of a batch at `positions`.
+///
+/// # Errors
+///
+/// Fails if they do not match the schema.
+pub fn select(input: &RecordBatch, positions: &[usize], schema: &SchemaRef) -> Result<RecordBatch> {
+    batch(
+        schema,
+        positions.iter().map(|position| input.column(*position).clone()).collect(),
+        input.num_rows(),
+    )
+}
+
 /// Applies `compute` to a batch. If the result exceeds the memory quota, the batch is processed in slices,
 /// halved until they fit.
 pub fn compute_in_slices(

@@ -42,7 +42,13 @@ use rutile_planner::plan::{Plan, PlanBody, PlanProperties};
 ///
 /// Fails if a node's constants, limits or key ranges cannot be evaluated, or its operator cannot be built.
 pub fn open(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
-    let stream = cooperative::with_yielding(open_node(plan, ctx)?, ctx);
+    let stream = open_node(plan, ctx)?;
+    // An operator that does no work of its own shares the yield point of its input.
+    let is_trivial = match &plan.node {
+        PhysicalNode::Project { exprs, .. } => exprs.iter().all(|expr| column_position(expr).is_some()),
+        node => matches!(node, PhysicalNode::Limit { .. }),
+    };
+    let stream = if is_trivial { stream } else { cooperative::with_yielding(stream, ctx) };
     Ok(match &ctx.profile {
         Some(profile) => explain::instrumented(stream, plan, Arc::clone(profile)),
         None => stream,
@@ -79,6 +85,12 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
             Ok(input.map(move |batch| filter::filter(batch?, &predicates, &eval)).boxed())
         }
         PhysicalNode::Project { input, exprs } => {
+            if let Some(positions) = exprs.iter().map(column_position).collect::<Option<Vec<_>>>() {
+                let schema = plan.schema.arrow();
+                return Ok(open(input, ctx)?
+                    .map(move |batch| filter::select(&batch?, &positions, &schema))
+                    .boxed());
+            }
             let (mut exprs, eval, schema) = (exprs.clone(), Arc::clone(&ctx.eval), plan.schema.arrow());
             let input = row_wise::precompute(open(input, ctx)?, &input.schema, &mut exprs, ctx);
             let exprs: Arc<[Expr]> = exprs.into();
@@ -102,6 +114,10 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
         PhysicalNode::CteRead(read) => Ok(self::cte::open(read, &plan.schema, ctx)),
         PhysicalNode::Recursion(recursion) => Ok(self::cte::recursive::open(recursion, &plan.schema, ctx)),
     }
+}
+
+fn column_position(expr: &Expr) -> Option<usize> {
+    if let Expr::Column { index, .. } = expr { Some(*index) } else { None }
 }
 
 fn values(rows: &[Vec<Expr>], schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {

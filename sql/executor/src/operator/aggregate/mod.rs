@@ -126,12 +126,7 @@ fn spilling(
 
 /// Converts complete groups to the plan's schema; see [`Grouping::order`].
 fn in_plan_order(groups: RowStream, order: Vec<usize>, schema: ArrowSchemaRef) -> RowStream {
-    let reordered = groups.map(move |batch| {
-        let batch = batch?;
-        let columns = order.iter().map(|position| Arc::clone(batch.column(*position))).collect();
-        filter::batch(&schema, columns, batch.num_rows())
-    });
-    reordered.boxed()
+    groups.map(move |batch| filter::select(&batch?, &order, &schema)).boxed()
 }
 
 /// Runs DISTINCT (grouping without calls). A small input is deduplicated directly as one batch.

@@ -74,8 +74,7 @@ pub(crate) fn open(read: &PhysicalCteRead, schema: &SchemaRef, ctx: &ExecContext
             }
         };
         for batch in cte_batches {
-            let columns = read.positions.iter().map(|position| Arc::clone(batch.column(*position))).collect();
-            projected.push(filter::batch(&schema, columns, batch.num_rows()));
+            projected.push(filter::select(batch, &read.positions, &schema));
         }
         Ok::<_, rutile_error::Error>(futures::stream::iter(projected))
     };
