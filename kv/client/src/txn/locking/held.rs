@@ -36,9 +36,9 @@ pub(crate) struct HeldLock {
     pub shared: bool,
     /// Whether the lock only protects a write, and can be released if that is rolled back.
     pub implicit: bool,
-    /// Whether a read that locks gaps has returned the transaction's own write of the key. If that write is rolled
-    /// back, a range lock replaces this lock.
-    pub leaves_gap: bool,
+    /// Whether a shared range lock replaces this implicit lock if its write is rolled back. That is the case if the
+    /// write has upgraded a shared lock, or if a read that locks gaps has returned the write.
+    pub leaves_range: bool,
     /// A timestamp after which the key has not been committed. With `PessimisticLock`, it is the lock's
     /// `for_update_ts`.
     pub locked_at: Timestamp,
@@ -170,10 +170,10 @@ impl HeldLocks {
         }
     }
 
-    /// Sets [`HeldLock::leaves_gap`] of the lock on `key`.
-    pub(super) fn leave_gap(&mut self, key: &[u8]) {
+    /// Makes the lock on `key` an implicit one that [leaves a range lock](HeldLock::leaves_range).
+    pub(super) fn leave_range(&mut self, key: &[u8]) {
         if let Some(lock) = self.keys.get_mut(key) {
-            lock.leaves_gap = true;
+            (lock.implicit, lock.leaves_range) = (true, true);
         }
     }
 

@@ -177,7 +177,7 @@ impl<'a> KeyLocker<'a> {
                     if lock.implicit && !self.for_writes && (options.absent == AbsentKey::Gap || is_stored())
                     {
                         match state.buffer.visible(key, options.before_statement) {
-                            Some(Some(_)) if !is_stored() => state.locks.leave_gap(key),
+                            Some(Some(_)) if !is_stored() => state.locks.leave_range(key),
                             _ => state.locks.make_explicit(key),
                         }
                     }
@@ -524,8 +524,12 @@ impl<'a> KeyLocker<'a> {
                         blind,
                         ..template.clone()
                     };
+                    let upgrades = self.for_writes && locks.get(key).is_some_and(|held| held.shared);
                     acquired = locks.hold(key, lock);
-                    if acquired && implicit {
+                    if upgrades {
+                        locks.leave_range(key);
+                    }
+                    if upgrades || (acquired && implicit) {
                         locks.add_implicit(key.clone(), savepoint);
                     }
                     first_locked = first_locked.or(Some(key));
@@ -582,8 +586,12 @@ pub(super) async fn replace_primary(txn: &Transaction) -> Result<()> {
     point_at_primary(txn, &owner, others).await
 }
 
-/// Locks held keys again, which makes them refer to the current primary.
-async fn point_at_primary(txn: &Transaction, owner: &LockOwner, mut pending: Vec<Bytes>) -> Result<()> {
+/// Locks held keys again, which makes them refer to the current primary. Fails if one was lost and has changed.
+pub(super) async fn point_at_primary(
+    txn: &Transaction,
+    owner: &LockOwner,
+    mut pending: Vec<Bytes>,
+) -> Result<()> {
     let (cluster, mut backoff) = (&owner.core.cluster, Backoff::new(Backoff::WRITE_MS));
     while !pending.is_empty() {
         let pd_key = |key: &Bytes, out: &mut Vec<u8>| codec::encode_bytes(out, key);

@@ -369,7 +369,7 @@ impl Transaction {
 
     /// Releases the locks that only protected writes that have since been rolled back: the write intents of
     /// absent keys, and the locks of [`Transaction::lock_writes`]. InnoDB's implicit locks vanish likewise. A key
-    /// that was also read keeps a gap lock, or its key lock if the cluster has no range locks.
+    /// that was also read keeps a shared range lock, or its key lock if the cluster has no range locks.
     ///
     /// # Errors
     ///
@@ -377,12 +377,15 @@ impl Transaction {
     pub async fn release_undone_locks(&self) -> Result<()> {
         let (mut keys, read) = self.with_state(|state| {
             let keys = state.locks.take_undone();
-            let is_unread = |key: &Bytes| state.locks.get(key).is_none_or(|lock| !lock.leaves_gap);
+            let is_unread = |key: &Bytes| state.locks.get(key).is_none_or(|lock| !lock.leaves_range);
             keys.into_iter().partition::<Vec<Bytes>, _>(is_unread)
         });
         if !read.is_empty() {
-            let gaps: Vec<KeyRange> = read.iter().map(|key| KeyRange::point(key)).collect();
-            if Box::pin(self.try_lock_ranges(gaps, false)).await? {
+            let points: Vec<KeyRange> = read.iter().map(|key| KeyRange::point(key)).collect();
+            if Box::pin(self.try_lock_ranges(points, true)).await? {
+                // Had the key locks been lost, the range locks could be on newer data than the reads returned.
+                let owner = self.lock_owner().await?;
+                Box::pin(keys::point_at_primary(self, &owner, read.clone())).await?;
                 keys.extend(read);
             }
         }
