@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
 use rutile_client::{KvPair, ScanOptions, Snapshot, Timestamp, Transaction, TxnScanner};
 use rutile_expr::context::WarningLevel;
 use rutile_expr::{EvalContext, Reservation};
@@ -22,6 +23,7 @@ use tokio::task::JoinHandle;
 use super::ingest::{FILE_BYTES, IngestOutcome, ingest_all};
 use super::sort::{Chunk, ChunkBuilder, MergeIterator, SortedSource};
 use super::{MEMORY_BYTES_MAX, Priority, duplicates, publish, spill};
+use crate::writer::decode_index_id;
 use rutile_catalog::Catalog;
 use rutile_catalog::model::{IndexInfo, TableId, TableInfo, TableKind};
 use rutile_catalog::table::multi_valued::IndexRows;
@@ -33,6 +35,8 @@ use rutile_planner::context::StatementContext;
 
 /// Number of rows encoded per batch.
 const BATCH_ROWS: usize = 4096;
+/// Number of key spaces that are ingested concurrently. Alone, one of a single file would use only one CPU.
+const PARALLEL_KEY_SPACES: usize = 2;
 /// Minimum time to wait for the table's metadata lock holders. Other statements queue behind the load during
 /// this wait.
 const PUBLISH_TIMEOUT_MIN: Duration = Duration::from_secs(2);
@@ -260,25 +264,10 @@ impl BulkLoad {
         }
         let ts = self.ctx.client.ingest_timestamp().await?;
         let snapshot = self.ctx.client.snapshot(ts);
-        let skipped = Arc::new(skipped);
-        for space in std::mem::take(&mut self.key_spaces) {
-            let (prefix_len, skipped) = (space.prefix_len, Arc::clone(&skipped));
-            let mut merge = MergeIterator::new(space.sorted, prefix_len)?;
-            let next = move || {
-                while let Some(pair) = merge.next()? {
-                    let (pair, number) = split_row_number(pair)?;
-                    if skipped.is_empty() || !skipped.contains(&number) {
-                        return Ok(Some(pair));
-                    }
-                }
-                Ok(None)
-            };
-            if let IngestOutcome::Duplicate(_) =
-                ingest_all(next, FILE_BYTES, ts, Priority::Foreground, &self.ctx).await?
-            {
-                return Err(Error::internal("duplicate key in bulk load"));
-            }
-        }
+        let (skipped, spaces) = (Arc::new(skipped), std::mem::take(&mut self.key_spaces));
+        let ingestions: Vec<_> =
+            spaces.into_iter().map(|space| space.ingest(Arc::clone(&skipped), ts, &self.ctx)).collect();
+        futures::stream::iter(ingestions).buffer_unordered(PARALLEL_KEY_SPACES).try_collect::<()>().await?;
         self.reservation.force_resize(0);
         let target = &self.encoder.target;
         if is_staged {
@@ -335,10 +324,7 @@ fn is_eligible(table: &TableInfo, ctx: &StatementContext) -> bool {
 
 /// Appends the row number to a value.
 fn with_row_number(value: &[u8], number: u64) -> Vec<u8> {
-    let mut numbered = Vec::with_capacity(value.len() + ROW_NUMBER_LEN);
-    numbered.extend_from_slice(value);
-    numbered.extend_from_slice(&number.to_be_bytes());
-    numbered
+    [value, &number.to_be_bytes()].concat()
 }
 
 /// Splits a pair into its stored form and its row number.
@@ -369,6 +355,24 @@ impl KeySpace {
             _ => None,
         };
         self.sorted.push(SortedSource::InMemory(chunk));
+    }
+
+    /// Ingests the pairs as committed at `ts`, except those of the `skipped` rows.
+    async fn ingest(self, skipped: Arc<HashSet<u64>>, ts: Timestamp, ctx: &StatementContext) -> Result<()> {
+        let mut merge = MergeIterator::new(self.sorted, self.prefix_len)?;
+        let next = move || {
+            while let Some(pair) = merge.next()? {
+                let (pair, number) = split_row_number(pair)?;
+                if skipped.is_empty() || !skipped.contains(&number) {
+                    return Ok(Some(pair));
+                }
+            }
+            Ok(None)
+        };
+        match ingest_all(next, FILE_BYTES, ts, Priority::Foreground, ctx).await? {
+            IngestOutcome::Ingested(_) => Ok(()),
+            IngestOutcome::Duplicate(_) => Err(Error::internal("duplicate key in bulk load")),
+        }
     }
 
     /// Returns whether duplicates are possible. Keys that arrived in strictly ascending order are distinct.
@@ -410,12 +414,9 @@ impl Encoder {
     }
 
     /// Returns the position of the key space that contains `key`.
-    fn key_space_of(&self, key: &Bytes) -> Result<usize> {
-        let table = TableInfo { id: row::table_of_key(key), ..TableInfo::clone(&self.target) };
-        if row::row_range(table.id).contains(key) {
-            return Ok(0);
-        }
-        let position = self.entry_indexes().position(|info| index::index_range(&table, info).contains(key));
+    fn key_space_of(&self, key: &[u8]) -> Result<usize> {
+        let Some(id) = decode_index_id(key) else { return Ok(0) };
+        let position = self.entry_indexes().position(|index| index.id.0 == id);
         position
             .map(|offset| offset + 1)
             .ok_or_else(|| Error::internal("key belongs to no index of the table"))
@@ -424,7 +425,7 @@ impl Encoder {
     fn encode(&self, rows: &[NumberedRow]) -> Result<Vec<Chunk>> {
         let mut chunks = self.builders();
         let router = self.ctx.row_rules(self.table.id).and_then(|rules| rules.router.as_deref());
-        let target = &*self.target;
+        let (target, mut entry_value) = (&*self.target, Vec::new());
         for (number, row, handle) in rows {
             let table = match router {
                 Some(router) => router.physical_table(target, row)?,
@@ -434,8 +435,18 @@ impl Encoder {
             chunks[0].push(&row::row_key(table.id, handle), &with_row_number(&value, *number))?;
             for (chunk, index) in chunks[1..].iter_mut().zip(self.entry_indexes()) {
                 for index_row in IndexRows::new(table, index, row).rows() {
-                    let entry = index::entry(table, index, index_row, handle)?;
-                    chunk.push(&entry.key, &with_row_number(&entry.value, *number))?;
+                    let mut key = index::index_prefix(table, index);
+                    let is_distinct = index::write_key(&mut key, table, index, index_row, handle)?;
+                    entry_value.clear();
+                    index::write_value(
+                        &mut entry_value,
+                        table,
+                        index,
+                        index_row,
+                        is_distinct.then_some(handle),
+                    )?;
+                    entry_value.extend_from_slice(&number.to_be_bytes());
+                    chunk.push(&key, &entry_value)?;
                 }
             }
         }

@@ -688,7 +688,8 @@ fn is_index_key(key: &[u8]) -> bool {
     key.get(PREFIX_LEN - 2..PREFIX_LEN) == Some(&INDEX_PREFIX_SEP[..])
 }
 
-fn decode_index_id(key: &[u8]) -> Option<i64> {
+/// Returns the ID of the index that a key belongs to, or `None` for a row key.
+pub(crate) fn decode_index_id(key: &[u8]) -> Option<i64> {
     is_index_key(key).then(|| codec::decode_i64(&mut key.get(PREFIX_LEN..)?).ok()).flatten()
 }
 
