@@ -17,7 +17,7 @@ use crate::operator::explain::OriginalNodes;
 use crate::operator::{ExecContext, RowStream};
 use rutile_catalog::model::{HandleKind, IndexInfo};
 use rutile_error::{Error, Result};
-use rutile_planner::plan::logical::JoinKind;
+use rutile_planner::plan::logical::{JoinKind, LockWaitPolicy};
 use rutile_planner::plan::physical::{INDEX_JOIN_OUTER_ROWS_MAX, IndexJoin, PhysicalNode, PhysicalPlan};
 use rutile_planner::plan::range::RangeExpr;
 
@@ -34,7 +34,7 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
     let may_fan_out = !tests_existence && !has_unique_inner(node);
     let reads_ahead = !ctx.may_lock() || !node.outer.locks_rows();
     let mut outer_ctx = if may_fan_out { ctx.with_fan_out() } else { ctx.clone() };
-    if !reads_ahead && node.inner.locks_rows() {
+    if !reads_ahead && node.inner.locks_rows() && (ctx.properties.writes || !skips_locked_rows(&node.inner)) {
         outer_ctx = outer_ctx.paced();
     }
     let filtered = if reads_ahead { None } else { without_null_keys(node, ctx)? };
@@ -102,6 +102,12 @@ fn reject_null(plan: &mut PhysicalPlan, column: &Expr, ctx: &ExecContext) -> Res
     let is_null = registry::resolve(&ctx.eval, "is_null", vec![column.clone()])?;
     filter.push(registry::resolve(&ctx.eval, "not", vec![is_null])?);
     Ok(())
+}
+
+/// Returns whether a plan never waits for a lock or fails at one, so that nobody sees the order of its locks.
+fn skips_locked_rows(plan: &PhysicalPlan) -> bool {
+    plan.access().and_then(|access| access.lock).is_none_or(|lock| lock.wait == LockWaitPolicy::SkipLocked)
+        && plan.inputs().into_iter().all(skips_locked_rows)
 }
 
 fn has_partitions(inner: &PhysicalPlan) -> bool {
