@@ -101,6 +101,8 @@ async fn run_ahead(subquery: &SubqueryPlan, ctx: &ExecContext) -> Result<Datum> 
 impl ExecContext {
     /// Evaluates an expression for one row, and runs the subqueries that evaluation reaches.
     pub(crate) async fn eval_row(&self, eval: &EvalContext, expr: &Expr, row: &[Datum]) -> Result<Datum> {
+        // A small expression has no checkpoint of its own, but a statement can have thousands for each row.
+        eval.check_killed()?;
         if self.on_demand.is_none() || !expr.runs_subquery() {
             return Ok(expr.eval_row(eval, row)?);
         }

@@ -341,6 +341,24 @@ async fn long_lists_outside_queries_can_be_cancelled() -> Result<()> {
     db.stop()
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn join_on_thousands_of_equalities_fits_the_quota() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE b; USE b; CREATE TABLE t (a INT PRIMARY KEY, n INT)").await?;
+    let rows: Vec<String> = (0..1000).map(|n| format!("({n}, {})", n % 500)).collect();
+    conn.query_drop(format!("INSERT INTO t VALUES {}", rows.join(","))).await?;
+    conn.query_drop("SET rutile_mem_quota_query = 64 << 20").await?;
+    let distinct: Vec<String> = (0..2000).map(|n| format!("x.n + {n} = y.n + {n}")).collect();
+    for on in [chain(" AND ", "x.n = y.n", 10_000), distinct.join(" AND ")] {
+        // The last equality is beyond the limit on hash keys, and must still be applied.
+        let join =
+            format!("SELECT COUNT(y.n) c FROM t x LEFT JOIN t y ON {on} AND x.a + 0 = y.a + 0 GROUP BY x.a");
+        ensure!(query_value(&mut conn, &format!("SELECT SUM(c) FROM ({join}) d")).await? == text("1000"));
+    }
+    db.stop()
+}
+
 /// These lists are processed by bisection or hashing, which must not change the results.
 #[tokio::test(flavor = "multi_thread")]
 async fn long_lists_of_keys_and_columns_are_answered() -> Result<()> {

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::rc::Rc;
 
 use rutile_expr::Expr;
+use rutile_expr::checkpoint::checkpoint;
 
 use super::rollup::GroupingCall;
 use super::window::Windows;
@@ -218,9 +219,11 @@ impl Binder<'_> {
         self.collect_equalities(nullable, &mut nullable_dependencies);
         filter.iter().for_each(|predicate| collect_equality(predicate, &mut nullable_dependencies));
         nullable_dependencies.retain(|(column, _)| nullable.schema().contains(*column));
-        let join_columns: Vec<ColumnId> = filter.iter().flat_map(Expr::columns).collect();
+        let join_columns: HashSet<ColumnId> =
+            filter.iter().flat_map(Expr::columns).filter(|id| preserved.schema().contains(*id)).collect();
         for (column, mut sources) in nullable_dependencies {
-            sources.extend(join_columns.iter().filter(|id| preserved.schema().contains(**id)));
+            checkpoint(join_columns.len());
+            sources.extend(&join_columns);
             dependencies.push((column, sources));
         }
     }
@@ -237,6 +240,7 @@ impl Binder<'_> {
         loop {
             let before = determined.len();
             for (column, sources) in &equalities {
+                checkpoint(sources.len());
                 if sources.iter().all(|source| determined.contains(source)) {
                     determined.insert(*column);
                 }

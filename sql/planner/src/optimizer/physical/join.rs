@@ -17,6 +17,9 @@ use rutile_error::{Error, Result};
 /// Build side size above which a merge join is preferred. The hash table would be large, and its runtime
 /// filter not selective.
 const HASHED_ROWS_MAX: f64 = 1e6;
+/// Maximum number of keys of a join; further equalities are filters. All keys of a batch are held in memory, and
+/// setting up a hash join takes time quadratic in their number.
+const KEYS_MAX: usize = 64;
 
 /// Plans a join. Also returns whether its output has the required order.
 pub(super) fn join_node<'p>(
@@ -97,7 +100,7 @@ pub(super) fn index_join(
     let (mut on, mut rest) = (Vec::new(), Vec::new());
     for condition in conditions {
         match hash_key(condition, &outer.schema, &inner.schema) {
-            Some((false, pair)) => on.push(pair),
+            Some((false, pair)) if has_room_for_key(kind, on.len()) => on.push(pair),
             _ => rest.push(condition),
         }
     }
@@ -134,9 +137,9 @@ fn hash_or_loop<'p>(join: &'p LogicalJoin, estimates: &Estimates<'p>) -> Result<
     let (mut on, mut null_on, mut rest) = (Vec::new(), Vec::new(), Vec::new());
     for condition in conditions {
         match hash_key(condition, &left.schema, &right.schema) {
-            Some((false, pair)) => on.push((pair, condition)),
-            Some((true, pair)) => null_on.push((pair, condition)),
-            None => rest.push(condition),
+            Some((false, pair)) if has_room_for_key(kind, on.len()) => on.push((pair, condition)),
+            Some((true, pair)) if has_room_for_key(kind, null_on.len()) => null_on.push((pair, condition)),
+            _ => rest.push(condition),
         }
     }
     // A hash join uses either `=` or `<=>` for all keys; the other kind becomes a filter.
@@ -206,6 +209,11 @@ fn lookup<'p>(
         resolve_all(&lookup_path.keys, build_schema)?,
     );
     Ok(Some(ProbeLookup { plan: Box::new(plan), keys, rows_max }))
+}
+
+/// Returns whether a join with `count` keys takes another. A null-aware join treats keys and filters differently.
+fn has_room_for_key(kind: JoinKind, count: usize) -> bool {
+    count < KEYS_MAX || kind == JoinKind::NullAwareAnti
 }
 
 fn output_schema(kind: JoinKind, left: &SchemaRef, right: &SchemaRef) -> SchemaRef {

@@ -281,6 +281,9 @@ fn push_join(mut join: LogicalJoin, predicates: Vec<Expr>, eval: &EvalContext) -
             _ => above.push(predicate),
         }
     }
+    // A repeated condition would be another join key, and its selectivity would be applied again.
+    let mut seen = HashSet::new();
+    on.retain(|condition| condition.volatility() == Volatility::Volatile || seen.insert(condition.clone()));
     // Join conditions move only into sides whose unmatched rows are discarded.
     for condition in on {
         let to_left = matches!(join.kind, JoinKind::Inner | JoinKind::Right | JoinKind::Semi);
