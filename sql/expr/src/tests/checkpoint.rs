@@ -21,6 +21,17 @@ fn kill_stops_a_computation() {
 }
 
 #[test]
+fn kill_stops_the_sort_key_of_a_long_string() {
+    let ctx = EvalContext::default();
+    ctx.killed.store(true, Ordering::Relaxed);
+    let key = |text: String| -> Result<usize> {
+        ctx.interruptible(|| Ok(Collation::DEFAULT.sort_key(text.as_bytes()).len()))
+    };
+    assert_eq!(key("é".repeat(100_000)), Err(Error::Interrupted));
+    assert_eq!(key("é".to_owned()), Ok(2));
+}
+
+#[test]
 fn only_live_expressions_count_against_the_quota() {
     let ctx = EvalContext { memory: Arc::new(MemoryTracker::with_quota(1 << 20)), ..EvalContext::default() };
     let double = |levels: usize| {

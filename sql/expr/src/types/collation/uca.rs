@@ -10,6 +10,7 @@ use std::sync::OnceLock;
 
 use super::contextual_weights;
 use super::tailoring::Tailoring;
+use crate::checkpoint::checkpoint;
 use crate::types::charset::Charset;
 use crate::types::charset::codec;
 
@@ -484,6 +485,9 @@ impl WeightTable {
     }
 }
 
+/// Length of a string whose weights are computed without checkpoints.
+const UNINTERRUPTED_BYTES_MAX: usize = 64 << 10;
+
 /// Iterator over the weights of a string at one level.
 struct WeightIter<'a> {
     table: WeightTable,
@@ -530,6 +534,9 @@ impl Iterator for WeightIter<'_> {
         while self.pos >= self.pending.len() {
             if self.text.is_empty() {
                 return None;
+            }
+            if self.text.len() > UNINTERRUPTED_BYTES_MAX {
+                checkpoint(1);
             }
             self.pending.clear();
             self.pos = 0;

@@ -5,10 +5,12 @@ use std::fmt::{self, Write};
 use base64::Engine as _;
 
 use super::Json;
+use crate::checkpoint::checkpoint;
 use crate::types::number::format_f64;
 
 impl fmt::Display for Json {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        checkpoint(1);
         match self {
             Json::Array(elements) => {
                 f.write_char('[')?;
@@ -110,6 +112,7 @@ pub fn pretty(value: &Json) -> String {
 }
 
 fn write_pretty(value: &Json, level: usize, out: &mut String) {
+    checkpoint(1);
     let line = |out: &mut String, index: usize, level: usize| {
         out.push_str(if index > 0 { ",\n" } else { "\n" });
         out.push_str(&"  ".repeat(level));
