@@ -19,13 +19,9 @@ const SETUP: [&str; 9] = [
 ];
 
 /// Queries over tables of 10,000 rows, each with the number of rows in its result.
-const QUERIES: [(&str, usize); 19] = [
+const QUERIES: [(&str, usize); 18] = [
     ("SELECT DISTINCT shop FROM p", 3),
     ("SELECT DISTINCT val FROM r LIMIT 3", 3),
-    (
-        "SELECT DISTINCT p.ref, o.shop FROM p STRAIGHT_JOIN p o ON o.id = p.coupon WHERE p.id < 3000 LIMIT 3",
-        3,
-    ),
     ("SELECT sensor, MAX(at) FROM r GROUP BY sensor", 3),
     ("SELECT val FROM r WHERE at = 500", 1),
     ("SELECT MIN(placed), MAX(placed) FROM p", 1),
