@@ -589,7 +589,7 @@ impl Committer {
         self.release_locks(unsent).await
     }
 
-    /// Rolls back the primary key, so that whoever meets another lock can resolve it, and leaves the rest to a task.
+    /// Rolls back the primary key, so that other transactions can resolve the remaining locks. A task rolls those back.
     async fn roll_back_in_background(self) {
         let primary = self.locked_items().find(|i| self.items[*i].key == self.primary);
         let decided = self.roll_back_keys(primary.into_iter().collect()).await;

@@ -104,7 +104,7 @@ fn reject_null(plan: &mut PhysicalPlan, column: &Expr, ctx: &ExecContext) -> Res
     Ok(())
 }
 
-/// Returns whether a plan never waits for a lock or fails at one, so that nobody sees the order of its locks.
+/// Returns whether a plan never waits for a lock or fails at one, so that its lock order is not observable.
 fn skips_locked_rows(plan: &PhysicalPlan) -> bool {
     plan.access().and_then(|access| access.lock).is_none_or(|lock| lock.wait == LockWaitPolicy::SkipLocked)
         && plan.inputs().into_iter().all(skips_locked_rows)
