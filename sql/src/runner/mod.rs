@@ -282,7 +282,9 @@ impl Runner<'_> {
             // Release the statement's metadata locks before waiting.
             drop(ctx);
             if cancel.is_cancelled() {
-                return Err(error);
+                // A client would otherwise see a conflict that only asks for another attempt.
+                let is_conflict = is_retryable && matches!(error, Error::WriteConflict { .. });
+                return Err(if is_conflict { Error::QueryInterrupted } else { error });
             } else if error == Error::TableChanging {
                 match Box::pin(self.await_schema(version, start, &cancel)).await {
                     Err(Error::Deadlock) => return Err(Box::pin(self.abort_on_deadlock()).await),

@@ -210,7 +210,7 @@ impl Committer {
         };
         let prewritten = match prewritten {
             Ok(prewritten) => prewritten,
-            Err(Error::Cancelled) if !self.prewrite_may_commit.load(Ordering::Relaxed) => {
+            Err(_) if self.is_cancelled() && !self.prewrite_may_commit.load(Ordering::Relaxed) => {
                 Box::pin(self.roll_back_in_background()).await;
                 return Err(Error::Cancelled);
             }
