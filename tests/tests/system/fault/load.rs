@@ -13,6 +13,8 @@ use tokio::task::JoinHandle;
 
 /// Number of concurrent writers.
 pub const WRITERS: usize = 8;
+/// Time after which the writers are asked again to reconnect to their assigned servers.
+const REBALANCE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Timing of a writer's latest acknowledged statement.
 #[derive(Clone, Copy)]
@@ -109,8 +111,14 @@ impl WriteLoad {
 
     /// Reconnects every writer to its assigned server.
     pub async fn rebalance(&self, servers: usize) {
-        self.round.fetch_add(1, Ordering::Relaxed);
+        let requested_at = Mutex::new(None::<Instant>);
         eventually("every writer is connected to its assigned server", || async {
+            // A writer whose connection attempt times out fails over, and stays on the other server until asked again.
+            let mut requested_at = requested_at.lock();
+            if requested_at.is_none_or(|at| at.elapsed() > REBALANCE_RETRY_INTERVAL) {
+                self.round.fetch_add(1, Ordering::Relaxed);
+                *requested_at = Some(Instant::now());
+            }
             (0..WRITERS).all(|w| self.server[w].load(Ordering::Relaxed) == w % servers)
         })
         .await;
