@@ -66,6 +66,30 @@ pub fn count_nodes(plan: &LogicalPlan) -> usize {
     }
 }
 
+/// Returns whether no two nodes in the join graph of `plan` output the same column. Copies of a subquery have the
+/// same column ids, and only the projections between them, which a graph omits, keep them apart.
+pub fn has_distinct_columns(plan: &LogicalPlan) -> bool {
+    fn collect(plan: &LogicalPlan, seen: &mut HashSet<ColumnId>) -> bool {
+        match plan {
+            LogicalPlan::Join(join) if is_reorderable(join) => {
+                collect(&join.left, seen)
+                    && match join.kind {
+                        JoinKind::Inner => collect(&join.right, seen),
+                        kind => is_semi_or_anti(kind) || join.right.schema().ids().all(|id| seen.insert(id)),
+                    }
+            }
+            LogicalPlan::Project { input, exprs, schema } if is_transparent(input, exprs, schema) => {
+                collect(input, seen)
+            }
+            node => {
+                let ids: HashSet<ColumnId> = node.schema().ids().collect();
+                ids.into_iter().all(|id| seen.insert(id))
+            }
+        }
+    }
+    collect(plan, &mut HashSet::new())
+}
+
 /// Returns whether a projection over a join only renames or drops columns, so that the join can be merged
 /// with the one above.
 fn is_transparent(input: &LogicalPlan, exprs: &[Expr], schema: &Schema) -> bool {

@@ -19,7 +19,9 @@ use super::access_path::{self, TABLE_ROWS_GUESS};
 use super::cardinality::{self, Estimates};
 use super::demand::{Demand, input_demand, is_ordered_by, rows_read_for};
 use super::index_join::{self, HASH_JOIN_COST, LOOKUP_ROWS_MAX, LookupPath};
-use super::join_graph::{JoinGraph, JoinNode, Mask, NODES_MAX, count_nodes, is_reorderable};
+use super::join_graph::{
+    JoinGraph, JoinNode, Mask, NODES_MAX, count_nodes, has_distinct_columns, is_reorderable,
+};
 use super::nested_loop::{NestedLoops, Probe, needs_first_match, outer_columns, request_index_join};
 use crate::optimizer::rules::push_down::{join_schema, with_filter};
 use crate::plan::exprs::{self, children, children_mut, locks_rows};
@@ -94,7 +96,9 @@ fn visit_probe(plan: LogicalPlan, loops: &mut NestedLoops<'_>) -> LogicalPlan {
 }
 
 fn is_graph(plan: &LogicalPlan) -> bool {
-    matches!(plan, LogicalPlan::Join(join) if is_reorderable(join)) && count_nodes(plan) <= NODES_MAX
+    matches!(plan, LogicalPlan::Join(join) if is_reorderable(join))
+        && count_nodes(plan) <= NODES_MAX
+        && has_distinct_columns(plan)
 }
 
 fn all_nodes(graph: &JoinGraph) -> Mask {
