@@ -94,48 +94,65 @@ async fn wait_for_verifications(conn: &mut Conn, expected: u64) -> Result<(u64, 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_plan_replaces_baseline_only_if_faster() -> Result<()> {
-    const QUERY: &str = "SELECT COUNT(n) FROM t WHERE flag = 'common'";
-    let _permit = Permit::acquire(Weight::TimingSensitive);
+    // Verification compares running times, so the plans must differ by far more than a busy machine can delay
+    // either. One column is unique and the other constant: the right index reads 600 rows, the wrong one 12 million.
+    const QUERY: &str = "SELECT SUM((SELECT i.n FROM t i WHERE i.a = o.a AND i.b = o.b LIMIT 1)) \
+        FROM t o WHERE o.id > 19400";
+    const MAKE_A_UNIQUE: &str = "UPDATE t SET a = id, b = 0";
+    const MAKE_B_UNIQUE: &str = "UPDATE t SET a = 0, b = id";
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     for sql in [
         "SET GLOBAL rutile_auto_analyze = OFF",
         "CREATE DATABASE d",
         "USE d",
-        "CREATE TABLE t (id INT PRIMARY KEY, flag VARCHAR(20), n INT, KEY kf (flag))",
+        "CREATE TABLE t (id INT PRIMARY KEY, a INT, b INT, n INT, KEY ka (a), KEY kb (b))",
         "SET SESSION cte_max_recursion_depth = 100000",
-        "INSERT INTO t WITH RECURSIVE r AS (SELECT 1 i UNION ALL SELECT i + 1 FROM r WHERE i < 20000) SELECT i, 'common', i FROM r",
+        "INSERT INTO t WITH RECURSIVE r AS (SELECT 1 i UNION ALL SELECT i + 1 FROM r WHERE i < 20000) SELECT i, i, 0, i FROM r",
+        "ANALYZE TABLE t",
+        QUERY,
     ] {
         conn.query_drop(sql).await?;
     }
-    let is_lookup = async |conn: &mut Conn| -> Result<bool> {
+    let uses_index = async |conn: &mut Conn, index: &str| -> Result<bool> {
         let plan: Option<String> = conn.query_first(format!("EXPLAIN FORMAT=TREE {QUERY}")).await?;
-        Ok(plan.unwrap_or_default().contains("lookup on t"))
+        Ok(plan.unwrap_or_default().contains(&format!("on i using {index}")))
     };
-    // Without statistics, the plan looks up each row. ANALYZE yields a better plan, which is adopted once
-    // verified.
-    conn.query_drop(QUERY).await?;
-    ensure!(is_lookup(&mut conn).await?);
-    conn.query_drop("ANALYZE TABLE t").await?;
-    conn.query_drop(QUERY).await?;
+    ensure!(uses_index(&mut conn, "ka").await?);
+
+    // The baseline becomes slow. ANALYZE yields a better plan, which is adopted once verified.
+    for sql in [MAKE_B_UNIQUE, "ANALYZE TABLE t", "SET max_execution_time = 5000"] {
+        conn.query_drop(sql).await?;
+    }
+    match conn.query_drop(QUERY).await {
+        Ok(()) => {}
+        Err(mysql_async::Error::Server(error)) if error.code == 3024 => {}
+        Err(error) => return Err(error.into()),
+    }
+    conn.query_drop("SET max_execution_time = 0").await?;
     ensure!(wait_for_verifications(&mut conn, 1).await? == (0, 1));
-    conn.query_drop(QUERY).await?;
-    ensure!(!is_lookup(&mut conn).await?);
+    ensure!(uses_index(&mut conn, "kb").await?);
+
     // Analyze different data, so that the resulting plan would be slow and must be rejected.
-    conn.query_drop("UPDATE t SET flag = CONCAT('f', id)").await?;
-    conn.query_drop("ANALYZE TABLE t").await?;
-    conn.query_drop("UPDATE t SET flag = 'common'").await?;
-    // The first read after so many changes pays for the cleanup, so get it out of the way.
-    conn.query_drop("SELECT SUM(n) FROM t").await?;
-    conn.query_drop("SELECT SUM(n) FROM t FORCE INDEX (kf) WHERE flag > ''").await?;
-    ensure!(!is_lookup(&mut conn).await?, "EXPLAIN should show the plan that runs");
+    // The last two statements wait until the locks of the large updates are resolved.
+    for sql in [
+        MAKE_A_UNIQUE,
+        "ANALYZE TABLE t",
+        MAKE_B_UNIQUE,
+        "SELECT SUM(n) FROM t",
+        "SELECT COUNT(*) FROM t FORCE INDEX (kb) WHERE b >= 0",
+    ] {
+        conn.query_drop(sql).await?;
+    }
+    ensure!(uses_index(&mut conn, "kb").await?, "EXPLAIN should show the plan that runs");
     let notes: Vec<(String, u16, String)> = conn.query("SHOW WARNINGS").await?;
     ensure!(notes.iter().any(|(_, _, message)| message.contains("baseline")), "{notes:?}");
     conn.query_drop(QUERY).await?;
     ensure!(wait_for_verifications(&mut conn, 2).await? == (1, 1));
-    ensure!(!is_lookup(&mut conn).await?);
+    ensure!(uses_index(&mut conn, "kb").await?);
     conn.query_drop("SET rutile_keep_plans = OFF").await?;
-    ensure!(is_lookup(&mut conn).await?);
+    ensure!(uses_index(&mut conn, "ka").await?);
     drop(conn);
     db.stop()
 }
