@@ -3,6 +3,7 @@
 Usage: console.py work|afterwards SQL_PORT CONSOLE_PORT
 """
 
+import itertools
 import os
 import random
 import re
@@ -71,7 +72,11 @@ def shop():
     db.execute("ALTER TABLE item ADD INDEX (price)")
     # Span several history intervals: in the first one, the imported keys displace these from the sample.
     seconds, begun = int(os.environ.get("CONSOLE_SECONDS", 45)), time.monotonic()
-    while (part := (time.monotonic() - begun) / seconds) < 1:
+    # A slow machine takes longer: with fewer writes, the hot key would be merged with its imported neighbours.
+    for sales in itertools.count():
+        part = min((time.monotonic() - begun) / seconds, sales / 1000)
+        if part >= 1:
+            break
         item = 14242 if part > 0.3 and random.random() < 0.7 else random.randrange(20000)
         db.execute("SELECT * FROM item WHERE price = %s", random.randrange(5000))
         db.execute("UPDATE item SET stock = stock - 1 WHERE id = %s", item)
