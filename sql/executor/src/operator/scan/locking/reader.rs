@@ -521,9 +521,6 @@ impl LockingReader {
         }
         if locked.is_empty() {
             locked = wait_for(txn, &keys[0], options).await?;
-            if self.retention == Retention::Matches {
-                self.page.entries[positions[0]].acquired = false;
-            }
         }
         let mut entry_locks = Vec::new();
         for ((position, key), locked) in positions.into_iter().zip(keys).zip(locked) {
