@@ -96,6 +96,19 @@ impl Rows {
                 && (search.is_full_scan() || is_inside)
                 && ((succeeded && !search.has_limit) || has_passed)
         };
+        // A search for one unique value locks a gap only because it has met a delete-marked record.
+        let is_deleted = record.is_some_and(|(key, id)| {
+            let has_entry =
+                |(name, keys): &RowVersion| *name == held.table && (keys[column], keys[ID]) == (key, id);
+            !self.uncommitted.iter().any(has_entry)
+        });
+        let waits_for_unique_value = holder.statements.last().is_some_and(|(statement, succeeded)| {
+            let search = statement.search.as_ref();
+            !succeeded && search.is_some_and(|search| search.column == UNIQUE && !search.is_range)
+        });
+        if column == UNIQUE && is_deleted && waits_for_unique_value {
+            return Some(Exemption::DeleteMarkedRecord);
+        }
         let is_searched = holder.locks_gaps && holder.statements.iter().any(has_searched);
         (!is_searched).then_some(Exemption::WiderGap)
     }

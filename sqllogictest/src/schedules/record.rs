@@ -213,11 +213,24 @@ impl<'a> Recording<'a> {
             state.statements.push((index, false));
         }
         self.step(session, &statement.sql).await?;
+        if statement.kind == Kind::Savepoint {
+            self.forget_released_searches(session).await?;
+        }
         let step = self.steps.len() - 1;
         let was_refused =
             self.steps[step].outcomes.get(&session).is_some_and(|outcome| outcome == LOCK_NOWAIT);
         if statement.kind == Kind::SkipLocked || was_refused {
             self.mark_avoided_waits(session, step).await?;
+        }
+        Ok(())
+    }
+
+    /// Forgets what a transaction has searched if it holds no lock. InnoDB releases all locks on a rollback to a
+    /// savepoint that precedes the transaction's first access to a table.
+    async fn forget_released_searches(&mut self, session: usize) -> Result<()> {
+        self.recorder.server.read_locks().await?;
+        if self.recorder.server.locks.iter().all(|lock| lock.session != session) {
+            self.sessions[session].statements.clear();
         }
         Ok(())
     }
