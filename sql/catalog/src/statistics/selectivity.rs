@@ -44,6 +44,8 @@ const RANGE_QUANTILES_MIN: usize = 3;
 const LIST_VALUES_MAX: usize = 64;
 /// A gap between matching rows that is this many times the average is not put down to chance.
 const CHANCE_GAP_FACTOR: f64 = 4.0;
+/// Maximum number of disjuncts of an OR that is evaluated on the sampled rows.
+const SAMPLED_DISJUNCTS_MAX: usize = 16;
 
 /// The rows that an estimate counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -126,7 +128,20 @@ impl<'a> Estimator<'a> {
         if desc {
             rows.reverse();
         }
-        let skipped = rows.iter().take_while(|row| !matching.may_match(**row)).count() as f64;
+        let disjunctions: Vec<Vec<Conjunction<'_>>> = filters
+            .iter()
+            .filter(|filter| {
+                filter.function_name() == Some("or") && filter.args().len() <= SAMPLED_DISJUNCTS_MAX
+            })
+            .map(|or| {
+                or.args().iter().map(|part| Conjunction::new(self, [part], Counted::Matching)).collect()
+            })
+            .collect();
+        let may_match = |row: usize| {
+            matching.may_match(row)
+                && disjunctions.iter().all(|parts| parts.iter().any(|part| part.may_match(row)))
+        };
+        let skipped = rows.iter().take_while(|row| !may_match(**row)).count() as f64;
         Some(if skipped > chance_gap { skipped / rows.len() as f64 } else { 0.0 })
     }
 }
@@ -137,11 +152,41 @@ struct ValueSet {
     /// The keys of the values that an equality, list or NULL test allows, each `None` if it is not known. Empty
     /// for other conditions.
     keys: Vec<Option<Vec<u8>>>,
+    /// The known keys that a negated condition rules out.
+    excluded: Vec<Vec<u8>>,
 }
 
 impl ValueSet {
     fn unlisted(selectivity: f64) -> ValueSet {
-        ValueSet { selectivity: selectivity.max(0.0), keys: Vec::new() }
+        ValueSet::listed(selectivity.max(0.0), Vec::new())
+    }
+
+    fn listed(selectivity: f64, keys: Vec<Option<Vec<u8>>>) -> ValueSet {
+        ValueSet { selectivity, keys, excluded: Vec::new() }
+    }
+
+    /// Returns the set of the values that this one does not list, which has the given selectivity.
+    fn complement(self, selectivity: f64) -> ValueSet {
+        ValueSet { excluded: self.keys.into_iter().flatten().collect(), ..ValueSet::unlisted(selectivity) }
+    }
+
+    /// Returns whether the value with this key may be in the set.
+    fn admits(&self, key: &[u8]) -> bool {
+        let is_listed = |listed: &Option<Vec<u8>>| listed.as_deref().is_none_or(|listed| listed == key);
+        (self.keys.is_empty() || self.keys.iter().any(is_listed))
+            && self.excluded.iter().all(|excluded| excluded != key)
+    }
+
+    /// Returns the more selective of two sets on one column. It is empty if they contradict each other.
+    fn intersect(self, other: ValueSet) -> ValueSet {
+        let rules_out = |set: &ValueSet, listed: &ValueSet| {
+            let is_rejected = |key: &Option<Vec<u8>>| key.as_deref().is_some_and(|key| !set.admits(key));
+            !listed.keys.is_empty() && listed.keys.iter().all(is_rejected)
+        };
+        if rules_out(&self, &other) || rules_out(&other, &self) {
+            return ValueSet::unlisted(0.0);
+        }
+        if other.selectivity < self.selectivity { other } else { self }
     }
 }
 
@@ -178,7 +223,7 @@ impl<'a> Conjunction<'a> {
         conjunction
     }
 
-    /// Returns whether a sampled row satisfies the lists and ranges among the conditions.
+    /// Returns whether a sampled row satisfies the lists, negated lists and ranges among the conditions.
     fn may_match(&self, row: usize) -> bool {
         self.columns.iter().all(|conditions| {
             let sampled = self.estimator.column(conditions.offset).and_then(|column| column.rows.get(row));
@@ -207,9 +252,10 @@ impl<'a> Conjunction<'a> {
         }
         if let Some((offset, values)) = self.estimator.value_set(filter, self.counted) {
             let column = self.column(offset);
-            if column.values.as_ref().is_none_or(|current| values.selectivity < current.selectivity) {
-                column.values = Some(values);
-            }
+            column.values = Some(match column.values.take() {
+                Some(current) => current.intersect(values),
+                None => values,
+            });
         } else if let Some(selectivity) = self.estimator.other_selectivity(filter, self.counted) {
             self.other_selectivities.push(selectivity);
         } else if self.counted == Counted::Matching {
@@ -342,8 +388,7 @@ impl ColumnConditions {
     }
 
     fn admits(&self, key: &[u8]) -> bool {
-        let is_listed = |listed: &Option<Vec<u8>>| listed.as_deref().is_none_or(|listed| listed == key);
-        (self.keys().is_empty() || self.keys().iter().any(is_listed))
+        self.values.as_ref().is_none_or(|values| values.selectivity > 0.0 && values.admits(key))
             && !(self.is_range() && key == NULL_KEY)
             && self.low.as_ref().is_none_or(|low| low.admits_above(key))
             && self.high.as_ref().is_none_or(|high| high.admits_below(key))
@@ -483,10 +528,11 @@ impl Estimator<'_> {
         };
         let nulls = |offset: usize| {
             let keys = vec![Some(NULL_KEY.to_vec())];
-            Some((offset, ValueSet { selectivity: self.null_selectivity(offset), keys }))
+            Some((offset, ValueSet::listed(self.null_selectivity(offset), keys)))
         };
         let others = |offset: usize, values: ValueSet| {
-            Some((offset, ValueSet::unlisted(self.not_null_selectivity(offset) - values.selectivity)))
+            let selectivity = self.not_null_selectivity(offset) - values.selectivity;
+            Some((offset, values.complement(selectivity)))
         };
         // An integer that is used as a condition is compared with zero.
         let flag = |expr: &Expr| {
@@ -523,7 +569,10 @@ impl Estimator<'_> {
             ("not" | "is_false", [inner]) => {
                 let (offset, values) = self.value_set(inner, Counted::Matching)?;
                 match inner.function_name() {
-                    Some("is_null" | "<=>") => Some((offset, ValueSet::unlisted(1.0 - values.selectivity))),
+                    Some("is_null" | "<=>") => {
+                        let selectivity = 1.0 - values.selectivity;
+                        Some((offset, values.complement(selectivity)))
+                    }
                     Some("like") if counted == Counted::InRanges => None,
                     _ => others(offset, values),
                 }
@@ -626,7 +675,7 @@ impl Estimator<'_> {
         if step > 1 {
             keys = vec![None];
         }
-        ValueSet { selectivity: sum.min(self.not_null_selectivity(offset)), keys }
+        ValueSet::listed(sum.min(self.not_null_selectivity(offset)), keys)
     }
 
     fn range_selectivity(&self, offset: usize, low: Option<&RangeBound>, high: Option<&RangeBound>) -> f64 {
