@@ -35,6 +35,12 @@ impl Session {
         {
             return Err(Error::MustChangePassword);
         }
+        if let Some(prepared) = self.prepared_in_other_database(request.prepared)
+            && !matches!(*statement, Statement::Use(_))
+        {
+            let database = prepared.database.clone();
+            return Box::pin(self.dispatch_in_database(database, statement, request, cancel)).await;
+        }
         if !request.set_vars.is_empty() {
             self.apply_set_var_hints(&request.set_vars);
         }

@@ -37,6 +37,9 @@ impl Session {
         if !cached.entry.has_point_read() || self.password_expired || self.connection_guard.is_some() {
             return None;
         }
+        if self.prepared_in_other_database(prepared).is_some() {
+            return None;
+        }
         let start = Instant::now();
         let (plan, read, row) = point_read::try_read(cached, text, params, &self.frame, &self.txn)?;
         let summary = match prepared {

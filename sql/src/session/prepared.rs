@@ -12,8 +12,7 @@ use rutile_expr::checkpoint::interruptible;
 use rutile_expr::context::Warning;
 use tokio_util::sync::CancellationToken;
 
-use super::Session;
-use super::StatementRequest;
+use super::{QueryResult, Session, StatementRequest};
 use crate::runner::{authorize, planning};
 use rutile_error::{Error, Result};
 use rutile_monitor::statements::Summary;
@@ -33,6 +32,8 @@ pub struct Prepared {
     pub statement: Arc<Statement>,
     /// SQL text, for the process list.
     pub text: Bytes,
+    /// The default database at prepare time. It applies to every execution, whatever USE has selected since.
+    pub database: Option<String>,
     /// Number of `?` placeholders.
     pub params: usize,
     /// The parameter types derived at prepare time; see `Plan::derived_params`.
@@ -222,6 +223,27 @@ impl Session {
         }
     }
 
+    /// Returns the prepared statement with this id if it was prepared under another default database.
+    pub(super) fn prepared_in_other_database(&self, id: Option<u32>) -> Option<&Prepared> {
+        self.prepared.peek(id?).filter(|prepared| prepared.database != self.frame.database)
+    }
+
+    /// Runs a prepared statement with `database` as the default database, and then restores the session's.
+    pub(super) async fn dispatch_in_database(
+        &mut self,
+        database: Option<String>,
+        statement: Arc<Statement>,
+        request: StatementRequest,
+        cancel: CancellationToken,
+    ) -> Result<QueryResult> {
+        let selected = std::mem::replace(&mut self.frame.database, database);
+        self.refresh_connection_info();
+        let result = self.dispatch(statement, request, cancel).await;
+        self.frame.database = selected;
+        self.refresh_connection_info();
+        result
+    }
+
     fn count_prepared(&self) -> Result<()> {
         let max = match self.instance.globals().get("max_prepared_stmt_count") {
             Some(value) => value.as_u64(),
@@ -249,6 +271,7 @@ impl Session {
         );
         let mut prepared = Prepared {
             statement: Arc::new(statement),
+            database: self.frame.database.clone(),
             params,
             derived_params: Vec::new(),
             set_vars,
