@@ -350,10 +350,11 @@ pub(crate) fn resolve_comparison(
 fn embed_param(ctx: &EvalContext, expr: Expr, other: &Expr) -> Expr {
     let Expr::Param { index, field_type } = &expr else { return expr };
     let to = other.field_type();
+    let may_be_temporal = to.is_temporal() || to.tp == MysqlType::Year;
     if let Some(value) =
-        ctx.params.get(*index).filter(|_| field_type.is_numeric() && to.is_temporal() && is_column(other))
+        ctx.params.get(*index).filter(|_| field_type.is_numeric() && may_be_temporal && is_column(other))
     {
-        // The number may denote a date or a time, as a literal does.
+        // The number may denote a date, a time or a two-digit year, as a literal does.
         ctx.state.mark_execution_dependent();
         return Expr::literal(value.clone(), field_type.clone());
     }
