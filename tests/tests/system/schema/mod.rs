@@ -108,7 +108,8 @@ async fn new_objects_are_usable_on_other_servers_immediately() -> Result<()> {
         creator.query_drop(format!("CREATE TABLE {database}.a (id INT PRIMARY KEY)")).await?;
         user.query_drop("INSERT INTO a VALUES (1)").await?;
         creator.query_drop(format!("CREATE TABLE {database}.b (id INT PRIMARY KEY)")).await?;
-        user.exec_drop("INSERT INTO b VALUES (?)", (2,)).await?;
+        // The driver caches prepared statements by their text, and each keeps its database.
+        user.exec_drop(format!("INSERT INTO {database}.b VALUES (?)"), (2,)).await?;
         creator.query_drop(format!("ALTER TABLE {database}.b ADD COLUMN c INT DEFAULT 5")).await?;
         let c: Option<i64> = user.query_first("SELECT c FROM b").await?;
         ensure!(c == Some(5), "the new column holds {c:?}");
