@@ -88,5 +88,6 @@ soak: build ## Run the randomized tests for hours. docs/testing.md lists the opt
 	COMMIT_ROUNDS=$${ROUNDS:-200} cargo test --release --locked --workspace --test integration -- multi_region_commits
 	LINEAR_SEEDS=$$(seq -s, 1 $${SEEDS:-100}) cargo test --release --locked --workspace --test integration -- linearizability:: --nocapture
 
-dist: ## Build a self-contained executable, dist/rutile, with the bundled RocksDB.
+dist: ## Build a self-contained executable, dist/rutile, and an archive with a systemd unit and shell completions.
 	ROCKSDB_COMPILE=1 cargo build --profile dist --locked --workspace --bin rutile
+	scripts/package.sh $(CARGO_TARGET_DIR)/dist/rutile $(CARGO_TARGET_DIR)/dist

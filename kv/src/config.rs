@@ -133,6 +133,8 @@ pub struct Config {
     pub gc: GcConfig,
     /// Resolved timestamp settings, for stale reads.
     pub resolved_ts: ResolvedTsConfig,
+    /// Settings of load-based splitting.
+    pub load_split: LoadSplitConfig,
     /// Coprocessor settings.
     pub copr: CoprConfig,
     /// Capacity of the version cache, which holds the latest versions of keys in frequent point gets and
@@ -184,6 +186,22 @@ impl CoprConfig {
 pub struct ResolvedTsConfig {
     /// Interval at which the resolved timestamp is advanced. `0s` disables it.
     pub advance_interval: ReadableDuration,
+}
+
+/// Settings of load-based splitting.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub struct LoadSplitConfig {
+    /// Rate of reads, in keys or ranges per second, above which a replicated region is split. 0 disables this.
+    pub keys_per_second: u64,
+    /// Time over which the rate is measured.
+    pub window: ReadableDuration,
+}
+
+impl Default for LoadSplitConfig {
+    fn default() -> Self {
+        LoadSplitConfig { keys_per_second: 5000, window: ReadableDuration::ms(10_000) }
+    }
 }
 
 /// MVCC garbage collection settings.
@@ -284,6 +302,7 @@ impl Default for Config {
             raft: RaftConfig::default(),
             gc: GcConfig::default(),
             resolved_ts: ResolvedTsConfig::default(),
+            load_split: LoadSplitConfig::default(),
             copr: CoprConfig::default(),
             version_cache_size: share_of_memory(16),
         }

@@ -42,6 +42,9 @@ pub enum Error {
     /// This member is not the leader; retry on the leader.
     #[error("not leader")]
     NotLeader,
+    /// No other member could pass a request on to a leader, for these reasons.
+    #[error("no leader responds ({0})")]
+    NoLeader(String),
     /// Raft rejected the proposal; nothing was written.
     #[error("raft: {0}")]
     Raft(#[from] raft::Error),
@@ -68,7 +71,7 @@ impl From<Error> for tonic::Status {
     fn from(error: Error) -> Self {
         let text = error.to_string();
         match error {
-            Error::NotLeader | Error::Stopping => tonic::Status::unavailable(text),
+            Error::NotLeader | Error::NoLeader(_) | Error::Stopping => tonic::Status::unavailable(text),
             Error::Invalid(_) | Error::Config(_) | Error::Rejected(_) => {
                 tonic::Status::invalid_argument(text)
             }

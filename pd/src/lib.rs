@@ -12,6 +12,7 @@ pub mod id_alloc;
 pub mod lease;
 pub mod members;
 pub mod metrics;
+pub mod nodes;
 pub mod replicated;
 pub mod schedule;
 pub mod server;
@@ -19,4 +20,4 @@ pub mod tso;
 
 pub use config::Config;
 pub use error::{Error, Result};
-pub use server::{PdService, Server, recover};
+pub use server::{JoinOptions, NodeStatus, PdService, Server, recover};

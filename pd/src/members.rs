@@ -4,6 +4,8 @@
 //! belongs to another cluster or has lost its data directory, because a member that forgot its votes could
 //! elect a leader that lacks acknowledged writes. A replacement member (successor) has the same name and slot
 //! as the lost one, but a new, larger Raft id.
+//!
+//! The member of a [node](crate::nodes) lists only itself, and learns the others from the replicated state.
 
 use std::path::Path;
 
@@ -55,8 +57,12 @@ pub struct Members {
     local_index: usize,
     /// Random id of the local data directory.
     pub incarnation: u64,
-    /// The local member's Raft id if it replaced another member, otherwise 0.
+    /// The local member's Raft id if it replaced another member or joined a running group, otherwise 0.
     pub successor_id: u64,
+    /// Whether the local member is part of a node.
+    pub is_node: bool,
+    /// The id of the cluster if the local member joined it as a node, otherwise 0.
+    pub joined_cluster_id: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -67,6 +73,8 @@ struct Identity {
     incarnation: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     successor_id: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    joined_cluster_id: Option<u64>,
 }
 
 impl Members {
@@ -83,7 +91,20 @@ impl Members {
         } else {
             0
         };
-        Ok(Members { members, local_index, incarnation: 0, successor_id })
+        Ok(Members {
+            members,
+            local_index,
+            incarnation: 0,
+            successor_id,
+            is_node: false,
+            joined_cluster_id: 0,
+        })
+    }
+
+    /// Returns whether a data directory already belongs to a member.
+    #[must_use]
+    pub fn is_claimed(dir: &Path) -> bool {
+        dir.join(IDENTITY_FILE).exists() || dir.join("raft").exists()
     }
 
     /// Writes this member's identity to a new data directory, or verifies the identity of an existing one.
@@ -115,6 +136,11 @@ impl Members {
         if identity.members != members && (!is_single(&identity.members) || self.is_multi_member()) {
             return mismatch(&identity.members, &members);
         }
+        if identity.joined_cluster_id.is_some() && !self.is_node {
+            let dir = dir.display();
+            return Err(Error::Config(format!("{dir} belongs to a node of a cluster; use `rutile start`")));
+        }
+        self.joined_cluster_id = identity.joined_cluster_id.unwrap_or(0);
         self.successor_id = identity.successor_id.unwrap_or(0);
         self.incarnation =
             u64::from_str_radix(&identity.incarnation, 16).map_err(|e| corrupt(e.to_string()))?;
@@ -129,12 +155,15 @@ impl Members {
                  configuration says {members}"
             )));
         }
-        self.incarnation = rand::random::<u64>().max(1);
+        if self.incarnation == 0 {
+            self.incarnation = rand::random::<u64>().max(1);
+        }
         let identity = Identity {
             name: self.local().name.clone(),
             members,
             incarnation: format!("{:016x}", self.incarnation),
             successor_id: Some(self.successor_id).filter(|id| *id != 0),
+            joined_cluster_id: Some(self.joined_cluster_id).filter(|id| *id != 0),
         };
         let text = toml::to_string(&identity).map_err(|e| Error::Config(e.to_string()))?;
         let temporary = path.with_extension("tmp");
@@ -164,9 +193,10 @@ impl Members {
     pub fn from_dir(dir: &Path) -> Result<Self> {
         let path = dir.join(IDENTITY_FILE);
         let text = std::fs::read_to_string(&path).map_err(Error::io(path))?;
-        let Identity { name, members, .. } =
+        let Identity { name, members, joined_cluster_id, .. } =
             toml::from_str(&text).map_err(|e| Error::Config(e.to_string()))?;
         let mut members = Members::parse(&Config { name, initial_cluster: members, ..Config::default() })?;
+        members.is_node = joined_cluster_id.is_some();
         members.claim(dir)?;
         Ok(members)
     }
@@ -189,7 +219,13 @@ impl Members {
         self.members.iter().find(|member| member.raft_id == raft_id % MEMBER_SLOTS)
     }
 
-    /// Returns whether there is more than one member.
+    /// Returns whether the group has, or may get, other members.
+    #[must_use]
+    pub fn may_have_peers(&self) -> bool {
+        self.is_node || self.is_multi_member()
+    }
+
+    /// Returns whether the list has more than one member.
     #[must_use]
     pub fn is_multi_member(&self) -> bool {
         self.members.len() > 1

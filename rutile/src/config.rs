@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::cli::{CommonArgs, KvArgs, PdArgs, PlaygroundArgs, SqlArgs};
+use crate::cli::{CommonArgs, KvArgs, PdArgs, PlaygroundArgs, SqlArgs, StartArgs};
 use crate::error::{Error, Result};
 use crate::ports;
 
@@ -103,19 +103,115 @@ impl PlaygroundConfig {
                 self.kv_port, self.stores
             )));
         }
-        let fixed = [self.sql_port, self.status_port, self.pd_port];
-        let stores = u32::from(self.kv_port)..=last;
-        for (index, port) in fixed.iter().enumerate() {
-            let is_duplicate =
-                fixed[..index].contains(port) || (self.kv_port != 0 && stores.contains(&u32::from(*port)));
-            if *port != 0 && is_duplicate {
-                return Err(Error::Config(format!(
-                    "port {port} is assigned to two services; change one of them"
-                )));
-            }
-        }
-        Ok(())
+        let stores = (self.kv_port..=last as u16).filter(|_| self.kv_port != 0);
+        check_distinct(&stores.chain([self.sql_port, self.status_port, self.pd_port]).collect::<Vec<_>>())
     }
+}
+
+/// Checks that no port other than 0 is used twice.
+fn check_distinct(ports: &[u16]) -> Result<()> {
+    match (0..ports.len()).find(|at| ports[*at] != 0 && ports[..*at].contains(&ports[*at])) {
+        Some(at) => {
+            Err(Error::Config(format!("port {} is assigned to two services; change one of them", ports[at])))
+        }
+        None => Ok(()),
+    }
+}
+
+/// The configuration of a node.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub struct NodeConfig {
+    /// Addresses of the cluster's first nodes, each a host or `host:port` of its PD member.
+    pub join: Vec<String>,
+    /// Data directory.
+    pub data_dir: PathBuf,
+    /// Address to listen on. If empty, it is derived from `advertise-host` or `join`.
+    pub host: String,
+    /// Name or address at which other processes reach this node. If empty, it is derived from `host` or `join`.
+    pub advertise_host: String,
+    /// Port for the MySQL protocol.
+    pub sql_port: u16,
+    /// Port for the console and HTTP status.
+    pub status_port: u16,
+    /// Port for PD.
+    pub pd_port: u16,
+    /// Port for the store.
+    pub kv_port: u16,
+    /// Log level or filter.
+    pub log_level: String,
+    /// PD configuration. The node sets its name, addresses and directory.
+    pub pd: rutile_pd::Config,
+    /// Store configuration. The node sets its addresses and directory.
+    pub kv: rutile_kv::Config,
+    /// SQL server configuration. The node sets its addresses.
+    pub sql: rutile_sql::config::Config,
+}
+
+impl Default for NodeConfig {
+    fn default() -> Self {
+        let PlaygroundConfig { data_dir, sql_port, status_port, pd_port, kv_port, pd, kv, sql, .. } =
+            PlaygroundConfig::default();
+        let (join, host, advertise_host, log_level) =
+            (Vec::new(), String::new(), String::new(), "info".into());
+        NodeConfig {
+            join,
+            data_dir,
+            host,
+            advertise_host,
+            sql_port,
+            status_port,
+            pd_port,
+            kv_port,
+            log_level,
+            pd,
+            kv,
+            sql,
+        }
+    }
+}
+
+impl NodeConfig {
+    /// Loads the configuration from a file and flags.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `Config` if the file cannot be read or parsed, or a value is invalid.
+    pub fn load(args: &StartArgs) -> Result<Self> {
+        let mut config: NodeConfig = read(args.common.config.as_deref())?;
+        set(&mut config.join, &args.join);
+        set(&mut config.data_dir, &args.data_dir);
+        set(&mut config.host, &args.host);
+        set(&mut config.advertise_host, &args.advertise_host);
+        set(&mut config.sql_port, &args.sql_port);
+        set(&mut config.status_port, &args.status_port);
+        set(&mut config.pd_port, &args.pd_port);
+        set(&mut config.kv_port, &args.kv_port);
+        set(&mut config.log_level, &args.common.log_level);
+        set_option(&mut config.sql.root_password_file, &args.root_password_file);
+        set_labels(&mut config.kv, &args.labels)?;
+        let ports = [config.sql_port, config.status_port, config.pd_port, config.kv_port];
+        if ports.contains(&0) {
+            return Err(Error::Config(
+                "the ports of a node must not be 0, because others connect to them".into(),
+            ));
+        }
+        check_distinct(&ports)?;
+        config.kv.validate().map_err(|error| Error::Config(error.to_string()))?;
+        config.sql.validate().map_err(Error::Config)?;
+        Ok(config)
+    }
+}
+
+/// Adds labels of the form `key=value` to a store's configuration.
+fn set_labels(config: &mut rutile_kv::Config, labels: &[String]) -> Result<()> {
+    for label in labels {
+        let Some((key, value)) = label.split_once('=') else {
+            return Err(Error::Config(format!("--labels must have the form key=value, not \"{label}\"")));
+        };
+        config.labels.insert(key.trim().into(), value.trim().into());
+    }
+    Ok(())
 }
 
 /// Loads the PD configuration from a file and flags.
@@ -147,12 +243,7 @@ pub fn load_kv(args: &KvArgs) -> Result<rutile_kv::Config> {
     set(&mut config.addr, &args.addr);
     set(&mut config.advertise_addr, &args.advertise_addr);
     set(&mut config.status_addr, &args.status_addr);
-    for label in &args.labels {
-        let Some((key, value)) = label.split_once('=') else {
-            return Err(Error::Config(format!("--labels must have the form key=value, not \"{label}\"")));
-        };
-        config.labels.insert(key.trim().into(), value.trim().into());
-    }
+    set_labels(&mut config, &args.labels)?;
     config.validate().map_err(|e| Error::Config(e.to_string()))?;
     Ok(config)
 }

@@ -1,4 +1,4 @@
-//! The `rutile` binary: the playground, the `pd`, `kv` and `sql` servers, and the operator tools. As a
+//! The `rutile` binary: the playground, nodes, the `pd`, `kv` and `sql` servers, and the operator tools. As a
 //! library, it runs a playground inside a test process.
 
 #[macro_use]
@@ -18,11 +18,13 @@ pub mod local_pd;
 pub mod local_transport;
 pub mod logging;
 pub mod memory;
+pub mod node;
 pub mod playground;
 pub mod ports;
 pub mod processes;
 pub mod recover;
 mod remote;
+pub mod runtime;
 pub mod security;
 pub mod signals;
 pub mod waiting;

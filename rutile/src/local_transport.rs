@@ -1,36 +1,89 @@
-//! In-process transport for the KV client. It calls PD and the stores directly, without sockets,
-//! serialization or a thread switch.
+//! In-process transport for the KV client. It calls this process's PD and stores directly, without sockets,
+//! serialization or a thread switch. In a node, it reaches the rest of the cluster over gRPC.
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
+use dashmap::DashMap;
 use futures::FutureExt;
 use rutile_client::{PdRequest, PdResponse, StoreRequest, StoreResponse, Transport, TransportError};
 use rutile_kv::server::service::Service;
 use rutile_pd::PdService;
-use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
+use rutile_proto::ids::{ClusterId, RegionId, StoreId, Timestamp};
 use rutile_proto::import_sstpb::{IngestResponse, MultiIngestRequest, SstMeta, WriteBatch, WriteResponse};
-use rutile_proto::kvrpcpb::{CommandPri, GetRequest, GetResponse};
+use rutile_proto::kvrpcpb::{CommandPri, Context, GetRequest, GetResponse};
 use rutile_proto::{coprocessor, kvrpcpb, pdpb};
 
+/// The number of requests that a node's SQL server has sent to each region.
+#[derive(Default)]
+pub struct RequestCounts(DashMap<RegionId, AtomicU64, ahash::RandomState>);
+
+impl RequestCounts {
+    fn add(&self, context: Option<&Context>) {
+        let Some(region) = context.and_then(|context| context.region_id().if_set()) else { return };
+        if self.0.get(&region).map(|count| count.fetch_add(1, Ordering::Relaxed)).is_none() {
+            self.0.entry(region).or_default().fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the counts since the previous call.
+    #[must_use]
+    pub fn take(&self) -> Vec<(RegionId, u64)> {
+        let mut counts = Vec::new();
+        self.0.retain(|region, count| {
+            counts.push((*region, *count.get_mut()));
+            false
+        });
+        counts
+    }
+}
+
+/// The connections of a node to the rest of its cluster.
+#[derive(Clone)]
+struct Remote {
+    transport: Arc<dyn Transport>,
+    counts: Arc<RequestCounts>,
+}
+
 /// A transport that calls a placement driver and stores in the same process.
+#[derive(Clone)]
 pub struct LocalTransport {
     cluster_id: ClusterId,
     pd: Arc<PdService>,
     stores: HashMap<StoreId, Service>,
+    remote: Option<Remote>,
 }
 
 impl LocalTransport {
     /// Creates a transport for these services. Returns `None` if PD has no cluster id yet.
     pub fn new(pd: Arc<PdService>, stores: impl IntoIterator<Item = (StoreId, Service)>) -> Option<Self> {
         let cluster_id = ClusterId::new(pd.cluster_id())?;
-        Some(LocalTransport { cluster_id, pd, stores: stores.into_iter().collect() })
+        Some(LocalTransport { cluster_id, pd, stores: stores.into_iter().collect(), remote: None })
     }
 
-    fn store_service(&self, store: StoreId) -> Result<&Service, TransportError> {
+    /// Sends the requests for other stores and for another PD leader to `transport`, and counts all store requests.
+    #[must_use]
+    pub fn with_remote(self, transport: Arc<dyn Transport>, counts: Arc<RequestCounts>) -> Self {
+        LocalTransport { remote: Some(Remote { transport, counts }), ..self }
+    }
+
+    /// Returns the transport to a store that is not in this process.
+    fn remote_store(&self, store: StoreId) -> Result<&dyn Transport, TransportError> {
         let missing = || TransportError::not_sent(format!("store {store} is not in this process"));
-        self.stores.get(&store).ok_or_else(missing)
+        self.remote.as_ref().map(|remote| &*remote.transport).ok_or_else(missing)
+    }
+
+    /// Returns the transport to the PD leader, unless that is in this process.
+    fn remote_pd(&self) -> Option<&dyn Transport> {
+        self.remote.as_ref().filter(|_| !self.pd.is_leader()).map(|remote| &*remote.transport)
+    }
+
+    fn count(&self, context: Option<&Context>) {
+        if let Some(remote) = &self.remote {
+            remote.counts.add(context);
+        }
     }
 }
 
@@ -61,6 +114,12 @@ macro_rules! dispatch_store {
                 })*
             }
         }
+
+        fn context_of(request: &StoreRequest) -> Option<&Context> {
+            match request {
+                $(StoreRequest::$variant(request) => request.context.as_ref(),)*
+            }
+        }
     };
 }
 
@@ -78,21 +137,33 @@ impl Transport for LocalTransport {
     }
 
     async fn tso(&self, count: u32) -> Result<Timestamp, TransportError> {
-        self.pd.timestamps(count).await.map_err(|e| TransportError::not_sent(e.to_string()))
+        match self.remote_pd() {
+            Some(remote) => remote.tso(count).await,
+            None => self.pd.timestamps(count).await.map_err(|e| TransportError::not_sent(e.to_string())),
+        }
     }
 
     async fn pd(&self, request: PdRequest) -> Result<PdResponse, TransportError> {
+        if let Some(remote) = self.remote_pd() {
+            return remote.pd(request).await;
+        }
         let response = dispatch_pd(&self.pd, request).await;
         response.map_err(|status| TransportError::not_sent(status.message().to_owned()))
     }
 
     fn try_get(&self, store: StoreId, request: &GetRequest) -> Option<GetResponse> {
         // With a valid leader lease and no conflicting lock, the future is ready on the first poll.
-        self.stores.get(&store)?.kv_get(request.clone()).now_or_never()
+        let response = self.stores.get(&store)?.kv_get(request.clone()).now_or_never()?;
+        self.count(request.context.as_ref());
+        Some(response)
     }
 
     async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {
-        Ok(dispatch_store(self.store_service(store)?, request).await)
+        self.count(context_of(&request));
+        match self.stores.get(&store) {
+            Some(service) => Ok(dispatch_store(service, request).await),
+            None => self.remote_store(store)?.store(store, request).await,
+        }
     }
 
     async fn write_files(
@@ -102,7 +173,10 @@ impl Transport for LocalTransport {
         meta: SstMeta,
         batches: Vec<WriteBatch>,
     ) -> Result<WriteResponse, TransportError> {
-        Ok(self.store_service(store)?.write_files(priority, meta, batches.into_iter()).await)
+        match self.stores.get(&store) {
+            Some(service) => Ok(service.write_files(priority, meta, batches.into_iter()).await),
+            None => self.remote_store(store)?.write_files(store, priority, meta, batches).await,
+        }
     }
 
     async fn ingest(
@@ -110,6 +184,20 @@ impl Transport for LocalTransport {
         store: StoreId,
         request: MultiIngestRequest,
     ) -> Result<IngestResponse, TransportError> {
-        Ok(self.store_service(store)?.ingest(request).await)
+        match self.stores.get(&store) {
+            Some(service) => Ok(service.ingest(request).await),
+            None => self.remote_store(store)?.ingest(store, request).await,
+        }
+    }
+
+    fn with_dedicated_connections(&self) -> Option<Arc<dyn Transport>> {
+        let Remote { transport, counts } = self.remote.as_ref()?;
+        Some(Arc::new(self.clone().with_remote(transport.with_dedicated_connections()?, Arc::clone(counts))))
+    }
+
+    fn invalidate_store(&self, store: StoreId) {
+        if let Some(remote) = &self.remote {
+            remote.transport.invalidate_store(store);
+        }
     }
 }

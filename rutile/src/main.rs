@@ -4,31 +4,26 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use rutile::cli::{Cli, Command};
-use rutile::{backup, cert, ctl, doctor, error, exit, import, liveness, memory, processes, recover};
+use rutile::{backup, cert, ctl, doctor, error, exit, import, memory, node, processes, recover, runtime};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .thread_name("rutile-worker")
-        .thread_stack_size(rutile_expr::checkpoint::THREAD_STACK_BYTES)
-        .enable_all()
-        .build();
-    let runtime = match runtime {
+    let runtime = match runtime::build("rutile-worker") {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("rutile: cannot start threads: {error}");
+            eprintln!("rutile: {error}");
             return ExitCode::FAILURE;
         }
     };
     memory::spawn_purge_thread();
-    liveness::spawn_waker_thread(runtime.handle().clone());
     let result = runtime.block_on(async {
         match cli.command {
             None => processes::playground(&cli.playground).await,
             Some(Command::Playground(args)) => processes::playground(&args).await,
+            Some(Command::Start(args)) => node::run(&args).await,
             Some(Command::Pd(args)) => processes::pd(&args).await,
             Some(Command::Kv(args)) => processes::kv(&args).await,
             Some(Command::Sql(args)) => processes::sql(&args).await,
@@ -39,6 +34,10 @@ fn main() -> ExitCode {
             Some(Command::Cert(command)) => cert::run(&command),
             Some(Command::Doctor(args)) => doctor::run(&args).await,
             Some(Command::Recover(args)) => recover::run(&args).await,
+            Some(Command::Completions { shell }) => {
+                Cli::print_completions(shell);
+                Ok(())
+            }
         }
     });
     // Do not wait for remaining tasks, such as a client's query.

@@ -136,16 +136,8 @@ impl Playground {
         let stores = start_stores(&config, &data_dir, &pd, ports.kv).await?;
         let client = local_client(&pd, &stores)?;
         let sql_config = rutile_sql::config::Config {
-            addr: addresses.sql,
-            status_addr: addresses.status,
-            slow_query_log_file: config
-                .sql
-                .slow_query_log_file
-                .clone()
-                .or_else(|| Some(data_dir.join("slow.log"))),
-            audit_log_file: config.sql.audit_log_file.clone().or_else(|| Some(data_dir.join("audit.log"))),
             backup_dir: config.sql.backup_dir.clone().or_else(|| Some("/".into())),
-            ..config.sql.clone()
+            ..sql_config(&config.sql, &data_dir, addresses.sql, addresses.status)
         };
         let (sql_port, status_port) = (ports.sql.listen()?, ports.status.listen()?);
         let sql =
@@ -204,6 +196,22 @@ impl Playground {
         self.sql.shutdown().await;
         join_all(self.stores.iter().map(StoreNode::shutdown)).await;
         self.pd.shutdown().await;
+    }
+}
+
+/// Returns the configuration of a SQL server that has these addresses and, by default, its logs in `data_dir`.
+pub(crate) fn sql_config(
+    config: &rutile_sql::config::Config,
+    data_dir: &Path,
+    addr: SocketAddr,
+    status_addr: SocketAddr,
+) -> rutile_sql::config::Config {
+    rutile_sql::config::Config {
+        addr,
+        status_addr,
+        slow_query_log_file: config.slow_query_log_file.clone().or_else(|| Some(data_dir.join("slow.log"))),
+        audit_log_file: config.audit_log_file.clone().or_else(|| Some(data_dir.join("audit.log"))),
+        ..config.clone()
     }
 }
 
@@ -282,7 +290,8 @@ fn data_dir_error(dir: &Path, reason: &str) -> Error {
     Error::DataDir { path: dir.display().to_string(), reason: reason.to_string() }
 }
 
-fn pd_error(error: rutile_pd::Error, data_dir: &Path) -> Error {
+/// Converts PD's startup error to a user-facing error.
+pub(crate) fn pd_error(error: rutile_pd::Error, data_dir: &Path) -> Error {
     match error {
         rutile_pd::Error::Locked { .. } => data_dir_error(data_dir, "another rutile process is using it"),
         other => Error::Pd(other),
@@ -290,12 +299,12 @@ fn pd_error(error: rutile_pd::Error, data_dir: &Path) -> Error {
 }
 
 /// Returns the number of stores left by an earlier playground. All of them must be started again.
-fn stores_on_disk(data_dir: &Path) -> usize {
+pub(crate) fn stores_on_disk(data_dir: &Path) -> usize {
     (1..).take_while(|i| store_dir(data_dir, *i).is_dir()).count()
 }
 
 /// Returns the data directory of store `i`, counted from 1.
-fn store_dir(data_dir: &Path, i: usize) -> PathBuf {
+pub(crate) fn store_dir(data_dir: &Path, i: usize) -> PathBuf {
     data_dir.join(format!("kv-{i}"))
 }
 

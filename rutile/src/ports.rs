@@ -55,9 +55,29 @@ impl Port {
         socket.listen(BACKLOG).map_err(|error| bind_error(&error, &address, service, flag))
     }
 
+    /// Starts accepting connections, on a listener that belongs to no runtime and can be duplicated.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Port::listen`].
+    pub fn listen_std(self) -> Result<std::net::TcpListener> {
+        let service = self.service;
+        self.listen()?.into_std().map_err(|error| Error::System(format!("{service}: {error}")))
+    }
+
     fn bind_error(&self, error: &std::io::Error) -> Error {
         bind_error(error, &self.address, self.service, self.flag)
     }
+}
+
+/// Registers a listener from [`Port::listen_std`] with the current runtime.
+///
+/// # Errors
+///
+/// Fails with `System` if the runtime rejects it.
+pub fn register(listener: std::net::TcpListener) -> Result<TcpListener> {
+    TcpListener::from_std(listener)
+        .map_err(|error| Error::System(format!("cannot register a listener: {error}")))
 }
 
 /// Resolves `host:port` to its first address.

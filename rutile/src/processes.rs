@@ -6,7 +6,6 @@ use std::sync::Arc;
 use rutile_client::{Client, Timestamp};
 use rutile_kv::pd_client::{GrpcPdClient, PdClient};
 use rutile_kv::server::node::StoreNode;
-use tokio::net::TcpListener;
 
 use crate::cli::{KvArgs, PdArgs, PlaygroundArgs, SqlArgs};
 use crate::config::{self, PlaygroundConfig};
@@ -15,7 +14,7 @@ use crate::logging;
 use crate::playground::{
     Playground, SqlServer, join_host_port, prepare_dir, root_password_notice, store_error,
 };
-use crate::ports::Port;
+use crate::ports::{self, Port};
 use crate::signals::StopSignals;
 use crate::{security, waiting};
 
@@ -94,7 +93,7 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
         "" => None,
         address => Some(Port::claim(address, "HTTP status", "--status-addr")?),
     };
-    let status = status.map(|port| std_listener(port.listen()?)).transpose()?;
+    let status = status.map(Port::listen_std).transpose()?;
     let endpoints = endpoints(&args.pd);
     let pd = Arc::new(GrpcPdClient::new(endpoints.clone()));
     let connect = async || pd.cluster_id().await;
@@ -106,7 +105,7 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
     let store = StoreNode::start(config, pd).await.map_err(|error| store_error(&error))?;
     let address = store.serve_grpc(port.listen()?).map_err(|error| store_error(&error))?;
     if let Some(status) = status {
-        store.serve_status(listener(status)?).map_err(|error| store_error(&error))?;
+        store.serve_status(ports::register(status)?).map_err(|error| store_error(&error))?;
     }
     tracing::info!(%address, store = %store.store_id(), cluster = store.cluster_id(), "the store is ready");
     let failure = tokio::select! {
@@ -131,14 +130,6 @@ fn waiting_for_pd(endpoints: &[String]) -> String {
     )
 }
 
-fn std_listener(listener: TcpListener) -> Result<std::net::TcpListener> {
-    listener.into_std().map_err(|error| Error::System(format!("HTTP status: {error}")))
-}
-
-fn listener(listener: std::net::TcpListener) -> Result<TcpListener> {
-    TcpListener::from_std(listener).map_err(|error| Error::System(format!("HTTP status: {error}")))
-}
-
 /// Runs `rutile sql`.
 ///
 /// # Errors
@@ -154,7 +145,7 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     security::init_server_tls(&args.common, &[&config.addr.to_string(), &config.status_addr.to_string()])?;
     let port = Port::claim(&config.addr.to_string(), "MySQL protocol", "--addr")?;
     let status = Port::claim(&config.status_addr.to_string(), "HTTP status", "--status-addr")?;
-    let status = std_listener(status.listen()?)?;
+    let status = status.listen_std()?;
     let endpoints = endpoints(&args.pd);
     let connect = async || Client::connect(&endpoints).await;
     let client = waiting::until(&waiting_for_pd(&endpoints), Some(&status), &mut signals, connect).await?;
@@ -165,7 +156,8 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     if waiting::until(store, Some(&status), &mut signals, read).await?.is_none() {
         return Ok(());
     }
-    let server = SqlServer::start(config, client, port.listen()?, listener(status)?, String::new).await?;
+    let server =
+        SqlServer::start(config, client, port.listen()?, ports::register(status)?, String::new).await?;
     if let Some(password) = server.sql.root_password() {
         println!("{}", root_password_notice(password));
     }

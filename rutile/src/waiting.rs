@@ -17,8 +17,51 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between log messages.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Retries `attempt` until it succeeds. Returns `None` if a stop signal arrives first. Serves `/status` on
-/// `status` in the meantime.
+/// Publishes why a process is still waiting. Cheap to clone.
+#[derive(Clone)]
+pub struct WaitReporter {
+    dependency: Arc<str>,
+    /// The latest reason, and the time of the last log message.
+    state: Arc<Mutex<(String, Option<Instant>)>>,
+}
+
+impl WaitReporter {
+    /// Sets the reason that `/status` shows, and logs it from time to time.
+    pub fn report(&self, reason: String) {
+        let (latest, logged_at) = &mut *self.state.lock();
+        if logged_at.is_none_or(|at| at.elapsed() > LOG_INTERVAL) {
+            tracing::warn!(reason, "waiting for {}", self.dependency);
+            *logged_at = Some(Instant::now());
+        }
+        *latest = reason;
+    }
+}
+
+/// Runs `work`, and serves `/status` on `status` in the meantime. Returns `None` if a stop signal arrives first.
+///
+/// # Errors
+///
+/// Fails with `System` if the status listener cannot be duplicated.
+pub async fn during<T>(
+    dependency: &str,
+    status: Option<&std::net::TcpListener>,
+    signals: &mut StopSignals,
+    work: impl AsyncFnOnce(WaitReporter) -> T,
+) -> Result<Option<T>> {
+    let reporter = WaitReporter { dependency: dependency.into(), state: Arc::default() };
+    let status_task = status.map(|listener| serve_status(listener, reporter.clone())).transpose()?;
+    let result = tokio::select! {
+        value = work(reporter) => Some(value),
+        () = signals.wait() => None,
+    };
+    if let Some(server_task) = status_task {
+        server_task.abort();
+        let _ = server_task.await;
+    }
+    Ok(result)
+}
+
+/// Retries `attempt` until it succeeds; see [`during`].
 ///
 /// # Errors
 ///
@@ -29,51 +72,29 @@ pub async fn until<T, E: std::fmt::Display>(
     signals: &mut StopSignals,
     mut attempt: impl AsyncFnMut() -> std::result::Result<T, E>,
 ) -> Result<Option<T>> {
-    let reason = Arc::new(Mutex::new(String::new()));
-    let status_task = match status {
-        Some(listener) => Some(serve_status(listener, dependency.to_owned(), Arc::clone(&reason))?),
-        None => None,
-    };
-    let mut last_logged: Option<Instant> = None;
-    let retry = async {
-        loop {
-            let error = match attempt().await {
-                Ok(value) => return value,
-                Err(error) => error.to_string(),
-            };
-            if last_logged.is_none_or(|logged| logged.elapsed() > LOG_INTERVAL) {
-                tracing::warn!(reason = error, "waiting for {dependency}");
-                last_logged = Some(Instant::now());
-            }
-            *reason.lock() = error;
-            tokio::time::sleep(RETRY_INTERVAL).await;
+    let retry = async |reporter: WaitReporter| loop {
+        match attempt().await {
+            Ok(value) => return value,
+            Err(error) => reporter.report(error.to_string()),
         }
+        tokio::time::sleep(RETRY_INTERVAL).await;
     };
-    let result = tokio::select! {
-        value = retry => Some(value),
-        () = signals.wait() => None,
-    };
-    if let Some(server_task) = status_task {
-        server_task.abort();
-        let _ = server_task.await;
-    }
-    Ok(result)
+    during(dependency, status, signals, retry).await
 }
 
 /// Serves `/status` on a duplicate of the listener. Its owner takes over once the dependencies are up.
 fn serve_status(
     listener: &std::net::TcpListener,
-    dependency: String,
-    reason: Arc<Mutex<String>>,
+    reporter: WaitReporter,
 ) -> Result<tokio::task::JoinHandle<()>> {
     let copy = listener.try_clone().and_then(TcpListener::from_std);
     let copy = copy.map_err(|error| Error::System(format!("HTTP status: {error}")))?;
     let status = move || {
-        let reason = reason.lock().clone();
+        let reason = reporter.state.lock().0.clone();
         let body = serde_json::json!({
             "version": env!("CARGO_PKG_VERSION"),
             "state": "waiting",
-            "waiting_for": dependency,
+            "waiting_for": &*reporter.dependency,
             "reason": reason,
         });
         async { Json(body) }

@@ -41,6 +41,7 @@ use tonic::{Status, Streaming};
 use super::deadlock::{self, DeadlockService};
 use super::grpc::{GrpcService, RaftReceiver};
 use super::health::HealthService;
+use super::load_split;
 use super::raft_client::RaftClient;
 use super::service::Service;
 use super::status;
@@ -220,6 +221,15 @@ impl StoreNode {
                 tasks.push(tokio::spawn(scheduler.clone().advance_resolved_ts(interval, stop.subscribe())));
             }
             tasks.push(tokio::spawn(scheduler.clone().run_range_lock_sweeps(stop.subscribe())));
+            if config.load_split.keys_per_second != 0 && !config.load_split.window.0.is_zero() {
+                let (service, config) = (service.clone(), config.load_split.clone());
+                tasks.push(tokio::spawn(load_split::run(
+                    service,
+                    Arc::clone(&raft),
+                    config,
+                    stop.subscribe(),
+                )));
+            }
             let gc_worker = GcWorker::new(scheduler, Arc::clone(&raft), pd, config.gc.poll_interval.0)
                 .run(stop.subscribe());
             tasks.push(tokio::spawn(gc_worker));

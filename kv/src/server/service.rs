@@ -28,7 +28,10 @@ struct Inner {
     raw: RawStore,
     coprocessor: Option<Arc<Endpoint>>,
     importer: Option<Importer>,
+    /// The samples of all requests, for the console.
     samples: Arc<KeySamples>,
+    /// The samples of transactional requests, for load-based splitting.
+    load_samples: Arc<KeySamples>,
 }
 
 /// The RPCs of a store. Cheap to clone.
@@ -40,7 +43,7 @@ macro_rules! transactional {
     ($($(#[$doc:meta])* $name:ident($request:ty) -> $response:ident = $verb:ident $(reads $key:ident)?;)*) => {$(
         $(#[$doc])*
         pub async fn $name(&self, req: $request) -> $response {
-            $(self.0.samples.record(KeyAccess::Read, [&req.$key]);)?
+            $(self.sample(KeyAccess::Read, [&req.$key]);)?
             match self.0.scheduler.$verb(&req).await {
                 Ok(response) => response,
                 Err(e) => match e.split() {
@@ -106,7 +109,24 @@ impl Service {
             coprocessor: None,
             importer: None,
             samples: Arc::default(),
+            load_samples: Arc::default(),
         }))
+    }
+
+    /// Samples the keys of a transactional request.
+    fn sample<'a>(
+        &self,
+        access: KeyAccess,
+        keys: impl IntoIterator<Item = &'a Bytes, IntoIter: ExactSizeIterator + Clone>,
+    ) {
+        let keys = keys.into_iter();
+        self.0.load_samples.record(access, keys.clone());
+        self.0.samples.record(access, keys);
+    }
+
+    /// Returns the weighted samples of the transactional requests since the previous call.
+    pub(super) fn take_load_samples(&self) -> Vec<KeySample> {
+        self.0.load_samples.take()
     }
 
     /// Adds a coprocessor; call before the service is cloned.
@@ -166,7 +186,7 @@ impl Service {
 
     /// Reads several keys at one timestamp.
     pub async fn kv_batch_get(&self, req: BatchGetRequest) -> BatchGetResponse {
-        self.0.samples.record(KeyAccess::Read, &req.keys);
+        self.sample(KeyAccess::Read, &req.keys);
         match self.0.scheduler.batch_get(&req).await {
             Ok(response) => response,
             Err(e) => match e.split() {
@@ -181,7 +201,7 @@ impl Service {
 
     /// Scans a range at a timestamp.
     pub async fn kv_scan(&self, req: ScanRequest) -> ScanResponse {
-        self.0.samples.record(KeyAccess::Read, [&req.start_key]);
+        self.sample(KeyAccess::Read, [&req.start_key]);
         match self.0.scheduler.scan(&req).await {
             Ok(response) => response,
             Err(e) => match e.split() {
@@ -196,7 +216,7 @@ impl Service {
 
     /// Prewrites keys (the first phase of two-phase commit), or commits them with 1PC.
     pub async fn kv_prewrite(&self, req: PrewriteRequest) -> PrewriteResponse {
-        self.0.samples.record(KeyAccess::Write, req.mutations.iter().map(|mutation| &mutation.key));
+        self.sample(KeyAccess::Write, req.mutations.iter().map(|mutation| &mutation.key));
         match self.0.scheduler.prewrite(req).await {
             Ok(response) => response,
             Err(e) => with_errors!(PrewriteResponse, e),
@@ -206,9 +226,9 @@ impl Service {
     /// Locks keys or a range and returns the newest committed values.
     pub async fn kv_lock_read(&self, req: LockReadRequest) -> LockReadResponse {
         match &req.scan {
-            Some(scan) => self.0.samples.record(KeyAccess::Read, [&scan.start_key]),
+            Some(scan) => self.sample(KeyAccess::Read, [&scan.start_key]),
             None if req.key_only => {}
-            None => self.0.samples.record(KeyAccess::Read, req.keys.iter().map(|key| &key.key)),
+            None => self.sample(KeyAccess::Read, req.keys.iter().map(|key| &key.key)),
         }
         match self.0.scheduler.lock_read(&req).await {
             Ok(response) => response,
@@ -301,7 +321,7 @@ impl Service {
 
     /// Runs a pushed-down plan.
     pub async fn coprocessor(&self, req: coprocessor::Request) -> coprocessor::Response {
-        self.0.samples.record(KeyAccess::Read, req.ranges.iter().map(|range| &range.start));
+        self.sample(KeyAccess::Read, req.ranges.iter().map(|range| &range.start));
         let tp = req.tp;
         let response = match &self.0.coprocessor {
             Some(endpoint) => endpoint.handle(req).await,

@@ -7,7 +7,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_proto::ids::RegionId;
+use rutile_proto::ids::{PeerId, RegionId};
 use rutile_proto::metapb::{Peer, PeerRole, Region, RegionEpoch};
 use rutile_proto::pdpb::PeerStats;
 
@@ -94,6 +94,13 @@ impl RegionInfo {
         let (this, other) = (&self.meta, &other.meta);
         this.start_key <= other.start_key
             && (this.end_key.is_empty() || !other.end_key.is_empty() && other.end_key <= this.end_key)
+    }
+
+    /// Returns whether a peer is neither down nor catching up.
+    #[must_use]
+    pub fn is_responsive(&self, id: PeerId) -> bool {
+        self.pending_peers.iter().all(|peer| peer.id() != id)
+            && self.down_peers.iter().all(|down| down.peer.is_none_or(|peer| peer.id() != id))
     }
 
     /// Returns whether the region is in joint consensus.

@@ -80,9 +80,10 @@ impl Stores {
                 "store address must be host:port, not \"{address}\""
             )));
         }
-        if let Some(other) = self
-            .iter()
-            .find(|o| o.meta.id() != store.id() && !o.is_tombstone() && o.meta.address == store.address)
+        // A lost store can only be emptied once its replacement has joined, which may have the same address.
+        let is_up = |other: &StoreInfo| other.meta.state() == StoreState::Up;
+        if let Some(other) =
+            self.iter().find(|o| o.meta.id() != store.id() && is_up(o) && o.meta.address == store.address)
         {
             let text = format!(
                 "duplicated store address: {} is used by store {}; choose another with --addr, or decommission that store",

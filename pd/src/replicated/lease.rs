@@ -7,13 +7,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Lease expiry in a single-member group, where leadership cannot change.
+/// Lease expiry of a sole voter, whose leadership cannot change.
 const FOREVER: u64 = u64::MAX;
 
 /// The leader lease, renewed by the Raft thread and checked by request handlers.
 #[derive(Debug)]
 pub struct LeaderLease {
-    single_member: bool,
     duration: Duration,
     base: Instant,
     term: AtomicU64,
@@ -24,19 +23,27 @@ pub struct LeaderLease {
 
 impl LeaderLease {
     /// Creates a lease that is not yet held.
-    pub fn new(single_member: bool, duration: Duration) -> Self {
+    pub fn new(duration: Duration) -> Self {
         let (term, until_us) = (AtomicU64::new(0), AtomicU64::new(0));
-        LeaderLease { single_member, duration, base: Instant::now(), term, until_us }
+        LeaderLease { duration, base: Instant::now(), term, until_us }
     }
 
     /// Renews the lease after a quorum acknowledged, in `term`, a heartbeat sent at `sent`.
     pub fn renew(&self, term: u64, sent: Instant) {
+        self.set(term, (sent + self.duration).saturating_duration_since(self.base).as_micros() as u64);
+    }
+
+    /// Holds the lease in `term` until it is renewed or expired. Only the sole voter may do this.
+    pub fn hold(&self, term: u64) {
+        self.set(term, FOREVER);
+    }
+
+    fn set(&self, term: u64, until_us: u64) {
         if self.term.load(Ordering::Relaxed) != term {
             self.until_us.store(0, Ordering::Release);
             self.term.store(term, Ordering::Release);
         }
-        let until = (sent + self.duration).saturating_duration_since(self.base).as_micros() as u64;
-        self.until_us.store(if self.single_member { FOREVER } else { until }, Ordering::Release);
+        self.until_us.store(until_us, Ordering::Release);
     }
 
     /// Expires the lease immediately.
@@ -60,7 +67,7 @@ mod tests {
 
     #[test]
     fn lease_is_bound_to_its_term_and_expires() {
-        let lease = LeaderLease::new(false, Duration::from_secs(60));
+        let lease = LeaderLease::new(Duration::from_secs(60));
         assert!(!lease.holds(0) && !lease.holds(2));
         lease.renew(2, Instant::now());
         assert!(lease.holds(2) && !lease.holds(1) && !lease.holds(3));
@@ -68,8 +75,10 @@ mod tests {
         assert!(!lease.holds(2));
         lease.renew(3, Instant::now().checked_sub(Duration::from_secs(61)).unwrap());
         assert!(!lease.holds(3), "sent too long ago");
-        let single_member = LeaderLease::new(true, Duration::ZERO);
-        single_member.renew(4, Instant::now());
-        assert!(single_member.holds(4));
+        let sole_voter = LeaderLease::new(Duration::ZERO);
+        sole_voter.hold(4);
+        assert!(sole_voter.holds(4));
+        sole_voter.renew(4, Instant::now());
+        assert!(!sole_voter.holds(4), "the lease is limited once there are other voters");
     }
 }

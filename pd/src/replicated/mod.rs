@@ -1,13 +1,14 @@
 //! A small Raft-replicated ordered store with propose, read and watch operations. It fills the role of the
 //! etcd embedded in TiKV's PD.
 //!
-//! A group has one to five members. Only the leader serves requests. It starts once it has applied an entry
+//! A group has one to five voters, and any number of learners. Only the leader serves requests. It starts once it has applied an entry
 //! of its own term, and continues while it holds the leader lease, which a quorum renews on every heartbeat.
 
 pub mod command;
 pub mod etcd;
 mod lease;
 mod log_file;
+pub mod membership;
 mod node;
 mod raft_log;
 pub mod state;
@@ -26,6 +27,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use self::command::{ApplyResult, CommandOp, LogCommand, SystemBatch};
 use self::lease::LeaderLease;
+use self::membership::{MemberChange, Membership};
 use self::node::{RaftNode, RaftRequest};
 use self::raft_log::RaftStorage;
 use self::state::StateMachine;
@@ -54,8 +56,10 @@ pub trait PeerTransport: Send {
 pub struct GroupOptions {
     /// Raft id of this member.
     pub raft_id: u64,
-    /// Raft ids of all members, used when the data directory is created.
+    /// Raft ids of the voters when the data directory is created. Empty for a member that joins a running group.
     pub voters: Vec<u64>,
+    /// Whether members may be added and removed. Otherwise the group keeps the slots of `voters`.
+    pub is_elastic: bool,
     /// Log size above which the log is compacted into a snapshot.
     pub log_size_bytes_max: u64,
     /// Election timeout. The actual timeout is randomized between this value and twice this value.
@@ -103,6 +107,7 @@ pub struct GroupStats {
 struct Shared {
     state: RwLock<StateMachine>,
     leadership: watch::Sender<Leadership>,
+    membership: RwLock<Membership>,
     lease: LeaderLease,
     revision: watch::Sender<i64>,
     stats: GroupStats,
@@ -172,6 +177,7 @@ impl ReplicatedStore {
         let options = GroupOptions {
             raft_id: 1,
             voters: vec![1],
+            is_elastic: false,
             log_size_bytes_max,
             election_timeout: Duration::from_secs(1),
             transport: Box::new(SingleMemberTransport),
@@ -207,30 +213,34 @@ impl ReplicatedStore {
     ) -> Result<Self> {
         let is_new = !dir.exists();
         let (log, image) = RaftStorage::open(dir, &options.voters)?;
-        if !log.voters().iter().all(|id| options.voters.contains(&(id % MEMBER_SLOTS))) {
+        let members = log.members();
+        let is_configured = |id: &u64| options.voters.contains(&(id % MEMBER_SLOTS));
+        let is_as_configured = members.voters.iter().all(is_configured) && members.learners.is_empty();
+        if !options.is_elastic && !is_as_configured {
             return Err(Error::Config(format!(
-                "the raft group in {} has {} members, the configuration {}",
+                "the raft group in {} has {} members, the configuration {}; if it belongs to a node of a cluster, use \
+                 `rutile start`",
                 dir.display(),
-                log.voters().len(),
+                members.voters.len() + members.learners.len(),
                 options.voters.len()
             )));
         }
         let state = StateMachine::from_image(image);
         let (revision, _) = watch::channel(state.revision());
-        let single_member = options.voters.len() == 1;
+        let needs_ticks = options.is_elastic || options.voters.len() > 1;
         let tick = options.election_timeout / ELECTION_TICKS as u32;
         let shared = Arc::new(Shared {
             state: RwLock::new(state),
             leadership: watch::channel(Leadership::default()).0,
+            membership: RwLock::default(),
             // Subtract two ticks because followers count ticks rather than time, and 10% for clock drift.
-            lease: LeaderLease::new(single_member, tick * (ELECTION_TICKS as u32 - 2) * 9 / 10),
+            lease: LeaderLease::new(tick * (ELECTION_TICKS as u32 - 2) * 9 / 10),
             revision,
             stats: GroupStats::default(),
         });
         let mut node = RaftNode::new(options, log, shared.clone(), is_new)?;
-        if single_member {
-            node.become_leader()?;
-        } else {
+        node.recover()?;
+        if needs_ticks {
             spawn_ticker(tick, requests.clone())?;
         }
         let handle = std::thread::Builder::new()
@@ -360,6 +370,18 @@ impl ReplicatedStore {
     /// of the current holder of its slot.
     pub async fn set_successors(&self, successors: Vec<u64>) {
         drop(self.requests.send(RaftRequest::SetSuccessors(successors)).await);
+    }
+
+    /// Returns this member's view of the voters and learners.
+    #[must_use]
+    pub fn membership(&self) -> Membership {
+        self.shared.membership.read().clone()
+    }
+
+    /// Proposes a membership change that was planned for the membership `seen`. It is dropped if this member is not
+    /// the leader, or another change is in progress or has happened since. The caller should plan again later.
+    pub async fn change_members(&self, seen: Membership, change: MemberChange) {
+        drop(self.requests.send(RaftRequest::ChangeMembers(Box::new(seen), change)).await);
     }
 
     /// Makes the stopped member in `dir` the only voter, for disaster recovery. Its entire log is treated as

@@ -14,11 +14,15 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
-use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType, Snapshot};
+use raft::eraftpb::{
+    ConfChange, ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, EntryType, Message, MessageType,
+    Snapshot,
+};
 use raft::{INVALID_ID, RawNode, ReadState, Ready, SnapshotStatus, StateRole};
 use tokio::sync::mpsc;
 
 use super::command::{ApplyResult, LogCommand, StateImage};
+use super::membership::{MemberChange, Membership};
 use super::raft_log::RaftStorage;
 use super::state::StateMachine;
 use super::{ELECTION_TICKS, GroupOptions, HEARTBEAT_TICKS, Leadership, MEMBER_SLOTS, PeerTransport, Shared};
@@ -26,6 +30,8 @@ use crate::error::{Error, Result};
 
 /// Maximum number of requests handled per log sync.
 const BATCH_MAX: usize = 256;
+/// Number of committed entries that a member may lack and still count as caught up.
+const LAG_ENTRIES_MAX: u64 = 16;
 
 /// Callback invoked once on the Raft thread with the result of a proposal.
 pub type ProposeCallback = Box<dyn FnOnce(Result<ApplyResult>) + Send>;
@@ -53,6 +59,8 @@ pub enum RaftRequest {
     TransferLeader(u64),
     /// Sets the replacement members that should become voters.
     SetSuccessors(Vec<u64>),
+    /// Proposes a membership change, unless the voters and learners differ from those that it was planned for.
+    ChangeMembers(Box<Membership>, MemberChange),
     /// Responds to all pending proposals and exits.
     Stop,
 }
@@ -70,8 +78,9 @@ pub(super) struct RaftNode {
     /// Term of the last applied entry.
     applied_term: u64,
     log_size_bytes_max: u64,
-    single_member: bool,
     ticks: u64,
+    /// The tick at which each other member last sent a message.
+    heard_at: HashMap<u64, u64>,
     /// Send times of the outstanding heartbeats that renew the lease when acknowledged.
     heartbeats: HashMap<u64, Instant>,
     next_heartbeat: u64,
@@ -101,7 +110,6 @@ impl RaftNode {
             ..Default::default()
         };
         let raft = RawNode::new(&config, log, &slog::Logger::root(slog::Discard, slog::o!()))?;
-        let single_member = options.voters.len() == 1;
         Ok(RaftNode {
             raft,
             shared,
@@ -112,8 +120,8 @@ impl RaftNode {
             applied,
             applied_term: 0,
             log_size_bytes_max: options.log_size_bytes_max,
-            single_member,
             ticks: 0,
+            heard_at: HashMap::new(),
             heartbeats: HashMap::new(),
             next_heartbeat: 1,
             no_vote_until: (!is_new).then(|| Instant::now() + options.election_timeout),
@@ -122,16 +130,23 @@ impl RaftNode {
         })
     }
 
-    /// Makes the only voter the leader immediately and applies all committed entries.
+    /// Applies all committed entries. A sole voter also becomes the leader, without waiting for a timeout.
     ///
     /// # Errors
     ///
     /// Fails if the campaign fails or the log cannot be written or applied.
-    pub fn become_leader(&mut self) -> Result<()> {
-        self.raft.campaign()?;
+    pub fn recover(&mut self) -> Result<()> {
         self.drive()?;
-        assert!(self.raft.raft.state == StateRole::Leader, "the only voter leads after its campaign");
+        if self.is_sole_voter() {
+            self.raft.campaign()?;
+            self.drive()?;
+        }
         Ok(())
+    }
+
+    fn is_sole_voter(&self) -> bool {
+        let members = self.raft.store().members();
+        members.voters == [self.raft.raft.id] && members.voters_outgoing.is_empty()
     }
 
     /// Runs until stopped or until the log fails.
@@ -175,6 +190,7 @@ impl RaftNode {
             }
             RaftRequest::TransferLeader(to) => self.transfer_leader(to),
             RaftRequest::SetSuccessors(successors) => self.successors = successors,
+            RaftRequest::ChangeMembers(seen, change) => self.propose_member_change(&seen, &change),
             RaftRequest::Stop => return true,
         }
         false
@@ -204,6 +220,7 @@ impl RaftNode {
             // The message is addressed to the member that this one replaced.
             return;
         }
+        self.heard_at.insert(message.from, self.ticks);
         let is_vote_request =
             matches!(message.get_msg_type(), MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
         if is_vote_request && self.no_vote_until.is_some_and(|until| Instant::now() < until) {
@@ -229,7 +246,7 @@ impl RaftNode {
 
     /// Proposes the next step of a member replacement: first remove the lost member, then add its successor.
     fn advance_replacement(&mut self) {
-        let voters = self.raft.store().voters();
+        let voters = &self.raft.store().members().voters;
         let holder = |id: u64| voters.iter().copied().find(|voter| voter % MEMBER_SLOTS == id % MEMBER_SLOTS);
         let Some(&next) = self.successors.iter().find(|id| holder(**id) < Some(**id)) else { return };
         let (change_type, node_id) =
@@ -243,13 +260,68 @@ impl RaftNode {
         }
     }
 
-    fn change_members(&mut self, entry: &Entry) -> Result<()> {
-        let change = <ConfChange as protobuf::Message>::parse_from_bytes(entry.get_data())
-            .map_err(raft::Error::from)?;
-        let members = self.raft.apply_conf_change(&change)?;
-        tracing::info!(voters = ?members.voters, "membership changed");
+    /// Proposes a change. One that affects several voters passes through a joint configuration, which the leader
+    /// leaves by itself.
+    fn propose_member_change(&mut self, seen: &Membership, change: &MemberChange) {
+        let current = self.membership();
+        if current.is_changing || (&current.voters, &current.learners) != (&seen.voters, &seen.learners) {
+            return;
+        }
+        let steps = match *change {
+            MemberChange::AddLearner(id) => vec![(ConfChangeType::AddLearnerNode, id)],
+            MemberChange::RemoveLearner(id) => vec![(ConfChangeType::RemoveNode, id)],
+            MemberChange::Promote(ids) => ids.map(|id| (ConfChangeType::AddNode, id)).to_vec(),
+            MemberChange::Replace { voter, learner } => {
+                vec![(ConfChangeType::AddNode, learner), (ConfChangeType::AddLearnerNode, voter)]
+            }
+        };
+        let single = |(change_type, node_id)| ConfChangeSingle { change_type, node_id, ..Default::default() };
+        let change = ConfChangeV2 { changes: steps.into_iter().map(single).collect(), ..Default::default() };
+        if let Err(error) = self.raft.propose_conf_change(Vec::new(), change) {
+            tracing::debug!(%error, "membership change failed, will retry");
+        }
+    }
+
+    fn apply_member_change(&mut self, entry: &Entry) -> Result<()> {
+        fn parse<T: protobuf::Message>(entry: &Entry) -> raft::Result<T> {
+            Ok(T::parse_from_bytes(entry.get_data())?)
+        }
+        let was_sole_voter = self.is_sole_voter();
+        let members = match entry.get_entry_type() {
+            EntryType::EntryConfChangeV2 => self.raft.apply_conf_change(&parse::<ConfChangeV2>(entry)?)?,
+            _ => self.raft.apply_conf_change(&parse::<ConfChange>(entry)?)?,
+        };
+        tracing::info!(voters = ?members.voters, learners = ?members.learners, "membership changed");
         let image = self.shared.state.read().image();
-        self.raft.mut_store().set_members(members, entry.index, image)
+        self.raft.mut_store().set_members(members, entry.index, image)?;
+        if was_sole_voter && !self.is_sole_voter() && self.leadership.is_leader {
+            // No election is possible without this member until the others have heard from it again.
+            self.shared.lease.renew(self.leadership.term, Instant::now());
+        }
+        Ok(())
+    }
+
+    /// Returns whether another member has sent a message within the election timeout.
+    fn is_live(&self, id: u64) -> bool {
+        self.heard_at.get(&id).is_some_and(|at| self.ticks - at <= ELECTION_TICKS)
+    }
+
+    fn membership(&self) -> Membership {
+        let (raft, members) = (&self.raft.raft, self.raft.store().members());
+        let caught_up = raft.prs().iter().filter(|(id, progress)| {
+            **id == raft.id
+                || self.is_live(**id)
+                    && progress.matched + LAG_ENTRIES_MAX >= raft.raft_log.committed
+                    && progress.matched > 0
+        });
+        Membership {
+            voters: members.voters.iter().chain(&members.voters_outgoing).copied().collect(),
+            learners: members.learners.iter().copied().collect(),
+            caught_up: caught_up.map(|(id, _)| *id).collect(),
+            is_changing: raft.state != StateRole::Leader
+                || raft.has_pending_conf()
+                || !members.voters_outgoing.is_empty(),
+        }
     }
 
     fn transfer_leader(&mut self, to: u64) {
@@ -257,7 +329,8 @@ impl RaftNode {
         if raft.state != StateRole::Leader {
             return;
         }
-        let candidates = raft.prs().iter().filter(|(id, p)| **id != raft.id && p.recent_active);
+        let voters = &self.raft.store().members().voters;
+        let candidates = raft.prs().iter().filter(|(id, _)| voters.contains(id) && self.is_live(**id));
         let best = candidates.max_by_key(|(_, progress)| progress.matched).map(|(id, _)| *id);
         let Some(to) = Some(to).filter(|to| *to != 0).or(best) else { return };
         // The transferee can win at any moment from now on, because its election ignores the lease.
@@ -270,6 +343,7 @@ impl RaftNode {
         while self.raft.has_ready() {
             self.handle_ready()?;
         }
+        *self.shared.membership.write() = self.membership();
         self.publish_leadership();
         self.maybe_compact()
     }
@@ -331,7 +405,10 @@ impl RaftNode {
             && raft.state == StateRole::Leader
             && raft.lead_transferee.is_none()
         {
-            self.shared.lease.renew(raft.term, sent);
+            match self.is_sole_voter() {
+                true => self.shared.lease.hold(raft.term),
+                false => self.shared.lease.renew(raft.term, sent),
+            }
         }
     }
 
@@ -360,8 +437,8 @@ impl RaftNode {
             assert!(index == self.applied + 1, "entry {index} applied after {}", self.applied);
             self.applied = index;
             self.applied_term = entry.get_term();
-            if entry.get_entry_type() == EntryType::EntryConfChange {
-                self.change_members(&entry)?;
+            if entry.get_entry_type() != EntryType::EntryNormal {
+                self.apply_member_change(&entry)?;
             }
             if entry.get_entry_type() != EntryType::EntryNormal || entry.get_data().is_empty() {
                 continue;
@@ -410,8 +487,8 @@ impl RaftNode {
             self.heartbeats.clear();
         } else if !self.leadership.is_leader {
             self.shared.stats.elections_won.fetch_add(1, Ordering::Relaxed);
-            if self.single_member {
-                self.shared.lease.renew(leadership.term, Instant::now());
+            if self.is_sole_voter() {
+                self.shared.lease.hold(leadership.term);
             }
         }
         self.leadership = leadership;

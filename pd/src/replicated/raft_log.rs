@@ -251,9 +251,9 @@ impl RaftStorage {
         normal.map(Entry::get_data).filter(|data| !data.is_empty())
     }
 
-    /// Returns the persisted voter ids.
-    pub fn voters(&self) -> &[u64] {
-        self.conf_state.get_voters()
+    /// Returns the voters and learners as of the last applied membership change.
+    pub fn members(&self) -> &ConfState {
+        &self.conf_state
     }
 
     /// Returns the latest hard state.

@@ -1,7 +1,6 @@
 //! The balance-leader scheduler: evens out leader counts across stores with leader transfers. No data is
 //! moved.
 
-use rutile_proto::ids::PeerId;
 use rutile_proto::metapb::PeerRole;
 
 use super::proposal::{Goal, OperatorKind, Proposal};
@@ -18,18 +17,15 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
         if proposals.len() >= count {
             break;
         }
-        let Some(leader) = region.leader.filter(|_| view.is_idle(region)) else { continue };
+        let is_movable = view.is_idle(region) && !view.leader_preferences.is_pinned(region.meta.id());
+        let Some(leader) = region.leader.filter(|_| is_movable) else { continue };
         let Some(source) = stores.iter().position(|store| store.id == leader.store_id()) else { continue };
         let largest = stores.iter().map(|store| store.leaders).max().unwrap_or(0);
         if stores[source].leaders < largest {
             continue;
         }
-        let is_healthy = |id: PeerId| {
-            region.pending_peers.iter().all(|peer| peer.id() != id)
-                && region.down_peers.iter().all(|down| down.peer.is_none_or(|peer| peer.id() != id))
-        };
         let followers =
-            region.meta.peers.iter().filter(|p| p.role() == PeerRole::Voter && is_healthy(p.id()));
+            region.meta.peers.iter().filter(|p| p.role() == PeerRole::Voter && region.is_responsive(p.id()));
         let target = followers
             .filter_map(|peer| stores.iter().position(|store| store.id == peer.store_id()))
             .filter(|at| *at != source && stores[*at].can_take_leader())

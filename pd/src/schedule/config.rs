@@ -5,13 +5,16 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 /// Names of the schedulers that can be paused.
-pub const SCHEDULERS: [&str; 5] = [BALANCE_LEADER, BALANCE_REGION, HOT_REGION, MERGE, REPLICA];
+pub const SCHEDULERS: [&str; 6] =
+    [BALANCE_LEADER, BALANCE_REGION, HOT_REGION, LEADER_AFFINITY, MERGE, REPLICA];
 /// Balances leader counts.
 pub const BALANCE_LEADER: &str = "balance-leader";
 /// Balances peer counts.
 pub const BALANCE_REGION: &str = "balance-region";
 /// Spreads hot regions.
 pub const HOT_REGION: &str = "balance-hot-region";
+/// Moves leaders to the node that uses them.
+pub const LEADER_AFFINITY: &str = "leader-affinity";
 /// Merges small adjacent regions.
 pub const MERGE: &str = "merge-checker";
 /// Maintains the number and placement of replicas.

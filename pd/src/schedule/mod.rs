@@ -4,6 +4,7 @@
 //! A scheduler reads a `ClusterView` and returns `Proposal`s. The `builder` module turns a goal into operator
 //! steps, and the `OperatorController` advances the operators on region heartbeats.
 
+pub mod affinity;
 pub mod balance_leader;
 pub mod balance_region;
 pub mod builder;

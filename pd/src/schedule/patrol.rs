@@ -7,7 +7,7 @@ use super::controller::OperatorController;
 use super::hot_region::{self, LoadKind};
 use super::proposal::{OperatorKind, Proposal};
 use super::view::ClusterView;
-use super::{balance_leader, balance_region, merge_checker, replica_checker};
+use super::{affinity, balance_leader, balance_region, merge_checker, replica_checker};
 
 /// Maximum number of regions that the checkers examine per round.
 pub const REGIONS_MAX: usize = 4096;
@@ -27,6 +27,9 @@ pub fn propose(
     let can_schedule =
         |kind: OperatorKind, name: &str| config.is_enabled(name) && controller.is_below_limit(kind, config);
     let mut proposals = check_regions(cluster, config, &can_schedule, keyspace_ids, seed);
+    if can_schedule(OperatorKind::Leader, config::LEADER_AFFINITY) {
+        proposals.extend(affinity::schedule(cluster, config.leader_schedule_limit));
+    }
     if can_schedule(OperatorKind::Region, config::BALANCE_REGION) {
         proposals.extend(balance_region::schedule(cluster, seed, BALANCE_MAX));
     }

@@ -116,6 +116,23 @@ pub struct StoreInfluence {
     pub removing: usize,
 }
 
+/// The result of [leader affinity](super::affinity).
+#[derive(Clone, Debug, Default)]
+pub struct LeaderPreferences {
+    /// The regions that the balancers must leave alone, each with the store to transfer its leader to now, if any.
+    pub regions: BTreeMap<RegionId, Option<StoreId>>,
+    /// Whether reports may still be missing, so that the balancers must leave all regions alone.
+    pub is_incomplete: bool,
+}
+
+impl LeaderPreferences {
+    /// Returns whether the balancers must not move a region's leader.
+    #[must_use]
+    pub fn is_pinned(&self, region: RegionId) -> bool {
+        self.is_incomplete || self.regions.contains_key(&region)
+    }
+}
+
 /// All inputs of a scheduling decision.
 pub struct ClusterView<'a> {
     /// All regions.
@@ -128,6 +145,8 @@ pub struct ClusterView<'a> {
     pub now_ms: u64,
     /// Regions with a running operator, which schedulers skip.
     pub busy: &'a HashSet<RegionId>,
+    /// The regions whose leaders belong on a particular node.
+    pub leader_preferences: LeaderPreferences,
 }
 
 impl<'a> ClusterView<'a> {
@@ -158,7 +177,8 @@ impl<'a> ClusterView<'a> {
                 store.leaders += 1;
             }
         }
-        ClusterView { regions, stores: views, config, now_ms, busy: &influence.busy }
+        let leader_preferences = LeaderPreferences::default();
+        ClusterView { regions, stores: views, config, now_ms, busy: &influence.busy, leader_preferences }
     }
 
     /// Applies a proposal to the store counts, so that later decisions see its effect.

@@ -218,12 +218,9 @@ impl PdService {
     /// Fails if this member is not the leader, the target is unknown or the transfer times out.
     pub async fn move_leader(&self, request: MoveLeaderRequest) -> Result<MoveLeaderResponse, Status> {
         self.leader_state()?;
-        let members = self.members.all().iter();
-        let target = members.into_iter().find(|member| self.member_id_of(&member.name) == request.target_id);
+        let target = self.raft_id_of(request.target_id);
         let target = target.ok_or_else(|| Status::not_found("etcdserver: member not found"))?;
-        if target != self.members.local()
-            && !self.store.transfer_leader(target.raft_id, TRANSFER_TIMEOUT).await
-        {
+        if target != self.members.raft_id() && !self.store.transfer_leader(target, TRANSFER_TIMEOUT).await {
             return Err(Status::deadline_exceeded(
                 "etcdserver: request timed out, leader transfer took too long",
             ));

@@ -49,7 +49,7 @@ impl Channels {
 
 /// Returns the URL to forward a request to, or `None` if it is handled locally.
 fn destination(service: &PdService, request: &Request) -> Option<String> {
-    if !service.members.is_multi_member() || request.headers().contains_key(FORWARDED_BY) {
+    if !service.members.may_have_peers() || request.headers().contains_key(FORWARDED_BY) {
         return None;
     }
     if let Some(url) = request.headers().get(FORWARDED_HOST).and_then(|url| url.to_str().ok()) {
@@ -62,7 +62,7 @@ fn destination(service: &PdService, request: &Request) -> Option<String> {
     let any_member = path.ends_with("/MemberList") || path.ends_with("Maintenance/Status");
     let etcd = path.starts_with("/etcdserverpb.") && !any_member;
     let http = path.strip_prefix("/pd/api/v1/").is_some_and(|rest| {
-        !matches!(rest, "members" | "leader" | "health" | "version" | "config/self" | "status")
+        !matches!(rest, "members" | "leader" | "health" | "version" | "config/self" | "status" | "node")
     });
     if !(etcd || http) || service.leader_state().is_ok() {
         return None;

@@ -13,7 +13,7 @@ use rutile_proto::metapb::Peer;
 use rutile_proto::pdpb::Member;
 use serde_json::{Value, json};
 
-use super::{PdService, http_admin};
+use super::{PdService, http_admin, http_nodes};
 use crate::cluster::region_tree::RegionInfo;
 use crate::cluster::stores::StoreInfo;
 use crate::schedule::config::ScheduleConfig;
@@ -41,6 +41,7 @@ pub fn router(service: Arc<PdService>) -> Router {
         .route("/status", get(status))
         .route("/metrics", get(metrics))
         .merge(http_admin::router())
+        .merge(http_nodes::router())
         .with_state(service)
 }
 

@@ -80,7 +80,7 @@ impl IntoResponse for ApiError {
     }
 }
 
-type ApiResult = Result<Json<Value>, ApiError>;
+pub type ApiResult = Result<Json<Value>, ApiError>;
 
 async fn operators(State(service): Service) -> ApiResult {
     let leader_state = service.leader_state()?;

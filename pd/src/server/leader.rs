@@ -15,6 +15,7 @@ use crate::lease::Leases;
 use crate::members::{MemberRecord, RECORD_PREFIX};
 use crate::replicated::command::SystemBatch;
 use crate::replicated::{Leadership, ReplicatedStore};
+use crate::schedule::affinity::Affinity;
 use prost::Message as _;
 
 /// The state of the PD leader for one term.
@@ -33,6 +34,8 @@ pub struct LeaderState {
     pub scheduling: Coordinator,
     /// Prevents stores from joining while the cluster release is being raised.
     pub release_lock: tokio::sync::Mutex<()>,
+    /// Serializes changes of the node records.
+    pub nodes_lock: tokio::sync::Mutex<()>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -73,18 +76,26 @@ impl PdService {
         self.record_members(&store).await?;
         let leases = Leases::open(store.clone());
         let tasks = vec![tokio::spawn(cluster.clone().run_flush()), tokio::spawn(leases.clone().run())];
+        let affinity =
+            if self.members.is_node { Affinity::new(self.clock.now_ms()) } else { Affinity::default() };
         let leader_state = LeaderState {
             ids: IdAllocator::open(store.clone()),
             safe_points: SafePoints::new(store.clone()),
             store,
-            scheduling: Coordinator::open(&self.store, self.initial_schedule_config()),
+            scheduling: Coordinator::open(&self.store, self.initial_schedule_config(), affinity),
             cluster,
             leases,
             release_lock: Default::default(),
+            nodes_lock: Default::default(),
             tasks: Mutex::new(tasks),
         };
         self.tso.activate(term).await?;
         let leader_state = Arc::new(leader_state);
+        if self.members.is_node {
+            self.register_first_node(&leader_state).await?;
+            let nodes = tokio::spawn(self.clone().run_node_management(leader_state.clone()));
+            leader_state.tasks.lock().push(nodes);
+        }
         let schedulers = tokio::spawn(self.clone().run_schedulers(leader_state.clone()));
         leader_state.tasks.lock().push(schedulers);
         *self.leader_state.write() = Some(leader_state);
@@ -142,6 +153,9 @@ impl PdService {
 
     /// Persists the members' introductions that differ from their stored records.
     async fn record_members(&self, store: &ReplicatedStore) -> Result<()> {
+        if self.members.is_node {
+            return Ok(());
+        }
         let mut batch = SystemBatch::default();
         let mut introductions = self.introductions.lock().clone();
         introductions.insert(self.members.local().name.clone(), self.introduction());

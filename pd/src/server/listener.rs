@@ -23,7 +23,7 @@ impl Listener {
         Listener::spawn(listener, router, policy, move |count| service.metrics.connections.set(count as i64))
     }
 
-    /// Serves the peer port, used by the other members.
+    /// Serves the peer port, used by the other members, or the port of a node that has not joined a cluster yet.
     pub fn for_members(listener: TcpListener, router: Router) -> Self {
         Listener::spawn(
             listener,
@@ -60,6 +60,9 @@ impl Listener {
 fn required_role(path: &str) -> CertRole {
     match path.rsplit_once('/').unwrap_or_default() {
         ("", "status" | "health" | "metrics") => CertRole::Anonymous,
+        ("/pdpeerpb.Peer", _) | ("/pd/api/v1", "node") | ("/pd/api/v1/nodes", "join" | "heartbeat") => {
+            CertRole::Node
+        }
         ("/pdpb.PD", "Bootstrap" | "PutStore" | "StoreHeartbeat" | "RegionHeartbeat")
         | ("/pdpb.PD", "AskBatchSplit" | "ReportBatchSplit" | "ReportMinResolvedTS") => CertRole::Node,
         ("/pdpb.PD", "Tso" | "GetMembers" | "GetClusterInfo" | "IsBootstrapped")

@@ -6,9 +6,12 @@ mod grpc;
 mod header;
 mod http;
 mod http_admin;
+mod http_nodes;
+mod join;
 mod leader;
 mod listener;
 mod meta_storage;
+mod nodes;
 mod peers;
 mod presplit;
 mod recover;
@@ -36,7 +39,9 @@ use crate::metrics::Metrics;
 use crate::replicated::{GroupOptions, Inbox, ReplicatedStore};
 use crate::tso::{SystemClock, Tso, WallClock};
 
+pub use self::join::JoinOptions;
 use self::listener::Listener;
+pub use self::nodes::NodeStatus;
 pub use self::recover::recover;
 pub use self::service::PdService;
 
@@ -47,6 +52,8 @@ const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Server {
     service: Arc<PdService>,
     inbox: Inbox,
+    /// The transport's send queues, until [`Server::run_group`] takes them.
+    queues: Mutex<Option<peers::OpenedQueues>>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     listeners: tokio::sync::Mutex<Vec<Listener>>,
     /// Data directory lock, held until shutdown has written everything.
@@ -77,57 +84,98 @@ impl Server {
             let lock = lock_dir(&config)?;
             let mut members = Members::parse(&config)?;
             members.claim(&config.data_dir)?;
-            let (inbox, receiver) = ReplicatedStore::channel();
-            let (transport, queues) = peers::GrpcPeerTransport::new(&members, inbox.clone());
-            let options = GroupOptions {
-                raft_id: members.raft_id(),
-                voters: members.all().iter().map(|member| member.raft_id).collect(),
-                log_size_bytes_max: config.log_size_bytes_max,
-                election_timeout: Duration::from_millis(config.election_timeout_ms),
-                transport: Box::new(transport),
-            };
-            let (dir, channel) = (config.data_dir.join("raft"), (inbox.clone(), receiver));
-            let store =
-                tokio::task::spawn_blocking(move || ReplicatedStore::open_member(&dir, channel, options))
-                    .await
-                    .map_err(|e| Error::Undetermined(format!("opening the log: {e}")))??;
-            let store = Arc::new(store);
-            let service = Arc::new(PdService {
-                tso: Tso::new(store.clone(), clock.clone(), config.tso_window_ms),
-                config,
-                members,
-                store,
-                leader_state: Default::default(),
-                introductions: Default::default(),
-                introduced: Default::default(),
-                cluster_id: Default::default(),
-                channels: Default::default(),
-                metrics: Metrics::new().map_err(|e| Error::Config(e.to_string()))?,
-                clock,
-            });
-            let mut tasks = Vec::new();
+            let server = Self::open(config, members, lock, clock).await?;
+            let service = &server.service;
             if service.members.is_multi_member() {
-                peers::check_accepted_by_peers(&service).await.map_err(Error::Rejected)?;
-                for (raft_id, queue) in queues {
-                    tasks.push(tokio::spawn(peers::run_sender(
-                        service.clone(),
-                        inbox.clone(),
-                        raft_id,
-                        queue,
-                    )));
-                }
-                tasks.push(tokio::spawn(service.clone().run_leader_loop()));
+                let urls = service.members.peers().map(|member| service.peer_url(member)).collect();
+                peers::check_accepted_by_peers(service, urls).await.map_err(Error::Rejected)?;
+                server.run_group();
             } else {
                 service.become_leader(service.store.leadership().term).await?;
             }
-            Ok(Server {
-                service,
-                inbox,
-                tasks: Mutex::new(tasks),
-                listeners: tokio::sync::Mutex::default(),
-                lock: Mutex::new(Some(lock)),
-            })
+            Ok(server)
         })
+    }
+
+    /// Starts the member of a [node](crate::nodes), and serves clients and other members on `listener`. With an empty
+    /// data directory, it first joins the cluster at `options.addresses` or creates one, which can take any time.
+    /// The name and the addresses in `config` must all be the advertised address of `listener`.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Server::start`], or if the addresses belong to another cluster or cannot be joined at all.
+    pub fn start_node(
+        config: Config,
+        options: JoinOptions,
+        listener: std::net::TcpListener,
+    ) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            config.validate()?;
+            let lock = lock_dir(&config)?;
+            let mut members = Members::parse(&config)?;
+            members.is_node = true;
+            let share_listener =
+                || listener.try_clone().and_then(TcpListener::from_std).map_err(Error::io("client address"));
+            if !Members::is_claimed(&config.data_dir) {
+                join::join_or_create(&mut members, &options, share_listener()?).await?;
+            }
+            members.claim(&config.data_dir)?;
+            let server = Self::open(config, members, lock, Arc::new(SystemClock)).await?;
+            join::check_cluster(&server.service, &options).await?;
+            server.run_group();
+            server.serve(share_listener()?).await?;
+            Ok(server)
+        })
+    }
+
+    /// Opens the log and creates the service, which neither leads nor contacts other members yet.
+    async fn open(config: Config, members: Members, lock: File, clock: Arc<dyn WallClock>) -> Result<Self> {
+        let (inbox, receiver) = ReplicatedStore::channel();
+        let (transport, queues) = peers::GrpcPeerTransport::new(&members, inbox.clone());
+        let has_joined = members.joined_cluster_id != 0;
+        let options = GroupOptions {
+            raft_id: members.raft_id(),
+            voters: members.all().iter().filter(|_| !has_joined).map(|member| member.raft_id).collect(),
+            is_elastic: members.is_node,
+            log_size_bytes_max: config.log_size_bytes_max,
+            election_timeout: Duration::from_millis(config.election_timeout_ms),
+            transport: Box::new(transport),
+        };
+        let (dir, channel) = (config.data_dir.join("raft"), (inbox.clone(), receiver));
+        let store = tokio::task::spawn_blocking(move || ReplicatedStore::open_member(&dir, channel, options))
+            .await
+            .map_err(|e| Error::Undetermined(format!("opening the log: {e}")))??;
+        let store = Arc::new(store);
+        let service = Arc::new(PdService {
+            tso: Tso::new(store.clone(), clock.clone(), config.tso_window_ms),
+            cluster_id: members.joined_cluster_id.into(),
+            config,
+            members,
+            store,
+            leader_state: Default::default(),
+            introductions: Default::default(),
+            introduced: Default::default(),
+            channels: Default::default(),
+            metrics: Metrics::new().map_err(|e| Error::Config(e.to_string()))?,
+            clock,
+        });
+        Ok(Server {
+            service,
+            inbox,
+            queues: Mutex::new(Some(queues)),
+            tasks: Mutex::default(),
+            listeners: tokio::sync::Mutex::default(),
+            lock: Mutex::new(Some(lock)),
+        })
+    }
+
+    /// Starts to exchange Raft messages, and to serve whenever this member is the leader.
+    fn run_group(&self) {
+        let Some(queues) = self.queues.lock().take() else { return };
+        self.tasks.lock().extend([
+            tokio::spawn(peers::run_senders(self.service.clone(), self.inbox.clone(), queues)),
+            tokio::spawn(self.service.clone().run_leader_loop()),
+        ]);
     }
 
     /// Returns the service, for in-process callers.
@@ -144,8 +192,11 @@ impl Server {
     pub fn serve(&self, listener: TcpListener) -> BoxFuture<'_, Result<SocketAddr>> {
         Box::pin(async move {
             let address = listener.local_addr().map_err(Error::io("client address"))?;
-            let listener =
-                Listener::for_clients(listener, grpc::router(self.service.clone()), self.service.clone());
+            let mut router = grpc::router(self.service.clone());
+            if self.service.members.is_node {
+                router = router.merge(peers::router(self.service.clone(), self.inbox.clone()));
+            }
+            let listener = Listener::for_clients(listener, router, self.service.clone());
             self.listeners.lock().await.push(listener);
             Ok(address)
         })
@@ -168,7 +219,7 @@ impl Server {
     /// Returns whether this member is the serving leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.service.leader_state().is_ok()
+        self.service.is_leader()
     }
 
     /// Flushes pending state, transfers leadership, closes connections and stops. Idempotent.
@@ -182,7 +233,7 @@ impl Server {
             if let Err(error) = service.tso.close().await {
                 tracing::warn!(%error, "failed to release the timestamp window; the next start skips past it");
             }
-            if service.members.is_multi_member()
+            if service.store.membership().voters.len() > 1
                 && !service.store.transfer_leader(0, SHUTDOWN_TRANSFER_TIMEOUT).await
             {
                 tracing::info!("leader transfer timed out during shutdown");

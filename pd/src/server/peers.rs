@@ -23,6 +23,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::PdService;
+use super::nodes::{NODE_MEMBER_LIST, version};
 use crate::config::Member;
 use crate::members::Members;
 use crate::replicated::{Inbox, MEMBER_SLOTS, PeerTransport};
@@ -40,30 +41,42 @@ const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Queues the Raft thread's messages for the other members.
 pub struct GrpcPeerTransport {
+    /// The queues by slot or, for nodes, by Raft id.
     queues: HashMap<u64, mpsc::Sender<Message>>,
+    opened: mpsc::UnboundedSender<(u64, mpsc::Receiver<Message>)>,
+    is_node: bool,
     inbox: Inbox,
 }
 
-/// The send queue of each other member, with its Raft id.
-pub type Queues = Vec<(u64, mpsc::Receiver<Message>)>;
+/// Yields each send queue that the transport opens, with the slot or Raft id of its member.
+pub type OpenedQueues = mpsc::UnboundedReceiver<(u64, mpsc::Receiver<Message>)>;
 
 impl GrpcPeerTransport {
-    /// Creates the transport and the queues that the sender tasks must drain.
-    pub fn new(members: &Members, inbox: Inbox) -> (Self, Queues) {
-        let (mut queues, mut receivers) = (HashMap::new(), Vec::new());
-        for member in members.peers() {
-            let (sender, receiver) = mpsc::channel(QUEUE_MAX);
-            queues.insert(member.raft_id, sender);
-            receivers.push((member.raft_id, receiver));
-        }
-        (GrpcPeerTransport { queues, inbox }, receivers)
+    /// Creates the transport. [`run_senders`] must drain its queues.
+    pub fn new(members: &Members, inbox: Inbox) -> (Self, OpenedQueues) {
+        #[expect(clippy::disallowed_methods, reason = "it holds at most one queue per member")]
+        let (opened, queues) = mpsc::unbounded_channel();
+        let mut transport =
+            GrpcPeerTransport { queues: HashMap::new(), opened, is_node: members.is_node, inbox };
+        members.peers().for_each(|member| transport.open_queue(member.raft_id));
+        (transport, queues)
+    }
+
+    fn open_queue(&mut self, id: u64) {
+        let (sender, receiver) = mpsc::channel(QUEUE_MAX);
+        self.queues.insert(id, sender);
+        drop(self.opened.send((id, receiver)));
     }
 }
 
 impl PeerTransport for GrpcPeerTransport {
     fn send(&mut self, message: Message) {
         let (to, snapshot) = (message.to, message.get_msg_type() == MessageType::MsgSnapshot);
-        let Some(queue) = self.queues.get(&(to % MEMBER_SLOTS)) else { return };
+        let id = if self.is_node { to } else { to % MEMBER_SLOTS };
+        if self.is_node && self.queues.get(&id).is_none_or(mpsc::Sender::is_closed) {
+            self.open_queue(id);
+        }
+        let Some(queue) = self.queues.get(&id) else { return };
         if queue.try_send(message).is_err() {
             self.inbox.report_unreachable(to);
             if snapshot {
@@ -73,24 +86,25 @@ impl PeerTransport for GrpcPeerTransport {
     }
 }
 
-/// Sends a member's queued messages, reconnecting as needed, until the queue closes.
-pub async fn run_sender(
-    service: Arc<PdService>,
-    inbox: Inbox,
-    raft_id: u64,
-    mut queue: mpsc::Receiver<Message>,
-) {
-    let Some(member) = service.members.by_raft_id(raft_id) else { return };
+/// Runs a sender for each queue that the transport opens. Runs until dropped or the transport is closed.
+pub async fn run_senders(service: Arc<PdService>, inbox: Inbox, mut opened: OpenedQueues) {
+    let mut senders = tokio::task::JoinSet::new();
+    while let Some((raft_id, queue)) = opened.recv().await {
+        while senders.try_join_next().is_some() {}
+        senders.spawn(run_sender(service.clone(), inbox.clone(), raft_id, queue));
+    }
+}
+
+/// Sends a member's queued messages, reconnecting as needed, until the queue closes or the member is removed.
+async fn run_sender(service: Arc<PdService>, inbox: Inbox, raft_id: u64, mut queue: mpsc::Receiver<Message>) {
     let mut rejected_at: Option<tokio::time::Instant> = None;
-    loop {
-        let url = service.peer_url(member);
-        let error = match run_connection(&service, &inbox, &url, &mut queue).await {
+    while let Some((current_id, url)) = service.locate_peer(raft_id) {
+        let error = match run_connection(&service, &inbox, current_id, &url, &mut queue).await {
             Ok(()) => return,
             Err(status) => status,
         };
-        inbox.report_unreachable(
-            service.member_record(&member.name).map_or(0, |record| record.successor_id).max(raft_id),
-        );
+        inbox.report_unreachable(current_id);
+        service.forget_node_introduction(current_id);
         if error.code() == Code::FailedPrecondition
             && rejected_at.is_none_or(|at| at.elapsed() > REJECTION_LOG_INTERVAL)
         {
@@ -122,13 +136,18 @@ async fn report_dropped(inbox: &Inbox, message: &Message) {
 async fn run_connection(
     service: &Arc<PdService>,
     inbox: &Inbox,
+    raft_id: u64,
     url: &str,
     queue: &mut mpsc::Receiver<Message>,
 ) -> Result<(), Status> {
     let mut client = PeerClient::new(connect(url).await?);
     let response = client.introduce(service.introduction()).await?.into_inner();
     service.check_introduction(&response)?;
+    let is_other_node = service.members.is_node && response.successor_id != raft_id;
     service.record_introduction(response);
+    if is_other_node {
+        return Err(Status::unavailable("another node has this address"));
+    }
     let (chunks, receiver) = mpsc::channel(QUEUE_MAX);
     let mut stream_client = client.clone();
     let mut ended =
@@ -195,31 +214,37 @@ async fn connect(url: &str) -> Result<Channel, Status> {
     endpoint.dial().await.map_err(|e| Status::unavailable(e.to_string()))
 }
 
-/// Checks with every reachable member that it accepts this one.
+/// Checks with every reachable member at `urls` that it accepts this one.
 ///
 /// # Errors
 ///
 /// Returns the first rejection reason. Unreachable members are ignored.
-pub async fn check_accepted_by_peers(service: &PdService) -> Result<(), String> {
+pub async fn check_accepted_by_peers(service: &PdService, urls: Vec<String>) -> Result<(), String> {
     let check = |url: String| async move {
         let request = async {
             let mut client = PeerClient::new(connect(&url).await?);
             let response = client.introduce(service.introduction()).await?.into_inner();
-            service.check_introduction(&response)
+            service.check_introduction(&response)?;
+            service.record_introduction(response);
+            Ok::<(), Status>(())
         };
         match tokio::time::timeout(2 * CONNECT_TIMEOUT, request).await {
             Ok(Err(status)) if status.code() == Code::FailedPrecondition => Err(status.message().to_owned()),
             _ => Ok(()), // The member is unreachable or not ready.
         }
     };
-    let checks = service.members.peers().map(|member| check(service.peer_url(member)));
-    futures::future::join_all(checks).await.into_iter().collect()
+    futures::future::join_all(urls.into_iter().map(check)).await.into_iter().collect()
 }
 
-/// Builds the router for the peer port.
+/// Builds the routes that the other members call.
 pub fn router(service: Arc<PdService>, inbox: Inbox) -> axum::Router {
-    let server = PeerServer::new(PeerApi { service, inbox }).max_decoding_message_size(4 * CHUNK_SIZE_BYTES);
-    tonic::service::Routes::new(server).prepare().into_axum_router()
+    peer_routes(PeerApi { service, inbox })
+}
+
+/// Builds routes without a fallback, so that they can be merged with others.
+pub(super) fn peer_routes(api: impl Peer) -> axum::Router {
+    let server = PeerServer::new(api).max_decoding_message_size(4 * CHUNK_SIZE_BYTES);
+    axum::Router::new().route_service("/pdpeerpb.Peer/{method}", server)
 }
 
 struct PeerApi {
@@ -243,7 +268,7 @@ impl Peer for PeerApi {
             first.from.ok_or_else(|| Status::invalid_argument("the sender did not introduce itself"))?;
         self.service.check_introduction(&from)?;
         let sender = self.service.members.all().iter().find(|member| member.name == from.name);
-        let sender = sender.map_or(0, |member| member.raft_id.max(from.successor_id));
+        let sender = sender.map_or(0, |member| member.raft_id).max(from.successor_id);
         let mut data = Vec::new();
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk?;
@@ -271,22 +296,33 @@ impl Peer for PeerApi {
 impl PdService {
     /// Returns this member's identity, as sent to the other members.
     pub(super) fn introduction(&self) -> Introduction {
+        let is_node = self.members.is_node;
         Introduction {
             name: self.members.local().name.clone(),
-            members: self.members.to_initial_cluster(),
+            members: if is_node { NODE_MEMBER_LIST.to_owned() } else { self.members.to_initial_cluster() },
             cluster_id: self.cluster_id(),
             incarnation: self.members.incarnation,
             client_url: self.config.client_url(),
-            successor_id: self.members.successor_id,
+            successor_id: if is_node { self.members.raft_id() } else { self.members.successor_id },
             peer_url: self.members.local().peer_url.clone(),
-            version: format!("v{}", env!("CARGO_PKG_VERSION")),
+            version: version(),
         }
     }
 
     pub(super) fn check_introduction(&self, other: &Introduction) -> Result<(), Status> {
+        let checked = match self.members.is_node {
+            true => self.check_node_introduction(other),
+            false => self.check_listed_introduction(other),
+        };
+        let release = Release::parse(&other.version);
+        checked
+            .and_then(|()| release.map_or(Ok(()), |release| self.check_release(release)))
+            .map_err(Status::failed_precondition)
+    }
+
+    fn check_listed_introduction(&self, other: &Introduction) -> Result<(), String> {
         let record = self.member_record(&other.name);
-        let checked = self.members.check(other, self.cluster_id(), record.as_ref());
-        checked.map_err(Status::failed_precondition)?;
+        self.members.check(other, self.cluster_id(), record.as_ref())?;
         if other.successor_id != 0 {
             let is_old = |member: &rutile_proto::pdpb::Member| {
                 member.name != other.name
@@ -294,15 +330,20 @@ impl PdService {
                         .is_some_and(|release| !release.supports(Feature::MemberChanges))
             };
             if let Some(old) = self.all_members().into_iter().find(is_old) {
-                return Err(Status::failed_precondition(format!(
-                    "upgrade member {} before another one is replaced",
-                    old.name
-                )));
+                return Err(format!("upgrade member {} before another one is replaced", old.name));
             }
         }
-        Release::parse(&other.version)
-            .map_or(Ok(()), |release| self.check_release(release))
-            .map_err(Status::failed_precondition)
+        Ok(())
+    }
+
+    /// Returns the current Raft id and the peer URL of the member that has a send queue, unless it is unknown.
+    fn locate_peer(&self, queue_id: u64) -> Option<(u64, String)> {
+        if self.members.is_node {
+            return Some((queue_id, self.node_address(queue_id)?));
+        }
+        let member = self.members.by_raft_id(queue_id)?;
+        let successor_id = self.member_record(&member.name).map_or(0, |record| record.successor_id);
+        Some((successor_id.max(queue_id), self.peer_url(member)))
     }
 
     /// Returns a member's peer URL. A replacement member may have a different URL from the configured one.
@@ -322,6 +363,9 @@ impl PdService {
     pub(super) fn record_introduction(&self, other: Introduction) {
         let mut introductions = self.introductions.lock();
         if introductions.get(&other.name) != Some(&other) {
+            // The name of a node is its address, which may have changed.
+            introductions
+                .retain(|_, known| !self.members.is_node || known.successor_id != other.successor_id);
             introductions.insert(other.name.clone(), other);
             self.introduced.notify_one();
         }

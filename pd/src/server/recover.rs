@@ -8,6 +8,7 @@ use rutile_proto::metapb::{NodeState, Store, StoreState};
 
 use crate::cluster::STORE_PREFIX;
 use crate::members::{MemberRecord, Members, RECORD_PREFIX};
+use crate::nodes::NodeRecord;
 use crate::replicated::ReplicatedStore;
 use crate::replicated::command::SystemBatch;
 use crate::{Config, Result, id_alloc, tso};
@@ -39,6 +40,9 @@ pub fn recover(dir: &Path, stores: &[StoreId]) -> Result<()> {
                 state.system_get(&key).and_then(|bytes| MemberRecord::decode(bytes).ok()).unwrap_or_default();
             batch = batch
                 .put(key, MemberRecord { incarnation: 0, version: String::new(), ..record }.encode_to_vec());
+        }
+        for node in NodeRecord::all(state).into_iter().filter(|node| node.id != members.raft_id()) {
+            batch = NodeRecord { is_removed: true, ..node }.put_into(batch);
         }
         for (key, value) in state.system_scan(STORE_PREFIX) {
             if let Some(store) =

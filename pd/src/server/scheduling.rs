@@ -22,7 +22,8 @@ use crate::error::{Error, Result};
 use crate::id_alloc::IdAllocator;
 use crate::replicated::ReplicatedStore;
 use crate::replicated::command::SystemBatch;
-use crate::schedule::config::ScheduleConfig;
+use crate::schedule::affinity::Affinity;
+use crate::schedule::config::{LEADER_AFFINITY, ScheduleConfig};
 use crate::schedule::controller::OperatorController;
 use crate::schedule::operator::{Operator, OperatorStep};
 use crate::schedule::proposal::{Goal, OperatorKind, Proposal};
@@ -46,6 +47,8 @@ pub struct Coordinator {
     config: RwLock<Arc<ScheduleConfig>>,
     /// The operator controller.
     pub controller: Mutex<OperatorController>,
+    /// The nodes' use of the regions.
+    pub affinity: Mutex<Affinity>,
     streams: Mutex<HashMap<StoreId, mpsc::Sender<RegionHeartbeatResponse>>>,
     groups: Mutex<HashMap<String, ScatterGroup>>,
     wake: Notify,
@@ -54,11 +57,12 @@ pub struct Coordinator {
 
 impl Coordinator {
     /// Loads the stored configuration, or uses `initial` if there is none.
-    pub fn open(store: &ReplicatedStore, initial: ScheduleConfig) -> Self {
+    pub fn open(store: &ReplicatedStore, initial: ScheduleConfig, affinity: Affinity) -> Self {
         let stored = store.system_get(CONFIG_KEY).and_then(|json| serde_json::from_slice(&json).ok());
         Coordinator {
             config: RwLock::new(Arc::new(stored.unwrap_or(initial))),
             controller: Mutex::default(),
+            affinity: Mutex::new(affinity),
             streams: Mutex::default(),
             groups: Mutex::default(),
             wake: Notify::new(),
@@ -118,7 +122,11 @@ impl LeaderState {
     /// Runs the schedulers and returns their proposals.
     fn propose(&self, now_ms: u64) -> Vec<Proposal> {
         let seed = self.scheduling.seed.fetch_add(patrol::REGIONS_MAX as u64, Ordering::Relaxed);
+        let preferences = self.scheduling.affinity.lock().update(now_ms);
         self.with_view(now_ms, |cluster, _| {
+            if cluster.config.is_enabled(LEADER_AFFINITY) {
+                cluster.leader_preferences = preferences;
+            }
             patrol::propose(cluster, &self.scheduling.controller.lock(), &KEYSPACE_IDS, seed)
         })
     }

@@ -107,6 +107,12 @@ impl PdService {
         state.ok_or_else(|| crate::error::Error::NotLeader.into())
     }
 
+    /// Returns whether this member is the serving leader.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.leader_state.read().as_ref().is_some_and(|state| state.is_valid())
+    }
+
     pub(super) fn progress_interval(&self) -> std::time::Duration {
         std::time::Duration::from_millis(self.config.watch_progress_interval_ms)
     }
@@ -126,9 +132,12 @@ impl PdService {
         MemberRecord::decode(record).ok()
     }
 
-    /// Returns all members, sorted by name.
+    /// Returns all voting members, sorted by name or, for nodes, by id.
     #[must_use]
     pub fn all_members(&self) -> Vec<Member> {
+        if self.members.is_node {
+            return self.store.membership().voters.iter().filter_map(|id| self.describe_node(*id)).collect();
+        }
         let members = self.members.all().iter().map(|member| self.describe(member));
         members.collect()
     }
@@ -136,6 +145,9 @@ impl PdService {
     /// Returns the leader, if it is known.
     #[must_use]
     pub fn leader_member(&self) -> Option<Member> {
+        if self.members.is_node {
+            return self.describe_node(self.store.leadership().leader);
+        }
         let leader = self.members.by_raft_id(self.store.leadership().leader)?;
         Some(self.describe(leader))
     }
@@ -173,6 +185,16 @@ impl PdService {
     /// restarts.
     pub(super) fn member_id(&self) -> u64 {
         self.member_id_of(&self.config.name)
+    }
+
+    /// Returns the Raft id of the voter with this member id.
+    pub(super) fn raft_id_of(&self, member_id: u64) -> Option<u64> {
+        let has_id = |member: Member| member.member_id == member_id;
+        let describe = |id: u64| match self.members.is_node {
+            true => self.describe_node(id),
+            false => self.members.by_raft_id(id).map(|member| self.describe(member)),
+        };
+        self.store.membership().voters.into_iter().find(|id| describe(*id).is_some_and(has_id))
     }
 
     pub(super) fn member_id_of(&self, name: &str) -> u64 {

@@ -75,7 +75,8 @@ impl Group {
         self.network.lock().inboxes.insert(id, inbox.clone());
         let options = GroupOptions {
             raft_id: id,
-            voters: (1..=self.size).collect(),
+            voters: (1..=self.size).filter(|_| id <= self.size).collect(),
+            is_elastic: true,
             log_size_bytes_max: self.log_size_bytes_max,
             election_timeout: Duration::from_millis(400),
             transport: Box::new(TestTransport { network: self.network.clone(), local_id: id }),

@@ -4,7 +4,7 @@ mod operate;
 
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
 use rutile_proto::ids::{RegionId, StoreId};
 
 pub use self::operate::*;
@@ -21,11 +21,22 @@ pub struct Cli {
     pub playground: PlaygroundArgs,
 }
 
+impl Cli {
+    /// Prints the completion script for a shell.
+    pub fn print_completions(shell: clap_complete::Shell) {
+        let mut script = Vec::new();
+        clap_complete::generate(shell, &mut Cli::command(), "rutile", &mut script);
+        say!("{}", String::from_utf8_lossy(&script));
+    }
+}
+
 /// The servers of a cluster and the tools that operate it.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run a complete database in one process: placement driver, stores and SQL server.
     Playground(PlaygroundArgs),
+    /// Run a node of a cluster: placement driver, store and SQL server in one process.
+    Start(StartArgs),
     /// Run a placement driver (PD).
     Pd(PdArgs),
     /// Run a KV store.
@@ -47,6 +58,11 @@ pub enum Command {
     Doctor(ClusterArgs),
     /// Recover a machine after most of the others are permanently lost. Data that only they held is lost.
     Recover(RecoverArgs),
+    /// Print a shell completion script.
+    Completions {
+        /// The shell.
+        shell: clap_complete::Shell,
+    },
 }
 
 /// Options common to all servers.
@@ -100,6 +116,45 @@ pub struct PlaygroundArgs {
     /// Store the data in a temporary directory that is deleted on exit.
     #[arg(long)]
     pub ephemeral: bool,
+    /// File with the root password, used if root has none yet. Defaults to RUTILE_ROOT_PASSWORD.
+    #[arg(long, value_name = "FILE")]
+    pub root_password_file: Option<PathBuf>,
+}
+
+/// Options of a node.
+#[derive(Debug, Default, Clone, Args)]
+pub struct StartArgs {
+    /// Options common to all servers.
+    #[command(flatten)]
+    pub common: CommonArgs,
+    /// The cluster's first nodes, the same on every node. A port is that node's --pd-port. Without it, an empty
+    /// data directory becomes a new cluster.
+    #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',')]
+    pub join: Option<Vec<String>>,
+    /// Data directory, which may be a playground's [default: ./rutile-data].
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Address to listen on [default: this machine's address in --join or towards it, else 127.0.0.1].
+    #[arg(long)]
+    pub host: Option<String>,
+    /// Name or address at which other processes reach this node, if it differs from --host.
+    #[arg(long, value_name = "HOST")]
+    pub advertise_host: Option<String>,
+    /// MySQL protocol port [default: 4000].
+    #[arg(long, value_name = "PORT")]
+    pub sql_port: Option<u16>,
+    /// Console and HTTP status port [default: 10080].
+    #[arg(long, value_name = "PORT")]
+    pub status_port: Option<u16>,
+    /// Placement driver port, for other nodes and key-value clients [default: 2379].
+    #[arg(long, value_name = "PORT")]
+    pub pd_port: Option<u16>,
+    /// gRPC port of the store [default: 20160].
+    #[arg(long, value_name = "PORT")]
+    pub kv_port: Option<u16>,
+    /// Location labels of the store, such as zone=z1,host=h1.
+    #[arg(long, value_name = "KEY=VALUE,…", value_delimiter = ',')]
+    pub labels: Vec<String>,
     /// File with the root password, used if root has none yet. Defaults to RUTILE_ROOT_PASSWORD.
     #[arg(long, value_name = "FILE")]
     pub root_password_file: Option<PathBuf>,
@@ -253,7 +308,15 @@ pub struct CtlArgs {
 /// Subcommands of `rutile ctl`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum CtlCommand {
-    /// List the placement driver members.
+    /// List the nodes that were started with `rutile start`.
+    Nodes,
+    /// Remove a node.
+    Node {
+        /// Node command.
+        #[command(subcommand)]
+        command: NodeCommand,
+    },
+    /// List the voting placement driver members.
     Members,
     /// List all stores with their capacity, leaders, regions and state.
     Stores,
@@ -299,6 +362,19 @@ pub enum CtlCommand {
         /// Configuration command. Defaults to `show`.
         #[command(subcommand)]
         command: Option<ConfigCommand>,
+    },
+}
+
+/// Subcommands of `rutile ctl node`.
+#[derive(Debug, Clone, Subcommand)]
+pub enum NodeCommand {
+    /// Move all regions and the PD vote off a node and remove it permanently. A running node then exits.
+    Remove {
+        /// The node's id, host or PD address.
+        node: String,
+        /// Show the progress until the node has left.
+        #[arg(long)]
+        wait: bool,
     },
 }
 

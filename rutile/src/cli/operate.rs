@@ -164,8 +164,11 @@ pub struct IssueArgs {
 /// Options of `rutile recover`. The surviving processes must be stopped.
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
+    /// Data directory of the one node to keep. It stands for both --pd-dir and --kv-dir.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["pd_dir", "kv_dir"])]
+    pub data_dir: Option<PathBuf>,
     /// Data directory of the one placement driver to keep, if a majority of members is lost.
-    #[arg(long, value_name = "DIR", required_unless_present = "kv_dir")]
+    #[arg(long, value_name = "DIR", required_unless_present_any = ["kv_dir", "data_dir"])]
     pub pd_dir: Option<PathBuf>,
     /// Data directory of this machine's store, if regions have lost a majority of their replicas.
     #[arg(long, value_name = "DIR")]

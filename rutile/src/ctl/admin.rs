@@ -12,7 +12,7 @@ use crate::cli::{ConfigCommand, NewOperator, OperatorCommand, SchedulerCommand, 
 use crate::error::{Error, Result};
 
 /// Polling interval for decommissioning progress.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 fn print_all(list: &Value, if_empty: &str) {
     let lines = list.as_array().map(Vec::as_slice).unwrap_or_default();
@@ -40,7 +40,7 @@ impl Pd {
     }
 
     /// Calls the HTTP API and prints the response.
-    async fn call_and_print(&self, method: &str, path: &str, body: Option<Value>) -> Result<()> {
+    pub(super) async fn call_and_print(&self, method: &str, path: &str, body: Option<Value>) -> Result<()> {
         let response = self.http(method, path, body).await?;
         say!("{}", response.as_str().map_or_else(|| response.to_string(), str::to_owned));
         Ok(())
@@ -77,7 +77,7 @@ impl Pd {
     }
 
     /// Prints what remains on a store. Returns true once it is a tombstone.
-    async fn show_progress(&self, id: StoreId) -> Result<bool> {
+    pub(super) async fn show_progress(&self, id: StoreId) -> Result<bool> {
         let progress = self.http("GET", &format!("/store/{id}/progress"), None).await?;
         let state = progress["state_name"].as_str().unwrap_or_default();
         say!(

@@ -2,6 +2,7 @@
 
 mod admin;
 mod keys;
+mod nodes;
 mod show;
 
 use std::collections::BTreeSet;
@@ -20,7 +21,7 @@ use rutile_proto::pdpb::{
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 use tonic::transport::Channel;
 
-use crate::cli::{CtlArgs, CtlCommand, RegionBy};
+use crate::cli::{CtlArgs, CtlCommand, NodeCommand, RegionBy};
 use crate::error::{Error, Result};
 
 /// A connection to the placement driver.
@@ -39,6 +40,8 @@ pub async fn run(args: &CtlArgs) -> Result<()> {
     crate::security::init_admin_tls(&args.cluster)?;
     let mut pd = connect(&args.cluster.pd).await?;
     match &args.command {
+        CtlCommand::Nodes => pd.nodes().await,
+        CtlCommand::Node { command: NodeCommand::Remove { node, wait } } => pd.remove_node(node, *wait).await,
         CtlCommand::Members => pd.members().await,
         CtlCommand::Stores => pd.stores().await,
         CtlCommand::Store { command } => pd.store(command).await,

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use clap::CommandFactory;
 use rutile::cli::Cli;
-use rutile::config::PlaygroundConfig;
+use rutile::config::{NodeConfig, PlaygroundConfig};
 use toml::Value;
 
 const INTRODUCTION: &str = "\
@@ -16,8 +16,8 @@ const INTRODUCTION: &str = "\
 <!-- Generated. To update: UPDATE_GOLDENFILES=1 scripts/test.sh -p rutile config_reference -->
 
 Each server reads the TOML file given with `--config`. Command-line flags override the file, and unknown keys
-are errors. `--print-config` prints the effective configuration. A playground's file can contain the settings
-of the other servers in the tables `[pd]`, `[kv]` and `[sql]`.
+are errors. `--print-config` prints the effective configuration. The file of a playground or a node can contain
+the settings of its servers in the tables `[pd]`, `[kv]` and `[sql]`.
 ";
 
 fn repository() -> PathBuf {
@@ -108,11 +108,14 @@ fn configuration_reference_is_up_to_date() -> Result<()> {
         section("kv", &["kv/src/config.rs"], "Config", &defaults["kv"])?,
         section("pd", &["pd/src/config.rs", "pd/src/schedule/config.rs"], "Config", &defaults["pd"])?,
     ];
+    let mut node_defaults = Value::try_from(NodeConfig::default())?;
     for server in ["sql", "kv", "pd"] {
         defaults[server] = Value::Table(Default::default());
+        node_defaults[server] = Value::Table(Default::default());
     }
     let playground = section("playground", &["rutile/src/config.rs"], "PlaygroundConfig", &defaults)?;
-    let page = format!("{INTRODUCTION}{playground}{}", servers.concat());
+    let node = section("start", &["rutile/src/config.rs"], "NodeConfig", &node_defaults)?;
+    let page = format!("{INTRODUCTION}{playground}{node}{}", servers.concat());
 
     let path = repository().join("docs/configuration.md");
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {

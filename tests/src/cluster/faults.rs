@@ -32,6 +32,8 @@ pub struct ClusterSpec {
     pub pds: usize,
     pub stores: usize,
     pub sqls: usize,
+    /// The number of nodes. If it is not 0, they replace the separate processes.
+    pub nodes: usize,
     /// Whether each process gets its own network namespace.
     pub network: bool,
     /// Whether slow-disk injection is enabled.
@@ -42,7 +44,15 @@ pub struct ClusterSpec {
 
 impl Default for ClusterSpec {
     fn default() -> Self {
-        ClusterSpec { pds: 3, stores: 3, sqls: 2, network: false, slow_disks: false, raft_config: "" }
+        ClusterSpec {
+            pds: 3,
+            stores: 3,
+            sqls: 2,
+            nodes: 0,
+            network: false,
+            slow_disks: false,
+            raft_config: "",
+        }
     }
 }
 
@@ -97,6 +107,13 @@ impl Cluster {
         let library = if spec.slow_disks { slow_disk::build_library(cluster.dir()) } else { None };
         cluster.faults = Some(FaultInjection { library, _guard: guard });
         cluster.network = if spec.network { Network::open() } else { None };
+        if spec.nodes > 0 {
+            cluster.define_nodes(spec.nodes).unwrap();
+            cluster.start_processes(spec.nodes).await;
+            let has_voters = || async { cluster.ctl_table(&["members"]).len() == 3 };
+            eventually("PD has three voters", has_voters).await;
+            return cluster;
+        }
         cluster.define_pds(spec.pds).unwrap();
         for _ in 0..spec.stores {
             cluster.define_store(|port| port).unwrap();
@@ -114,7 +131,7 @@ impl Cluster {
     }
 
     async fn start_processes(&self, stores: usize) {
-        spawn_all(&self.pds);
+        spawn_all(self.processes_with_role(Role::Pd));
         eventually("PD has a leader", || async { self.pd_leader().await.is_some() }).await;
         spawn_all(&self.stores);
         eventually("the stores are up", || async {
@@ -202,7 +219,7 @@ impl Cluster {
     /// Returns the store id of a process, once it has registered with PD.
     pub async fn store_id(&self, node: NodeId) -> Option<u64> {
         let response = self.pd_get("/stores").await?;
-        let address = self[node].address.to_string();
+        let address = self.address(node).to_string();
         let store =
             response["stores"].as_array()?.iter().find(|s| s["store"]["address"] == address.as_str())?;
         store["store"]["id"].as_u64()
@@ -212,7 +229,7 @@ impl Cluster {
     pub async fn store_process(&self, id: u64) -> Option<NodeId> {
         let store = self.pd_get(&format!("/store/{id}")).await?;
         let address = store["store"]["address"].as_str()?.to_owned();
-        self.with_role(Role::Kv).find(|node| self[*node].address.to_string() == address)
+        self.with_role(Role::Kv).find(|node| self.address(*node).to_string() == address)
     }
 
     pub async fn region_infos(&self) -> Vec<RegionStatus> {
@@ -250,7 +267,7 @@ impl Cluster {
             drop(std::fs::remove_file(&process.sync_delay_file));
             process.signal(Signal::SIGCONT).unwrap();
         }
-        spawn_all(&self.pds);
+        spawn_all(self.processes_with_role(Role::Pd));
         if self.stores.iter().chain(&self.sql).any(|process| !process.is_running()) {
             eventually("PD has a leader", || async { self.pd_leader().await.is_some() }).await;
         }

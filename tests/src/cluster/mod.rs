@@ -1,7 +1,8 @@
 //! A cluster of PD, store and SQL server processes. All are killed when it is dropped.
 //!
 //! [`Cluster::start`] builds one step by step on 127.0.0.1. [`Cluster::launch`] starts a whole one for fault
-//! injection, optionally with a network namespace per process.
+//! injection, optionally with a network namespace per process. In a cluster of nodes (`rutile start`), every
+//! process has all three roles.
 
 mod faults;
 pub mod sql;
@@ -42,6 +43,10 @@ pub struct Cluster {
     pub pds: Vec<ServerProcess>,
     pub stores: Vec<ServerProcess>,
     pub sql: Vec<ServerProcess>,
+    /// The processes of a cluster of nodes, each with the address of its PD member.
+    pub nodes: Vec<ServerProcess>,
+    /// The addresses of each node's store and SQL server.
+    node_addresses: Vec<[SocketAddr; 2]>,
     pub network: Option<Network>,
     dir: tempfile::TempDir,
     kv_settings: String,
@@ -101,12 +106,26 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Defines `count` nodes without starting them. They join the first three, and get `kv_settings` appended to
+    /// the `[raft]` section of their stores.
+    ///
+    /// # Errors
+    ///
+    /// Fails if ports or files cannot be allocated.
+    pub fn of_nodes(count: usize, kv_settings: &str) -> Result<Cluster> {
+        let mut cluster = Cluster::empty(Weight::CpuHeavy, format!("{KV_SETTINGS}{kv_settings}"))?;
+        cluster.define_nodes(count)?;
+        Ok(cluster)
+    }
+
     fn empty(weight: Weight, kv_settings: String) -> Result<Cluster> {
         let permit = Permit::acquire(weight);
         Ok(Cluster {
             pds: Vec::new(),
             stores: Vec::new(),
             sql: Vec::new(),
+            nodes: Vec::new(),
+            node_addresses: Vec::new(),
             network: None,
             dir: tempfile::Builder::new().prefix("rutile-cluster-").tempdir()?,
             kv_settings,
@@ -160,6 +179,7 @@ impl Cluster {
 
     fn processes_with_role(&self, role: Role) -> &[ServerProcess] {
         match role {
+            _ if !self.nodes.is_empty() => &self.nodes,
             Role::Pd => &self.pds,
             Role::Kv => &self.stores,
             Role::Sql => &self.sql,
@@ -171,33 +191,51 @@ impl Cluster {
         (0..self.processes_with_role(role).len()).map(move |index| NodeId(role, index))
     }
 
-    /// All processes, in start order: PD members, stores, SQL servers.
+    /// Returns the address at which a process serves its role.
+    pub fn address(&self, node: NodeId) -> SocketAddr {
+        match (node.0, self.node_addresses.get(node.1)) {
+            (Role::Kv, Some([store, _])) => *store,
+            (Role::Sql, Some([_, sql])) => *sql,
+            _ => self[node].address,
+        }
+    }
+
+    /// All processes, in start order: PD members, stores, SQL servers, nodes.
     pub fn processes(&self) -> impl Iterator<Item = &ServerProcess> {
-        self.pds.iter().chain(&self.stores).chain(&self.sql)
+        self.pds.iter().chain(&self.stores).chain(&self.sql).chain(&self.nodes)
     }
 
     pub fn pd_endpoints(&self) -> Vec<String> {
-        self.pds.iter().map(|pd| pd.address.to_string()).collect()
+        self.with_role(Role::Pd).map(|pd| self.address(pd).to_string()).collect()
     }
 
     pub fn sql_addresses(&self) -> Vec<SocketAddr> {
-        self.sql.iter().map(|server| server.address).collect()
+        self.with_role(Role::Sql).map(|server| self.address(server)).collect()
     }
 
-    /// Two addresses for a process: `default_ports` on a new host of the network, or else free local ports.
-    fn allocate_addresses(&self, host: u8, default_ports: [u16; 2]) -> Result<[SocketAddr; 2]> {
+    /// The addresses of a process: `default_ports` on a new host of the network, or else free local ports.
+    fn allocate_addresses<const N: usize>(
+        &self,
+        host: u8,
+        default_ports: [u16; N],
+    ) -> Result<[SocketAddr; N]> {
         let Some(network) = &self.network else { return Ok(ports::free()?.map(localhost)) };
         network.add_host(host).map_err(anyhow::Error::msg)?;
         Ok(default_ports.map(|port| SocketAddr::new(network.address(host), port)))
     }
 
-    /// Adds a process without starting it.
-    fn define(&mut self, role: Role, name: &str, host: u8, address: SocketAddr, args: Vec<String>) -> NodeId {
+    fn new_process(&self, name: &str, host: u8, address: SocketAddr, args: Vec<String>) -> ServerProcess {
         let mut process = ServerProcess::new(self.dir(), name, address, args);
         process.host = host;
         if let Some(faults) = &self.faults {
             faults.prepare(&mut process, self.network.as_ref());
         }
+        process
+    }
+
+    /// Adds a process without starting it.
+    fn define(&mut self, role: Role, name: &str, host: u8, address: SocketAddr, args: Vec<String>) -> NodeId {
+        let process = self.new_process(name, host, address, args);
         let processes = match role {
             Role::Pd => &mut self.pds,
             Role::Kv => &mut self.stores,
@@ -220,6 +258,29 @@ impl Cluster {
             args.extend(words(&["--client-addr", &client.to_string(), "--peer-addr", &peer.to_string()]));
             args.extend(words(&["--initial-cluster", &urls.join(",")]));
             self.define(Role::Pd, &name, host, client, args);
+        }
+        Ok(())
+    }
+
+    fn define_nodes(&mut self, count: usize) -> Result<()> {
+        let hosts = 1..=u8::try_from(count)?;
+        let addresses = hosts.map(|host| self.allocate_addresses(host, [2379, 20160, 4000, 10080]));
+        let addresses: Vec<[SocketAddr; 4]> = addresses.collect::<Result<_>>()?;
+        let join: Vec<String> = addresses.iter().take(3).map(|[pd, ..]| pd.to_string()).collect();
+        let config = self.dir().join("node.toml");
+        std::fs::write(&config, self.kv_settings.replace('[', "[kv."))?;
+        for (host, [pd, store, sql, status]) in (1..).zip(addresses) {
+            let name = format!("node-{host}");
+            let data = self.dir().join(&name).display().to_string();
+            let mut args = words(&["start", "--config", &config.display().to_string(), "--data-dir", &data]);
+            for (flag, address) in
+                [("--pd-port", pd), ("--kv-port", store), ("--sql-port", sql), ("--status-port", status)]
+            {
+                args.extend(words(&[flag, &address.port().to_string()]));
+            }
+            args.extend(words(&["--join", &join.join(",")]));
+            self.nodes.push(self.new_process(&name, host, pd, args));
+            self.node_addresses.push([store, sql]);
         }
         Ok(())
     }
@@ -288,7 +349,7 @@ impl Cluster {
     ///
     /// Fails if the connection cannot be established.
     pub async fn connect(&self, database: &str) -> Result<mysql_async::Conn> {
-        crate::process::connect(self.sql[0].port, database).await
+        crate::process::connect(self.sql_addresses()[0].port(), database).await
     }
 
     /// Runs `rutile ctl` and returns its output, whether it succeeds or not.

@@ -4,8 +4,14 @@ use anyhow::{Context, Result, ensure};
 use rutile_tests::cluster::Cluster;
 use rutile_tests::wait::wait_until;
 
-const SCHEDULERS: [&str; 5] =
-    ["balance-leader", "balance-region", "balance-hot-region", "merge-checker", "replica-checker"];
+const SCHEDULERS: [&str; 6] = [
+    "balance-leader",
+    "balance-region",
+    "balance-hot-region",
+    "leader-affinity",
+    "merge-checker",
+    "replica-checker",
+];
 
 fn ctl_error(cluster: &Cluster, args: &[&str]) -> Result<String> {
     match cluster.ctl(args) {

@@ -27,7 +27,7 @@ fn report_recovery_times(scenario: &str, mut durations: Vec<Duration>, failures:
 
 /// Waits until a restarted process accepts connections and every region has three up-to-date replicas.
 async fn wait_for_restart(cluster: &Cluster, node: NodeId) {
-    let address = cluster[node].address;
+    let address = cluster.address(node);
     eventually("the process is back", || async {
         assert_eq!(cluster.unexpected_exit(), None);
         tokio::net::TcpStream::connect(address).await.is_ok()
@@ -92,6 +92,18 @@ async fn kill_under_load() {
         wait_for_restart(&cluster, servers[victim]).await;
     }
     report_recovery_times("a SQL server is killed", durations, failed);
+    load.check(&cluster).await;
+    cluster.assert_no_crashes();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn kill_node_under_load() {
+    let cluster = Cluster::launch(ClusterSpec { nodes: 3, ..ClusterSpec::default() }).await;
+    let load = WriteLoad::start(&cluster, &cluster.sql_addresses(), 0).await;
+    kill_repeatedly("the node with the leader is killed", &cluster, &load, || {
+        cluster.leader_of("test.written")
+    })
+    .await;
     load.check(&cluster).await;
     cluster.assert_no_crashes();
 }

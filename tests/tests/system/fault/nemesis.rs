@@ -169,9 +169,12 @@ impl Nemesis {
             IsolateStore | IsolatePdLeader => cluster.isolate(host(victim), true),
             DropStoreOutbound => hosts().for_each(|to| network.block(host(victim), to)),
             DropStoreInbound => hosts().for_each(|from| network.block(from, host(victim))),
+            // The SQL server and the store of a node cannot be partitioned from each other.
+            PartitionSqlFromStore if host(victim) == host(other) => return "nothing",
             PartitionTwoStores | PartitionSqlFromStore => network.partition(host(victim), host(other)),
             PartitionStoreFromPd => {
-                cluster.with_role(Role::Pd).for_each(|node| network.partition(host(victim), host(node)))
+                let others = cluster.with_role(Role::Pd).map(host).filter(|pd| *pd != host(victim));
+                others.for_each(|pd| network.partition(host(victim), pd));
             }
             PacketLoss => {
                 let percent = self.rng.random_range(2..15);

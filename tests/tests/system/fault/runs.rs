@@ -37,9 +37,18 @@ fn seed() -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_see_no_fault() {
+    run_with_faults(cluster_spec()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_see_no_fault_on_nodes() {
+    run_with_faults(ClusterSpec { nodes: 3, ..cluster_spec() }).await;
+}
+
+async fn run_with_faults(spec: ClusterSpec) {
     let (faults, seed) = (env_number("FAULTS", 8), seed());
     let duration_min = Duration::from_secs(env_number("FAULT_SECONDS", 0));
-    let cluster = Cluster::launch(cluster_spec()).await;
+    let cluster = Cluster::launch(spec).await;
     let workload = Workloads::start(&cluster, InjectedBug::None).await;
     println!("FAULT_SEED={seed}");
     let mut nemesis = Nemesis::new(&cluster, seed);

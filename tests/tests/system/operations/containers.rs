@@ -16,17 +16,17 @@ fn compose_file_commands_are_valid() -> Result<()> {
     let compose = read("docker-compose.yml")?;
     let commands: Vec<&str> =
         compose.lines().filter_map(|line| line.trim().strip_prefix("command: ")).collect();
-    for role in ["pd", "kv", "sql"] {
-        let count = commands.iter().filter(|command| command.split(' ').next() == Some(role)).count();
-        ensure!(count >= 2, "{count} of {role}");
-    }
+    ensure!(
+        commands.len() == 3 && commands.iter().all(|command| command.starts_with("start ")),
+        "{commands:?}"
+    );
     for command in commands {
         let printed = tools::run(
             Command::new(process::binary()?).args(command.split_whitespace()).arg("--print-config"),
         )?;
         ensure!(printed.contains("addr"), "{command}: {printed}");
     }
-    for name in ["pd1", "pd2", "pd3", "kv1", "kv2", "kv3"] {
+    for name in ["node1", "node2", "node3"] {
         ensure!(compose.contains(&format!("volumes: [\"{name}:")), "{name} has no volume");
     }
     Ok(())

@@ -17,9 +17,9 @@ fn kubernetes_manifests_are_valid() -> Result<()> {
     let lines = shell.run(&format!(
         "python -c \"import yaml; [print(*pod['containers'][0]['args']) for pod in {pods}]\""
     ))?;
-    ensure!(lines.lines().count() == 3);
+    ensure!(lines.starts_with("start "), "{lines}");
     lines.lines().try_for_each(|line| {
-        shell.run(&format!("rutile {} --print-config", line.replace("$(POD)", "pd-0"))).map(drop)
+        shell.run(&format!("rutile {} --print-config", line.replace("$(POD)", "node-0"))).map(drop)
     })
 }
 
@@ -41,4 +41,20 @@ fn dashboard_and_alerts_use_existing_metrics() -> Result<()> {
     let missing: Vec<&str> = named.lines().filter(|name| !served.contains(name)).collect();
     ensure!(missing.is_empty(), "{missing:?}");
     Ok(())
+}
+
+#[test]
+fn archive_has_the_executable_a_unit_and_completions() -> Result<()> {
+    let shell = Shell::new()?;
+    shell.run(&format!(
+        "tar -xf $(GZIP_LEVEL=1 {} $(which rutile) .)",
+        source("scripts/package.sh").display()
+    ))?;
+    let unit_arguments = "$(sed -n 's|^ExecStart=/usr/local/bin/rutile \\(.*\\)$RUTILE_OPTIONS|\\1|p' */systemd/rutile.service)";
+    expect_contains(
+        &shell.run(&format!("*/bin/rutile {unit_arguments} --print-config"))?,
+        "/var/lib/rutile",
+    )?;
+    let complete = "COMP_WORDS=(rutile start --jo) COMP_CWORD=2; _rutile rutile --jo start; echo $COMPREPLY";
+    expect_contains(&shell.run(&format!("source */completions/rutile.bash; {complete}"))?, "--join")
 }

@@ -35,6 +35,8 @@ const PLAYGROUND_PAGES: &[(&str, &[&str])] = &[
 ];
 /// Pages whose `# on machine` examples run, in this order, on one cluster.
 const CLUSTER_PAGES: &[&str] = &["docs/operations/cluster.md", "docs/operations/backup.md"];
+/// The page whose `# on machine` examples run on a cluster of their own.
+const SEPARATE_ROLES_PAGE: &str = "docs/operations/separate-roles.md";
 
 const CLUSTER_MACHINES: usize = 4;
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
@@ -80,23 +82,7 @@ fn cluster_examples_work_as_written() -> Result<()> {
     shells[3].run("moto_server -H 10.42.0.4 -p 9000 >s3.log 2>&1 &")?;
     shells[3].wait_for("curl -f -X PUT http://10.42.0.4:9000/backups")?;
 
-    let pages = CLUSTER_PAGES.iter().map(Page::read).collect::<Result<Vec<_>>>()?;
-    let mut printed = String::new();
-    let mut is_machine_lost = false;
-    for example in pages.iter().flat_map(|page| &page.examples) {
-        let machines = example.machines();
-        for &machine in &machines {
-            printed += &shells[machine - 1].run_example(example)?;
-        }
-        for &machine in &machines {
-            wait_for_started_processes(&mut shells[machine - 1], &example.script)?;
-        }
-        is_machine_lost |= example.script.contains("kill -9");
-        // The page tells the reader to wait for full replication before killing a machine.
-        if !is_machine_lost && example.script.contains(" regions") {
-            shells[0].wait_for(&format!("rutile ctl --pd {PD} regions | {HAS_THREE_PEERS}"))?;
-        }
-    }
+    let printed = run_cluster_pages(&mut shells, CLUSTER_PAGES)?;
     for text in ["tea", "chocolate", "coffee", "The backup is good"] {
         ensure!(printed.contains(text), "the cluster examples did not print {text:?}");
     }
@@ -108,6 +94,44 @@ fn cluster_examples_work_as_written() -> Result<()> {
 }
 
 #[test]
+fn separate_roles_examples_work_as_written() -> Result<()> {
+    let _permit = Permit::acquire(Weight::Cluster);
+    if !["ip", "mysql", "curl"].into_iter().all(tools::have) {
+        return Ok(());
+    }
+    let root = tempfile::tempdir()?;
+    let Some(network) = Network::new(CLUSTER_MACHINES) else { return Ok(()) };
+    let mut shells =
+        (1..=CLUSTER_MACHINES).map(|n| Shell::open(&network, n, root.path())).collect::<Result<Vec<_>>>()?;
+    let printed = run_cluster_pages(&mut shells, &[SEPARATE_ROLES_PAGE])?;
+    ensure!(printed.contains("Tombstone"), "no store was removed: {printed}");
+    Ok(())
+}
+
+/// Runs the `# on machine` examples of the pages in order, and returns their output.
+fn run_cluster_pages(shells: &mut [Shell], pages: &[&str]) -> Result<String> {
+    let pages = pages.iter().map(Page::read).collect::<Result<Vec<_>>>()?;
+    let mut printed = String::new();
+    let mut is_machine_lost = false;
+    for example in pages.iter().flat_map(|page| &page.examples) {
+        let machines = example.machines();
+        for &machine in &machines {
+            printed += &shells[machine - 1].run_example(example)?;
+        }
+        for &machine in &machines {
+            wait_for_started_processes(&mut shells[machine - 1], &example.script)?;
+        }
+        is_machine_lost |= example.script.contains("kill -9");
+        // The pages tell the reader to wait for full replication before killing a machine.
+        if !is_machine_lost && example.script.contains(" regions") {
+            shells[0].wait_for(&format!("rutile ctl --pd {PD} regions | {HAS_THREE_PEERS}"))?;
+            shells[0].wait_for(&format!("[ $(rutile ctl --pd {PD} members | grep -c https) = 3 ]"))?;
+        }
+    }
+    Ok(printed)
+}
+
+#[test]
 fn every_shell_example_is_run() -> Result<()> {
     let mut not_run = Vec::new();
     for path in markdown_files(Path::new(""))? {
@@ -115,7 +139,7 @@ fn every_shell_example_is_run() -> Result<()> {
             let is_run = if example.machines().is_empty() {
                 PLAYGROUND_PAGES.iter().any(|(page, _)| path == Path::new(page))
             } else {
-                CLUSTER_PAGES.iter().any(|page| path == Path::new(page))
+                CLUSTER_PAGES.iter().chain([&SEPARATE_ROLES_PAGE]).any(|page| path == Path::new(page))
             };
             if !is_run {
                 not_run.push(example.location);
@@ -163,6 +187,10 @@ fn wait_for_started_processes(shell: &mut Shell, script: &str) -> Result<()> {
     }
     if script.contains("rutile kv ") {
         shell.wait_for(&format!("rutile ctl --pd {PD} stores | grep -q '{host}:20160.*Up'"))?;
+    }
+    if script.contains("rutile start ") {
+        shell.wait_for(&format!("rutile ctl --certs certs --pd {PD} nodes | grep -q '{host}:2379.*Up'"))?;
+        shell.wait_for(&format!("mysql -h {host} -P 4000 -u root -psecret -e 'SELECT 1'"))?;
     }
     if script.contains("rutile sql ") {
         shell.wait_for(&format!("mysql -h {host} -P 4000 -u root -e 'SELECT 1'"))?;

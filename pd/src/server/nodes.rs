@@ -1,0 +1,352 @@
+//! The registry of [nodes](crate::nodes): admission, heartbeats, and the leader's loop that changes the voters.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rutile_net::{http, strip_scheme};
+use rutile_proto::ids::{RegionId, StoreId};
+use rutile_proto::metapb::StoreState;
+use rutile_proto::pdpb::Member;
+use rutile_proto::pdpeerpb::Introduction;
+use rutile_proto::release::Release;
+use serde::{Deserialize, Serialize};
+
+use super::PdService;
+use super::leader::LeaderState;
+use crate::error::{Error, Result};
+use crate::nodes::{NodeRecord, NodeState, Step, next_step};
+use crate::replicated::command::SystemBatch;
+use crate::schedule::config::{LEADER_AFFINITY, ScheduleConfig};
+use crate::schedule::view::StoreHealth;
+
+/// What a node sends as the member list of its introduction.
+pub(super) const NODE_MEMBER_LIST: &str = "nodes started with `rutile start`";
+/// HTTP path of a node's heartbeats.
+pub(super) const HEARTBEAT_PATH: &str = "/pd/api/v1/nodes/heartbeat";
+/// Interval between the leader's checks of the membership.
+const MANAGEMENT_INTERVAL: Duration = Duration::from_millis(200);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time after which a heartbeat is sent to another member instead.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What a node reports about its store and its SQL server.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeStatus {
+    /// The id of the store, or `StoreId::UNSET` until it has started.
+    pub store_id: StoreId,
+    /// Advertised `host:port` of the SQL server.
+    pub sql_address: String,
+    /// The requests per second that the SQL server sends to each of the regions that it uses most.
+    pub request_rates: Vec<(RegionId, u64)>,
+}
+
+/// The body of a heartbeat.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Heartbeat {
+    cluster_id: u64,
+    id: u64,
+    incarnation: u64,
+    address: String,
+    version: String,
+    status: NodeStatus,
+}
+
+/// The body of a request to join.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct JoinRequest {
+    pub incarnation: u64,
+    pub address: String,
+    pub version: String,
+    /// Whether the node still has the store of an earlier membership.
+    pub has_store: bool,
+}
+
+/// The leader's response to a heartbeat or a request to join.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Admission {
+    Accepted {
+        cluster_id: u64,
+        id: u64,
+    },
+    /// The node cannot be a member, for this reason.
+    Refused(String),
+}
+
+/// Returns the version of this binary, as members report it.
+pub(super) fn version() -> String {
+    format!("v{}", Release::current())
+}
+
+fn removed_message(id: u64) -> String {
+    format!("node {id} was removed from the cluster; to add this machine again, use an empty data directory")
+}
+
+impl LeaderState {
+    /// Returns the state of a node.
+    pub(super) fn node_state(&self, node: &NodeRecord, now_ms: u64) -> NodeState {
+        let config = self.scheduling.config();
+        let view = self.cluster.view();
+        match view
+            .stores
+            .get(StoreId(node.store_id))
+            .map(|store| StoreHealth::from_store(store, &config, now_ms))
+        {
+            _ if node.is_removed => NodeState::Removed,
+            None => NodeState::Starting,
+            Some(StoreHealth::Up) => NodeState::Up,
+            Some(StoreHealth::Disconnected) => NodeState::Disconnected,
+            Some(StoreHealth::Down) => NodeState::Down,
+            Some(StoreHealth::Offline) => NodeState::Leaving,
+            Some(StoreHealth::Tombstone) => NodeState::Drained,
+        }
+    }
+
+    /// Records that a node has permanently left the cluster.
+    pub(super) async fn mark_node_removed(&self, id: u64) -> Result<()> {
+        let _guard = self.nodes_lock.lock().await;
+        let Some(node) = NodeRecord::get(&self.store.read(), id) else { return Ok(()) };
+        tracing::info!(node = id, address = node.address, "the node has left the cluster");
+        self.put_node(&NodeRecord { is_removed: true, ..node }).await
+    }
+
+    async fn put_node(&self, node: &NodeRecord) -> Result<()> {
+        self.store.write_system(node.put_into(SystemBatch::default())).await.map(drop)
+    }
+}
+
+impl PdService {
+    pub(super) fn nodes(&self) -> Vec<NodeRecord> {
+        NodeRecord::all(&self.store.read())
+    }
+
+    fn node(&self, id: u64) -> Option<NodeRecord> {
+        NodeRecord::get(&self.store.read(), id)
+    }
+
+    /// Returns the address of a node that has not been removed. An introduction may be newer than the local state.
+    pub(super) fn node_address(&self, id: u64) -> Option<String> {
+        let record = self.node(id);
+        if record.as_ref().is_some_and(|record| record.is_removed) {
+            return None;
+        }
+        let introductions = self.introductions.lock();
+        let introduced = introductions.values().find(|other| other.successor_id == id);
+        introduced.map(|other| other.name.clone()).or(record.map(|record| record.address))
+    }
+
+    /// Falls back to the recorded address of a node that cannot be reached at the one that it introduced.
+    pub(super) fn forget_node_introduction(&self, id: u64) {
+        if self.members.is_node && self.node(id).is_some() {
+            self.introductions.lock().retain(|_, other| other.successor_id != id);
+        }
+    }
+
+    pub(super) fn describe_node(&self, id: u64) -> Option<Member> {
+        if id == self.members.raft_id() {
+            return Some(self.member());
+        }
+        let address = self.node_address(id)?;
+        Some(Member {
+            member_id: self.member_id_of(&address),
+            peer_urls: vec![rutile_net::url(&address)],
+            client_urls: vec![rutile_net::url(&address)],
+            binary_version: self.node(id).map(|node| node.version).unwrap_or_default(),
+            name: address,
+            ..Default::default()
+        })
+    }
+
+    /// Validates the introduction of another node. One without a record may be newer than the local state.
+    pub(super) fn check_node_introduction(&self, other: &Introduction) -> std::result::Result<(), String> {
+        let (name, local_name, cluster_id) = (&other.name, &self.config.name, self.cluster_id());
+        if other.members != NODE_MEMBER_LIST {
+            return Err(format!("{name} was started with `rutile pd`, but {local_name} with `rutile start`"));
+        }
+        if other.cluster_id != cluster_id {
+            let other_id = other.cluster_id;
+            return Err(format!(
+                "{name} belongs to cluster {other_id}, but {local_name} to cluster {cluster_id}"
+            ));
+        }
+        match self.node(other.successor_id) {
+            Some(node) if node.is_removed || node.incarnation != other.incarnation => {
+                Err(removed_message(node.id))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Records the node that created the cluster, or whose data directory was a playground's.
+    pub(super) async fn register_first_node(&self, leader_state: &LeaderState) -> Result<()> {
+        let id = self.members.raft_id();
+        if self.node(id).is_some() {
+            return Ok(());
+        }
+        // A playground limits the replicas to its number of stores, and may have persisted that.
+        let config = leader_state.scheduling.config();
+        if config.max_replicas < self.config.replicas_max {
+            let max_replicas = self.config.replicas_max;
+            leader_state
+                .set_config(ScheduleConfig { max_replicas, ..ScheduleConfig::clone(&config) })
+                .await?;
+        }
+        let (incarnation, address) = (self.members.incarnation, self.config.name.clone());
+        leader_state
+            .put_node(&NodeRecord { id, incarnation, address, version: version(), ..Default::default() })
+            .await
+    }
+
+    /// Admits a new node. The caller has verified that it answers at its address, so an earlier node with that
+    /// address is lost: it is removed and, unless the new node still has it, its store is decommissioned.
+    pub(super) async fn admit_node(
+        &self,
+        leader_state: &LeaderState,
+        request: JoinRequest,
+    ) -> Result<Admission> {
+        let JoinRequest { incarnation, address, version, has_store } = request;
+        if let Some(Err(reason)) = Release::parse(&version).map(|release| self.check_release(release)) {
+            return Ok(Admission::Refused(reason));
+        }
+        let _guard = leader_state.nodes_lock.lock().await;
+        let (nodes, cluster_id) = (self.nodes(), self.cluster_id());
+        let mut batch = SystemBatch::default();
+        for node in nodes.iter().filter(|node| !node.is_removed && node.address == address) {
+            if node.incarnation == incarnation {
+                return Ok(Admission::Accepted { cluster_id, id: node.id });
+            }
+            tracing::warn!(node = node.id, address, "a node with an empty data directory replaces this node");
+            if !has_store && node.store_id != 0 {
+                let (store, now_ms) = (StoreId(node.store_id), self.clock.now_ms());
+                // This fails only for a store that is already gone.
+                drop(leader_state.cluster.set_store_state(store, StoreState::Offline, now_ms).await?);
+            }
+            batch = NodeRecord { is_removed: true, ..node.clone() }.put_into(batch);
+        }
+        let id = nodes.last().map_or(0, |node| node.id) + 1;
+        tracing::info!(node = id, address, "a node joins the cluster");
+        let node = NodeRecord { id, incarnation, address, version, ..Default::default() };
+        leader_state.store.write_system(node.put_into(batch)).await?;
+        Ok(Admission::Accepted { cluster_id, id })
+    }
+
+    /// Updates a node's record and request rates.
+    pub(super) async fn handle_node_heartbeat(
+        &self,
+        leader_state: &LeaderState,
+        heartbeat: Heartbeat,
+    ) -> Result<Admission> {
+        let Heartbeat { cluster_id, id, incarnation, address, version, status } = heartbeat;
+        if cluster_id != self.cluster_id() {
+            return Err(Error::Invalid(format!(
+                "{} belongs to cluster {}",
+                self.config.name,
+                self.cluster_id()
+            )));
+        }
+        let _guard = leader_state.nodes_lock.lock().await;
+        let Some(known) = self.node(id).filter(|node| !node.is_removed && node.incarnation == incarnation)
+        else {
+            return Ok(Admission::Refused(removed_message(id)));
+        };
+        let NodeStatus { store_id, sql_address, request_rates } = status;
+        let store_id = store_id.if_set().map_or(known.store_id, StoreId::get);
+        let node = NodeRecord { id, incarnation, address, version, store_id, sql_address, is_removed: false };
+        if node != known {
+            leader_state.put_node(&node).await?;
+        }
+        if let Some(store) = StoreId(store_id).if_set() {
+            leader_state.scheduling.affinity.lock().record(store, request_rates, self.clock.now_ms());
+        }
+        Ok(Admission::Accepted { cluster_id, id })
+    }
+
+    /// Sends this node's heartbeat to the leader, through any member if necessary. `addresses` are further nodes to try.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Rejected` if this node has been removed from the cluster, and `Error::NoLeader` if no leader
+    /// responds.
+    pub async fn send_node_heartbeat(&self, status: NodeStatus, addresses: &[String]) -> Result<()> {
+        let heartbeat = Heartbeat {
+            cluster_id: self.cluster_id(),
+            id: self.members.raft_id(),
+            incarnation: self.members.incarnation,
+            address: self.config.name.clone(),
+            version: version(),
+            status,
+        };
+        let admission = match self.leader_state() {
+            Ok(leader_state) => self.handle_node_heartbeat(&leader_state, heartbeat).await?,
+            Err(_) => self.forward_node_heartbeat(&heartbeat, addresses).await?,
+        };
+        match admission {
+            Admission::Accepted { .. } => Ok(()),
+            Admission::Refused(reason) => Err(Error::Rejected(reason)),
+        }
+    }
+
+    async fn forward_node_heartbeat(&self, heartbeat: &Heartbeat, addresses: &[String]) -> Result<Admission> {
+        let body = serde_json::to_value(heartbeat).map_err(|error| Error::Invalid(error.to_string()))?;
+        let members = self.leader_member().into_iter().chain(self.all_members());
+        let (mut tried, mut failures) = (vec![self.config.name.clone()], Vec::new());
+        for address in members.map(|member| member.name).chain(addresses.iter().cloned()) {
+            if tried.contains(&address) {
+                continue;
+            }
+            let call = http::call(strip_scheme(&address), "POST", HEARTBEAT_PATH, Some(&body));
+            match tokio::time::timeout(HEARTBEAT_TIMEOUT, call).await {
+                Ok(Ok(response)) => {
+                    return serde_json::from_value(response).map_err(|e| Error::Invalid(e.to_string()));
+                }
+                Ok(Err(http::Error::Rejected(reason) | http::Error::Unreachable { reason, .. })) => {
+                    failures.push(format!("{address}: {reason}"));
+                }
+                Err(_) => failures.push(format!("{address}: no answer")),
+            }
+            tried.push(address);
+        }
+        Err(Error::NoLeader(failures.join("; ")))
+    }
+
+    /// Keeps the Raft group in line with the node records, and moves the leadership to the node that sends most
+    /// requests. Runs until dropped.
+    pub(super) async fn run_node_management(self: Arc<Self>, leader_state: Arc<LeaderState>) {
+        loop {
+            tokio::time::sleep(MANAGEMENT_INTERVAL).await;
+            if leader_state.is_valid()
+                && let Err(error) = self.manage_nodes(&leader_state).await
+            {
+                tracing::warn!(%error, "failed to update a node record");
+            }
+        }
+    }
+
+    async fn manage_nodes(&self, leader_state: &LeaderState) -> Result<()> {
+        let (nodes, now_ms, local) = (self.nodes(), self.clock.now_ms(), self.members.raft_id());
+        let states: Vec<_> =
+            nodes.iter().map(|node| (node.id, leader_state.node_state(node, now_ms))).collect();
+        let group = self.store.membership();
+        let follow_requests = || {
+            let is_enabled = leader_state.scheduling.config().is_enabled(LEADER_AFFINITY);
+            let store =
+                leader_state.scheduling.affinity.lock().pd_leader_target(now_ms).filter(|_| is_enabled)?;
+            let id = nodes.iter().find(|node| !node.is_removed && node.store_id == store.get())?.id;
+            let can_lead = group.voters.contains(&id)
+                && group.caught_up.contains(&id)
+                && states.contains(&(id, NodeState::Up));
+            (can_lead && id != local && !group.is_changing).then_some(Step::TransferLeader(id))
+        };
+        match next_step(&states, &group, local).or_else(follow_requests) {
+            Some(Step::Change(change)) => self.store.change_members(group, change).await,
+            Some(Step::TransferLeader(id)) => {
+                tracing::info!(node = id, "transferring the leadership");
+                self.store.transfer_leader(id, TRANSFER_TIMEOUT).await;
+            }
+            Some(Step::MarkRemoved(id)) => leader_state.mark_node_removed(id).await?,
+            None => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,88 @@
+//! The `ctl` commands that list and remove nodes.
+
+use std::time::{Duration, Instant};
+
+use rutile_proto::ids::StoreId;
+use serde::Deserialize;
+
+use super::admin::PROGRESS_INTERVAL;
+use super::{Pd, connect};
+use crate::error::{Error, Result};
+
+/// Time for which `node remove --wait` tolerates that PD does not answer, as it does not during a leader change.
+const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A node, as PD's HTTP API lists it.
+#[derive(Deserialize)]
+struct Node {
+    id: u64,
+    address: String,
+    sql_address: String,
+    store_id: StoreId,
+    pd_role: String,
+    state_name: String,
+    version: String,
+}
+
+impl Node {
+    fn is_named(&self, name: &str) -> bool {
+        let host = self.address.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
+        name == self.id.to_string() || name == self.address || name == host
+    }
+}
+
+impl Pd {
+    async fn list_nodes(&self) -> Result<Vec<Node>> {
+        let mut response = self.http("GET", "/nodes", None).await?;
+        serde_json::from_value(response["nodes"].take()).map_err(|error| Error::Ctl(error.to_string()))
+    }
+
+    pub(super) async fn nodes(&self) -> Result<()> {
+        let nodes = self.list_nodes().await?;
+        say!("id\taddress\tsql\tstore\tpd role\tstate\tversion");
+        for Node { id, address, sql_address, store_id, pd_role, state_name, version } in nodes {
+            say!("{id}\t{address}\t{sql_address}\t{store_id}\t{pd_role}\t{state_name}\t{version}");
+        }
+        Ok(())
+    }
+
+    pub(super) async fn remove_node(&self, name: &str, wait: bool) -> Result<()> {
+        let nodes = self.list_nodes().await?;
+        let named: Vec<&Node> =
+            nodes.iter().filter(|node| node.is_named(name) && node.state_name != "Removed").collect();
+        let [node] = named[..] else {
+            return Err(Error::Ctl(format!(
+                "{} nodes match \"{name}\"; pass an id from `rutile ctl nodes`",
+                named.len()
+            )));
+        };
+        self.call_and_print("DELETE", &format!("/nodes/{}", node.id), None).await?;
+        if !wait {
+            return Ok(());
+        }
+        let others: Vec<String> =
+            nodes.iter().filter(|other| other.id != node.id).map(|other| other.address.clone()).collect();
+        let mut answered_at = Instant::now();
+        loop {
+            match has_left(&others, node).await {
+                Ok(true) => {
+                    say!("Node {} has left the cluster.", node.id);
+                    return Ok(());
+                }
+                Ok(false) => answered_at = Instant::now(),
+                Err(error) if answered_at.elapsed() > UNAVAILABLE_TIMEOUT => return Err(error),
+                Err(_) => {}
+            }
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
+        }
+    }
+}
+
+/// Asks the remaining nodes whether a node has left, and prints the progress of its store.
+async fn has_left(endpoints: &[String], node: &Node) -> Result<bool> {
+    let pd = connect(endpoints).await?;
+    if let Some(store) = node.store_id.if_set() {
+        pd.show_progress(store).await?;
+    }
+    Ok(pd.list_nodes().await?.iter().all(|other| other.id != node.id))
+}

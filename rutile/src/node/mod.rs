@@ -1,0 +1,286 @@
+//! `rutile start`: a node, which runs a PD member, a store and a SQL server in one process.
+//!
+//! The SQL server calls the local store and PD leader directly, and other nodes over gRPC. PD and the store run on a
+//! runtime of their own, so that busy statements cannot delay Raft messages or heartbeats.
+//!
+//! The data directory has the layout of a playground's with one store.
+
+mod address;
+mod pd_client;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rutile_client::grpc::GrpcTransport;
+use rutile_client::{Client, Timestamp};
+use rutile_kv::server::node::StoreNode;
+use rutile_pd::{JoinOptions, NodeStatus, PdService};
+use rutile_proto::ids::StoreId;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+
+use self::address::NodeAddresses;
+use self::pd_client::NodePdClient;
+use crate::cli::StartArgs;
+use crate::config::{self, NodeConfig};
+use crate::error::{Error, Result};
+use crate::local_transport::{LocalTransport, RequestCounts};
+use crate::playground::{self, SqlServer, join_host_port, root_password_notice, store_error};
+use crate::ports::{self, Port};
+use crate::signals::StopSignals;
+use crate::waiting::{self, WaitReporter};
+use crate::{logging, runtime, security};
+
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of regions whose request rates a heartbeat reports.
+const REPORTED_REGIONS_MAX: usize = 1024;
+
+/// Runs `rutile start`.
+///
+/// # Errors
+///
+/// Fails if the configuration is invalid, startup fails, the store fails or the node has been removed before.
+pub async fn run(args: &StartArgs) -> Result<()> {
+    let config = NodeConfig::load(args)?;
+    if args.common.print_config {
+        return config::print(&config);
+    }
+    logging::init(&config.log_level)?;
+    let addresses = NodeAddresses::resolve(&config)?;
+    security::init_server_tls(&args.common, &[&join_host_port(&addresses.host, config.pd_port)])?;
+    let mut signals = StopSignals::install()?;
+    let Some(node) = Node::start(&config, &addresses, &mut signals).await? else { return Ok(()) };
+    node.serve(signals).await
+}
+
+/// A running node.
+struct Node {
+    pd: rutile_pd::Server,
+    store: StoreNode,
+    sql: SqlServer,
+    /// Ends with the reason when the node has been removed from the cluster.
+    heartbeats: JoinHandle<rutile_pd::Error>,
+}
+
+impl Node {
+    /// Starts all components. Returns `None` if a stop signal arrives while they wait for the cluster.
+    async fn start(
+        config: &NodeConfig,
+        addresses: &NodeAddresses,
+        signals: &mut StopSignals,
+    ) -> Result<Option<Node>> {
+        prepare_data_dir(config)?;
+        let claim = |port, service, flag| Port::claim(&join_host_port(&addresses.host, port), service, flag);
+        let sql_port = claim(config.sql_port, "MySQL protocol", "--sql-port")?;
+        let store_port = claim(config.kv_port, "store", "--kv-port")?;
+        let pd_port = claim(config.pd_port, "placement driver", "--pd-port")?.listen_std()?;
+        let status_port = claim(config.status_port, "HTTP status", "--status-port")?;
+        let sql_config = playground::sql_config(
+            &config.sql,
+            &config.data_dir,
+            sql_port.local_addr()?,
+            status_port.local_addr()?,
+        );
+        let status = status_port.listen_std()?;
+        let runtime = runtime::spawn_background("rutile-store")?;
+
+        let join = async |reporter| start_pd(&runtime, config, addresses, pd_port, reporter).await;
+        let Some(pd) = waiting::during("the other nodes", Some(&status), signals, join).await? else {
+            return Ok(None);
+        };
+        let pd = pd?;
+        let mut heartbeat = HeartbeatSender {
+            pd: pd.service(),
+            others: addresses.others.clone(),
+            store_id: StoreId::UNSET,
+            sql_address: addresses.advertised(config.sql_port),
+            counts: Arc::default(),
+        };
+        let register = async || heartbeat.send(HEARTBEAT_INTERVAL).await;
+        let Some(admitted) =
+            waiting::until("a majority of the PD voters", Some(&status), signals, register).await?
+        else {
+            return Ok(None);
+        };
+        admitted?;
+
+        let mut endpoints = addresses.others.clone();
+        endpoints.insert(0, addresses.advertised(config.pd_port));
+        let pd_client = NodePdClient::new(pd.service(), endpoints.clone());
+        let store = start_store(&runtime, config, addresses, pd_client, store_port).await?;
+        heartbeat.store_id = store.store_id();
+        let counts = Arc::clone(&heartbeat.counts);
+        let heartbeats = runtime.spawn(heartbeat.run());
+
+        let connect = async || -> rutile_client::Result<Client> {
+            let local = LocalTransport::new(pd.service(), [(store.store_id(), store.service())]);
+            let local = local.ok_or_else(|| rutile_client::Error::Pd("the cluster has no id".into()))?;
+            let remote = GrpcTransport::connect(&endpoints).await?;
+            let client = Client::new(Arc::new(local.with_remote(remote, Arc::clone(&counts))));
+            client.snapshot(Timestamp::MAX).get(b"m").await?;
+            Ok(client)
+        };
+        let Some(client) =
+            waiting::until("a majority of the stores", Some(&status), signals, connect).await?
+        else {
+            store.shutdown().await;
+            return Ok(None);
+        };
+        let (sql_port, status) = (sql_port.listen()?, ports::register(status)?);
+        let sql = SqlServer::start(sql_config, client, sql_port, status, rutile_kv::metrics::render).await?;
+        print_banner(config, addresses, &sql);
+        Ok(Some(Node { pd, store, sql, heartbeats }))
+    }
+
+    /// Runs until a stop signal, a failure of the store or the node's removal, and then shuts down.
+    async fn serve(mut self, mut signals: StopSignals) -> Result<()> {
+        let failure = tokio::select! {
+            () = signals.wait() => None,
+            reason = self.store.failed() => Some(reason),
+            removed = &mut self.heartbeats => {
+                tracing::warn!("stopping: {}", removed.map_or_else(|error| error.to_string(), |error| error.to_string()));
+                None
+            }
+        };
+        // Without heartbeats, PD no longer moves leaders here.
+        self.heartbeats.abort();
+        let stopping = async {
+            self.sql.shutdown().await;
+            if failure.is_none() {
+                self.store.transfer_leaders().await;
+            }
+            self.store.shutdown().await;
+            self.pd.shutdown().await;
+        };
+        signals.stop(stopping).await;
+        failure.map_or(Ok(()), |reason| Err(Error::Kv(reason)))
+    }
+}
+
+fn prepare_data_dir(config: &NodeConfig) -> Result<()> {
+    playground::prepare_dir(&config.data_dir)?;
+    match playground::stores_on_disk(&config.data_dir) {
+        0 | 1 => Ok(()),
+        stores => Err(Error::Config(format!(
+            "{} belongs to a playground with {stores} stores, but a node has one; move its data with `rutile backup` and \
+             `rutile restore`",
+            config.data_dir.display()
+        ))),
+    }
+}
+
+/// Runs `work` on another runtime.
+async fn run_on<T: Send + 'static>(
+    runtime: &Handle,
+    work: impl Future<Output = Result<T>> + Send + 'static,
+) -> Result<T> {
+    runtime.spawn(work).await.map_err(|error| Error::System(error.to_string()))?
+}
+
+/// Starts the PD member, once it has joined or created a cluster.
+async fn start_pd(
+    runtime: &Handle,
+    config: &NodeConfig,
+    addresses: &NodeAddresses,
+    listener: std::net::TcpListener,
+    reporter: WaitReporter,
+) -> Result<rutile_pd::Server> {
+    let (address, data_dir) = (addresses.advertised(config.pd_port), config.data_dir.clone());
+    let pd_config = rutile_pd::Config {
+        name: address.clone(),
+        data_dir: data_dir.join("pd"),
+        client_addr: join_host_port(&addresses.host, config.pd_port),
+        advertise_client_addr: address.clone(),
+        peer_addr: address,
+        initial_cluster: String::new(),
+        ..config.pd.clone()
+    };
+    let options = JoinOptions {
+        addresses: addresses.others.clone(),
+        listed_as: addresses.listed_as.clone(),
+        has_store: playground::stores_on_disk(&data_dir) > 0,
+        on_waiting: Box::new(move |reason| reporter.report(reason)),
+    };
+    let start = rutile_pd::Server::start_node(pd_config, options, listener);
+    run_on(runtime, async move { start.await.map_err(|error| playground::pd_error(error, &data_dir)) }).await
+}
+
+async fn start_store(
+    runtime: &Handle,
+    config: &NodeConfig,
+    addresses: &NodeAddresses,
+    pd: NodePdClient,
+    port: Port,
+) -> Result<StoreNode> {
+    let store_config = rutile_kv::Config {
+        data_dir: playground::store_dir(&config.data_dir, 1),
+        addr: port.local_addr()?.to_string(),
+        advertise_addr: addresses.advertised(config.kv_port),
+        status_addr: String::new(),
+        ..config.kv.clone()
+    };
+    run_on(runtime, async move {
+        let store =
+            StoreNode::start(store_config, Arc::new(pd)).await.map_err(|error| store_error(&error))?;
+        store.serve_grpc(port.listen()?).map_err(|error| store_error(&error))?;
+        Ok(store)
+    })
+    .await
+}
+
+fn print_banner(config: &NodeConfig, addresses: &NodeAddresses, sql: &SqlServer) {
+    let password = sql.sql.root_password().map(|password| format!(" -p\n{}", root_password_notice(password)));
+    println!(
+        "Rutile {} is ready.\n  SQL      mysql -h {} -P {} -u root{}\n  Console  {}/\n  Join     rutile start --join {}\n  Data     {}",
+        env!("CARGO_PKG_VERSION"),
+        addresses.advertised_host,
+        config.sql_port,
+        password.unwrap_or_default(),
+        rutile_net::url(&addresses.advertised(config.status_port)),
+        addresses.advertised(config.pd_port),
+        config.data_dir.display(),
+    );
+}
+
+/// Reports the node's store and request rates to the PD leader.
+struct HeartbeatSender {
+    pd: Arc<PdService>,
+    others: Vec<String>,
+    store_id: StoreId,
+    sql_address: String,
+    counts: Arc<RequestCounts>,
+}
+
+impl HeartbeatSender {
+    /// Reports the requests of the last `elapsed`. The outer error is temporary. The inner one means that the node
+    /// has been removed.
+    async fn send(&self, elapsed: Duration) -> rutile_pd::Result<rutile_pd::Result<()>> {
+        let mut request_rates = self.counts.take();
+        request_rates.sort_unstable_by_key(|(_, count)| std::cmp::Reverse(*count));
+        request_rates.truncate(REPORTED_REGIONS_MAX);
+        request_rates
+            .iter_mut()
+            .for_each(|(_, count)| *count = (*count as f64 / elapsed.as_secs_f64()) as u64);
+        let status =
+            NodeStatus { store_id: self.store_id, sql_address: self.sql_address.clone(), request_rates };
+        match self.pd.send_node_heartbeat(status, &self.others).await {
+            removed @ Err(rutile_pd::Error::Rejected(_)) => Ok(removed),
+            result => result.map(Ok),
+        }
+    }
+
+    /// Sends heartbeats until the node is removed, and returns the reason.
+    async fn run(self) -> rutile_pd::Error {
+        let mut elapsed = HEARTBEAT_INTERVAL;
+        loop {
+            let started = Instant::now();
+            match self.send(elapsed).await {
+                Ok(Ok(())) => {}
+                Ok(Err(removed)) => return removed,
+                Err(error) => tracing::debug!(%error, "node heartbeat failed"),
+            }
+            tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+            elapsed = started.elapsed();
+        }
+    }
+}

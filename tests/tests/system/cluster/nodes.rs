@@ -1,0 +1,283 @@
+//! Clusters of nodes (`rutile start`): creation, growth, voter replacement, removal, and the placement of leaders.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use mysql_async::prelude::Queryable;
+use rutile_tests::cluster::Cluster;
+use rutile_tests::process::{ServerProcess, binary, connect, words};
+use rutile_tests::tools;
+use rutile_tests::wait::{until_async, wait_until};
+
+/// One line of `rutile ctl nodes`.
+#[derive(Debug)]
+struct NodeLine {
+    address: String,
+    store: u64,
+    role: String,
+    state: String,
+}
+
+fn node_lines(cluster: &Cluster) -> Result<Vec<NodeLine>> {
+    let parse = |line: &str| {
+        let columns: Vec<&str> = line.split('\t').collect();
+        let [_, address, _, store, role, state, _] = columns[..] else { anyhow::bail!("bad line: {line}") };
+        Ok(NodeLine {
+            address: address.into(),
+            store: store.parse()?,
+            role: role.into(),
+            state: state.into(),
+        })
+    };
+    cluster.ctl(&["nodes"])?.lines().skip(1).map(parse).collect()
+}
+
+fn node_line(cluster: &Cluster, index: usize) -> Result<NodeLine> {
+    let address = cluster.nodes[index].address.to_string();
+    node_lines(cluster)?.into_iter().rfind(|line| line.address == address).context("the node is not listed")
+}
+
+/// Waits until exactly the nodes at `indexes` are up and vote.
+fn wait_for_voters(cluster: &Cluster, indexes: &[usize]) -> Result<()> {
+    let expected: BTreeSet<_> =
+        indexes.iter().map(|index| (cluster.nodes[*index].address.to_string(), "Up".to_owned())).collect();
+    wait_until(&format!("the voters are the nodes at {indexes:?}"), || {
+        let voters = node_lines(cluster)?.into_iter().filter(|line| line.role != "learner");
+        Ok(voters.map(|line| (line.address, line.state)).collect::<BTreeSet<_>>() == expected)
+    })
+}
+
+/// Waits until every region has a replica on each of the nodes at `indexes`, and no other.
+fn wait_for_replicas(cluster: &Cluster, indexes: &[usize]) -> Result<()> {
+    wait_until("every region has its replicas", || {
+        let stores = indexes
+            .iter()
+            .map(|index| Ok(node_line(cluster, *index)?.store))
+            .collect::<Result<BTreeSet<_>>>()?;
+        let regions = cluster.regions()?;
+        let is_settled = !cluster.ctl(&["regions"])?.contains("learner")
+            && cluster.ctl(&["operators"])?.contains("no running");
+        Ok(is_settled
+            && regions.iter().all(|region| region.stores.iter().copied().collect::<BTreeSet<_>>() == stores))
+    })
+}
+
+/// Runs a statement on a node as soon as it accepts connections, and returns the first value.
+async fn query(cluster: &Cluster, index: usize, sql: &str) -> Result<Option<u64>> {
+    let (port, mut value) = (cluster.sql_addresses()[index].port(), None);
+    until_async(&format!("node {index} runs {sql}"), async || {
+        let Ok(mut conn) = connect(port, "").await else { return Ok(false) };
+        value = conn.query_first(sql).await?;
+        Ok(true)
+    })
+    .await?;
+    Ok(value)
+}
+
+async fn create_table(cluster: &Cluster, index: usize) -> Result<()> {
+    query(cluster, index, "CREATE TABLE IF NOT EXISTS test.t (id INT PRIMARY KEY)").await?;
+    let rows =
+        "WITH RECURSIVE r AS (SELECT 1 n UNION ALL SELECT n + 1 FROM r WHERE n < 1000) SELECT n FROM r";
+    query(cluster, index, &format!("INSERT IGNORE INTO test.t {rows}")).await.map(drop)
+}
+
+async fn expect_table(cluster: &Cluster, index: usize) -> Result<()> {
+    ensure!(query(cluster, index, "SELECT COUNT(*) FROM test.t").await? == Some(1000));
+    Ok(())
+}
+
+fn cluster_id(cluster: &Cluster) -> Result<String> {
+    Ok(cluster.ctl(&["members"])?.lines().next().context("no output")?.to_owned())
+}
+
+/// Runs a process that must refuse to start, and returns its last line.
+fn refusal(args: &[String]) -> Result<String> {
+    let output = Command::new("timeout").arg("60").arg(binary()?).args(args).output()?;
+    let text = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.code() == Some(1), "{}: {text}", output.status);
+    Ok(text.lines().last().unwrap_or_default().to_owned())
+}
+
+fn expect_refusal(args: &[String], words: &str) -> Result<()> {
+    let line = refusal(args)?;
+    ensure!(line.starts_with("rutile: ") && line.contains(words), "no \"{words}\" in: {line}");
+    Ok(())
+}
+
+/// Returns a node's arguments with another `--join` list, which is the last argument.
+fn joining(node: &ServerProcess, list: &str) -> Vec<String> {
+    let mut args = node.args.clone();
+    args.pop();
+    args.push(list.to_owned());
+    args
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lost_and_removed_voters_are_replaced() -> Result<()> {
+    let cluster = Cluster::of_nodes(4, "")?;
+    cluster.nodes[..3].iter().try_for_each(ServerProcess::spawn)?;
+    wait_for_voters(&cluster, &[0, 1, 2])?;
+    create_table(&cluster, 0).await?;
+    wait_for_replicas(&cluster, &[0, 1, 2])?;
+    let error = cluster.ctl(&["node", "remove", "1"]).expect_err("three replicas need three nodes");
+    ensure!(error.to_string().contains("cannot leave"), "{error}");
+
+    cluster.nodes[3].spawn()?;
+    expect_table(&cluster, 3).await?;
+    ensure!(node_line(&cluster, 3)?.role == "learner");
+
+    // A voter keeps its vote while it is merely disconnected.
+    cluster.ctl(&["config", "set", "store-disconnected-s", "3"])?;
+    cluster.nodes[1].kill();
+    wait_until("the node is disconnected", || Ok(node_line(&cluster, 1)?.state == "Disconnected"))?;
+    ensure!(node_line(&cluster, 1)?.role == "voter");
+    cluster.ctl(&["config", "set", "max-store-down-time-s", "5"])?;
+    wait_for_voters(&cluster, &[0, 2, 3])?;
+    cluster.ctl(&["config", "set", "max-store-down-time-s", "1800"])?;
+    cluster.ctl(&["config", "set", "store-disconnected-s", "20"])?;
+
+    // It returns as a learner, and takes over from the leader when that is removed.
+    cluster.nodes[1].spawn()?;
+    expect_table(&cluster, 1).await?;
+    let mut leader = 0;
+    wait_until("all nodes are up", || {
+        let lines = node_lines(&cluster)?;
+        let address = &lines.iter().find(|line| line.role == "leader").context("no leader")?.address;
+        leader = cluster
+            .nodes
+            .iter()
+            .position(|node| node.address.to_string() == *address)
+            .context("no such node")?;
+        Ok(lines.iter().all(|line| line.state == "Up"))
+    })?;
+    cluster.ctl(&["node", "remove", &cluster.nodes[leader].address.to_string(), "--wait"])?;
+    let remaining: Vec<usize> = (0..4).filter(|index| *index != leader).collect();
+    wait_for_voters(&cluster, &remaining)?;
+    wait_until("the removed node exits", || Ok(cluster.nodes[leader].unexpected_exit().is_some()))?;
+    expect_refusal(&cluster.nodes[leader].args, "was removed")?;
+    expect_table(&cluster, remaining[0]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn emptied_directory_never_creates_a_second_cluster() -> Result<()> {
+    let cluster = Cluster::of_nodes(3, "")?;
+    cluster.nodes.iter().try_for_each(ServerProcess::spawn)?;
+    wait_for_voters(&cluster, &[0, 1, 2])?;
+    create_table(&cluster, 0).await?;
+    wait_for_replicas(&cluster, &[0, 1, 2])?;
+    let id = cluster_id(&cluster)?;
+
+    // The node that created the cluster comes back empty, while the others are down.
+    let first = (0..3).min_by_key(|index| cluster.nodes[*index].address.to_string()).context("no nodes")?;
+    let node = &cluster.nodes[first];
+    cluster.nodes.iter().for_each(ServerProcess::kill);
+    std::fs::remove_dir_all(cluster.dir().join(&node.name))?;
+    let waits_before = node.log().matches("waiting for the other nodes").count();
+    node.spawn()?;
+    wait_until("the node waits", || {
+        Ok(node.log().matches("waiting for the other nodes").count() > waits_before)
+    })?;
+    cluster.nodes.iter().try_for_each(ServerProcess::spawn)?;
+    expect_table(&cluster, first).await?;
+    wait_for_voters(&cluster, &[0, 1, 2])?;
+    wait_for_replicas(&cluster, &[0, 1, 2])?;
+
+    // Even without a list of nodes, it is found by the cluster.
+    node.kill();
+    std::fs::remove_dir_all(cluster.dir().join(&node.name))?;
+    let alone = ServerProcess::new(cluster.dir(), "alone", node.address, joining(node, ""));
+    alone.spawn()?;
+    expect_table(&cluster, first).await?;
+    wait_for_voters(&cluster, &[0, 1, 2])?;
+    ensure!(cluster_id(&cluster)? == id);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn playground_grows_into_a_cluster() -> Result<()> {
+    let cluster = Cluster::of_nodes(4, "")?;
+    let as_playground = |node: &ServerProcess| {
+        let mut args = node.args[..node.args.len() - 2].to_vec();
+        args[0] = "playground".into();
+        ServerProcess::new(cluster.dir(), &format!("playground-{}", node.name), node.address, args)
+    };
+    let mut playground = as_playground(&cluster.nodes[0]);
+    playground.spawn()?;
+    create_table(&cluster, 0).await?;
+    // This persists the playground's limit of one replica.
+    cluster.ctl(&["config", "set", "store-limit", "9"])?;
+    expect_refusal(
+        &joining(&cluster.nodes[1], &playground.address.to_string()),
+        "only `rutile start` runs nodes",
+    )?;
+    playground.stop()?;
+
+    cluster.nodes[..3].iter().try_for_each(ServerProcess::spawn)?;
+    wait_for_voters(&cluster, &[0, 1, 2])?;
+    wait_for_replicas(&cluster, &[0, 1, 2])?;
+    cluster.nodes[0].kill();
+    expect_table(&cluster, 1).await?;
+    expect_refusal(&playground.args, "use `rutile start`")?;
+
+    // Another playground's directory belongs to another cluster.
+    let mut other = as_playground(&cluster.nodes[3]);
+    other.spawn()?;
+    query(&cluster, 3, "SELECT 1").await?;
+    other.stop()?;
+    expect_refusal(&cluster.nodes[3].args, "correct --join or --data-dir")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn last_node_is_recovered_and_grows_again() -> Result<()> {
+    let cluster = Cluster::of_nodes(3, "")?;
+    cluster.nodes.iter().try_for_each(ServerProcess::spawn)?;
+    wait_for_voters(&cluster, &[0, 1, 2])?;
+    wait_for_replicas(&cluster, &[0, 1, 2])?;
+    create_table(&cluster, 0).await?;
+    let survivor = cluster.region_of_table("test.t")?.leader;
+    let survivor =
+        (0..3).find(|index| node_line(&cluster, *index).is_ok_and(|line| Some(line.store) == survivor));
+    let survivor = survivor.context("the table has no leader")?;
+    cluster.nodes.iter().for_each(ServerProcess::kill);
+    let dir = |index: usize| cluster.dir().join(&cluster.nodes[index].name);
+    (0..3).filter(|index| *index != survivor).try_for_each(|index| std::fs::remove_dir_all(dir(index)))?;
+    let dir = dir(survivor).display().to_string();
+    tools::run(Command::new(binary()?).args(words(&["recover", "--data-dir", &dir])))?;
+    cluster.nodes.iter().try_for_each(ServerProcess::spawn)?;
+    wait_for_voters(&cluster, &[0, 1, 2])?;
+    wait_for_replicas(&cluster, &[0, 1, 2])?;
+    expect_table(&cluster, (survivor + 1) % 3).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leaders_follow_the_load_and_read_hot_regions_split() -> Result<()> {
+    let cluster = Cluster::of_nodes(3, "[load-split]\nkeys-per-second = 500\nwindow = '2s'\n")?;
+    cluster.nodes.iter().try_for_each(ServerProcess::spawn)?;
+    wait_for_voters(&cluster, &[0, 1, 2])?;
+    create_table(&cluster, 0).await?;
+    wait_for_replicas(&cluster, &[0, 1, 2])?;
+    let leader = cluster.region_of_table("test.t")?.leader;
+    let leads_nothing = |line: NodeLine| Some(line.store) != leader && line.role != "leader";
+    let user =
+        (0..3).find(|index| node_line(&cluster, *index).is_ok_and(leads_nothing)).context("no idle node")?;
+    let store = node_line(&cluster, user)?.store;
+
+    let mut conn = connect(cluster.sql_addresses()[user].port(), "test").await?;
+    let reads = tokio::spawn(async move {
+        for id in (0..1000).map(|n| n * 7 % 1000).cycle() {
+            conn.query_drop(format!("SELECT id FROM t WHERE id IN ({id}, {id} + 1, {id} + 2)")).await?;
+        }
+        anyhow::Ok(())
+    });
+    wait_until("the table is split, and the node leads its regions and PD", || {
+        let regions = cluster.ctl(&["region", "table", "test.t"])?;
+        let leaders: Vec<&str> = regions.lines().skip(1).filter_map(|line| line.split('\t').nth(4)).collect();
+        let leads_regions =
+            leaders.len() > 1 && leaders.iter().all(|leader| leader.ends_with(&format!("@{store}")));
+        Ok(leads_regions && node_line(&cluster, user)?.role == "leader")
+    })?;
+    ensure!(!reads.is_finished(), "a read failed: {:?}", reads.await);
+    reads.abort();
+    Ok(())
+}
