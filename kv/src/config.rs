@@ -283,7 +283,7 @@ pub struct RaftConfig {
     pub store_heartbeat_interval: ReadableDuration,
     /// Interval between heartbeats of an unchanged region.
     pub region_heartbeat_interval: ReadableDuration,
-    /// Free disk space below which writes are rejected.
+    /// Free disk space below which writes are rejected, and followers stop replicating.
     pub disk_reserve: ByteSize,
     /// Whether to split a new cluster at the boundaries of the `DEFAULT` keyspace.
     pub split_at_bootstrap: bool,

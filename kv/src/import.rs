@@ -47,7 +47,7 @@ impl Importer {
     ///
     /// # Errors
     ///
-    /// Fails on I/O errors, unsorted keys, a missing commit timestamp or an invalid id.
+    /// Fails on I/O errors, a full disk, unsorted keys, a missing commit timestamp or an invalid id.
     pub fn write(
         &self,
         meta: &SstMeta,
@@ -58,7 +58,14 @@ impl Importer {
         std::fs::create_dir_all(&dir).map_err(|e| e.to_string())?;
         let options = [Cf::Default, Cf::Write].map(|cf| (cf, engine.sst_options(cf)));
         let mut files = SstFileSet { engine, dir: &dir, options: &options, meta, open: [None, None] };
-        let written = files.fill(batches).and_then(|()| files.finish());
+        let mut is_full = false;
+        let batches = batches.take_while(|_| {
+            is_full = !self.raft.has_disk_space();
+            !is_full
+        });
+        let filled = files.fill(batches);
+        let has_space = if is_full { Err("the store's disk is full".to_owned()) } else { Ok(()) };
+        let written = filled.and(has_space).and_then(|()| files.finish());
         if written.is_err() {
             files.open.iter().flatten().for_each(|file| drop(std::fs::remove_file(&file.temporary)));
         }

@@ -31,7 +31,7 @@ pub struct Config {
     pub tso_window_ms: u64,
     /// Number of replicas per region.
     pub replicas_max: u32,
-    /// Raft log size above which the log is compacted into a snapshot.
+    /// Raft log size above which the log is compacted into a snapshot, unless the last snapshot is over twice as large.
     pub log_size_bytes_max: u64,
     /// Interval of progress notifications for watches that request them.
     pub watch_progress_interval_ms: u64,

@@ -232,28 +232,32 @@ impl Engine {
         Cf::DATA.into_iter().map(size).sum()
     }
 
+    fn property(&self, cf: Cf, name: &rocksdb::properties::PropName) -> u64 {
+        self.inner.db.property_int_value_cf(self.inner.handle(cf), name).ok().flatten().unwrap_or(0)
+    }
+
+    fn property_sum(&self, name: &rocksdb::properties::PropName) -> u64 {
+        Cf::ALL.into_iter().map(|cf| self.property(cf, name)).sum()
+    }
+
     /// Returns the total size of the SST files.
     #[must_use]
     pub fn used_size_bytes(&self) -> u64 {
-        let size = |cf| {
-            let property = rocksdb::properties::TOTAL_SST_FILES_SIZE;
-            self.inner.db.property_int_value_cf(self.inner.handle(cf), property).ok().flatten().unwrap_or(0)
-        };
-        Cf::ALL.into_iter().map(size).sum()
+        self.property_sum(rocksdb::properties::TOTAL_SST_FILES_SIZE)
+    }
+
+    /// Returns the size of the memtables that have not been flushed, which bounds the size of their SST files.
+    #[must_use]
+    pub fn memtable_bytes(&self) -> u64 {
+        self.property_sum(rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES)
     }
 
     /// Returns the memory used by memtables, the block cache and table readers.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        let property = |cf, name| {
-            self.inner.db.property_int_value_cf(self.inner.handle(cf), name).ok().flatten().unwrap_or(0)
-        };
-        let tables = |cf| {
-            property(cf, rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES)
-                + property(cf, rocksdb::properties::ESTIMATE_TABLE_READERS_MEM)
-        };
-        Cf::ALL.into_iter().map(tables).sum::<u64>()
-            + property(Cf::Default, rocksdb::properties::BLOCK_CACHE_USAGE)
+        self.memtable_bytes()
+            + self.property_sum(rocksdb::properties::ESTIMATE_TABLE_READERS_MEM)
+            + self.property(Cf::Default, rocksdb::properties::BLOCK_CACHE_USAGE)
     }
 
     /// Reads every block of every file to verify its checksum. Returns `false` without reading if the files

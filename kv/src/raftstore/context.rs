@@ -2,7 +2,7 @@
 //! messages.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use crossbeam_channel::Sender;
@@ -16,6 +16,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::api::{RegionEvent, RegionObserver};
 use super::apply::{ApplyMsg, Backlog};
 use super::clock::MonotonicClock;
+use super::disk_state::DiskState;
 use super::keys;
 use super::messages::{PdEvent, RegionTask, StoreMsg};
 use super::registry::Registry;
@@ -125,8 +126,7 @@ pub(crate) struct StoreContext {
     pub(crate) seed: u64,
     /// Logger for raft-rs, shared by all peers. Discards all output.
     pub(crate) raft_logger: slog::Logger,
-    /// Free disk space in bytes.
-    pub(crate) disk_available: AtomicU64,
+    pub(crate) disk: DiskState,
     /// Committed entries waiting for the apply threads.
     pub(crate) backlog: Backlog,
     /// Ingested SST files that are retained until the next flush.
@@ -152,14 +152,6 @@ impl StoreContext {
 
     pub(crate) fn apply_sender(&self, region_id: RegionId) -> &Sender<ApplyMsg> {
         &self.appliers[(region_id.get() % self.appliers.len() as u64) as usize]
-    }
-
-    /// Returns whether the disk has space for a write. Writes that are allowed on a full disk may use most of
-    /// the reserve.
-    pub(crate) fn has_disk_space(&self, allowed_on_disk_full: bool) -> bool {
-        let reserve = self.config.disk_reserve.bytes();
-        let needed = if allowed_on_disk_full { reserve / 4 } else { reserve };
-        self.disk_available.load(Ordering::Relaxed) >= needed
     }
 
     /// Returns the persisted state of a region, or `None` if there is none or the engine has failed.

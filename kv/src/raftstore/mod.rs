@@ -42,6 +42,7 @@ pub(crate) mod apply;
 pub(crate) mod clock;
 mod command;
 pub(crate) mod context;
+mod disk_state;
 pub(crate) mod keys;
 pub(crate) mod messages;
 mod peer;

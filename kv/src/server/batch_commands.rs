@@ -2,13 +2,15 @@
 //! completes.
 //!
 //! Each request is first polled inline, so lease reads complete without a task. A request that must wait (for
-//! replication, locks or an election) continues in its own task and does not delay the others.
+//! replication, locks or an election) continues in its own task and does not delay the others. So does a large
+//! request, and every request for a while after an inline poll has blocked, as a read from a cold disk does.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
+use prost::Message as _;
 use rutile_proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
 use rutile_proto::tikvpb::batch_commands_response::Response;
 use rutile_proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
@@ -24,6 +26,13 @@ use super::service::Service;
 const RESPONSES_PER_MESSAGE_MAX: usize = 128;
 /// Maximum number of in-flight requests per stream. Reading pauses at this limit.
 const IN_PROGRESS_MAX: usize = 4096;
+/// Larger requests are never polled inline.
+const INLINE_BYTES_MAX: usize = 16 << 10;
+/// Time after which an inline poll counts as having blocked.
+const INLINE_TIME_MAX: Duration = Duration::from_micros(500);
+/// No request is polled inline for this many times as long as one has blocked. That bounds the share of the time in
+/// which the stream is blocked.
+const INLINE_PAUSE_FACTOR: u32 = 10;
 
 type CompletedRequest = Result<(u64, Response), Status>;
 
@@ -67,8 +76,11 @@ async fn read_requests(
     responses: mpsc::Sender<CompletedRequest>,
 ) {
     let in_progress = Arc::new(Semaphore::new(IN_PROGRESS_MAX));
+    let mut inline_from = Instant::now();
     while let Ok(Some(batch)) = requests.message().await {
         for (id, request) in batch.request_ids.into_iter().zip(batch.requests) {
+            let started = Instant::now();
+            let is_inline = started >= inline_from && request.encoded_len() <= INLINE_BYTES_MAX;
             let mut work = match start(&service, is_client, request.cmd) {
                 Ok(work) => work,
                 Err(status) => {
@@ -76,7 +88,12 @@ async fn read_requests(
                     return;
                 }
             };
-            if let Some(cmd) = (&mut work).now_or_never() {
+            let response = is_inline.then(|| (&mut work).now_or_never()).flatten();
+            let elapsed = started.elapsed();
+            if is_inline && elapsed > INLINE_TIME_MAX {
+                inline_from = started + elapsed * INLINE_PAUSE_FACTOR;
+            }
+            if let Some(cmd) = response {
                 if responses.send(Ok((id, Response { cmd }))).await.is_err() {
                     return;
                 }

@@ -65,6 +65,8 @@ const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 const LEADER_TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of leader transfers in progress. Each holds a range latch, which every command must check.
 const CONCURRENT_TRANSFERS_MAX: usize = 1024;
+/// Delay before a snapshot is refused for lack of space, because its sender tries again at once.
+const SNAPSHOT_REFUSAL_DELAY: Duration = Duration::from_secs(2);
 const PD_SYNC_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// An error that prevents a store from starting or serving. Displays as one line for the user.
@@ -460,6 +462,12 @@ impl RaftReceiver for RaftMessageReceiver {
             router.receive_snapshot(head, std::iter::from_fn(|| rx.blocking_recv()))
         });
         while let Some(chunk) = self.next(&mut chunks).await? {
+            if !self.raft.has_disk_space() {
+                // The writer sees the end of its input, and removes its files.
+                drop(tx);
+                tokio::time::sleep(SNAPSHOT_REFUSAL_DELAY).await;
+                return Err(Status::resource_exhausted("the store's disk is full"));
+            }
             if tx.send(chunk.data).await.is_err() {
                 break;
             }

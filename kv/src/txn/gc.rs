@@ -12,7 +12,7 @@
 //! Invariant: a store rejects reads below what it removes. The safe point is raised before the first removal,
 //! and reads check it after taking their snapshot.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -155,7 +155,8 @@ impl GcWorker {
         self.raft.engine().set_gc_rule(gc_rule_for(safe_point));
         let mut leader_regions: Vec<Arc<metapb::Region>> =
             self.scheduler.raft().regions().into_iter().filter(|r| r.1).map(|r| r.0).collect();
-        self.last_sweeps.retain(|id, _| leader_regions.iter().any(|region| region.id() == *id));
+        let led: HashSet<RegionId> = leader_regions.iter().map(|region| region.id()).collect();
+        self.last_sweeps.retain(|id, _| led.contains(id));
         leader_regions.retain(|region| {
             self.last_sweeps.get(&region.id()).is_none_or(|last| last.sweep.safe_point < safe_point)
         });

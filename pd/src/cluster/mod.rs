@@ -90,7 +90,9 @@ impl RaftCluster {
         }
         let id = store.system_get_u64(CLUSTER_ID_KEY);
         assert!(id != 0, "the cluster id is never 0");
-        let view = load(&store, now_ms)?;
+        let stored = Arc::clone(&store);
+        let view = tokio::task::spawn_blocking(move || load(&stored, now_ms)).await;
+        let view = view.map_err(|error| Error::Undetermined(format!("loading the regions: {error}")))??;
         Ok(Arc::new(RaftCluster {
             id,
             store,
@@ -373,18 +375,19 @@ fn encode_region(info: &RegionInfo) -> Vec<u8> {
 }
 
 fn load(store: &ReplicatedStore, now_ms: u64) -> Result<ClusterState> {
-    let state = store.read();
+    // Decoding many regions takes seconds, and the Raft thread must not wait for that.
+    let scan = |prefix| store.read().system_scan(prefix);
     let corrupt = |kind: &str, e: prost::DecodeError| {
         Error::Undetermined(format!("failed to decode a stored {kind}: {e}"))
     };
     let mut view = ClusterState {
-        bootstrapped: state.system_get(BOOTSTRAPPED_KEY).is_some(),
+        bootstrapped: store.system_get(BOOTSTRAPPED_KEY).is_some(),
         ..ClusterState::default()
     };
-    for (_, value) in state.system_scan(STORE_PREFIX) {
+    for (_, value) in scan(STORE_PREFIX) {
         view.stores.put(metapb::Store::decode(value).map_err(|e| corrupt("store", e))?, now_ms);
     }
-    for (_, value) in state.system_scan(REGION_PREFIX) {
+    for (_, value) in scan(REGION_PREFIX) {
         let region = pdpb::Region::decode(value).map_err(|e| corrupt("region", e))?;
         let info = RegionInfo {
             meta: region.region.unwrap_or_default(),

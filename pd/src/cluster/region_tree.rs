@@ -2,14 +2,17 @@
 //!
 //! Invariant: regions in the tree never overlap. On overlap, the region with the larger epoch version wins.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_proto::ids::{PeerId, RegionId};
+use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::metapb::{Peer, PeerRole, Region, RegionEpoch};
 use rutile_proto::pdpb::PeerStats;
+
+/// The least weight of a region in bytes. It stands for the cost of a Raft group, however little data it has.
+pub const WEIGHT_BYTES_MIN: u64 = 8 << 20;
 
 /// Metadata and statistics of a region.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -89,6 +92,13 @@ impl RegionInfo {
         self.meta.region_epoch.unwrap_or_default()
     }
 
+    /// Returns the region's size in bytes for the purpose of balancing; at least [`WEIGHT_BYTES_MIN`].
+    #[must_use]
+    pub fn weight(&self) -> i64 {
+        // The upper limit keeps sums from overflowing, whatever a store reports.
+        self.approximate_size_bytes.clamp(WEIGHT_BYTES_MIN, 1 << 40) as i64
+    }
+
     /// Returns whether this region's range contains that of `other`.
     fn covers(&self, other: &RegionInfo) -> bool {
         let (this, other) = (&self.meta, &other.meta);
@@ -125,11 +135,32 @@ pub enum RegionUpdate {
     },
 }
 
-/// All regions, ordered by start key.
+/// Sums over the regions that have a peer on one store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StoreTotals {
+    /// Number of peers.
+    pub peers: i64,
+    /// Number of leaders.
+    pub leaders: i64,
+    /// Size of the peers' regions in bytes.
+    pub peer_bytes: i64,
+    /// Size of the leaders' regions in bytes.
+    pub leader_bytes: i64,
+    /// Sum of the peers' [weights](RegionInfo::weight).
+    pub weight: i64,
+}
+
+/// All regions, ordered by start key. Every update also maintains what the schedulers need, so that a scheduling
+/// round takes the same time for any number of regions.
 #[derive(Debug, Default)]
 pub struct RegionTree {
     by_start: BTreeMap<Bytes, Arc<RegionInfo>>,
-    start_key_by_id: HashMap<RegionId, Bytes>,
+    /// The regions in no particular order, and the position of each.
+    slots: Vec<Arc<RegionInfo>>,
+    slot_by_id: HashMap<RegionId, usize>,
+    totals: HashMap<StoreId, StoreTotals>,
+    /// The regions whose last heartbeat had a rate above the hot-region threshold.
+    hot: BTreeSet<RegionId>,
 }
 
 impl RegionTree {
@@ -148,7 +179,24 @@ impl RegionTree {
     /// Returns the region with the given id.
     #[must_use]
     pub fn by_id(&self, id: RegionId) -> Option<&Arc<RegionInfo>> {
-        self.by_start.get(self.start_key_by_id.get(&id)?)
+        self.slots.get(*self.slot_by_id.get(&id)?)
+    }
+
+    /// Returns the sums over a store's peers.
+    #[must_use]
+    pub fn totals(&self, store: StoreId) -> StoreTotals {
+        self.totals.get(&store).copied().unwrap_or_default()
+    }
+
+    /// Iterates over the regions whose last heartbeat had a rate above the hot-region threshold.
+    pub fn hot(&self) -> impl Iterator<Item = &Arc<RegionInfo>> {
+        self.hot.iter().filter_map(|id| self.by_id(*id))
+    }
+
+    /// Iterates over all regions, starting at the `offset`th of an order that changes only when regions are removed.
+    pub fn cycle_from(&self, offset: u64) -> impl Iterator<Item = &Arc<RegionInfo>> {
+        let (before, after) = self.slots.split_at((offset % self.slots.len().max(1) as u64) as usize);
+        after.iter().chain(before)
     }
 
     /// Returns the region that contains `key`, which must be in PD's encoded form.
@@ -218,16 +266,60 @@ impl RegionTree {
             if region.covers(&previous) {
                 region.split_ms = previous.split_ms;
             }
-            self.by_start.remove(&previous.meta.start_key);
+            self.unlink(&previous);
         }
         let removed: Vec<RegionId> = overlapping.iter().map(|other| other.meta.id()).collect();
         for other in overlapping {
-            self.by_start.remove(&other.meta.start_key);
-            self.start_key_by_id.remove(&other.meta.id());
+            self.unlink(&other);
+            self.free_slot(other.meta.id());
         }
-        self.start_key_by_id.insert(region.meta.id(), region.meta.start_key.clone());
-        self.by_start.insert(region.meta.start_key.clone(), Arc::new(region));
+        self.link(Arc::new(region));
         if is_unchanged { RegionUpdate::Statistics } else { RegionUpdate::Changed { removed } }
+    }
+
+    /// Adds a region, in the slot of its previous version if there is one.
+    fn link(&mut self, region: Arc<RegionInfo>) {
+        let id = region.meta.id();
+        self.add_to_totals(&region, 1);
+        if region.flow.hot_read_heartbeats > 0 || region.flow.hot_write_heartbeats > 0 {
+            self.hot.insert(id);
+        }
+        self.by_start.insert(region.meta.start_key.clone(), Arc::clone(&region));
+        let slot = *self.slot_by_id.entry(id).or_insert(self.slots.len());
+        match self.slots.get_mut(slot) {
+            Some(previous) => *previous = region,
+            None => self.slots.push(region),
+        }
+    }
+
+    /// Removes a region from everything but its slot.
+    fn unlink(&mut self, region: &RegionInfo) {
+        self.add_to_totals(region, -1);
+        self.hot.remove(&region.meta.id());
+        self.by_start.remove(&region.meta.start_key);
+    }
+
+    fn free_slot(&mut self, id: RegionId) {
+        let Some(slot) = self.slot_by_id.remove(&id) else { return };
+        self.slots.swap_remove(slot);
+        if let Some(moved) = self.slots.get(slot) {
+            self.slot_by_id.insert(moved.meta.id(), slot);
+        }
+    }
+
+    fn add_to_totals(&mut self, region: &RegionInfo, sign: i64) {
+        let bytes = sign * (region.approximate_size_bytes.min(region.weight() as u64) as i64);
+        for peer in &region.meta.peers {
+            let totals = self.totals.entry(peer.store_id()).or_default();
+            totals.peers += sign;
+            totals.peer_bytes += bytes;
+            totals.weight += sign * region.weight();
+        }
+        if let Some(leader) = region.leader {
+            let totals = self.totals.entry(leader.store_id()).or_default();
+            totals.leaders += sign;
+            totals.leader_bytes += bytes;
+        }
     }
 }
 

@@ -507,11 +507,12 @@ impl RaftNode {
     }
 
     fn maybe_compact(&mut self) -> Result<()> {
-        if self.raft.store().log_size_bytes() <= self.log_size_bytes_max {
+        self.raft.mut_store().finish_compaction(false)?;
+        if !self.raft.store().needs_compaction(self.log_size_bytes_max) {
             return Ok(());
         }
         let image = self.shared.state.read().image();
-        self.raft.mut_store().compact(self.applied, image)
+        self.raft.mut_store().start_compaction(self.applied, image)
     }
 
     fn fail_all(mut self, mut requests: mpsc::Receiver<RaftRequest>, error: &Error) {

@@ -4,11 +4,13 @@
 //! The directory holds `snapshot-<index>` and `log-<index>`, where the index (16 hex digits) is the
 //! snapshot's applied index. Compaction first writes `log-<new>` with the remaining entries and then
 //! `snapshot-<new>`, each by atomic rename. The newest snapshot selects the log, so a crash between the two
-//! steps leaves the old pair in effect.
+//! steps leaves the old pair in effect. The snapshot's temporary file is written by another thread, because a
+//! large one would delay heartbeats.
 
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::thread::JoinHandle;
 
 use prost::Message as _;
 use protobuf::Message as _;
@@ -43,6 +45,14 @@ struct SnapshotFile {
     state: Option<StateImage>,
 }
 
+/// A snapshot whose temporary file is being written.
+#[derive(Debug)]
+struct PendingSnapshot {
+    index: u64,
+    term: u64,
+    writer: JoinHandle<Result<()>>,
+}
+
 /// The `raft::Storage` implementation of PD's Raft group.
 #[derive(Debug)]
 pub struct RaftStorage {
@@ -54,6 +64,14 @@ pub struct RaftStorage {
     snapshot_term: u64,
     /// Entries after the snapshot, without gaps.
     entries: Vec<Entry>,
+    pending: Option<PendingSnapshot>,
+}
+
+impl Drop for RaftStorage {
+    fn drop(&mut self) {
+        // The next start removes the temporary file.
+        drop(self.pending.take().map(|pending| pending.writer.join()));
+    }
 }
 
 impl RaftStorage {
@@ -115,6 +133,7 @@ impl RaftStorage {
             snapshot_index: 1,
             snapshot_term: 1,
             entries: Vec::new(),
+            pending: None,
         };
         Ok((this, image))
     }
@@ -149,6 +168,7 @@ impl RaftStorage {
             snapshot_index: snapshot.index,
             snapshot_term: snapshot.term,
             entries,
+            pending: None,
         };
         Ok((this, snapshot.state.unwrap_or_default()))
     }
@@ -182,21 +202,53 @@ impl RaftStorage {
         self.log.size_bytes()
     }
 
-    /// Replaces the entries up to `applied` with a snapshot of the state at that index.
+    /// Returns whether the log should be compacted: it exceeds `size_bytes_max` and half of the snapshot, so that
+    /// the cost of a compaction is proportional to the writes since the last one.
+    pub fn needs_compaction(&self, size_bytes_max: u64) -> bool {
+        let snapshot_bytes =
+            || fs::metadata(self.dir.join(snapshot_name(self.snapshot_index))).map_or(0, |file| file.len());
+        self.pending.is_none()
+            && self.log_size_bytes() > size_bytes_max
+            && self.log_size_bytes() > snapshot_bytes() / 2
+    }
+
+    /// Starts to write a snapshot of the state at `applied`. [`RaftStorage::finish_compaction`] puts it into effect.
     ///
     /// # Errors
     ///
-    /// Fails on I/O errors or if `applied` is not in the log.
-    pub fn compact(&mut self, applied: u64, image: StateImage) -> Result<()> {
-        if applied <= self.snapshot_index {
+    /// Fails if `applied` is not in the log or no thread can be started.
+    pub fn start_compaction(&mut self, applied: u64, image: StateImage) -> Result<()> {
+        if applied <= self.snapshot_index || self.pending.is_some() {
             return Ok(());
         }
         let term = self
             .term_of(applied)
             .ok_or_else(|| Error::Undetermined("applied entry is not in the log".into()))?;
+        let (dir, conf_state) = (self.dir.clone(), self.conf_state.clone());
+        let write = move || prepare_snapshot(&dir, applied, term, &conf_state, image);
+        let writer = std::thread::Builder::new()
+            .name("pd-snapshot".into())
+            .spawn(write)
+            .map_err(Error::io(&self.dir))?;
+        self.pending = Some(PendingSnapshot { index: applied, term, writer });
+        Ok(())
+    }
+
+    /// Replaces the entries that a started snapshot covers. Without `wait`, does so only if its file is complete.
+    ///
+    /// # Errors
+    ///
+    /// Fails on I/O errors.
+    pub fn finish_compaction(&mut self, wait: bool) -> Result<()> {
+        let Some(PendingSnapshot { index: applied, term, writer }) =
+            self.pending.take_if(|pending| wait || pending.writer.is_finished())
+        else {
+            return Ok(());
+        };
+        writer.join().map_err(|_| Error::Undetermined("writing a snapshot panicked".into()))??;
         let keep = (applied - self.snapshot_index) as usize;
         let log = write_log(&self.dir, applied, &self.hard_state, &self.entries[keep..])?;
-        write_snapshot(&self.dir, applied, term, &self.conf_state, image)?;
+        publish_snapshot(&self.dir, applied)?;
         for name in [snapshot_name(self.snapshot_index), log_name(self.snapshot_index)] {
             let path = self.dir.join(name);
             fs::remove_file(&path).map_err(Error::io(&path))?;
@@ -214,6 +266,7 @@ impl RaftStorage {
     ///
     /// Returns `Error::Io` if the files cannot be replaced.
     pub fn install(&mut self, snapshot: &Snapshot, hard_state: &HardState, image: StateImage) -> Result<()> {
+        self.finish_compaction(true)?;
         let (index, term) = (snapshot.get_metadata().index, snapshot.get_metadata().term);
         assert!(index > self.snapshot_index, "snapshot {index} is not newer than {}", self.snapshot_index);
         let mut hard_state = hard_state.clone();
@@ -241,8 +294,10 @@ impl RaftStorage {
     ///
     /// Fails if the snapshot cannot be written.
     pub fn set_members(&mut self, members: ConfState, applied: u64, image: StateImage) -> Result<()> {
+        self.finish_compaction(true)?;
         self.conf_state = members;
-        self.compact(applied, image)
+        self.start_compaction(applied, image)?;
+        self.finish_compaction(true)
     }
 
     /// Iterates over the commands after the snapshot, including uncommitted ones.
@@ -389,17 +444,33 @@ fn write_snapshot(
     conf_state: &ConfState,
     state: StateImage,
 ) -> Result<()> {
+    prepare_snapshot(dir, index, term, conf_state, state)?;
+    publish_snapshot(dir, index)
+}
+
+/// Writes and syncs the temporary file of a snapshot.
+fn prepare_snapshot(
+    dir: &Path,
+    index: u64,
+    term: u64,
+    conf_state: &ConfState,
+    state: StateImage,
+) -> Result<()> {
     let conf_state = conf_state.write_to_bytes().expect("a conf state always encodes");
     let payload = SnapshotFile { index, term, conf_state, state: Some(state) }.encode_to_vec();
-    let (temporary, path) =
-        (dir.join(format!("{}.tmp", snapshot_name(index))), dir.join(snapshot_name(index)));
+    let temporary = dir.join(format!("{}.tmp", snapshot_name(index)));
     let mut file = File::create(&temporary).map_err(Error::io(&temporary))?;
     let header = [&SNAPSHOT_MAGIC[..], &crc32fast::hash(&payload).to_le_bytes()].concat();
     file.write_all(&header)
         .and_then(|()| file.write_all(&payload))
         .and_then(|()| file.sync_all())
-        .map_err(Error::io(&temporary))?;
-    fs::rename(&temporary, &path).map_err(Error::io(&path))?;
+        .map_err(Error::io(&temporary))
+}
+
+/// Gives the temporary file of a snapshot its final name.
+fn publish_snapshot(dir: &Path, index: u64) -> Result<()> {
+    let path = dir.join(snapshot_name(index));
+    fs::rename(path.with_extension("tmp"), &path).map_err(Error::io(&path))?;
     sync_dir(dir)
 }
 

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, HashMap};
 use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::metapb::PeerRole;
 
-use super::proposal::{Goal, OperatorKind, Proposal};
+use super::proposal::Proposal;
 use super::view::{ClusterView, LeaderPreferences, StoreView};
 
 /// Requests per second below which a region counts as unused. Background tasks stay below it.
@@ -133,19 +133,15 @@ impl Usage {
 pub fn schedule(view: &ClusterView<'_>, count: usize) -> Vec<Proposal> {
     let proposals = view.leader_preferences.regions.iter().filter_map(|(id, target)| {
         let (region, target) = (view.regions.by_id(*id)?, (*target)?);
-        let voters = || region.meta.peers.iter().filter(|peer| peer.role() == PeerRole::Voter);
-        let peer = voters().find(|peer| peer.store_id() == target)?;
+        let peer = region
+            .meta
+            .peers
+            .iter()
+            .find(|peer| peer.store_id() == target && peer.role() == PeerRole::Voter)?;
         let can_lead = region.is_responsive(peer.id())
             && view.stores.get(&target).is_some_and(StoreView::can_take_leader);
-        (can_lead && view.is_idle(region) && region.leader?.store_id() != target).then(|| Proposal {
-            region_id: *id,
-            reason: "leader-affinity",
-            kind: OperatorKind::Leader,
-            goal: Goal::Place {
-                voters: voters().map(|peer| peer.store_id()).collect(),
-                leader: Some(target),
-            },
-        })
+        (can_lead && view.is_idle(region) && region.leader?.store_id() != target)
+            .then(|| Proposal::transfer_leader(region, target, "leader-affinity"))
     });
     proposals.take(count).collect()
 }

@@ -1,10 +1,11 @@
-//! The balance-leader scheduler: evens out leader counts across stores with leader transfers. No data is
-//! moved.
+//! The balance-leader scheduler: evens out leader counts across stores with leader transfers, and moves leaders off
+//! stores whose disk is slow or full. No data is moved.
 
 use rutile_proto::metapb::PeerRole;
 
-use super::proposal::{Goal, OperatorKind, Proposal};
+use super::proposal::Proposal;
 use super::view::{ClusterView, StoreHealth, StoreView};
+use crate::cluster::region_tree::RegionInfo;
 
 /// Proposes at most `count` leader transfers. `seed` selects the region at which the scan starts.
 #[must_use]
@@ -13,39 +14,40 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
         view.stores.values().filter(|store| store.health == StoreHealth::Up).cloned().collect();
     let total: i64 = stores.iter().map(|store| store.leaders).sum();
     let mut proposals = Vec::new();
-    for region in view.regions_from(seed) {
+    for region in view.regions_from(seed).filter(|region| view.is_idle(region)) {
         if proposals.len() >= count {
             break;
         }
-        let is_movable = view.is_idle(region) && !view.leader_preferences.is_pinned(region.meta.id());
-        let Some(leader) = region.leader.filter(|_| is_movable) else { continue };
-        let Some(source) = stores.iter().position(|store| store.id == leader.store_id()) else { continue };
-        let largest = stores.iter().map(|store| store.leaders).max().unwrap_or(0);
-        if stores[source].leaders < largest {
+        let Some(source) =
+            stores.iter().position(|store| region.leader.is_some_and(|leader| leader.store_id() == store.id))
+        else {
+            continue;
+        };
+        let (leaders, is_busy) = (stores[source].leaders, stores[source].is_busy);
+        let has_most = || stores.iter().all(|store| store.leaders <= leaders);
+        if !is_busy && (view.leader_preferences.is_pinned(region.meta.id()) || !has_most()) {
             continue;
         }
-        let followers =
-            region.meta.peers.iter().filter(|p| p.role() == PeerRole::Voter && region.is_responsive(p.id()));
-        let target = followers
-            .filter_map(|peer| stores.iter().position(|store| store.id == peer.store_id()))
-            .filter(|at| *at != source && stores[*at].can_take_leader())
-            .min_by_key(|at| (stores[*at].leaders, stores[*at].id));
-        let Some(target) = target else { continue };
-        if !view.should_balance(stores[source].leaders, stores[target].leaders, total) {
-            continue;
+        let Some(target) = best_follower(&stores, region, source) else { continue };
+        if is_busy || view.should_balance(leaders, stores[target].leaders, 1, total) {
+            stores[source].leaders -= 1;
+            stores[target].leaders += 1;
+            let reason = if is_busy { "evict-leader" } else { "balance-leader" };
+            proposals.push(Proposal::transfer_leader(region, stores[target].id, reason));
         }
-        stores[source].leaders -= 1;
-        stores[target].leaders += 1;
-        let voters = region.meta.peers.iter().filter(|peer| peer.role() == PeerRole::Voter);
-        proposals.push(Proposal {
-            region_id: region.meta.id(),
-            reason: "balance-leader",
-            kind: OperatorKind::Leader,
-            goal: Goal::Place {
-                voters: voters.map(|peer| peer.store_id()).collect(),
-                leader: Some(stores[target].id),
-            },
-        });
     }
     proposals
+}
+
+/// Returns the index in `stores` of the store with the fewest leaders that could lead a region instead of `source`.
+fn best_follower(stores: &[StoreView], region: &RegionInfo, source: usize) -> Option<usize> {
+    let followers = region
+        .meta
+        .peers
+        .iter()
+        .filter(|peer| peer.role() == PeerRole::Voter && region.is_responsive(peer.id()));
+    followers
+        .filter_map(|peer| stores.iter().position(|store| store.id == peer.store_id()))
+        .filter(|at| *at != source && stores[*at].can_take_leader())
+        .min_by_key(|at| (stores[*at].leaders, stores[*at].id))
 }

@@ -1,4 +1,5 @@
-//! The balance-region scheduler: evens out peer counts across stores without reducing label isolation.
+//! The balance-region scheduler: evens out the size of the stores' data without reducing label isolation, and
+//! moves peers off stores that are nearly full.
 
 use std::collections::BTreeSet;
 
@@ -7,19 +8,20 @@ use rutile_proto::ids::StoreId;
 use super::placement::isolation;
 use super::proposal::{Goal, OperatorKind, Proposal};
 use super::view::{ClusterView, StoreHealth, StoreView};
-use crate::cluster::region_tree::RegionInfo;
+use crate::cluster::region_tree::{RegionInfo, WEIGHT_BYTES_MIN};
 
 /// Proposes at most `count` peer moves. `seed` selects the region at which the scan starts.
 #[must_use]
 pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal> {
     let mut stores: Vec<StoreView> =
         view.stores.values().filter(|store| store.health == StoreHealth::Up).cloned().collect();
-    let total: i64 = stores.iter().map(|store| store.peers).sum();
+    let total: i64 = stores.iter().map(|store| store.weight).sum();
     let mut proposals: Vec<Proposal> = Vec::new();
     // Skip the region scan if the stores are already balanced.
-    let limits = (stores.iter().map(|s| s.peers).max(), stores.iter().map(|s| s.peers).min());
+    let limits = (stores.iter().map(|s| s.weight).max(), stores.iter().map(|s| s.weight).min());
     let (Some(largest), Some(smallest)) = limits else { return proposals };
-    if !view.should_balance(largest, smallest, total) {
+    let is_balanced = !view.should_balance(largest, smallest, WEIGHT_BYTES_MIN as i64, total);
+    if is_balanced && !stores.iter().any(|store| store.is_nearly_full) {
         return proposals;
     }
     // Prefer moving followers, because moving a leader also requires a leader transfer.
@@ -35,10 +37,8 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
             let Some((source, target)) = best_move(view, &stores, region, total, moves_leader) else {
                 continue;
             };
-            stores[source].peers -= 1;
-            stores[source].removing += 1;
-            stores[target].peers += 1;
-            stores[target].adding += 1;
+            stores[source].remove_peer(region);
+            stores[target].add_peer(region);
             let mut voters: BTreeSet<StoreId> =
                 region.meta.peers.iter().map(|peer| peer.store_id()).collect();
             voters.remove(&stores[source].id);
@@ -46,7 +46,7 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
             let goal = Goal::Place { voters, leader: None };
             proposals.push(Proposal {
                 region_id: region.meta.id(),
-                reason: "balance-region",
+                reason: if stores[source].is_nearly_full { "leave-full-store" } else { "balance-region" },
                 kind: OperatorKind::Region,
                 goal,
             });
@@ -69,12 +69,14 @@ fn best_move(
     let source = (0..stores.len())
         .filter(|at| has_peer(stores[*at].id) && (include_leaders || !is_leader(stores[*at].id)))
         .filter(|at| stores[*at].removing < view.config.store_limit)
-        .max_by_key(|at| (stores[*at].peers, stores[*at].id))?;
+        .max_by_key(|at| (stores[*at].is_nearly_full, stores[*at].weight, stores[*at].id))?;
     let current_isolation = isolation(labels, &stores[source], view.stores_of(region));
     let remaining = || view.stores_of(region).filter(|store| store.id != stores[source].id);
     let target = (0..stores.len())
-        .filter(|at| !has_peer(stores[*at].id) && stores[*at].can_take_peer(view.config))
+        .filter(|at| !has_peer(stores[*at].id) && stores[*at].can_take_peer(region, view.config))
         .filter(|at| isolation(labels, &stores[*at], remaining()) >= current_isolation)
-        .min_by_key(|at| (stores[*at].peers, stores[*at].id))?;
-    view.should_balance(stores[source].peers, stores[target].peers, total).then_some((source, target))
+        .min_by_key(|at| (stores[*at].weight, stores[*at].id))?;
+    let (from, to) = (&stores[source], &stores[target]);
+    (from.is_nearly_full || view.should_balance(from.weight, to.weight, region.weight(), total))
+        .then_some((source, target))
 }

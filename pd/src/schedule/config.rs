@@ -9,7 +9,7 @@ pub const SCHEDULERS: [&str; 6] =
     [BALANCE_LEADER, BALANCE_REGION, HOT_REGION, LEADER_AFFINITY, MERGE, REPLICA];
 /// Balances leader counts.
 pub const BALANCE_LEADER: &str = "balance-leader";
-/// Balances peer counts.
+/// Balances the size of the stores' data.
 pub const BALANCE_REGION: &str = "balance-region";
 /// Spreads hot regions.
 pub const HOT_REGION: &str = "balance-hot-region";
@@ -52,8 +52,8 @@ pub struct ScheduleConfig {
     pub store_disconnected_s: u64,
     /// Time without a heartbeat after which a store's replicas are replaced.
     pub max_store_down_time_s: u64,
-    /// Percentage of free space below which a store gets no new peers. 8 GiB of free space is always
-    /// sufficient.
+    /// Percentage of free space below which a store gets no new peers. Below half of it, peers are moved
+    /// away. 8 GiB of free space is always sufficient.
     pub low_space_percent: u32,
     /// Stores are considered balanced if they differ by less than this percentage of the average.
     pub tolerance_percent: u32,

@@ -194,17 +194,20 @@ impl OperatorController {
         let mut influence = Influence::default();
         for operator in self.running() {
             influence.busy.insert(operator.region_id);
+            let region = regions.by_id(operator.region_id);
+            let weight = region.map_or(0, |region| region.weight());
             for store in operator.added_stores() {
                 let store = influence.stores.entry(store).or_default();
                 store.adding += 1;
                 store.peers += 1;
+                store.weight += weight;
             }
             for store in operator.removed_stores() {
                 let store = influence.stores.entry(store).or_default();
                 store.removing += 1;
                 store.peers -= 1;
+                store.weight -= weight;
             }
-            let region = regions.by_id(operator.region_id);
             let leader_store = region.and_then(|region| region.leader).map(|leader| leader.store_id());
             if let (Some(from), Some(to)) = (leader_store, operator.leader_target())
                 && from != to

@@ -41,7 +41,7 @@ impl LoadKind {
 pub fn hot_regions<'a>(view: &ClusterView<'a>, kind: LoadKind) -> Vec<&'a Arc<RegionInfo>> {
     let mut hot: Vec<&Arc<RegionInfo>> = view
         .regions
-        .iter()
+        .hot()
         .filter(|region| kind.hot_heartbeats(region) >= view.config.hot_region_heartbeats)
         .collect();
     hot.sort_by_key(|region| (std::cmp::Reverse(kind.bytes_per_s(region)), region.meta.id()));
@@ -84,7 +84,7 @@ pub fn schedule(view: &ClusterView<'_>, kind: LoadKind) -> Option<Proposal> {
             let mut other_stores = view
                 .stores
                 .values()
-                .filter(|store| store.can_take_peer(view.config) && !peer_stores.contains(&store.id))
+                .filter(|store| store.can_take_peer(region, view.config) && !peer_stores.contains(&store.id))
                 .filter(|store| {
                     let remaining = view.stores_of(region).filter(|other| other.id != source);
                     isolation(labels, store, remaining) >= current_isolation

@@ -9,8 +9,6 @@ use super::proposal::{OperatorKind, Proposal};
 use super::view::ClusterView;
 use super::{affinity, balance_leader, balance_region, merge_checker, replica_checker};
 
-/// Maximum number of regions that the checkers examine per round.
-pub const REGIONS_MAX: usize = 4096;
 /// Maximum number of balance-region proposals per round.
 const BALANCE_MAX: usize = 32;
 
@@ -58,7 +56,7 @@ fn check_regions(
         can_schedule(OperatorKind::Merge, config::MERGE),
     );
     let (mut replicas_left, mut merges_left) = (config.replica_schedule_limit, config.merge_schedule_limit);
-    let regions: Vec<_> = cluster.regions_from(seed).take(REGIONS_MAX).cloned().collect();
+    let regions: Vec<_> = cluster.regions_from(seed).cloned().collect();
     for region in regions {
         let mut proposal = None;
         if replicas && replicas_left > 0 {

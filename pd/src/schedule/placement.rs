@@ -1,5 +1,5 @@
 //! Replica placement: prefers the store most isolated from the other replicas by location labels, then the
-//! one with the fewest peers.
+//! one with the least data.
 
 use std::collections::BTreeMap;
 
@@ -30,8 +30,8 @@ pub fn isolation<'a>(
 }
 
 /// Returns the best store for a new replica next to those on `staying`, and its isolation score. Among the
-/// eligible stores without a peer of the region, it is the most isolated one, with ties broken by the fewest
-/// peers.
+/// eligible stores without a peer of the region, it is the most isolated one, with ties broken by the least
+/// weight.
 #[must_use]
 pub fn best_store<'a>(
     view: &'a ClusterView<'_>,
@@ -43,13 +43,13 @@ pub fn best_store<'a>(
         |id: StoreId| region.meta.peers.iter().any(|peer| peer.store_id() == id) || staying.contains(&id);
     view.stores
         .values()
-        .filter(|store| store.can_take_peer(view.config) && !has_peer(store.id))
+        .filter(|store| store.can_take_peer(region, view.config) && !has_peer(store.id))
         .map(|store| {
             let others = staying.iter().filter_map(|id| view.stores.get(id));
             (store, isolation(labels, store, others))
         })
         .max_by(|(a, score_a), (b, score_b)| {
-            score_a.cmp(score_b).then(b.peers.cmp(&a.peers)).then(b.id.cmp(&a.id))
+            score_a.cmp(score_b).then(b.weight.cmp(&a.weight)).then(b.id.cmp(&a.id))
         })
 }
 

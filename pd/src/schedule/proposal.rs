@@ -1,9 +1,12 @@
 //! Scheduler output: the desired placement of a region's replicas and leader.
 
-use rutile_proto::ids::{RegionId, StoreId};
-
 use std::collections::BTreeSet;
 use std::fmt;
+
+use rutile_proto::ids::{RegionId, StoreId};
+use rutile_proto::metapb::PeerRole;
+
+use crate::cluster::region_tree::RegionInfo;
 
 /// Kind of operator, which determines its priority and the schedule limit it counts against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -81,6 +84,16 @@ pub struct Proposal {
     pub kind: OperatorKind,
     /// The desired state.
     pub goal: Goal,
+}
+
+impl Proposal {
+    /// Proposes to transfer a region's leadership to its voter on `store`.
+    #[must_use]
+    pub fn transfer_leader(region: &RegionInfo, store: StoreId, reason: &'static str) -> Proposal {
+        let voters = region.meta.peers.iter().filter(|peer| peer.role() == PeerRole::Voter);
+        let goal = Goal::Place { voters: voters.map(|peer| peer.store_id()).collect(), leader: Some(store) };
+        Proposal { region_id: region.meta.id(), reason, kind: OperatorKind::Leader, goal }
+    }
 }
 
 impl fmt::Display for Proposal {

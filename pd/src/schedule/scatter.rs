@@ -32,7 +32,7 @@ pub fn scatter(view: &ClusterView<'_>, region: &RegionInfo, group: &mut ScatterG
             .stores
             .values()
             .filter(|store| !voters.contains(&store.id))
-            .filter(|store| peer_stores.contains(&store.id) || store.can_take_peer(view.config))
+            .filter(|store| peer_stores.contains(&store.id) || store.can_take_peer(region, view.config))
             .min_by_key(|store| {
                 let score = isolation(labels, store, voters.iter().filter_map(|id| view.stores.get(id)));
                 let moves = !peer_stores.contains(&store.id);

@@ -9,11 +9,13 @@ use rutile_proto::metapb::{PeerRole, StoreState};
 
 use super::config::ScheduleConfig;
 use super::proposal::{Goal, Proposal};
-use crate::cluster::region_tree::{RegionInfo, RegionTree};
+use crate::cluster::region_tree::{RegionInfo, RegionTree, StoreTotals};
 use crate::cluster::stores::{StoreInfo, Stores};
 
 /// Free space that always suffices for new peers, regardless of the disk's capacity.
 const LOW_SPACE_BYTES_MAX: u64 = 8 << 30;
+/// Maximum number of regions that a checker or balancer examines per round.
+pub const REGIONS_PER_ROUND: usize = 4096;
 
 /// Scheduling state of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,27 +72,54 @@ pub struct StoreView {
     pub labels: BTreeMap<String, String>,
     /// Number of peers.
     pub peers: i64,
+    /// Sum of the peers' [weights](RegionInfo::weight).
+    pub weight: i64,
     /// Number of leaders.
     pub leaders: i64,
     /// Number of peers being added.
     pub adding: usize,
     /// Number of peers being removed.
     pub removing: usize,
-    /// Whether its free space and snapshot load allow another peer.
-    pub has_capacity: bool,
+    /// Free space in bytes above the low-space threshold, less that of the peers being added. May be negative.
+    pub spare_bytes: i64,
+    /// Whether its free space is below half of that threshold, so that peers are moved away.
+    pub is_nearly_full: bool,
+    /// Whether it reports a slow or full disk, so that leaders are moved away.
+    pub is_busy: bool,
+    /// Whether it is sending, receiving or applying too many snapshots.
+    pub has_many_snapshots: bool,
 }
 
 impl StoreView {
-    /// Returns whether a peer may be added to this store.
+    /// Returns whether a peer of `region` may be added to this store.
     #[must_use]
-    pub fn can_take_peer(&self, config: &ScheduleConfig) -> bool {
-        self.health == StoreHealth::Up && self.has_capacity && self.adding < config.store_limit
+    pub fn can_take_peer(&self, region: &RegionInfo, config: &ScheduleConfig) -> bool {
+        self.can_take_leader()
+            && self.spare_bytes >= 0
+            && self.spare_bytes as u64 >= region.approximate_size_bytes
+            && !self.has_many_snapshots
+            && self.adding < config.store_limit
+    }
+
+    /// Counts a peer of `region` that is about to be added.
+    pub fn add_peer(&mut self, region: &RegionInfo) {
+        self.peers += 1;
+        self.adding += 1;
+        self.weight += region.weight();
+        self.spare_bytes -= region.weight();
+    }
+
+    /// Counts a peer of `region` that is about to be removed.
+    pub fn remove_peer(&mut self, region: &RegionInfo) {
+        self.peers -= 1;
+        self.removing += 1;
+        self.weight -= region.weight();
     }
 
     /// Returns whether a leader may be transferred to this store.
     #[must_use]
     pub fn can_take_leader(&self) -> bool {
-        self.health == StoreHealth::Up
+        self.health == StoreHealth::Up && !self.is_busy
     }
 }
 
@@ -108,6 +137,8 @@ pub struct Influence {
 pub struct StoreInfluence {
     /// Net change in the peer count.
     pub peers: i64,
+    /// Net change in the weight of the peers.
+    pub weight: i64,
     /// Net change in the leader count.
     pub leaders: i64,
     /// Number of peers being added.
@@ -150,7 +181,7 @@ pub struct ClusterView<'a> {
 }
 
 impl<'a> ClusterView<'a> {
-    /// Builds the view, counting the peers and leaders of each store.
+    /// Builds the view.
     #[must_use]
     pub fn new(
         regions: &'a RegionTree,
@@ -164,17 +195,8 @@ impl<'a> ClusterView<'a> {
             let health = StoreHealth::from_store(store, config, now_ms);
             if health != StoreHealth::Tombstone {
                 let pending = influence.stores.get(&store.meta.id()).copied().unwrap_or_default();
-                views.insert(store.meta.id(), store_view(store, health, config, now_ms, pending));
-            }
-        }
-        for region in regions.iter() {
-            for peer in &region.meta.peers {
-                if let Some(store) = views.get_mut(&peer.store_id()) {
-                    store.peers += 1;
-                }
-            }
-            if let Some(store) = region.leader.and_then(|leader| views.get_mut(&leader.store_id())) {
-                store.leaders += 1;
+                let totals = regions.totals(store.meta.id());
+                views.insert(store.meta.id(), store_view(store, health, config, now_ms, totals, pending));
             }
         }
         let leader_preferences = LeaderPreferences::default();
@@ -187,14 +209,8 @@ impl<'a> ClusterView<'a> {
         let has_peer = |id: StoreId| region.meta.peers.iter().any(|peer| peer.store_id() == id);
         for store in self.stores.values_mut() {
             match (has_peer(store.id), voters.contains(&store.id)) {
-                (false, true) => {
-                    store.peers += 1;
-                    store.adding += 1;
-                }
-                (true, false) => {
-                    store.peers -= 1;
-                    store.removing += 1;
-                }
+                (false, true) => store.add_peer(region),
+                (true, false) => store.remove_peer(region),
                 _ => {}
             }
         }
@@ -236,20 +252,18 @@ impl<'a> ClusterView<'a> {
         region.meta.peers.iter().filter_map(|peer| self.stores.get(&peer.store_id()))
     }
 
-    /// Iterates over all regions from an offset chosen by `seed`, so that no region is always first.
+    /// Iterates over the regions of one round, from an offset chosen by `seed`.
     pub fn regions_from(&self, seed: u64) -> impl Iterator<Item = &'a Arc<RegionInfo>> {
-        let count = self.regions.len().max(1);
-        let skip = (seed % count as u64) as usize;
-        self.regions.iter().skip(skip).chain(self.regions.iter().take(skip))
+        self.regions.cycle_from(seed).take(REGIONS_PER_ROUND)
     }
 
-    /// Returns whether two stores' counts differ enough to justify moving a peer or leader. The difference
-    /// must be at least 2.
+    /// Returns whether two stores' shares of `total` differ enough to justify moving `amount` between them. The
+    /// difference must be at least twice the amount, so that the move is never worth reversing.
     #[must_use]
-    pub fn should_balance(&self, source: i64, target: i64, total: i64) -> bool {
+    pub fn should_balance(&self, source: i64, target: i64, amount: i64, total: i64) -> bool {
         let average = total / self.stores.len().max(1) as i64;
         let tolerated = average * i64::from(self.config.tolerance_percent) / 100;
-        source - target >= tolerated.max(2)
+        source - target >= tolerated.max(2 * amount)
     }
 }
 
@@ -258,22 +272,28 @@ fn store_view(
     health: StoreHealth,
     config: &ScheduleConfig,
     now_ms: u64,
+    totals: StoreTotals,
     pending: StoreInfluence,
 ) -> StoreView {
     let stats = store.stats.unwrap_or_default();
-    let low_space = stats.capacity > 0
-        && stats.available
-            < (stats.capacity / 100 * u64::from(config.low_space_percent)).min(LOW_SPACE_BYTES_MAX);
+    let low_space =
+        (stats.capacity / 100 * u64::from(config.low_space_percent)).min(LOW_SPACE_BYTES_MAX) as i64;
+    // A store that has not reported its disk is assumed to have space.
+    let available = if stats.capacity == 0 { i64::MAX } else { stats.available.min(i64::MAX as u64) as i64 };
     let snapshots = stats.sending_snap_count.max(stats.receiving_snap_count).max(stats.applying_snap_count);
     StoreView {
         id: store.meta.id(),
         health,
         disconnected: now_ms.saturating_sub(store.last_seen_ms) / 1000 >= config.store_disconnected_s,
         labels: store.meta.labels.iter().map(|l| (l.key.clone(), l.value.clone())).collect(),
-        peers: pending.peers,
-        leaders: pending.leaders,
+        peers: totals.peers + pending.peers,
+        weight: totals.weight + pending.weight,
+        leaders: totals.leaders + pending.leaders,
         adding: pending.adding,
         removing: pending.removing,
-        has_capacity: !low_space && !stats.is_busy && snapshots < config.max_snapshot_count,
+        spare_bytes: available - low_space - pending.weight.max(0),
+        is_nearly_full: available < low_space / 2,
+        is_busy: stats.is_busy,
+        has_many_snapshots: snapshots >= config.max_snapshot_count,
     }
 }

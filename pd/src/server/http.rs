@@ -280,14 +280,9 @@ fn store_json(
     config: &ScheduleConfig,
 ) -> Value {
     let (id, stats) = (info.meta.id(), info.stats.unwrap_or_default());
-    let with_leader = view.regions.iter().filter(|r| r.leader.is_some_and(|leader| leader.store_id() == id));
-    let with_peer = view.regions.iter().filter(|r| r.meta.peers.iter().any(|peer| peer.store_id() == id));
-    let mib = |regions: Vec<&Arc<RegionInfo>>| {
-        let bytes: u64 = regions.iter().map(|region| region.approximate_size_bytes).sum();
-        (regions.len(), bytes >> 20)
-    };
-    let ((leaders, leader_mib), (regions, region_mib)) =
-        (mib(with_leader.collect()), mib(with_peer.collect()));
+    let totals = view.regions.totals(id);
+    let (leaders, leader_mib, regions, region_mib) =
+        (totals.leaders, totals.leader_bytes >> 20, totals.peers, totals.peer_bytes >> 20);
     let labels = info.meta.labels.iter();
     let interval = stats.interval.unwrap_or_default();
     let interval_s = interval.end_timestamp.saturating_sub(interval.start_timestamp).max(1);

@@ -355,12 +355,7 @@ pub async fn decommission(State(service): Service, Path(id): Path<StoreId>) -> A
             cluster.stores.values().filter(|store| store.id != id && store.health == StoreHealth::Up);
         (survivors.count(), cluster.config.max_replicas as usize)
     });
-    let has_peers = leader_state
-        .cluster
-        .view()
-        .regions
-        .iter()
-        .any(|region| region.meta.peers.iter().any(|peer| peer.store_id() == id));
+    let has_peers = leader_state.cluster.view().regions.totals(id).peers > 0;
     if remaining < required && has_peers {
         return Err(ApiError::BadRequest(format!(
             "store {id} cannot leave: {remaining} other stores are up, and max-replicas is {required}"
@@ -377,14 +372,13 @@ async fn progress(State(service): Service, Path(id): Path<StoreId>) -> ApiResult
     let leader_state = service.leader_state()?;
     let view = leader_state.cluster.view();
     let store = view.stores.get(id).ok_or_else(|| ApiError::NotFound(format!("there is no store {id}")))?;
-    let with_peer = view.regions.iter().filter(|r| r.meta.peers.iter().any(|peer| peer.store_id() == id));
-    let with_leader = view.regions.iter().filter(|r| r.leader.is_some_and(|leader| leader.store_id() == id));
+    let totals = view.regions.totals(id);
     let config = leader_state.scheduling.config();
     Ok(Json(json!({
         "store_id": id,
         "state_name": StoreHealth::from_store(store, &config, service.clock.now_ms()).name(),
-        "region_count": with_peer.count(),
-        "leader_count": with_leader.count(),
+        "region_count": totals.peers,
+        "leader_count": totals.leaders,
         "operator_count": leader_state.scheduling.controller.lock().running().filter(|o| o.removed_stores().any(|s| s == id)).count(),
     })))
 }

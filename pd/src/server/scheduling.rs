@@ -28,7 +28,7 @@ use crate::schedule::controller::OperatorController;
 use crate::schedule::operator::{Operator, OperatorStep};
 use crate::schedule::proposal::{Goal, OperatorKind, Proposal};
 use crate::schedule::scatter::{self, ScatterGroup};
-use crate::schedule::view::{ClusterView, StoreHealth};
+use crate::schedule::view::{ClusterView, REGIONS_PER_ROUND, StoreHealth};
 use crate::schedule::{builder, patrol};
 
 /// Key of the scheduling configuration, stored as JSON.
@@ -121,7 +121,7 @@ impl LeaderState {
 
     /// Runs the schedulers and returns their proposals.
     fn propose(&self, now_ms: u64) -> Vec<Proposal> {
-        let seed = self.scheduling.seed.fetch_add(patrol::REGIONS_MAX as u64, Ordering::Relaxed);
+        let seed = self.scheduling.seed.fetch_add(REGIONS_PER_ROUND as u64, Ordering::Relaxed);
         let preferences = self.scheduling.affinity.lock().update(now_ms);
         self.with_view(now_ms, |cluster, _| {
             if cluster.config.is_enabled(LEADER_AFFINITY) {
@@ -225,12 +225,7 @@ impl LeaderState {
     async fn bury_empty_stores(&self, now_ms: u64) -> Result<()> {
         let empty: Vec<StoreId> = self.with_view(now_ms, |cluster, view| {
             let leaving = cluster.stores.values().filter(|store| store.health == StoreHealth::Offline);
-            leaving
-                .filter(|store| {
-                    view.regions.iter().all(|r| r.meta.peers.iter().all(|p| p.store_id() != store.id))
-                })
-                .map(|store| store.id)
-                .collect()
+            leaving.filter(|store| view.regions.totals(store.id).peers == 0).map(|store| store.id).collect()
         });
         for id in empty {
             if let Err(text) = self.cluster.set_store_state(id, StoreState::Tombstone, now_ms).await? {

@@ -5,12 +5,13 @@
 //!
 //! ```text
 //! set max-replicas 5
-//! store 1 zone=a host=h1 [silent 40] [offline] [full]
+//! store 1 zone=a host=h1 [silent 40] [offline] [full] [free 500] [busy]
 //! region 1 a..m 1L 2 3l 4^ 5v [down 3] [pending 2] [size 64] [written 1000] [read 1000] [young]
 //! ```
 //!
 //! A peer is written as its store id. `L` marks the leader, `l` a learner, and `^` and `v` incoming and
-//! demoting voters in a joint state. Sizes are in MiB, rates in KiB per second and times in seconds.
+//! demoting voters in a joint state. Sizes are in MiB, rates in KiB per second and times in seconds. A disk has
+//! 10 GiB, and a `full` one is just below the low-space threshold.
 
 use std::path::Path;
 
@@ -63,12 +64,15 @@ impl Case {
         });
         let mut store =
             Store { id, address: format!("s{id}"), labels: labels.collect(), ..Default::default() };
-        let mut stats = StoreStats { store_id: id, capacity: 100, available: 50, ..Default::default() };
+        let mut stats =
+            StoreStats { store_id: id, capacity: 10 << 30, available: 5 << 30, ..Default::default() };
         let mut last_seen_ms = NOW_MS;
         for (name, value) in options {
             match *name {
                 "offline" => store.state = StoreState::Offline as i32,
-                "full" => stats.available = 1,
+                "full" => stats.available = 1000 << 20,
+                "free" => stats.available = value.parse::<u64>().unwrap() << 20,
+                "busy" => stats.is_busy = true,
                 "silent" => last_seen_ms -= value.parse::<u64>().unwrap() * 1000,
                 other => panic!("store [{other}]"),
             }

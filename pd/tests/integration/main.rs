@@ -4,4 +4,5 @@ mod etcdctl;
 mod golden;
 mod group;
 mod grpc;
+mod scale;
 mod simulation;

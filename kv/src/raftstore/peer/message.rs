@@ -83,7 +83,8 @@ impl Peer {
         }
         if message.get_msg_type() == MessageType::MsgAppend
             && !message.entries.is_empty()
-            && ctx.backlog.is_full()
+            && (ctx.backlog.is_full()
+                || !ctx.disk.admit_entries(|| message.entries.iter().map(|entry| entry.data.len()).sum()))
         {
             // Backpressure: drop the append as if it were lost. The leader resends it.
             return;

@@ -28,6 +28,7 @@ use super::api::{
 use super::apply::{Applier, ApplyMsg, Backlog};
 use super::clock::MonotonicClock;
 use super::context::{RaftRouter, RaftTransport, StoreContext};
+use super::disk_state::DiskState;
 use super::messages::Callback;
 use super::messages::{PdEvent, RegionTask, StoreMsg};
 use super::region::snapshot::FlowCounter;
@@ -124,6 +125,7 @@ impl RaftStore {
         transport.start(RaftRouter::new(stores.clone(), &engine));
         let ctx = Arc::new(StoreContext {
             store_id,
+            disk: DiskState::new(config.disk_reserve.bytes()),
             config,
             engine: engine.clone(),
             raft_log,
@@ -137,12 +139,11 @@ impl RaftStore {
             clock,
             seed,
             raft_logger: slog::Logger::root(slog::Discard, slog::o!()),
-            disk_available: AtomicU64::new(u64::MAX),
             backlog: Backlog::default(),
             ingested: IngestedFiles::default(),
             round_started_at: stores.iter().map(|_| AtomicU64::new(0)).collect(),
         });
-        worker::disk::refresh(&ctx);
+        worker::disk::refresh(&ctx, std::time::Duration::ZERO);
         let new_loop = |(i, rx)| StoreLoop::new(Arc::clone(&ctx), i, rx);
         let mut loops: Vec<StoreLoop> = store_rxs.into_iter().enumerate().map(new_loop).collect();
         for peer in load_peers(&ctx)? {
@@ -233,7 +234,7 @@ impl RaftStore {
     /// or out of range.
     pub async fn ingest(&self, ctx: &kvrpcpb::Context, files: Vec<SstMeta>) -> RegionResult<()> {
         let delegate = self.check_leader(ctx)?;
-        if !self.ctx.has_disk_space(false) {
+        if !self.ctx.disk.has_space(false) {
             return Err(region_error::disk_full(self.ctx.store_id));
         }
         let region = &delegate.region;
@@ -262,6 +263,12 @@ impl RaftStore {
         let (region_id, term) = (region.id(), delegate.term);
         let _ = self.ctx.store_sender(region_id).send(StoreMsg::Propose { region_id, term, data, callback });
         rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))
+    }
+
+    /// Returns whether the free disk space is above the reserve, so that files may be received.
+    #[must_use]
+    pub fn has_disk_space(&self) -> bool {
+        self.ctx.disk.has_space(false)
     }
 
     /// Returns the router for messages from other stores.
@@ -355,7 +362,7 @@ impl RaftStore {
     /// Validates and encodes a write. Returns the entry and the term in which it was validated.
     fn prepare(&self, ctx: &kvrpcpb::Context, data: &WriteData) -> RegionResult<(Vec<u8>, u64)> {
         let delegate = self.check_leader(ctx)?;
-        if !self.ctx.has_disk_space(data.allowed_on_disk_full) {
+        if !self.ctx.disk.has_space(data.allowed_on_disk_full) {
             return Err(region_error::disk_full(self.ctx.store_id));
         }
         for modify in &data.modifies {

@@ -12,8 +12,9 @@ use std::time::Instant;
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use super::StoreLoop;
-use crate::engine::{Error, RaftLog, RaftLogBatch, Result};
+use crate::engine::{Error, RaftLogBatch, Result};
 use crate::metrics;
+use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::StoreMsg;
 use crate::raftstore::peer::UnpersistedReady;
 
@@ -36,14 +37,18 @@ impl LogWriter {
     }
 }
 
-fn write(log: &RaftLog, batch: &mut RaftLogBatch, sync: bool) -> Result<()> {
+fn write(ctx: &StoreContext, batch: &mut RaftLogBatch, sync: bool) -> Result<()> {
     if batch.is_empty() {
         return Ok(());
     }
     crash_point!("raftstore::persist::before");
     let start = Instant::now();
-    log.write(batch, sync && !injected_bug!(AckBeforeSync))?;
-    metrics::RAFT_LOG_WRITE_SECONDS.observe(start.elapsed().as_secs_f64());
+    ctx.raft_log.write(batch, sync && !injected_bug!(AckBeforeSync))?;
+    let elapsed = start.elapsed();
+    metrics::RAFT_LOG_WRITE_SECONDS.observe(elapsed.as_secs_f64());
+    if sync {
+        ctx.disk.record_sync(elapsed);
+    }
     crash_point!("raftstore::persist::after");
     Ok(())
 }
@@ -60,7 +65,7 @@ impl StoreLoop {
         let (ctx, index) = (Arc::clone(&self.ctx), self.index);
         move || {
             for mut batch in batch_rx {
-                let _ = result_tx.send(write(&ctx.raft_log, &mut batch, true));
+                let _ = result_tx.send(write(&ctx, &mut batch, true));
                 let _ = ctx.stores[index].send(StoreMsg::LogWritten);
             }
         }
@@ -93,7 +98,7 @@ impl StoreLoop {
                 results.recv().map_err(|_| writer_stopped())??;
             }
             _ => match self.writer.deferred.take() {
-                Some(mut batch) => write(&self.ctx.raft_log, &mut batch, true)?,
+                Some(mut batch) => write(&self.ctx, &mut batch, true)?,
                 None => return Ok(()),
             },
         }
@@ -105,7 +110,7 @@ impl StoreLoop {
     /// Writes the batch on this thread, after the write in progress.
     pub(super) fn write_all(&mut self) -> Result<()> {
         self.complete_write(true)?;
-        write(&self.ctx.raft_log, &mut self.batch, std::mem::take(&mut self.sync))?;
+        write(&self.ctx, &mut self.batch, std::mem::take(&mut self.sync))?;
         let written = std::mem::take(&mut self.writer.next);
         self.on_persisted(written);
         Ok(())

@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::StoreMsg;
+use crate::raftstore::registry::data_range;
 
 /// Delay between regions, to limit the impact of the scans.
 const REGION_INTERVAL: Duration = Duration::from_millis(200);
+/// Average rate at which the regions are checked, which the followers must be able to keep up with.
+const BYTES_PER_SECOND: f64 = 16e6;
 
 /// Checks all locally led regions at the configured interval.
 pub(super) async fn run(ctx: Arc<StoreContext>) {
@@ -22,7 +25,9 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
             if delegate.is_leader && delegate.region.peers.len() > 1 {
                 let region_id = handle.region_id;
                 let _ = ctx.store_sender(region_id).send(StoreMsg::CheckConsistency { region_id });
-                tokio::time::sleep(REGION_INTERVAL).await;
+                let (start, end) = data_range(&delegate.region);
+                let seconds = ctx.engine.approximate_size_bytes(&start, &end) as f64 / BYTES_PER_SECOND;
+                tokio::time::sleep(REGION_INTERVAL + Duration::from_secs_f64(seconds)).await;
             }
         }
     }

@@ -1,37 +1,42 @@
-//! Disk space monitor. A full disk would stop the store, so writes are rejected once free space falls below
-//! the reserve. Writes that free space or finish a transaction may use most of the reserve. Reads,
-//! replication and range destruction are always allowed.
+//! Disk monitor: keeps the store's [`DiskState`](crate::raftstore::disk_state::DiskState) up to date.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::raftstore::context::StoreContext;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The interval while the usable space could be used up within a few ordinary ones.
+const LOW_SPACE_INTERVAL: Duration = Duration::from_millis(50);
+const LOW_SPACE_BYTES: u64 = 2 << 30;
 
-/// Refreshes the free space periodically.
+/// Refreshes the state periodically.
 pub(super) async fn run(ctx: Arc<StoreContext>) {
-    let mut ticks = tokio::time::interval(INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        ticks.tick().await;
-        refresh(&ctx);
+        let start = Instant::now();
+        tokio::time::sleep(if ctx.disk.usable_bytes() < LOW_SPACE_BYTES {
+            LOW_SPACE_INTERVAL
+        } else {
+            INTERVAL
+        })
+        .await;
+        refresh(&ctx, start.elapsed());
     }
 }
 
-/// Refreshes the free space once.
-pub(in crate::raftstore) fn refresh(ctx: &StoreContext) {
-    let Ok(available) = fs2::available_space(ctx.engine.dir()) else { return };
-    let full = available < ctx.config.disk_reserve.bytes();
-    let was_full = !ctx.has_disk_space(false);
-    ctx.disk_available.store(available, Ordering::Relaxed);
-    if full != was_full {
-        let store_id = ctx.store_id;
-        if full {
-            tracing::error!(%store_id, available, "disk space is low: rejecting writes");
-        } else {
-            tracing::info!(%store_id, available, "disk space has recovered: accepting writes");
-        }
+/// Refreshes the state, `elapsed` after the last time.
+pub(in crate::raftstore) fn refresh(ctx: &StoreContext, elapsed: Duration) {
+    let Ok(free) = fs2::available_space(ctx.engine.dir()) else { return };
+    let (store_id, had_space, was_slow) = (ctx.store_id, ctx.disk.has_space(false), ctx.disk.is_slow());
+    ctx.disk.refresh(free.saturating_sub(ctx.engine.memtable_bytes()), elapsed);
+    match (had_space, ctx.disk.has_space(false)) {
+        (true, false) => tracing::error!(%store_id, free, "disk space is low: rejecting writes"),
+        (false, true) => tracing::info!(%store_id, free, "disk space has recovered: accepting writes"),
+        _ => {}
+    }
+    match (was_slow, ctx.disk.is_slow()) {
+        (false, true) => tracing::warn!(%store_id, "the disk is slow: asking PD to move the leaders away"),
+        (true, false) => tracing::info!(%store_id, "the disk is no longer slow"),
+        _ => {}
     }
 }

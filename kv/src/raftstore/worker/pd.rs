@@ -78,7 +78,8 @@ fn store_stats(ctx: &StoreContext, start_time: u32, from: u64, to: u64) -> pdpb:
     pdpb::StoreStats {
         store_id: ctx.store_id.get(),
         capacity: fs2::total_space(dir).unwrap_or(0),
-        available: fs2::available_space(dir).unwrap_or(0),
+        available: ctx.disk.usable_bytes(),
+        is_busy: ctx.disk.is_slow() || !ctx.disk.has_space(false),
         region_count: handles.len() as u32,
         start_time,
         used_size: ctx.engine.used_size_bytes() + ctx.raft_log.used_size_bytes(),

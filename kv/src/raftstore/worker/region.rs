@@ -1,10 +1,10 @@
-//! Region worker: applies snapshots, deletes region data and computes checksums on its own thread, so that
-//! other regions are not blocked.
+//! Region worker: applies snapshots and deletes region data on its own thread, so that other regions are not
+//! blocked. Checksums take far longer and can be skipped, so a second thread computes them.
 //!
 //! Every task can be repeated after a crash at any point. A snapshot is recorded in the Raft log (synced)
 //! until its effect is flushed, and a removed peer's Raft log is retained until its tombstone is flushed.
 
-use crossbeam_channel::{Receiver, Sender};
+use crossbeam_channel::{Receiver, Sender, bounded};
 use prost::Message as _;
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{MergeState, PeerState, RaftApplyState, RegionLocalState};
@@ -14,6 +14,9 @@ use crate::raftstore::keys;
 use crate::raftstore::messages::{ClearTask, HashTask, RegionTask, SnapshotTask, StoreMsg};
 use crate::raftstore::registry::data_range;
 use crate::raftstore::storage::snapshot::SnapshotFiles;
+
+/// Maximum number of checksums that wait to be computed. Each pins an engine snapshot, so further ones are skipped.
+const QUEUED_CHECKSUMS_MAX: usize = 8;
 
 /// The state of the region worker thread.
 pub(crate) struct RegionWorker {
@@ -25,11 +28,23 @@ pub(crate) struct RegionWorker {
 impl RegionWorker {
     /// Runs until it is stopped or the engine fails.
     pub(crate) fn run(self) {
-        while let Ok(task) = self.rx.recv() {
-            if !self.handle(task) {
-                return;
-            }
-        }
+        let (checksums, queued) = bounded(QUEUED_CHECKSUMS_MAX);
+        std::thread::scope(|scope| {
+            scope.spawn(|| queued.iter().all(|task| self.handle(task)));
+            self.rx.iter().all(|task| match task {
+                RegionTask::Hash(_) => {
+                    if checksums.try_send(task).is_err() {
+                        tracing::debug!(
+                            "skipping a consistency check, because earlier ones are still running"
+                        );
+                    }
+                    true
+                }
+                _ => self.handle(task),
+            });
+            queued.try_iter().for_each(drop);
+            drop(checksums);
+        });
     }
 
     /// Runs one queued task, if any. Returns false if the worker is stopped or the engine fails.
