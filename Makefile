@@ -65,11 +65,13 @@ bench: setup-bench ## Run the benchmarks beside MariaDB, Galera, etcd and, if se
 	scripts/bench-sysbench.sh
 	BENCH_NODES=3 scripts/bench-sysbench.sh
 	scripts/bench-tpcc.sh
+	scripts/bench-hot-row.sh
 	scripts/bench-everyday.sh
 	scripts/bench-features.sh
 	scripts/bench-rows.sh
 	scripts/bench-ddl.sh
 	scripts/bench-raw.sh
+	scripts/bench-raft.sh
 	scripts/bench-operating.sh
 
 bench-tpch: setup-bench ## Run TPC-H beside MariaDB and check the results against DuckDB. Option: TPCH_SCALE.

@@ -5,12 +5,14 @@ bin=${RUTILE_BIN:-$target/rutile}
 work=$(mktemp -d)
 pids=()
 
-cleanup() {
+# Stops all servers and deletes their data.
+stop_servers() {
   for pid in "${pids[@]}"; do kill "$pid" 2>/dev/null || true; done
   for pid in "${pids[@]}"; do wait "$pid" 2>/dev/null || true; done
-  rm -rf "$work"
+  pids=()
+  rm -rf "${work:?}"/*
 }
-trap cleanup EXIT
+trap 'stop_servers; rm -rf "$work"' EXIT
 
 free_port() { python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])'; }
 
@@ -33,8 +35,8 @@ run_in_background() { # log command…
   pids+=($!)
 }
 
-# Starts three PD members and three stores, and sets pd_addresses.
-start_rutile_stores() {
+# Starts three PD members and sets pd_addresses.
+start_rutile_pd() {
   local n clients=() peers=() list=""
   for n in 1 2 3; do
     clients[n]=127.0.0.1:$(free_port)
@@ -47,11 +49,34 @@ start_rutile_stores() {
       --peer-addr "${peers[n]}" --initial-cluster "$list"
   done
   wait_until "the placement driver" "$bin" ctl --pd "$pd_addresses" tso
-  for n in 1 2 3; do
-    run_in_background "kv$n" "$bin" kv --data-dir "$work/kv$n" --addr "127.0.0.1:$(free_port)" \
-      --status-addr "127.0.0.1:$(free_port)" --pd "$pd_addresses"
-  done
+}
+
+start_rutile_store() { # number options…
+  local n=$1; shift
+  run_in_background "kv$n" "$bin" kv --data-dir "$work/kv$n" --addr "127.0.0.1:$(free_port)" \
+    --status-addr "127.0.0.1:$(free_port)" --pd "$pd_addresses" "$@"
+}
+
+# Starts three PD members and three stores, and sets pd_addresses.
+start_rutile_stores() { # store options…
+  local n
+  start_rutile_pd
+  for n in 1 2 3; do start_rutile_store "$n" "$@"; done
   wait_until "three replicas of every region" three_replicas
+}
+
+# Starts three `rutile start` nodes. The workload uses only the first.
+start_rutile_nodes() {
+  local n pd_ports=() sql_ports=()
+  for n in 1 2 3; do pd_ports[n]=$(free_port); sql_ports[n]=$(free_port); done
+  pd_addresses=127.0.0.1:${pd_ports[1]},127.0.0.1:${pd_ports[2]},127.0.0.1:${pd_ports[3]}
+  for n in 1 2 3; do
+    run_in_background "node$n" "$bin" start --data-dir "$work/node$n" --join "$pd_addresses" --pd-port "${pd_ports[n]}" \
+      --sql-port "${sql_ports[n]}" --kv-port "$(free_port)" --status-port "$(free_port)"
+  done
+  wait_ready "${sql_ports[1]}"
+  wait_until "three replicas of every region" three_replicas
+  names+=(rutile); ports+=("${sql_ports[1]}")
 }
 
 three_replicas() {

@@ -2,8 +2,7 @@
 # Runs sysbench on the Rutile playground, MariaDB and, with MYSQL_PEER=host:port (root, no password), MySQL.
 # Each case runs on one server at a time, with every commit fsynced. Prints a Markdown table of transactions
 # per second.
-# BENCH_NODES=3 compares one SQL server, three stores and three PD members with a three-node MariaDB Galera
-# cluster.
+# BENCH_NODES=3 compares three `rutile start` nodes with three MariaDB Galera nodes.
 #   BENCH_SECONDS=10  BENCH_THREADS="1 16 64"  BENCH_CASES="…"  BENCH_TABLES=4  BENCH_ROWS=100000  RUTILE_BIN=…
 set -euo pipefail
 # shellcheck source=scripts/bench-lib.sh
@@ -15,18 +14,9 @@ tables=${BENCH_TABLES:-4}
 rows=${BENCH_ROWS:-100000}
 nodes=${BENCH_NODES:-1}
 
-# A SQL server over three stores.
-start_rutile_cluster() {
-  local port; port=$(free_port)
-  start_rutile_stores
-  run_in_background sql "$bin" sql --addr "127.0.0.1:$port" --status-addr "127.0.0.1:$(free_port)" --pd "$pd_addresses"
-  wait_ready "$port"
-  names+=(rutile); ports+=("$port")
-}
-
 galera_size() { [ "$(query "$1" "SHOW STATUS LIKE 'wsrep_cluster_size'" | cut -f2)" = "$2" ]; }
 
-# Starts three nodes. The workload uses only the first, matching Rutile's single SQL server.
+# Starts three nodes. The workload uses only the first.
 start_galera() {
   local library=/usr/lib/galera/libgalera_smm.so n port first group list="" groups=()
   [ -e "$library" ] || { echo "SKIPPED: Galera is not installed" >&2; return; }
@@ -62,10 +52,14 @@ prepare() { # port
 
 case $nodes in
   1) start_rutile; start_mariadb ;;
-  3) start_rutile_cluster; start_galera ;;
+  3) start_rutile_nodes; start_galera ;;
   *) echo "BENCH_NODES must be 1 or 3" >&2; exit 2 ;;
 esac
 if [ "$nodes" = 1 ]; then add_mysql; fi
 for port in "${ports[@]}"; do prepare "$port"; done
+if [ "$nodes" = 3 ]; then
+  # Gives Rutile's leaders time to move to the node that is used.
+  for port in "${ports[@]}"; do seconds=30 measure "$port" read_write 4 >/dev/null; done
+fi
 
 compare_transactions "$cases" "$threads"

@@ -14,7 +14,7 @@ use rutile_proto::import_sstpb::{Pair, Range, SstMeta, WriteBatch};
 use rutile_proto::{codec, key, kvrpcpb};
 
 use crate::engine::{Cf, Engine, SstOptions, SstWriter};
-use crate::mvcc::SHORT_VALUE_LEN_MAX;
+use crate::mvcc::inline_value;
 use crate::mvcc::write::encode_put;
 use crate::raftstore::storage::ingest;
 use crate::raftstore::{RaftStore, RegionResult};
@@ -111,7 +111,7 @@ impl SstFileSet<'_> {
                 data_key.push(key::DATA_PREFIX);
                 codec::encode_bytes(&mut data_key, &key);
                 codec::encode_u64_desc(&mut data_key, ts.0);
-                let is_short = value.len() <= SHORT_VALUE_LEN_MAX;
+                let is_short = value.len() <= inline_value::len_max(batch.long_inline_values);
                 if !is_short {
                     self.put(0, ts, &key, &data_key, &value)?;
                 }

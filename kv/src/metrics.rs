@@ -79,15 +79,28 @@ pub static MERGES: LazyLock<IntCounter> =
 pub static SPLIT_SCANS: LazyLock<IntCounter> =
     LazyLock::new(|| counter("rutile_kv_split_scans_total", "Regions scanned to find split keys"));
 
-/// Lock waits aborted because of a deadlock across several stores.
+/// Writes delayed because flushes or compactions were behind.
+pub static THROTTLED_WRITES: LazyLock<IntCounter> = LazyLock::new(|| {
+    counter("rutile_kv_throttled_writes_total", "Writes delayed because flushes or compactions were behind")
+});
+/// One-phase commits proposed before the commit that they follow was durable.
+pub static PIPELINED_COMMITS: LazyLock<IntCounter> = LazyLock::new(|| {
+    counter(
+        "rutile_kv_pipelined_commits_total",
+        "Commits proposed before the previous commit of a key was durable",
+    )
+});
+/// Lock requests that had to queue.
 pub static LOCK_WAITS: LazyLock<IntCounter> =
     LazyLock::new(|| counter("rutile_kv_lock_waits_total", "Lock requests that had to queue"));
+/// Times that a transaction's range locks in a region expired.
 pub static RANGE_LOCK_EXPIRIES: LazyLock<IntCounter> = LazyLock::new(|| {
     counter(
         "rutile_kv_range_lock_expiries_total",
         "Times that a transaction's range locks in a region expired",
     )
 });
+/// Lock waits aborted because of a deadlock across several stores.
 pub static CROSS_STORE_DEADLOCKS: LazyLock<IntCounter> = LazyLock::new(|| {
     counter("rutile_kv_deadlocks_over_stores_total", "Deadlocks detected across several stores")
 });

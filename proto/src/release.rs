@@ -38,6 +38,12 @@ pub enum Feature {
     PreparedTransactions,
     /// `GET_LOCK()` locks that are stored as replicated records.
     NamedLockRecords,
+    /// Values of more than 255 bytes inside lock records and write records.
+    LongInlineValues,
+    /// Locking reads of versions whose commit is proposed but not yet durable.
+    PipelinedCommits,
+    /// `ScanLock` requests for all regions of a store.
+    StoreLockScans,
 }
 
 impl Release {
@@ -94,6 +100,9 @@ impl Release {
             | Feature::MultiRangeScans
             | Feature::PreparedTransactions
             | Feature::NamedLockRecords => Release(0, 3, 0),
+            Feature::LongInlineValues | Feature::PipelinedCommits | Feature::StoreLockScans => {
+                Release(0, 4, 0)
+            }
         }
     }
 }

@@ -26,13 +26,37 @@ impl BackoffKind {
     /// Returns the initial and maximum delay in milliseconds.
     const fn bounds_ms(self) -> (u64, u64) {
         match self {
-            // An election takes a second or two. A low cap lets the client notice its end quickly.
-            BackoffKind::RegionMiss => (2, 200),
+            // An election takes up to two seconds. A low cap lets the client notice its end quickly.
+            BackoffKind::RegionMiss => (2, 100),
             BackoffKind::UpdateLeader => (0, 50),
             BackoffKind::ServerBusy => (20, 2000),
-            BackoffKind::Rpc => (20, 250),
+            BackoffKind::Rpc => (10, 100),
             BackoffKind::TxnLock => (1, 500),
         }
+    }
+}
+
+/// Calls PD until it succeeds, or has failed for longer than an election takes. The delays grow with the time since
+/// the first failure, so that a new leader is noticed quickly.
+pub(crate) async fn retry_pd<T, E, F>(mut call: impl FnMut() -> F) -> std::result::Result<T, E>
+where
+    F: Future<Output = std::result::Result<T, E>>,
+{
+    const ATTEMPTS_MIN: u32 = 12;
+    const RETRY_TIME_MIN: Duration = Duration::from_secs(8);
+    let (mut attempts, mut failed_at) = (0, None);
+    loop {
+        let error = match call().await {
+            Ok(response) => return Ok(response),
+            Err(error) => error,
+        };
+        attempts += 1;
+        let elapsed = failed_at.get_or_insert_with(tokio::time::Instant::now).elapsed();
+        if attempts >= ATTEMPTS_MIN && elapsed >= RETRY_TIME_MIN {
+            return Err(error);
+        }
+        let delay = Duration::from_millis(5 * u64::from(attempts.min(6))).max(elapsed / 16);
+        tokio::time::sleep(delay.min(Duration::from_secs(1))).await;
     }
 }
 

@@ -19,7 +19,7 @@ const RECORDS_PER_KEY_MAX: usize = 4;
 /// Size of the timestamps, flags and framing of one key's records.
 const KEY_OVERHEAD_BYTES: usize = 128;
 /// Maximum size of a value that is stored inside its lock, and that a commit therefore writes again.
-const SHORT_VALUE_BYTES_MAX: usize = 255;
+const INLINE_VALUE_BYTES_MAX: usize = 4096;
 
 /// Returns an upper bound of what writing one key adds to a Raft entry. `stored_bytes` is the size of its value
 /// plus, for a lock or a prewrite, the size of the primary key.
@@ -29,8 +29,9 @@ pub(crate) fn entry_bytes(key: &[u8], stored_bytes: usize) -> usize {
 }
 
 /// Returns an upper bound of what committing, rolling back or releasing the lock of `key` adds to a Raft entry.
-pub(crate) fn unlock_entry_bytes(key: &[u8]) -> usize {
-    entry_bytes(key, SHORT_VALUE_BYTES_MAX)
+/// `value_bytes` is the size of the prewritten value, or `None` if it is unknown.
+pub(crate) fn unlock_entry_bytes(key: &[u8], value_bytes: Option<usize>) -> usize {
+    entry_bytes(key, value_bytes.unwrap_or(usize::MAX).min(INLINE_VALUE_BYTES_MAX))
 }
 
 /// Returns how many leading items fit in one request, given the [`entry_bytes`] of each. The first item always

@@ -1,17 +1,14 @@
 //! The PD client: sets request headers, converts header errors and retries during leader changes.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use rutile_proto::ids::{PeerId, RegionId, StoreId, Timestamp};
 use rutile_proto::{metapb, pdpb};
 
-use crate::error::{Error, Result, TransportError};
+use crate::backoff::retry_pd;
+use crate::error::{Error, Result};
 use crate::transport::{PdRequest, PdResponse, Transport};
-
-/// Delays between retries.
-const RETRY_DELAYS_MS: [u64; 10] = [10, 50, 100, 200, 400, 500, 1000, 1000, 2000, 2000];
 
 /// A region and its leader, as known to PD.
 #[derive(Clone, Debug)]
@@ -190,17 +187,7 @@ impl PdClient {
     }
 
     async fn send(&self, request: PdRequest) -> Result<PdResponse> {
-        let mut last_error = TransportError::not_sent("");
-        for delay_ms in [0].into_iter().chain(RETRY_DELAYS_MS) {
-            if delay_ms > 0 {
-                tokio::time::sleep(Duration::from_millis(delay_ms)).await;
-            }
-            match self.transport.pd(request.clone()).await {
-                Ok(response) => return Ok(response),
-                Err(error) => last_error = error,
-            }
-        }
-        Err(Error::Pd(last_error.message))
+        retry_pd(|| self.transport.pd(request.clone())).await.map_err(|error| Error::Pd(error.message))
     }
 }
 

@@ -1,19 +1,17 @@
 //! TSO request batching: requests that arrive while one RPC is in flight share the next one.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use rutile_proto::ids::Timestamp;
 use tokio::sync::oneshot;
 
+use crate::backoff::retry_pd;
 use crate::error::{Error, Result, TransportError};
 use crate::transport::Transport;
 
 /// Maximum number of timestamps per RPC.
 const BATCH_MAX: usize = 10_000;
-/// Delays between retries. Their sum exceeds the duration of a PD leader election.
-const RETRY_DELAYS_MS: [u64; 12] = [5, 20, 50, 100, 200, 400, 500, 1000, 1000, 1000, 2000, 2000];
 
 type Waiter = oneshot::Sender<Result<Timestamp>>;
 
@@ -87,15 +85,7 @@ impl TsoBatcher {
     }
 
     async fn call(&self, count: u32) -> Result<Timestamp, TransportError> {
-        let mut result = self.transport.tso(count).await;
-        for delay_ms in RETRY_DELAYS_MS {
-            if result.is_ok() {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(delay_ms)).await;
-            result = self.transport.tso(count).await;
-        }
-        result
+        retry_pd(|| self.transport.tso(count)).await
     }
 }
 

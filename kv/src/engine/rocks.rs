@@ -25,6 +25,12 @@ pub(super) const TS_SIZE_BYTES: usize = 8;
 /// Bloom filter bits per key, for about 1% false positives.
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 
+/// The number of memtables of a column family. RocksDB delays writes once all but one are waiting to be flushed.
+const MEMTABLES_MAX: i32 = 4;
+/// The number of level 0 files, and the compaction debt, at which RocksDB delays writes.
+const LEVEL_0_FILES_SLOWDOWN: i32 = 20;
+const PENDING_COMPACTION_BYTES_SLOWDOWN: usize = 64 << 30;
+
 pub(super) struct Inner {
     pub(super) db: DB,
     pub(super) gc_filter: GcFilterFactory,
@@ -252,6 +258,22 @@ impl Engine {
         self.property_sum(rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES)
     }
 
+    /// Returns how close RocksDB is to delaying writes, from 0 (flushes and compactions keep up) to 1.
+    #[must_use]
+    pub fn write_pressure(&self) -> f64 {
+        use rocksdb::properties::{
+            ESTIMATE_PENDING_COMPACTION_BYTES, NUM_IMMUTABLE_MEM_TABLE, num_files_at_level,
+        };
+        let limits = [
+            (&*num_files_at_level(0), LEVEL_0_FILES_SLOWDOWN as f64),
+            (ESTIMATE_PENDING_COMPACTION_BYTES, PENDING_COMPACTION_BYTES_SLOWDOWN as f64),
+            (NUM_IMMUTABLE_MEM_TABLE, (MEMTABLES_MAX - 1) as f64),
+        ];
+        let usage = |cf| limits.map(|(name, limit)| self.property(cf, name) as f64 / limit);
+        // The pressure starts to rise at half of a limit.
+        (Cf::DATA.into_iter().flat_map(usage).fold(0.0, f64::max) * 2.0 - 1.0).clamp(0.0, 1.0)
+    }
+
     /// Returns the memory used by memtables, the block cache and table readers.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
@@ -370,13 +392,14 @@ fn cf_options(cf: Cf, config: &EngineConfig, cache: &Cache, gc_filter: &GcFilter
     options.set_write_buffer_size(config.write_buffer_size.bytes() as usize);
     // The simulation configures no background jobs, and compacts at times that its seed determines.
     options.set_disable_auto_compactions(cfg!(test) && config.background_jobs == 0);
-    options.set_max_write_buffer_number(4);
+    options.set_max_write_buffer_number(MEMTABLES_MAX);
     options.set_min_write_buffer_number_to_merge(1);
     options.set_level_compaction_dynamic_level_bytes(true);
     options.set_target_file_size_base(16 << 20);
     options.set_max_bytes_for_level_base(256 << 20);
     options.set_level_zero_file_num_compaction_trigger(4);
-    options.set_level_zero_slowdown_writes_trigger(20);
+    options.set_level_zero_slowdown_writes_trigger(LEVEL_0_FILES_SLOWDOWN);
+    options.set_soft_pending_compaction_bytes_limit(PENDING_COMPACTION_BYTES_SLOWDOWN);
     options.set_level_zero_stop_writes_trigger(36);
     options.set_paranoid_checks(true);
     options.set_compression_per_level(&compression(cf));

@@ -13,10 +13,10 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{LockInfo, Op};
 use smallvec::{SmallVec, smallvec};
 
-use super::varint::{decode_compact_bytes, decode_slice, decode_u8, decode_var_u64};
+use super::inline_value;
+use super::varint::{decode_compact_bytes, decode_u8, decode_var_u64};
 use super::varint::{encode_compact_bytes, encode_var_u64};
 
-const TAG_SHORT_VALUE: u8 = b'v';
 const TAG_FOR_UPDATE_TS: u8 = b'f';
 const TAG_TXN_SIZE: u8 = b't';
 const TAG_MIN_COMMIT_TS: u8 = b'c';
@@ -83,7 +83,7 @@ pub struct Lock {
     pub start_ts: Timestamp,
     /// TTL in milliseconds, measured from the physical part of `start_ts`.
     pub ttl: u64,
-    /// The value, when it is at most [`super::SHORT_VALUE_LEN_MAX`] bytes.
+    /// The value, if it is short enough to be [inlined](super::inline_value).
     pub short_value: Option<Bytes>,
     /// Zero for optimistic transactions.
     pub for_update_ts: Timestamp,
@@ -145,9 +145,7 @@ impl Lock {
         encode_var_u64(&mut out, self.start_ts.0);
         encode_var_u64(&mut out, self.ttl);
         if let Some(value) = &self.short_value {
-            out.push(TAG_SHORT_VALUE);
-            out.push(value.len() as u8);
-            out.extend_from_slice(value);
+            inline_value::encode(&mut out, value);
         }
         for (tag, v) in [
             (TAG_FOR_UPDATE_TS, self.for_update_ts.0),
@@ -202,9 +200,8 @@ impl Lock {
         let mut lock = Lock::new(lock_type, primary, start_ts, ttl);
         while !input.is_empty() {
             match decode_u8(input)? {
-                TAG_SHORT_VALUE => {
-                    let len = decode_u8(input)? as usize;
-                    lock.short_value = Some(Bytes::copy_from_slice(decode_slice(input, len)?));
+                tag @ (inline_value::TAG_SHORT | inline_value::TAG_LONG) => {
+                    lock.short_value = Some(Bytes::copy_from_slice(inline_value::decode(tag, input)?));
                 }
                 TAG_FOR_UPDATE_TS => lock.for_update_ts = Timestamp(codec::decode_u64(input)?),
                 TAG_TXN_SIZE => lock.txn_size = codec::decode_u64(input)?,
@@ -375,7 +372,7 @@ mod tests {
     proptest! {
         #[test]
         fn round_trip(
-            kind in 0usize..4, primary: Vec<u8>, nums: [u64; 5], value in prop::option::of(prop::collection::vec(any::<u8>(), 0..256)),
+            kind in 0usize..4, primary: Vec<u8>, nums: [u64; 5], value in prop::option::of(prop::collection::vec(any::<u8>(), 0..600)),
             async_commit: bool, secondaries: Vec<Vec<u8>>, rollbacks: Vec<u64>, conflict: bool,
         ) {
             let kinds = [LockType::Put, LockType::Delete, LockType::Lock, LockType::Pessimistic];

@@ -3,7 +3,7 @@
 //! | CF | key | content |
 //! |---|---|---|
 //! | `lock` | `mce(key)` | the `Lock` of an in-flight transaction, or several shared locks |
-//! | `write` | `mce(key) ‖ !commit_ts` | `Write` records, newest first; values up to 255 bytes inline |
+//! | `write` | `mce(key) ‖ !commit_ts` | `Write` records, newest first; values up to 4 KiB inline |
 //! | `default` | `mce(key) ‖ !start_ts` | longer values |
 //!
 //! `mce` is the memcomparable encoding. Source: Percolator (OSDI '10) §2.2; the record layouts follow TiKV.
@@ -11,6 +11,7 @@
 pub mod changes;
 pub mod deleted_keys;
 pub mod export;
+pub mod inline_value;
 pub mod key;
 pub mod lock;
 pub mod newest_scanner;
@@ -27,8 +28,6 @@ use rutile_proto::codec::CodecError;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{self, LockInfo};
 
-/// Maximum length of a value that is inlined in lock and write records.
-pub const SHORT_VALUE_LEN_MAX: usize = 255;
 /// Number of versions that a cursor skips one by one before it seeks instead.
 pub(crate) const STEPS_BEFORE_SEEK_MAX: usize = 8;
 

@@ -27,21 +27,51 @@ pub enum TxnRecord {
     None { overlapped: Option<Write> },
 }
 
+/// A write record that is proposed, but may not be applied yet. It is newer than the stored versions of its key.
+#[derive(Debug, Clone)]
+pub struct PendingRecord {
+    /// The encoded key.
+    pub key: Bytes,
+    pub commit_ts: Timestamp,
+    pub write: Write,
+}
+
+/// The source of the record that a reader has returned last.
+#[derive(Clone, Copy, Default)]
+enum Position {
+    #[default]
+    Cursor,
+    Cache,
+    Pending(Timestamp),
+}
+
+/// Maximum number of cache misses that a reader reports.
+const MISSES_MAX: usize = 4;
+
 /// Reads locks and write records from one snapshot, reusing its cursor.
 pub struct MvccReader {
     snapshot: RegionSnapshot,
     write_cursor: Option<RegionIterator>,
     /// Cache of the newest records of some keys.
     cache: Option<Arc<VersionCache>>,
-    /// The last record came from the cache, so the cursor is not positioned on it.
-    is_from_cache: bool,
+    /// The first encoded keys that the cache could not serve.
+    misses: Vec<Vec<u8>>,
+    pending: Vec<PendingRecord>,
+    position: Position,
 }
 
 impl MvccReader {
     /// Creates a reader over `snapshot`.
     #[must_use]
     pub fn new(snapshot: RegionSnapshot) -> Self {
-        MvccReader { snapshot, write_cursor: None, cache: None, is_from_cache: false }
+        MvccReader {
+            snapshot,
+            write_cursor: None,
+            cache: None,
+            misses: Vec::new(),
+            pending: Vec::new(),
+            position: Position::Cursor,
+        }
     }
 
     /// Makes the reader consult the version cache. The caller must prevent concurrent changes to the keys
@@ -49,6 +79,31 @@ impl MvccReader {
     #[must_use]
     pub fn with_cache(self, cache: Option<Arc<VersionCache>>) -> Self {
         MvccReader { cache, ..self }
+    }
+
+    /// Makes the reader see pending records as if they were stored.
+    #[must_use]
+    pub fn with_pending(self, pending: Vec<PendingRecord>) -> Self {
+        MvccReader { pending, ..self }
+    }
+
+    /// Returns whether the reader sees any pending record.
+    #[must_use]
+    pub fn has_pending(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    /// Returns the newest pending Put or Delete of `key`.
+    #[must_use]
+    pub fn pending_version(&self, key: &Key) -> Option<&PendingRecord> {
+        let versions =
+            self.pending.iter().filter(|record| record.key == key.encoded() && record.write.is_data());
+        versions.max_by_key(|record| record.commit_ts)
+    }
+
+    /// Returns some encoded keys whose newest record was not cached.
+    pub fn take_cache_misses(&mut self) -> Vec<Vec<u8>> {
+        std::mem::take(&mut self.misses)
     }
 
     /// Returns the underlying snapshot.
@@ -76,15 +131,36 @@ impl MvccReader {
     ///
     /// Fails if storage cannot be read or the record is corrupt.
     pub fn seek_write(&mut self, key: &Key, ts: Timestamp) -> Result<Option<(Timestamp, Write)>> {
-        let cached = self.cache.as_ref().and_then(|cache| cache.newest_record(key.encoded(), ts));
-        self.is_from_cache = cached.is_some();
-        match cached {
-            Some(record) => Ok(record),
-            None => self.seek_stored(key, ts),
+        let pending = || self.pending.iter().filter(|record| record.key == key.encoded());
+        if pending().next().is_some() {
+            let newest =
+                pending().filter(|record| record.commit_ts <= ts).max_by_key(|record| record.commit_ts);
+            let Some(PendingRecord { commit_ts, write, .. }) = newest.cloned() else {
+                return self.seek_stored(key, ts);
+            };
+            // A stored rollback record can have any timestamp.
+            if ts != Timestamp::MAX
+                && let Some((stored_ts, stored)) =
+                    self.seek_stored(key, ts)?.filter(|(at, _)| *at > commit_ts)
+            {
+                self.position = Position::Pending(stored_ts);
+                return Ok(Some((stored_ts, stored)));
+            }
+            self.position = Position::Pending(commit_ts);
+            return Ok(Some((commit_ts, write)));
         }
+        if let Some(record) = self.cache.as_ref().and_then(|cache| cache.newest_record(key.encoded(), ts)) {
+            self.position = Position::Cache;
+            return Ok(record);
+        }
+        if ts == Timestamp::MAX && self.misses.len() < MISSES_MAX {
+            self.misses.push(key.encoded().to_vec());
+        }
+        self.seek_stored(key, ts)
     }
 
     fn seek_stored(&mut self, key: &Key, ts: Timestamp) -> Result<Option<(Timestamp, Write)>> {
+        self.position = Position::Cursor;
         let snapshot = &self.snapshot;
         let cursor = self.write_cursor.get_or_insert_with(|| {
             snapshot.iter(Cf::Write, IterOptions { prefix_seek: true, ..IterOptions::default() })
@@ -99,9 +175,11 @@ impl MvccReader {
     ///
     /// Fails if storage cannot be read or the record is corrupt.
     pub fn next_write(&mut self, key: &Key) -> Result<Option<(Timestamp, Write)>> {
-        if std::mem::take(&mut self.is_from_cache) {
+        match self.position {
+            Position::Cursor => {}
             // The cache only returns the newest record, so position the cursor there.
-            self.seek_stored(key, Timestamp::MAX)?;
+            Position::Cache => drop(self.seek_stored(key, Timestamp::MAX)?),
+            Position::Pending(commit_ts) => return self.seek_write(key, commit_ts.prev()),
         }
         let cursor = self.write_cursor.as_mut().expect("next_write follows seek_write");
         if !cursor.valid() {

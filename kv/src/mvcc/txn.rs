@@ -98,6 +98,12 @@ impl MvccTxn {
         self.changes.modifies.len()
     }
 
+    /// Returns the changes so far.
+    #[must_use]
+    pub fn changes(&self) -> &TxnChanges {
+        &self.changes
+    }
+
     /// Returns the buffered changes.
     #[must_use]
     pub fn into_changes(self) -> TxnChanges {

@@ -1,7 +1,7 @@
 //! Write records (`write` CF, key `mce(key) | !commit_ts`, where `mce` is the memcomparable encoding).
 //!
-//! Layout: type byte | `start_ts` (varint) | tagged fields. Values of up to `SHORT_VALUE_LEN_MAX` bytes are
-//! inlined; longer ones are stored in the `default` CF at `mce(key) | !start_ts`. Source: TiKV's write
+//! Layout: type byte | `start_ts` (varint) | tagged fields. Short values are
+//! [inlined](super::inline_value); longer ones are stored in the `default` CF at `mce(key) | !start_ts`. Source: TiKV's write
 //! format.
 
 use bytes::Bytes;
@@ -9,10 +9,10 @@ use rutile_proto::codec::{self, CodecError};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::Op;
 
+use super::inline_value;
 use super::lock::LockType;
-use super::varint::{decode_slice, decode_u8, decode_var_u64, encode_var_u64};
+use super::varint::{decode_u8, decode_var_u64, encode_var_u64};
 
-const TAG_SHORT_VALUE: u8 = b'v';
 const TAG_OVERLAPPED_ROLLBACK: u8 = b'R';
 const TAG_GC_FENCE: u8 = b'F';
 /// The short value of a rollback that must not be collapsed.
@@ -80,9 +80,7 @@ pub fn encode_put(out: &mut Vec<u8>, start_ts: Timestamp, short_value: Option<&[
     out.push(WriteType::Put.to_byte());
     encode_var_u64(out, start_ts.0);
     if let Some(value) = short_value {
-        out.push(TAG_SHORT_VALUE);
-        out.push(value.len() as u8);
-        out.extend_from_slice(value);
+        inline_value::encode(out, value);
     }
 }
 
@@ -142,13 +140,11 @@ impl Write {
     /// Encodes the record for storage.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(16 + self.short_value.as_ref().map_or(0, Bytes::len));
+        let mut out = Vec::with_capacity(18 + self.short_value.as_ref().map_or(0, Bytes::len));
         out.push(self.write_type.to_byte());
         encode_var_u64(&mut out, self.start_ts.0);
         if let Some(value) = &self.short_value {
-            out.push(TAG_SHORT_VALUE);
-            out.push(value.len() as u8);
-            out.extend_from_slice(value);
+            inline_value::encode(&mut out, value);
         }
         if self.has_overlapped_rollback {
             out.push(TAG_OVERLAPPED_ROLLBACK);
@@ -179,9 +175,8 @@ impl<'a> WriteRef<'a> {
         let mut write = WriteRef { write_type, start_ts, short_value: None, has_overlapped_rollback: false };
         while !input.is_empty() {
             match decode_u8(input)? {
-                TAG_SHORT_VALUE => {
-                    let len = decode_u8(input)? as usize;
-                    write.short_value = Some(decode_slice(input, len)?);
+                tag @ (inline_value::TAG_SHORT | inline_value::TAG_LONG) => {
+                    write.short_value = Some(inline_value::decode(tag, input)?);
                 }
                 TAG_OVERLAPPED_ROLLBACK => write.has_overlapped_rollback = true,
                 TAG_GC_FENCE => {
@@ -227,7 +222,7 @@ mod tests {
         #[test]
         fn round_trip(
             kind in 0usize..4, ts: u64, overlapped: bool,
-            value in prop::option::of(prop::collection::vec(any::<u8>(), 0..256)),
+            value in prop::option::of(prop::collection::vec(any::<u8>(), 0..600)),
         ) {
             let kinds = [WriteType::Put, WriteType::Delete, WriteType::Lock, WriteType::Rollback];
             let mut write = Write::new(kinds[kind], Timestamp(ts), value.map(Bytes::from));

@@ -22,8 +22,9 @@ use super::{Error, PdClient, Result};
 /// Timeout for asking a member for the current leader.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-const ATTEMPTS_MAX: usize = 20;
-const BACKOFF: Duration = Duration::from_millis(200);
+const ATTEMPTS_MAX: u32 = 32;
+/// The delay between attempts grows by this much each time, so that a new leader is noticed quickly.
+const BACKOFF_STEP: Duration = Duration::from_millis(8);
 
 /// PD client that discovers the leader among a set of endpoints and follows leader changes.
 pub struct GrpcPdClient {
@@ -137,7 +138,7 @@ impl GrpcPdClient {
                 return Err(error);
             }
             self.reset_leader();
-            tokio::time::sleep(BACKOFF).await;
+            tokio::time::sleep(BACKOFF_STEP * attempt).await;
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The interface that the replication layer offers to upper layers.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -17,6 +18,23 @@ pub type RegionResult<T> = Result<T, errorpb::Error>;
 
 /// Called when a write has been applied, has failed, or has an unknown outcome (`undetermined_result`).
 pub type WriteCallback = Box<dyn FnOnce(RegionResult<()>) + Send>;
+
+/// Tells later writes that a write on which they depend has failed. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct FailureFlag(Arc<AtomicBool>);
+
+impl FailureFlag {
+    /// Marks the write as failed. Its callback must do this before it returns.
+    pub fn set(&self) {
+        self.0.store(true, Ordering::SeqCst);
+    }
+
+    /// Returns whether the write has failed.
+    #[must_use]
+    pub fn is_set(&self) -> bool {
+        self.0.load(Ordering::SeqCst)
+    }
+}
 
 /// One change to a region. Keys are encoded (in storage order) and have no data prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -178,6 +196,8 @@ pub struct PeerStatus {
     pub applied_term: u64,
     /// Whether the region is waiting to be merged into another and therefore serves no requests.
     pub merging: bool,
+    /// Whether the peer has stopped ticking because the region is idle.
+    pub hibernating: bool,
 }
 
 /// Replicated key-value storage, as used by upper layers. Counterpart of TiKV's `RaftKv`.
@@ -207,9 +227,18 @@ pub trait RaftKv: Send + Sync + 'static {
     /// outcome is undetermined.
     async fn write(&self, ctx: &kvrpcpb::Context, data: WriteData) -> RegionResult<()>;
 
-    /// Like [`RaftKv::write`], but invokes a callback, which must be fast, on a store thread. The callback
-    /// receives `server_is_busy` if the proposal queue is full.
-    fn write_with_callback(&self, ctx: &kvrpcpb::Context, data: WriteData, callback: WriteCallback);
+    /// Queues a write behind all earlier ones, and invokes a callback, which must be fast, with its result. The
+    /// callback receives `server_is_busy` if the proposal queue is full.
+    ///
+    /// The write takes effect only if its `predecessors` do. They must have been queued earlier, for the same region,
+    /// term and epoch. If one is refused, so is this write, and otherwise they share the fate of the Raft log.
+    fn write_after(
+        &self,
+        ctx: &kvrpcpb::Context,
+        data: WriteData,
+        predecessors: Vec<FailureFlag>,
+        callback: WriteCallback,
+    );
 
     /// Splits a region at the given encoded keys, which must be valid region boundaries. Keys that are not
     /// strictly inside the region are ignored. Returns all resulting regions in key order.

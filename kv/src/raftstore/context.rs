@@ -22,6 +22,7 @@ use super::messages::{PdEvent, RegionTask, StoreMsg};
 use super::registry::Registry;
 use super::storage::ingest::IngestedFiles;
 use super::storage::snapshot::{self, SnapshotSource};
+use super::write_throttle::WriteThrottle;
 use crate::config::RaftConfig;
 use crate::engine::{Cf, Engine, RaftLog, WeakEngine};
 
@@ -127,6 +128,7 @@ pub(crate) struct StoreContext {
     /// Logger for raft-rs, shared by all peers. Discards all output.
     pub(crate) raft_logger: slog::Logger,
     pub(crate) disk: DiskState,
+    pub(crate) throttle: WriteThrottle,
     /// Committed entries waiting for the apply threads.
     pub(crate) backlog: Backlog,
     /// Ingested SST files that are retained until the next flush.

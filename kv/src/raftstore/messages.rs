@@ -8,7 +8,7 @@ use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::raft_serverpb::{MergeState, RaftMessage, RaftSnapshotData};
 use rutile_proto::{errorpb, metapb};
 
-use super::api::{RegionResult, WriteCallback};
+use super::api::{FailureFlag, RegionResult, WriteCallback};
 use super::command::CommitMergeCommand;
 use crate::engine::{EngineSnapshot, GcRule};
 
@@ -44,6 +44,14 @@ pub(crate) enum StoreMsg {
         term: u64,
         data: Vec<u8>,
         callback: Callback,
+    },
+    /// Propose a write, unless one that it depends on has failed.
+    ProposeAfter {
+        region_id: RegionId,
+        term: u64,
+        data: Vec<u8>,
+        predecessors: Vec<FailureFlag>,
+        callback: WriteCallback,
     },
     /// Confirm leadership for a read.
     ReadIndex {

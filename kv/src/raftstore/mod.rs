@@ -55,12 +55,13 @@ pub(crate) mod storage;
 pub(crate) mod store;
 mod store_loop;
 pub(crate) mod worker;
+mod write_throttle;
 
 pub use self::region::change_journal::ChangeJournal;
 pub use admin::split::split_bound;
 pub use api::{
-    Handover, LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionEvent, RegionObserver,
-    RegionResult, WriteCallback, WriteData,
+    FailureFlag, Handover, LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionEvent,
+    RegionObserver, RegionResult, WriteCallback, WriteData,
 };
 pub use context::{NoopTransport, RaftRouter, RaftTransport};
 pub use region::dirty_keys::{DirtyKeyTracker, RegionChanges};

@@ -288,7 +288,7 @@ impl ClientService<'_> {
             if limit == 0 && req.limit > 0 {
                 break;
             }
-            let part = ScanLockRequest { start_key, end_key, limit, ..req.clone() };
+            let part = ScanLockRequest { start_key, end_key, limit, all_regions: false, ..req.clone() };
             let part = self.0.kv_scan_lock(part).await;
             if part.region_error.is_some() || part.error.is_some() {
                 return part;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ahash::AHashMap;
+use futures::StreamExt;
 use parking_lot::Mutex;
 use rutile_net::Dial;
 use rutile_proto::ids::{PeerId, StoreId};
@@ -44,6 +45,8 @@ pub struct RaftClient {
 
 struct Inner {
     pd: Arc<dyn PdClient>,
+    /// The simulated network delay.
+    delay: Duration,
     runtime: tokio::runtime::Handle,
     router: Mutex<Option<RaftRouter>>,
     stores: Mutex<AHashMap<StoreId, Connection>>,
@@ -56,12 +59,13 @@ struct Connection {
 }
 
 impl RaftClient {
-    /// Creates a transport that resolves addresses through PD. Must be called within the tokio runtime that
+    /// Creates a transport that resolves addresses through PD, and holds each message back for `delay`. Must be called within the tokio runtime that
     /// will send the messages.
     #[must_use]
-    pub fn new(pd: Arc<dyn PdClient>) -> Self {
+    pub fn new(pd: Arc<dyn PdClient>, delay: Duration) -> Self {
         let inner = Inner {
             pd,
+            delay,
             runtime: tokio::runtime::Handle::current(),
             router: Mutex::default(),
             stores: Mutex::default(),
@@ -75,7 +79,13 @@ impl RaftClient {
         let mut stores = self.inner.stores.lock();
         let connection = stores.entry(store_id).or_insert_with(|| {
             let (queue, messages) = mpsc::channel(QUEUE_MAX);
-            let sender = StoreSender { store_id, pd: Arc::clone(&self.inner.pd), router, messages };
+            let sender = StoreSender {
+                store_id,
+                pd: Arc::clone(&self.inner.pd),
+                delay: self.inner.delay,
+                router,
+                messages,
+            };
             Connection { queue, task: self.inner.runtime.spawn(sender.run()) }
         });
         Some(connection.queue.clone())
@@ -148,6 +158,7 @@ async fn dial(pd: &dyn PdClient, store_id: StoreId) -> Result<TikvClient<Channel
 struct StoreSender {
     store_id: StoreId,
     pd: Arc<dyn PdClient>,
+    delay: Duration,
     router: RaftRouter,
     messages: mpsc::Receiver<RaftMessage>,
 }
@@ -184,8 +195,16 @@ impl StoreSender {
 
     /// Sends over one stream until it breaks. Returns `Ok` when the transport is dropped.
     async fn stream(&mut self, mut client: TikvClient<Channel>, first: RaftMessage) -> Result<(), String> {
-        let (batches, rx) = mpsc::channel::<BatchRaftMessage>(BATCHES_IN_FLIGHT_MAX);
-        let mut call = tokio::spawn(async move { client.batch_raft(ReceiverStream::new(rx)).await });
+        let capacity = if self.delay.is_zero() { BATCHES_IN_FLIGHT_MAX } else { QUEUE_MAX };
+        let (batches, rx) = mpsc::channel::<(BatchRaftMessage, Option<tokio::time::Instant>)>(capacity);
+        let when_due = |(batch, due)| async move {
+            if let Some(due) = due {
+                tokio::time::sleep_until(due).await;
+            }
+            batch
+        };
+        let mut call =
+            tokio::spawn(async move { client.batch_raft(ReceiverStream::new(rx).then(when_due)).await });
         let mut next = Some(first);
         loop {
             let first = match next.take() {
@@ -198,10 +217,13 @@ impl StoreSender {
                     ended = &mut call => return Err(describe_stream_end(ended)),
                 },
             };
-            let batch = self.batch(first);
+            let batch = (
+                self.batch(first),
+                (!self.delay.is_zero()).then(|| tokio::time::Instant::now() + self.delay),
+            );
             tokio::select! {
                 sent = batches.send(batch) => if let Err(unsent) = sent {
-                    self.report_dropped(unsent.0.msgs);
+                    self.report_dropped(unsent.0.0.msgs);
                     return Err(describe_stream_end(call.await));
                 },
                 ended = &mut call => return Err(describe_stream_end(ended)),

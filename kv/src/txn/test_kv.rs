@@ -1,5 +1,6 @@
 //! A `RaftKv` for tests: one unreplicated region on a bare engine, with every write applied immediately.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -19,8 +20,8 @@ use crate::mvcc::version_cache::VersionCache;
 use crate::pd_client;
 use crate::raftstore::keys::apply_state;
 use crate::raftstore::{
-    FlowCounter, LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionChanges, RegionObserver,
-    RegionResult, RegionSnapshot, WriteCallback, WriteData,
+    FailureFlag, FlowCounter, LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionChanges,
+    RegionObserver, RegionResult, RegionSnapshot, WriteCallback, WriteData,
 };
 
 /// One region without replication.
@@ -40,6 +41,8 @@ pub struct TestKv {
     pub drops_notifications: AtomicBool,
     /// A cache to fill between a write's announcement and its visibility.
     pub cache_to_fill: Mutex<Option<Arc<VersionCache>>>,
+    /// The writes of `write_after`, which wait for [`TestKv::finish_next`].
+    queued: Mutex<VecDeque<(WriteData, Vec<FailureFlag>, WriteCallback)>>,
     _dir: tempfile::TempDir,
 }
 
@@ -78,8 +81,19 @@ impl TestKv {
             cache_to_fill: Mutex::default(),
             changes: Arc::default(),
             skip_change_tracking: AtomicBool::new(false),
+            queued: Mutex::default(),
             _dir: dir,
         })
+    }
+
+    /// Applies or refuses the oldest queued write.
+    pub fn finish_next(&self, is_accepted: bool) {
+        let (data, predecessors, callback) = self.queued.lock().pop_front().expect("a write is queued");
+        if !is_accepted || predecessors.iter().any(FailureFlag::is_set) {
+            return callback(Err(crate::raftstore::region_error::stale_command()));
+        }
+        self.apply(data);
+        callback(Ok(()));
     }
 
     /// Simulates losing and regaining leadership.
@@ -233,9 +247,14 @@ impl RaftKv for TestKv {
         Ok(())
     }
 
-    fn write_with_callback(&self, _: &kvrpcpb::Context, data: WriteData, callback: WriteCallback) {
-        self.apply(data);
-        callback(Ok(()));
+    fn write_after(
+        &self,
+        _: &kvrpcpb::Context,
+        data: WriteData,
+        predecessors: Vec<FailureFlag>,
+        callback: WriteCallback,
+    ) {
+        self.queued.lock().push_back((data, predecessors, callback));
     }
 
     async fn split(&self, _: &kvrpcpb::Context, _: Vec<Bytes>) -> RegionResult<Vec<metapb::Region>> {
@@ -258,6 +277,7 @@ impl RaftKv for TestKv {
             applied_index: self.writes.load(Ordering::SeqCst),
             applied_term: term,
             merging: false,
+            hibernating: false,
         })
     }
 

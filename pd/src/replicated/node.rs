@@ -32,6 +32,8 @@ use crate::error::{Error, Result};
 const BATCH_MAX: usize = 256;
 /// Number of committed entries that a member may lack and still count as caught up.
 const LAG_ENTRIES_MAX: u64 = 16;
+/// Number of ticks over which campaigns are spread after the connection to the leader has failed.
+const EARLY_CAMPAIGN_SPREAD_TICKS: usize = 4;
 
 /// Callback invoked once on the Raft thread with the result of a proposal.
 pub type ProposeCallback = Box<dyn FnOnce(Result<ApplyResult>) + Send>;
@@ -87,6 +89,8 @@ pub(super) struct RaftNode {
     /// Vote requests are ignored until this time, because a leader lease may rely on a promise made before
     /// the restart.
     no_vote_until: Option<Instant>,
+    /// The id and term of a leader whose connection has failed, until it is heard from again.
+    lost_leader: Option<(u64, u64)>,
     /// Replacement members that should become voters.
     successors: Vec<u64>,
     leadership: Leadership,
@@ -125,6 +129,7 @@ impl RaftNode {
             heartbeats: HashMap::new(),
             next_heartbeat: 1,
             no_vote_until: (!is_new).then(|| Instant::now() + options.election_timeout),
+            lost_leader: None,
             successors: Vec::new(),
             leadership: Leadership::default(),
         })
@@ -183,7 +188,12 @@ impl RaftNode {
             RaftRequest::Propose { term, data, reply } => self.propose(term, data, reply),
             RaftRequest::Step(message) => self.step(*message),
             RaftRequest::Tick => self.tick(),
-            RaftRequest::Unreachable(id) => self.raft.report_unreachable(id),
+            RaftRequest::Unreachable(id) => {
+                self.raft.report_unreachable(id);
+                if id == self.raft.raft.leader_id {
+                    self.lost_leader = Some((id, self.raft.raft.term));
+                }
+            }
             RaftRequest::SnapshotSent(id, ok) => {
                 let status = if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
                 self.raft.report_snapshot(id, status);
@@ -221,6 +231,7 @@ impl RaftNode {
             return;
         }
         self.heard_at.insert(message.from, self.ticks);
+        self.lost_leader.take_if(|(id, _)| *id == message.from);
         let is_vote_request =
             matches!(message.get_msg_type(), MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
         if is_vote_request && self.no_vote_until.is_some_and(|until| Instant::now() < until) {
@@ -232,6 +243,15 @@ impl RaftNode {
     }
 
     fn tick(&mut self) {
+        // If the leader is known to be gone, campaign as soon as the others may vote. This leaves the lease intact.
+        let (raft, earliest) = (&mut self.raft.raft, ELECTION_TICKS as usize + 1);
+        if self.lost_leader.is_some_and(|(_, term)| term == raft.term)
+            && raft.randomized_election_timeout() >= earliest + EARLY_CAMPAIGN_SPREAD_TICKS
+        {
+            raft.set_randomized_election_timeout(
+                earliest + rand::random_range(0..EARLY_CAMPAIGN_SPREAD_TICKS),
+            );
+        }
         self.raft.tick();
         self.ticks += 1;
         let transferring = self.raft.raft.lead_transferee.is_some();

@@ -278,7 +278,10 @@ impl Operator {
         let is_merge =
             self.steps.iter().any(|s| matches!(s, OperatorStep::Merge(_) | OperatorStep::AwaitMerge { .. }));
         let changed_externally = epoch.conf_ver > self.epoch.conf_ver + changes;
-        if changed_externally || (epoch.version != self.epoch.version && !is_merge) {
+        // A previous PD leader may have added another peer on the same store.
+        let is_preempted = matches!(self.current_step(), Some(OperatorStep::AddLearner(new))
+            if region.meta.peers.iter().any(|peer| peer.store_id() == new.store_id() && peer.id() != new.id()));
+        if changed_externally || is_preempted || (epoch.version != self.epoch.version && !is_merge) {
             self.status = OperatorStatus::Cancelled;
         }
     }

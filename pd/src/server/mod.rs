@@ -250,7 +250,10 @@ impl Server {
         if tokio::task::spawn_blocking(move || store.shutdown()).await.is_err() {
             tracing::error!("stopping the log failed");
         }
-        self.lock.lock().take();
+        if let Some(lock) = self.lock.lock().take() {
+            // Closing the file is not enough while a child process that is being spawned shares it.
+            drop(FileExt::unlock(&lock));
+        }
     }
 }
 

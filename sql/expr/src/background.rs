@@ -26,12 +26,18 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Share of total CPU time above which the foreground counts as busy.
 const BUSY_THRESHOLD: f64 = 0.3;
 
+/// Share of total CPU time that must be idle for speculative work to run.
+const IDLE_THRESHOLD: f64 = 0.1;
+
 /// A sample of the system-wide CPU time counters.
+#[derive(Clone, Copy)]
 struct CpuSample {
     sampled_at: Instant,
     foreground_ticks: u64,
+    idle_ticks: u64,
     total_ticks: u64,
     is_busy: bool,
+    has_idle_time: bool,
 }
 
 static LAST_SAMPLE: Mutex<Option<CpuSample>> = Mutex::new(None);
@@ -53,29 +59,47 @@ pub fn throttle() {
     let now = run_queue_wait();
     let delay =
         now.saturating_sub(ACCOUNTED.replace(now)).saturating_mul(THROTTLE_FACTOR).min(THROTTLE_SLEEP_MAX);
-    if delay > Duration::from_millis(1) && is_foreground_busy() {
+    if delay > Duration::from_millis(1) && cpu_sample().is_busy {
         std::thread::sleep(delay);
     }
 }
 
-/// Returns true if normal-priority threads of any process are keeping the CPUs busy.
-fn is_foreground_busy() -> bool {
+/// Returns whether the machine's CPUs have recently been idle for part of the time.
+#[must_use]
+pub fn has_idle_cpu() -> bool {
+    cpu_sample().has_idle_time
+}
+
+/// Returns the recent CPU load of all processes.
+fn cpu_sample() -> CpuSample {
     let mut last_sample = LAST_SAMPLE.lock();
-    if let Some(look) = last_sample.as_ref().filter(|sample| sample.sampled_at.elapsed() < SAMPLE_INTERVAL) {
-        return look.is_busy;
+    if let Some(sample) = last_sample.filter(|sample| sample.sampled_at.elapsed() < SAMPLE_INTERVAL) {
+        return sample;
     }
-    // Fields: "cpu", user, nice (background threads), system, idle, ...
+    // Fields: "cpu", user, nice (background threads), system, idle, I/O wait, ...
     let stat = std::fs::read_to_string("/proc/stat").unwrap_or_default();
     let times = stat.lines().next().unwrap_or_default().split_ascii_whitespace().skip(1);
     let times: Vec<u64> = times.filter_map(|time| time.parse().ok()).collect();
     let (foreground_ticks, total_ticks) =
         (times.first().copied().unwrap_or_default(), times.iter().sum::<u64>());
-    let is_busy = last_sample.as_ref().is_some_and(|sample| {
-        let total = total_ticks.saturating_sub(sample.total_ticks).max(1);
-        foreground_ticks.saturating_sub(sample.foreground_ticks) as f64 / total as f64 > BUSY_THRESHOLD
+    let idle_ticks = times.iter().skip(3).take(2).sum::<u64>();
+    let (is_busy, has_idle_time) = last_sample.map_or((false, true), |last| {
+        let share = |now: u64, before: u64| {
+            now.saturating_sub(before) as f64 / total_ticks.saturating_sub(last.total_ticks).max(1) as f64
+        };
+        (
+            share(foreground_ticks, last.foreground_ticks) > BUSY_THRESHOLD,
+            share(idle_ticks, last.idle_ticks) >= IDLE_THRESHOLD,
+        )
     });
-    *last_sample = Some(CpuSample { sampled_at: Instant::now(), foreground_ticks, total_ticks, is_busy });
-    is_busy
+    *last_sample.insert(CpuSample {
+        sampled_at: Instant::now(),
+        foreground_ticks,
+        idle_ticks,
+        total_ticks,
+        is_busy,
+        has_idle_time,
+    })
 }
 
 /// Returns the total time that the calling thread has spent waiting on a run queue.

@@ -241,6 +241,8 @@ impl Runner<'_> {
         let mut attempts = 1;
         let mut schema_reloaded = false;
         let mut reserved_ids = None;
+        // Whether the optimistic attempt has just met another writer, which suggests a hot row.
+        let mut is_contended = false;
         loop {
             // Pin the schema so that DDL can see that this statement may be using it.
             let pin = self.frame.instance().catalog.pin();
@@ -262,28 +264,49 @@ impl Runner<'_> {
                     && plan.as_ref().is_ok_and(|plan| may_defer_write_locks(plan));
                 ctx.txn = self
                     .statement_txn(properties, is_optimistic, autocommit)
-                    .deferring_write_locks(defers_locks);
+                    .deferring_write_locks(defers_locks)
+                    .pipelined(is_contended);
                 if let Some((table, ids)) = reserved_ids.take() {
                     ctx.effects.reserve_ids(table, ids);
                 }
                 (Arc::new(ctx), plan, properties)
             };
-            let variables = properties.assigns_variables.then(|| {
+            let mut variables = properties.assigns_variables.then(|| {
                 (self.frame.user_vars.snapshot(), self.frame.state.last_insert_id.load(Ordering::Relaxed))
             });
             let error = match self.attempt(source, plan, request, &ctx, pin).await {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => planning::with_slot_values(error, request.params.len(), &ctx),
             };
+            // The error may stem from a version whose commit fails.
+            let unconfirmed = match ctx.txn.active_transaction().filter(|_| is_contended) {
+                Some(txn) => Box::pin(txn.confirm_reads()).await.err(),
+                None => None,
+            };
+            let error = unconfirmed.map_or(error, Error::from);
             Box::pin(self.abort(&ctx, &error)).await;
             let was_optimistic = properties.writes && ctx.txn.is_first_attempt();
+            let was_pipelined = is_contended;
+            is_contended = was_optimistic && matches!(error, Error::WriteConflict { .. });
             let is_retryable = is_retryable(&error, &ctx.txn) && properties.may_retry();
             let allocated_ids = ctx.effects.reserved_ids();
             // Release the statement's metadata locks before waiting.
             drop(ctx);
+            let mut restore_variables = |frame: &mut Frame| {
+                if let Some((user_vars, last_insert_id)) = variables.take() {
+                    frame.user_vars.restore(user_vars);
+                    frame.state.last_insert_id.store(last_insert_id, Ordering::Relaxed);
+                }
+            };
+            if was_pipelined {
+                // The attempt may have computed them from a version that never becomes durable.
+                restore_variables(self.frame);
+                self.reset_warnings(request);
+            }
             if cancel.is_cancelled() {
                 // A client would otherwise see a conflict that only asks for another attempt.
-                let is_conflict = is_retryable && matches!(error, Error::WriteConflict { .. });
+                let is_conflict =
+                    is_retryable && matches!(error, Error::WriteConflict { .. } | Error::LockLost);
                 return Err(if is_conflict { Error::QueryInterrupted } else { error });
             } else if error == Error::TableChanging {
                 match Box::pin(self.await_schema(version, start, &cancel)).await {
@@ -302,14 +325,16 @@ impl Runner<'_> {
             } else {
                 return Err(error);
             }
-            self.frame.warnings.clear();
-            for Warning { level, code, message } in &request.warnings {
-                self.frame.warnings.push(*level, *code, message.clone());
-            }
-            if let Some((user_vars, last_insert_id)) = variables {
-                self.frame.user_vars.restore(user_vars);
-                self.frame.state.last_insert_id.store(last_insert_id, Ordering::Relaxed);
-            }
+            self.reset_warnings(request);
+            restore_variables(self.frame);
+        }
+    }
+
+    /// Discards the warnings of a failed attempt.
+    fn reset_warnings(&self, request: &StatementRequest) {
+        self.frame.warnings.clear();
+        for Warning { level, code, message } in &request.warnings {
+            self.frame.warnings.push(*level, *code, message.clone());
         }
     }
 

@@ -23,9 +23,9 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
 use rutile_proto::kvrpcpb::{
     BatchRollbackRequest, CommitRequest, Context, DiskFullOpt, KeyError, LockInfo, Mutation, Op,
-    PrewriteRequest, PrewriteResponse, RangeLock,
+    PendingVersion, PrewriteRequest, PrewriteResponse, RangeLock,
 };
-use rutile_proto::release::Release;
+use rutile_proto::release::{Feature, Release};
 
 use crate::backoff::{Backoff, BackoffKind};
 use crate::batch;
@@ -92,6 +92,10 @@ pub(crate) struct Committer {
     /// Maximum time to wait for other transactions' locks.
     lock_wait_ms: u64,
     allow_on_almost_full: bool,
+    /// Whether a one-phase commit may release its locks before it is durable.
+    is_pipelined: bool,
+    /// Versions of written keys that were read before they were durable.
+    pending_versions: Vec<PendingVersion>,
     /// Validation of the ranges that were scanned without range locks.
     reads: Option<ReadValidator>,
     gate: Option<Arc<dyn CommitGate>>,
@@ -167,6 +171,8 @@ impl Committer {
             owner,
             lock_wait_ms: txn.options().lock_wait_ms.unwrap_or(Backoff::WRITE_MS),
             allow_on_almost_full: txn.options().allow_on_almost_full,
+            is_pipelined: txn.is_pipelined(),
+            pending_versions: state.locks.pending_versions.clone(),
             reads,
             gate,
             multi_batch: AtomicBool::new(false),
@@ -364,7 +370,7 @@ impl Committer {
     /// Groups mutations into the batches that commit them or roll them back.
     async fn unlock_batches(&self, items: Vec<usize>, backoff: &mut Backoff) -> Result<Vec<Batch>> {
         let groups = self.group_by_region(items, backoff).await?;
-        Ok(self.split(groups, |item| batch::unlock_entry_bytes(&item.key)))
+        Ok(self.split(groups, |item| batch::unlock_entry_bytes(&item.key, Some(item.value.len()))))
     }
 
     /// Splits the mutations of each region into batches of bounded size, with the primary's batch first.
@@ -458,6 +464,7 @@ impl Committer {
             (expected_for_update_ts != 0)
                 .then_some(ForUpdateTsConstraint { index: index as u32, expected_for_update_ts })
         };
+        let is_in_batch = |version: &&PendingVersion| batch().any(|i| i.key == version.key);
         PrewriteRequest {
             mutations: batch().map(mutation).collect(),
             primary_lock: self.primary.clone(),
@@ -479,6 +486,9 @@ impl Committer {
             try_one_pc: one_pc,
             for_update_ts_constraints: batch().enumerate().filter_map(constraint).collect(),
             range_locks: if one_pc { self.range_locks.clone() } else { Vec::new() },
+            long_inline_values: self.core.supports(Feature::LongInlineValues),
+            pipelined: self.is_pipelined && one_pc,
+            pending_versions: self.pending_versions.iter().filter(is_in_batch).cloned().collect(),
             ..Default::default()
         }
     }
@@ -695,6 +705,7 @@ impl Committer {
         if pending.is_empty() {
             return;
         }
+        self.core.resolver.on_committed(self.start_ts, commit_ts);
         tokio::spawn(async move {
             if let Err(error) = self.commit_keys(pending, commit_ts).await {
                 tracing::warn!(%error, start_ts = %self.start_ts, "locks of a committed transaction are left to readers");

@@ -93,7 +93,7 @@ impl CoprStream {
         let unordered =
             (!request.keep_order).then(|| mpsc::channel(PAGES_AHEAD * request.concurrency.max(1)));
         CoprStream {
-            snapshot,
+            snapshot: snapshot.resolving_locks(),
             request: Arc::new(request),
             stats: Arc::default(),
             ranges: Some(ranges),

@@ -173,7 +173,7 @@ impl PreparedTransaction {
 
     fn entry_bytes(&self, mutation: &Mutation) -> usize {
         let prewrite = batch::entry_bytes(&mutation.key, mutation.value.len() + self.primary.len());
-        prewrite.max(batch::unlock_entry_bytes(&mutation.key))
+        prewrite.max(batch::unlock_entry_bytes(&mutation.key, Some(mutation.value.len())))
     }
 
     /// Groups mutations by region into batches that fit in any request.

@@ -75,14 +75,19 @@ impl TxnStatus {
     }
 }
 
+/// The status and the locks of finished transactions, by start timestamp.
+type FinishedTxns = BTreeMap<u64, (TxnStatus, Vec<LockInfo>)>;
+
 /// Result of resolving a set of locks.
 #[derive(Debug, Default)]
 pub(crate) struct Resolution {
     /// Whether a live lock remains, so that the caller must wait before retrying.
     pub wait: bool,
-    /// Start timestamps of live locks that a reader may ignore, because their transactions will commit after
+    /// Start timestamps of remaining locks that a reader may ignore, because their transactions do not commit before
     /// it.
     pub ignore: Vec<u64>,
+    /// Start timestamps of remaining locks whose transactions have committed before the reader.
+    pub committed: Vec<u64>,
     /// Time until the first live lock may expire.
     pub ttl_ms_left: u64,
     /// Start timestamp of the oldest live transaction.
@@ -100,6 +105,48 @@ impl LockResolver {
         LockResolver { cluster, status_cache: DashMap::new() }
     }
 
+    /// Records the commit of one of this client's transactions, which an async commit leaves no other trace of until
+    /// its primary key is committed.
+    pub fn on_committed(&self, start_ts: Timestamp, commit_ts: Timestamp) {
+        self.cache_status(start_ts.0, TxnStatus::Committed(commit_ts));
+    }
+
+    /// Like [`LockResolver::resolve`] for a reader that can read through locks. It need not wait until those of small
+    /// transactions are resolved.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`LockResolver::resolve`] does.
+    pub async fn resolve_in_background(
+        self: &Arc<Self>,
+        locks: Vec<LockInfo>,
+        reader_ts: Timestamp,
+        scope: ResolveScope,
+        backoff: &mut Backoff,
+    ) -> Result<Resolution> {
+        let (mut resolution, finished) = self.check(locks, reader_ts, backoff).await?;
+        for (lock_ts, (status, locks)) in finished {
+            if locks.iter().any(|lock| lock.txn_size >= LITE_TXN_SIZE_MAX) {
+                self.finish(status, locks, scope, backoff).await?;
+                continue;
+            }
+            match status {
+                TxnStatus::Committed(commit_ts) if commit_ts <= reader_ts => {
+                    resolution.committed.push(lock_ts)
+                }
+                _ => resolution.ignore.push(lock_ts),
+            }
+            let resolver = Arc::clone(self);
+            tokio::spawn(async move {
+                let mut backoff = Backoff::new(Backoff::WRITE_MS);
+                if let Err(error) = resolver.finish(status, locks, ResolveScope::Keys, &mut backoff).await {
+                    tracing::debug!(%error, lock_ts, "locks of a finished transaction are left to later readers");
+                }
+            });
+        }
+        Ok(resolution)
+    }
+
     /// Resolves the locks of finished or expired transactions. A reader passes its timestamp as `reader_ts`,
     /// and a writer passes zero.
     ///
@@ -113,8 +160,22 @@ impl LockResolver {
         scope: ResolveScope,
         backoff: &mut Backoff,
     ) -> Result<Resolution> {
+        let (resolution, finished) = self.check(locks, reader_ts, backoff).await?;
+        for (status, locks) in finished.into_values() {
+            self.finish(status, locks, scope, backoff).await?;
+        }
+        Ok(resolution)
+    }
+
+    /// Determines the status of the locks' transactions, and removes stale pessimistic locks.
+    async fn check(
+        &self,
+        locks: Vec<LockInfo>,
+        reader_ts: Timestamp,
+        backoff: &mut Backoff,
+    ) -> Result<(Resolution, FinishedTxns)> {
         let mut resolution = Resolution { ttl_ms_left: u64::MAX, ..Resolution::default() };
-        let mut finished: BTreeMap<u64, (TxnStatus, Vec<LockInfo>)> = BTreeMap::new();
+        let mut finished = FinishedTxns::new();
         for lock in flatten_shared_locks(locks) {
             let txn_status = match finished.get(&lock.lock_version) {
                 _ if lock.unresolvable => TxnStatus::Alive { pushed: false, ttl_ms_left: u64::MAX },
@@ -139,10 +200,7 @@ impl LockResolver {
                 }
             }
         }
-        for (status, locks) in finished.into_values() {
-            self.finish(status, locks, scope, backoff).await?;
-        }
-        Ok(resolution)
+        Ok((resolution, finished))
     }
 
     async fn txn_status(
@@ -312,7 +370,7 @@ impl LockResolver {
     ) -> Result<()> {
         while !keys.is_empty() {
             let groups = self.cluster.group_by_region(std::mem::take(&mut keys), encode, backoff).await?;
-            for (region, group) in batch::split(groups, |key| batch::unlock_entry_bytes(key)) {
+            for (region, group) in batch::split(groups, |key| batch::unlock_entry_bytes(key, None)) {
                 let request = resolve_request(lock_ts, status.commit_version(), group.clone());
                 match self.cluster.send(&region, request, |_| (), backoff).await? {
                     SendOutcome::Response(response) => check_resolved(response.error)?,

@@ -68,7 +68,7 @@ impl TxnScanner {
         }
         TxnScanner {
             page_size: if ranges.len() > 1 { FIRST_MULTI_RANGE_PAGE_SIZE } else { FIRST_PAGE_SIZE },
-            snapshot,
+            snapshot: if options.changed_since.is_some() { snapshot.resolving_locks() } else { snapshot },
             ranges,
             reverse: options.reverse,
             key_only: options.key_only,

@@ -35,8 +35,10 @@ struct BatchGetPage {
 /// The locks that the reads of a snapshot have met.
 #[derive(Default)]
 struct MetLocks {
-    /// Start timestamps of live locks whose transactions will commit after the snapshot.
+    /// Start timestamps of transactions that do not commit before the snapshot.
     ignored: Vec<u64>,
+    /// Start timestamps of transactions that have committed before the snapshot.
+    committed: Vec<u64>,
     resolutions: ResolutionCount,
 }
 
@@ -52,6 +54,8 @@ pub struct Snapshot {
     locks: Arc<Mutex<MetLocks>>,
     /// Whether point reads fail with `WriteConflict` if a locking read of the key would have to wait.
     reports_locks: bool,
+    /// Whether reads take values from the locks of committed transactions, instead of resolving those first.
+    reads_through_locks: bool,
     /// Whether requests are sent at low priority.
     background: bool,
     /// Protects `ts` from GC while any clone is alive, for snapshots outside a transaction.
@@ -61,12 +65,26 @@ pub struct Snapshot {
 impl Snapshot {
     pub(crate) fn new(core: Arc<TxnCore>, ts: Timestamp) -> Self {
         let (from, locks) = (ReadFrom::Leader, Arc::default());
-        Snapshot { core, ts, from, locks, reports_locks: false, background: false, _gc_guard: None }
+        Snapshot {
+            core,
+            ts,
+            from,
+            locks,
+            reports_locks: false,
+            reads_through_locks: true,
+            background: false,
+            _gc_guard: None,
+        }
     }
 
     /// Returns a snapshot whose point reads fail with `WriteConflict` if another transaction has locked the key.
     pub(crate) fn reporting_locks(self) -> Self {
         Snapshot { reports_locks: true, ..self }
+    }
+
+    /// Returns a snapshot for requests that cannot read through locks, or would lose the stores' column caches.
+    pub(crate) fn resolving_locks(self) -> Self {
+        Snapshot { reads_through_locks: false, ..self }
     }
 
     /// Returns a snapshot whose requests have low priority and yield to foreground work.
@@ -281,12 +299,13 @@ impl Snapshot {
     pub async fn export(&self, request: ExportRequest) -> Result<ExportResponse> {
         let request = ExportRequest { version: self.ts.0, ..request };
         let (pd_key, mut backoff) = (txn_pd_key(&request.start_key), Backoff::new(Backoff::WRITE_MS));
+        let snapshot = self.clone().resolving_locks();
         loop {
             let mut response =
-                self.core.cluster.call(&pd_key, &request, |c| self.fill_context(c), &mut backoff).await?;
+                self.core.cluster.call(&pd_key, &request, |c| snapshot.fill_context(c), &mut backoff).await?;
             match response.error.take() {
                 None => return Ok(response),
-                Some(error) => self.on_locks(vec![extract_lock(error, self.ts)?], &mut backoff).await?,
+                Some(error) => snapshot.on_locks(vec![extract_lock(error, self.ts)?], &mut backoff).await?,
             }
         }
     }
@@ -300,10 +319,15 @@ impl Snapshot {
         }
         let failure = key_is_locked(first);
         let scope = self.locks.lock().resolutions.next_scope();
-        let resolution = Box::pin(self.core.resolver.resolve(locks, self.ts, scope, backoff)).await?;
-        if !resolution.ignore.is_empty() {
-            self.locks.lock().ignored.extend(resolution.ignore);
-        }
+        let resolver = &self.core.resolver;
+        // A lock that comes back was not read through, for example because the store does not support that.
+        let is_repeated = |lock: &LockInfo| self.locks.lock().committed.contains(&lock.lock_version);
+        let resolution = match self.reads_through_locks && !locks.iter().any(is_repeated) {
+            true => Box::pin(resolver.resolve_in_background(locks, self.ts, scope, backoff)).await?,
+            false => Box::pin(resolver.resolve(locks, self.ts, scope, backoff)).await?,
+        };
+        self.locks.lock().ignored.extend(resolution.ignore);
+        self.locks.lock().committed.extend(resolution.committed);
         if resolution.wait {
             backoff.wait(BackoffKind::TxnLock, failure).await?;
         }
@@ -318,6 +342,9 @@ impl Snapshot {
         let locks = self.locks.lock();
         if !locks.ignored.is_empty() {
             context.resolved_locks.clone_from(&locks.ignored);
+        }
+        if self.reads_through_locks && !locks.committed.is_empty() {
+            context.committed_locks.clone_from(&locks.committed);
         }
     }
 }

@@ -53,6 +53,12 @@ pub struct TxnOptions {
     /// If a written key then turns out to be locked or a duplicate, or does so at commit, the transaction fails
     /// with `WriteConflict` without having waited. The caller should run it again without this option.
     pub defers_write_locks: bool,
+    /// Whether a pessimistic transaction may lock and read keys whose previous commit is not durable yet, and lets
+    /// others do so with its own one-phase commit. Successive writers of a key then share an fsync.
+    ///
+    /// The caller must not reveal anything that it has read until the commit or [`Transaction::confirm_reads`] has
+    /// succeeded. After `LockLost`, which even a region split can cause, it should run again without this option.
+    pub pipelined: bool,
     /// The replicas that serve its reads. Locking reads always go to the leader.
     pub read_from: ReadFrom,
     /// Maximum time for which the commit waits for locks on keys that it has not locked itself. `None` means
@@ -139,6 +145,29 @@ impl Transaction {
     /// Returns whether the transaction locks with `LockRead`. The answer never changes.
     pub(crate) fn uses_range_locks(&self) -> bool {
         self.inner.uses_range_locks()
+    }
+
+    /// Returns whether [`TxnOptions::pipelined`] applies.
+    pub(crate) fn is_pipelined(&self) -> bool {
+        self.options().pipelined
+            && self.uses_range_locks()
+            && self.core().supports(crate::Feature::PipelinedCommits)
+    }
+
+    /// Waits until everything that a [pipelined](TxnOptions::pipelined) transaction has read is durable.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockLost` if it has read a version whose commit failed, or if a region stays unavailable.
+    pub async fn confirm_reads(&self) -> Result<()> {
+        let pending = self.with_state(|state| state.locks.pending_versions.clone());
+        if !pending.is_empty() {
+            Box::pin(self.lock_owner().await?.confirm(&pending)).await?;
+            self.with_state(|state| {
+                state.locks.pending_versions.retain(|version| !pending.contains(version))
+            });
+        }
+        Ok(())
     }
 
     /// Returns whether the transaction gives up instead of waiting for a lock.
@@ -419,6 +448,17 @@ impl Transaction {
     /// Returns `Error::CommitTsRejected` if the gate rejects the timestamp and `Error::Cancelled` if it cancels
     /// the commit, in addition to the errors of [`Transaction::commit`].
     pub async fn commit_with_gate(&self, gate: Option<Arc<dyn CommitGate>>) -> Result<Option<Timestamp>> {
+        // A prewrite confirms the versions of the keys that it writes.
+        let needs_confirmation = |state: &mut TxnState| {
+            let is_written = |key: &Bytes| state.buffer.get(key).is_some();
+            !state.locks.pending_versions.iter().all(|version| is_written(&version.key))
+        };
+        if self.with_state(needs_confirmation)
+            && let Err(error) = Box::pin(self.confirm_reads()).await
+        {
+            drop(Box::pin(self.rollback()).await);
+            return Err(error);
+        }
         let mut state = self.end()?;
         state.buffer.clear_undo();
         let private = self.inner.core.private.as_ref();
@@ -456,7 +496,11 @@ impl Transaction {
         }
         // `state` keeps the heartbeats of the pessimistic locks running.
         let result = Committer::new(self, owner, &state, reads, gate).run().await;
-        if matches!(result, Err(Error::AlreadyExists { .. })) {
+        if let Err(Error::AlreadyExists { key }) = &result {
+            if !state.locks.pending_versions.is_empty() {
+                // The duplicate may have been computed from a version that was never committed.
+                return Err(Error::LockLost { key: key.clone() });
+            }
             // Restore the buffer, because the caller reads it to describe the duplicate key.
             self.inner.state.lock().buffer = state.buffer;
         }

@@ -13,7 +13,7 @@ use crate::mvcc::{Result, STEPS_BEFORE_SEEK_MAX};
 use crate::raftstore::{RegionIterator, RegionSnapshot};
 
 /// Maximum number of keys in a chunk. Tests use a tiny value to exercise chunk boundaries.
-const KEYS_MAX: usize = if cfg!(test) { 3 } else { 512 };
+pub(super) const KEYS_MAX: usize = if cfg!(test) { 3 } else { 512 };
 /// Longer values are not cached.
 const VALUE_LEN_MAX: usize = 4 << 10;
 
@@ -51,10 +51,8 @@ impl LoadedChunk {
             }
             keys += 1;
             match newest_entry(&mut cursor, snapshot, &key, &mut arena)? {
-                None | Some(Entry { cached: CachedValue::Absent, .. }) => {
-                    removed_at = removed_at.max(newest_ts)
-                }
-                Some(entry) => {
+                Entry { cached: CachedValue::Absent, .. } => removed_at = removed_at.max(newest_ts),
+                entry => {
                     bytes += entry.bytes(&key);
                     entries.push(&key, entry);
                 }
@@ -103,12 +101,12 @@ fn versioned_bound(bound: &[u8]) -> Vec<u8> {
 
 /// Reads the newest version of the key under the cursor. The cursor stays on the key's records or moves to
 /// the next key.
-fn newest_entry(
+pub(super) fn newest_entry(
     cursor: &mut RegionIterator,
     snapshot: &RegionSnapshot,
     key: &[u8],
     arena: &mut Arena,
-) -> Result<Option<Entry>> {
+) -> Result<Entry> {
     let mut lock_or_rollback_ts = Timestamp::ZERO;
     loop {
         let (_, commit_ts) = split_ts(cursor.key())?;
@@ -128,24 +126,25 @@ fn newest_entry(
                 if cursor.next()? && is_on_key(cursor, key) {
                     continue;
                 }
-                return Ok(None);
+                return Ok(Entry { lock_or_rollback_ts, cached: CachedValue::Absent, ..Entry::default() });
             }
         };
         if has_overlapped_rollback {
             lock_or_rollback_ts = lock_or_rollback_ts.max(commit_ts);
         }
-        return Ok(Some(Entry {
+        return Ok(Entry {
             commit_ts,
             start_ts,
             lock_or_rollback_ts,
             cached,
             continuous: true,
+            is_in_arena: true,
             ..Entry::default()
-        }));
+        });
     }
 }
 
-fn is_on_key(cursor: &RegionIterator, key: &[u8]) -> bool {
+pub(super) fn is_on_key(cursor: &RegionIterator, key: &[u8]) -> bool {
     split_ts(cursor.key()).is_ok_and(|(current, _)| current == key)
 }
 

@@ -1,12 +1,13 @@
-//! Decides where the fills after a miss start.
+//! Decides when a miss leads to a fill, and where the fill starts.
 //!
 //! A fill starts a little before the missed key. That serves descending scans, and closes the short gaps that
 //! random reads would otherwise leave between chunks. In a region that keeps missing, it also reads
-//! ahead, as long as memory is plentiful.
+//! ahead, as long as memory and CPU time are plentiful. Otherwise a fill waits until the misses have cost about as much
+//! as it does, which bounds the work that is wasted on keys that are not read again.
 
 use std::sync::atomic::Ordering;
 
-use super::{CachedValue, SharedQuota, VersionCache, successor};
+use super::{SharedQuota, VersionCache, successor};
 use crate::engine::{Cf, IterOptions};
 use crate::mvcc::Result;
 use crate::mvcc::key::split_ts;
@@ -19,14 +20,38 @@ const RECORDS_BEFORE: usize = if cfg!(test) { 1 } else { 128 };
 const MISSES_PER_CHUNK_AHEAD: u32 = 32;
 const CHUNKS_AHEAD_MAX: u32 = 16;
 
+/// The cost of a fill, in the unit of [`VersionCache::earns_fill`]. It is prime, so that the fills do not always go to
+/// the same key of a repeated statement.
+const FILL_COST: u32 = if cfg!(test) { 7 } else { 127 };
+
 impl VersionCache {
-    /// Loads an encoded key and its neighbors on both sides, unless they are cached. `snapshot` takes a new
+    /// Accounts for a miss of the given cost, and returns whether the misses have now paid for a fill. Reading one
+    /// key from the engine costs about 4.
+    pub fn earns_fill(&self, cost: u32) -> bool {
+        let (cost, before) =
+            (cost.min(FILL_COST), self.fill_credit.fetch_add(cost.min(FILL_COST), Ordering::Relaxed));
+        before % FILL_COST + cost >= FILL_COST
+    }
+
+    /// Returns whether at most half of the quota is used.
+    #[must_use]
+    pub fn has_spare_memory(&self) -> bool {
+        let SharedQuota { bytes, bytes_max } = &*self.quota;
+        bytes.load(Ordering::Relaxed) <= bytes_max.load(Ordering::Relaxed) / 2
+    }
+
+    /// Loads an encoded key and its neighbors on both sides, unless they are cached, and further chunks if it `reads_ahead`. `snapshot` takes a new
     /// snapshot of the region, if it can.
     ///
     /// # Errors
     ///
     /// Fails if storage cannot be read or a record is corrupt.
-    pub fn fill_around(&self, key: &[u8], snapshot: impl Fn() -> Option<RegionSnapshot>) -> Result<()> {
+    pub fn fill_around(
+        &self,
+        key: &[u8],
+        reads_ahead: bool,
+        snapshot: impl Fn() -> Option<RegionSnapshot>,
+    ) -> Result<()> {
         let load = |from: Vec<u8>| {
             let Some(fill) = self.fill(from) else { return Ok(None) };
             snapshot().map_or(Ok(None), |snapshot| fill.load(&snapshot))
@@ -40,23 +65,17 @@ impl VersionCache {
                 next = load(step_back(&snapshot, gap_start, key)?)?;
             }
         }
-        if self.is_unknown(key) {
+        // The key itself may have been loaded as a single row.
+        if self.state.read().is_unknown(key) {
             next = load(key.to_vec())?;
+        } else if next.is_none() && self.state.read().is_unknown(&successor(key)) {
+            next = load(successor(key))?;
         }
-        for _ in 0..self.chunks_ahead() {
-            let Some(from) = next else { break };
-            next = if self.has_capacity() { load(from)? } else { None };
+        for _ in 0..(self.misses.load(Ordering::Relaxed) / MISSES_PER_CHUNK_AHEAD).min(CHUNKS_AHEAD_MAX) {
+            let Some(from) = next.filter(|_| reads_ahead && self.has_spare_memory()) else { break };
+            next = load(from)?;
         }
         Ok(())
-    }
-
-    /// Returns the number of chunks to load after that of a missed key. Half of the quota is kept for missed keys.
-    fn chunks_ahead(&self) -> u32 {
-        let SharedQuota { bytes, bytes_max, .. } = &*self.quota;
-        if bytes.load(Ordering::Relaxed) > bytes_max.load(Ordering::Relaxed) / 2 {
-            return 0;
-        }
-        (self.misses.load(Ordering::Relaxed) / MISSES_PER_CHUNK_AHEAD).min(CHUNKS_AHEAD_MAX)
     }
 
     /// Returns the start of the gap between entries that ends at or contains `key`, if it is not cached.
@@ -68,13 +87,6 @@ impl VersionCache {
         }
         let previous = state.entries.iter_before(key).next();
         Some(previous.map(|(key, _)| successor(key)).unwrap_or_default())
-    }
-
-    fn is_unknown(&self, key: &[u8]) -> bool {
-        match self.state.read().find(key) {
-            Ok(entry) => matches!(entry.cached, CachedValue::Unknown),
-            Err(is_in_cached_gap) => !is_in_cached_gap,
-        }
     }
 }
 

@@ -10,6 +10,9 @@ use smallvec::SmallVec;
 /// Maximum number of keys in a leaf. Tests use a tiny value to exercise leaf boundaries.
 const LEAF_KEYS_MAX: usize = if cfg!(test) { 4 } else { 128 };
 
+/// Number of leaves that one call of [`KeyMap::retain_from`] examines.
+const RETAINED_LEAVES_MAX: usize = 4;
+
 /// An ordered map from byte strings to values.
 pub(super) struct KeyMap<V> {
     #[expect(clippy::vec_box, reason = "inserting a leaf moves the later ones")]
@@ -249,6 +252,31 @@ impl<V> KeyMap<V> {
             }
         }
         KeyMap { leaves: replaced }
+    }
+
+    /// Removes the entries that `keep` rejects from a few leaves, starting with that of `from`. Returns the first key
+    /// after those leaves.
+    pub(super) fn retain_from(
+        &mut self,
+        from: &[u8],
+        mut keep: impl FnMut(&[u8], &mut V) -> bool,
+    ) -> Option<Vec<u8>> {
+        let start = self.locate(from).0;
+        let end = self.leaves.len().min(start + RETAINED_LEAVES_MAX);
+        let mut kept = KeyMap::default();
+        for leaf in &mut self.leaves[start..end] {
+            for (index, mut value) in std::mem::take(&mut leaf.values).into_iter().enumerate() {
+                if keep(leaf.key(index), &mut value) {
+                    kept.push(leaf.key(index), value);
+                }
+            }
+        }
+        if let Some(last) = kept.leaves.last_mut() {
+            last.shrink_to_fit();
+        }
+        let next = self.leaves.get(end).map(|leaf| leaf.first.to_vec());
+        self.leaves.splice(start..end, kept.leaves);
+        next
     }
 
     /// Makes the first entry at or after `key` start a leaf, and returns the position of that leaf.

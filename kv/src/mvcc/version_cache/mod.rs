@@ -3,8 +3,9 @@
 //!
 //! A cache hit opens no cursors over versions, locks or LSM levels. The keys of a region are ordered, and
 //! each entry records whether any key can lie between it and its predecessor (`continuous`), so range reads
-//! are served too, as in ScyllaDB's row cache. After a miss, a whole chunk of the key space is loaded
-//! ([`VersionCache::fill_around`]).
+//! are served too, as in ScyllaDB's row cache. A point read or lock request that misses adds its own key
+//! ([`RowLoader`]), and repeated misses load whole chunks of the key space ([`VersionCache::fill_around`]). Entries are
+//! evicted by the CLOCK algorithm ([`VersionCaches::evict`]).
 //!
 //! Invariant: every entry matches the engine. The region's apply thread reports each change twice: before it
 //! is visible in the engine (the key has a pending change, so reads go to the engine), and after it is
@@ -15,12 +16,13 @@
 //! among the in-flight writes, which the read checks first.
 
 mod chunk;
+mod eviction;
 mod fill_position;
 mod key_map;
+mod row_loader;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use dashmap::DashMap;
@@ -31,6 +33,8 @@ use smallvec::SmallVec;
 
 use self::chunk::LoadedChunk;
 use self::key_map::KeyMap;
+use self::row_loader::RecentChanges;
+pub use self::row_loader::RowLoader;
 use super::Result;
 use super::key::{Key, split_ts};
 use super::pair::PairKey;
@@ -49,8 +53,6 @@ const NEW_KEYS_MAX: usize = if cfg!(test) { 2 } else { 256 };
 const MISSES_BEFORE_FILL: u32 = if cfg!(test) { 1 } else { 32 };
 /// Number of consecutive deleted keys at which a scan goes to the engine, which can skip their run.
 const DELETED_KEYS_MAX: usize = 512;
-/// Regions that have not been read for this long may be evicted.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The end of the last region, which sorts after every encoded key in use.
 const KEY_SPACE_END: [u8; 16] = [0xff; 16];
@@ -88,14 +90,29 @@ struct Entry {
     locked: bool,
     /// Number of changes that may be visible in the engine but are not yet applied to this entry.
     pending_changes: u32,
+    /// The entry was read since eviction last passed it.
+    is_referenced: AtomicBool,
+    /// The key and value share their allocation with those of other entries.
+    is_in_arena: bool,
 }
 
 /// The effect of a write on a key's cache entry.
 enum CacheChange {
     Locked(bool),
-    Version { commit_ts: Timestamp, start_ts: Timestamp, has_overlapped_rollback: bool, cached: CachedValue },
-    LockOrRollback { ts: Timestamp },
-    Removed { commit_ts: Timestamp },
+    Version {
+        commit_ts: Timestamp,
+        start_ts: Timestamp,
+        has_overlapped_rollback: bool,
+        cached: CachedValue,
+    },
+    LockOrRollback {
+        ts: Timestamp,
+    },
+    Removed {
+        commit_ts: Timestamp,
+    },
+    /// The key had no entry, so the write was not examined.
+    Unknown,
 }
 
 #[derive(Default)]
@@ -113,6 +130,7 @@ struct CacheState {
     is_filling: bool,
     /// Keys that changed since the current fill began.
     changed_during_fill: Vec<CacheKey>,
+    recent_changes: RecentChanges,
 }
 
 /// The reason why a read must go to the engine.
@@ -135,28 +153,15 @@ pub struct VersionCache {
     /// A change was reported while the cache was inactive.
     skipped: AtomicBool,
     misses: AtomicU32,
-    /// Time of the last hit, in seconds since the caches were created.
-    used_at: AtomicU32,
+    /// The cost of the misses that no fill has been charged to; see [`VersionCache::earns_fill`].
+    fill_credit: AtomicU32,
     quota: Arc<SharedQuota>,
 }
 
+#[derive(Default)]
 struct SharedQuota {
     bytes: AtomicUsize,
     bytes_max: AtomicUsize,
-    created_at: Instant,
-    last_eviction: Mutex<Instant>,
-}
-
-impl Default for SharedQuota {
-    fn default() -> Self {
-        let now = Instant::now();
-        SharedQuota {
-            bytes: AtomicUsize::new(0),
-            bytes_max: AtomicUsize::new(0),
-            created_at: now,
-            last_eviction: Mutex::new(now),
-        }
-    }
 }
 
 /// The version caches of all regions on a store, with a shared memory quota.
@@ -164,6 +169,8 @@ impl Default for SharedQuota {
 pub struct VersionCaches {
     regions: DashMap<RegionId, Arc<VersionCache>, ahash::RandomState>,
     quota: Arc<SharedQuota>,
+    /// The region and the encoded key at which eviction continues.
+    clock_hand: Mutex<(RegionId, Vec<u8>)>,
 }
 
 /// A fill in progress: its key range and the cache generation in which it began.
@@ -171,7 +178,7 @@ pub struct CacheFill<'a> {
     cache: &'a VersionCache,
     generation: u64,
     from: Vec<u8>,
-    /// The next key that is already cached.
+    /// A key that already has an entry, or empty for the end of the region.
     to: Vec<u8>,
 }
 
@@ -180,9 +187,7 @@ impl Drop for CacheFill<'_> {
         let mut state = self.cache.state.write();
         state.is_filling = false;
         state.changed_during_fill = Vec::new();
-        if state.is_unused() {
-            self.cache.is_active.store(false, Ordering::SeqCst);
-        }
+        self.cache.deactivate_if_unused(&mut state);
     }
 }
 
@@ -213,37 +218,11 @@ impl VersionCaches {
         self.regions.insert(region_id, Arc::clone(&cache));
         Some(cache)
     }
-
-    /// Returns whether the quota allows another fill, evicting idle regions if necessary.
-    #[must_use]
-    pub fn has_capacity(&self) -> bool {
-        if self.quota.has_capacity() {
-            return true;
-        }
-        let Some(mut last_eviction) = self.quota.last_eviction.try_lock() else { return false };
-        if last_eviction.elapsed() < IDLE_TIMEOUT / 10 {
-            return false;
-        }
-        *last_eviction = Instant::now();
-        let now = self.quota.now();
-        self.regions.retain(|_, cache| {
-            if now.saturating_sub(cache.used_at.load(Ordering::Relaxed)) >= IDLE_TIMEOUT.as_secs() as u32 {
-                cache.on_changes_missed();
-            }
-            // If the apply thread no longer holds the cache, the region is gone.
-            Arc::strong_count(cache) > 1
-        });
-        self.quota.has_capacity()
-    }
 }
 
 impl SharedQuota {
     fn has_capacity(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) + FILL_BYTES_MAX <= self.bytes_max.load(Ordering::Relaxed)
-    }
-
-    fn now(&self) -> u32 {
-        self.created_at.elapsed().as_secs() as u32
     }
 
     fn resize(&self, before: usize, after: usize) {
@@ -268,12 +247,29 @@ impl Entry {
         if self.pending_changes > 0 || self.locked {
             return Err(CacheMiss::Other);
         }
+        self.mark_referenced();
         match &self.cached {
             CachedValue::Unknown => Err(CacheMiss::Unknown(key.to_vec())),
             _ if self.commit_ts > ts => Err(CacheMiss::Other),
             CachedValue::TooLong => Err(CacheMiss::Other),
             CachedValue::Absent | CachedValue::RegionEnd => Ok(None),
             CachedValue::Value { raw, value } => Ok(Some((raw, value))),
+        }
+    }
+
+    /// Gives the key and value an allocation of their own, so that they keep no evicted neighbors in memory.
+    fn leave_arena(&mut self) {
+        if let (true, CachedValue::Value { raw, value }) =
+            (std::mem::take(&mut self.is_in_arena), &mut self.cached)
+        {
+            let mut pair = Bytes::from([&raw[..], value].concat());
+            (*value, *raw) = (pair.split_off(raw.len()), pair);
+        }
+    }
+
+    fn mark_referenced(&self) {
+        if !self.is_referenced.load(Ordering::Relaxed) {
+            self.is_referenced.store(true, Ordering::Relaxed);
         }
     }
 
@@ -289,6 +285,7 @@ impl Entry {
                 if commit_ts >= self.commit_ts =>
             {
                 (self.commit_ts, self.start_ts, self.cached) = (commit_ts, start_ts, cached);
+                self.is_in_arena = false;
                 self.lock_or_rollback_ts = self.lock_or_rollback_ts.max(if has_overlapped_rollback {
                     commit_ts
                 } else {
@@ -301,6 +298,7 @@ impl Entry {
             CacheChange::Removed { commit_ts } if commit_ts == self.commit_ts => {
                 self.cached = CachedValue::Unknown
             }
+            CacheChange::Unknown => self.cached = CachedValue::Unknown,
             CacheChange::Version { .. } | CacheChange::Removed { .. } => {}
         }
     }
@@ -330,9 +328,12 @@ impl CacheState {
         }
     }
 
-    /// Returns whether change notifications can safely be skipped.
-    fn is_unused(&self) -> bool {
-        self.entries.is_empty() && self.changes.is_empty() && !self.is_filling
+    /// Returns whether neither an entry nor a gap tells the state of `key`.
+    fn is_unknown(&self, key: &[u8]) -> bool {
+        match self.find(key) {
+            Ok(entry) => matches!(entry.cached, CachedValue::Unknown),
+            Err(is_in_cached_gap) => !is_in_cached_gap,
+        }
     }
 
     /// Removes all entries but keeps the pending changes. Returns the entries and their size in bytes.
@@ -363,7 +364,7 @@ impl VersionCache {
             is_active: AtomicBool::new(false),
             skipped: AtomicBool::new(false),
             misses: AtomicU32::new(0),
-            used_at: AtomicU32::new(quota.now()),
+            fill_credit: AtomicU32::new(0),
             quota,
         }
     }
@@ -391,10 +392,11 @@ impl VersionCache {
         self.quota.has_capacity()
     }
 
-    fn touch(&self) {
-        let now = self.quota.now();
-        if self.used_at.load(Ordering::Relaxed) != now {
-            self.used_at.store(now, Ordering::Relaxed);
+    /// Lets change notifications be skipped if nothing depends on them.
+    fn deactivate_if_unused(&self, state: &mut CacheState) {
+        if state.entries.is_empty() && state.changes.is_empty() && !state.is_filling {
+            self.is_active.store(false, Ordering::SeqCst);
+            state.generation += 1;
         }
     }
 
@@ -404,9 +406,7 @@ impl VersionCache {
     ///
     /// Returns a `CacheMiss` if the read must go to the engine.
     pub fn get(&self, key: &[u8], ts: Timestamp) -> std::result::Result<Option<VersionedValue>, CacheMiss> {
-        let version = self.state.read().get(key, ts, &mut 0)?;
-        self.touch();
-        Ok(version)
+        self.state.read().get(key, ts, &mut 0)
     }
 
     /// Like [`VersionCache::get`], for each of several keys.
@@ -417,11 +417,7 @@ impl VersionCache {
         ts: Timestamp,
     ) -> Vec<std::result::Result<Option<VersionedValue>, CacheMiss>> {
         let (state, mut last_leaf) = (self.state.read(), 0);
-        let versions: Vec<_> = keys.iter().map(|key| state.get(key.encoded(), ts, &mut last_leaf)).collect();
-        if versions.iter().any(std::result::Result::is_ok) {
-            self.touch();
-        }
-        versions
+        keys.iter().map(|key| state.get(key.encoded(), ts, &mut last_leaf)).collect()
     }
 
     /// Returns the newest write record of an encoded key, if it is at or below `ts`. The outer `None` is a
@@ -437,6 +433,7 @@ impl VersionCache {
         if entry.pending_changes > 0 {
             return None;
         }
+        entry.mark_referenced();
         let write = match &entry.cached {
             CachedValue::Unknown | CachedValue::TooLong | CachedValue::RegionEnd => return None,
             CachedValue::Absent if entry.commit_ts.is_zero() => {
@@ -488,14 +485,10 @@ impl VersionCache {
                 break;
             }
             if matches!(entry.cached, CachedValue::RegionEnd) || !upper.is_empty() && key >= upper {
-                self.touch();
                 return Ok(());
             }
             match entry.read(key, ts)? {
-                Some((raw, value)) if !visitor(raw, value) => {
-                    self.touch();
-                    return Ok(());
-                }
+                Some((raw, value)) if !visitor(raw, value) => return Ok(()),
                 Some(_) => deleted_keys = 0,
                 None if deleted_keys == DELETED_KEYS_MAX => return Err(CacheMiss::Other),
                 None => deleted_keys += 1,
@@ -537,7 +530,6 @@ impl VersionCache {
             }
             let is_done = pair.is_some_and(|(raw, value)| !visitor(raw, value)) || key <= lower;
             if is_done {
-                self.touch();
                 return Ok(());
             }
             (last, continuous) = (key, entry.continuous);
@@ -554,8 +546,17 @@ impl VersionCache {
             return None;
         }
         self.is_active.store(true, Ordering::SeqCst);
-        let next = state.entries.iter_from(&from).map(|(key, _)| key).find(|key| **key != from[..]);
-        let to = next.unwrap_or_default().to_vec();
+        // The fill replaces single rows, and ends where a cached range begins.
+        let mut later =
+            state.entries.iter_from(&from).filter(|(key, _)| **key != from[..]).enumerate().peekable();
+        let mut to = Vec::new();
+        while let Some((count, (key, entry))) = later.next() {
+            let starts_range = entry.continuous || later.peek().is_some_and(|(_, (_, next))| next.continuous);
+            if starts_range || count == chunk::KEYS_MAX {
+                to = key.to_vec();
+                break;
+            }
+        }
         Some(CacheFill { cache: self, generation: state.generation, from, to })
     }
 
@@ -629,16 +630,12 @@ fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-/// Translates a put or delete in the engine into a cache change.
-fn to_cache_change(cf: Cf, key: &[u8], value: Option<&[u8]>) -> Option<(CacheKey, CacheChange)> {
-    match (cf, value) {
-        (Cf::Lock, value) => Some((key.into(), CacheChange::Locked(value.is_some()))),
-        (Cf::Write, None) => {
-            let (key, commit_ts) = split_ts(key).ok()?;
-            Some((key.into(), CacheChange::Removed { commit_ts }))
-        }
-        (Cf::Write, Some(record)) => {
-            let (key, commit_ts) = split_ts(key).ok()?;
+/// Translates a put or delete in the engine into a cache change. `commit_ts` is `None` for a lock.
+fn to_cache_change(key: &[u8], commit_ts: Option<Timestamp>, value: Option<&[u8]>) -> Option<CacheChange> {
+    match (commit_ts, value) {
+        (None, value) => Some(CacheChange::Locked(value.is_some())),
+        (Some(commit_ts), None) => Some(CacheChange::Removed { commit_ts }),
+        (Some(commit_ts), Some(record)) => {
             let write = WriteRef::parse(record).ok()?;
             let cached = match (write.write_type, write.short_value) {
                 (WriteType::Put, Some(value)) => {
@@ -653,13 +650,12 @@ fn to_cache_change(cf: Cf, key: &[u8], value: Option<&[u8]>) -> Option<(CacheKey
                 (WriteType::Put, None) => CachedValue::Unknown,
                 (WriteType::Delete, _) => CachedValue::Absent,
                 (WriteType::Lock | WriteType::Rollback, _) => {
-                    return Some((key.into(), CacheChange::LockOrRollback { ts: commit_ts }));
+                    return Some(CacheChange::LockOrRollback { ts: commit_ts });
                 }
             };
             let (start_ts, has_overlapped_rollback) = (write.start_ts, write.has_overlapped_rollback);
-            Some((key.into(), CacheChange::Version { commit_ts, start_ts, has_overlapped_rollback, cached }))
+            Some(CacheChange::Version { commit_ts, start_ts, has_overlapped_rollback, cached })
         }
-        _ => None,
     }
 }
 
@@ -672,15 +668,23 @@ impl RecordObserver for VersionCache {
             self.skipped.store(true, Ordering::SeqCst);
             return;
         }
-        let Some((key, change)) = to_cache_change(cf, key, value) else { return };
+        let (key, commit_ts) = match split_ts(key) {
+            _ if cf == Cf::Lock => (key, None),
+            Ok((key, commit_ts)) => (key, Some(commit_ts)),
+            Err(_) => return,
+        };
         let mut state = self.state.write();
         let state = &mut *state;
-        match state.entries.seek_mut(&key) {
-            Some((entry, true)) => entry.pending_changes += 1,
-            None | Some((Entry { continuous: false, .. }, _)) => {}
+        let has_entry = match state.entries.seek_mut(key) {
+            Some((entry, true)) => {
+                entry.pending_changes += 1;
+                true
+            }
+            None | Some((Entry { continuous: false, .. }, _)) => false,
             // Keys from large write batches are unlikely to be read soon.
             Some((next, _)) if state.changes.len() >= NEW_KEYS_MAX || !self.quota.has_capacity() => {
                 next.continuous = false;
+                false
             }
             Some(_) => {
                 let entry = Entry {
@@ -689,13 +693,15 @@ impl RecordObserver for VersionCache {
                     pending_changes: 1,
                     ..Entry::default()
                 };
-                let bytes = entry.bytes(&key);
-                state.entries.insert(&key, entry);
+                let bytes = entry.bytes(key);
+                state.entries.insert(key, entry);
                 state.bytes += bytes;
                 self.quota.resize(0, bytes);
+                true
             }
-        }
-        state.changes.push((key, change));
+        };
+        let change = has_entry.then(|| to_cache_change(key, commit_ts, value)).flatten();
+        state.changes.push((key.into(), change.unwrap_or(CacheChange::Unknown)));
     }
 
     fn on_visible(&self) {
@@ -710,6 +716,7 @@ impl RecordObserver for VersionCache {
         }
         let before = state.bytes;
         for (key, change) in std::mem::take(&mut state.changes) {
+            state.recent_changes.record(&key);
             if state.is_filling {
                 state.changed_during_fill.push(key.clone());
             }
@@ -720,9 +727,7 @@ impl RecordObserver for VersionCache {
             }
         }
         self.quota.resize(before, state.bytes);
-        if state.is_unused() {
-            self.is_active.store(false, Ordering::SeqCst);
-        }
+        self.deactivate_if_unused(state);
     }
 
     fn on_changes_missed(&self) {

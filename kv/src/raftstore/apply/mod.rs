@@ -71,6 +71,8 @@ pub(crate) enum ApplyMsg {
     Resume {
         region_id: RegionId,
     },
+    /// Writes everything that was queued earlier, and then drops the sender.
+    Barrier(Sender<()>),
     Stop,
 }
 
@@ -204,6 +206,7 @@ impl Applier {
                 task.old_region = old;
                 let _ = self.region_tasks.send(RegionTask::Clear(task));
             }
+            ApplyMsg::Barrier(_passed) => return self.flush(),
             ApplyMsg::Stop => {
                 self.flush();
                 return false;

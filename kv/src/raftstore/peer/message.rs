@@ -143,6 +143,7 @@ impl Peer {
         let mut out = wrap_message(&self.region, self.peer, to_peer, message)?;
         // Zero is reserved for stores that do not report an applied index.
         out.applied_index = self.handle.applied_index().max(1);
+        out.lease_ms = self.lease_ms;
         if is_initial_message(message) {
             out.start_key = self.region.start_key.clone();
             out.end_key = self.region.end_key.clone();
@@ -170,14 +171,14 @@ impl Peer {
         });
     }
 
-    /// Wakes a hibernating follower if its leader's store is unreachable. Returns whether it was woken.
+    /// Prepares a follower for an election if its leader's store is unreachable. Returns whether it is.
     pub(crate) fn on_store_unreachable(&mut self, store_id: StoreId) -> bool {
         let leader = self.raft.raft.leader_id;
-        let is_affected = self.is_hibernating()
-            && !self.is_leader
+        let is_affected = !self.is_leader
             && self.region.peers.iter().any(|p| p.id() == PeerId(leader) && p.store_id() == store_id);
         if is_affected {
             self.wake();
+            self.on_leader_unreachable();
         }
         is_affected
     }
@@ -186,6 +187,8 @@ impl Peer {
     pub(crate) fn on_unreachable(&mut self, peer_id: PeerId) {
         if self.is_leader {
             self.raft.report_unreachable(peer_id.get());
+        } else if peer_id.get() == self.raft.raft.leader_id {
+            self.on_leader_unreachable();
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod conf_change;
 mod consistency;
+pub(crate) mod election;
 mod hibernate;
 mod merge;
 mod message;
@@ -29,7 +30,6 @@ use super::messages::Callback;
 use super::region_error;
 use super::registry::{ReadDelegate, RegionHandle};
 use super::storage::peer_storage::PeerStorage;
-use crate::config::RaftConfig;
 use crate::engine::{Error, Result};
 use crate::metrics;
 
@@ -102,6 +102,9 @@ pub(crate) struct Peer {
     leaderless_since: Option<Duration>,
     /// Randomizes election timeouts.
     rng: SplitMix64,
+    leader_watch: election::LeaderWatch,
+    /// The value of `RaftMessage::lease_ms`.
+    lease_ms: u32,
     hibernation: hibernate::HibernateState,
     checksums: consistency::Checksums,
     /// Set while the region is waiting to be merged into another.
@@ -164,8 +167,12 @@ impl Peer {
             election_tick: ctx.config.election_ticks,
             heartbeat_tick: ctx.config.heartbeat_ticks,
             applied,
-            max_size_per_msg: APPEND_SIZE_BYTES_MAX as u64,
-            max_inflight_msgs: 256,
+            max_size_per_msg: if ctx.config.optimizations.batching {
+                APPEND_SIZE_BYTES_MAX as u64
+            } else {
+                0
+            },
+            max_inflight_msgs: if ctx.config.optimizations.pipelining { 256 } else { 1 },
             check_quorum: true,
             pre_vote: true,
             skip_bcast_commit: true,
@@ -199,6 +206,8 @@ impl Peer {
             peer_applied_indexes: Vec::new(),
             lease_blocked_until: None,
             leaderless_since: None,
+            leader_watch: election::LeaderWatch::new(&ctx.config),
+            lease_ms: election::lease_ms(&ctx.config),
             hibernation: hibernate::HibernateState::default(),
             checksums: consistency::Checksums::default(),
             merge: None,
@@ -214,13 +223,6 @@ impl Peer {
     /// Returns whether the peer knows its region metadata.
     pub(crate) fn is_initialized(&self) -> bool {
         !self.region.peers.is_empty()
-    }
-
-    /// Suppresses voting after a restart, because the peer may have made lease promises that it no longer
-    /// remembers.
-    pub(crate) fn suppress_votes_after_restart(&mut self, ctx: &StoreContext) {
-        // Counted in ticks, because a clock jump produces only one tick.
-        self.vote_suppression_ticks = ctx.config.election_ticks;
     }
 
     /// Registers the peer with the registry and its apply thread.
@@ -253,12 +255,7 @@ impl Peer {
 
     pub(crate) fn tick(&mut self, ctx: &StoreContext) {
         self.vote_suppression_ticks = self.vote_suppression_ticks.saturating_sub(1);
-        let raft = &mut self.raft.raft;
-        if raft.election_elapsed == 0 {
-            // The randomization in raft-rs is not reproducible from a seed.
-            let ticks = ctx.config.election_ticks;
-            raft.set_randomized_election_timeout(ticks + self.rng.below(ticks as u64) as usize);
-        }
+        self.adjust_election_timer(ctx);
         self.raft.tick();
         self.expire_orphaned_proposals(ctx);
         self.reads.retry(&mut self.raft);
@@ -384,13 +381,6 @@ impl Peer {
             }
             _ => publish(),
         }
-    }
-
-    /// Returns the lease duration: the time for which a quorum's promise not to elect another leader holds.
-    pub(crate) fn lease_duration(config: &RaftConfig) -> Duration {
-        // Followers wait an election timeout before voting. Subtract one tick because the first may fire
-        // immediately, and one for clock drift.
-        config.tick.0 * (config.election_ticks as u32 - 2)
     }
 
     /// Returns the current Raft term.

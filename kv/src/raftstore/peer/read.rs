@@ -125,6 +125,7 @@ impl Peer {
     /// Extends the lease after a quorum acknowledged this leader at or after `confirmed_at`.
     pub(super) fn extend_lease(&mut self, ctx: &StoreContext, confirmed_at: Duration) {
         if !self.is_leader
+            || !ctx.config.optimizations.lease_reads
             || self.is_merging()
             || self.pending_splits > 0
             || self.is_only_voter()
@@ -136,7 +137,7 @@ impl Peer {
             return;
         }
         self.lease_blocked_until = None;
-        ctx.registry.extend_lease(&self.handle, confirmed_at, Peer::lease_duration(&ctx.config));
+        ctx.registry.extend_lease(&self.handle, confirmed_at, super::election::lease_duration(&ctx.config));
     }
 
     /// Handles read index requests confirmed by Raft, which also extend the lease.

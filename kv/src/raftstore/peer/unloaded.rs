@@ -29,6 +29,7 @@ pub(crate) struct UnloadedPeer {
     truncated: RaftTruncatedState,
     /// ID of the last read index request. IDs are never reused, because old responses may still be in flight.
     last_read_id: u64,
+    promised_ticks: usize,
     hibernating: bool,
 }
 
@@ -76,6 +77,7 @@ impl Peer {
             last_term: raft.raft_log.last_term(),
             truncated: *self.raft.store().truncated(),
             last_read_id: self.reads.last_id(),
+            promised_ticks: self.leader_watch.promised_ticks,
             hibernating: self.is_hibernating(),
         })
     }
@@ -109,6 +111,7 @@ impl Peer {
         let mut reloaded = Self::build(ctx, region, peer, storage, *last_index, Some(Arc::clone(handle)))?;
         reloaded.restore_role(unloaded);
         reloaded.reads.resume_at(unloaded.last_read_id);
+        reloaded.leader_watch.promised_ticks = unloaded.promised_ticks;
         reloaded.hibernation.resume(unloaded.hibernating);
         Ok(reloaded)
     }

@@ -22,8 +22,8 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use self::load::load_peers;
 use super::admin::{handover, split};
 use super::api::{
-    LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionEvent, RegionObserver, RegionResult,
-    WriteCallback, WriteData,
+    FailureFlag, LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionEvent, RegionObserver,
+    RegionResult, WriteCallback, WriteData,
 };
 use super::apply::{Applier, ApplyMsg, Backlog};
 use super::clock::MonotonicClock;
@@ -36,6 +36,7 @@ use super::registry::{ReadDelegate, RegionHandle, Registry, data_range};
 use super::storage::ingest::{self, IngestedFiles};
 use super::store_loop::StoreLoop;
 use super::worker::region::RegionWorker;
+use super::write_throttle::WriteThrottle;
 use super::{RegionSnapshot, command, region_error, worker};
 use crate::config::RaftConfig;
 use crate::engine::{Engine, EngineSnapshot, Error, RaftLog, Result};
@@ -139,6 +140,7 @@ impl RaftStore {
             clock,
             seed,
             raft_logger: slog::Logger::root(slog::Discard, slog::o!()),
+            throttle: WriteThrottle::default(),
             backlog: Backlog::default(),
             ingested: IngestedFiles::default(),
             round_started_at: stores.iter().map(|_| AtomicU64::new(0)).collect(),
@@ -153,7 +155,12 @@ impl RaftStore {
         let components = StoreComponents {
             loops,
             appliers: build_appliers(&ctx, apply_rxs, &check_tx),
-            region_worker: RegionWorker { engine, rx: region_rx, stores },
+            region_worker: RegionWorker {
+                engine,
+                rx: region_rx,
+                stores,
+                rewrites_snapshots: !ctx.config.optimizations.sst_snapshots,
+            },
             pd_events: pd_rx,
             size_checks: check_rx,
         };
@@ -381,11 +388,6 @@ impl RaftStore {
         let semaphore = &self.permits[(region_id.get() % self.permits.len() as u64) as usize];
         (semaphore, permits.min(self.ctx.config.proposals_max) as u32)
     }
-
-    fn propose(&self, region_id: RegionId, term: u64, data: Vec<u8>, callback: WriteCallback) {
-        let propose = StoreMsg::Propose { region_id, term, data, callback: Callback::Write(callback) };
-        let _ = self.ctx.store_sender(region_id).send(propose);
-    }
 }
 
 fn build_appliers(
@@ -495,6 +497,9 @@ impl RaftKv for RaftStore {
     }
 
     async fn write(&self, ctx: &kvrpcpb::Context, data: WriteData) -> RegionResult<()> {
+        if !data.allowed_on_disk_full && self.ctx.throttle.is_active() {
+            Box::pin(self.ctx.throttle.delay(data.size_bytes())).await;
+        }
         let (entry, term) = self.prepare(ctx, &data)?;
         drop(data);
         let (semaphore, permits) = self.permits_for(ctx.region_id(), entry.len());
@@ -504,11 +509,23 @@ impl RaftKv for RaftStore {
             drop(permit);
             let _ = tx.send(result);
         });
-        self.propose(ctx.region_id(), term, entry, callback);
+        let (region_id, callback) = (ctx.region_id(), Callback::Write(callback));
+        let _ = self.ctx.store_sender(region_id).send(StoreMsg::Propose {
+            region_id,
+            term,
+            data: entry,
+            callback,
+        });
         rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))
     }
 
-    fn write_with_callback(&self, ctx: &kvrpcpb::Context, data: WriteData, callback: WriteCallback) {
+    fn write_after(
+        &self,
+        ctx: &kvrpcpb::Context,
+        data: WriteData,
+        predecessors: Vec<FailureFlag>,
+        callback: WriteCallback,
+    ) {
         let (entry, term) = match self.prepare(ctx, &data) {
             Ok(prepared) => prepared,
             Err(error) => return callback(Err(error)),
@@ -520,7 +537,9 @@ impl RaftKv for RaftStore {
                     drop(permit);
                     callback(result);
                 });
-                self.propose(ctx.region_id(), term, entry, callback);
+                let region_id = ctx.region_id();
+                let propose = StoreMsg::ProposeAfter { region_id, term, data: entry, predecessors, callback };
+                let _ = self.ctx.store_sender(region_id).send(propose);
             }
             Err(_) => callback(Err(region_error::server_is_busy("too many proposals are waiting"))),
         }
@@ -548,6 +567,7 @@ impl RaftKv for RaftStore {
             applied_index: handle.applied_index(),
             applied_term: handle.applied_term(),
             merging: delegate.merging,
+            hibernating: handle.hibernating.load(Ordering::Acquire),
         })
     }
 

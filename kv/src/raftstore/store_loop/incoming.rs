@@ -82,7 +82,13 @@ impl StoreLoop {
         if raft.get_msg_type() == MessageType::MsgSnapshot {
             peer.step_snapshot(&self.ctx, &from, raft);
         } else {
+            let is_from_leader =
+                matches!(raft.get_msg_type(), MessageType::MsgAppend | MessageType::MsgHeartbeat);
+            let term = raft.term;
             peer.step(&self.ctx, &from, raft);
+            if is_from_leader {
+                peer.on_leader_message(&self.ctx, &from, term, message.lease_ms);
+            }
         }
         self.mark_pending(message.region_id());
     }

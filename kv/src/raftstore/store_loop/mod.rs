@@ -24,6 +24,7 @@ use rutile_proto::ids::RegionId;
 use self::incoming::PendingVotes;
 use self::log_writer::LogWriter;
 use self::peers::Peers;
+use super::api::FailureFlag;
 use super::apply::ApplyMsg;
 use super::context::StoreContext;
 use super::messages::Callback;
@@ -116,6 +117,7 @@ impl StoreLoop {
 
     /// Waits for messages or the next tick and handles them. Returns false if the thread must stop.
     fn wait(&mut self) -> bool {
+        let mut messages_max = if self.ctx.config.optimizations.batching { MESSAGES_MAX } else { 1 };
         if self.pending.is_empty() {
             let timeout = self.next_tick.saturating_sub(self.ctx.clock.now());
             match self.rx.recv_timeout(timeout) {
@@ -123,12 +125,13 @@ impl StoreLoop {
                     if !self.handle(msg) {
                         return false;
                     }
+                    messages_max -= 1;
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return false,
             }
         }
-        self.poll_messages(MESSAGES_MAX)
+        self.poll_messages(messages_max)
     }
 
     /// Handles queued messages and a due tick. Returns false if the thread must stop.
@@ -225,7 +228,10 @@ impl StoreLoop {
             }
         }
         self.ctx.transport.flush();
-        let benefits_from_async = self.ctx.config.log_writer && readies.iter().any(|ready| ready.replicates);
+        // The log writer combines the rounds that arrive during a write.
+        let benefits_from_async = self.ctx.config.log_writer
+            && self.ctx.config.optimizations.batching
+            && readies.iter().any(|ready| ready.replicates);
         if self.writer.is_busy()
             || (benefits_from_async && only_replication && readies.iter().all(PendingReady::can_write_async))
         {
@@ -268,6 +274,7 @@ impl StoreLoop {
             StoreMsg::Applied { results, .. } => results.is_empty(),
             // Raft messages are classified after they are decoded.
             StoreMsg::LogWritten
+            | StoreMsg::ProposeAfter { .. }
             | StoreMsg::Raft(_)
             | StoreMsg::ReadIndex { .. }
             | StoreMsg::AwaitApplied { .. } => true,
@@ -284,6 +291,17 @@ impl StoreLoop {
                 }
                 None => callback.fail(region_error::region_not_found(region_id)),
             },
+            StoreMsg::ProposeAfter { region_id, term, data, predecessors, callback } => {
+                if !predecessors.iter().any(FailureFlag::is_set) {
+                    return self.handle(StoreMsg::Propose {
+                        region_id,
+                        term,
+                        data,
+                        callback: Callback::Write(callback),
+                    });
+                }
+                callback(Err(region_error::stale_command()));
+            }
             StoreMsg::ReadIndex { region_id, requested_at: at, callback } => {
                 match self.peers.get(region_id) {
                     Some(peer) => {

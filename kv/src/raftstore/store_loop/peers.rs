@@ -54,7 +54,7 @@ impl Peers {
         }
     }
 
-    /// Wakes the hibernating peers whose leader is on an unreachable store, and returns their region IDs.
+    /// Notifies and wakes the peers whose leader is on an unreachable store, and returns their region IDs.
     pub(super) fn store_unreachable(&mut self, store_id: StoreId) -> Vec<RegionId> {
         let unloaded = self.unloaded.iter().filter(|(_, p)| p.has_leader_on(store_id)).map(|(id, _)| *id);
         let mut affected: Vec<RegionId> = unloaded.chain(self.active.keys().copied()).collect();

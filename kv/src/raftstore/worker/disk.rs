@@ -1,11 +1,11 @@
-//! Disk monitor: keeps the store's [`DiskState`](crate::raftstore::disk_state::DiskState) up to date.
+//! Disk monitor: keeps the store's [`DiskState`](crate::raftstore::disk_state::DiskState) and its write throttle up to date.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::raftstore::context::StoreContext;
 
-const INTERVAL: Duration = Duration::from_secs(1);
+const INTERVAL: Duration = Duration::from_millis(250);
 /// The interval while the usable space could be used up within a few ordinary ones.
 const LOW_SPACE_INTERVAL: Duration = Duration::from_millis(50);
 const LOW_SPACE_BYTES: u64 = 2 << 30;
@@ -21,6 +21,7 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
         })
         .await;
         refresh(&ctx, start.elapsed());
+        ctx.throttle.set_pressure(ctx.engine.write_pressure());
     }
 }
 

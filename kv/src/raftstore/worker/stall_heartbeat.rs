@@ -13,7 +13,7 @@ use raft::eraftpb::{Message, MessageType};
 use rutile_proto::raft_serverpb::RaftMessage;
 
 use crate::raftstore::context::StoreContext;
-use crate::raftstore::peer::wrap_message;
+use crate::raftstore::peer::{election, wrap_message};
 
 /// Maximum stall that is masked, in election timeouts.
 const STALL_ELECTION_TIMEOUTS_MAX: u32 = 3;
@@ -51,7 +51,10 @@ fn heartbeats(ctx: &StoreContext, thread: usize) -> Vec<RaftMessage> {
             (message.from, message.to, message.term) = (handle.peer.id, to.id, delegate.term);
             // Every log extends beyond index 1, whereas a commit index of 0 would create a peer.
             message.commit = 1;
-            messages.extend(wrap_message(&delegate.region, handle.peer, *to, &message));
+            let wrapped = wrap_message(&delegate.region, handle.peer, *to, &message);
+            messages.extend(
+                wrapped.map(|wrapped| RaftMessage { lease_ms: election::lease_ms(&ctx.config), ..wrapped }),
+            );
         }
     }
     messages

@@ -65,6 +65,10 @@ impl Session {
     pub(super) async fn run(mut self) {
         while !self.workload.lock().is_stopping {
             self.hold_back_gc();
+            if (self.workload.lock().commits / 16).is_multiple_of(4) && self.rng.random_bool(0.8) {
+                self.update_hot_row().await;
+                continue;
+            }
             let (mode, autocommit) = match self.rng.random_range(0..20) {
                 0..3 => (TxnMode::Optimistic, true),
                 3..4 => (TxnMode::Optimistic, false),
@@ -80,6 +84,12 @@ impl Session {
             sleep_ms(self.rng.random_range(1..20)).await;
         }
         self.workload.lock().read_ts_min.remove(&self.id);
+    }
+
+    /// Appends to the first row in an autocommit statement. All sessions do so at times, which forms pipelines.
+    async fn update_hot_row(&mut self) {
+        self.begin(TxnMode::Pessimistic, true, Isolation::RepeatableRead).await.upsert(0).await;
+        sleep_ms(1).await;
     }
 
     /// Reads the whole table and its index from a snapshot and returns the rows. Then locks all of it, which
@@ -121,8 +131,15 @@ impl Session {
             1 => ReadFrom::Stale,
             _ => ReadFrom::Leader,
         };
-        let options =
-            TxnOptions { mode, autocommit, read_from, lock_wait_ms: Some(1_000), ..TxnOptions::default() };
+        let pipelined = autocommit && mode == TxnMode::Pessimistic && self.rng.random_bool(0.7);
+        let options = TxnOptions {
+            mode,
+            autocommit,
+            read_from,
+            pipelined,
+            lock_wait_ms: Some(1_000),
+            ..TxnOptions::default()
+        };
         let start = self.tick();
         let txn = self.client.begin(options).await.expect("the simulated PD is always available");
         let began = Interval { start, end: self.tick() };
@@ -138,13 +155,14 @@ impl Session {
             txn,
             isolation,
             autocommit,
+            pipelined,
             began,
             snapshot_taken: (mode == TxnMode::Optimistic).then_some(began),
             known: BTreeMap::new(),
             record: Txn::default(),
         };
         running.log(&format!(
-            "begin {start_ts:?} {isolation:?} {mode:?} {read_from:?}, autocommit {autocommit}, range locks {range_locks}"
+            "begin {start_ts:?} {isolation:?} {mode:?} {read_from:?}, autocommit {autocommit}, pipelined {pipelined}, range locks {range_locks}"
         ));
         running
     }
@@ -158,6 +176,7 @@ struct RunningTxn<'a> {
     txn: Transaction,
     isolation: Isolation,
     autocommit: bool,
+    pipelined: bool,
     /// The interval in which the start timestamp was allocated.
     began: Interval,
     snapshot_taken: Option<Interval>,
@@ -177,6 +196,10 @@ impl Drop for RunningTxn<'_> {
                     *kind = ReadKind::Snapshot(self.began);
                 }
             }
+        }
+        if self.pipelined && record.outcome != Outcome::Committed {
+            // The application never sees these reads, which may be of versions that were not committed.
+            record.ops.retain(|op| !matches!(op, Op::Read(..)));
         }
         self.session.network.count(&format!("{:?} {:?}", self.isolation, record.outcome));
         self.session.workload.lock().history[self.index] = record;
@@ -216,6 +239,7 @@ impl RunningTxn<'_> {
             Error::LockLost { .. } | Error::Aborted { .. } => {
                 workload.has_faults
                     || self.is_optimistic()
+                    || self.pipelined
                     || !self.session.client.supports(Feature::RangeLocks)
             }
             _ => true,
@@ -263,11 +287,15 @@ impl RunningTxn<'_> {
             workload: Arc::clone(workload),
             rng: StdRng::from_rng(rng),
         };
-        let mut rival = session.begin(TxnMode::Pessimistic, true, Isolation::RepeatableRead).await;
-        if rival.run_statement(Statement::Upsert(row)).await {
-            rival.commit().await
+        session.begin(TxnMode::Pessimistic, true, Isolation::RepeatableRead).await.upsert(row).await;
+    }
+
+    /// Runs a whole transaction that appends to one row.
+    async fn upsert(mut self, row: Row) {
+        if self.run_statement(Statement::Upsert(row)).await {
+            self.commit().await
         } else {
-            rival.roll_back().await
+            self.roll_back().await
         }
     }
 

@@ -61,10 +61,14 @@ pub(super) fn index_key(row: Row, last: Element) -> Bytes {
     KeySpace::Index.key(bucket(last) * ROWS + row)
 }
 
-/// Encodes a list. Some rows are padded with zeros, which are not elements, so that their values are too long
-/// to be stored inline.
+/// Encodes a list. Some rows are padded with zeros, which are not elements, so that their values need the long
+/// inline format or are too long to be stored inline.
 pub(super) fn encode(row: Row, list: &[Element]) -> Bytes {
-    let padding = if row.is_multiple_of(5) { 256 } else { 0 };
+    let padding = match row % 10 {
+        0 => 256,
+        5 => 4096,
+        _ => 0,
+    };
     let elements = list.iter().flat_map(|element| element.to_be_bytes());
     elements.chain(std::iter::repeat_n(0, padding)).collect()
 }

@@ -40,7 +40,13 @@ fn histories_have_no_anomalies() {
     assert!(failed.is_empty(), "seeds {failed:?} failed; replay one with SIM_SEEDS and SIM_TRACE=1");
     if seeds.len() >= 12 {
         let outcomes = ["ReadCommitted Committed", "RepeatableRead Committed", "Serializable Committed"];
-        let mechanisms = ["kv_lock_read", "kv_resolve_lock", "safe point", "request with a version cache"];
+        let mechanisms = [
+            "kv_lock_read",
+            "kv_resolve_lock",
+            "safe point",
+            "pending version",
+            "request with a version cache",
+        ];
         for event in outcomes.into_iter().chain(mechanisms) {
             assert!(counts.get(event).is_some_and(|count| *count >= seeds.len() as u64), "{event} is rare");
         }
@@ -87,4 +93,9 @@ fn detects_snapshot_reads_that_ignore_locks() {
 #[test]
 fn detects_rollback_of_committed_secondary_keys() {
     assert_detected(Bug::RollBackCommitted, &[AnomalyKind::LostUpdate]);
+}
+
+#[test]
+fn detects_commit_on_top_of_a_failed_pipelined_commit() {
+    assert_detected(Bug::TrustPendingVersions, &[AnomalyKind::AbortedRead]);
 }

@@ -23,6 +23,8 @@ pub(super) enum Bug {
     ReadThroughLocks,
     /// The lock resolver rolls back the secondary keys of a committed transaction.
     RollBackCommitted,
+    /// The client relies on pending versions without having them confirmed.
+    TrustPendingVersions,
 }
 
 impl Bug {
@@ -45,6 +47,9 @@ impl Bug {
         match (self, response) {
             (Bug::IgnoreFailedValidation, StoreResponse::UpdateLocks(response)) => response.error = None,
             (Bug::RollBackCommitted, StoreResponse::CheckTxnStatus(response)) => response.commit_version = 0,
+            (Bug::TrustPendingVersions, StoreResponse::LockRead(response)) => {
+                response.pending_versions.clear()
+            }
             _ => {}
         }
     }
@@ -131,6 +136,9 @@ impl Transport for SimTransport {
                 network.trace(format_args!("store {store} receives {name} {id}: {request:?}"));
                 let mut response = dispatch(&service, request).await;
                 network.trace(format_args!("store {store} answers {name} {id}: {response:?}"));
+                if matches!(&response, StoreResponse::LockRead(read) if !read.pending_versions.is_empty()) {
+                    network.count("pending version");
+                }
                 if let Some(bug) = bug {
                     bug.alter_response(&mut response);
                 }

@@ -4,13 +4,13 @@ use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use rutile_proto::kvrpcpb::write_conflict::Reason;
-use rutile_proto::kvrpcpb::{Assertion, AssertionLevel, LockInfo, Op};
+use rutile_proto::kvrpcpb::{Assertion, AssertionLevel, LockInfo, Op, PendingVersion};
 
 use super::commit::put_commit_record;
 use super::conflict::Claim;
 use super::reader::{CommandReader, FoundLock};
 use super::{check_not_exists, is_rollback_of, own_lock_and_conflict};
-use crate::mvcc::SHORT_VALUE_LEN_MAX;
+use crate::mvcc::inline_value;
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::{Lock, LockType};
 use crate::mvcc::txn::MvccTxn;
@@ -47,6 +47,9 @@ pub struct PrewriteProps {
     pub skip_constraint_check: bool,
     pub assertion_level: AssertionLevel,
     pub is_retry: bool,
+    pub long_inline_values: bool,
+    /// Versions that must be committed before this transaction.
+    pub pending_versions: Vec<PendingVersion>,
 }
 
 impl PrewriteProps {
@@ -366,7 +369,7 @@ fn write_lock(
     lock.shared = mutation.is_shared();
     if let Some(value) = value {
         out.txn.set_adds_data();
-        if value.len() <= SHORT_VALUE_LEN_MAX {
+        if value.len() <= inline_value::len_max(props.long_inline_values) {
             lock.short_value = Some(value.clone());
         } else {
             out.txn.put_value(key, props.start_ts, value.clone());

@@ -3,11 +3,13 @@
 
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::PendingVersion;
 
 use super::reader::CommandReader;
 use crate::mvcc::changes::changed_since;
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::LockType;
+use crate::mvcc::reader::TxnRecord;
 use crate::mvcc::{self, ReadOptions};
 use crate::txn::error::{Error, Result};
 use crate::txn::lock_manager::span::KeySpan;
@@ -46,4 +48,32 @@ pub fn validate_lost_range(reader: &CommandReader, span: &KeySpan, start_ts: Tim
             Err(error) => return Err(error.into()),
         };
     changed.map_or(Ok(()), |key| Err(Error::LockLost { start_ts, key }))
+}
+
+/// Checks that the pending versions which transaction `start_ts` has read are committed, or precede this command in
+/// the log. `is_latched` tells whether the command holds the latch of a key.
+///
+/// # Errors
+///
+/// Fails with `LockLost` if a version's commit has failed, or with `InvalidRequest` if its key is not latched.
+pub fn validate_pending_versions(
+    reader: &mut CommandReader,
+    versions: &[PendingVersion],
+    start_ts: Timestamp,
+    is_latched: impl Fn(&Key) -> bool,
+) -> Result<()> {
+    for version in versions {
+        let key = Key::from_raw(&version.key);
+        if !is_latched(&key) {
+            return Err(Error::InvalidRequest(
+                "a pending version of a key that the request does not name".into(),
+            ));
+        }
+        match reader.txn_record(&key, Timestamp(version.start_version))? {
+            TxnRecord::Own { commit_ts, write }
+                if write.is_data() && commit_ts.0 == version.commit_version => {}
+            _ => return Err(Error::LockLost { start_ts, key: version.key.clone() }),
+        }
+    }
+    Ok(())
 }

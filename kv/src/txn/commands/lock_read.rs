@@ -7,7 +7,9 @@ use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::lock_read_request::{AbsentKey, OnConflict, Scan};
 use rutile_proto::kvrpcpb::lock_read_response::Entry;
-use rutile_proto::kvrpcpb::{Context, LockInfo, LockReadRequest, LockReadResponse, RangeLock};
+use rutile_proto::kvrpcpb::{
+    Context, LockInfo, LockReadRequest, LockReadResponse, PendingVersion, RangeLock,
+};
 
 use super::read::bytes_max;
 use crate::mvcc::key::Key;
@@ -50,6 +52,7 @@ struct Reply {
     blocked_by: Option<Box<LockInfo>>,
     skipped_locks: Vec<LockInfo>,
     newest_ts: Timestamp,
+    pending_versions: Vec<PendingVersion>,
 }
 
 impl<'a> LockRead<'a> {
@@ -123,6 +126,11 @@ impl<'a> LockRead<'a> {
                 Some(put) if !req.key_only => reader.load_value(key, &put)?.unwrap_or_default(),
                 _ => Bytes::new(),
             };
+            locked.pending_versions.extend(reader.pending_version(key).map(|record| PendingVersion {
+                key: key.raw().clone(),
+                start_version: record.write.start_ts.0,
+                commit_version: record.commit_ts.0,
+            }));
             bytes += value.len();
             locked.newest_ts = locked.newest_ts.max(newest_ts);
             locked.entries.push(Entry { key: Bytes::new(), value, exists, skipped });
@@ -171,6 +179,7 @@ impl<'a> LockRead<'a> {
             resume_key: rest.map(|rest| if reverse { rest.end } else { rest.start }),
             newest_commit_ts: reply.newest_ts.0,
             skipped_locks: reply.skipped_locks,
+            pending_versions: reply.pending_versions,
         })
     }
 
@@ -237,11 +246,18 @@ impl Scheduler {
     /// Makes one attempt to lock the keys, and queues the request if it must wait.
     async fn try_lock_keys(&self, read: &mut LockRead<'_>) -> Result<()> {
         let req = read.req;
-        let mut latched = self.start(read.ctx, read.keys.iter()).await?;
+        // A key that gets a write intent is usually new, so a fill of its gap helps more than its own entry.
+        let is_read = req.keys.iter().any(|key| key.absent() != AbsentKey::WriteIntent);
+        let loader = if is_read { self.row_loader(read.ctx, read.keys.len()) } else { None };
+        let mut latched = self.start_pipelined(read.ctx, read.keys.iter(), req.pipelined).await?;
+        if let Some(loader) = loader {
+            loader.load(latched.reader.snapshot(), &read.keys)?;
+        }
         let mut txn = MvccTxn::new();
         let reply = read.lock_keys(&mut txn, &mut latched.reader);
         latched.reader.memory().check_current()?;
         let reply = reply?;
+        self.on_write_misses(read.ctx, latched.reader.take_cache_misses());
         if reply.blocked_by.is_some() && reply.entries.is_empty() && req.on_conflict() == OnConflict::Wait {
             read.reply = reply;
             let request = read.wait_request(requested_mode(&req.keys[0]));

@@ -12,10 +12,15 @@ use crate::txn::actions::prewrite::{
     CommitKind, Mutation, OnePhaseLock, PrewriteOutput, PrewriteProps, commit_one_phase, prewrite,
 };
 use crate::txn::actions::reader::CommandReader;
+use crate::txn::actions::validate_locks::validate_pending_versions;
 use crate::txn::error::{Error, Result};
 use crate::txn::lock_manager::concurrency::InFlightLocks;
 use crate::txn::scheduler::locking::RangeLocks;
+use crate::txn::scheduler::pipeline::commit_records;
 use crate::txn::scheduler::{LatchedCommand, Scheduler};
+
+/// Maximum number of keys in a pipelined commit, and in a prewrite whose cache misses lead to fills.
+const SMALL_TXN_KEYS_MAX: usize = 16;
 
 /// The outcome of a whole prewrite request.
 enum PrewriteOutcome {
@@ -41,7 +46,11 @@ impl Scheduler {
         let use_async_commit = req.use_async_commit;
         let (ranges, other_ranges) =
             self.split_range_locks(&ctx, Timestamp(req.start_version), &req.range_locks);
+        let is_small = req.mutations.len() <= SMALL_TXN_KEYS_MAX;
+        let mut is_pipelined = req.pipelined && req.try_one_pc && req.range_locks.is_empty() && is_small;
         let (mut props, mutations) = parse_request(&ctx, req)?;
+        // The record of a shared lock need not be the newest of its key.
+        is_pipelined &= !mutations.iter().any(Mutation::is_shared);
         if mutations.iter().any(|m| m.checks_absence()) {
             self.observe_ts(props.start_ts).await?;
         }
@@ -51,9 +60,12 @@ impl Scheduler {
             self.observe_ts(props.min_commit_ts.prev().max(props.for_update_ts)).await?;
         }
         let mut is_range_latched = false;
-        let (mut latched, outcome) = loop {
+        let (mut latched, outcome, records) = loop {
             let keys = mutations.iter().map(|m| &m.key);
-            let mut latched = self.start_with_range_locks(&ctx, keys, &ranges, is_range_latched).await?;
+            let mut latched = match is_pipelined {
+                true => self.start_pipelined(&ctx, keys, true).await?,
+                false => self.start_with_range_locks(&ctx, keys, &ranges, is_range_latched).await?,
+            };
             if props.kind != CommitKind::TwoPhase {
                 self.sync_max_ts(&latched).await?;
             }
@@ -65,18 +77,39 @@ impl Scheduler {
                 is_range_latched,
             );
             latched.reader.memory().check_current()?;
+            let records = match &outcome {
+                Ok(Some(PrewriteOutcome::Prewritten(txn, ..)))
+                    if is_pipelined && props.kind == CommitKind::OnePhase =>
+                {
+                    commit_records(txn)
+                }
+                _ => None,
+            };
+            if records.is_none() && latched.reader.has_pending() {
+                // Any other outcome must be based on durable versions.
+                is_pipelined = false;
+                continue;
+            }
             match outcome? {
-                Some(outcome) => break (latched, outcome),
+                Some(outcome) => break (latched, outcome, records),
                 None => is_range_latched = true,
             }
         };
+        if is_small {
+            self.on_write_misses(&ctx, latched.reader.take_cache_misses());
+        }
         let mut response = PrewriteResponse::default();
         match outcome {
             PrewriteOutcome::Prewritten(txn, in_flight, min_commit_ts) => {
                 if props.kind == CommitKind::OnePhase {
                     latched.release_on_finish(ranges);
                 }
-                self.finish(&ctx, latched, txn, Some(in_flight)).await?;
+                match records {
+                    Some(records) => {
+                        Box::pin(self.finish_pipelined(&ctx, latched, (txn, records), in_flight)).await?
+                    }
+                    None => self.finish(&ctx, latched, txn, Some(in_flight)).await?,
+                }
                 if props.kind == CommitKind::OnePhase {
                     response.one_pc_commit_ts = min_commit_ts.0;
                 }
@@ -177,6 +210,8 @@ impl Scheduler {
                 e => return Err(e),
             }
         }
+        let is_latched = |key: &Key| mutations.iter().any(|mutation| mutation.key == *key);
+        validate_pending_versions(reader, &props.pending_versions, props.start_ts, is_latched)?;
         if !locked.is_empty() {
             return Ok(PrewriteOutcome::Locked(locked));
         }
@@ -251,6 +286,8 @@ fn parse_request(ctx: &Context, req: PrewriteRequest) -> Result<(PrewriteProps, 
         skip_constraint_check: req.skip_constraint_check,
         assertion_level: req.assertion_level(),
         is_retry: ctx.is_retry_request,
+        long_inline_values: req.long_inline_values,
+        pending_versions: req.pending_versions,
         primary: req.primary_lock,
         secondaries: req.secondaries,
     };

@@ -8,7 +8,7 @@ use super::keys;
 use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
 use crate::txn::actions::pessimistic_rollback::pessimistic_rollback;
-use crate::txn::actions::validate_locks::validate_key;
+use crate::txn::actions::validate_locks::{validate_key, validate_pending_versions};
 use crate::txn::error::{Error, Result};
 use crate::txn::scheduler::locking::RangeLocks;
 use crate::txn::scheduler::{LatchedCommand, Scheduler};
@@ -30,6 +30,9 @@ impl Scheduler {
             self.observe_ts(Timestamp(req.commit_version)).await?;
         }
         let mut latched = self.start_with_range_locks(&ctx, keys.iter(), &ranges, false).await?;
+        validate_pending_versions(&mut latched.reader, &req.pending_versions, start_ts, |key| {
+            keys.contains(key)
+        })?;
         let mut validation = Ok(());
         if validates {
             let mut lost = ranges.lost(&latched);

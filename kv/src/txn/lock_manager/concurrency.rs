@@ -6,6 +6,7 @@
 //! write is applied. Either the reader sees the lock, or the writer sees the reader's timestamp.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::LockInfo;
+use smallvec::SmallVec;
 use tokio::sync::Notify;
 
 use crate::mvcc::key::Key;
@@ -24,8 +26,15 @@ const SHARD_IDLE_CAPACITY: usize = 14;
 
 struct InFlightEntry {
     raw_key: Bytes,
-    /// The lock without its value. The keys of a request usually share it.
-    lock: Arc<Lock>,
+    /// The locks without their values, oldest first; several if commits are pipelined. The keys of a request usually
+    /// share one.
+    locks: SmallVec<[Arc<Lock>; 1]>,
+}
+
+impl InFlightEntry {
+    fn blocking(&self, read_ts: Timestamp, bypass: &[u64]) -> Option<&Arc<Lock>> {
+        self.locks.iter().find(|lock| lock.blocks_read(&self.raw_key, read_ts, bypass))
+    }
 }
 
 #[derive(Default)]
@@ -51,8 +60,7 @@ pub struct ConcurrencyManager(Arc<Inner>);
 #[must_use]
 pub struct InFlightLocks {
     manager: ConcurrencyManager,
-    keys: Vec<Arc<[u8]>>,
-    last_lock: Option<Arc<Lock>>,
+    locks: Vec<(Arc<[u8]>, Arc<Lock>)>,
 }
 
 impl Default for ConcurrencyManager {
@@ -86,7 +94,7 @@ impl ConcurrencyManager {
 
     /// Creates an empty set of in-flight locks.
     pub fn in_flight(&self) -> InFlightLocks {
-        InFlightLocks { manager: self.clone(), keys: Vec::new(), last_lock: None }
+        InFlightLocks { manager: self.clone(), locks: Vec::new() }
     }
 
     /// Returns the in-flight lock that blocks a read of `key` at `read_ts`, if any.
@@ -96,8 +104,7 @@ impl ConcurrencyManager {
             return None;
         }
         let locks = self.shard(key.encoded()).locks.lock();
-        let entry = locks.get(key.encoded())?;
-        entry.lock.blocks_read(key.raw(), read_ts, bypass).then(|| entry.lock.to_info(key.raw().clone()))
+        Some(locks.get(key.encoded())?.blocking(read_ts, bypass)?.to_info(key.raw().clone()))
     }
 
     /// Returns the first in-flight lock that blocks a read of `[start, end)` (encoded keys; an empty end means
@@ -115,12 +122,11 @@ impl ConcurrencyManager {
         }
         let first_in = |shard: &Shard| {
             let locks = shard.locks.lock();
-            let blocking = locks.iter().filter(|(encoded, entry)| {
-                rutile_proto::key::in_range(encoded, start, end)
-                    && entry.lock.blocks_read(&entry.raw_key, read_ts, bypass)
-            });
-            let entry = blocking.map(|(_, entry)| entry).min_by_key(|entry| &entry.raw_key)?;
-            Some((Key::from_raw(&entry.raw_key), entry.lock.to_info(entry.raw_key.clone())))
+            let inside = locks.iter().filter(|(encoded, _)| rutile_proto::key::in_range(encoded, start, end));
+            let blocking =
+                inside.filter_map(|(_, entry)| Some((&entry.raw_key, entry.blocking(read_ts, bypass)?)));
+            let (raw_key, lock) = blocking.min_by_key(|(raw_key, _)| *raw_key)?;
+            Some((Key::from_raw(raw_key), lock.to_info(raw_key.clone())))
         };
         self.0.shards.iter().filter_map(first_in).min_by(|a, b| a.0.encoded().cmp(b.0.encoded()))
     }
@@ -132,7 +138,9 @@ impl ConcurrencyManager {
         if self.0.lock_count.load(Ordering::SeqCst) == 0 {
             return None;
         }
-        let smallest = |shard: &Shard| shard.locks.lock().values().map(|entry| bound(&entry.lock)).min();
+        let smallest = |shard: &Shard| {
+            shard.locks.lock().values().flat_map(|entry| &entry.locks).map(|lock| bound(lock)).min()
+        };
         self.0.shards.iter().filter_map(smallest).min()
     }
 
@@ -160,36 +168,33 @@ impl InFlightLocks {
         let lower_bound = self.manager.max_ts().max(lock.start_ts).max(lock.for_update_ts).next();
         lock.min_commit_ts = lock.min_commit_ts.max(lower_bound);
         let value = lock.short_value.take();
-        let visible =
-            self.last_lock.take().filter(|last| **last == *lock).unwrap_or_else(|| Arc::new(lock.clone()));
-        (lock.short_value, self.last_lock) = (value, Some(Arc::clone(&visible)));
+        let same = self.locks.last().map(|(_, last)| last).filter(|last| ***last == *lock);
+        let visible = same.map_or_else(|| Arc::new(lock.clone()), Arc::clone);
+        lock.short_value = value;
         let encoded: Arc<[u8]> = key.encoded().into();
-        let previous =
-            locks.insert(Arc::clone(&encoded), InFlightEntry { raw_key: key.raw().clone(), lock: visible });
+        let new_entry = || InFlightEntry { raw_key: key.raw().clone(), locks: SmallVec::new() };
+        locks.entry(Arc::clone(&encoded)).or_insert_with(new_entry).locks.push(Arc::clone(&visible));
         drop(locks);
-        match previous {
-            None => self.keys.push(encoded),
-            // The request contains the same key twice.
-            Some(entry) => {
-                let same = entry.lock.start_ts == lock.start_ts;
-                assert!(same, "two transactions hold the latch of one key");
-                inner.lock_count.fetch_sub(1, Ordering::SeqCst);
-            }
-        }
+        self.locks.push((encoded, visible));
     }
 
     /// Returns whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.keys.is_empty()
+        self.locks.is_empty()
     }
 
     /// Removes all locks of this set and wakes waiting readers.
     pub fn clear(&mut self) {
-        for key in self.keys.drain(..) {
+        for (key, lock) in self.locks.drain(..) {
             let shard = self.manager.shard(&key);
             let mut locks = shard.locks.lock();
-            locks.remove(&key);
+            if let Entry::Occupied(mut entry) = locks.entry(key) {
+                entry.get_mut().locks.retain(|other| !Arc::ptr_eq(other, &lock));
+                if entry.get().locks.is_empty() {
+                    entry.remove();
+                }
+            }
             // Range reads iterate over the whole capacity, so release what a large transaction allocated.
             if locks.is_empty() {
                 locks.shrink_to(SHARD_IDLE_CAPACITY);

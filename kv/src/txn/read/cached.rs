@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use rutile_expr::background;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{CommandPri, Context, IsolationLevel};
 
@@ -14,8 +15,8 @@ use crate::metrics;
 use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;
 use crate::mvcc::point_getter::VersionedValue;
-use crate::mvcc::version_cache::{CacheMiss, VersionCache};
-use crate::raftstore::{FlowCounter, RaftKv};
+use crate::mvcc::version_cache::{CacheMiss, RowLoader, VersionCache, VersionCaches};
+use crate::raftstore::{FlowCounter, RaftKv, RegionSnapshot};
 use crate::txn::error::Result;
 use crate::txn::scheduler::Scheduler;
 
@@ -23,6 +24,18 @@ use crate::txn::scheduler::Scheduler;
 const FILL_KEYS_MAX: usize = 256;
 /// Maximum number of reads whose fills are waiting. The misses of further reads are ignored.
 const QUEUED_FILLS_MAX: usize = 16;
+
+/// Maximum number of keys that one request adds to the cache itself.
+const LOADED_ROWS_MAX: usize = 64;
+
+/// The source of a miss. Its value is the [cost](VersionCache::earns_fill) that a fill could have saved.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum MissKind {
+    /// A write gains less than a read, because the apply thread then has to maintain its entry.
+    Write = 1,
+    PointRead = 4,
+    Scan = 32,
+}
 
 /// A leader read that tries the version cache first.
 pub struct CachedRead {
@@ -65,6 +78,31 @@ impl CachedRead {
         versions.into_iter().map(|version| self.hit(version)).collect()
     }
 
+    /// Returns a loader for the missed keys of a point read. The snapshot must be taken afterwards.
+    #[must_use]
+    pub fn row_loader(&self) -> Option<RowLoader> {
+        let (cache, _) =
+            self.cache.as_ref().filter(|_| (1..=LOADED_ROWS_MAX).contains(&self.missed.len()))?;
+        RowLoader::new(Arc::clone(cache))
+    }
+
+    /// Loads the missed `keys`. Returns the version of each, or `None` for a key that must still be read from the engine.
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read or a record is corrupt.
+    pub fn load(
+        &self,
+        loader: &RowLoader,
+        snapshot: &RegionSnapshot,
+        keys: &[Key],
+        ts: Timestamp,
+    ) -> Result<Vec<Option<Option<VersionedValue>>>> {
+        loader.load(snapshot, keys)?;
+        let (cache, _) = self.cache.as_ref().expect("the loader belongs to this read's cache");
+        Ok(cache.get_all(keys, ts).into_iter().map(std::result::Result::ok).collect())
+    }
+
     /// Returns whether the read has met a key that is not cached.
     #[must_use]
     pub fn has_missed(&self) -> bool {
@@ -98,6 +136,7 @@ struct FillRequest {
     ctx: Context,
     cache: Arc<VersionCache>,
     keys: Vec<Vec<u8>>,
+    reads_ahead: bool,
 }
 
 /// The fills that a store has yet to run, one at a time.
@@ -127,11 +166,12 @@ impl FillQueue {
     }
 
     /// Runs fills until the queue is empty. The reference is weak so that they do not keep a stopped store open.
-    fn drain(&self, raft: &Weak<dyn RaftKv>) {
-        while let Some(FillRequest { ctx, cache, keys }) = self.pop() {
+    fn drain(&self, raft: &Weak<dyn RaftKv>, caches: &VersionCaches) {
+        while let Some(FillRequest { ctx, cache, keys, reads_ahead }) = self.pop() {
+            caches.evict();
             for key in keys {
                 let Some(raft) = raft.upgrade().filter(|_| cache.has_capacity()) else { break };
-                if let Err(error) = cache.fill_around(&key, || raft.try_snapshot(&ctx)?.ok()) {
+                if let Err(error) = cache.fill_around(&key, reads_ahead, || raft.try_snapshot(&ctx)?.ok()) {
                     tracing::warn!(region_id = ctx.region_id, %error, "failed to fill the version cache");
                     break;
                 }
@@ -155,8 +195,7 @@ impl Scheduler {
         let is_cacheable = !ctx.stale_read
             && !ctx.replica_read
             && !options.skip_cache
-            && options.isolation == IsolationLevel::Si
-            && options.access_locks.is_empty();
+            && options.isolation == IsolationLevel::Si;
         if !is_cacheable {
             return Ok(None);
         }
@@ -168,27 +207,52 @@ impl Scheduler {
         Ok(Some(CachedRead { cache: flow.map(|flow| (cache, flow)), missed: Vec::new() }))
     }
 
+    /// Returns a loader for the keys of a lock request. The snapshot must be taken afterwards.
+    #[must_use]
+    pub fn row_loader(&self, ctx: &Context, key_count: usize) -> Option<RowLoader> {
+        let cache = self.version_caches().get(ctx.region_id()).filter(|_| key_count <= LOADED_ROWS_MAX)?;
+        self.raft().check_cached_read(ctx, &*cache)?;
+        RowLoader::new(cache)
+    }
+
     /// Has the cache filled after a read that missed, so that nearby reads can hit.
-    pub fn fill_cache(&self, ctx: &Context, read: Option<CachedRead>) {
-        let Some(read) = read.filter(|read| read.has_missed() && ctx.priority() != CommandPri::Low) else {
+    pub fn fill_cache(&self, ctx: &Context, read: Option<CachedRead>, kind: MissKind) {
+        self.on_misses(ctx, read.map(|read| read.missed).unwrap_or_default(), kind);
+    }
+
+    /// Has the cache filled around encoded keys that a write command had to look up in the engine. A cached gap tells
+    /// later inserts that their keys are absent.
+    pub fn on_write_misses(&self, ctx: &Context, keys: Vec<Vec<u8>>) {
+        self.on_misses(ctx, keys, MissKind::Write);
+    }
+
+    fn on_misses(&self, ctx: &Context, mut keys: Vec<Vec<u8>>, kind: MissKind) {
+        if keys.is_empty() || ctx.priority() == CommandPri::Low {
             return;
-        };
+        }
         let (caches, region_id) = (self.version_caches(), ctx.region_id());
         let Some(cache) = caches.get(region_id).or_else(|| caches.create(region_id)) else { return };
-        if !cache.should_fill() || !caches.has_capacity() {
+        if !cache.should_fill()
+            || (self.raft().check_cached_read(ctx, &*cache).is_none()
+                && !self.raft().set_record_observer(region_id, Arc::clone(&cache) as _))
+        {
             return;
         }
-        if !self.raft().set_record_observer(region_id, Arc::clone(&cache) as _) {
+        let reads_ahead =
+            kind != MissKind::Write && cache.has_spare_memory() && (cfg!(test) || background::has_idle_cpu());
+        keys.retain(|_| reads_ahead || cache.earns_fill(kind as u32));
+        // A request without keys only makes room.
+        if (keys.is_empty() && cache.has_capacity())
+            || !self.fill_queue().push(FillRequest { ctx: ctx.clone(), cache, keys, reads_ahead })
+        {
             return;
         }
-        if !self.fill_queue().push(FillRequest { ctx: ctx.clone(), cache, keys: read.missed }) {
-            return;
-        }
-        let (queue, raft) = (Arc::clone(self.fill_queue()), Arc::downgrade(self.raft()));
+        let (queue, raft, caches) =
+            (Arc::clone(self.fill_queue()), Arc::downgrade(self.raft()), Arc::clone(caches));
         match tokio::runtime::Handle::try_current() {
             // Unit tests and the simulation are deterministic.
-            Ok(runtime) if !cfg!(test) => drop(runtime.spawn_blocking(move || queue.drain(&raft))),
-            _ => queue.drain(&raft),
+            Ok(runtime) if !cfg!(test) => drop(runtime.spawn_blocking(move || queue.drain(&raft, &caches))),
+            _ => queue.drain(&raft, &caches),
         }
     }
 }

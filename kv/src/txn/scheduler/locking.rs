@@ -14,7 +14,7 @@ use crate::mvcc::key::Key;
 use crate::txn::actions::conflict::check_uncontended;
 use crate::txn::actions::reader::CommandReader;
 use crate::txn::actions::validate_locks::validate_lost_range;
-use crate::txn::error::Result;
+use crate::txn::error::{Error, Result};
 use crate::txn::lock_manager::lock_wait::{WaitHandle, WaitRequest};
 use crate::txn::lock_manager::memory_locks::RegionView;
 use crate::txn::lock_manager::mode::Holder;
@@ -204,15 +204,21 @@ impl Scheduler {
     /// Fails with `KeyIsLocked` if an exclusive locking read of a key would have to wait, or on a region or
     /// storage error.
     pub async fn report_locks(&self, ctx: &Context, start_ts: Timestamp, keys: &[Key]) -> Result<()> {
+        // Waiting for a commit in flight would most likely end in a write conflict.
+        if let Some(lock) =
+            keys.iter().find_map(|key| self.0.concurrency.blocking_lock(key, Timestamp::MAX, &[]))
+        {
+            return Err(Error::locked(lock));
+        }
         if !self.0.memory_locks.any_locked(ctx.region_id(), keys)
             && !keys.iter().any(|key| self.0.lock_wait.has_waiters(key))
         {
             return Ok(());
         }
-        Box::pin(self.run(ctx, keys, |_, reader| {
-            keys.iter().try_for_each(|key| check_uncontended(reader, key, start_ts))
-        }))
-        .await
+        let LatchedCommand { mut reader, latches: _latches, .. } =
+            Box::pin(self.start_pipelined(ctx, keys.iter(), true)).await?;
+        let checked = keys.iter().try_for_each(|key| check_uncontended(&mut reader, key, start_ts));
+        reader.memory().check_current().and(checked)
     }
 
     /// Removes the expired range locks of one region.

@@ -6,6 +6,7 @@ pub(crate) mod detached;
 mod handover;
 pub mod locking;
 pub mod pd_clock;
+pub mod pipeline;
 pub mod resolved_ts;
 pub mod store_rpc;
 
@@ -22,6 +23,7 @@ use self::detached::Detached;
 use self::handover::LockHandover;
 use self::locking::RangeLocks;
 use self::pd_clock::PdClock;
+use self::pipeline::{PendingWrites, Predecessors};
 use self::resolved_ts::ResolvedTs;
 use self::store_rpc::StoreRpc;
 use super::actions::reader::CommandReader;
@@ -73,6 +75,7 @@ struct Inner {
     concurrency: ConcurrencyManager,
     latches: Latches,
     range_latches: RangeLatches,
+    pending: Arc<PendingWrites>,
     lock_wait: LockWaitQueues,
     memory_locks: MemoryLocks,
     /// For each region, the term and epoch version at which `max_ts` was raised above all reads served
@@ -82,7 +85,7 @@ struct Inner {
     safe_point: AtomicU64,
     resolved: ResolvedTs,
     store_rpc: OnceLock<Arc<dyn StoreRpc>>,
-    version_caches: VersionCaches,
+    version_caches: Arc<VersionCaches>,
     fill_queue: Arc<FillQueue>,
 }
 
@@ -96,6 +99,7 @@ pub struct LatchedCommand {
     view: RegionView,
     snapshot: RegionSnapshot,
     released_ranges: RangeLocks,
+    predecessors: Predecessors,
     /// The command's reader.
     pub reader: CommandReader,
 }
@@ -145,13 +149,14 @@ impl Scheduler {
             concurrency: ConcurrencyManager::default(),
             latches: Latches::default(),
             range_latches: RangeLatches::default(),
+            pending: Arc::default(),
             lock_wait,
             memory_locks,
             max_ts_synced: DashMap::default(),
             safe_point: AtomicU64::new(0),
             resolved: ResolvedTs::default(),
             store_rpc: OnceLock::new(),
-            version_caches: VersionCaches::default(),
+            version_caches: Arc::default(),
             fill_queue: Arc::default(),
         });
         inner.raft.observe(Arc::new(LockHandover::new(&inner)));
@@ -220,7 +225,7 @@ impl Scheduler {
 
     /// Returns the version caches.
     #[must_use]
-    pub fn version_caches(&self) -> &VersionCaches {
+    pub fn version_caches(&self) -> &Arc<VersionCaches> {
         &self.0.version_caches
     }
 
@@ -336,7 +341,22 @@ impl Scheduler {
         ctx: &kvrpcpb::Context,
         keys: impl Iterator<Item = &'a Key> + Clone + Send,
     ) -> Result<LatchedCommand> {
-        self.latch(ctx, keys, None, None).await
+        self.latch(ctx, keys, None, None, false).await
+    }
+
+    /// Like `start`. If `is_pipelined`, it does not wait for [pending commits](pipeline), and the reader sees their
+    /// versions.
+    ///
+    /// # Errors
+    ///
+    /// Fails with a region error if no leader snapshot can be taken or a key is outside the region.
+    pub fn start_pipelined<'a>(
+        &self,
+        ctx: &kvrpcpb::Context,
+        keys: impl Iterator<Item = &'a Key> + Clone + Send,
+        is_pipelined: bool,
+    ) -> impl Future<Output = Result<LatchedCommand>> {
+        self.latch(ctx, keys, None, None, is_pipelined)
     }
 
     /// Like `start`, but also excludes all other commands from a raw `range`.
@@ -350,7 +370,7 @@ impl Scheduler {
         keys: impl Iterator<Item = &'a Key> + Clone + Send,
         range: Option<KeySpan>,
     ) -> Result<LatchedCommand> {
-        self.latch(ctx, keys, range, None).await
+        self.latch(ctx, keys, range, None, false).await
     }
 
     /// Starts a command that releases, renews or validates range locks. It latches their whole range only to
@@ -368,7 +388,7 @@ impl Scheduler {
         are_lost: bool,
     ) -> Result<LatchedCommand> {
         let first_key = locks.hull.as_ref().map(|hull| hull.start.clone());
-        self.latch(ctx, keys, locks.hull.clone().filter(|_| are_lost), first_key).await
+        self.latch(ctx, keys, locks.hull.clone().filter(|_| are_lost), first_key, false).await
     }
 
     /// Takes the latches and the snapshot. `extra_key` conflicts only with range latches.
@@ -378,11 +398,21 @@ impl Scheduler {
         keys: impl Iterator<Item = &'a Key> + Clone + Send,
         range: Option<KeySpan>,
         extra_key: Option<bytes::Bytes>,
+        is_pipelined: bool,
     ) -> Result<LatchedCommand> {
         let key_latches = self.0.latches.acquire(keys.clone().map(Key::encoded)).await;
         let raw_keys = keys.clone().map(Key::raw).cloned().chain(extra_key).collect();
         let latches = (self.0.range_latches.acquire(raw_keys, range).await, key_latches);
-        let snapshot = self.snapshot(ctx).await?;
+        let (snapshot, predecessors) = loop {
+            let predecessors = self.0.pending.of(keys.clone());
+            if predecessors.is_empty() || is_pipelined {
+                let snapshot = self.snapshot(ctx).await?;
+                if predecessors.precede(&snapshot) {
+                    break (snapshot, predecessors);
+                }
+            }
+            Box::pin(self.0.pending.drain(keys.clone())).await;
+        };
         for key in keys {
             if !snapshot.contains(key.encoded()) {
                 return Err(key_not_in_region(key.raw(), snapshot.region()).into());
@@ -393,9 +423,16 @@ impl Scheduler {
         let cache = self.0.version_caches.get(ctx.region_id());
         let cache = cache.filter(|known| self.0.raft.check_cached_read(ctx, &**known).is_some());
         let cache = cache.inspect(|known| known.observe_epoch(ctx));
-        let mvcc = MvccReader::new(snapshot.clone()).with_cache(cache);
+        let mvcc = MvccReader::new(snapshot.clone()).with_cache(cache).with_pending(predecessors.records());
         let reader = CommandReader::new(mvcc, view.clone(), self.0.lock_wait.clone());
-        Ok(LatchedCommand { latches, view, snapshot, released_ranges: RangeLocks::default(), reader })
+        Ok(LatchedCommand {
+            latches,
+            view,
+            snapshot,
+            released_ranges: RangeLocks::default(),
+            predecessors,
+            reader,
+        })
     }
 
     /// Returns whether a command is in flight in a raw range.
@@ -433,7 +470,7 @@ impl Scheduler {
         txn: MvccTxn,
         in_flight: Option<InFlightLocks>,
     ) -> Result<()> {
-        let LatchedCommand { latches, view, snapshot, released_ranges, reader } = latched;
+        let LatchedCommand { latches, view, snapshot, released_ranges, reader, .. } = latched;
         let TxnChanges { mut modifies, mut shared, memory, released, adds_data } = txn.into_changes();
         let mut added = Vec::new();
         let mut removed = Vec::new();

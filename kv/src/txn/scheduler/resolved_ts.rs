@@ -13,9 +13,13 @@
 //! (A, S) is therefore a property of the region's log at this epoch version: any peer that has applied A can
 //! serve reads at S locally. Leaders send it to followers with `CheckLeader`, which also confirms leadership
 //! without a lease. That RPC bypasses Raft, so it does not wake hibernating regions.
+//!
+//! A round covers the active regions, but only a bounded number of hibernating ones, which take turns. A stale read
+//! that finds such a region behind goes to its leader, and thereby makes it active.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ahash::AHashMap;
@@ -24,7 +28,8 @@ use parking_lot::Mutex;
 use rutile_proto::errorpb;
 use rutile_proto::ids::{RegionId, StoreId, Timestamp};
 use rutile_proto::kvrpcpb::{
-    CheckLeaderRequest, CheckLeaderResponse, CommandPri, Context, LeaderInfo, ReadState, StoreSafeTsRequest,
+    CheckLeaderRequest, CheckLeaderResponse, CommandPri, Context, KeyRange, LeaderInfo, ReadState,
+    StoreSafeTsRequest,
 };
 use rutile_proto::metapb::{self, PeerRole};
 use tokio::sync::watch;
@@ -33,13 +38,17 @@ use super::Scheduler;
 use super::blocking::run_blocking;
 use crate::engine::{Cf, IterOptions};
 use crate::mvcc::lock::{Lock, LockType};
+use crate::mvcc::reader::MvccReader;
 use crate::raftstore::{LockObserver, PeerStatus, RegionSnapshot};
 use crate::txn::error::{Error, Result};
+use crate::txn::lock_manager::span::KeySpan;
 
 /// Number of read states retained per region, because the newest ones may not be applied locally yet.
 const READ_STATES_MAX: usize = 8;
 /// Maximum number of regions whose locks are scanned in one round.
 const SCANS_MAX: usize = 1024;
+/// Maximum number of hibernating regions in one round, on average.
+const HIBERNATING_MAX: usize = 1024;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns a timestamp at or below which this lock cannot commit.
@@ -157,6 +166,9 @@ struct SafeReadState {
 pub struct ResolvedTs {
     trackers: Mutex<HashMap<RegionId, Arc<LockTracker>>>,
     read_states: DashMap<RegionId, VecDeque<SafeReadState>, ahash::RandomState>,
+    rounds: AtomicUsize,
+    /// Number of hibernating leaders in the last round.
+    hibernating: AtomicUsize,
 }
 
 impl ResolvedTs {
@@ -285,6 +297,9 @@ impl Scheduler {
         let (mut candidates, mut unscanned) = (Vec::new(), Vec::new());
         let mut trackers = self.resolved_ts().trackers.lock();
         let mut local_regions = ahash::AHashSet::new();
+        let round = self.resolved_ts().rounds.fetch_add(1, Ordering::Relaxed);
+        let turns = self.resolved_ts().hibernating.load(Ordering::Relaxed).div_ceil(HIBERNATING_MAX).max(1);
+        let mut hibernating = 0;
         for (region, is_leader) in self.raft().regions() {
             local_regions.insert(region.id());
             if !is_leader {
@@ -296,6 +311,10 @@ impl Scheduler {
             // The applied index must be read after the in-flight writes and before the locks.
             let Some(state) = self.raft().peer_status(region.id()) else { continue };
             if !state.is_leader || state.merging || state.applied_term != state.term {
+                continue;
+            }
+            hibernating += usize::from(state.hibernating);
+            if state.hibernating && hibernating % turns != round % turns {
                 continue;
             }
             let version = epoch_version(&state.region);
@@ -316,6 +335,7 @@ impl Scheduler {
                 _ => {}
             }
         }
+        self.resolved_ts().hibernating.store(hibernating, Ordering::Relaxed);
         trackers.retain(|id, _| local_regions.contains(id));
         self.resolved_ts().read_states.retain(|id, _| local_regions.contains(id));
         (candidates, unscanned)
@@ -327,12 +347,7 @@ impl Scheduler {
         if !self.raft().set_lock_observer(region.id(), Some(Arc::clone(tracker) as Arc<dyn LockObserver>)) {
             return;
         }
-        let ctx = Context {
-            region_id: region.id,
-            region_epoch: region.region_epoch,
-            peer: region.peers.iter().find(|p| p.store_id() == self.raft().store_id()).copied(),
-            ..Context::default()
-        };
+        let ctx = self.local_context(region);
         let read = || -> Option<AHashMap<Box<[u8]>, Timestamp>> {
             let snapshot = self.raft().local_snapshot(&ctx).ok()?;
             let mut cursor =
@@ -353,6 +368,58 @@ impl Scheduler {
         }
     }
 
+    fn local_context(&self, region: &metapb::Region) -> Context {
+        Context {
+            region_id: region.id,
+            region_epoch: region.region_epoch,
+            peer: region.peers.iter().find(|p| p.store_id() == self.raft().store_id()).copied(),
+            ..Context::default()
+        }
+    }
+
+    /// Returns the encoded bounds of locally led regions that have no lock of a transaction which started at or
+    /// before `max_ts`. Unlike a scan of each region, this wakes none of them. It may omit any region.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `max_ts` is in the future.
+    pub async fn unlocked_regions(&self, max_ts: Timestamp) -> Result<Vec<KeyRange>> {
+        self.observe_ts(max_ts).await?;
+        if self.concurrency().smallest_in_flight(|lock| lock.start_ts).is_some_and(|oldest| oldest <= max_ts)
+        {
+            return Ok(Vec::new());
+        }
+        let this = self.clone();
+        let find = move || {
+            let states = this
+                .raft()
+                .regions()
+                .into_iter()
+                .filter_map(|(region, _)| this.raft().peer_status(region.id()));
+            let leaders =
+                states.filter(|state| state.is_leader && !state.merging && state.applied_term == state.term);
+            let unlocked = leaders.filter(|state| this.is_unlocked(state, max_ts) == Some(true));
+            unlocked.map(|state| Candidate { state, resolved: max_ts }).collect()
+        };
+        let confirmed = self.confirm_leadership(run_blocking(CommandPri::Normal, find).await?).await;
+        let bounds = |Candidate { state, .. }| KeyRange {
+            start_key: state.region.start_key.clone(),
+            end_key: state.region.end_key.clone(),
+        };
+        Ok(confirmed.into_iter().map(bounds).collect())
+    }
+
+    /// Returns whether a leader's region has no lock from `max_ts` or earlier, or `None` if that cannot be told.
+    fn is_unlocked(&self, state: &PeerStatus, max_ts: Timestamp) -> Option<bool> {
+        // A lock may move from memory to storage, but never back.
+        let memory = self.memory_locks().view(&state.region, state.term);
+        let is_old = |lock: &Lock| lock.start_ts <= max_ts;
+        let in_memory = memory.locked_keys(&KeySpan::default(), false, 1, is_old);
+        let snapshot = self.raft().local_snapshot(&self.local_context(&state.region)).ok()?;
+        let stored = MvccReader::new(snapshot).scan_locks(&[], &[], 1, is_old).ok()?;
+        Some(in_memory.is_empty() && stored.is_empty() && memory.is_current())
+    }
+
     /// Returns the candidates whose leadership was confirmed at some point during this call.
     async fn confirm_leadership(&self, candidates: Vec<Candidate>) -> Vec<Candidate> {
         let store_id = self.raft().store_id();
@@ -361,6 +428,7 @@ impl Scheduler {
             status.is_some_and(|status| {
                 status.is_leader
                     && status.term == candidate.state.term
+                    && status.region.region_epoch == candidate.state.region.region_epoch
                     && (status.has_lease || !require_lease)
             })
         };
@@ -412,7 +480,13 @@ impl Scheduler {
         let mut response = CheckLeaderResponse { ts: req.ts, ..CheckLeaderResponse::default() };
         for info in &req.regions {
             let Some(state) = self.raft().peer_status(info.region_id()) else { continue };
-            if state.term == info.term && state.leader.is_some_and(|leader| leader.id() == info.peer_id()) {
+            // After a split that the leader has not applied yet, the new region may have a leader of its own.
+            let [known, claimed] =
+                [state.region.region_epoch, info.region_epoch].map(|e| e.map(|epoch| epoch.version));
+            if state.term == info.term
+                && state.leader.is_some_and(|leader| leader.id() == info.peer_id())
+                && claimed.is_none_or(|claimed| known <= Some(claimed))
+            {
                 response.regions.push(info.region_id);
             }
             if let Some(read) = &info.read_state {
@@ -541,6 +615,7 @@ mod tests {
             applied_index,
             applied_term: 1,
             merging: false,
+            hibernating: false,
         };
         let read_state =
             |version, applied_index, ts| SafeReadState { version, applied_index, ts: Timestamp(ts) };
@@ -576,6 +651,7 @@ mod tests {
                 applied_index: 1,
                 applied_term: 1,
                 merging: false,
+                hibernating: false,
             };
             Candidate { state, resolved: Timestamp(1) }
         };

@@ -1,5 +1,6 @@
 //! Tests that the version cache and the engine return the same results under any interleaving of writes.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use rand::rngs::StdRng;
@@ -8,6 +9,8 @@ use rutile_proto::ids::RegionId;
 use rutile_proto::kvrpcpb::*;
 
 use super::{TxnHarness, b, mutation, prewrite_request};
+use crate::mvcc::key::Key;
+use crate::mvcc::version_cache::RowLoader;
 
 const KEYS: usize = 40;
 
@@ -61,7 +64,11 @@ impl History {
             }
         });
         let mutations = mutations.collect();
-        if self.harness.prewrite(prewrite_request(start_ts, mutations)).await.is_ok() {
+        let request = PrewriteRequest {
+            long_inline_values: self.rng.random_bool(0.5),
+            ..prewrite_request(start_ts, mutations)
+        };
+        if self.harness.prewrite(request).await.is_ok() {
             self.open.push(OpenTxn { start_ts, keys: keys.into_iter().map(key).collect() });
         } else {
             let keys: Vec<String> = keys.into_iter().map(key).collect();
@@ -161,6 +168,22 @@ impl History {
                         fill.load(&snapshot).expect("the fill succeeds");
                     }
                 }
+                4 if step % 10 == 0 => {
+                    let caches = self.harness.scheduler.version_caches();
+                    caches.shrink_to(caches.used_bytes() * self.rng.random_range(0..4) / 4);
+                }
+                5 if step % 10 == 0 => {
+                    // Write between the snapshot and the end of a slow load of single rows.
+                    let caches = Arc::clone(self.harness.scheduler.version_caches());
+                    if let Some(loader) = caches.get(RegionId::UNSET).and_then(RowLoader::new) {
+                        let snapshot = self.harness.kv.snapshot_now();
+                        self.prewrite().await;
+                        self.finish_one().await;
+                        caches.shrink_to(caches.used_bytes() / 2);
+                        let keys: Vec<Key> = (0..KEYS).map(|index| Key::from_raw(&b(&key(index)))).collect();
+                        loader.load(&snapshot, &keys).expect("the load succeeds");
+                    }
+                }
                 _ => mismatches += usize::from(!self.agrees().await),
             }
         }
@@ -208,4 +231,25 @@ async fn cached_region_end_is_discarded_after_merge() {
     assert!(harness.kv.cache_flow.total().1 > 0, "the read is served from the cache");
     harness.kv.set_end(b"z");
     assert_eq!(count_pairs(3, &["a", "m"]).await, 2);
+}
+
+#[tokio::test]
+async fn eviction_keeps_the_keys_that_are_read() {
+    // The hand passes many keys in one step.
+    const KEYS: usize = 1000;
+    let harness = TxnHarness::new();
+    harness.write(10, 11, (0..KEYS).map(|index| mutation(Op::Put, &key(index), "v")).collect()).await;
+    let caches = harness.scheduler.version_caches();
+    for index in 0..KEYS {
+        harness.expect(&key(index), 20, Some("v")).await;
+    }
+    let cache = caches.get(RegionId::UNSET).expect("the region has a cache");
+    let is_cached =
+        |index| cache.get(Key::from_raw(&b(&key(index))).encoded(), rutile_proto::ids::Timestamp(20)).is_ok();
+    // The first pass of the hand finds every key referenced.
+    caches.shrink_to(caches.used_bytes() - 1);
+    let hot: Vec<usize> = (KEYS / 2..KEYS).step_by(7).filter(|index| is_cached(*index)).collect();
+    caches.shrink_to(caches.used_bytes() / 4);
+    assert!(hot.len() > 1 && hot.iter().all(|index| is_cached(*index)));
+    assert!((0..KEYS).filter(|index| is_cached(*index)).count() <= KEYS / 3);
 }

@@ -9,6 +9,7 @@ mod lost_locks;
 mod model;
 mod optimistic;
 mod pessimistic;
+mod pipeline;
 mod shared;
 mod status;
 

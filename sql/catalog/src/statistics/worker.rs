@@ -204,6 +204,10 @@ impl StatsWorker {
             return Ok(());
         }
         for table in due {
+            // ANALYZE TABLE may have run while the previous tables were analyzed.
+            if !self.statistics.counts(table.id).is_some_and(|counts| self.is_due(&table, counts, settings)) {
+                continue;
+            }
             let started = Instant::now();
             // A failed analysis is retried after the usual interval.
             let duration = AUTO_ANALYZE_INTERVAL_MIN / AUTO_ANALYZE_PAUSE_FACTOR;

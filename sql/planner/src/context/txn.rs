@@ -133,6 +133,13 @@ impl StatementTxn {
         self
     }
 
+    /// Sets whether an autocommit statement is [pipelined](TxnOptions::pipelined).
+    #[must_use]
+    pub fn pipelined(mut self, is_pipelined: bool) -> StatementTxn {
+        self.options.pipelined = is_pipelined;
+        self
+    }
+
     /// Returns the isolation level.
     pub fn isolation(&self) -> IsolationLevel {
         self.isolation

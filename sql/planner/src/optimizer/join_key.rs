@@ -8,7 +8,11 @@ use rutile_expr::{Expr, registry};
 /// Returns both sides as hash keys, or `None` if they must be compared pair by pair.
 pub fn hash_keys(left: Expr, right: Expr, collation: Collation) -> Option<(Expr, Expr)> {
     let (l, r) = (left.field_type().clone(), right.field_type().clone());
+    // An ENUM or SET that the comparison has not converted to text is compared by its number.
+    let number = |expr| registry::cast(expr, FieldType::bigint_unsigned());
     match (l.family(), r.family()) {
+        (Family::Enum, Family::Enum | Family::Int) => hash_keys(number(left), right, collation),
+        (Family::Int, Family::Enum) => hash_keys(left, number(right), collation),
         (Family::Int, Family::Int) if l.unsigned == r.unsigned => Some((left, right)),
         (Family::Int | Family::Decimal, Family::Int | Family::Decimal) => {
             if l.arrow() == r.arrow() {

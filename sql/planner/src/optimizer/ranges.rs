@@ -533,15 +533,16 @@ fn negate(op: RangeOp) -> Option<RangeOp> {
 
 /// Returns the other side of an equality with a key column, if its values can be looked up in the key. If
 /// `allows_inexact` is set, a lookup may also find rows that fail the equality: the key may hold only a prefix,
-/// or the column may be converted to another numeric type, as when it is compared with a string.
+/// or the column may be converted to another type, as when a number or an ENUM is compared with a string.
 pub fn lookup_value<'e>(condition: &'e Expr, column: &KeyColumn, allows_inexact: bool) -> Option<&'e Expr> {
     let (id, Expr::Call(call)) = (column.id?, condition) else { return None };
     let ("=", [left, right]) = (call.func.name, call.args.as_slice()) else { return None };
     let is_key_and_value = |(operand, value): &(&Expr, &Expr)| {
         let is_exact = matches!(operand, Expr::Column { .. }) && !column.prefix;
         (is_exact || allows_inexact)
-            && KeyForm::of(operand, call, column)
-                .is_some_and(|form| form.keeps_order() && form.accepts(value, call, column))
+            && KeyForm::of(operand, call, column).is_some_and(|form| {
+                (form.keeps_order() || form == KeyForm::Text) && form.accepts(value, call, column)
+            })
             && !value.columns().contains(&id)
     };
     [(left, right), (right, left)].into_iter().find(is_key_and_value).map(|(_, value)| value)

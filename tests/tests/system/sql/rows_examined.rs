@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::Queryable;
 use rutile_tests::process::Playground;
 
-const SETUP: [&str; 9] = [
+const SETUP: [&str; 11] = [
     "CREATE DATABASE d",
     "USE d",
     "CREATE TABLE digit (d INT PRIMARY KEY)",
@@ -15,11 +15,14 @@ const SETUP: [&str; 9] = [
      (SELECT 1 + a.d + 10 * b.d + 100 * c.d + 1000 * e.d AS n FROM digit a, digit b, digit c, digit e) seq",
     "CREATE TABLE r (sensor INT, at INT, val INT, PRIMARY KEY (sensor, at))",
     "INSERT INTO r SELECT shop, id, c FROM p",
-    "ANALYZE TABLE digit, p, r",
+    "CREATE TABLE job (id INT PRIMARY KEY, state ENUM('new', 'done', 'failed'), \
+     flags SET('b', 'a', 'c', 'd', 'e', 'f', 'g'), KEY (flags), KEY (state, flags))",
+    "INSERT INTO job SELECT id, 1 + id % 3, id % 128 FROM p",
+    "ANALYZE TABLE digit, p, r, job",
 ];
 
 /// Queries over tables of 10,000 rows, each with the number of rows in its result.
-const QUERIES: [(&str, usize); 18] = [
+const QUERIES: [(&str, usize); 22] = [
     ("SELECT DISTINCT shop FROM p", 3),
     ("SELECT DISTINCT val FROM r LIMIT 3", 3),
     ("SELECT sensor, MAX(at) FROM r GROUP BY sensor", 3),
@@ -41,6 +44,10 @@ const QUERIES: [(&str, usize); 18] = [
     ("SELECT o.c FROM p JOIN p o ON o.ref = p.ref WHERE p.id < 4", 3),
     ("SELECT ref FROM p WHERE 7 IS NULL OR c = 7", 5),
     ("SELECT id FROM p WHERE id < 4 AND (c, coupon) NOT IN (SELECT coupon, c FROM p)", 3),
+    ("SELECT o.id FROM job j JOIN job o ON o.flags = j.flags WHERE j.id IN (3, 128)", 157),
+    ("SELECT o.id FROM job j JOIN job o ON o.flags = CONCAT(j.flags) WHERE j.id IN (3, 128)", 157),
+    ("SELECT job.id FROM digit JOIN job ON job.flags = d WHERE d IN (0, 3)", 157),
+    ("SELECT o.id FROM job j JOIN job o ON o.state = j.state AND o.flags = j.flags WHERE j.id IN (1, 2)", 54),
 ];
 
 /// A tenth of a table.

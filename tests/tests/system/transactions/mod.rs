@@ -3,6 +3,7 @@
 mod crash;
 mod foreign_keys;
 mod gc;
+mod hot_rows;
 mod locking;
 mod lost_locks;
 mod named_locks;

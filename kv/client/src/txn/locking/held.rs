@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use rutile_proto::ids::Timestamp;
-use rutile_proto::kvrpcpb::RangeLock;
+use rutile_proto::kvrpcpb::{PendingVersion, RangeLock};
 use tokio::task::AbortHandle;
 
 use super::update::{LockOwner, LockSet};
@@ -97,6 +97,8 @@ pub(crate) struct HeldLocks {
     pub newest_commit_ts: Timestamp,
     /// Whether a key was locked without being read, so that `newest_commit_ts` does not cover it.
     pub has_blind_locks: bool,
+    /// The versions that were read before they were durable, and have not been confirmed since.
+    pub pending_versions: Vec<PendingVersion>,
     cached_value_bytes: usize,
     /// Approximate memory usage of the locks that the current statement has acquired.
     pub statement_bytes: usize,

@@ -444,6 +444,7 @@ impl<'a> KeyLocker<'a> {
         let mut request = self.txn.lock_read_request(owner);
         let mut locks = LockSet::default();
         request.key_only = !self.options.return_values;
+        request.pipelined = self.txn.is_pipelined();
         request.blind = positions.iter().any(|position| self.is_blind(*position));
         self.txn.with_state(|state| {
             let key_request = |position: &usize| {
@@ -500,6 +501,7 @@ impl<'a> KeyLocker<'a> {
             state.check_running()?;
             let (locks, savepoint) = (&mut state.locks, state.buffer.savepoint());
             locks.newest_commit_ts = locks.newest_commit_ts.max(Timestamp(response.newest_commit_ts));
+            locks.pending_versions.append(&mut response.pending_versions);
             let gap = |lock: RangeLock| (lock.start_key.clone(), locks.hold_range_lock(lock, owner));
             let gaps: BTreeMap<Bytes, RangeSlot> = match response.range_locks.is_empty() {
                 true => BTreeMap::new(),

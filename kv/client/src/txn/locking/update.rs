@@ -9,7 +9,7 @@ use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::update_locks_request::Action;
-use rutile_proto::kvrpcpb::{PessimisticRollbackRequest, RangeLock, UpdateLocksRequest};
+use rutile_proto::kvrpcpb::{PendingVersion, PessimisticRollbackRequest, RangeLock, UpdateLocksRequest};
 
 use super::fallback;
 use super::held::HeldLocks;
@@ -104,6 +104,27 @@ impl LockOwner {
         valid.and(self.release(std::mem::take(&mut held.uncertain)).await)
     }
 
+    /// Waits until pending versions are durable. Fails with `LockLost` if the commit of one has failed.
+    pub async fn confirm(self, versions: &[PendingVersion]) -> Result<()> {
+        let mut backoff = Backoff::new(Backoff::WRITE_MS);
+        for version in versions {
+            let request = UpdateLocksRequest {
+                start_version: self.start_ts.0,
+                // Without range locks, this action changes nothing.
+                action: Action::Renew.into(),
+                keys: vec![version.key.clone()],
+                pending_versions: vec![version.clone()],
+                ..Default::default()
+            };
+            let response =
+                self.core.cluster.call(&txn_pd_key(&version.key), &request, |_| (), &mut backoff).await?;
+            if let Some(error) = response.error {
+                return Err(Error::from_key_error(self.start_ts, error));
+            }
+        }
+        Ok(())
+    }
+
     /// Extends the TTL of range locks to `ttl_ms`.
     pub async fn renew(&self, ranges: Vec<RangeLock>, ttl_ms: u64) -> Result<()> {
         self.apply(Action::Renew, Timestamp::ZERO, ttl_ms, LockSet { keys: Vec::new(), ranges }).await
@@ -183,7 +204,7 @@ impl LockOwner {
         }
         groups.extend(later.into_values());
         let entry_bytes = |lock: &RegionLock| match lock {
-            RegionLock::Key(key) => batch::unlock_entry_bytes(key),
+            RegionLock::Key(key) => batch::unlock_entry_bytes(key, Some(0)),
             RegionLock::Range(lock) => lock.start_key.len() + lock.end_key.len(),
         };
         let into_set = |(region, locks): (Arc<Region>, Vec<RegionLock>)| {

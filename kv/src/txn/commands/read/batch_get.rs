@@ -9,6 +9,7 @@ use crate::mvcc::point_getter::{PointGetter, VersionedValue};
 use crate::mvcc::{Error as MvccError, ReadOptions};
 use crate::txn::commands::keys;
 use crate::txn::error::{Error, Result};
+use crate::txn::read::cached::{CachedRead, MissKind};
 use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::{Scheduler, key_not_in_region};
 
@@ -52,14 +53,18 @@ impl Scheduler {
         bytes_max: usize,
     ) -> Result<Vec<Option<KvPair>>> {
         let mut cached = self.begin_cached_read(ctx, options, ReadScope::Keys(keys)).await?;
-        let hits = match &mut cached {
+        let mut hits = match &mut cached {
             Some(cached) => cached.try_get_all(keys, options.ts),
             None => vec![None; keys.len()],
         };
+        let loader = cached.as_ref().and_then(CachedRead::row_loader);
         let snapshot = match !keys.is_empty() && hits.iter().all(Option::is_some) {
             true => None,
             false => Some(self.read_snapshot(ctx, options, ReadScope::Keys(keys)).await?),
         };
+        if let (Some(cached), Some(loader), Some(snapshot)) = (&cached, loader, &snapshot) {
+            hits = cached.load(&loader, snapshot, keys, options.ts)?;
+        }
         self.check_safe_point(options.ts)?;
         let mut engine = snapshot.as_ref().map(|snapshot| (snapshot, PointGetter::new(snapshot, options)));
         let (mut pairs, mut bytes) = (Vec::with_capacity(keys.len()), 0);
@@ -92,7 +97,7 @@ impl Scheduler {
                 Err(e) => return Err(e.into()),
             });
         }
-        self.fill_cache(ctx, cached);
+        self.fill_cache(ctx, cached, MissKind::PointRead);
         Ok(pairs)
     }
 }

@@ -7,6 +7,7 @@ use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;
 use crate::mvcc::point_getter::{PointGetter, VersionedValue};
 use crate::txn::error::Result;
+use crate::txn::read::cached::{CachedRead, MissKind};
 use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::{Scheduler, key_not_in_region};
 
@@ -36,15 +37,21 @@ impl Scheduler {
             self.check_safe_point(options.ts)?;
             return Ok(response(version, req));
         }
-        let scope = scope();
-        let snapshot = self.read_snapshot(&ctx, &options, scope).await?;
+        let loader = cached.as_ref().and_then(CachedRead::row_loader);
+        let snapshot = self.read_snapshot(&ctx, &options, scope()).await?;
         if !snapshot.contains(key.encoded()) {
             return Err(key_not_in_region(key.raw(), snapshot.region()).into());
         }
         self.check_safe_point(options.ts)?;
-        let version = PointGetter::new(&snapshot, &options).get(&key)?;
+        let loaded = match cached.as_ref().zip(loader) {
+            Some((cached, loader)) => {
+                cached.load(&loader, &snapshot, std::slice::from_ref(&key), options.ts)?.pop().flatten()
+            }
+            None => None,
+        };
+        let version = loaded.map_or_else(|| PointGetter::new(&snapshot, &options).get(&key), Ok)?;
         snapshot.count_read(1, size(&key, version.as_ref()));
-        self.fill_cache(&ctx, cached);
+        self.fill_cache(&ctx, cached, MissKind::PointRead);
         Ok(response(version, req))
     }
 }

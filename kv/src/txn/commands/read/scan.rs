@@ -17,7 +17,7 @@ use crate::mvcc::{self, ReadOptions};
 use crate::raftstore::region::change_journal::ChangeJournal;
 use crate::raftstore::{FlowCounter, RegionSnapshot};
 use crate::txn::error::{Error, Result};
-use crate::txn::read::cached::CachedRead;
+use crate::txn::read::cached::{CachedRead, MissKind};
 use crate::txn::read::encoded_bound;
 use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::Scheduler;
@@ -115,7 +115,7 @@ impl Scheduler {
             {
                 cached.fill_around(codec::encoded_bytes(&pair.key));
             }
-            self.fill_cache(ctx, Some(cached));
+            self.fill_cache(ctx, Some(cached), MissKind::Scan);
         }
         Ok(scan)
     }

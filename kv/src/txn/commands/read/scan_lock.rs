@@ -20,6 +20,10 @@ impl Scheduler {
     pub async fn scan_lock(&self, req: &ScanLockRequest) -> Result<ScanLockResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let max_ts = Timestamp(req.max_version);
+        if req.all_regions {
+            let unlocked_regions = Box::pin(self.unlocked_regions(max_ts)).await?;
+            return Ok(ScanLockResponse { unlocked_regions, ..ScanLockResponse::default() });
+        }
         let (lower, upper) = (encoded_bound(&req.start_key), encoded_bound(&req.end_key));
         self.begin_range_read(&lower, &upper, &ReadOptions::for_ts(max_ts)).await?;
         let reader = self.unlatched_reader(&ctx).await?;

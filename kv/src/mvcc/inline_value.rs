@@ -1,0 +1,36 @@
+//! Values that are stored inside lock records and write records, which saves a lookup in the `default` CF.
+//!
+//! Layout: `v | length (1 byte) | value` as in TiKV, or `V | length (varint) | value` above 255 bytes.
+
+use rutile_proto::codec::CodecError;
+
+use super::varint::{decode_slice, decode_u8, decode_var_u64, encode_var_u64};
+
+pub(super) const TAG_SHORT: u8 = b'v';
+pub(super) const TAG_LONG: u8 = b'V';
+
+/// Returns the maximum length of an inline value. `allows_long` tells whether the cluster supports
+/// [`Feature::LongInlineValues`](rutile_proto::release::Feature::LongInlineValues).
+#[must_use]
+pub fn len_max(allows_long: bool) -> usize {
+    if allows_long { 4 << 10 } else { u8::MAX.into() }
+}
+
+/// Appends a value with its tag.
+pub(super) fn encode(out: &mut Vec<u8>, value: &[u8]) {
+    match u8::try_from(value.len()) {
+        Ok(len) => out.extend_from_slice(&[TAG_SHORT, len]),
+        Err(_) => {
+            out.push(TAG_LONG);
+            encode_var_u64(out, value.len() as u64);
+        }
+    }
+    out.extend_from_slice(value);
+}
+
+/// Decodes the value that follows one of the two tags.
+#[inline]
+pub(super) fn decode<'a>(tag: u8, input: &mut &'a [u8]) -> Result<&'a [u8], CodecError> {
+    let len = if tag == TAG_SHORT { decode_u8(input)?.into() } else { decode_var_u64(input)? as usize };
+    decode_slice(input, len)
+}
