@@ -13,7 +13,7 @@ use rutile_proto::{codec, errorpb, metapb};
 
 const TS: u64 = 77;
 /// A value length that is too long to inline in a write record.
-const LONG: usize = 1000;
+const LONG: usize = 5000;
 
 fn key(i: usize) -> Bytes {
     format!("row{i:05}").into()

@@ -42,7 +42,7 @@ async fn old_versions_are_removed_and_reads_below_safe_point_fail() {
     write(&client, optimistic(), &[live.clone(), removed.clone()], "first").await.unwrap();
     let early = client.timestamp().await.unwrap();
     for i in 0..20 {
-        write(&client, optimistic(), &[live.clone(), removed.clone()], &"long ".repeat(i * 10))
+        write(&client, optimistic(), &[live.clone(), removed.clone()], &"long ".repeat(i * 50))
             .await
             .unwrap();
     }
@@ -58,7 +58,7 @@ async fn old_versions_are_removed_and_reads_below_safe_point_fail() {
             && removed.values.is_empty()
     })
     .await;
-    assert_eq!(read(&client, &live).await, Some("long ".repeat(190)));
+    assert_eq!(read(&client, &live).await, Some("long ".repeat(950)));
     assert_eq!(read(&client, &removed).await, None);
     // Ingesting an SST file below the safe point would resurrect deleted data.
     let pairs = vec![KvPair { key: removed.clone(), value: "first".into() }];

@@ -47,6 +47,9 @@ pub struct Frame {
     /// Value of `ROW_COUNT()`.
     pub row_count: i64,
 
+    /// Whether the last autocommit write met a hot row, so that the next one skips its optimistic attempt.
+    pub writes_hot_row: bool,
+
     pub statement: StatementState,
 }
 

@@ -256,12 +256,17 @@ impl Runner<'_> {
                 let plan = self.plan(source, request, &mut ctx);
                 let properties =
                     plan.as_ref().map_or_else(|_| PlanProperties::default(), |plan| plan.properties);
-                let is_optimistic = self.txn.open.is_none()
-                    && attempts == 1
-                    && plan.as_ref().is_ok_and(|plan| starts_optimistic(plan, &ctx));
-                let defers_locks = self.txn.open.is_none()
-                    && attempts == 1
-                    && plan.as_ref().is_ok_and(|plan| may_defer_write_locks(plan));
+                let first_attempt = plan.as_ref().ok().filter(|_| self.txn.open.is_none() && attempts == 1);
+                let mut is_optimistic = first_attempt.is_some_and(|plan| starts_optimistic(plan, &ctx));
+                if is_optimistic
+                    && properties.writes
+                    && properties.may_retry()
+                    && std::mem::take(&mut self.frame.writes_hot_row)
+                {
+                    (is_optimistic, is_contended) = (false, true);
+                }
+                let defers_locks =
+                    !is_contended && first_attempt.is_some_and(|plan| may_defer_write_locks(plan));
                 ctx.txn = self
                     .statement_txn(properties, is_optimistic, autocommit)
                     .deferring_write_locks(defers_locks)
@@ -515,6 +520,7 @@ impl Runner<'_> {
             if let Some(gate) = &gate {
                 Box::pin(gate.wait()).await?;
             }
+            self.frame.writes_hot_row |= txn.has_unconfirmed_reads();
             let committed = Box::pin(txn.commit_with_gate(gate.map(|gate| gate as _))).await;
             if let Err(error) = committed {
                 self.txn.is_undetermined |= matches!(error, rutile_client::Error::ResultUndetermined(_));

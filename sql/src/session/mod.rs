@@ -144,6 +144,7 @@ impl Session {
             warnings: Arc::default(),
             found_rows: 0,
             row_count: -1,
+            writes_hot_row: false,
             statement: StatementState::default(),
         };
         let mut session = Session {

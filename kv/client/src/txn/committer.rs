@@ -488,6 +488,11 @@ impl Committer {
             range_locks: if one_pc { self.range_locks.clone() } else { Vec::new() },
             long_inline_values: self.core.supports(Feature::LongInlineValues),
             pipelined: self.is_pipelined && one_pc,
+            dependent: if one_pc && !pessimistic {
+                batch().map(|i| i.is_dependent).collect()
+            } else {
+                Vec::new()
+            },
             pending_versions: self.pending_versions.iter().filter(is_in_batch).cloned().collect(),
             ..Default::default()
         }

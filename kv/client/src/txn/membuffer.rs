@@ -21,6 +21,8 @@ pub(crate) struct BufferEntry {
     pub value: Option<Bytes>,
     /// Whether the commit must verify that the key does not exist, because it was inserted without a check.
     pub must_not_exist: bool,
+    /// Whether all writes of the key were [dependent](super::Transaction::write_dependent).
+    pub is_dependent: bool,
     /// The position in the undo log of the entry that this one replaced.
     undo_position: usize,
 }
@@ -124,7 +126,7 @@ impl MemBuffer {
     }
 
     pub fn put(&mut self, key: Bytes, value: Bytes) {
-        self.write(key, Some(value), false);
+        self.write(key, Some(value), false, false);
     }
 
     /// Inserts a key that must not exist. A key that this transaction has deleted is known to be absent.
@@ -136,12 +138,16 @@ impl MemBuffer {
         if self.entries.get(&key).is_some_and(|entry| entry.value.is_some()) {
             return Err(Error::AlreadyExists { key });
         }
-        self.write(key, Some(value), !known_absent);
+        self.write(key, Some(value), !known_absent, false);
         Ok(())
     }
 
     pub fn delete(&mut self, key: Bytes) {
-        self.write(key, None, false);
+        self.write(key, None, false, false);
+    }
+
+    pub fn write_dependent(&mut self, key: Bytes, value: Option<Bytes>) {
+        self.write(key, value, false, true);
     }
 
     pub fn savepoint(&self) -> usize {
@@ -201,8 +207,8 @@ impl MemBuffer {
     }
 
     /// Writes a key. `must_not_exist` applies only to its first write, because later ones see the transaction's own.
-    fn write(&mut self, key: Bytes, value: Option<Bytes>, must_not_exist: bool) {
-        let entry = BufferEntry { value, must_not_exist, undo_position: self.undo.len() };
+    fn write(&mut self, key: Bytes, value: Option<Bytes>, must_not_exist: bool, is_dependent: bool) {
+        let entry = BufferEntry { value, must_not_exist, is_dependent, undo_position: self.undo.len() };
         self.size_bytes += size_of(&key, &entry);
         let before = match self.entries.entry(key.clone()) {
             Entry::Vacant(slot) => {
@@ -211,7 +217,8 @@ impl MemBuffer {
             }
             Entry::Occupied(mut slot) => {
                 let must_not_exist = slot.get().must_not_exist;
-                Some(slot.insert(BufferEntry { must_not_exist, ..entry }))
+                let is_dependent = is_dependent && slot.get().is_dependent;
+                Some(slot.insert(BufferEntry { must_not_exist, is_dependent, ..entry }))
             }
         };
         let replaced_bytes = before.as_ref().map_or(0, |e| size_of(&key, e));
@@ -242,7 +249,10 @@ mod tests {
         assert!(matches!(buffer.insert(b("k"), b("2"), false), Err(Error::AlreadyExists { .. })));
         buffer.delete(b("k"));
         let entry = |buffer: &MemBuffer| buffer.iter().next().unwrap().1.clone();
-        assert_eq!(entry(&buffer), BufferEntry { value: None, must_not_exist: true, undo_position: 1 });
+        assert_eq!(
+            entry(&buffer),
+            BufferEntry { value: None, must_not_exist: true, is_dependent: false, undo_position: 1 }
+        );
         buffer.insert(b("k"), b("3"), false).unwrap();
         assert!(entry(&buffer).must_not_exist, "still must not have existed before the transaction");
     }

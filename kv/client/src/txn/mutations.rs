@@ -18,6 +18,8 @@ pub(super) struct TxnMutation {
     pub action: PessimisticAction,
     /// The `for_update_ts` that the key's pessimistic lock must have, or zero for any.
     pub expected_for_update_ts: Timestamp,
+    /// Whether another mutation detects this one's write conflicts.
+    pub is_dependent: bool,
     /// Whether a prewrite request has included the mutation.
     pub is_sent: AtomicBool,
 }
@@ -52,6 +54,7 @@ pub(super) fn build_mutations(state: &TxnState, pessimistic: bool) -> Vec<TxnMut
             value,
             action,
             expected_for_update_ts,
+            is_dependent: false,
             is_sent: AtomicBool::new(false),
         }
     };
@@ -65,7 +68,8 @@ pub(super) fn build_mutations(state: &TxnState, pessimistic: bool) -> Vec<TxnMut
             (None, _) => Op::Del,
         };
         let value = entry.value.clone().unwrap_or_default();
-        items.push(mutation(op, key, value, state.locks.get(key), entry.must_not_exist));
+        let item = mutation(op, key, value, state.locks.get(key), entry.must_not_exist);
+        items.push(TxnMutation { is_dependent: entry.is_dependent, ..item });
     }
     for (key, lock) in state.locks.keys().filter(|(key, _)| state.buffer.get(key).is_none()) {
         let op = if lock.shared { Op::SharedLock } else { Op::Lock };

@@ -154,6 +154,13 @@ impl Transaction {
             && self.core().supports(crate::Feature::PipelinedCommits)
     }
 
+    /// Returns whether a [pipelined](TxnOptions::pipelined) transaction has read a version that was not durable yet,
+    /// which shows that the key is hot.
+    #[must_use]
+    pub fn has_unconfirmed_reads(&self) -> bool {
+        self.with_state(|state| !state.locks.pending_versions.is_empty())
+    }
+
     /// Waits until everything that a [pipelined](TxnOptions::pipelined) transaction has read is durable.
     ///
     /// # Errors
@@ -312,6 +319,20 @@ impl Transaction {
         let mut state = self.inner.state.lock();
         state.check_running()?;
         state.buffer.put(key.into(), value.into());
+        Ok(())
+    }
+
+    /// Writes a key, or deletes it if `value` is `None`, whose conflicts are those of another key. Every transaction
+    /// that writes it must also write that other key, as an index entry is written only together with its row. A
+    /// one-phase commit then saves looking up the key's versions.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::TransactionEnded` after commit or rollback.
+    pub fn write_dependent(&self, key: Bytes, value: Option<Bytes>) -> Result<()> {
+        let mut state = self.inner.state.lock();
+        state.check_running()?;
+        state.buffer.write_dependent(key, value);
         Ok(())
     }
 

@@ -67,6 +67,8 @@ pub struct Mutation {
     pub assertion: Assertion,
     pub action: PessimisticAction,
     pub expected_for_update_ts: Option<Timestamp>,
+    /// Whether another mutation of the request detects this one's write conflicts.
+    pub is_dependent: bool,
 }
 
 impl Mutation {
@@ -230,7 +232,9 @@ fn amend_pessimistic_lock(
 
 fn skips_version_check(props: &PrewriteProps, mutation: &Mutation) -> bool {
     if !props.is_pessimistic() {
-        return props.skip_constraint_check;
+        // Only a first attempt that leaves no locks cannot have been rolled back by someone else.
+        let is_covered = mutation.is_dependent && props.kind == CommitKind::OnePhase && !props.is_retry;
+        return props.skip_constraint_check || (is_covered && !mutation.checks_absence());
     }
     match mutation.action {
         PessimisticAction::DoPessimisticCheck => true,

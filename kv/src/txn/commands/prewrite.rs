@@ -262,6 +262,7 @@ fn parse_request(ctx: &Context, req: PrewriteRequest) -> Result<(PrewriteProps, 
             value: m.value.clone(),
             action: action(i)?,
             expected_for_update_ts: None,
+            is_dependent: req.dependent.get(i) == Some(&true),
         });
     }
     for constraint in &req.for_update_ts_constraints {

@@ -246,10 +246,11 @@ async fn eviction_keeps_the_keys_that_are_read() {
     let cache = caches.get(RegionId::UNSET).expect("the region has a cache");
     let is_cached =
         |index| cache.get(Key::from_raw(&b(&key(index))).encoded(), rutile_proto::ids::Timestamp(20)).is_ok();
-    // The first pass of the hand finds every key referenced.
-    caches.shrink_to(caches.used_bytes() - 1);
-    let hot: Vec<usize> = (KEYS / 2..KEYS).step_by(7).filter(|index| is_cached(*index)).collect();
-    caches.shrink_to(caches.used_bytes() / 4);
-    assert!(hot.len() > 1 && hot.iter().all(|index| is_cached(*index)));
+    let target = caches.used_bytes() / 5;
+    while caches.used_bytes() > target {
+        caches.shrink_to(caches.used_bytes() - 1);
+        // The check also marks the hot keys as read.
+        assert!((KEYS / 2..KEYS).step_by(7).all(is_cached));
+    }
     assert!((0..KEYS).filter(|index| is_cached(*index)).count() <= KEYS / 3);
 }

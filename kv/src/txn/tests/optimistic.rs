@@ -262,3 +262,27 @@ async fn responses_respect_max_bytes() {
         assert_eq!((response.pairs.len(), response.left_off), (pairs, left_off), "{max_bytes}");
     }
 }
+
+#[tokio::test]
+async fn dependent_keys_are_checked_unless_the_first_attempt_commits_in_one_phase() {
+    // The key that has a newer version, one-phase commit, retry, and whether the prewrite must fail.
+    let cases = [
+        ("entry", true, false, false),
+        ("row", true, false, true),
+        ("entry", false, false, true),
+        ("entry", true, true, true),
+    ];
+    for (written, try_one_pc, is_retry_request, conflicts) in cases {
+        let harness = TxnHarness::new();
+        harness.write(20, 21, vec![put(written, "other")]).await;
+        let request = PrewriteRequest {
+            context: Some(Context { is_retry_request, ..Context::default() }),
+            try_one_pc,
+            min_commit_ts: 30,
+            dependent: vec![false, true],
+            ..prewrite_request(10, vec![put("row", "v"), put("entry", "v")])
+        };
+        let result = harness.prewrite(request).await;
+        assert_eq!(result.is_err_and(|error| error.conflict.is_some()), conflicts, "{written}");
+    }
+}

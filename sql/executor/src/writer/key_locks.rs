@@ -191,16 +191,16 @@ impl<'a> KeyLocks<'a> {
         }
     }
 
-    /// Writes a key that need not be unique.
-    pub async fn put(&mut self, key: Bytes, value: Bytes) -> Result<()> {
+    /// Prepares for writing a key that need not be unique.
+    pub async fn prepare_to_put(&mut self, key: &Bytes) -> Result<()> {
         // Once the key is written, a speculative lock on it can no longer be given back.
         if self.keeps_order()
-            && self.keys.get(&key).is_some_and(|locked| locked.speculative)
+            && self.keys.get(key).is_some_and(|locked| locked.speculative)
             && self.txn.has_unlocked_writes()
         {
             Box::pin(self.lock_earlier_writes()).await?;
         }
-        Ok(self.txn.put(key, value)?)
+        Ok(())
     }
 
     /// Returns whether the writes so far are locked before the next key is taken.

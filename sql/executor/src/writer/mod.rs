@@ -472,7 +472,8 @@ impl<'a> TableWriter<'a> {
     /// Writes a key of `row` in `index`, after checking that it is free if it must be unique.
     async fn put_entry(&mut self, index: &IndexInfo, entry: IndexEntry, row: &[Datum]) -> Result<()> {
         if !entry.distinct {
-            return self.locks.put(entry.key, entry.value).await;
+            self.locks.prepare_to_put(&entry.key).await?;
+            return self.write_entry(index, entry.key, Some(entry.value));
         }
         if self.is_checked_at_commit() || self.locks.lock(&entry.key, self.unique_mode).await?.is_none() {
             match self.txn.insert(entry.key, entry.value) {
@@ -481,6 +482,16 @@ impl<'a> TableWriter<'a> {
             }
         }
         Err(index::duplicate_entry_error(self.eval, self.table, index, row))
+    }
+
+    /// Writes or deletes an index entry that belongs to a row which is written too.
+    fn write_entry(&self, index: &IndexInfo, key: Bytes, value: Option<Bytes>) -> Result<()> {
+        Ok(match value {
+            // Only a backfill writes entries without their rows.
+            value if index.state.is_public() => self.txn.write_dependent(key, value),
+            Some(value) => self.txn.put(key, value),
+            None => self.txn.delete(key),
+        }?)
     }
 
     /// Deletes a row and its index entries. Referential actions are queued and applied later.
@@ -499,7 +510,7 @@ impl<'a> TableWriter<'a> {
         for index in self.entry_indexes() {
             for row in IndexRows::new(table, index, row).rows() {
                 let (key, _) = index::entry_key(table, index, row, handle)?;
-                self.txn.delete(key)?;
+                self.write_entry(index, key, None)?;
             }
             self.charge_multi_valued(index)?;
         }
@@ -577,7 +588,7 @@ impl<'a> TableWriter<'a> {
             // Delete an entry that cannot be updated; otherwise the backfill would mistake it for another
             // row's entry.
             if moved || is_outdated && !index.state.is_writable() {
-                self.txn.delete(old_key)?;
+                self.write_entry(index, old_key, None)?;
             }
             if !index.state.is_writable() {
                 continue;
@@ -585,7 +596,7 @@ impl<'a> TableWriter<'a> {
             if moved {
                 self.put_entry(index, entry, new).await?;
             } else if is_outdated || !index.state.is_public() {
-                self.txn.put(entry.key, entry.value)?;
+                self.write_entry(index, entry.key, Some(entry.value))?;
             }
         }
         self.effects.record_row_change(self.table.id, 0);
@@ -612,7 +623,7 @@ impl<'a> TableWriter<'a> {
             }
         }
         for key in stale {
-            self.txn.delete(key)?;
+            self.write_entry(index, key, None)?;
         }
         if index.state.is_writable() {
             for entry in added {
