@@ -76,8 +76,19 @@ pub(crate) async fn connect(address: &str, protocol: &[u8]) -> io::Result<Box<dy
     Ok(Box::new(connector.with_alpn(vec![protocol.to_vec()]).connect(name, stream).await?))
 }
 
-/// Returns the message of the innermost error source. tonic's own message is only "transport error".
+/// Returns the message of the innermost error source. tonic's own message is only "transport error". A message
+/// that indicates a protocol mismatch gets a hint.
 #[must_use]
 pub fn root_cause(error: &dyn std::error::Error) -> String {
-    error.source().map_or_else(|| error.to_string(), root_cause)
+    error.source().map_or_else(|| with_hint(error.to_string()), root_cause)
+}
+
+fn with_hint(message: String) -> String {
+    if message.contains("InvalidContentType") {
+        format!("{message} (this port does not use TLS; omit --certs and RUTILE_CERTS, or correct the port)")
+    } else if message.contains("invalid HTTP version") {
+        format!("{message} (wrong port, or it requires --certs; --join and --pd take the --pd-port)")
+    } else {
+        message
+    }
 }

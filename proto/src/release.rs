@@ -44,6 +44,8 @@ pub enum Feature {
     PipelinedCommits,
     /// `ScanLock` requests for all regions of a store.
     StoreLockScans,
+    /// Stored programs in the catalog, and inlined stored functions in coprocessor plans.
+    StoredPrograms,
 }
 
 impl Release {
@@ -100,9 +102,10 @@ impl Release {
             | Feature::MultiRangeScans
             | Feature::PreparedTransactions
             | Feature::NamedLockRecords => Release(0, 3, 0),
-            Feature::LongInlineValues | Feature::PipelinedCommits | Feature::StoreLockScans => {
-                Release(0, 4, 0)
-            }
+            Feature::LongInlineValues
+            | Feature::PipelinedCommits
+            | Feature::StoreLockScans
+            | Feature::StoredPrograms => Release(0, 4, 0),
         }
     }
 }

@@ -16,7 +16,7 @@ pub async fn run(args: &ClusterArgs) -> Result<()> {
     crate::security::init_admin_tls(args)?;
     let client = Client::connect(&args.pd)
         .await
-        .map_err(|error| Error::PdUnreachable { endpoints: args.pd.join(","), reason: error.to_string() })?;
+        .map_err(|error| Error::pd_unreachable(&args.pd, error.to_string()))?;
     let survey = Survey::take(&client).await;
     let all_findings = findings::check(&survey);
     say!(

@@ -43,7 +43,7 @@ pub enum Error {
     Config(String),
     /// PD is unreachable.
     #[error(
-        "cannot reach the placement driver at {endpoints}: {reason}; start one with `rutile pd`, or correct --pd or --certs"
+        "cannot reach the placement driver at {endpoints}: {reason}; start one with `rutile start` or `rutile pd`, or correct --pd or --certs"
     )]
     PdUnreachable {
         /// The endpoints that were tried.
@@ -72,6 +72,21 @@ pub enum Error {
     /// A basic operating system call failed.
     #[error("{0}")]
     System(String),
+}
+
+impl Error {
+    /// Describes a failure to connect to PD at `endpoints`.
+    pub(crate) fn pd_unreachable(endpoints: &[String], reason: String) -> Error {
+        let endpoints = endpoints.join(",");
+        // A node that waits for a cluster does not serve PD's gRPC service.
+        if reason.contains("HTTP status code 404") {
+            return Error::Ctl(format!(
+                "no placement driver answers at {endpoints}; if the nodes are still starting, their logs say what \
+                 they are waiting for, otherwise correct --pd"
+            ));
+        }
+        Error::PdUnreachable { endpoints, reason }
+    }
 }
 
 /// Formats an error as a single line, joining multi-line causes.

@@ -22,6 +22,7 @@
 pub mod backup;
 pub mod config;
 pub mod ddl;
+mod events;
 pub mod instance;
 pub mod plan_cache;
 #[cfg(test)]

@@ -29,6 +29,8 @@ const BACKOFF_STEP: Duration = Duration::from_millis(8);
 /// PD client that discovers the leader among a set of endpoints and follows leader changes.
 pub struct GrpcPdClient {
     endpoints: Mutex<Vec<String>>,
+    /// The cluster that members must belong to, if it is known in advance.
+    cluster_id: Option<ClusterId>,
     leader: Arc<Mutex<Option<(ClusterId, Stub<Channel>)>>>,
 }
 
@@ -37,7 +39,17 @@ impl GrpcPdClient {
     #[must_use]
     pub fn new(endpoints: Vec<String>) -> Self {
         let endpoints = endpoints.iter().map(|address| rutile_net::url(address)).collect();
-        Self { endpoints: Mutex::new(endpoints), leader: Arc::default() }
+        Self { endpoints: Mutex::new(endpoints), cluster_id: None, leader: Arc::default() }
+    }
+
+    /// Creates a client that ignores the endpoints of clusters other than `cluster_id`, if that is given.
+    #[must_use]
+    pub fn for_cluster(endpoints: Vec<String>, cluster_id: Option<ClusterId>) -> Self {
+        Self { cluster_id, ..Self::new(endpoints) }
+    }
+
+    fn is_foreign(&self, id: u64) -> bool {
+        id != 0 && self.cluster_id.is_some_and(|own| own.get() != id)
     }
 
     async fn dial(url: &str) -> Result<Stub<Channel>> {
@@ -69,8 +81,14 @@ impl GrpcPdClient {
                     continue;
                 }
             };
+            let foreign = || Error::Unavailable("the placement driver belongs to another cluster".to_owned());
+            if members.header.as_ref().is_some_and(|header| self.is_foreign(header.cluster_id)) {
+                last_error = foreign();
+                continue;
+            }
             self.update_endpoints(&members);
             match Self::connect_to_leader(members).await {
+                Ok((id, _)) if self.is_foreign(id.get()) => last_error = foreign(),
                 Ok(leader) => {
                     *self.leader.lock() = Some(leader.clone());
                     return Ok(leader);

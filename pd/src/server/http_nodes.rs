@@ -34,7 +34,8 @@ fn require_node(service: &PdService) -> Result<(), ApiError> {
 async fn describe(State(service): Service) -> Result<Json<NodeDescription>, ApiError> {
     require_node(&service)?;
     let leader = service.leader_member().map(|leader| leader.name);
-    Ok(Json(NodeDescription::Member { cluster_id: service.cluster_id(), leader }))
+    let identity = Some((service.members.raft_id(), service.config.name.clone()));
+    Ok(Json(NodeDescription::Member { cluster_id: service.cluster_id(), leader, identity }))
 }
 
 async fn admit(

@@ -36,6 +36,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const CONTACT_WAIT: Duration = Duration::from_millis(1500);
 /// Time for which all addresses must be incompatible before the node gives up. A restart looks the same briefly.
 const INCOMPATIBLE_WAIT: Duration = Duration::from_secs(2);
+/// Why a node whose list names only itself waits.
+const ONLY_ITSELF: &str =
+    "--join names only this node; list all nodes, or omit --join to create a new cluster";
 
 /// Where a node looks for its cluster.
 pub struct JoinOptions {
@@ -43,6 +46,9 @@ pub struct JoinOptions {
     pub addresses: Vec<String>,
     /// The node's own address, as the other nodes list it.
     pub listed_as: String,
+    /// Whether the list names only this node. Such a node never creates a cluster, because it cannot tell a first
+    /// start from the loss of its data.
+    pub lists_only_itself: bool,
     /// Whether the data directory has a store. Such a node never creates a cluster.
     pub has_store: bool,
     /// Called repeatedly with the reason why the node has not joined yet.
@@ -56,7 +62,12 @@ pub(super) enum NodeDescription {
     /// The node has not joined a cluster. `addresses` are those that it was given, with its own.
     New { incarnation: u64, addresses: BTreeSet<String>, has_store: bool },
     /// The node belongs to a cluster, whose id is 0 for a moment after its creation.
-    Member { cluster_id: u64, leader: Option<String> },
+    Member {
+        cluster_id: u64,
+        leader: Option<String>,
+        /// The node's id and advertised address.
+        identity: Option<(u64, String)>,
+    },
 }
 
 /// The reason why an address gave no description.
@@ -123,7 +134,7 @@ fn decide(own: &str, listed: &BTreeSet<String>, has_store: bool, probes: &[Probe
     let (mut obstacles, mut clusters, mut leader) = (Vec::new(), BTreeSet::new(), None);
     for (address, probe) in probes {
         let obstacle = match probe {
-            Ok(NodeDescription::Member { cluster_id, leader: known }) => {
+            Ok(NodeDescription::Member { cluster_id, leader: known, .. }) => {
                 clusters.extend(Some(*cluster_id).filter(|id| *id != 0));
                 // A member may still believe that the earlier node at this address is the leader.
                 leader = leader.or(known.as_ref().filter(|known| *known != own));
@@ -197,6 +208,7 @@ pub(super) async fn join_or_create(
                 Ok(Admission::Refused(reason)) => return Err(Error::Rejected(reason)),
                 Err(reason) => (options.on_waiting)(reason),
             },
+            Decision::Create if options.lists_only_itself => (options.on_waiting)(ONLY_ITSELF.into()),
             Decision::Create if listed.len() > 1 || started.elapsed() > CONTACT_WAIT => break,
             Decision::Wait(reason) => (options.on_waiting)(reason),
             Decision::GiveUp(reason) if compatible_at.elapsed() > INCOMPATIBLE_WAIT => {
@@ -224,9 +236,12 @@ async fn request_admission(
 ///
 /// # Errors
 ///
-/// Returns `Error::Config` if addresses answer only for other clusters, and `Error::Rejected` if this node has
-/// been removed.
+/// Returns `Error::Config` if the data directory is a copy of a running node's, or if it knows no other nodes and
+/// addresses answer only for other clusters. Returns `Error::Rejected` if this node has been removed.
 pub(super) async fn check_cluster(service: &PdService, options: &JoinOptions) -> Result<()> {
+    // A copy must stop before its introductions divert the original's Raft messages.
+    let id = service.members.raft_id();
+    service.check_not_copied(id, &service.config.name).await.map_err(Error::Config)?;
     let voters = service.all_members().into_iter().map(|member| member.name);
     let addresses: BTreeSet<String> = voters.chain(options.addresses.iter().cloned()).collect();
     let addresses: Vec<String> =
@@ -242,11 +257,15 @@ pub(super) async fn check_cluster(service: &PdService, options: &JoinOptions) ->
             Ok(_) | Err(_) => {}
         }
     }
-    if same.is_empty() && !conflicts.is_empty() {
-        return Err(Error::Config(format!(
-            "this data directory belongs to cluster {own_id}, but {}; correct --join or --data-dir",
-            conflicts.join(" and ")
-        )));
+    if !conflicts.is_empty() {
+        let conflict =
+            format!("this data directory belongs to cluster {own_id}, but {}", conflicts.join(" and "));
+        // The node's own peers may be down, and need it for a majority.
+        let has_peers = service.nodes().iter().any(|node| !node.is_removed && node.id != id);
+        if same.is_empty() && !has_peers {
+            return Err(Error::Config(format!("{conflict}; correct --join or --data-dir")));
+        }
+        tracing::warn!("{conflict}; correct --join, or stop that node if it created a cluster by mistake");
     }
     peers::check_accepted_by_peers(service, same).await.map_err(Error::Rejected)
 }
@@ -267,7 +286,8 @@ mod tests {
     }
 
     fn member(address: &str, cluster_id: u64, leader: Option<&str>) -> Probe {
-        (address.into(), Ok(NodeDescription::Member { cluster_id, leader: leader.map(str::to_owned) }))
+        let leader = leader.map(str::to_owned);
+        (address.into(), Ok(NodeDescription::Member { cluster_id, leader, identity: None }))
     }
 
     fn failed(address: &str, is_incompatible: bool) -> Probe {

@@ -12,6 +12,7 @@ use rutile_proto::release::Release;
 use serde::{Deserialize, Serialize};
 
 use super::PdService;
+use super::join::{self, NodeDescription};
 use super::leader::LeaderState;
 use crate::error::{Error, Result};
 use crate::nodes::{NodeRecord, NodeState, Step, next_step};
@@ -28,6 +29,8 @@ const MANAGEMENT_INTERVAL: Duration = Duration::from_millis(200);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time after which a heartbeat is sent to another member instead.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for which a moved node's old address may answer. A heartbeat waits for it within `HEARTBEAT_TIMEOUT`.
+const OLD_ADDRESS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What a node reports about its store and its SQL server.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -178,6 +181,24 @@ impl PdService {
         }
     }
 
+    /// Checks that node `id`, which a process at `address` claims to be, does not still run at another address.
+    pub(super) async fn check_not_copied(&self, id: u64, address: &str) -> std::result::Result<(), String> {
+        let Some(old) = self.node(id).map(|node| node.address).filter(|old| old != address) else {
+            return Ok(());
+        };
+        let probe = tokio::time::timeout(OLD_ADDRESS_TIMEOUT, join::describe(&old)).await;
+        if let Ok(Ok(NodeDescription::Member { cluster_id, identity, .. })) = probe
+            && cluster_id == self.cluster_id()
+            && identity.is_some_and(|(other_id, other_address)| other_id == id && other_address == old)
+        {
+            return Err(format!(
+                "this data directory belongs to node {id}, which is running at {old}; to add a node, use an empty \
+                 data directory, and to move one, stop it first"
+            ));
+        }
+        Ok(())
+    }
+
     /// Records the node that created the cluster, or whose data directory was a playground's.
     pub(super) async fn register_first_node(&self, leader_state: &LeaderState) -> Result<()> {
         let id = self.members.raft_id();
@@ -245,6 +266,9 @@ impl PdService {
                 self.cluster_id()
             )));
         }
+        if let Err(reason) = self.check_not_copied(id, &address).await {
+            return Ok(Admission::Refused(reason));
+        }
         let _guard = leader_state.nodes_lock.lock().await;
         let Some(known) = self.node(id).filter(|node| !node.is_removed && node.incarnation == incarnation)
         else {
@@ -266,8 +290,8 @@ impl PdService {
     ///
     /// # Errors
     ///
-    /// Returns `Error::Rejected` if this node has been removed from the cluster, and `Error::NoLeader` if no leader
-    /// responds.
+    /// Returns `Error::Rejected` if this node has been removed from the cluster or also runs at another address, and
+    /// `Error::NoLeader` if no leader responds.
     pub async fn send_node_heartbeat(&self, status: NodeStatus, addresses: &[String]) -> Result<()> {
         let heartbeat = Heartbeat {
             cluster_id: self.cluster_id(),
@@ -299,6 +323,10 @@ impl PdService {
             match tokio::time::timeout(HEARTBEAT_TIMEOUT, call).await {
                 Ok(Ok(response)) => {
                     return serde_json::from_value(response).map_err(|e| Error::Invalid(e.to_string()));
+                }
+                // A node that waits for a cluster does not serve this path.
+                Ok(Err(http::Error::Rejected(reason))) if reason.is_empty() => {
+                    failures.push(format!("{address}: it has not joined a cluster yet, see its log"));
                 }
                 Ok(Err(http::Error::Rejected(reason) | http::Error::Unreachable { reason, .. })) => {
                     failures.push(format!("{address}: {reason}"));

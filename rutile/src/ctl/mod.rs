@@ -87,7 +87,7 @@ async fn connect(endpoints: &[String]) -> Result<Pd> {
             Err(text) => reason = text,
         }
     }
-    Err(Error::PdUnreachable { endpoints: endpoints.join(","), reason })
+    Err(Error::pd_unreachable(endpoints, reason))
 }
 
 /// Connects to the PD leader through any member. Falls back to that member, so that members can be listed

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 
-use super::load::{CHUNK_BYTES, TableLoad, TableName, column_encodings};
+use super::load::{CHUNK_BYTES, TableLoad, TableName, column_encodings, disable_triggers};
 use super::progress::ImportProgress;
 use super::sql_reader::SourceLocation;
 use super::values::ColumnEncoding;
@@ -60,6 +60,7 @@ pub async fn begin(
     name: &TableName,
     columns: &mut Vec<String>,
 ) -> Result<Vec<ColumnEncoding>> {
+    disable_triggers(conn, name).await?;
     let encodings = column_encodings(conn, name, columns).await?;
     let is_empty = conn.query_first::<u8, _>(format!("SELECT 1 FROM {} LIMIT 1", name.quoted())).await;
     if is_empty.map_err(|error| client_error(&error))?.is_some() && !import.args.append {

@@ -79,6 +79,27 @@ pub async fn connect_like(
     Ok((conn, charset.unwrap_or_else(|| "utf8mb4".to_owned())))
 }
 
+/// Keeps a session's writes from firing triggers. Imported rows already include the effects of triggers.
+pub const TRIGGERS_OFF: &str = "SET rutile_triggers = OFF";
+
+/// Keeps the connection's writes from firing the triggers of a table.
+///
+/// # Errors
+///
+/// Fails if the table has triggers and the account may not turn them off.
+pub async fn disable_triggers(conn: &mut Conn, name: &TableName) -> Result<()> {
+    let Err(error) = conn.query_drop(TRIGGERS_OFF).await else { return Ok(()) };
+    let query =
+        "SELECT 1 FROM information_schema.triggers WHERE event_object_schema = ? AND event_object_table = ?";
+    let trigger: Option<Row> = conn.exec_first(query, (&name.database, &name.table)).await?;
+    match trigger {
+        Some(_) => {
+            Err(Error::Import(format!("cannot turn off the triggers of {name}: {}", client_error(&error))))
+        }
+        None => Ok(()),
+    }
+}
+
 /// Returns the encoding of each column. An empty `columns` is filled with all columns of the table.
 ///
 /// # Errors

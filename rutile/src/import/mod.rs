@@ -40,6 +40,8 @@ pub struct Import {
     jobs: usize,
     progress: ImportProgress,
     checkpoint: Checkpoint,
+    /// An earlier run has imported some of the tables.
+    is_resumed: bool,
 }
 
 impl Import {
@@ -112,7 +114,8 @@ pub async fn run(args: &ImportArgs) -> Result<()> {
         progress.expect_bytes(file.metadata().map_or(0, |metadata| metadata.len()));
     }
     let checkpoint = Checkpoint::open(args.checkpoint.clone(), &args.sources)?;
-    if checkpoint.count() > 0 {
+    let is_resumed = checkpoint.count() > 0;
+    if is_resumed {
         progress.print_line(&format!(
             "{} tables are already imported ({})",
             checkpoint.count(),
@@ -120,7 +123,7 @@ pub async fn run(args: &ImportArgs) -> Result<()> {
         ));
     }
     let jobs = args.jobs.max(1);
-    let import = Arc::new(Import { args: args.clone(), server, jobs, progress, checkpoint });
+    let import = Arc::new(Import { args: args.clone(), server, jobs, progress, checkpoint, is_resumed });
     let start = Instant::now();
     import.progress.show();
     let subject: Vec<_> = args.sources.iter().map(|path| path.display().to_string()).collect();

@@ -9,12 +9,15 @@ use rutile_parser::lexer::{Lexer, Tok};
 
 use super::Import;
 use super::load::{
-    CHUNK_BYTES, PendingLoads, TableLoad, TableName, column_encodings, connect_like, statement,
+    CHUNK_BYTES, PendingLoads, TRIGGERS_OFF, TableLoad, TableName, column_encodings, connect_like,
+    disable_triggers, statement,
 };
 use super::sql_reader::{DumpItem, SqlReader};
 use super::values::{ParsedRow, row};
 use crate::error::{Error, Result};
 use crate::remote::client_error;
+
+const ER_TRG_ALREADY_EXISTS: u16 = 1359;
 
 /// Runs a dump on one control connection.
 pub struct DumpRunner {
@@ -33,8 +36,6 @@ enum StatementKind {
     Setting,
     /// Locks tables or toggles keys, which bulk loads do not need.
     Ignored,
-    /// Not supported by every server. If it fails, it is skipped with a message.
-    Optional(&'static str),
     Other,
 }
 
@@ -45,7 +46,9 @@ impl DumpRunner {
     ///
     /// Fails if the control connection cannot be opened.
     pub async fn new(import: &Arc<Import>, database: &str) -> Result<DumpRunner> {
-        let control = import.server.connect(database).await?;
+        let mut control = import.server.connect(database).await?;
+        // This needs a privilege, whose absence matters only when a table with triggers is loaded.
+        let _ = control.query_drop(TRIGGERS_OFF).await;
         Ok(DumpRunner { import: Arc::clone(import), control, load: None, pending: PendingLoads::default() })
     }
 
@@ -83,16 +86,6 @@ impl DumpRunner {
     async fn execute(&mut self, statement: &[u8]) -> Result<()> {
         match classify(statement) {
             StatementKind::Ignored => return Ok(()),
-            StatementKind::Optional(description) => {
-                self.end_load().await?;
-                self.pending.wait_until(0).await?;
-                if let Err(error) = self.control.query_drop(statement).await {
-                    self.import
-                        .progress
-                        .print_line(&format!("skipped {description}: {}", client_error(&error)));
-                }
-                return Ok(());
-            }
             StatementKind::Table(name) => {
                 let name = self.name(name).await?;
                 if self.import.checkpoint.contains(&name.to_string()) {
@@ -100,13 +93,27 @@ impl DumpRunner {
                 }
                 self.end_load().await?;
             }
-            StatementKind::Setting => {}
+            StatementKind::Setting => {
+                // MariaDB and MySQL 5.7 dump stored programs with this mode, which no longer exists.
+                if let Ok(text) = std::str::from_utf8(statement) {
+                    let text = text.replace("NO_AUTO_CREATE_USER,", "").replace("NO_AUTO_CREATE_USER", "");
+                    return Ok(self.control.query_drop(text).await?);
+                }
+            }
             StatementKind::Other => {
                 self.end_load().await?;
                 self.pending.wait_until(0).await?;
             }
         }
-        self.control.query_drop(statement).await.map_err(|error| client_error(&error))
+        match self.control.query_drop(statement).await {
+            // A table that an earlier run imported has kept its triggers.
+            Err(mysql_async::Error::Server(error))
+                if error.code == ER_TRG_ALREADY_EXISTS && self.import.is_resumed =>
+            {
+                Ok(())
+            }
+            result => Ok(result?),
+        }
     }
 
     async fn name(&mut self, mut name: Vec<String>) -> Result<TableName> {
@@ -185,6 +192,7 @@ impl DumpRunner {
         self.pending.wait_until(self.import.jobs.saturating_sub(1)).await?;
         let (mut conn, charset) =
             connect_like(&mut self.control, &self.import.server, &name.database).await?;
+        disable_triggers(&mut conn, &name).await?;
         let encodings = column_encodings(&mut conn, &name, &mut columns).await?;
         let statement = statement(&name, &columns, &encodings, &charset, replaces);
         self.load = Some(TableLoad::begin(conn, statement, name, columns, encodings, false));
@@ -232,12 +240,9 @@ fn classify(statement: &[u8]) -> StatementKind {
         Some("alter") if has("keys") && (has("disable") || has("enable")) => StatementKind::Ignored,
         Some("set" | "use") => StatementKind::Setting,
         Some("create" | "drop") if names_table && !name.is_empty() => StatementKind::Table(name),
-        Some("create" | "drop") if has("trigger") => StatementKind::Optional("a trigger"),
-        Some("create" | "drop") if has("procedure") || has("function") => {
-            StatementKind::Optional("a stored routine")
+        Some("create") if words.get(1).is_some_and(|word| word == "database" || word == "schema") => {
+            StatementKind::Setting
         }
-        Some("create" | "drop") if has("event") => StatementKind::Optional("an event"),
-        Some("create") if has("database") || has("schema") => StatementKind::Setting,
         _ => StatementKind::Other,
     }
 }

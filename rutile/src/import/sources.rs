@@ -21,7 +21,7 @@ pub struct Sources {
     pub csv: BTreeMap<TableName, Vec<PathBuf>>,
     /// Parquet files by table.
     pub parquet: BTreeMap<TableName, Vec<PathBuf>>,
-    /// Views, triggers and routines, which run last.
+    /// Stored programs and views, which run last.
     pub post_data: Vec<(String, PathBuf)>,
 }
 
@@ -48,6 +48,8 @@ impl Sources {
         }
         // Databases come before tables.
         sources.schemas.sort_by_key(|(_, path)| !path.to_string_lossy().contains("-schema-create."));
+        // Functions come before the views that call them.
+        sources.post_data.sort_by_key(|(_, path)| !path.to_string_lossy().contains("-schema-post."));
         if sources.files().next().is_none() {
             return Err(Error::Import("there is nothing to import: no .sql, .csv or .parquet files".into()));
         }

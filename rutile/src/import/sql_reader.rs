@@ -4,7 +4,7 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use rutile_parser::lexer::{Lexer, Tok, Token};
+use rutile_parser::lexer::{Lexer, Tok, Token, is_ident_byte};
 
 use super::file::{self, unreadable};
 use super::progress::ImportProgress;
@@ -63,7 +63,11 @@ impl SqlReader {
     /// Fails if the file cannot be opened.
     pub fn open(path: &Path, progress: &ImportProgress) -> Result<SqlReader> {
         let file = file::open(path, progress).map_err(|error| unreadable(path, &error))?;
-        let (path, buffer, delimiter) = (path.to_owned(), Vec::new(), b";".to_vec());
+        // mydumper writes stored programs without DELIMITER, and adds a space after semicolons inside them.
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let has_programs = name.contains("-schema-post.") || name.contains("-schema-triggers.");
+        let delimiter = if has_programs { b";\n".to_vec() } else { b";".to_vec() };
+        let (path, buffer) = (path.to_owned(), Vec::new());
         Ok(SqlReader { path, file, buffer, offset: 0, line: 1, statement_line: 1, eof: false, delimiter })
     }
 
@@ -210,9 +214,12 @@ impl SqlReader {
         let mut tokens = self.tokens(0);
         loop {
             let (token, _) = tokens.next_complete()?;
-            let rest = &self.rest()[token.start..];
-            if rest.starts_with(&self.delimiter) {
-                return Some((token.start, token.start + self.delimiter.len()));
+            // A delimiter such as `$$` can be part of a word, as in `END$$`.
+            let in_word = matches!(token.kind, Tok::Word | Tok::UserVar) && is_ident_byte(self.delimiter[0]);
+            let last = if in_word { token.end - 1 } else { token.start };
+            if let Some(at) = (token.start..=last).find(|at| self.rest()[*at..].starts_with(&self.delimiter))
+            {
+                return Some((at, at + self.delimiter.len()));
             }
             if matches!(token.kind, Tok::Eof | Tok::Error) {
                 return None;

@@ -195,9 +195,11 @@ async fn start_pd(
         initial_cluster: String::new(),
         ..config.pd.clone()
     };
+    let has_list = config.join.iter().any(|entry| !entry.trim().is_empty());
     let options = JoinOptions {
         addresses: addresses.others.clone(),
         listed_as: addresses.listed_as.clone(),
+        lists_only_itself: addresses.others.is_empty() && has_list,
         has_store: playground::stores_on_disk(&data_dir) > 0,
         on_waiting: Box::new(move |reason| reporter.report(reason)),
     };
@@ -230,6 +232,9 @@ async fn start_store(
 
 fn print_banner(config: &NodeConfig, addresses: &NodeAddresses, sql: &SqlServer) {
     let password = sql.sql.root_password().map(|password| format!(" -p\n{}", root_password_notice(password)));
+    let mut nodes = addresses.others.clone();
+    nodes.push(addresses.advertised(config.pd_port));
+    nodes.sort();
     println!(
         "Rutile {} is ready.\n  SQL      mysql -h {} -P {} -u root{}\n  Console  {}/\n  Join     rutile start --join {}\n  Data     {}",
         env!("CARGO_PKG_VERSION"),
@@ -237,7 +242,7 @@ fn print_banner(config: &NodeConfig, addresses: &NodeAddresses, sql: &SqlServer)
         config.sql_port,
         password.unwrap_or_default(),
         rutile_net::url(&addresses.advertised(config.status_port)),
-        addresses.advertised(config.pd_port),
+        nodes.join(","),
         config.data_dir.display(),
     );
 }

@@ -24,8 +24,8 @@ impl NodePdClient {
     pub(super) fn new(service: Arc<PdService>, endpoints: Vec<String>) -> Self {
         NodePdClient {
             local: LocalPd::new(Arc::clone(&service)),
+            remote: GrpcPdClient::for_cluster(endpoints, ClusterId::new(service.cluster_id())),
             service,
-            remote: GrpcPdClient::new(endpoints),
         }
     }
 }

@@ -89,6 +89,7 @@ fn empty_table(id: TableId, name: &str) -> TableInfo {
         version: 0,
         change: None,
         locks: Vec::new(),
+        triggers: Vec::new(),
     }
 }
 
@@ -120,6 +121,7 @@ pub fn column(word: &str, id: ColumnId) -> ColumnInfo {
             "Moment" => FieldType::timestamp(6),
             "Time" => FieldType::time(6),
             "DateTime" => FieldType::datetime(0),
+            "DateTime(2)" => FieldType::datetime(2),
             "Int" => FieldType::bigint(),
             "UInt" => FieldType::bigint_unsigned(),
             "Float" => FieldType::double(),

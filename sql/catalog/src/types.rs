@@ -52,6 +52,22 @@ pub fn resolve_collation(
     }
 }
 
+/// Returns the type of a stored program's variable, parameter or result. A string that is too long for a VARCHAR
+/// column becomes TEXT.
+///
+/// # Errors
+///
+/// Fails if the type is invalid or unsupported.
+pub fn variable_type(ty: &DataType, database: Collation) -> Result<FieldType> {
+    let converted = match (field_type("", ty, None, database), &ty.name) {
+        (Err(Error::TooBigFieldLength { .. }), TypeName::VarChar) => {
+            field_type("", &DataType { name: TypeName::Text, ..ty.clone() }, None, database)
+        }
+        (converted, _) => converted,
+    };
+    Ok(converted?.with_not_null(false))
+}
+
 /// Resolves a column's declared type. `collate` is a COLLATE clause among the column attributes, and `table`
 /// is the table's collation.
 ///

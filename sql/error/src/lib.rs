@@ -93,6 +93,7 @@ errors! {
     PasswordNoMatch => 1133u16, "42000", "Can't find any matching row in the user table";
     NonexistingGrant { user: String, host: String } => 1141u16, "42000", "There is no such grant defined for user '{user}' on host '{host}'";
     IllegalGrantForTable => 1144u16, "42000", "Illegal GRANT/REVOKE command; please consult the manual to see which privileges can be used";
+    NonexistingRoutineGrant { user: String, host: String, routine: String } => 1403u16, "42000", "There is no such grant defined for user '{user}' on host '{host}' on routine '{routine}'";
     NonexistingTableGrant { user: String, host: String, table: String } => 1147u16, "42000", "There is no such grant defined for user '{user}' on host '{host}' on table '{table}'";
     Syntax => 1149u16, "42000", "You have an error in your SQL syntax; check the manual that corresponds to your MySQL server version for the right syntax to use";
     UserLimitReached { user: String, resource: String, max: u64 } => 1226u16, "42000", "User '{user}' has exceeded the '{resource}' resource (current value: {max})";
@@ -120,7 +121,7 @@ errors! {
     DynamicPrivilegeNotRegistered { privilege: String } => 3929u16, "HY000", "Dynamic privilege '{privilege}' is not registered with the server.";
     AccountBlockedByPasswordLock { user: String, host: String, days: String, remaining: String, failures: u64 } => 3955u16, "HY000", "Access denied for user '{user}'@'{host}'. Account is blocked for {days} day(s) ({remaining} day(s) remaining) due to {failures} consecutive failed logins.";
     InvalidUserAttributeJson => 3982u16, "HY000", "The user attribute must be a valid JSON object";
-    CannotUserReferencedAsDefiner { operation: &'static str, user: String } => 4006u16, "HY000", "Operation {operation} failed for {user} as it is referenced as a definer account in a view.";
+    CannotUserReferencedAsDefiner { operation: &'static str, user: String, object: &'static str } => 4006u16, "HY000", "Operation {operation} failed for {user} as it is referenced as a definer account in {object}.";
     RoleGrantedToItself { user: String, role: String } => 4027u16, "HY000", "User account {user} is directly or indirectly granted to the role {role}. The GRANT would create a loop";
 
     // Files: LOAD DATA, SELECT INTO OUTFILE and the slow-query log.
@@ -131,6 +132,81 @@ errors! {
     TextfileNotReadable { path: String } => 1085u16, "HY000", "The file '{path}' must be in the database directory or be readable by all";
     FileExists { path: String } => 1086u16, "HY000", "File '{path}' already exists";
     LoadFromFixedSizeRowsToVar => 1409u16, "HY000", "Can't load value from file with fixed size rows to variable";
+
+    // Stored programs: definitions.
+    RoutineExists { kind: &'static str, name: String } => 1304u16, "42000", "{kind} {name} already exists";
+    NoReturnInFunction { name: String } => 1320u16, "42000", "No RETURN found in FUNCTION {name}";
+    TriggerExists => 1359u16, "HY000", "Trigger already exists";
+    TriggerOnViewOrTemporaryTable { table: String } => 1361u16, "HY000", "Trigger's '{table}' is view or temporary table";
+    TriggerInWrongSchema => 1435u16, "HY000", "Trigger in wrong schema";
+    WrongRoutineName { name: String } => 1458u16, "42000", "Incorrect routine name '{name}'";
+    TriggerOnSystemTable => 1465u16, "HY000", "Triggers can not be created on system tables";
+    NativeFunctionNameCollision { name: String } => 1585u16, "HY000", "This function '{name}' has the same name as a native function";
+    ReferencedTriggerMissing { name: String } => 3011u16, "HY000", "Referenced trigger '{name}' for the given action time and event type does not exist.";
+    TooLongRoutineComment { comment: String, max: usize } => 3511u16, "HY000", "Comment for routine '{comment}' is too long (max = {max})";
+    TriggerExistsOnTable { name: String, db: String, table: String } => 4099u16, "HY000", "Trigger '{name}' already exists on the table '{db}'.'{table}'.";
+    TriggerExistsOnOtherTable { db: String, name: String } => 4100u16, "HY000", "Trigger '{db}'.'{name}' already exists on a different table. The 'IF NOT EXISTS' clause is only supported for triggers associated with the same table.";
+    CreateInsideProgram { kind: &'static str } => 1303u16, "2F003", "Can't create a {kind} from within another stored routine";
+    DropInsideProgram { kind: &'static str } => 1357u16, "HY000", "Can't drop or alter a {kind} from within another stored routine";
+    NoMatchingLabel { keyword: &'static str, name: String } => 1308u16, "42000", "{keyword} with no matching label: {name}";
+    RedefinedLabel { name: String } => 1309u16, "42000", "Redefining label {name}";
+    EndLabelMismatch { name: String } => 1310u16, "42000", "End-label {name} without match";
+    ReturnOutsideFunction => 1313u16, "42000", "RETURN is only allowed in a FUNCTION";
+    NotAllowedInProgram { statement: &'static str } => 1314u16, "0A000", "{statement} is not allowed in stored procedures";
+    UndefinedCondition { name: String } => 1319u16, "42000", "Undefined CONDITION: {name}";
+    CursorSelectInto => 1323u16, "42000", "Cursor SELECT must not have INTO";
+    UndefinedCursor { name: String } => 1324u16, "42000", "Undefined CURSOR: {name}";
+    DuplicateParameter { name: String } => 1330u16, "42000", "Duplicate parameter: {name}";
+    DuplicateVariable { name: String } => 1331u16, "42000", "Duplicate variable: {name}";
+    DuplicateCondition { name: String } => 1332u16, "42000", "Duplicate condition: {name}";
+    DuplicateCursor { name: String } => 1333u16, "42000", "Duplicate cursor: {name}";
+    NotAllowedInFunction { statement: &'static str } => 1336u16, "0A000", "{statement} is not allowed in stored function or trigger";
+    VariableAfterCursorOrHandler => 1337u16, "42000", "Variable or condition declaration after cursor or handler declaration";
+    CursorAfterHandler => 1338u16, "42000", "Cursor declaration after handler declaration";
+    TriggerCannotChangeRow { row: &'static str, timing: &'static str } => 1362u16, "HY000", "Updating of {row} row is not allowed in {timing}trigger";
+    TriggerHasNoRow { row: &'static str, event: &'static str } => 1363u16, "HY000", "There is no {row} row in on {event} trigger";
+    BadSqlState { state: String } => 1407u16, "42000", "Bad SQLSTATE: '{state}'";
+    DuplicateHandler => 1413u16, "42000", "Duplicate handler declared in the same block";
+    ResultSetFromProgram { program: &'static str } => 1415u16, "0A000", "Not allowed to return a result set from a {program}";
+    CommitInFunction => 1422u16, "HY000", "Explicit or implicit commit is not allowed in stored function or trigger.";
+    AutocommitInFunction => 1445u16, "HY000", "Not allowed to set autocommit from a stored function or trigger";
+    DuplicateConditionItem { item: &'static str } => 1641u16, "42000", "Duplicate condition information item '{item}'";
+    SignalWithoutSqlState => 1646u16, "HY000", "SIGNAL/RESIGNAL can only use a CONDITION defined with SQLSTATE";
+    NonIntegerVariable { name: String, near: String, line: usize } => 1064u16, "42000", "The variable \"{name}\" has a non-integer based type near '{near}' at line {line}";
+    AliasInNativeCall { name: String } => 1583u16, "42000", "Incorrect parameters in the call to native function '{name}'";
+    AliasInStoredCall { name: String } => 1584u16, "42000", "Incorrect parameters in the call to stored function {name}";
+
+    // Stored programs: execution.
+    ProcedureCannotReturnResultSet { name: String } => 1312u16, "0A000", "PROCEDURE {name} can't return a result set in the given context";
+    WrongArgumentCount { kind: &'static str, name: String, expected: usize, actual: usize } => 1318u16, "42000", "Incorrect number of arguments for {kind} {name}; expected {expected}, got {actual}";
+    FunctionEndedWithoutReturn { name: String } => 1321u16, "2F005", "FUNCTION {name} ended without RETURN";
+    CursorAlreadyOpen => 1325u16, "24000", "Cursor is already open";
+    CursorNotOpen => 1326u16, "24000", "Cursor is not open";
+    WrongFetchVariableCount => 1328u16, "HY000", "Incorrect number of FETCH variables";
+    CaseNotFound => 1339u16, "20000", "Case not found for CASE statement";
+    RoutineAccessDenied { privilege: String, user: String, host: String, routine: String } => 1370u16, "42000", "{privilege} command denied to user '{user}'@'{host}' for routine '{routine}'";
+    OutArgumentNotVariable { position: usize, name: String } => 1414u16, "42000", "OUT or INOUT argument {position} for routine {name} is not a variable or NEW pseudo-variable in BEFORE trigger";
+    RecursiveFunction => 1424u16, "HY000", "Recursive stored functions and triggers are not allowed.";
+    TableUsedByInvoker { table: String } => 1442u16, "HY000", "Can't update table '{table}' in stored function/trigger because it is already used by statement which invoked this stored function/trigger.";
+    RecursivePreparedStatement => 1444u16, "HY000", "The prepared statement contains a stored routine call that refers to that same statement. It's not allowed to execute a prepared statement in such a recursive manner";
+    RecursionLimit { limit: u64, name: String } => 1456u16, "HY000", "Recursive limit {limit} (as set by the max_sp_recursion_depth variable) was exceeded for routine {name}";
+    ResignalWithoutHandler => 1645u16, "0K000", "RESIGNAL when handler not active";
+    ConditionItemTruncated { item: &'static str } => 1647u16, "HY000", "Data truncated for condition item '{item}'";
+    ConditionItemTooLong { item: &'static str } => 1648u16, "HY000", "Data too long for condition item '{item}'";
+    InvalidConditionNumber => 1758u16, "35000", "Invalid condition number";
+    StackedDiagnosticsWithoutHandler => 3004u16, "0Z002", "GET STACKED DIAGNOSTICS when handler not active";
+    /// A condition raised by SIGNAL or RESIGNAL, with its other information items by name.
+    Signal { code: u16, state: String, message: String, items: Vec<(&'static str, String)> } => code, state.as_str(), "{message}";
+
+    // Events.
+    EventExists { name: String } => 1537u16, "HY000", "Event '{name}' already exists";
+    EventIntervalOutOfRange => 1542u16, "HY000", "INTERVAL is either not positive or too big";
+    EventEndsBeforeStarts => 1543u16, "HY000", "ENDS is either invalid or before STARTS";
+    EventDisabledInPast => 1544u16, "HY000", "Event execution time is in the past. Event has been disabled";
+    EventSameName => 1551u16, "HY000", "Same old and new event name";
+    EventRecursion => 1576u16, "HY000", "Recursion of EVENT DDL statements is forbidden when body is present";
+    EventDroppedInPast => 1588u16, "HY000", "Event execution time is in the past and ON COMPLETION NOT PRESERVE is set. The event was dropped immediately after creation.";
+    EventNotAlteredInPast => 1589u16, "HY000", "Event execution time is in the past and ON COMPLETION NOT PRESERVE is set. The event was not changed. Specify a time in the future.";
 
     // Prepared statements and cursors.
     UnknownStatement { handler: String, operation: &'static str } => 1243u16, "HY000", "Unknown prepared statement handler ({handler}) given to {operation}";
@@ -546,6 +622,7 @@ errors! {
     OptimizerHintSyntax { near: String, line: usize } => 1064u16, "42000", "Optimizer hint syntax error near '{near}' at line {line}";
     AccountSkipped { account: String, reason: String } => 1105u16, "HY000", "Account {account} was skipped: {reason}";
     EarlierBackupRestored { time: String } => 1105u16, "HY000", "No log backup covers the requested time; restoring the backup taken at {time}";
+    ProgramNotRestored { kind: &'static str, name: String } => 1105u16, "HY000", "{kind} {name} is not restored because the name is in use";
     ForeignKeyNotRestored { key: String } => 1105u16, "HY000", "Foreign key {key} is not restored because its parent table is not restored";
     ForeignKeysNotRecovered { count: String, table: String } => 1105u16, "HY000", "{count} foreign keys of table '{table}' were not restored";
     FallbackToFullBackup { time: String } => 1105u16, "HY000", "Taking a full backup: the versions at {time} have been garbage collected (see KEEP_VERSIONS)";
@@ -575,7 +652,7 @@ errors! {
     SqlModeMerged => 3135u16, "HY000", "'NO_ZERO_DATE', 'NO_ZERO_IN_DATE' and 'ERROR_FOR_DIVISION_BY_ZERO' sql modes should be used with strict mode. They will be merged with strict mode in a future release.";
     NotHintUpdatableVariable { name: String } => 3637u16, "HY000", "Variable '{name}' cannot be set using SET_VAR hint.";
     ResourceGroupNotExists { name: String } => 3651u16, "HY000", "Resource Group '{name}' does not exist.";
-    UserReferencedAsDefiner { user: String } => 4005u16, "HY000", "User {user} is referenced as a definer account in a view.";
+    UserReferencedAsDefiner { user: String, object: &'static str } => 4005u16, "HY000", "User {user} is referenced as a definer account in {object}.";
 
     /// An error with an explicit number, SQLSTATE and message, such as one from expression evaluation.
     Mysql { code: u16, state: &'static str, message: String } => code, state, "{message}";

@@ -428,3 +428,44 @@ pub fn unescape(text: &[u8], quote: u8, backslash_escapes: bool) -> Vec<u8> {
     }
     out
 }
+
+/// Returns `text`, which may start or end inside a version comment, without the markers of such comments. Comments
+/// for later versions are removed entirely. Everything else is kept, so the result has the same tokens.
+pub(crate) fn without_version_markers(text: &[u8], options: crate::ParseOptions) -> Vec<u8> {
+    let (mut kept, mut rest) = (Vec::with_capacity(text.len()), text);
+    let through = |rest: &[u8], from: usize, end: &[u8]| {
+        memchr::memmem::find(&rest[from..], end).map_or(rest.len(), |at| from + at + end.len())
+    };
+    while !rest.is_empty() {
+        let (len, is_kept) = match rest {
+            [b'/', b'*', b'!', after @ ..] => {
+                let digits = after.iter().take(6).take_while(|byte| byte.is_ascii_digit()).count();
+                let version =
+                    after[..digits].iter().fold(0, |number, digit| number * 10 + u64::from(digit - b'0'));
+                match digits {
+                    ..5 => (3, false),
+                    _ if version <= VERSION_NUMBER => (3 + digits, false),
+                    _ => (through(rest, 3, b"*/"), false),
+                }
+            }
+            [b'/', b'*', ..] => (through(rest, 2, b"*/"), true),
+            // In `2*/* comment */3`, the slash belongs to the comment.
+            [b'*', b'/', after @ ..] if after.first() != Some(&b'*') => (2, false),
+            [b'#', ..] | [b'-', b'-', ..=b' ', ..] => (through(rest, 1, b"\n"), true),
+            [b'\'' | b'"' | b'`', ..] => (
+                Lexer::new(rest, options.ansi_quotes, !options.no_backslash_escapes).next_token().end.max(1),
+                true,
+            ),
+            _ => (1, true),
+        };
+        if is_kept {
+            kept.extend_from_slice(&rest[..len]);
+        } else if kept.last().is_some_and(|byte| !byte.is_ascii_whitespace())
+            && rest.get(len).is_some_and(|byte| !byte.is_ascii_whitespace())
+        {
+            kept.push(b' ');
+        }
+        rest = &rest[len..];
+    }
+    kept
+}

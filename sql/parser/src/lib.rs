@@ -15,6 +15,7 @@ mod tests;
 pub mod text;
 
 pub use grammar::cursor::IDENT_LENGTH_MAX;
+pub use grammar::program::parse_program;
 pub use grammar::{Parsed, parse_accounts, parse_expr, parse_first, parse_one};
 pub use options::ParseOptions;
 pub use text::digest::{Digest, digest};

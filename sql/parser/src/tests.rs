@@ -250,13 +250,7 @@ fn parameters_are_numbered() {
 
 #[test]
 fn unsupported_statement_error_names_the_feature() {
-    for (sql, feature) in [
-        ("CREATE TRIGGER t BEFORE INSERT ON u FOR EACH ROW SET @a = 1", "CREATE TRIGGER"),
-        ("CALL p()", "CALL"),
-        ("HANDLER t OPEN", "HANDLER"),
-    ] {
-        assert_eq!(parse(sql), Err(Error::not_supported(feature)));
-    }
+    assert_eq!(parse("HANDLER t OPEN"), Err(Error::not_supported("HANDLER")));
 }
 
 /// `canonical.txt` pairs each expression with the text that a real MySQL server prints for it.

@@ -58,6 +58,11 @@ impl BackupScope {
         self.is_everything() || self.0.iter().any(|(database, _)| *database == name.to_lowercase())
     }
 
+    /// Returns whether the scope includes the whole database, and thus its routines and events.
+    pub fn has_programs(&self, database: &str) -> bool {
+        self.is_everything() || self.0.contains(&(database.to_lowercase(), None))
+    }
+
     pub fn has_table(&self, database: &str, table: &TableInfo) -> bool {
         let is_named = |table| self.0.contains(&(database.to_lowercase(), table));
         let exists = table.kind != TableKind::System && !table.change.is_some_and(|change| change.creates);
@@ -142,12 +147,16 @@ pub async fn plan(
                     }
                     belongs
                 }
+                Some(CatalogChange::PutProgram(..)) | None => true,
                 Some(_) => scope.is_everything(),
-                None => true,
             };
-        // An account's key contains its name, so omit it from partial backups. A table renamed out of the
-        // scope is recorded as dropped.
-        let is_included = scope.is_everything() || !key.starts_with(meta::ACCOUNT_PREFIX);
+        // The key of an account or program contains its name, so omit those outside the scope. A table renamed
+        // out of the scope is recorded as dropped.
+        let is_included = scope.is_everything()
+            || match meta::database_of_program(&key) {
+                Some(id) => databases.get(&id).is_some_and(|database| scope.has_programs(database)),
+                None => !key.starts_with(meta::ACCOUNT_PREFIX),
+            };
         if is_included && commit_ts.0 > segment.from {
             file.add(&key, commit_ts, value.as_deref().filter(|_| belongs));
         }

@@ -106,6 +106,9 @@ pub async fn restore(
             .filter_map(|(key, value)| meta::change_from_record(key, value.as_ref()?).transpose());
         let mut target = RestoreTarget::new(changes.collect::<Result<_>>()?, &scope, renaming.as_ref())?;
         target.check_names_available(&catalog.snapshot())?;
+        if target.has_programs() {
+            crate::ddl::program::check_supported(ctx, catalog).await?;
+        }
         let blocks = restorer.blocks(&segments, &target).await?;
         let bytes = blocks.iter().map(|(block, _)| block.len).sum();
         let checkpoint = restorer.claim(&mut target, blocks.len(), &safe_point, catalog).await?;
@@ -116,10 +119,12 @@ pub async fn restore(
                 restorer.verify_checksums(&target, checksum_segment).await
             })
             .await?;
-        catalog.change(|schema, ids| target.changes(schema, ids)).await?;
+        let mut warnings = Vec::new();
+        catalog.change(|schema, ids| target.changes(schema, ids, &mut warnings)).await?;
         ctx.statistics.record_changes(&rows);
-        for key in &target.dropped_foreign_keys {
-            let warning = Error::ForeignKeyNotRestored { key: key.to_string() };
+        let keys =
+            target.dropped_foreign_keys.iter().map(|key| Error::ForeignKeyNotRestored { key: key.clone() });
+        for warning in keys.chain(warnings) {
             ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
         }
         safe_point.release().await?;

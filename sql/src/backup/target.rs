@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use super::definitions::BackupScope;
-use crate::ddl::public_definition;
+use crate::ddl::{public_definition, trigger};
+use rutile_catalog::model::event::EventStatus;
+use rutile_catalog::model::program::{ProgramDetail, StoredProgram};
 use rutile_catalog::model::{CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, TableId, TableInfo};
 use rutile_catalog::privilege::AccountSet;
 use rutile_catalog::service::IdAllocator;
@@ -27,6 +29,8 @@ pub struct RestoredTable {
 pub struct RestoreTarget {
     databases: Vec<DatabaseInfo>,
     pub tables: Vec<RestoredTable>,
+    /// Procedures, functions and events, with the new names of their databases.
+    programs: Vec<(String, Arc<StoredProgram>)>,
     /// Accounts and plan bindings.
     global_objects: Vec<CatalogChange>,
     /// Foreign keys that are dropped because their parents are not restored and may have lost rows since.
@@ -60,6 +64,18 @@ impl RestoreTarget {
         let mut target = RestoreTarget::default();
         for entry in backup_schema.databases().filter(|entry| scope.has_database(&entry.info.name)) {
             let name = renaming.map_or(&entry.info.name, |to| &to.database).clone();
+            for program in
+                backup_schema.programs(entry.info.id).filter(|_| scope.has_programs(&entry.info.name))
+            {
+                let mut program = StoredProgram::clone(program);
+                // The events of a copy must not run beside those of the original.
+                if let ProgramDetail::Event(event) = &mut program.detail
+                    && name.to_lowercase() != entry.info.name.to_lowercase()
+                {
+                    event.status = EventStatus::Disabled;
+                }
+                target.programs.push((name.clone(), Arc::new(program)));
+            }
             target.databases.push(DatabaseInfo { name, ..DatabaseInfo::clone(&entry.info) });
             for old in entry.tables.values().filter(|table| scope.has_table(&entry.info.name, table)) {
                 let (database, name) = renamed(&entry.info.name, &old.name);
@@ -70,6 +86,14 @@ impl RestoreTarget {
                     .dropped_foreign_keys
                     .extend(dropped.map(|key| format!("'{}' of table '{}'", key.name, old.name)));
                 apply_renaming(&mut new, renamed);
+                if let Some(view) = new.view.as_mut().map(Arc::make_mut)
+                    && scope.has_programs(&entry.info.name)
+                {
+                    for function in backup_schema.programs(entry.info.id) {
+                        let call = |database: &str| format!("{}(", quoted(database, &function.name));
+                        view.query = view.query.replace(&call(&entry.info.name), &call(&database));
+                    }
+                }
                 target.tables.push(RestoredTable { database, old: Arc::clone(old), new });
             }
         }
@@ -88,6 +112,11 @@ impl RestoreTarget {
             table.new.renumber(TableId(next));
             next + table.new.id_count()
         })
+    }
+
+    /// Returns whether any stored program is restored.
+    pub fn has_programs(&self) -> bool {
+        !self.programs.is_empty() || self.tables.iter().any(|table| !table.new.triggers.is_empty())
     }
 
     /// Returns the new physical IDs of all tables.
@@ -112,12 +141,19 @@ impl RestoreTarget {
         Ok(())
     }
 
-    /// Returns the catalog changes that atomically publish all restored objects.
+    /// Returns the catalog changes that atomically publish all restored objects. A stored program whose name is
+    /// in use is skipped and reported in `warnings`.
     ///
     /// # Errors
     ///
     /// Returns error 1050 if a table exists.
-    pub fn changes(&self, schema: &InfoSchema, ids: &mut IdAllocator) -> Result<Vec<CatalogChange>> {
+    pub fn changes(
+        &self,
+        schema: &InfoSchema,
+        ids: &mut IdAllocator,
+        warnings: &mut Vec<Error>,
+    ) -> Result<Vec<CatalogChange>> {
+        warnings.clear();
         self.check_names_available(schema)?;
         let mut changes: Vec<CatalogChange> = self.physical_ids().map(CatalogChange::KeepData).collect();
         for info in &self.databases {
@@ -126,8 +162,21 @@ impl RestoreTarget {
             changes.extend(
                 stored.is_none().then(|| CatalogChange::PutDatabase(DatabaseInfo { id, ..info.clone() })),
             );
-            let tables = self.tables.iter().filter(|table| table.database == info.name);
-            changes.extend(tables.map(|table| CatalogChange::PutTable(id, Arc::new(table.new.clone()))));
+            for table in self.tables.iter().filter(|table| table.database == info.name) {
+                let mut table = table.new.clone();
+                warnings.extend(trigger::remove_duplicates(&mut table, &info.name, schema));
+                changes.push(CatalogChange::PutTable(id, Arc::new(table)));
+            }
+            for (database, program) in self.programs.iter().filter(|(database, _)| *database == info.name) {
+                let (kind, name) = (program.kind(), &program.name);
+                match schema.program(database, kind, name) {
+                    Some(_) => warnings.push(Error::ProgramNotRestored {
+                        kind: kind.name(),
+                        name: format!("{database}.{name}"),
+                    }),
+                    None => changes.push(CatalogChange::PutProgram(id, Arc::clone(program))),
+                }
+            }
         }
         let mut accounts = AccountSet::clone(schema.accounts());
         for object in &self.global_objects {
@@ -148,18 +197,19 @@ impl RestoreTarget {
     }
 }
 
+fn quoted(database: &str, name: &str) -> String {
+    format!("`{}`.`{}`", database.replace('`', "``"), name.replace('`', "``"))
+}
+
 /// Updates foreign keys and views to the new names of the restored tables.
 fn apply_renaming(table: &mut TableInfo, renamed: impl Fn(&str, &str) -> (String, String)) {
     for key in &mut table.foreign_keys {
         (key.parent_database, key.parent) = renamed(&key.parent_database, &key.parent);
     }
     let Some(view) = table.view.as_mut().map(Arc::make_mut) else { return };
-    let quoted = |(database, table): &(String, String)| {
-        format!("`{}`.`{}`", database.replace('`', "``"), table.replace('`', "``"))
-    };
     for name in &mut view.tables {
         let new = renamed(&name.0, &name.1);
-        view.query = view.query.replace(&quoted(name), &quoted(&new));
+        view.query = view.query.replace(&quoted(&name.0, &name.1), &quoted(&new.0, &new.1));
         *name = new;
     }
     view.tables.sort();

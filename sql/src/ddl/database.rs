@@ -11,7 +11,7 @@ use rutile_planner::context::StatementContext;
 
 use super::definition::foreign_key;
 use super::exclusive::exclusively;
-use super::{job, note, types, writable_database};
+use super::{job, note, program, types, writable_database};
 
 fn reject_unsupported(options: &DatabaseOptions) -> Result<()> {
     if options.encryption.as_deref().is_some_and(|value| !value.eq_ignore_ascii_case("n")) {
@@ -136,7 +136,9 @@ pub async fn drop(drop: &DropDatabase, ctx: &StatementContext, catalog: &Catalog
             return Err(Error::SchemaChanged);
         }
         tables = Some(entry.tables.len() as u64);
-        let changes = vec![CatalogChange::DropDatabase(entry.info.id)];
+        let mut changes =
+            program::revoke(schema, &entry.info.name, schema.programs(entry.info.id).map(Arc::as_ref));
+        changes.push(CatalogChange::DropDatabase(entry.info.id));
         Ok(job::with_history(changes, "drop schema", (&drop.name, ""), schema, ctx, catalog))
     })
     .await?;

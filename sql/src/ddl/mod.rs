@@ -10,10 +10,12 @@ pub mod create_select;
 mod database;
 pub mod definition;
 mod drop;
+mod event;
 mod exclusive;
 pub mod job;
 pub mod mysql_tables;
 mod prepared;
+pub(crate) mod program;
 mod rebuild;
 mod recover;
 mod rename;
@@ -21,6 +23,7 @@ pub mod table_locks;
 mod temporary;
 #[cfg(test)]
 mod tests;
+pub(crate) mod trigger;
 mod view;
 pub use self::alter::columns::public_definition;
 pub use rutile_catalog::types;
@@ -43,7 +46,7 @@ use rutile_catalog::model::{
 };
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{CreateTable, ObjectName, Statement};
+use rutile_parser::ast::{CreateTable, ObjectName, ProgramKind, Statement};
 use rutile_planner::context::StatementContext;
 
 /// Executes a DDL statement.
@@ -73,6 +76,24 @@ pub async fn execute(statement: &Statement, ctx: &StatementContext, catalog: &Ar
         Statement::DropIndex(drop) => alter::drop_index(drop, ctx, catalog).await,
         Statement::CreateView(create) => view::create(create, ctx, catalog).await,
         Statement::DropView(drop) => view::drop(drop, ctx, catalog).await,
+        Statement::CreateEvent(create) => event::create(create, ctx, catalog).await,
+        Statement::AlterEvent(alter) => event::alter(alter, ctx, catalog).await,
+        Statement::DropProgram { kind: ProgramKind::Event, if_exists, name } => {
+            event::drop(name, *if_exists, ctx, catalog).await
+        }
+        Statement::CreateRoutine(create) => program::create(create, ctx, catalog).await,
+        Statement::AlterRoutine { kind, name, characteristics } => {
+            program::alter(*kind, name, characteristics, ctx, catalog).await
+        }
+        Statement::DropProgram {
+            kind: kind @ (ProgramKind::Procedure | ProgramKind::Function),
+            if_exists,
+            name,
+        } => program::drop(*kind, name, *if_exists, ctx, catalog).await,
+        Statement::CreateTrigger(create) => trigger::create(create, ctx, catalog).await,
+        Statement::DropProgram { kind: ProgramKind::Trigger, if_exists, name } => {
+            trigger::drop(name, *if_exists, ctx, catalog).await
+        }
         _ => Err(Error::internal("not a schema change")),
     }
 }
@@ -163,7 +184,8 @@ async fn publish_child_table(
     }
 }
 
-/// Implements CREATE TABLE … LIKE: copies the definition without foreign keys and resets AUTO_INCREMENT.
+/// Implements CREATE TABLE … LIKE: copies the definition without foreign keys and triggers, and resets
+/// AUTO_INCREMENT.
 fn table_like(
     like: &ObjectName,
     create: &CreateTable,
@@ -181,6 +203,7 @@ fn table_like(
     let mut table = columns::public_definition(source);
     table.foreign_keys.clear();
     table.locks.clear();
+    table.triggers.clear();
     table.name = create.name.name.clone();
     check::regenerate_names(&mut table)?;
     (table.auto_increment, table.auto_increment_epoch) = (0, 0);

@@ -14,7 +14,7 @@ use rutile_parser::ast::RecoverTable;
 use rutile_planner::context::StatementContext;
 
 use super::definition::create_table;
-use super::{database_name, job, writable_database};
+use super::{database_name, job, trigger, writable_database};
 
 /// Restores the most recently dropped table with the given name.
 ///
@@ -29,7 +29,7 @@ pub async fn recover(recover: &RecoverTable, ctx: &StatementContext, catalog: &C
         definition.database.eq_ignore_ascii_case(&database)
             && definition.table.name.eq_ignore_ascii_case(&recover.table.name)
     };
-    let keys = gc::update_dropped_tables(catalog, |dropped| {
+    let (keys, mut warnings) = gc::update_dropped_tables(catalog, |dropped| {
         let schema = catalog.snapshot();
         let entry = writable_database(&schema, &database, ctx)?;
         if schema.table(&database, name).is_some() {
@@ -42,15 +42,18 @@ pub async fn recover(recover: &RecoverTable, ctx: &StatementContext, catalog: &C
         let mut table = TableInfo { name: name.clone(), ..TableInfo::clone(&last.table) };
         // Foreign keys are not restored, because parent rows may have been deleted since.
         let keys = std::mem::take(&mut table.foreign_keys).len();
+        let warnings = trigger::remove_duplicates(&mut table, &database, &schema);
         let ids = std::iter::once(table.id).chain(table.physical_ids());
         let mut changes: Vec<CatalogChange> = ids.map(CatalogChange::KeepData).collect();
         changes.push(CatalogChange::PutTable(entry.info.id, Arc::new(table)));
         let changes = job::with_history(changes, "recover table", (&database, name), &schema, ctx, catalog);
-        Ok((keys, changes))
+        Ok(((keys, warnings), changes))
     })
     .await?;
     if keys > 0 {
-        let warning = Error::ForeignKeysNotRecovered { count: keys.to_string(), table: name.clone() };
+        warnings.push(Error::ForeignKeysNotRecovered { count: keys.to_string(), table: name.clone() });
+    }
+    for warning in warnings {
         ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
     }
     Ok(())

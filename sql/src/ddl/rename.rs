@@ -49,8 +49,8 @@ pub async fn rename_tables(
 ///
 /// # Errors
 ///
-/// Fails if the source is missing, busy or a system table, the target exists, or a view would change
-/// databases (1450).
+/// Fails if the source is missing, busy or a system table, the target exists, or a view (1450) or a table with
+/// triggers (1435) would change databases.
 pub fn rename(
     schema: &InfoSchema,
     from: (&str, &str),
@@ -77,6 +77,9 @@ pub fn rename(
     if source.info.id != target.info.id {
         if table.kind == TableKind::View {
             return Err(Error::ForbidSchemaChange { from: from.0.to_owned(), to: to.0.to_owned() });
+        }
+        if !table.triggers.is_empty() {
+            return Err(Error::TriggerInWrongSchema);
         }
         changes.push(CatalogChange::DetachTable(source.info.id, table.id));
     }

@@ -193,6 +193,7 @@ fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementConte
         version: 0,
         change: None,
         locks: Vec::new(),
+        triggers: Vec::new(),
     })
 }
 
@@ -211,7 +212,8 @@ fn is_updatable(query: &Query, resolved: &ViewQuery, schema: &InfoSchema, algori
         && resolved.columns.iter().any(is_table_column)
 }
 
-fn client_charset(ctx: &StatementContext) -> Result<String> {
+/// Returns the session's `character_set_client`.
+pub(super) fn client_charset(ctx: &StatementContext) -> Result<String> {
     let (charset, _) = ctx.environment.variable(None, "character_set_client")?;
     Ok(charset.as_str().unwrap_or("utf8mb4").to_owned())
 }

@@ -11,7 +11,7 @@ use rutile_expr::types::Datum;
 use rutile_parser::text::hint_transfer::with_hints_of;
 use rutile_parser::text::shape::Shape;
 use rutile_planner::binder::generic::{GenericStatement, Recording, ShapedText, Substitution};
-use rutile_planner::binder::{BindContext, bind_all_rules, param_types};
+use rutile_planner::binder::{BindContext, bind_all_rules};
 use rutile_planner::context::{StatementContext, TableRules};
 use rutile_planner::plan::Plan;
 use rutile_planner::plan::estimate::are_similar;
@@ -71,7 +71,7 @@ impl CachedPlan {
             }
         }
         let statement = ctx.eval.interruptible(|| GenericStatement::parse(text, params)).ok()?;
-        let types = param_types(&ctx.eval);
+        let types = ctx.param_types();
         let first = statement.record(BindContext { statement: ctx, param_types: &types }).ok()?;
         let mut generic = None;
         if !first.substitution.is_empty() {
@@ -196,7 +196,7 @@ impl CachedPlan {
 
 /// Returns whether the plan that was just built in `ctx` neither embeds a value of this execution nor holds on to
 /// its context.
-fn is_reusable(ctx: &StatementContext) -> bool {
+pub(crate) fn is_reusable(ctx: &StatementContext) -> bool {
     !ctx.eval.state.replace_execution_dependent(false) && Arc::strong_count(&ctx.eval) == 1
 }
 

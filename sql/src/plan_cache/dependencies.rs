@@ -10,7 +10,7 @@ use rutile_catalog::privilege::AccountName;
 use rutile_catalog::statistics::{Statistics, StatsSnapshot};
 use rutile_planner::binder::generic::{ShapedText, TableLookup};
 use rutile_planner::context::{Environment, StatementContext};
-use rutile_planner::plan::Plan;
+use rutile_planner::plan::{Plan, RoutineUse};
 
 /// The conditions of one execution.
 pub struct Conditions<'a> {
@@ -137,11 +137,17 @@ impl Dependencies {
             table.is_some_and(|table| is_same_table(table, &lookup.table) && has_definer(table))
                 && schema.database(db).is_some_and(|entry| entry.info.name == lookup.resolved_db)
         };
-        let is_unchanged = self.lookups.iter().all(resolves_alike) && {
-            let related = related_tables(plan, schema);
-            related.len() == self.related.len()
-                && related.iter().zip(&self.related).all(|(a, b)| is_same_table(a, b))
+        let is_same_routine = |used: &RoutineUse| {
+            schema
+                .program(&used.db, used.routine.kind(), &used.routine.name)
+                .is_some_and(|(_, routine)| *routine == used.routine)
         };
+        let is_unchanged =
+            self.lookups.iter().all(resolves_alike) && plan.routines.iter().all(is_same_routine) && {
+                let related = related_tables(plan, schema);
+                related.len() == self.related.len()
+                    && related.iter().zip(&self.related).all(|(a, b)| is_same_table(a, b))
+            };
         if is_unchanged {
             self.schema_version.store(schema.version(), Ordering::Relaxed);
         }

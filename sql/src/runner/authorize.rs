@@ -4,7 +4,7 @@
 use rutile_catalog::model::{TableAccess, TableKind};
 use rutile_catalog::privilege::{AccountName, Privileges, SecurityContext};
 use rutile_error::{Error, Result};
-use rutile_planner::plan::{Plan, PlanBody, TableUse, needs_privileges};
+use rutile_planner::plan::{Plan, PlanBody, RoutineUse, TableUse, needs_privileges};
 
 use super::Frame;
 use crate::transaction::TransactionState;
@@ -27,6 +27,12 @@ pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<(
         branch.check_table_access(plan.uses.iter().any(|used| used.table.id.is_temporary()))?;
     }
     for used in &plan.uses {
+        if let Some(invocation) =
+            frame.invocation.as_ref().filter(|_| used.writes && used.table.kind == TableKind::Base)
+            && invocation.tables.contains(&used.table.id)
+        {
+            return Err(Error::TableUsedByInvoker { table: used.table.name.clone() });
+        }
         if let Some(locked) = &txn.locked_tables
             && used.table.kind == TableKind::Base
             && !used.table.id.is_temporary()
@@ -63,19 +69,45 @@ pub fn check_privileges(plan: &Plan, frame: &Frame) -> Result<()> {
     }
     for used in &plan.uses {
         let Some(view) = used.view.map(|index| &plan.uses[index]) else { continue };
-        let definer = used.definer.as_ref().map(|definer| {
-            let schema = frame.instance().catalog.snapshot();
-            let name = AccountName::new(&definer.0, &definer.1);
-            let account = schema.accounts().resolve_definer(&name);
-            schema.accounts().security_context(account.map_or(&name, |account| &account.name))
-        });
+        let definer = used.definer.as_deref().map(|definer| definer_access(definer, frame));
         let principal = definer.as_ref().unwrap_or(&access);
         if check_table(principal, used).and_then(|()| check_columns(principal, used)).is_err() {
             // The error must not reveal what the view refers to.
             return Err(Error::ViewInvalid { view: format!("{}.{}", view.db, view.table.name) });
         }
     }
-    Ok(())
+    plan.routines.iter().try_for_each(|used| check_routine(used, plan, &access, frame))
+}
+
+fn definer_access((user, host): &(String, String), frame: &Frame) -> SecurityContext {
+    let (schema, name) = (frame.instance().catalog.snapshot(), AccountName::new(user, host));
+    let account = schema.accounts().resolve_definer(&name);
+    schema.accounts().security_context(account.map_or(&name, |account| &account.name))
+}
+
+/// Checks that the caller of a stored function may execute it, and so may the definer of one that is inlined.
+fn check_routine(used: &RoutineUse, plan: &Plan, access: &SecurityContext, frame: &Frame) -> Result<()> {
+    let routine = &used.routine;
+    let check = |access: &SecurityContext| {
+        access.check_routine(Privileges::EXECUTE, routine.kind(), &used.db, &routine.name)
+    };
+    let definer = used.definer.as_deref().map(|definer| definer_access(definer, frame));
+    check(definer.as_ref().unwrap_or(access)).map_err(|error| {
+        match used.view.map(|index| &plan.uses[index]) {
+            Some(view) => Error::ViewInvalid { view: format!("{}.{}", view.db, view.table.name) },
+            None => error,
+        }
+    })?;
+    let ((user, host), by_invoker) =
+        (&routine.definer, routine.routine().is_some_and(|info| info.by_invoker));
+    let is_caller = used.definer.is_none() && (&access.account.user, &access.account.host) == (user, host);
+    if used.slot.is_some() || by_invoker || is_caller || frame.instance().config.skip_grant_tables {
+        return Ok(());
+    }
+    match frame.instance().catalog.snapshot().accounts().resolve_definer(&AccountName::new(user, host)) {
+        Some(_) => check(&definer_access(&routine.definer, frame)),
+        None => Err(Error::NoSuchDefiner { user: user.clone(), host: host.clone() }),
+    }
 }
 
 fn check_table(access: &SecurityContext, used: &TableUse) -> Result<()> {

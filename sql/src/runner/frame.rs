@@ -15,11 +15,14 @@ use super::{StatementRequest, TimeLimit};
 use crate::instance::{Instance, now_micros};
 use crate::transaction::TransactionState;
 use crate::variables::SessionSettings;
-use rutile_catalog::model::InfoSchema;
+use rutile_catalog::model::{InfoSchema, StoredProgram, TableId};
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::Error;
+use rutile_expr::types::{Datum, FieldType};
 use rutile_monitor::statements::Summary;
-use rutile_planner::context::{Effects, ExecutionSettings, StatementContext, StatementTxn};
+use rutile_parser::ast::{AssignmentTarget, BodyKind};
+use rutile_planner::context::{Effects, ExecutionSettings, Programs, StatementContext, StatementTxn};
+use rutile_planner::plan::Plan;
 
 /// The environment in which a sequence of statements runs: whose privileges apply, which variables are
 /// visible, where diagnostics go, and what a failed statement rolls back to. A session has one frame for the
@@ -51,6 +54,37 @@ pub struct Frame {
     pub writes_hot_row: bool,
 
     pub statement: StatementState,
+
+    /// Creates the nested sessions of stored functions and triggers.
+    pub programs: Arc<dyn ProgramHost>,
+    /// The stored programs that are running, outermost first.
+    pub call_stack: Vec<Arc<StoredProgram>>,
+    /// The statement in which this frame runs a stored function or trigger, if it does.
+    pub invocation: Option<Invocation>,
+    /// The values that the running statement assigns to variables of its program, by slot.
+    pub assigned_variables: Vec<(usize, Datum, FieldType)>,
+}
+
+/// The provider of [`Programs`], which the runner cannot implement because programs run whole sessions.
+pub trait ProgramHost: Send + Sync {
+    /// Returns the programs for one execution of `plan` in an open transaction.
+    fn nest(
+        self: Arc<Self>,
+        frame: &Frame,
+        txn: &TransactionState,
+        plan: &Arc<Plan>,
+        ctx: &StatementContext,
+    ) -> Arc<dyn Programs>;
+}
+
+/// The effects of the enclosing statements on a stored function or trigger.
+pub struct Invocation {
+    /// The kind of the running program.
+    pub kind: BodyKind,
+    /// The value of `NOW()`, which does not advance.
+    now_micros: i64,
+    /// The tables that the enclosing statements use, which must not be changed.
+    pub(super) tables: Vec<TableId>,
 }
 
 /// The state of a frame's running statement.
@@ -80,6 +114,44 @@ impl StatementState {
 }
 
 impl Frame {
+    /// Returns the frame for the stored functions and triggers of an execution of `plan`.
+    pub fn nested(&self, plan: &Plan, ctx: &StatementContext) -> Frame {
+        let outer_tables = self.invocation.iter().flat_map(|outer| outer.tables.iter().copied());
+        let tables = outer_tables.chain(plan.tables().map(|table| table.id)).collect();
+        let settings = self.settings();
+        Frame {
+            state: Arc::clone(&self.state),
+            info: Arc::clone(&self.info),
+            database: self.database.clone(),
+            user_vars: Arc::clone(&self.user_vars),
+            client: self.client.clone(),
+            temporary: Arc::clone(&self.temporary),
+            named_locks: Arc::clone(&self.named_locks),
+            warnings: Arc::new(Warnings::new(settings.max_error_count, settings.notes)),
+            statement: StatementState::default(),
+            programs: Arc::clone(&self.programs),
+            call_stack: self.call_stack.clone(),
+            invocation: Some(Invocation {
+                kind: BodyKind::Function,
+                now_micros: ctx.eval.now_micros,
+                tables,
+            }),
+            assigned_variables: Vec::new(),
+            ..*self
+        }
+    }
+
+    /// Assigns a user variable, or a variable of the running program when the statement ends.
+    pub fn assign(&mut self, target: &AssignmentTarget, value: Datum, ty: FieldType) {
+        match target {
+            AssignmentTarget::Local(slot) => self.assigned_variables.push((*slot, value, ty)),
+            AssignmentTarget::User(name) => {
+                let (value, ty) = rutile_expr::timestamp::local_value(&self.settings().time_zone, value, &ty);
+                self.user_vars.set(name, value, FieldType { not_null: false, ..ty });
+            }
+        }
+    }
+
     /// Returns the server instance.
     pub fn instance(&self) -> &Arc<Instance> {
         &self.state.instance
@@ -104,6 +176,9 @@ impl Frame {
                 | Error::NoSuchTable { .. }
                 | Error::BadField { .. }
                 | Error::UnknownTable { .. }
+                | Error::DoesNotExist { kind: "FUNCTION" | "PROCEDURE", .. }
+                | Error::TrgDoesNotExist
+                | Error::EventDoesNotExist { .. }
         );
         missing && Box::pin(self.instance().catalog.refresh_if_stale()).await.unwrap_or(false)
     }
@@ -124,7 +199,10 @@ impl Frame {
         let eval = EvalContext {
             sql_mode: settings.sql_mode,
             time_zone: settings.time_zone.clone(),
-            now_micros: settings.timestamp_micros.unwrap_or_else(now_micros),
+            now_micros: settings
+                .timestamp_micros
+                .or(self.invocation.as_ref().map(|outer| outer.now_micros))
+                .unwrap_or_else(now_micros),
             params: request.params.clone(),
             on_bad_value: if strict { OnBadValue::Fail } else { OnBadValue::Warn },
             warnings: Arc::clone(&self.warnings),
@@ -173,6 +251,8 @@ impl Frame {
             write_reservation: Mutex::default(),
             metadata_locks: OnceLock::new(),
             rules: OnceLock::new(),
+            variable_types: request.variable_types.clone(),
+            programs: None,
         }
     }
 

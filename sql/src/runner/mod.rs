@@ -13,6 +13,9 @@
 //! attempt is optimistic, which saves the lock requests; that attempt never waits, and any conflict leads to a
 //! pessimistic one.
 //!
+//! An autocommit statement that may run stored functions or triggers opens a transaction that ends with it, which
+//! their statements share.
+//!
 //! The runner works on a [`Frame`] and the session's [`TransactionState`], and knows nothing of sessions or the
 //! protocol.
 
@@ -21,6 +24,7 @@ pub(crate) mod baseline;
 mod frame;
 pub mod planning;
 pub mod point_read;
+pub mod program_plan;
 mod select_into;
 pub mod state;
 
@@ -28,8 +32,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use rutile_client::TxnMode;
+use rutile_expr::Reservation;
 use rutile_expr::array::datum_at;
 use rutile_expr::context::Warning;
 use rutile_expr::types::{Datum, FieldType};
@@ -37,10 +43,11 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-pub use self::frame::{Frame, StatementState};
+pub use self::frame::{Frame, ProgramHost, StatementState};
+use self::program_plan::ProgramPlan;
 use crate::instance::Counters;
 use crate::plan_cache::CachedStatement;
-use crate::transaction::{TransactionState, commit_error};
+use crate::transaction::{OpenTransaction, TransactionScope, TransactionState, commit_error};
 use rutile_catalog::metadata_lock::SchemaPin;
 use rutile_catalog::model::{TableAccess, TableId, TableInfo};
 use rutile_catalog::service::commit_gate::SchemaGate;
@@ -79,6 +86,12 @@ pub struct StatementRequest {
     pub warnings: Vec<Warning>,
     /// Query attributes sent by the client.
     pub attributes: Arc<[(String, Datum)]>,
+    /// The user variables that EXECUTE has bound to the placeholders.
+    pub marker_variables: Vec<String>,
+    /// In a stored program, the types of the variables whose values are `params`.
+    pub variable_types: Option<Arc<[FieldType]>>,
+    /// In a stored program, the statement's plan.
+    pub program_plan: Option<Arc<ProgramPlan>>,
 }
 
 /// A result set to send to the client.
@@ -150,11 +163,26 @@ impl Runner<'_> {
         request: &StatementRequest,
         cancel: CancellationToken,
     ) -> Result<Vec<(Datum, FieldType)>> {
-        let is_aggregate = |expr: &Expr| matches!(expr, Expr::Function(call) if is_aggregate(&call.name));
-        if exprs.iter().any(|expr| expr.any(&mut |part| is_aggregate(part))) {
+        self.evaluate_statement(&Statement::Do(exprs), request, cancel).await
+    }
+
+    /// Like [`Runner::evaluate`], for the expressions of a DO statement.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Runner::evaluate`] does.
+    pub async fn evaluate_statement(
+        &mut self,
+        statement: &Statement,
+        request: &StatementRequest,
+        cancel: CancellationToken,
+    ) -> Result<Vec<(Datum, FieldType)>> {
+        let is_aggregate = |expr: &Expr| matches!(expr, Expr::Function(call) if call.schema.is_none() && is_aggregate(&call.name));
+        if matches!(statement, Statement::Do(exprs) if exprs.iter().any(|expr| expr.any(&mut |part| is_aggregate(part))))
+        {
             return Err(Error::InvalidGroupFunction);
         }
-        let result = self.query(Source::Statement(&Statement::Do(exprs)), request, cancel).await?;
+        let result = self.query(Source::Statement(statement), request, cancel).await?;
         let (schema, eval) = (Arc::clone(&result.schema), Arc::clone(&result.context.eval));
         let row = self.finish_with_rows(result).await?.pop();
         let values = row.ok_or_else(|| Error::internal("expressions returned no row"))?.into_iter();
@@ -198,17 +226,29 @@ impl Runner<'_> {
         }
     }
 
+    /// Reads a whole result set and ends its statement.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the statement fails or its rows exceed the memory quota.
+    pub async fn collect(&mut self, result: ResultSet) -> Result<(Vec<RecordBatch>, Reservation)> {
+        let ResultSet { rows, context, .. } = result;
+        let collected = tokio::select! {
+            biased;
+            collected = rows.collect(&context.memory) => collected,
+            () = context.cancel.cancelled() => Err(Error::QueryInterrupted),
+        };
+        match &collected {
+            Ok(_) => self.finish(&context).await?,
+            Err(error) => self.abort(&context, error).await,
+        }
+        collected
+    }
+
     /// Reads a small result set and ends its statement.
     async fn finish_with_rows(&mut self, result: ResultSet) -> Result<Vec<Vec<Datum>>> {
-        let ResultSet { schema, rows, context } = result;
-        let batches = match rows.collect(&context.memory).await {
-            Ok((batches, _reservation)) => batches,
-            Err(error) => {
-                self.abort(&context, &error).await;
-                return Err(error);
-            }
-        };
-        self.finish(&context).await?;
+        let schema = Arc::clone(&result.schema);
+        let (batches, _reservation) = self.collect(result).await?;
         let mut rows = Vec::new();
         for batch in &batches {
             let columns = batch.columns().iter().zip(&schema.columns);
@@ -256,6 +296,19 @@ impl Runner<'_> {
                 let plan = self.plan(source, request, &mut ctx);
                 let properties =
                     plan.as_ref().map_or_else(|_| PlanProperties::default(), |plan| plan.properties);
+                if properties.runs_programs {
+                    if self.txn.open.is_none() && !source.may_use_tables() && attempts == 1 {
+                        self.txn.open_implicitly(&self.frame.settings());
+                        autocommit = self.take_autocommit_characteristics();
+                    }
+                    let open = self
+                        .txn
+                        .open
+                        .get_or_insert_with(|| OpenTransaction::for_statement(autocommit.0, autocommit.1));
+                    open.pin(&self.frame.instance().catalog, &pin.schema, self.frame.state.connection.id);
+                    let nest = |plan| Arc::clone(&self.frame.programs).nest(self.frame, self.txn, plan, &ctx);
+                    ctx.programs = plan.as_ref().ok().map(nest);
+                }
                 let first_attempt = plan.as_ref().ok().filter(|_| self.txn.open.is_none() && attempts == 1);
                 let mut is_optimistic = first_attempt.is_some_and(|plan| starts_optimistic(plan, &ctx));
                 if is_optimistic
@@ -279,6 +332,7 @@ impl Runner<'_> {
             let mut variables = properties.assigns_variables.then(|| {
                 (self.frame.user_vars.snapshot(), self.frame.state.last_insert_id.load(Ordering::Relaxed))
             });
+            let owns_transaction = self.txn.scope() == Some(TransactionScope::Statement);
             let error = match self.attempt(source, plan, request, &ctx, pin).await {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => planning::with_slot_values(error, request.params.len(), &ctx),
@@ -293,7 +347,9 @@ impl Runner<'_> {
             let was_optimistic = properties.writes && ctx.txn.is_first_attempt();
             let was_pipelined = is_contended;
             is_contended = was_optimistic && matches!(error, Error::WriteConflict { .. });
-            let is_retryable = is_retryable(&error, &ctx.txn) && properties.may_retry();
+            let is_conflict = matches!(error, Error::WriteConflict { .. } | Error::LockLost);
+            let is_retryable = (is_retryable(&error, &ctx.txn) || (owns_transaction && is_conflict))
+                && properties.may_retry();
             let allocated_ids = ctx.effects.reserved_ids();
             // Release the statement's metadata locks before waiting.
             drop(ctx);
@@ -310,9 +366,7 @@ impl Runner<'_> {
             }
             if cancel.is_cancelled() {
                 // A client would otherwise see a conflict that only asks for another attempt.
-                let is_conflict =
-                    is_retryable && matches!(error, Error::WriteConflict { .. } | Error::LockLost);
-                return Err(if is_conflict { Error::QueryInterrupted } else { error });
+                return Err(if is_retryable && is_conflict { Error::QueryInterrupted } else { error });
             } else if error == Error::TableChanging {
                 match Box::pin(self.await_schema(version, start, &cancel)).await {
                     Err(Error::Deadlock) => return Err(Box::pin(self.abort_on_deadlock()).await),
@@ -428,7 +482,7 @@ impl Runner<'_> {
         let plan = plan?;
         authorize::authorize(&plan, self.frame, self.txn)?;
         if let Some(open) = &mut self.txn.open {
-            if plan.properties.writes || plan.properties.locks_rows {
+            if plan.properties.writes || plan.properties.locks_rows || plan.properties.runs_programs {
                 self.frame.statement.savepoint =
                     Some(Box::pin(open.begin_statement(&self.frame.client)).await?);
             }
@@ -465,7 +519,7 @@ impl Runner<'_> {
             let Some(into) = into else {
                 return Ok(Outcome::Rows(ResultSet { schema, rows, context: Arc::clone(ctx) }));
             };
-            Box::pin(select_into::store(into, &schema, rows, ctx)).await?;
+            Box::pin(select_into::store(into, &schema, rows, ctx, self.frame)).await?;
         }
         self.finish(ctx).await?;
         Ok(Outcome::Done(Arc::clone(ctx)))
@@ -500,6 +554,58 @@ impl Runner<'_> {
     ///
     /// Fails if the commit fails or the writes exceed the memory quota.
     pub async fn finish(&mut self, ctx: &StatementContext) -> Result<()> {
+        if self.txn.scope() != Some(TransactionScope::Statement) {
+            return self.finish_statement(ctx).await;
+        }
+        Box::pin(async {
+            let finished = self.finish_statement(ctx).await;
+            match &finished {
+                Ok(()) => self.commit_open().await?,
+                Err(error) => self.abort(ctx, error).await,
+            }
+            finished
+        })
+        .await
+    }
+
+    /// Commits the open transaction, if any.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the commit fails, which ends the transaction too.
+    pub async fn commit_open(&mut self) -> Result<()> {
+        let Some(open) = self.txn.open.take() else { return Ok(()) };
+        let instance = self.frame.instance();
+        let gate = open.gate(&instance.catalog);
+        if let Some(gate) = &gate
+            && let Err(error) = gate.wait().await
+        {
+            open.abort().await?;
+            return Err(error);
+        }
+        match open.commit(gate).await {
+            Ok(()) => {
+                instance.statistics.record_changes(open.changes());
+                Ok(())
+            }
+            // The transaction stalled until its locks expired and others rolled them back. The client handles
+            // this like a deadlock.
+            Err(rutile_client::Error::WriteConflict { .. } | rutile_client::Error::Aborted { .. })
+                if open.is_pessimistic() =>
+            {
+                Err(Error::Deadlock)
+            }
+            Err(error) => {
+                let (schema, eval) = (instance.catalog.snapshot(), rutile_expr::EvalContext::default());
+                let error =
+                    commit_error(error, &schema, &self.frame.client, &eval, open.started_transaction()).await;
+                self.txn.is_undetermined |= error == Error::ResultUndetermined;
+                Err(error)
+            }
+        }
+    }
+
+    async fn finish_statement(&mut self, ctx: &StatementContext) -> Result<()> {
         if let Some(table) = ctx.effects.changed_temporary() {
             let written = ctx.txn.active_transaction().map_or(0, |txn| txn.memory_bytes());
             self.frame.temporary.charge(written).map_err(|_| table_full(table, ctx))?;
@@ -535,7 +641,9 @@ impl Runner<'_> {
         }
         let changes = ctx.effects.take_changes();
         match &mut self.txn.open {
-            Some(open) if ctx.txn.is_explicit() => open.add_changes(changes),
+            Some(open) if ctx.txn.is_explicit() && self.frame.invocation.is_none() => {
+                open.add_changes(changes)
+            }
             _ => self.frame.instance().statistics.record_changes(&changes),
         }
         if ctx.effects.generated_id() != 0 {
@@ -551,7 +659,10 @@ impl Runner<'_> {
         let savepoint = self.frame.statement.savepoint.take();
         if ctx.txn.is_explicit() {
             match (&self.txn.open, savepoint) {
-                (Some(_), _) if matches!(error, Error::Deadlock | Error::LockLost) => {
+                (Some(_), _)
+                    if matches!(error, Error::Deadlock | Error::LockLost)
+                        || self.txn.scope() == Some(TransactionScope::Statement) =>
+                {
                     self.abort_on_deadlock().await;
                 }
                 (Some(open), Some(savepoint)) => open.undo_statement(savepoint).await,
@@ -569,7 +680,10 @@ impl Runner<'_> {
 
     /// Rolls back the whole transaction of a deadlock victim and returns the deadlock error.
     async fn abort_on_deadlock(&mut self) -> Error {
-        if let Err(error) = self.txn.rollback().await {
+        // The error of a nested session reaches the invoking statement, which rolls back.
+        if self.frame.invocation.is_none()
+            && let Err(error) = self.txn.rollback().await
+        {
             tracing::debug!(%error, "failed to roll back after a deadlock");
         }
         Error::Deadlock
@@ -580,7 +694,7 @@ impl Runner<'_> {
         let Statement::Query(query) = statement else { return None };
         let hinted = rutile_planner::binder::hints::execution_time_ms(query);
         let limit_ms = hinted.unwrap_or_else(|| self.frame.settings().max_execution_ms);
-        if limit_ms == 0 {
+        if limit_ms == 0 || !self.frame.call_stack.is_empty() {
             return None;
         }
         let connection = Arc::clone(&self.frame.state.connection);
@@ -697,12 +811,7 @@ impl Source<'_> {
     /// Returns whether the source can refer to a table, and therefore opens a transaction when autocommit is
     /// off. The transaction determines the schema, so this must be known before binding.
     fn may_use_tables(self) -> bool {
-        let is_subquery = &mut |expr: &Expr| {
-            matches!(
-                expr,
-                Expr::Subquery(_) | Expr::Exists(_) | Expr::InSubquery { .. } | Expr::Quantified { .. }
-            )
-        };
+        let is_subquery = &mut Expr::is_subquery;
         match self {
             Source::Statement(Statement::Query(query)) => match &query.body {
                 SetExpr::Select(select) if select.from.is_empty() => query.any_expr(is_subquery),

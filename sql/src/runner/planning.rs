@@ -39,10 +39,14 @@ impl Runner<'_> {
         let statement = match source {
             Source::Statement(statement) => statement,
             Source::Filter { columns, rows, condition } => {
-                let ctx = BindContext { statement: ctx, param_types: &binder::param_types(&ctx.eval) };
+                let ctx = BindContext { statement: ctx, param_types: &ctx.param_types() };
                 return binder::plan_filter(columns, rows, condition, ctx).map(Arc::new);
             }
         };
+        if let Some(cached) = &request.program_plan {
+            return cached
+                .get_or_build(&self.frame.settings(), ctx, |ctx| plan(statement, request.params.len(), ctx));
+        }
         let Some(cached) = &request.cached else {
             let (mut plan, is_latest) = self.plan_with_baseline(statement, request, ctx)?;
             if let (Statement::Explain(explain), PlanBody::Explain(body)) = (statement, &mut plan.body)
@@ -160,7 +164,7 @@ pub(super) fn note(ctx: &StatementContext, note: &Error) {
 /// Fails if the statement cannot be bound or optimized, for example because it names an unknown table or
 /// column.
 pub fn plan(statement: &Statement, params: usize, ctx: &StatementContext) -> Result<Plan> {
-    let param_types = binder::param_types(&ctx.eval);
+    let param_types = ctx.param_types();
     let bind_ctx = BindContext { statement: ctx, param_types: &param_types };
     let Some(hinted) = apply_binding(statement, ctx) else {
         return binder::plan(statement, params, bind_ctx);

@@ -1,12 +1,13 @@
-//! `SELECT … INTO` for user variables, OUTFILE and DUMPFILE.
+//! `SELECT … INTO` for variables, OUTFILE and DUMPFILE.
 
 use arrow::record_batch::RecordBatch;
 use rutile_error::{Error, Result};
 use rutile_executor::into_file;
-use rutile_expr::types::FieldType;
 use rutile_parser::ast::IntoClause;
 use rutile_planner::context::{ResultRows, StatementContext};
 use rutile_planner::plan::SchemaRef;
+
+use super::Frame;
 
 /// Stores the rows of a query in the destination of its INTO clause.
 pub(super) async fn store(
@@ -14,6 +15,7 @@ pub(super) async fn store(
     schema: &SchemaRef,
     rows: ResultRows,
     ctx: &StatementContext,
+    frame: &mut Frame,
 ) -> Result<()> {
     let names = match into {
         IntoClause::Vars(names) => names,
@@ -33,6 +35,7 @@ pub(super) async fn store(
     }
     let (batches, _reservation) = rows.collect(&ctx.memory).await?;
     let count: usize = batches.iter().map(RecordBatch::num_rows).sum();
+    ctx.effects.set_found_rows(ctx.effects.found_rows().unwrap_or(count as u64));
     let Some(first) = batches.iter().find(|batch| batch.num_rows() > 0) else {
         let warning = Error::SpFetchNoData;
         ctx.eval.warnings.push(
@@ -44,8 +47,7 @@ pub(super) async fn store(
     };
     for ((name, column), array) in names.iter().zip(&schema.columns).zip(first.columns()) {
         let datum = rutile_expr::array::datum_at(array, &column.ty, 0);
-        let (datum, ty) = rutile_expr::timestamp::local_value(&ctx.eval.time_zone, datum, &column.ty);
-        ctx.eval.user_vars.set(name, datum, FieldType { not_null: false, ..ty });
+        frame.assign(name, datum, column.ty.clone());
     }
     if count > 1 {
         return Err(Error::TooManyRows);

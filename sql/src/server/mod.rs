@@ -115,6 +115,7 @@ impl Server {
             let connections = TaskTracker::new();
             let tasks = vec![
                 tokio::spawn(accept(Arc::clone(&shared), listener, connections.clone())),
+                tokio::spawn(crate::events::run(Arc::clone(&shared.instance), connections.clone())),
                 tokio::spawn(poll_cluster_version(shared.instance.client.clone())),
                 tokio::spawn(Arc::clone(&shared.instance.xa).run_recovery()),
                 tokio::spawn(crate::backup::log::run(

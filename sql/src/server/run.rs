@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use mysql_common::constants::{CapabilityFlags, StatusFlags};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::codec::{PayloadReader, put_lenenc_int};
@@ -17,7 +17,8 @@ use super::connection::{Conn, ConnectionError, Cursor};
 use super::packet::PacketIo;
 use super::response::{write_column, write_end, write_eof, write_ok};
 use super::resultset::{BatchWriter, RowFormat, normalize};
-use crate::session::{QueryResult, ResultSet, StatementRequest};
+use crate::session::program::{ProcedureResult, ResultSink};
+use crate::session::{OkInfo, QueryResult, ResultSet, StatementRequest};
 use crate::variables::SessionSettings;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::Statement;
@@ -36,7 +37,13 @@ impl Conn {
         format: RowFormat,
         more: bool,
     ) -> ConnResult<bool> {
-        match self.start_statement(statement, request).await? {
+        let started = match *statement {
+            Statement::Call(_) | Statement::Execute { .. } => {
+                Box::pin(self.start_call(statement, request, format)).await?
+            }
+            _ => self.start_statement(statement, request).await?,
+        };
+        match started {
             Ok(QueryResult::Ok(ok)) => {
                 write_ok(&mut self.io, self.capabilities, 0, &Conn::with_more(ok, more));
                 Ok(true)
@@ -70,6 +77,37 @@ impl Conn {
         // The client disconnected. Let the statement clean up and discard its result.
         let _ = execution.await;
         Err(client_disconnected())
+    }
+
+    /// Like [`Conn::start_statement`], for a statement that may run a procedure. Sends its result sets meanwhile.
+    async fn start_call(
+        &mut self,
+        statement: Arc<Statement>,
+        request: StatementRequest,
+        format: RowFormat,
+    ) -> ConnResult<Result<QueryResult>> {
+        let (connection, capabilities) = (Arc::clone(self.session.connection()), self.capabilities);
+        if !capabilities
+            .intersects(CapabilityFlags::CLIENT_MULTI_RESULTS | CapabilityFlags::CLIENT_MULTI_STATEMENTS)
+        {
+            return self.start_statement(statement, request).await;
+        }
+        let (sender, results) = mpsc::channel(1);
+        let execution = async {
+            self.session.set_result_sink(ResultSink::Client(sender));
+            let result = self.session.execute(statement, request).await;
+            self.session.set_result_sink(ResultSink::Refused);
+            result
+        };
+        let transfer = async {
+            let sent = connection
+                .ended
+                .run_until_cancelled(send_results(&mut self.io, results, format, capabilities))
+                .await;
+            sent.unwrap_or_else(|| Err(client_disconnected())).inspect_err(|_| connection.mark_disconnected())
+        };
+        let (result, transferred) = tokio::join!(execution, transfer);
+        transferred.map(|()| result)
     }
 
     /// Runs LOAD DATA LOCAL while receiving its file.
@@ -157,6 +195,9 @@ impl Conn {
         statement: Arc<Statement>,
         request: StatementRequest,
     ) -> ConnResult<()> {
+        if matches!(*statement, Statement::Call(_)) {
+            return self.run_statement(statement, request, RowFormat::Binary, false).await.map(drop);
+        }
         let id = request.prepared.unwrap_or_default();
         let ResultSet { schema, rows, context } = match self.start_statement(statement, request).await? {
             Ok(QueryResult::Rows(result)) => result,
@@ -246,6 +287,35 @@ impl Conn {
             state.cursor = Some(cursor);
         }
         Ok(())
+    }
+}
+
+/// Sends the result sets of a procedure until it ends. Each announces a further result, at least the status of CALL.
+async fn send_results(
+    io: &mut PacketIo,
+    mut results: mpsc::Receiver<ProcedureResult>,
+    format: RowFormat,
+    capabilities: CapabilityFlags,
+) -> ConnResult<()> {
+    loop {
+        let next = tokio::select! {
+            biased;
+            next = results.recv() => next,
+            () = io.closed() => return Err(client_disconnected()),
+        };
+        let Some(ProcedureResult { result, status, warnings, charset, reservation }) = next else {
+            return Ok(());
+        };
+        // The sender accounts for the rows from here on.
+        drop(reservation);
+        let ResultSet { schema, rows, context } = result;
+        let status = status | StatusFlags::SERVER_MORE_RESULTS_EXISTS;
+        let mut sender = RowSender { schema, format, charset, sent: 0, capabilities };
+        if let Err(error) = sender.stream(io, rows, status, &context).await? {
+            return Err(std::io::Error::other(error).into());
+        }
+        write_end(io, capabilities, &OkInfo { status, warnings, ..OkInfo::default() });
+        io.flush().await?;
     }
 }
 

@@ -3,12 +3,12 @@
 
 use super::Session;
 use rutile_catalog::model::InfoSchema;
-use rutile_catalog::privilege::{Privileges, SecurityContext};
+use rutile_catalog::privilege::{AccountName, Privileges, SecurityContext};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
     Admin, AlterAction, AlterTable, BackupAction, ColumnDef, ColumnOption, CreateTable, FlushTarget,
-    MaintenanceOp, ObjectName, PartitionAction, Reference, ShowTarget, Statement, TableConstraint,
-    ViewAction,
+    MaintenanceOp, ObjectName, PartitionAction, ProgramKind, Reference, ShowTarget, Statement,
+    TableConstraint, ViewAction,
 };
 use rutile_planner::plan::needs_privileges;
 
@@ -25,6 +25,7 @@ const RESTRICTED_VARIABLES: &[&str] = &[
     "low_priority_updates",
     "max_error_count",
     "pseudo_thread_id",
+    "rutile_triggers",
     "sql_generate_invisible_primary_key",
     "sql_log_bin",
     "sql_log_off",
@@ -163,6 +164,23 @@ impl PrivilegeChecker<'_> {
                 ViewAction::Create => self.permanent(P::CREATE_VIEW, &create.name),
                 _ => self.permanent(P::CREATE_VIEW.or(P::DROP), &create.name),
             },
+            Statement::CreateRoutine(create) => {
+                self.database(P::CREATE_ROUTINE, create.name.schema.as_deref())
+            }
+            Statement::CreateTrigger(create) => {
+                // An unqualified table is in the database of the trigger.
+                let database =
+                    create.table.schema.as_deref().map_or_else(|| self.database_of(&create.name), Ok)?;
+                self.access.check_table(P::TRIGGER, database, &create.table.name)
+            }
+            Statement::CreateEvent(create) => self.database(P::EVENT, create.name.schema.as_deref()),
+            Statement::AlterEvent(alter) => {
+                alter.rename.iter().try_for_each(|to| self.database(P::EVENT, to.schema.as_deref()))?;
+                self.change_program(ProgramKind::Event, &alter.name)
+            }
+            Statement::AlterRoutine { kind, name, .. } | Statement::DropProgram { kind, name, .. } => {
+                self.change_program(*kind, name)
+            }
             Statement::Analyze(analyze) => self.tables(P::SELECT.or(P::INSERT), &analyze.tables),
             Statement::TableMaintenance { verb, tables } => match verb {
                 MaintenanceOp::Check => tables.iter().try_for_each(|table| self.check_show_table(table)),
@@ -197,6 +215,25 @@ impl PrivilegeChecker<'_> {
             Statement::Show(show) => self.show(&show.target),
             _ => Ok(()),
         }
+    }
+
+    /// Checks the privilege to alter or drop a stored program. SYSTEM_USER protects the programs of the
+    /// accounts that have it.
+    fn change_program(&self, kind: ProgramKind, name: &ObjectName) -> Result<()> {
+        // The statement itself reports that no database is selected.
+        let Ok(database) = self.database_of(name) else { return Ok(()) };
+        match kind {
+            ProgramKind::Function | ProgramKind::Procedure => {
+                self.access.check_routine(Privileges::ALTER_ROUTINE, kind, database, &name.name)?
+            }
+            ProgramKind::Event => self.access.check_database(Privileges::EVENT, database)?,
+            // DROP TRIGGER checks the privilege when it has found the trigger's table.
+            ProgramKind::Trigger => return Ok(()),
+        }
+        let Some((_, program)) = self.schema.program(database, kind, &name.name) else { return Ok(()) };
+        let (user, host) = &program.definer;
+        let definer = self.schema.accounts().resolve_definer(&AccountName::new(user, host));
+        definer.map_or(Ok(()), |definer| self.access.check_system_user(definer))
     }
 
     fn create_table(&self, create: &CreateTable) -> Result<()> {

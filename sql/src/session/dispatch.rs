@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use rutile_client::Error as ClientError;
 use rutile_expr::context::WarningLevel;
 use rutile_expr::types::{Datum, FieldType};
 use tokio_util::sync::CancellationToken;
@@ -13,7 +12,7 @@ use super::{OkInfo, QueryResult, Session, StateChange, StatementRequest};
 use crate::ddl::mysql_tables;
 use crate::instance::Counters;
 use crate::runner::{Outcome, authorize, planning};
-use crate::transaction::{OpenTransaction, commit_error, no_savepoint};
+use crate::transaction::{OpenTransaction, no_savepoint};
 use crate::variables::TrackTransaction;
 use rutile_catalog::privilege::{AccountName, Privileges};
 use rutile_error::{Error, Result};
@@ -27,7 +26,7 @@ impl Session {
     pub(super) async fn dispatch(
         &mut self,
         statement: Arc<Statement>,
-        request: StatementRequest,
+        mut request: StatementRequest,
         cancel: CancellationToken,
     ) -> Result<QueryResult> {
         if self.password_expired
@@ -40,6 +39,18 @@ impl Session {
         {
             let database = prepared.database.clone();
             return Box::pin(self.dispatch_in_database(database, statement, request, cancel)).await;
+        }
+        // Only a statement that is one plan may keep it. The others plan several.
+        let is_one_plan = matches!(
+            *statement,
+            Statement::Query(_)
+                | Statement::Insert(_)
+                | Statement::Update(_)
+                | Statement::Delete(_)
+                | Statement::Do(_)
+        );
+        if !is_one_plan {
+            request.program_plan = None;
         }
         if !request.set_vars.is_empty() {
             self.apply_set_var_hints(&request.set_vars);
@@ -86,10 +97,26 @@ impl Session {
                 let set_vars = Arc::clone(&prepared.set_vars);
                 let text = prepared.text.clone();
                 let cached = self.cached_prepared(id);
-                let request =
-                    StatementRequest { text, params, prepared: Some(id), cached, set_vars, ..request };
-                Box::pin(self.dispatch(inner, request, cancel)).await
+                let request = StatementRequest {
+                    text,
+                    params,
+                    prepared: Some(id),
+                    cached,
+                    set_vars,
+                    marker_variables: using.clone(),
+                    variable_types: None,
+                    program_plan: None,
+                    ..request
+                };
+                if self.prepared.executing.contains(&id) {
+                    return Err(Error::RecursivePreparedStatement);
+                }
+                self.prepared.executing.push(id);
+                let result = Box::pin(self.dispatch(inner, request, cancel)).await;
+                self.prepared.executing.pop();
+                result
             }
+            Statement::Call(call) => Box::pin(self.call(call, &request, cancel)).await,
             Statement::Show(_) | Statement::Describe { .. } => {
                 Box::pin(self.show(&statement, &request, cancel)).await
             }
@@ -136,6 +163,7 @@ impl Session {
             text: ctx.text.clone(),
             params: ctx.eval.params.clone(),
             attributes: Arc::clone(&ctx.eval.query_attributes),
+            variable_types: ctx.variable_types.clone(),
             ..StatementRequest::default()
         };
         Box::pin(self.runner().evaluate(exprs, &request, ctx.cancel.clone())).await
@@ -216,6 +244,8 @@ impl Session {
             }
             Statement::Kill(kill) => self.kill(kill, ctx).await?,
             Statement::Empty => {}
+            Statement::Signal(signal) => self.signal(signal, ctx).await?,
+            Statement::GetDiagnostics(get) => self.get_diagnostics(get, ctx).await?,
             Statement::UnlockTables => self.unlock_tables().await?,
             Statement::Flush { .. } => self.flush(statement, ctx).await?,
             Statement::LockTables(tables) => self.lock_tables(tables, ctx).await?,
@@ -254,6 +284,12 @@ impl Session {
             | Statement::CreateIndex(_)
             | Statement::DropIndex(_)
             | Statement::CreateView(_)
+            | Statement::CreateRoutine(_)
+            | Statement::AlterRoutine { .. }
+            | Statement::CreateTrigger(_)
+            | Statement::CreateEvent(_)
+            | Statement::AlterEvent(_)
+            | Statement::DropProgram { .. }
             | Statement::DropView(_) => return Box::pin(self.execute_ddl(statement, ctx)).await,
             other => return Err(Error::not_supported(statement_name(other))),
         }
@@ -428,41 +464,7 @@ impl Session {
     /// Commits the open transaction, if any.
     pub(super) async fn commit_open_txn(&mut self) -> Result<()> {
         self.txn.check_no_xa()?;
-        match self.txn.open.take() {
-            Some(open) => match self.commit(&open).await {
-                Ok(()) => {
-                    self.instance.statistics.record_changes(open.changes());
-                    Ok(())
-                }
-                Err(error) => {
-                    self.txn.is_undetermined |= error == Error::ResultUndetermined;
-                    Err(error)
-                }
-            },
-            None => Ok(()),
-        }
-    }
-
-    async fn commit(&self, open: &OpenTransaction) -> Result<()> {
-        let gate = open.gate(&self.instance.catalog);
-        if let Some(gate) = &gate
-            && let Err(error) = gate.wait().await
-        {
-            open.abort().await?;
-            return Err(error);
-        }
-        let error = match open.commit(gate).await {
-            Ok(()) => return Ok(()),
-            // The transaction stalled until its locks expired and others rolled them back. The client handles
-            // this like a deadlock.
-            Err(ClientError::WriteConflict { .. } | ClientError::Aborted { .. }) if open.is_pessimistic() => {
-                return Err(Error::Deadlock);
-            }
-            Err(error) => error,
-        };
-        let (schema, client) = (self.instance.catalog.snapshot(), &self.frame.client);
-        let eval = rutile_expr::EvalContext::default();
-        Err(commit_error(error, &schema, client, &eval, open.started_transaction()).await)
+        self.runner().commit_open().await
     }
 
     /// Creates the context for a statement that is not retried.

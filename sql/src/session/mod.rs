@@ -7,12 +7,14 @@
 
 mod authorization;
 mod dispatch;
+mod event;
 mod monitoring;
 mod named_locks;
 mod outcome;
 mod plan_cache;
 pub mod point_read;
 pub mod prepared;
+pub mod program;
 mod stale_read;
 pub mod statement;
 mod tracking;
@@ -24,12 +26,13 @@ use std::time::Instant;
 use mysql_common::constants::StatusFlags;
 use parking_lot::{Mutex, RwLock};
 use rutile_expr::SqlMode;
-use rutile_expr::context::{ConnectionInfo, Warning, WarningLevel, Warnings};
+use rutile_expr::context::{ConnectionInfo, Warning, Warnings};
 use rutile_expr::types::Collation;
 
 use named_locks::SessionLocks;
 
 pub use self::outcome::{OkInfo, QueryResult, StateChange};
+use self::program::{ProgramCache, ProgramState};
 use self::statement::set;
 use crate::instance::account_usage::ConnectionGuard;
 use crate::instance::connection::ConnectionHandle;
@@ -60,6 +63,7 @@ pub struct Session {
     inherited_warnings: u64,
     /// Prepared statements of this session.
     pub prepared: PreparedStatements,
+    programs: ProgramState,
     user: String,
     /// The password has expired and must be changed before any other statement runs.
     password_expired: bool,
@@ -132,6 +136,7 @@ impl Session {
         state.set_account(login.account);
         let named_locks = Arc::new(SessionLocks::new(&instance, Arc::clone(&connection)));
         let (client, temporary) = TemporaryTables::new(&instance.client, Arc::clone(&instance.memory));
+        let programs = ProgramCache::new(Arc::clone(&named_locks));
         let frame = Frame {
             state,
             info: Arc::default(),
@@ -146,27 +151,53 @@ impl Session {
             row_count: -1,
             writes_hot_row: false,
             statement: StatementState::default(),
+            programs: Arc::clone(&programs) as _,
+            call_stack: Vec::new(),
+            invocation: None,
+            assigned_variables: Vec::new(),
         };
         let mut session = Session {
-            instance,
-            connection,
-            frame,
-            txn: TransactionState::default(),
-            inherited_warnings: 0,
-            named_locks,
-            prepared: PreparedStatements::default(),
-            user: login.user,
             password_expired: login.password_expired,
             connection_guard: login.connection_guard,
-            state_changes: Vec::new(),
-            tracker: tracking::SessionTracker::default(),
             deprecate_eof: login.deprecate_eof,
-            running: None,
-            saved_variables: None,
-            released: false,
+            ..Session::with_frame(
+                frame,
+                TransactionState::default(),
+                named_locks,
+                ProgramState::new(programs),
+                login.user,
+            )
         };
         session.refresh_connection_info();
         session
+    }
+
+    fn with_frame(
+        frame: Frame,
+        txn: TransactionState,
+        named_locks: Arc<SessionLocks>,
+        programs: ProgramState,
+        user: String,
+    ) -> Session {
+        Session {
+            instance: Arc::clone(frame.instance()),
+            connection: Arc::clone(&frame.state.connection),
+            frame,
+            txn,
+            inherited_warnings: 0,
+            named_locks,
+            prepared: PreparedStatements::default(),
+            programs,
+            user,
+            password_expired: false,
+            connection_guard: None,
+            state_changes: Vec::new(),
+            tracker: tracking::SessionTracker::default(),
+            deprecate_eof: false,
+            running: None,
+            saved_variables: None,
+            released: false,
+        }
     }
 
     /// Returns the settings derived from the session variables.
@@ -313,7 +344,9 @@ impl Session {
         }
         match dispatched {
             Ok(QueryResult::Ok(ok)) => {
-                self.frame.row_count = ok.affected_rows as i64;
+                if !diagnostic {
+                    self.frame.row_count = ok.affected_rows as i64;
+                }
                 self.end_statement(Execution { rows_affected: ok.affected_rows, ..Execution::default() });
                 Ok(QueryResult::Ok(ok))
             }
@@ -361,7 +394,7 @@ impl Session {
 
     fn fail(&mut self, error: &Error) {
         Counters::increment(&self.instance.counters.errors);
-        self.frame.warnings.push(WarningLevel::Error, error.code(), error.to_string());
+        self.add_error(error);
         self.state_changes.clear();
         self.end_statement(Execution { error: error.code(), ..Execution::default() });
     }
@@ -554,6 +587,7 @@ fn is_diagnostic(statement: &Statement) -> bool {
         Statement::Show(show) => {
             matches!(show.target, ShowTarget::Warnings { .. } | ShowTarget::Errors { .. })
         }
+        Statement::GetDiagnostics(_) => true,
         _ => false,
     }
 }

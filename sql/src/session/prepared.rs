@@ -55,6 +55,8 @@ pub struct PreparedStatements {
     /// Ids of the statements created by PREPARE, by lowercase name.
     by_name: AHashMap<String, u32>,
     last_id: u32,
+    /// The statements that EXECUTE is running, outermost first.
+    pub(super) executing: Vec<u32>,
 }
 
 impl PreparedStatements {
@@ -146,6 +148,13 @@ pub fn is_preparable(statement: &Statement) -> bool {
             | Statement::Deallocate { .. }
             | Statement::LoadData(_)
             | Statement::Xa(_)
+            | Statement::Signal(_)
+            | Statement::CreateRoutine(_)
+            | Statement::AlterRoutine { .. }
+            | Statement::CreateTrigger(_)
+            | Statement::CreateEvent(_)
+            | Statement::AlterEvent(_)
+            | Statement::DropProgram { .. }
             | Statement::Empty
     )
 }
@@ -282,6 +291,8 @@ impl Session {
         };
         if is_planned {
             self.describe(&mut prepared)?;
+        } else if let Statement::Call(call) = &*prepared.statement {
+            self.resolve_procedure(call)?;
         }
         for Warning { level, code, message } in warnings {
             self.frame.warnings.push(level, code, message);

@@ -3,6 +3,7 @@
 mod bindings;
 mod columns;
 mod jobs;
+mod programs;
 mod result;
 mod server;
 mod statistics;
@@ -10,7 +11,7 @@ mod tables;
 pub mod tasks;
 
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{ObjectName, ShowFilter, ShowTarget, Statement, VarScope};
+use rutile_parser::ast::{ObjectName, ProgramKind, ShowFilter, ShowTarget, Statement, VarScope};
 use rutile_planner::context::{StatementContext, VariableScope};
 
 pub use result::ShowResult;
@@ -53,7 +54,11 @@ async fn rows(target: &ShowTarget, pattern: Option<String>, ctx: &StatementConte
         W::CreateTable(name) => tables::create_table(name, ctx).await,
         W::CreateView(name) => tables::create_view(name, ctx),
         W::CreateDatabase { if_not_exists, name } => tables::create_database(name, *if_not_exists, ctx),
-        W::CreateRoutine { kind, name } => Err(missing_routine(kind, name)),
+        W::CreateRoutine { kind, name } => programs::create_program(*kind, name, ctx),
+        W::ProcedureStatus => programs::routine_status(ProgramKind::Procedure, ctx),
+        W::FunctionStatus => programs::routine_status(ProgramKind::Function, ctx),
+        W::Triggers { schema } => programs::triggers(schema.as_ref(), ctx),
+        W::Events { schema } => programs::events(schema.as_ref(), ctx).await,
         W::CreateUser(user) => server::create_user(user.as_ref(), ctx),
         W::Variables { scope } => Ok(server::pairs(ctx.environment.variables(scope_of(*scope)))),
         W::Status { scope } => Ok(server::pairs(ctx.environment.status(scope_of(*scope)))),
@@ -69,16 +74,9 @@ async fn rows(target: &ShowTarget, pattern: Option<String>, ctx: &StatementConte
         W::StatsHistograms => Ok(statistics::histograms(ctx)),
         W::StatsHealthy => Ok(statistics::healthy(ctx)),
         W::BinaryLogs => Err(Error::NoBinaryLogging),
-        W::Triggers { .. }
-        | W::Events { .. }
-        | W::ProcedureStatus
-        | W::FunctionStatus
-        | W::BinaryLogStatus
-        | W::BinlogEvents
-        | W::Replicas
-        | W::ReplicaStatus
-        | W::Profiles
-        | W::Profile => Ok(empty_result(target)),
+        W::BinaryLogStatus | W::BinlogEvents | W::Replicas | W::ReplicaStatus | W::Profiles | W::Profile => {
+            Ok(empty_result(target))
+        }
     }
 }
 
@@ -86,18 +84,6 @@ async fn rows(target: &ShowTarget, pattern: Option<String>, ctx: &StatementConte
 fn empty_result(target: &ShowTarget) -> ShowResult {
     use ShowTarget as W;
     ShowResult::empty(match target {
-        W::Triggers { .. } => {
-            "Trigger:64 Event:6 Table:64 Statement:text Timing:6 Created:22 sql_mode:546 Definer:288 character_set_client:64 \
-             collation_connection:64 Database~Collation:64"
-        }
-        W::Events { .. } => {
-            "Db:64 Name:64 Definer:288 Time~zone:64 Type:9 Execute~at:19 Interval~value:256 Interval~field:18 Starts:19 Ends:19 \
-             Status:21 Originator:int character_set_client:64 collation_connection:64 Database~Collation:64"
-        }
-        W::ProcedureStatus | W::FunctionStatus => {
-            "Db:64 Name:64 Type:9 Language:64 Definer:288 Modified:19 Created:19 Security_type:7 Comment:text \
-             character_set_client:64 collation_connection:64 Database~Collation:64"
-        }
         W::BinaryLogStatus => "File Position:n Binlog_Do_DB Binlog_Ignore_DB Executed_Gtid_Set",
         W::BinlogEvents => "Log_name Pos:n Event_type Server_id:n End_log_pos:n Info",
         W::Replicas => "Server_Id:n Host Port:n Source_Id:n Replica_UUID",
@@ -105,14 +91,6 @@ fn empty_result(target: &ShowTarget) -> ShowResult {
         W::Profile => "Status Duration",
         _ => "Replica_IO_State Source_Host Source_User Source_Port:n",
     })
-}
-
-fn missing_routine(kind: &'static str, name: &ObjectName) -> Error {
-    match kind {
-        "TRIGGER" => Error::TrgDoesNotExist,
-        "EVENT" => Error::EventDoesNotExist { name: name.name.clone() },
-        _ => Error::DoesNotExist { kind, name: name.name.clone() },
-    }
 }
 
 fn scope_of(scope: Option<VarScope>) -> VariableScope {

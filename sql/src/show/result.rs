@@ -5,7 +5,7 @@ use rutile_expr::types::{Datum, FieldType, MysqlType};
 use rutile_catalog::system_schema::text;
 use rutile_error::Result;
 use rutile_executor::system_tables::batch;
-use rutile_parser::ast::{ColumnName, Expr, Literal, ShowFilter, Statement};
+use rutile_parser::ast::{ColumnName, Expr, Literal, ShowFilter, ShowTarget, Statement};
 use rutile_planner::context::{Output, ResultRows};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
 
@@ -45,7 +45,7 @@ impl ShowResult {
         self
     }
 
-    /// Returns the statement's filter as a condition: its WHERE clause, or LIKE on the first column.
+    /// Returns the statement's filter as a condition: its WHERE clause, or LIKE on the column of names.
     pub fn condition(&self, statement: &Statement) -> Option<Expr> {
         let pattern = match statement {
             Statement::Show(show) => match show.filter.as_ref()? {
@@ -55,8 +55,16 @@ impl ShowResult {
             Statement::Describe { column, .. } => column.as_ref()?.as_bytes().to_vec(),
             _ => return None,
         };
+        let column = match statement {
+            Statement::Show(show) => match show.target {
+                ShowTarget::Triggers { .. } => 2,
+                ShowTarget::Events { .. } | ShowTarget::ProcedureStatus | ShowTarget::FunctionStatus => 1,
+                _ => 0,
+            },
+            _ => 0,
+        };
         Some(Expr::Like {
-            expr: Box::new(Expr::Column(ColumnName::bare(self.columns[0].0.clone()))),
+            expr: Box::new(Expr::Column(ColumnName::bare(self.columns[column].0.clone()))),
             pattern: Box::new(Expr::literal(Literal::str(pattern))),
             escape: None,
             negated: false,

@@ -40,9 +40,32 @@ pub struct TransactionState {
     /// The result of a commit is unknown. The connection must be closed, so that the client does not assume a
     /// rollback.
     pub is_undetermined: bool,
+    /// In a nested session, the id under which the client's session holds its table locks.
+    outer_lock_holder: Option<LockHolder>,
 }
 
 impl TransactionState {
+    /// Returns the state for a stored function or trigger, which shares the open transaction. It may use tables that
+    /// LOCK TABLES has not named.
+    pub fn nested(&self) -> TransactionState {
+        let open = self.open.as_ref().map(|outer| OpenTransaction {
+            cell: Arc::clone(&outer.cell),
+            options: outer.options.clone(),
+            scope: TransactionScope::Nested,
+            schema: outer.schema.clone(),
+            historical_schema: outer.historical_schema.clone(),
+            // No savepoint of a program may release the locks of the whole transaction.
+            activity: TransactionActivity { uses_storage: true, ..outer.activity },
+            ..OpenTransaction::new(false, outer.isolation, outer.read_only, true)
+        });
+        TransactionState { open, outer_lock_holder: self.lock_holder(), ..TransactionState::default() }
+    }
+
+    /// Returns the scope of the open transaction.
+    pub fn scope(&self) -> Option<TransactionScope> {
+        self.open.as_ref().map(|open| open.scope)
+    }
+
     /// Opens a transaction if autocommit is off and none is open.
     pub fn open_implicitly(&mut self, settings: &SessionSettings) {
         if self.open.is_none() && !settings.autocommit && self.xa.is_none() {
@@ -64,7 +87,7 @@ impl TransactionState {
 
     /// Returns the id under which the session holds its table locks.
     pub fn lock_holder(&self) -> Option<LockHolder> {
-        self.locked_tables.as_ref().map(|locked| locked.holder)
+        self.locked_tables.as_ref().map(|locked| locked.holder).or(self.outer_lock_holder)
     }
 
     /// Checks that the session has no XA transaction, which only XA statements may end.
@@ -112,6 +135,17 @@ impl TransactionActivity {
     }
 }
 
+/// The owner of an [`OpenTransaction`], which ends it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TransactionScope {
+    /// The session, with COMMIT or ROLLBACK.
+    Session,
+    /// An autocommit statement that may run stored functions or triggers.
+    Statement,
+    /// The statement that has invoked this nested session.
+    Nested,
+}
+
 /// A transaction that spans several statements.
 pub struct OpenTransaction {
     /// KV transaction, created when the first statement needs it. Its start timestamp is fetched later still.
@@ -121,8 +155,9 @@ pub struct OpenTransaction {
     read_only: bool,
     /// True if the transaction was started with BEGIN, false if it was opened because autocommit is off.
     explicit: bool,
-    /// The transaction's view of the schema, set by its first statement.
-    schema: Option<TransactionSchema>,
+    scope: TransactionScope,
+    /// The transaction's view of the schema, set by its first statement. Nested sessions share it.
+    schema: Option<Arc<TransactionSchema>>,
     /// Number of times this server's schema lease had lapsed when the first statement started.
     lease_lapses: u64,
     /// Historical schema of an `AS OF` transaction.
@@ -156,6 +191,7 @@ impl OpenTransaction {
             isolation,
             read_only,
             explicit,
+            scope: TransactionScope::Session,
             schema: None,
             lease_lapses: 0,
             historical_schema: None,
@@ -165,6 +201,22 @@ impl OpenTransaction {
             activity: TransactionActivity::default(),
             changed_temporary: (false, false),
             characteristics: String::new(),
+        }
+    }
+
+    /// Creates the transaction of an autocommit statement that may run stored functions or triggers.
+    pub fn for_statement(isolation: IsolationLevel, read_only: bool) -> OpenTransaction {
+        OpenTransaction {
+            scope: TransactionScope::Statement,
+            ..OpenTransaction::new(false, isolation, read_only, false)
+        }
+    }
+
+    /// Returns to the invoking statement, which began at `statement_start`, and forgets the program's savepoints.
+    pub fn end_nested_program(&mut self, statement_start: Option<Savepoint>) {
+        self.savepoints.clear();
+        if let Some((txn, start)) = self.cell.get().zip(statement_start) {
+            txn.resume_statement(start);
         }
     }
 
@@ -201,9 +253,9 @@ impl OpenTransaction {
         let has_snapshot = self.has_snapshot();
         let schema = self.schema.get_or_insert_with(|| {
             self.lease_lapses = catalog.lease().expirations;
-            catalog.begin_transaction(connection)
+            Arc::new(catalog.begin_transaction(connection))
         });
-        if !has_snapshot {
+        if let Some(schema) = Arc::get_mut(schema).filter(|_| !has_snapshot) {
             schema.advance_snapshot(current);
         }
     }
@@ -224,7 +276,7 @@ impl OpenTransaction {
         if !self.has_snapshot() || self.historical_schema.is_some() {
             return Ok(());
         }
-        let Some(schema) = self.schema.as_ref().map(TransactionSchema::snapshot_schema) else {
+        let Some(schema) = self.schema.as_deref().map(TransactionSchema::snapshot_schema) else {
             return Ok(());
         };
         let is_base_table = |table: &TableInfo| table.kind == TableKind::Base && !table.id.is_temporary();
@@ -236,7 +288,7 @@ impl OpenTransaction {
 
     /// Returns whether the transaction holds metadata locks.
     pub fn holds_metadata_locks(&self) -> bool {
-        self.schema.as_ref().is_some_and(TransactionSchema::has_tables)
+        self.schema.as_deref().is_some_and(TransactionSchema::has_tables)
     }
 
     /// Returns whether a schema change is waiting for the transaction.
@@ -247,7 +299,7 @@ impl OpenTransaction {
     /// Returns the schema check that must pass at commit, or `None` if nothing was written.
     pub fn gate(&self, catalog: &Arc<Catalog>) -> Option<Arc<SchemaGate>> {
         let is_dirty = self.started_transaction().is_some_and(Transaction::is_dirty);
-        let tables = self.schema.as_ref().map(TransactionSchema::tables);
+        let tables = self.schema.as_deref().map(TransactionSchema::tables);
         tables
             .filter(|_| is_dirty)
             .map(|tables| SchemaGate::new(catalog, self.lease_lapses, Some(tables), None))
@@ -255,7 +307,7 @@ impl OpenTransaction {
 
     /// Returns what XA PREPARE must store.
     pub fn branch_work(&self, catalog: &Arc<Catalog>) -> BranchWork<'_> {
-        let tables = self.schema.as_ref().map(TransactionSchema::tables);
+        let tables = self.schema.as_deref().map(TransactionSchema::tables);
         BranchWork {
             txn: self.started_transaction(),
             tables: tables.as_ref().map(TouchedTables::versions).unwrap_or_default(),
@@ -284,7 +336,7 @@ impl OpenTransaction {
 
     /// Returns whether the in-transaction status flag is reported to the client.
     pub fn is_visible(&self) -> bool {
-        self.explicit || self.cell.get().is_some()
+        self.scope != TransactionScope::Statement && (self.explicit || self.cell.get().is_some())
     }
 
     /// Returns whether the transaction was started with BEGIN rather than by autocommit being off.

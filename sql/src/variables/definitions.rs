@@ -172,7 +172,7 @@ pub const VARIABLES: &[Variable] = &[
     both("end_markers_in_json", Bool, "OFF"),
     both("eq_range_index_dive_limit", UInt(0, 4_294_967_295), "200"),
     session("error_count", UInt(0, 65_535), "0"),
-    global("event_scheduler", Enum(&["OFF", "ON", "DISABLED"]), "OFF"),
+    global("event_scheduler", Enum(&["OFF", "ON"]), "ON"),
     // Rutile's default format has one row per operator, whereas MySQL's has one per table.
     both(
         "explain_format",
@@ -376,6 +376,8 @@ pub const VARIABLES: &[Variable] = &[
     both("rutile_scan_concurrency", UInt(1, 256), "8"),
     // Enables the non-prepared plan cache.
     both("rutile_text_plan_cache", Bool, "ON"),
+    // Makes the session's writes fire triggers. Replaying another server's changes must not.
+    both("rutile_triggers", Bool, "ON"),
     // Selects whether BEGIN starts a pessimistic or an optimistic transaction.
     both("rutile_txn_mode", Enum(&["pessimistic", "optimistic"]), "pessimistic"),
     global("schema_definition_cache", UInt(256, 524_288), "256"),

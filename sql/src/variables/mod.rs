@@ -432,6 +432,8 @@ pub struct SessionSettings {
     pub foreign_key_checks: bool,
     /// `unique_checks`
     pub unique_checks: bool,
+    /// `rutile_triggers`
+    pub fires_triggers: bool,
     /// `wait_timeout`
     pub wait_timeout_s: u64,
     /// `completion_type`: CHAIN or RELEASE.
@@ -481,6 +483,16 @@ impl SessionVariables {
     pub fn set(&mut self, values: impl IntoIterator<Item = (&'static str, VariableValue)>) {
         self.overrides.extend(values);
         self.derived = Arc::new(derive_settings(&|name| self.get_by_name(name)));
+    }
+
+    /// Like [`SessionVariables::set`], with the settings that an earlier call derived from the same values.
+    pub fn set_derived(
+        &mut self,
+        values: impl IntoIterator<Item = (&'static str, VariableValue)>,
+        derived: Arc<SessionSettings>,
+    ) {
+        self.overrides.extend(values);
+        self.derived = derived;
     }
 
     /// Returns the value for `SET x = DEFAULT`: the global value if the variable has one.
@@ -564,6 +576,7 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
         insert_id: number("insert_id"),
         foreign_key_checks: get("foreign_key_checks").is_on(),
         unique_checks: get("unique_checks").is_on(),
+        fires_triggers: get("rutile_triggers").is_on(),
         cipher_mode: CipherMode::parse(get("block_encryption_mode").as_str()).unwrap_or_default(),
         non_prepared_plan_cache: get("rutile_text_plan_cache").is_on(),
         wait_timeout_s: number("wait_timeout"),

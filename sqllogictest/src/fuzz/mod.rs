@@ -164,6 +164,7 @@ pub async fn compare(subject: &FuzzTarget, peer: &FuzzTarget, seed: u64) -> Resu
     base.extend(contents());
     let mut script = base.clone();
     script.extend((0..QUERIES).map(|_| schema.query(&mut rng)));
+    script.extend(schema.programs(&mut rng));
     let Some(index) = first_difference(servers, &script).await? else { return Ok(None) };
     script.truncate(index + 1);
     let smallest = minimize(servers, script).await?;

@@ -164,6 +164,48 @@ impl FuzzSchema {
         }
     }
 
+    /// Generates a stored function, a trigger and a procedure, and statements that run them.
+    pub fn programs(&self, rng: &mut StdRng) -> Vec<FuzzStatement> {
+        let table = rng.random_range(0..self.tables.len());
+        let columns = &self.tables[table];
+        let (ty, kind) = COLUMNS[rng.random_range(0..COLUMNS.len())];
+        let variables = [("x".to_owned(), kind), ("i".to_owned(), ExprKind::Number)];
+        let head = format!("CREATE FUNCTION fuzz_f(x {ty}, i INT) RETURNS {ty} DETERMINISTIC");
+        let function = if rng.random() {
+            fixed(&format!("{head} RETURN ")).expr(FuzzExpr::random(rng, kind, &variables, 2), "")
+        } else {
+            let action = ["CONTINUE", "EXIT"][rng.random_range(0..2)];
+            let handler = format!("DECLARE {action} HANDLER FOR SQLEXCEPTION SET x = NULL");
+            fixed(&format!("{head} BEGIN l: BEGIN {handler}; WHILE i > 0 DO SET i = LEAST(i, 4) - 1; IF "))
+                .expr(FuzzExpr::random(rng, ExprKind::Bool, &variables, 2), " THEN LEAVE l; END IF; SET x = ")
+                .expr(FuzzExpr::random(rng, kind, &variables, 2), "; END WHILE; END; RETURN x; END")
+        };
+        let call = fixed("SELECT id, fuzz_f(")
+            .expr(FuzzExpr::random(rng, kind, columns, 1), format!(", id) FROM t{table}"));
+
+        let row = |name: &'static str| {
+            columns.iter().map(move |(column, kind)| (column.replace(&format!("t{table}"), name), *kind))
+        };
+        let rows: Vec<(String, ExprKind)> = row("NEW").chain(row("OLD")).collect();
+        let (target, target_kind) = &rows[rng.random_range(1..columns.len())];
+        let trigger =
+            fixed(&format!("CREATE TRIGGER fuzz_g BEFORE UPDATE ON t{table} FOR EACH ROW SET {target} = "))
+                .expr(FuzzExpr::random(rng, *target_kind, &rows, 2), "");
+        let procedure = fixed(&format!(
+            "CREATE PROCEDURE fuzz_p() BEGIN DECLARE k INT; DECLARE c CURSOR FOR SELECT id FROM t{table} WHERE "
+        ))
+        .expr(
+            FuzzExpr::random(rng, ExprKind::Bool, columns, 2),
+            format!(
+                " ORDER BY id; DECLARE EXIT HANDLER FOR NOT FOUND BEGIN END; OPEN c; \
+                 LOOP FETCH c INTO k; UPDATE t{table} SET c0 = c0 WHERE id = k; END LOOP; END"
+            ),
+        );
+        let mut script = vec![function, call, trigger, procedure, fixed("CALL fuzz_p()")];
+        script.extend(contents());
+        script
+    }
+
     /// Generates a condition on a random table. Returns the table's number and the condition.
     pub fn condition(&self, rng: &mut StdRng) -> (usize, FuzzExpr) {
         let table = rng.random_range(0..self.tables.len());

@@ -108,6 +108,28 @@ def work(connect, port, name, cursor_args):
     conn.close()
 
 
+def procedures(connect, port, name):
+    """`callproc` returns a procedure's result sets and OUT parameters."""
+    conn, _ = connect(port, f"c_{name}")
+    cur = conn.cursor()
+    cur.execute(
+        "CREATE PROCEDURE sets(a INT, INOUT b INT, OUT s VARCHAR(20))"
+        " BEGIN SELECT a; SELECT b, 'x'; SET b = a * b, s = '漢字'; END"
+    )
+    arguments = cur.callproc("sets", (2, 5, None))
+    if name == "pymysql":
+        sets = [list(cur.fetchall())]
+        while cur.nextset() and cur.description:
+            sets.append(list(cur.fetchall()))
+        cur.execute("SELECT @_sets_0, @_sets_1, @_sets_2")
+        arguments = cur.fetchone()
+    else:
+        sets = [result.fetchall() for result in cur.stored_results()]
+    check(sets, [[(2,)], [(5, "x")]], "result sets")
+    check(tuple(arguments), (2, 10, "漢字"), "OUT parameters")
+    conn.close()
+
+
 def query_attributes(connect, port, prepared):
     """Query attributes sent by the client are readable in the statement."""
     conn, _ = connect(port)
@@ -231,8 +253,10 @@ def main():
     client, port = sys.argv[1], int(sys.argv[2])
     if client == "pymysql":
         work(connect_pymysql, port, client, {})
+        procedures(connect_pymysql, port, client)
     elif client == "connector":
         work(lambda p, d=None: connect_connector(p, d, use_pure=True), port, client, {})
+        procedures(connect_connector, port, client)
         query_attributes(connect_connector, port, False)
     elif client == "connector_prepared":
         work(lambda p, d=None: connect_connector(p, d, use_pure=True), port, client, {"prepared": True})

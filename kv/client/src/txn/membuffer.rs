@@ -71,6 +71,11 @@ impl MemBuffer {
         self.statement_start = self.savepoint();
     }
 
+    /// Makes an earlier statement the current one again.
+    pub fn resume_statement(&mut self, start: usize) {
+        self.statement_start = start.min(self.savepoint());
+    }
+
     /// Returns the savepoint as of which a read sees the buffer, optionally ignoring the current statement.
     pub fn read_savepoint(&self, before_statement: bool) -> usize {
         if before_statement { self.statement_start } else { self.savepoint() }

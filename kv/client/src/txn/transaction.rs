@@ -399,6 +399,17 @@ impl Transaction {
         Savepoint(state.buffer.savepoint())
     }
 
+    /// Returns the savepoint at which the current statement began.
+    #[must_use]
+    pub fn statement_start(&self) -> Savepoint {
+        Savepoint(self.inner.state.lock().buffer.read_savepoint(true))
+    }
+
+    /// Continues the statement that began at `start`, after statements that were nested in it.
+    pub fn resume_statement(&self, start: Savepoint) {
+        self.inner.state.lock().buffer.resume_statement(start.0);
+    }
+
     /// Undoes the writes made after the savepoint, which stays valid. Locks are retained; see
     /// [`Transaction::release_undone_locks`].
     pub fn rollback_to(&self, savepoint: Savepoint) {

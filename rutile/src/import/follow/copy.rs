@@ -4,9 +4,11 @@ use futures::future::try_join_all;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row, Value};
 use parking_lot::Mutex;
+use rutile_parser::ast::ProgramKind;
 
 use super::Migration;
 use super::position::BinlogPosition;
+use super::programs::read_programs;
 use super::source::SourceSnapshot;
 use super::state::ReplicationState;
 use super::table::TargetTable;
@@ -43,17 +45,20 @@ impl Migration {
             }
         }
         target.query_drop(ReplicationState::default().statement(&self.source.name())).await?;
-        for database in databases {
+        for database in &databases {
             target
                 .query_drop(
-                    definition(&mut conns[0], format!("DATABASE IF NOT EXISTS {}", quoted(&database)))
-                        .await?,
+                    definition(&mut conns[0], format!("DATABASE IF NOT EXISTS {}", quoted(database))).await?,
                 )
                 .await?;
         }
         self.create(&mut conns[0], target, "TABLE", &tables).await?;
+        // Views may call functions.
+        for kind in [ProgramKind::Function, ProgramKind::Procedure] {
+            self.create_programs(&read_programs(&self.source.server, kind, &databases).await?).await?;
+        }
         self.create(&mut conns[0], target, "VIEW", &views).await?;
-        self.warn_unsupported_objects(&mut conns[0]).await?;
+        let triggers = read_programs(&self.source.server, ProgramKind::Trigger, &databases).await?;
         self.progress.expect_bytes(tables.iter().map(|(_, bytes)| bytes).sum());
         let remaining = Mutex::new(tables.iter());
         let next = || remaining.lock().next();
@@ -64,6 +69,8 @@ impl Migration {
             Ok::<_, Error>(())
         }))
         .await?;
+        // Triggers come last, because a table that has any cannot be bulk loaded.
+        self.create_programs(&triggers).await?;
         self.progress.print_line(&format!(
             "copied {} rows of {} tables as of {position}",
             self.progress.rows(),
@@ -99,18 +106,6 @@ impl Migration {
             }
             if let Some(failure) = failure.filter(|_| remaining.len() == count) {
                 return Err(failure);
-            }
-        }
-        Ok(())
-    }
-
-    async fn warn_unsupported_objects(&self, source: &mut Conn) -> Result<()> {
-        for kind in ["trigger", "routine", "event"] {
-            let objects: Vec<(String, String)> = source
-                .query(format!("SELECT {kind}_schema, {kind}_name FROM information_schema.{kind}s"))
-                .await?;
-            for (database, name) in objects.iter().filter(|(database, _)| self.source.follows(database)) {
-                self.progress.print_line(&format!("warning: {kind} {database}.{name} is not migrated"));
             }
         }
         Ok(())

@@ -7,6 +7,7 @@
 
 mod copy;
 mod position;
+mod programs;
 mod replay;
 mod source;
 mod state;
@@ -22,6 +23,7 @@ use mysql_async::prelude::Queryable;
 use self::replay::Replay;
 use self::source::{SourceServer, SourceSnapshot, begin_snapshot};
 use self::state::ReplicationState;
+use super::load::TRIGGERS_OFF;
 use super::progress::ImportProgress;
 use crate::cli::ImportArgs;
 use crate::error::{Error, Result};
@@ -93,6 +95,7 @@ impl Migration {
     async fn connect(&self) -> Result<Conn> {
         let mut conn = self.target.connect("").await?;
         conn.query_drop(table::SESSION_SETUP).await?;
+        conn.query_drop(TRIGGERS_OFF).await?;
         Ok(conn)
     }
 
@@ -103,6 +106,7 @@ impl Migration {
         let position = state
             .position
             .ok_or_else(|| Error::Import(format!("database {} was dropped", state::DATABASE)))?;
+        self.sync_events(false).await?;
         let mut replay = Replay::open(self, target, position, state.ddl_in_progress).await?;
         let (caught_up, snapshots) = tokio::sync::oneshot::channel();
         let comparing = async {
@@ -173,11 +177,13 @@ impl Migration {
         ));
         self.compare(source, target).await?;
         let end = self.source.current_position(&mut self.source.server.connect("").await?).await?;
-        if !replay.position.contains(&end) {
-            self.progress.print_line(&format!(
-                "warning: the source is still being written to, up to {end}; rerun the command to catch up"
-            ));
+        if replay.position.contains(&end) {
+            return self.sync_events(true).await;
         }
+        self.progress.print_line(&format!(
+            "warning: the source is still being written to, up to {end}; rerun the command to catch up and \
+             enable events"
+        ));
         Ok(())
     }
 }

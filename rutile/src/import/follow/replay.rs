@@ -9,16 +9,18 @@ use mysql_async::binlog::RowsEventFlags;
 use mysql_async::binlog::events::{Event, EventData, QueryEvent, RowsEventData, StatusVarVal};
 use mysql_async::prelude::Queryable;
 use mysql_async::{BinlogStream, Conn};
+use rutile_expr::SqlMode;
 use rutile_expr::types::Collation;
 use rutile_monitor::secrets;
 use rutile_parser::ParseOptions;
-use rutile_parser::ast::{ObjectName, Statement};
+use rutile_parser::ast::{ObjectName, ProgramKind, Statement};
 use rutile_parser::lexer::{Lexer, Tok};
 use rutile_parser::parse_one;
 use tokio::time::{Instant, timeout_at};
 
 use super::Migration;
 use super::position::BinlogPosition;
+use super::programs::changed_program_kind;
 use super::state::ReplicationState;
 use super::table::TargetTable;
 use crate::error::{Error, Result};
@@ -35,6 +37,11 @@ const MARIADB_GTID_EVENT: u8 = 162;
 /// Event types whose row changes cannot be replicated: incidents, XA, partial JSON updates, tagged GTIDs and
 /// MariaDB's compressed events.
 const UNSUPPORTED_EVENTS: [u8; 11] = [26, 38, 39, 42, 165, 166, 167, 168, 169, 170, 171];
+/// The `sql_mode` bits that affect the meaning of DDL. Only stored programs are created with the others too.
+const SYNTAX_MODES: u64 = SqlMode::REAL_AS_FLOAT.0
+    | SqlMode::PIPES_AS_CONCAT.0
+    | SqlMode::ANSI_QUOTES.0
+    | SqlMode::NO_BACKSLASH_ESCAPES.0;
 
 /// Applies a binlog stream to the target.
 pub struct Replay<'a> {
@@ -213,7 +220,18 @@ impl<'a> Replay<'a> {
             query.schema(),
         );
         let excerpt: String = String::from_utf8_lossy(&secrets::redact(text)).chars().take(200).collect();
-        let (settings, options) = settings(query, time_s);
+        let program = changed_program_kind(text);
+        if program == Some(ProgramKind::Event) {
+            self.commit(false).await?;
+            return self.migration.sync_events(false).await;
+        }
+        let modes = match program {
+            None => SYNTAX_MODES,
+            // MariaDB uses this bit for another mode.
+            Some(_) if self.migration.source.is_mariadb => !SqlMode::TIME_TRUNCATE_FRACTIONAL.0,
+            Some(_) => u64::MAX,
+        };
+        let (settings, options) = settings(query, time_s, modes);
         let parsed = parse_one(text, options).ok().map(|parsed| parsed.statement);
         let databases = match &parsed {
             Some(Statement::Begin(_) | Statement::Commit(_)) => {
@@ -233,7 +251,7 @@ impl<'a> Replay<'a> {
             }
             Some(statement) => changed_databases(statement, &schema),
             // Send it anyway, so that the target reports what it does not support.
-            None if looks_like_ddl(text) => vec![&*schema],
+            None if program.is_some() || looks_like_ddl(text) => vec![&*schema],
             None => Vec::new(),
         };
         if databases.is_empty() {
@@ -268,23 +286,23 @@ impl<'a> Replay<'a> {
 }
 
 /// Returns the SET statement and parse options that reproduce the source session's settings for a DDL
-/// statement.
-fn settings(query: &QueryEvent<'_>, time_s: u32) -> (String, ParseOptions) {
-    /// The `sql_mode` bits that are the same in all MySQL and MariaDB versions.
-    const MODES: [(u64, &str); 4] =
-        [(1, "REAL_AS_FLOAT"), (2, "PIPES_AS_CONCAT"), (4, "ANSI_QUOTES"), (1 << 20, "NO_BACKSLASH_ESCAPES")];
+/// statement. `modes` selects the bits of `sql_mode` to reproduce.
+fn settings(query: &QueryEvent<'_>, time_s: u32, modes: u64) -> (String, ParseOptions) {
     let (mut set, mut options) = (format!("SET timestamp = {time_s}"), ParseOptions::default());
     for variable in query.status_vars().iter() {
         match variable.get_value() {
             Ok(StatusVarVal::SqlMode(mode)) => {
-                let names: Vec<_> =
-                    MODES.iter().filter(|(bit, _)| mode.0 & bit != 0).map(|(_, name)| *name).collect();
-                set += &format!(", sql_mode = '{}'", names.join(","));
-                options.ansi_quotes = names.contains(&"ANSI_QUOTES");
+                let mode = SqlMode(mode.0 & modes);
+                set += &format!(", sql_mode = '{mode}'");
+                options = ParseOptions::from_sql_mode(mode);
             }
             Ok(StatusVarVal::Microseconds(micros)) => set += &format!(", timestamp = {time_s}.{micros:06}"),
             Ok(StatusVarVal::TimeZone(zone)) => set += &format!(", time_zone = {}", literal(&zone.as_str())),
-            Ok(StatusVarVal::Charset { charset_client, collation_server, .. }) => {
+            Ok(StatusVarVal::Charset { charset_client, collation_connection, collation_server }) => {
+                set.extend(
+                    Collation::from_id(collation_connection)
+                        .map(|collation| format!(", collation_connection = '{}'", collation.name())),
+                );
                 set.extend(
                     Collation::from_id(charset_client).map(|collation| {
                         format!(", character_set_client = '{}'", collation.charset().name())
@@ -312,6 +330,9 @@ fn changed_databases<'a>(statement: &'a Statement, current: &'a str) -> Vec<&'a 
         Statement::AlterTable(alter) => vec![&alter.table],
         Statement::CreateIndex(create) => vec![&create.table],
         Statement::DropIndex(drop) => vec![&drop.table],
+        Statement::CreateRoutine(create) => vec![&create.name],
+        Statement::CreateTrigger(create) => vec![&create.name],
+        Statement::AlterRoutine { name, .. } | Statement::DropProgram { name, .. } => vec![name],
         Statement::TruncateTable(name) => vec![name],
         Statement::DropTable(drop) | Statement::DropView(drop) => drop.names.iter().collect(),
         Statement::RenameTable(pairs) => pairs.iter().flat_map(|(from, to)| [from, to]).collect(),

@@ -27,7 +27,7 @@ pub struct SourceServer {
     pub server: RemoteServer,
     /// Databases to replicate. Empty means all.
     databases: Vec<String>,
-    is_mariadb: bool,
+    pub is_mariadb: bool,
     has_gtids: bool,
     /// The binlog contains the effects of foreign key actions. With InnoDB's native foreign keys, the replica
     /// must apply them itself.

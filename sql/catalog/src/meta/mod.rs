@@ -7,6 +7,8 @@
 //! m/n                       last allocated database or table ID, decimal
 //! m/d database_id           DatabaseInfo as JSON
 //! m/t database_id table_id  TableInfo as JSON
+//! m/r database_id kind name  StoredProgram as JSON: a procedure, function or event
+//! m/e created_ms            scheduled time of an event's last run, decimal; see `event_runs`
 //! m/s server_id             ServerEntry as JSON: an SQL server and the definitions it may use
 //! m/a                       last schema version that changed accounts, decimal
 //! m/b                       Bindings as JSON: global plan bindings
@@ -20,9 +22,12 @@
 //! m/x, m/y, m/z             prepared XA transactions; see `prepared`
 //! ```
 //!
+//! The record of a table with triggers starts with `triggers:`. A release that would not fire them cannot decode it.
+//!
 //! Accounts are stored as JSON at `m_account/` user NUL host. [`rutile_proto::reserved`] lists the prefixes of
 //! the other modules.
 
+pub mod event_runs;
 pub mod prepared;
 pub(crate) mod schema_diff;
 pub mod task;
@@ -37,7 +42,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::schema_diff::{SchemaDiff, VERSIONS_MAX};
-use super::model::{CatalogChange, DatabaseId, DatabaseInfo, TableId, TableInfo};
+use super::model::{CatalogChange, DatabaseId, DatabaseInfo, ProgramKey, StoredProgram, TableId, TableInfo};
 use crate::metadata_lock::VersionsInUse;
 use crate::model::binding::Bindings;
 use crate::model::job::{ControlRequest, DdlJob, JobId, JobProgress, Subtasks};
@@ -51,6 +56,9 @@ const LAST_ID_KEY: &[u8] = b"m/n";
 const BINDINGS_KEY: &[u8] = b"m/b";
 const DATABASE_PREFIX: &[u8] = b"m/d";
 const TABLE_PREFIX: &[u8] = b"m/t";
+const PROGRAM_PREFIX: &[u8] = b"m/r";
+/// The start of the record of a table with triggers.
+const TRIGGERS_MARKER: &[u8] = b"triggers:";
 const DROPPED_PREFIX: &[u8] = b"m/g";
 const SERVER_PREFIX: &[u8] = b"m/s";
 const SCHEMA_DIFF_PREFIX: &[u8] = b"m/c";
@@ -63,8 +71,9 @@ const ACCOUNTS_VERSION_KEY: &[u8] = b"m/a";
 /// Key prefix of all accounts.
 pub const ACCOUNT_PREFIX: &[u8] = rutile_proto::reserved::ACCOUNTS;
 
-/// Key prefixes of the records included in a backup. Databases come before tables.
-pub const BACKUP_PREFIXES: [&[u8]; 4] = [BINDINGS_KEY, DATABASE_PREFIX, TABLE_PREFIX, ACCOUNT_PREFIX];
+/// Key prefixes of the records included in a backup. Databases come before programs and tables.
+pub const BACKUP_PREFIXES: [&[u8]; 5] =
+    [BINDINGS_KEY, DATABASE_PREFIX, PROGRAM_PREFIX, TABLE_PREFIX, ACCOUNT_PREFIX];
 
 /// Returns the change that recreates a backed-up record, or `None` for any other key.
 ///
@@ -75,6 +84,9 @@ pub fn change_from_record(key: &[u8], value: &[u8]) -> Result<Option<CatalogChan
     Ok(Some(match key.strip_prefix(TABLE_PREFIX).and_then(|mut ids| codec::decode_i64(&mut ids).ok()) {
         Some(database) => CatalogChange::PutTable(DatabaseId(database), decode(key, value)?),
         None if key.starts_with(DATABASE_PREFIX) => CatalogChange::PutDatabase(decode(key, value)?),
+        None if key.starts_with(PROGRAM_PREFIX) => {
+            CatalogChange::PutProgram(program_database(key)?, decode(key, value)?)
+        }
         None if key.starts_with(ACCOUNT_PREFIX) => {
             CatalogChange::PutAccount(Arc::new(Account::decode(value)?))
         }
@@ -167,7 +179,7 @@ pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>> {
 ///
 /// Fails if the record is corrupt.
 pub fn decode<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T> {
-    serde_json::from_slice(value).map_err(|error| {
+    serde_json::from_slice(value.strip_prefix(TRIGGERS_MARKER).unwrap_or(value)).map_err(|error| {
         Error::internal(format!("the catalog record at {} is corrupt: {error}", hex::encode(key)))
     })
 }
@@ -295,6 +307,45 @@ pub async fn get_tables(
     records(snapshot, tables.map(|ids| (ids, key(ids)))).await
 }
 
+fn program_key(key: &ProgramKey) -> Vec<u8> {
+    [&id_key(PROGRAM_PREFIX, &[key.database.0]), &key.kind.name().as_bytes()[..1], key.name.as_bytes()]
+        .concat()
+}
+
+/// Returns the database of a procedure, function or event from its key, or `None` for any other key.
+pub fn database_of_program(key: &[u8]) -> Option<DatabaseId> {
+    key.starts_with(PROGRAM_PREFIX).then(|| program_database(key).ok()).flatten()
+}
+
+fn program_database(key: &[u8]) -> Result<DatabaseId> {
+    let id = codec::decode_i64(&mut &key[PROGRAM_PREFIX.len()..]);
+    id.map(DatabaseId)
+        .map_err(|_| Error::internal(format!("the catalog key {} is corrupt", hex::encode(key))))
+}
+
+/// Reads the records of these procedures, functions and events; `None` for a dropped one.
+///
+/// # Errors
+///
+/// Fails if the read fails or a record is corrupt.
+pub async fn get_programs(
+    snapshot: &Snapshot,
+    keys: Vec<ProgramKey>,
+) -> Result<Vec<(ProgramKey, Option<Arc<StoredProgram>>)>> {
+    let with_record_key = |key: ProgramKey| (program_key(&key), key);
+    records(snapshot, keys.into_iter().map(with_record_key).map(|(record, key)| (key, record))).await
+}
+
+/// Loads all procedures, functions and events, with their databases.
+///
+/// # Errors
+///
+/// Fails if the scan fails or a record is corrupt.
+pub async fn programs(snapshot: &Snapshot) -> Result<Vec<(DatabaseId, Arc<StoredProgram>)>> {
+    let pairs = snapshot.scan(KeyRange::prefix(PROGRAM_PREFIX), ScanOptions::default()).collect().await?;
+    pairs.iter().map(|pair| Ok((program_database(&pair.key)?, decode(&pair.key, &pair.value)?))).collect()
+}
+
 async fn records<I, T: DeserializeOwned>(
     snapshot: &Snapshot,
     keys: impl Iterator<Item = (I, Vec<u8>)>,
@@ -417,7 +468,30 @@ impl<'a> Meta<'a> {
     ///
     /// Fails if the transaction rejects the write.
     pub fn put_table(&self, database: DatabaseId, table: &TableInfo) -> Result<()> {
-        Ok(self.txn.put(id_key(TABLE_PREFIX, &[database.0, table.id.0]), encode(table)?)?)
+        let mut record = encode(table)?;
+        if !table.triggers.is_empty() {
+            record = [TRIGGERS_MARKER, &record].concat();
+        }
+        Ok(self.txn.put(id_key(TABLE_PREFIX, &[database.0, table.id.0]), record)?)
+    }
+
+    /// Writes a procedure, function or event.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
+    pub fn put_program(&self, database: DatabaseId, program: &StoredProgram) -> Result<()> {
+        let key = ProgramKey::new(database, program.kind(), &program.name);
+        Ok(self.txn.put(program_key(&key), encode(program)?)?)
+    }
+
+    /// Deletes a procedure, function or event.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
+    pub fn delete_program(&self, key: &ProgramKey) -> Result<()> {
+        Ok(self.txn.delete(program_key(key))?)
     }
 
     /// # Errors

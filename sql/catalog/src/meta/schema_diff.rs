@@ -7,7 +7,7 @@ use rutile_client::Snapshot;
 use serde::{Deserialize, Serialize};
 
 use crate::meta;
-use crate::model::{CatalogChange, DatabaseId, InfoSchema, TableId};
+use crate::model::{CatalogChange, DatabaseId, InfoSchema, ProgramKey, TableId};
 use rutile_error::Result;
 
 /// Number of schema diffs retained. A server that is further behind does a full reload.
@@ -21,6 +21,8 @@ pub struct SchemaDiff {
     /// Pairs of database ID and table ID.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     tables: BTreeSet<(i64, i64)>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    programs: BTreeSet<ProgramKey>,
 }
 
 impl SchemaDiff {
@@ -37,6 +39,10 @@ impl SchemaDiff {
                 CatalogChange::DropTable(database, table) | CatalogChange::DetachTable(database, table) => {
                     diff.tables.insert((database.0, table.0));
                 }
+                CatalogChange::PutProgram(database, program) => {
+                    diff.programs.insert(ProgramKey::new(*database, program.kind(), &program.name));
+                }
+                CatalogChange::DropProgram(key) => drop(diff.programs.insert(key.clone())),
                 CatalogChange::PutAccount(_)
                 | CatalogChange::DropAccount(_)
                 | CatalogChange::PutBindings(_)
@@ -82,6 +88,13 @@ pub async fn changes_since(
         match table {
             Some(table) => puts.push(CatalogChange::PutTable(database, Arc::new(table))),
             None => changes.push(CatalogChange::DetachTable(database, id)),
+        }
+    }
+    let programs: BTreeSet<&ProgramKey> = versions.iter().flat_map(|diff| &diff.programs).collect();
+    for (key, program) in meta::get_programs(snapshot, programs.into_iter().cloned().collect()).await? {
+        match program {
+            Some(program) => puts.push(CatalogChange::PutProgram(key.database, program)),
+            None => changes.push(CatalogChange::DropProgram(key)),
         }
     }
     // Apply removals first, because a name may have moved from one object to another.

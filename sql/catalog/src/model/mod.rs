@@ -5,8 +5,10 @@
 
 pub mod binding;
 pub mod engine;
+pub mod event;
 pub mod job;
 pub mod partition;
+pub mod program;
 pub mod references;
 mod schema;
 pub(crate) mod view;
@@ -18,6 +20,7 @@ use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, Time, TimeZone,
 use serde::{Deserialize, Serialize};
 
 pub use self::partition::{PartitionInfo, Partitioning};
+pub use self::program::{ProgramKey, ProgramKind, StoredProgram};
 pub use self::references::{ForeignKeyInfo, ReferentialAction, Referrer};
 use self::schema::prefer_public;
 pub use self::schema::{CatalogChange, DatabaseEntry, InfoSchema};
@@ -174,6 +177,9 @@ pub struct TableInfo {
     /// Locks held through LOCK TABLES.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub locks: Vec<TableLockInfo>,
+    /// The triggers. Those for the same occasion fire in this order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub triggers: Vec<Arc<StoredProgram>>,
 }
 
 /// The identity of a session that holds table locks.

@@ -5,7 +5,10 @@ use std::sync::{Arc, OnceLock};
 
 use ahash::AHashMap;
 
-use super::{DatabaseId, DatabaseInfo, IndexId, Referrer, SchemaState, TableId, TableInfo, lower_eq};
+use super::{
+    DatabaseId, DatabaseInfo, IndexId, ProgramKey, ProgramKind, Referrer, SchemaState, StoredProgram,
+    TableId, TableInfo, lower_eq,
+};
 use crate::model::binding::Bindings;
 use crate::model::job::DdlJob;
 use crate::privilege::{Account, AccountName, AccountSet};
@@ -15,7 +18,7 @@ use crate::privilege::{Account, AccountName, AccountSet};
 pub enum CatalogChange {
     /// Creates a database, or updates the one with the same ID.
     PutDatabase(DatabaseInfo),
-    /// Drops a database and its tables, and schedules their data for deletion.
+    /// Drops a database with its tables and programs, and schedules their data for deletion.
     DropDatabase(DatabaseId),
     /// Creates a table, or updates the one with the same ID.
     PutTable(DatabaseId, Arc<TableInfo>),
@@ -29,6 +32,10 @@ pub enum CatalogChange {
     DropData(TableId),
     /// Cancels a scheduled deletion, because the data is being recovered or published.
     KeepData(TableId),
+    /// Creates or replaces a procedure, function or event.
+    PutProgram(DatabaseId, Arc<StoredProgram>),
+    /// Drops a procedure, function or event.
+    DropProgram(ProgramKey),
     /// Creates or updates an account.
     PutAccount(Arc<Account>),
     /// Drops an account.
@@ -62,6 +69,8 @@ pub struct InfoSchema {
     by_id: Arc<AHashMap<TableId, (Arc<DatabaseInfo>, Arc<TableInfo>)>>,
     /// The session's temporary tables. They shadow permanent tables of the same name and are never listed.
     temporary: Arc<Vec<(Arc<DatabaseInfo>, Arc<TableInfo>)>>,
+    /// Procedures, functions and events.
+    programs: Arc<BTreeMap<ProgramKey, Arc<StoredProgram>>>,
     /// Accounts and their privileges.
     accounts: Arc<AccountSet>,
     /// Global plan bindings.
@@ -96,6 +105,40 @@ impl InfoSchema {
         tables: Arc<Vec<(Arc<DatabaseInfo>, Arc<TableInfo>)>>,
     ) -> Self {
         Self { version, temporary: tables, ..self.clone() }
+    }
+
+    /// Returns this snapshot with its procedures, functions and events replaced.
+    #[must_use]
+    pub fn with_programs(self, programs: Vec<(DatabaseId, Arc<StoredProgram>)>) -> Self {
+        let entry = |(database, program): (DatabaseId, Arc<StoredProgram>)| {
+            (ProgramKey::new(database, program.kind(), &program.name), program)
+        };
+        Self { programs: Arc::new(programs.into_iter().map(entry).collect()), ..self }
+    }
+
+    /// Returns the procedure, function or event with this name, and its database.
+    pub fn program(
+        &self,
+        database: &str,
+        kind: ProgramKind,
+        name: &str,
+    ) -> Option<(&Arc<DatabaseInfo>, &Arc<StoredProgram>)> {
+        let database = &self.database(database)?.info;
+        Some((database, self.programs.get(&ProgramKey::new(database.id, kind, name))?))
+    }
+
+    /// Returns the functions, procedures and events of a database, in this order and then by name.
+    pub fn programs(&self, database: DatabaseId) -> impl Iterator<Item = &Arc<StoredProgram>> {
+        let programs = self.programs.range(ProgramKey::new(database, ProgramKind::Function, "")..);
+        programs.take_while(move |(key, _)| key.database == database).map(|(_, program)| program)
+    }
+
+    /// Returns the events of all databases.
+    pub fn events(&self) -> impl Iterator<Item = (&Arc<DatabaseInfo>, &Arc<StoredProgram>)> {
+        let programs = self
+            .databases()
+            .flat_map(move |entry| self.programs(entry.info.id).map(move |program| (&entry.info, program)));
+        programs.filter(|(_, program)| program.kind() == ProgramKind::Event)
     }
 
     /// Returns this snapshot with its accounts replaced.
@@ -144,7 +187,13 @@ impl InfoSchema {
                 for table in remove_database(databases, *id).iter().flat_map(|entry| entry.tables.values()) {
                     by_id.remove(&table.id);
                 }
+                Arc::make_mut(&mut self.programs).retain(|key, _| key.database != *id);
             }
+            CatalogChange::PutProgram(database, program) => {
+                let key = ProgramKey::new(*database, program.kind(), &program.name);
+                Arc::make_mut(&mut self.programs).insert(key, Arc::clone(program));
+            }
+            CatalogChange::DropProgram(key) => drop(Arc::make_mut(&mut self.programs).remove(key)),
             CatalogChange::PutTable(database, table) => {
                 let Some(entry) = databases.values_mut().find(|entry| entry.info.id == *database) else {
                     return;

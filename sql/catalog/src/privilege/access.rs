@@ -213,8 +213,9 @@ impl SecurityContext {
     /// Returns whether the database is visible to this account.
     pub fn can_see_database(&self, database: &str) -> bool {
         let tables = || self.grants.tables.iter().any(|grant| names_equal(&grant.database, database));
+        let routines = || self.grants.routines.iter().any(|grant| names_equal(&grant.database, database));
         let relevant = Privileges::DATABASE_LEVEL.or(Privileges::SHOW_DATABASES).or(Privileges::GRANT);
-        self.on_database(database).has_any(relevant) || is_public_database(database) || tables()
+        self.on_database(database).has_any(relevant) || is_public_database(database) || tables() || routines()
     }
 
     /// Returns whether the account may select the database with USE.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::dynamic::DYNAMIC;
 use super::options::AccountOptions;
 use super::privileges::Privileges;
+use super::routine::RoutineGrant;
 use rutile_error::{Error, Result};
 
 /// The `'user'@'host'` name of an account or role. Names sort as in `mysql.user`.
@@ -127,6 +128,9 @@ pub struct Grants {
     pub databases: BTreeMap<String, Privileges>,
     /// Table and column privileges.
     pub tables: Vec<TableGrant>,
+    /// Privileges on procedures and functions.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub routines: Vec<RoutineGrant>,
 }
 
 /// The privileges granted on one table.
@@ -243,6 +247,10 @@ impl Grants {
             let existing = self.database_mut(pattern);
             *existing = existing.or(*privileges);
         }
+        for grant in &other.routines {
+            let existing = self.routine_mut(grant.kind, &grant.database, &grant.name);
+            existing.privileges = existing.privileges.or(grant.privileges);
+        }
         for grant in &other.tables {
             let existing = self.table_mut(&grant.database, &grant.table);
             existing.privileges = existing.privileges.or(grant.privileges);
@@ -266,6 +274,7 @@ impl Grants {
     /// Removes empty entries.
     pub fn remove_empty(&mut self) {
         self.databases.retain(|_, privileges| !privileges.is_none());
+        self.routines.retain(|grant| !grant.privileges.is_none());
         for grant in &mut self.tables {
             grant.columns.retain(|_, privileges| !privileges.is_none());
         }

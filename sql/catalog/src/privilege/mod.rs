@@ -13,6 +13,7 @@ mod options;
 pub mod password;
 mod pattern;
 mod privileges;
+mod routine;
 mod show;
 
 pub use self::options::{AccountOptions, PastPassword, Tls};
@@ -21,3 +22,4 @@ pub use account::{Account, AccountName, AuthPlugin, Grants, TableGrant};
 pub use account_set::{AccountSet, host_matches};
 pub use dynamic::{DYNAMIC, dynamic};
 pub use privileges::Privileges;
+pub use routine::RoutineGrant;

@@ -69,6 +69,8 @@ impl Privileges {
         .or(Self::CREATE_VIEW)
         .or(Self::SHOW_VIEW)
         .or(Self::TRIGGER);
+    /// ALL on a procedure or function.
+    pub const ROUTINE_LEVEL: Privileges = Self::EXECUTE.or(Self::ALTER_ROUTINE);
     /// ALL on a database.
     pub const DATABASE_LEVEL: Privileges = Self::TABLE_LEVEL
         .or(Self::CREATE_TEMPORARY_TABLES)

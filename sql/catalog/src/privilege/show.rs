@@ -56,6 +56,17 @@ impl Grants {
             let option = grant_option_clause(grant.privileges.has(Privileges::GRANT));
             lines.push(format!("GRANT {} ON {name} TO {to}{option}", format_table_privileges(grant)));
         }
+        let mut routines: Vec<_> = self.routines.iter().collect();
+        routines.sort_by_key(|grant| {
+            (std::cmp::Reverse(grant.kind), grant.database.clone(), grant.name.to_lowercase())
+        });
+        for grant in routines {
+            // MySQL never prints ALL for a routine.
+            let granted = format_privileges(grant.privileges, Privileges::NONE);
+            let name = format!("{}.{}", quote(&grant.database), quote(&grant.name.to_lowercase()));
+            let option = grant_option_clause(grant.privileges.has(Privileges::GRANT));
+            lines.push(format!("GRANT {granted} ON {} {name} TO {to}{option}", grant.kind.name()));
+        }
         lines
     }
 }

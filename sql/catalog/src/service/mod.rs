@@ -218,6 +218,7 @@ impl Catalog {
         });
         let databases = system_schema::databases().chain(stored);
         let schema = InfoSchema::new(crate::metadata_lock::private_version(), databases);
+        let schema = schema.with_programs(meta::programs(&snapshot).await?);
         Ok(Arc::new(schema.with_accounts(Arc::clone(current.accounts()))))
     }
 
@@ -244,8 +245,8 @@ impl Catalog {
             (info, tables)
         });
         let schema = InfoSchema::new(loaded.version, system_schema::databases().chain(stored));
-        let bindings = meta::bindings(&snapshot).await?;
-        self.install(schema.with_accounts(accounts).with_bindings(bindings));
+        let (bindings, programs) = (meta::bindings(&snapshot).await?, meta::programs(&snapshot).await?);
+        self.install(schema.with_accounts(accounts).with_bindings(bindings).with_programs(programs));
         Ok(())
     }
 
@@ -303,7 +304,11 @@ impl Catalog {
     }
 
     /// Commits a change that affects no table and waits until all servers have loaded it.
-    async fn change_and_sync(
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `decide`, or fails if the catalog change cannot be committed.
+    pub async fn change_and_sync(
         &self,
         mut decide: impl FnMut(&InfoSchema) -> Result<Vec<CatalogChange>>,
     ) -> Result<()> {
@@ -317,7 +322,7 @@ impl Catalog {
                 .wait_for(&self.metadata_locks, &[], version, limit, &ExecutionStage::default())
                 .await
             {
-                tracing::warn!(%error, "not all servers have loaded the account or binding change yet");
+                tracing::warn!(%error, "not all servers have loaded the catalog change yet");
             }
         }
         Ok(())

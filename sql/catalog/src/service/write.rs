@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::meta::{DroppedDefinition, DroppedTable, Meta};
-use crate::model::{CatalogChange, InfoSchema, TableId, TableInfo, TableKind};
+use crate::model::{CatalogChange, InfoSchema, ProgramKey, TableId, TableInfo, TableKind};
 use rutile_error::Result;
 
 /// Sets the version of every changed table to `version`.
@@ -54,6 +54,9 @@ pub fn write(meta: &Meta<'_>, schema: &InfoSchema, changes: &[CatalogChange]) ->
             CatalogChange::PutDatabase(info) => meta.put_database(info)?,
             CatalogChange::DropDatabase(id) => {
                 meta.delete_database(*id)?;
+                for program in schema.programs(*id) {
+                    meta.delete_program(&ProgramKey::new(*id, program.kind(), &program.name))?;
+                }
                 if let Some(entry) = schema.databases().find(|entry| entry.info.id == *id) {
                     for table in entry.tables.values() {
                         meta.delete_table(*id, table.id)?;
@@ -67,6 +70,8 @@ pub fn write(meta: &Meta<'_>, schema: &InfoSchema, changes: &[CatalogChange]) ->
                 dropped.extend(dropped_table(schema, *table));
             }
             CatalogChange::DetachTable(database, table) => meta.delete_table(*database, *table)?,
+            CatalogChange::PutProgram(database, program) => meta.put_program(*database, program)?,
+            CatalogChange::DropProgram(key) => meta.delete_program(key)?,
             CatalogChange::PutAccount(account) => meta.put_account(account)?,
             CatalogChange::DropAccount(name) => meta.delete_account(name)?,
             CatalogChange::PutBindings(bindings) => meta.put_bindings(bindings)?,

@@ -5,8 +5,10 @@ use rutile_expr::EvalContext;
 
 use super::candidates::{Candidate, Candidates};
 use crate::dml;
+use crate::dml::triggers;
 use crate::operator::ExecContext;
 use crate::writer::TableWriter;
+use rutile_catalog::model::program::TriggerEvent;
 use rutile_catalog::table::constraint;
 use rutile_error::Result;
 use rutile_planner::plan::DeletePlan;
@@ -39,8 +41,10 @@ async fn delete_chunk(
         let mut writer = TableWriter::new(&ctx.statement, eval, &target.table).await?;
         writer.set_lock_wait(wait);
         let may_have_cascaded = dml::may_have_cascaded(plan.targets.len(), &target.table, ctx);
-        let one_by_one =
-            plan.ignore || writer.is_self_referencing() || (chunk.len() == 1 && writer.has_children());
+        let one_by_one = plan.ignore
+            || !target.table.triggers.is_empty()
+            || writer.is_self_referencing()
+            || (chunk.len() == 1 && writer.has_children());
         for candidate in chunk {
             let Some(handle) = &candidate.handles[index] else { continue };
             let (row, current);
@@ -52,6 +56,7 @@ async fn delete_chunk(
             } else {
                 row = dml::target_row(target, &candidate.row);
             }
+            triggers::before(&ctx.statement, &target.table, TriggerEvent::Delete, row, &mut []).await?;
             let savepoint = writer.txn.savepoint();
             if one_by_one {
                 let mut result = Box::pin(writer.delete_one(row, handle, None)).await;
@@ -68,6 +73,7 @@ async fn delete_chunk(
                 writer.delete(row, handle)?;
             }
             ctx.statement.effects.add_affected(1);
+            triggers::after(&ctx.statement, &target.table, TriggerEvent::Delete, row, &[]).await?;
         }
         writer.finish().await?;
         writer.apply_referential_actions().await?;

@@ -6,6 +6,7 @@ pub mod insert;
 mod load_data;
 pub(crate) mod load_lines;
 pub mod source;
+mod triggers;
 pub mod update;
 
 use rutile_expr::types::Datum;
@@ -14,6 +15,7 @@ use rutile_expr::{EvalContext, EvalInput, Expr, FieldType};
 use crate::operator::ExecContext;
 use crate::operator::subquery::subquery_value;
 use crate::writer::is_row_error;
+use rutile_catalog::model::program::TriggerEvent;
 use rutile_catalog::model::{ForeignKeyInfo, TableInfo};
 use rutile_catalog::table::constraint;
 use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
@@ -92,6 +94,56 @@ pub fn convert_assigned(
 ) -> Result<Datum> {
     let value = constraint::convert(eval, value, from, slot)?;
     constraint::check_null(eval, value, slot, false, ignore)
+}
+
+/// Converts a value that is assigned to a column of an existing row of `table`. A NULL is left for a BEFORE UPDATE
+/// trigger to replace.
+fn convert_updated(
+    eval: &EvalContext,
+    table: &TableInfo,
+    (value, from): (Datum, &FieldType),
+    slot: ColumnSlot<'_>,
+    ignore: bool,
+) -> Result<Datum> {
+    match value {
+        Datum::Null if triggers::exist_before(table, TriggerEvent::Update) => Ok(value),
+        value => convert_assigned(eval, value, from, slot, ignore),
+    }
+}
+
+/// Fires the BEFORE UPDATE triggers for a row, and then checks its NOT NULL columns. Returns the offsets of the columns
+/// that the triggers assign.
+async fn before_update(
+    ctx: &StatementContext,
+    eval: &EvalContext,
+    table: &TableInfo,
+    (old, new): (&[Datum], &mut [Datum]),
+    is_assigned: impl Fn(usize) -> bool,
+    row_ctx: RowContext,
+) -> Result<Vec<usize>> {
+    if !triggers::exist_before(table, TriggerEvent::Update) {
+        return Ok(Vec::new());
+    }
+    if old != new {
+        for (offset, column) in table
+            .columns
+            .iter()
+            .enumerate()
+            .filter(|(offset, column)| column.on_update_now && !is_assigned(*offset))
+        {
+            new[offset] = constraint::now(eval, &column.ty)?;
+        }
+    }
+    let assigned = triggers::before(ctx, table, TriggerEvent::Update, old, new).await?;
+    for (column, value) in table.columns.iter().zip(new) {
+        if value.is_null() && column.auto_increment {
+            *value = rutile_expr::convert::assignment::implicit_default(&column.ty);
+        } else if value.is_null() && column.generated.is_none() && column.state.is_public() {
+            let slot = ColumnSlot { table: &table.name, column, row: row_ctx.number };
+            *value = constraint::check_null(eval, Datum::Null, slot, false, row_ctx.ignore)?;
+        }
+    }
+    Ok(assigned)
 }
 
 /// Returns whether a row satisfies a view's WITH CHECK OPTION conditions. Under IGNORE, a violation raises a

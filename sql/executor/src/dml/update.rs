@@ -6,9 +6,11 @@ use rutile_expr::types::Datum;
 
 use super::candidates::{Candidate, Candidates};
 use crate::dml;
+use crate::dml::triggers;
 use crate::operator::ExecContext;
 use crate::writer::TableWriter;
 use crate::writer::cascade::RowChange;
+use rutile_catalog::model::program::TriggerEvent;
 use rutile_catalog::model::{HandleKind, IndexInfo};
 use rutile_catalog::table::constraint;
 use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
@@ -35,7 +37,10 @@ pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
         let is_single_row = counts.read == 0 && chunk.len() == 1 && candidates.source.is_exhausted();
         let (options, mut after) =
             (WriteOptions { wait: candidates.source.lock_wait(), is_single_row }, counts);
-        let result = update_chunk(plan, ctx, &eval, chunk, options, &mut after).await;
+        let result = match ctx.statement.programs {
+            None => update_chunk(plan, ctx, &eval, chunk, options, &mut after).await,
+            Some(_) => Box::pin(update_one_by_one(plan, ctx, &eval, chunk, options, &mut after)).await,
+        };
         if candidates.source.finish_chunk(result).await? {
             counts = after;
         }
@@ -92,6 +97,21 @@ fn reads_all_first(plan: &UpdatePlan, reader: &PhysicalPlan) -> bool {
     index.into_iter().chain(access.table.primary()).any(|key| is_assigned(key))
 }
 
+/// Updates each row of a chunk before it computes the next, as triggers and stored functions require.
+async fn update_one_by_one(
+    plan: &UpdatePlan,
+    ctx: &ExecContext,
+    eval: &EvalContext,
+    chunk: Vec<Candidate>,
+    options: WriteOptions,
+    counts: &mut Counts,
+) -> Result<()> {
+    for candidate in chunk {
+        update_chunk(plan, ctx, eval, vec![candidate], options, counts).await?;
+    }
+    Ok(())
+}
+
 /// Computes and writes the new rows of a chunk.
 async fn update_chunk(
     plan: &UpdatePlan,
@@ -120,11 +140,31 @@ async fn update_chunk(
             let Some(handle) = handle.filter(|_| is_assigned(plan, target_index)) else { continue };
             counts.matched += 1;
             let row_ctx = RowContext::for_update(counts.read, plan.ignore);
+            let (target, mut set_by_triggers) = (&plan.targets[target_index], Vec::new());
+            if !target.table.triggers.is_empty() {
+                let (old, columns) = (dml::target_row(target, &row), target.table.columns.len());
+                let is_assigned =
+                    |offset| plan.assignments.iter().any(|a| a.target == target_index && a.column == offset);
+                let new = &mut changed[target.first_column..][..columns];
+                set_by_triggers = Box::pin(dml::before_update(
+                    &ctx.statement,
+                    eval,
+                    &target.table,
+                    (old, &mut *new),
+                    is_assigned,
+                    row_ctx,
+                ))
+                .await?;
+                if old == new {
+                    Box::pin(triggers::after(&ctx.statement, &target.table, TriggerEvent::Update, old, old))
+                        .await?;
+                }
+            }
             let change = build_change(
                 plan,
                 &ctx.statement,
                 eval,
-                target_index,
+                (target_index, &set_by_triggers),
                 (&mut row, &mut changed),
                 handle,
                 row_ctx,
@@ -171,7 +211,7 @@ async fn assign(
             InsertValue::Default => constraint::default_value(eval, column)?,
             InsertValue::Expr(expr) => {
                 let value = ctx.eval_row(eval, expr, row).await?;
-                dml::convert_assigned(eval, value, expr.field_type(), slot, plan.ignore)?
+                dml::convert_updated(eval, &target.table, (value, expr.field_type()), slot, plan.ignore)?
             }
         };
     }
@@ -200,7 +240,7 @@ fn build_change(
     plan: &UpdatePlan,
     ctx: &StatementContext,
     eval: &EvalContext,
-    target_index: usize,
+    (target_index, set_by_triggers): (usize, &[usize]),
     (row, changed): (&mut [Datum], &mut [Datum]),
     old_handle: Handle,
     row_ctx: RowContext,
@@ -214,7 +254,10 @@ fn build_change(
         if plan.checks.is_empty() { values.iter_mut().map(std::mem::take).collect() } else { values.to_vec() }
     };
     let (old, mut new) = (take(row), take(changed));
-    let assigned = |offset| plan.assignments.iter().any(|a| a.target == target_index && a.column == offset);
+    let assigned = |offset| {
+        set_by_triggers.contains(&offset)
+            || plan.assignments.iter().any(|a| a.target == target_index && a.column == offset)
+    };
     dml::fill_automatic_columns(ctx, eval, &target.table, &mut new, assigned, row_ctx)?;
     let new_handle = match target.table.handle {
         HandleKind::Hidden => old_handle.clone(),
@@ -237,7 +280,11 @@ fn rebase(
     let columns = &plan.targets[target_index].table.columns;
     let assigned = |offset| plan.assignments.iter().any(|a| a.target == target_index && a.column == offset);
     for (offset, column) in columns.iter().enumerate() {
-        if !assigned(offset) && !column.on_update_now {
+        // A trigger may have changed the column.
+        if !assigned(offset)
+            && !column.on_update_now
+            && (column.generated.is_some() || change.new[offset] == change.old[offset])
+        {
             change.new[offset] = current[offset].clone();
         }
     }
@@ -302,11 +349,16 @@ async fn write_changes(
     writer: &mut TableWriter<'_>,
     changes: Vec<RowChange>,
 ) -> Result<u64> {
-    if !plan.ignore && writer.has_children() && Box::pin(writer.try_update_parents(&changes)).await? {
+    let has_triggers = !writer.table.triggers.is_empty();
+    if !plan.ignore
+        && !has_triggers
+        && writer.has_children()
+        && Box::pin(writer.try_update_parents(&changes)).await?
+    {
         return Ok(changes.len() as u64);
     }
     let mut changed_rows = 0;
-    let one_by_one = plan.ignore || writer.is_self_referencing();
+    let one_by_one = plan.ignore || has_triggers || writer.is_self_referencing();
     for change in changes {
         let savepoint = writer.txn.savepoint();
         let mut result =
@@ -321,6 +373,16 @@ async fn write_changes(
             continue;
         }
         changed_rows += 1;
+        if has_triggers {
+            Box::pin(triggers::after(
+                writer.ctx,
+                writer.table,
+                TriggerEvent::Update,
+                &change.old,
+                &change.new,
+            ))
+            .await?;
+        }
     }
     Ok(changed_rows)
 }

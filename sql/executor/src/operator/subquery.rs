@@ -103,7 +103,7 @@ impl ExecContext {
     pub(crate) async fn eval_row(&self, eval: &EvalContext, expr: &Expr, row: &[Datum]) -> Result<Datum> {
         // A small expression has no checkpoint of its own, but a statement can have thousands for each row.
         eval.check_killed()?;
-        if self.on_demand.is_none() || !expr.runs_subquery() {
+        if (self.on_demand.is_none() && self.statement.programs.is_none()) || !expr.runs_subquery() {
             return Ok(expr.eval_row(eval, row)?);
         }
         self.eval_with_subqueries(eval, expr, row).await
@@ -131,6 +131,9 @@ impl ExecContext {
     }
 
     async fn call_subquery(&self, call: &Call, outer_values: Vec<Datum>) -> Result<Datum> {
+        if let Some(programs) = self.statement.programs.as_ref().filter(|_| call.is_stored_function()) {
+            return programs.call(call, outer_values, &self.eval.warnings).await;
+        }
         let subquery = call.subquery_slot().and_then(|slot| self.on_demand.as_ref()?.get(&slot));
         let OnDemandSubquery { plan, kind, slots, results } =
             subquery.ok_or_else(|| Error::internal("a called subquery has no plan"))?;

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use rutile_expr::types::Datum;
 
 use super::{CATALOG, Row, datetime_from_ms, opt_string, opt_uint, string, uint, yes_no};
-use rutile_catalog::privilege::{Account, AccountName, Grants, PastPassword, Privileges, TableGrant, Tls};
+use rutile_catalog::privilege::{
+    Account, AccountName, Grants, PastPassword, Privileges, RoutineGrant, TableGrant, Tls,
+};
 use rutile_planner::context::StatementContext;
 
 fn y_n(yes: bool) -> Datum {
@@ -27,6 +29,7 @@ pub fn mysql(table: &str, ctx: &StatementContext) -> Vec<Row> {
         "db" => accounts().flat_map(|account| databases(account)).collect(),
         "tables_priv" => accounts().flat_map(|account| tables(account, ctx)).collect(),
         "columns_priv" => accounts().flat_map(|account| columns(account, ctx)).collect(),
+        "procs_priv" => accounts().flat_map(|account| routines(account, ctx)).collect(),
         "global_grants" => accounts().flat_map(|account| dynamic(account)).collect(),
         "password_history" => accounts().flat_map(|account| password_history(account, ctx)).collect(),
         "role_edges" => accounts().flat_map(|account| role_edges(account)).collect(),
@@ -131,6 +134,34 @@ fn columns(account: &Account, ctx: &StatementContext) -> Vec<Row> {
         }
     }
     rows
+}
+
+/// Formats the privileges on a routine as a SET value.
+fn routine_privilege_set(grant: &RoutineGrant) -> Datum {
+    let members = [
+        (Privileges::EXECUTE, "Execute"),
+        (Privileges::ALTER_ROUTINE, "Alter Routine"),
+        (Privileges::GRANT, "Grant"),
+    ];
+    let granted = members.into_iter().filter(|(privilege, _)| grant.privileges.has(*privilege));
+    string(granted.map(|(_, name)| name).collect::<Vec<_>>().join(","))
+}
+
+/// Returns an account's rows of `mysql.procs_priv`.
+fn routines(account: &Account, ctx: &StatementContext) -> Vec<Row> {
+    let row = |grant: &RoutineGrant| {
+        vec![
+            string(&account.name.host),
+            string(&grant.database),
+            string(&account.name.user),
+            string(&grant.name),
+            string(grant.kind.name()),
+            string(&grant.grantor),
+            routine_privilege_set(grant),
+            datetime_from_ms(grant.at_ms, ctx),
+        ]
+    };
+    account.grants.routines.iter().map(row).collect()
 }
 
 /// Returns an account's rows of `mysql.global_grants`.
@@ -294,6 +325,23 @@ pub fn applicable_roles(only_grantable: bool, ctx: &StatementContext) -> Vec<Row
         }
         for (role, admin) in &grantee.roles {
             add(grantee, role, *admin, grantee.name == *current && mandatory.contains(role));
+        }
+    }
+    rows
+}
+
+/// Returns the rows of `ROLE_ROUTINE_GRANTS`: the privileges of the active roles on routines.
+pub fn role_routine_grants(ctx: &StatementContext) -> Vec<Row> {
+    let access = ctx.environment.access();
+    let mut rows = Vec::new();
+    for role in ctx.schema.accounts().with_roles(&access.roles) {
+        for grant in &role.grants.routines {
+            let (grantor, grantor_host) = grant.grantor.rsplit_once('@').unwrap_or_default();
+            let accounts = [grantor, grantor_host, role.name.user.as_str(), role.name.host.as_str()];
+            let routine = [CATALOG, grant.database.as_str(), grant.name.as_str()];
+            let mut row: Row = accounts.into_iter().chain(routine).chain(routine).map(string).collect();
+            row.extend([routine_privilege_set(grant), yes_no(grant.privileges.has(Privileges::GRANT))]);
+            rows.push(row);
         }
     }
     rows

@@ -3,13 +3,13 @@
 //!
 //! Column names and types come from MySQL and are listed in `definitions.txt`. Each table has a line
 //! `database.table`, followed by its columns as `name:type` (prefixed with `!` if NOT NULL) and, for a view,
-//! `AS` and its query. Tables without an implementation here are empty, because Rutile has no such objects
-//! (routines, triggers, events).
+//! `AS` and its query. Tables without an implementation here are empty, because Rutile has no such objects.
 
 mod accounts;
 mod databases;
 mod partitions;
 mod processes;
+pub mod programs;
 mod request;
 pub mod server;
 mod statements;
@@ -71,6 +71,10 @@ pub async fn read(
         "COLUMNS" => tables::columns(request),
         "VIEWS" => views::views(request),
         "VIEW_TABLE_USAGE" => views::table_usage(request),
+        "ROUTINES" => programs::routines(ctx),
+        "PARAMETERS" => programs::parameters(ctx),
+        "TRIGGERS" => programs::triggers(ctx),
+        "EVENTS" => programs::events(ctx).await?,
         "STATISTICS" => tables::statistics(request),
         "COLUMN_STATISTICS" => tables::column_statistics(request),
         "KEY_COLUMN_USAGE" => tables::key_column_usage(request),
@@ -98,6 +102,7 @@ pub async fn read(
         "APPLICABLE_ROLES" => accounts::applicable_roles(false, ctx),
         "ADMINISTRABLE_ROLE_AUTHORIZATIONS" => accounts::applicable_roles(true, ctx),
         "ROLE_TABLE_GRANTS" => accounts::role_grants(false, ctx),
+        "ROLE_ROUTINE_GRANTS" => accounts::role_routine_grants(ctx),
         "ROLE_COLUMN_GRANTS" => accounts::role_grants(true, ctx),
         "global_variables" | "session_variables" | "global_status" | "session_status" => {
             processes::variables(ctx, &info.name)

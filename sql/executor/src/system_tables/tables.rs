@@ -135,7 +135,7 @@ pub fn columns(request: &TableRequest<'_>) -> Vec<Row> {
 }
 
 /// Returns the character set and collation of a column, or NULLs if it has none.
-fn charset_and_collation(ty: &FieldType) -> (Datum, Datum) {
+pub(super) fn charset_and_collation(ty: &FieldType) -> (Datum, Datum) {
     if !ty.has_charset() || ty.is_binary_string() {
         return (Datum::Null, Datum::Null);
     }

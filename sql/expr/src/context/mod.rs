@@ -70,6 +70,9 @@ impl Warnings {
 
     /// Moves all warnings of `other` to this list.
     pub fn take_from(&self, other: &Warnings) {
+        if other.count() == 0 {
+            return;
+        }
         let stored = other.list();
         self.add_count(other.count().saturating_sub(stored.len() as u64));
         stored.into_iter().for_each(|warning| self.push(warning.level, warning.code, warning.message));

@@ -22,14 +22,16 @@ impl Expr {
     /// Returns whether the expression may assign a user variable, itself or in a volatile subquery.
     #[must_use]
     pub fn may_assign(&self) -> bool {
-        self.any_call(&|call| matches!(call.func.name, "setvar" | "volatile_subquery"))
+        self.any_call(&|call| matches!(call.func.name, "setvar" | "volatile_subquery" | "stored_function"))
     }
 
     /// Returns whether the value for one row can depend on what was evaluated for earlier rows, or can affect
     /// later rows.
     #[must_use]
     pub fn depends_on_row_order(&self) -> bool {
-        self.any_call(&|call| matches!(call.func.name, "setvar" | "getvar_now" | "volatile_subquery"))
+        self.any_call(&|call| {
+            matches!(call.func.name, "setvar" | "getvar_now" | "volatile_subquery" | "stored_function")
+        })
     }
 
     /// Returns whether the expression must be evaluated one row at a time, where the statement has it.

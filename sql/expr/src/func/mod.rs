@@ -8,6 +8,7 @@ pub mod coercion;
 pub mod compare;
 pub mod control;
 pub mod crypto;
+pub mod inlined;
 pub mod json;
 pub mod logic;
 pub mod math;

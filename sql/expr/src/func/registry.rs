@@ -219,6 +219,7 @@ pub fn function(name: &str) -> Option<&'static ScalarFunction> {
         &CONVERT,
         &FUZZY_TIME,
         &COLLATE,
+        &super::inlined::INLINED_FUNCTION,
         &timestamp::TO_LOCAL,
         &timestamp::EARLIEST,
         &timestamp::LATEST,

@@ -44,7 +44,7 @@ pub enum Origin {
     Temporary,
     /// A column of a UNION. It is reported like `Temporary`, but keeps its length in a further UNION.
     SetOperation,
-    /// MIN or MAX of a table column: an expression that is materialized with the column's definition.
+    /// MIN or MAX of a table column, or a stored function: an expression that is materialized with the column's definition.
     MinMax,
     /// Any other expression.
     Expression,
@@ -206,6 +206,10 @@ impl MetadataScope {
     pub fn describe(&self, expr: &Expr) -> Metadata {
         let mut ty = expr.field_type().clone();
         let recorded = match expr {
+            // A stored function has its declared type, as a column does.
+            Expr::Call(call) if matches!(call.func.name, "stored_function" | "inlined_function") => {
+                return Metadata::new(ty, Origin::MinMax);
+            }
             Expr::Call(call) if call.subquery_slot().is_none() => return self.describe_call(call),
             Expr::Column { index, .. } => match self.columns.get(index) {
                 None => return Metadata::new(ty, Origin::Table),

@@ -1,6 +1,6 @@
 //! AST of administrative statements: transactions, SET, SHOW, account management and other server statements.
 
-use super::{Expr, Ident, ObjectName, Statement, VarScope};
+use super::{Expr, Ident, ObjectName, ProgramKind, Statement, VarScope};
 
 /// `BEGIN` or `START TRANSACTION`.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -146,9 +146,9 @@ pub enum ShowTarget {
         name: Ident,
     },
     CreateUser(Option<AccountRef>),
-    /// `SHOW CREATE PROCEDURE | FUNCTION | TRIGGER | EVENT name`; `kind` is in upper case.
+    /// `SHOW CREATE PROCEDURE | FUNCTION | TRIGGER | EVENT name`.
     CreateRoutine {
-        kind: &'static str,
+        kind: ProgramKind,
         name: ObjectName,
     },
     Variables {
@@ -419,7 +419,7 @@ pub enum GrantLevel {
     Table(ObjectName),
     /// PROCEDURE or FUNCTION
     Routine {
-        kind: String,
+        kind: ProgramKind,
         name: ObjectName,
     },
 }

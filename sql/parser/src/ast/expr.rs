@@ -255,6 +255,26 @@ pub struct Function {
 }
 
 impl Function {
+    /// Returns whether a built-in function has this name.
+    pub fn is_native(name: &str) -> bool {
+        /// The built-in functions that the binder resolves itself.
+        const REWRITTEN: [&str; 6] =
+            ["adddate", "any_value", "approx_count_distinct", "grouping", "name_const", "subdate"];
+        let name = name.to_ascii_lowercase();
+        rutile_expr::registry::exists(&name)
+            || rutile_expr::agg::is_aggregate(&name)
+            || REWRITTEN.contains(&name.as_str())
+    }
+
+    /// Returns the quoted name, qualified if it was written so, if this is a call of a stored function.
+    pub fn stored_name(&self) -> Option<String> {
+        let quote = |name: &str| format!("`{}`", name.replace('`', "``"));
+        match &self.schema {
+            Some(schema) => Some(format!("{}.{}", quote(schema), quote(&self.name))),
+            None => (self.over.is_none() && !Function::is_native(&self.name)).then(|| quote(&self.name)),
+        }
+    }
+
     /// Creates a call with no modifiers.
     pub fn call(name: impl Into<String>, args: Vec<Expr>) -> Expr {
         Expr::Function(Box::new(Function {

@@ -9,10 +9,12 @@ mod admin;
 mod backup;
 mod ddl;
 mod dml;
+mod event;
 mod expr;
 mod json;
 mod partition;
 mod print;
+mod program;
 mod query;
 mod resolved_names;
 mod view;
@@ -24,9 +26,11 @@ pub use admin::*;
 pub use backup::*;
 pub use ddl::*;
 pub use dml::*;
+pub use event::*;
 pub use expr::*;
 pub use json::*;
 pub use partition::*;
+pub use program::*;
 pub use query::*;
 pub use view::*;
 pub use xa::*;
@@ -83,6 +87,25 @@ pub enum Statement {
     DropIndex(DropIndex),
     CreateView(Box<CreateView>),
     DropView(DropTable),
+
+    CreateRoutine(Box<CreateRoutine>),
+    AlterRoutine {
+        kind: ProgramKind,
+        name: ObjectName,
+        characteristics: Characteristics,
+    },
+    CreateTrigger(Box<CreateTrigger>),
+    CreateEvent(Box<CreateEvent>),
+    AlterEvent(Box<AlterEvent>),
+    /// `DROP PROCEDURE | FUNCTION | TRIGGER | EVENT`
+    DropProgram {
+        kind: ProgramKind,
+        if_exists: bool,
+        name: ObjectName,
+    },
+    Call(Box<Call>),
+    Signal(Box<Signal>),
+    GetDiagnostics(Box<GetDiagnostics>),
 
     Begin(Begin),
     Commit(EndTransaction),
@@ -192,6 +215,12 @@ impl Statement {
             | S::DropIndex(_)
             | S::CreateView(_)
             | S::DropView(_)
+            | S::CreateRoutine(_)
+            | S::AlterRoutine { .. }
+            | S::CreateTrigger(_)
+            | S::CreateEvent(_)
+            | S::AlterEvent(_)
+            | S::DropProgram { .. }
             | S::Begin(_)
             | S::LockTables(_)
             | S::UnlockTables
@@ -219,6 +248,9 @@ impl Statement {
             | S::LoadData(_)
             | S::Do(_)
             | S::Empty
+            | S::Call(_)
+            | S::Signal(_)
+            | S::GetDiagnostics(_)
             | S::Bind(_)
             | S::Commit(_)
             | S::Rollback(_)

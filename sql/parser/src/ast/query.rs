@@ -245,8 +245,8 @@ pub enum IntoClause {
         format: Box<LoadFormat>,
     },
     Dumpfile(String),
-    /// `INTO @a, @b`
-    Vars(Vec<String>),
+    /// `INTO @a, b`
+    Vars(Vec<super::AssignmentTarget>),
 }
 
 /// A window specification.

@@ -50,6 +50,14 @@ impl Expr {
         }
     }
 
+    /// Returns whether this node has a subquery as an operand.
+    pub fn is_subquery(&self) -> bool {
+        matches!(
+            self,
+            Expr::Subquery(_) | Expr::Exists(_) | Expr::InSubquery { .. } | Expr::Quantified { .. }
+        )
+    }
+
     /// Returns whether this expression or any subexpression satisfies `test`.
     pub fn any(&self, test: &mut dyn FnMut(&Expr) -> bool) -> bool {
         test(self) || self.children().into_iter().any(|child| child.any(test))

@@ -71,6 +71,8 @@ pub(crate) struct Parser<'a> {
     pub positions: Option<&'a dyn Fn(Range<usize>) -> Option<LiteralPosition>>,
     /// The text of each select list item that serves as its column's name. Recorded only with `positions`.
     pub titles: Vec<Range<usize>>,
+    /// The stored program whose body is being parsed.
+    pub program: Option<Box<super::program::builder::ProgramBuilder>>,
 }
 
 /// A saved parser position for backtracking. Rules backtrack over a flat sequence of tokens only: parsing a nested
@@ -109,6 +111,7 @@ impl<'a> Parser<'a> {
             charges: Vec::new(),
             positions: None,
             titles: Vec::new(),
+            program: None,
         }
     }
 

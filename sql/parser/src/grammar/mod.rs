@@ -7,6 +7,7 @@ pub(crate) mod dml;
 pub(crate) mod expr;
 pub(crate) mod from;
 pub(crate) mod hints;
+pub(crate) mod program;
 pub(crate) mod query;
 pub(crate) mod set;
 pub(crate) mod show;

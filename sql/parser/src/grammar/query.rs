@@ -356,6 +356,11 @@ impl Parser<'_> {
 
     /// Returns the column name that MySQL gives an expression without an alias.
     fn title(&self, expr: &Expr, start: usize, end: usize) -> String {
+        if let (Expr::Param(index), Some(builder)) = (expr, &self.program)
+            && let Some(name) = builder.column_name(*index)
+        {
+            return name.to_owned();
+        }
         let mut title = match expr {
             Expr::Column(column) => return column.name.clone(),
             // NAME_CONST('name', value)
@@ -442,7 +447,10 @@ impl Parser<'_> {
     }
 
     fn limit_value(&mut self) -> Result<Expr> {
-        if self.eat(Tok::Param) {
+        if self.is_ident() {
+            return self.integer_variable();
+        }
+        if self.program.is_none() && self.eat(Tok::Param) {
             self.params += 1;
             return Ok(Expr::Param(self.params - 1));
         }
@@ -461,12 +469,6 @@ impl Parser<'_> {
         if self.eat_kw("DUMPFILE") {
             return Ok(IntoClause::Dumpfile(self.string()?));
         }
-        if self.is_ident() {
-            return Err(Error::UndeclaredVariable { name: self.ident()? });
-        }
-        Ok(IntoClause::Vars(self.comma_list(|p| {
-            let token = p.expect(Tok::UserVar)?;
-            p.user_var_name(token)
-        })?))
+        Ok(IntoClause::Vars(self.comma_list(Self::assignment_target)?))
     }
 }

@@ -58,7 +58,7 @@ impl Parser<'_> {
         })
     }
 
-    fn set_item(&mut self) -> Result<SetItem> {
+    pub(super) fn set_item(&mut self) -> Result<SetItem> {
         if self.is(Tok::UserVar) {
             let token = self.bump();
             let name = self.user_var_name(token)?;
@@ -98,7 +98,7 @@ impl Parser<'_> {
         Ok(SetItem::System { scope, name, value: self.set_value()? })
     }
 
-    fn assign(&mut self) -> Result<()> {
+    pub(super) fn assign(&mut self) -> Result<()> {
         if !self.eat(Tok::Assign) {
             self.expect(Tok::Eq)?;
         }
@@ -120,7 +120,11 @@ impl Parser<'_> {
                     return Err(self.error());
                 }
                 let word = self.ident_any()?;
-                return Ok(Some(Expr::literal(Literal::str(word))));
+                let slot = self.program.as_ref().and_then(|builder| builder.find_variable(&word));
+                return Ok(Some(match slot {
+                    Some(slot) => self.variable_reference(slot),
+                    None => Expr::literal(Literal::str(word)),
+                }));
             }
         }
         Ok(Some(self.expr()?))

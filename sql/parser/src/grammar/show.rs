@@ -3,7 +3,9 @@
 use rutile_error::Result;
 
 use super::cursor::Parser;
-use crate::ast::{Explain, ExplainTarget, Ident, ObjectName, Show, ShowFilter, ShowTarget, Statement};
+use crate::ast::{
+    Explain, ExplainTarget, Ident, ObjectName, ProgramKind, Show, ShowFilter, ShowTarget, Statement,
+};
 use crate::lexer::Tok;
 
 impl Parser<'_> {
@@ -42,11 +44,13 @@ impl Parser<'_> {
                 "COLUMNS",
                 "FIELDS",
                 "PROCESSLIST",
+                "TRIGGERS",
                 "INDEX",
                 "INDEXES",
                 "KEYS",
             ]) {
                 Some("TABLES") => Ok(ShowTarget::Tables { full, extended, schema: self.from_schema()? }),
+                Some("TRIGGERS") if !extended => Ok(ShowTarget::Triggers { schema: self.from_schema()? }),
                 Some("PROCESSLIST") if !extended => Ok(ShowTarget::ProcessList { full }),
                 Some("INDEX" | "INDEXES" | "KEYS") if !full => {
                     Ok(ShowTarget::Index { extended, table: self.from_table()? })
@@ -195,10 +199,14 @@ impl Parser<'_> {
                 ShowTarget::CreateDatabase { if_not_exists, name: self.ident()? }
             }
             "USER" => ShowTarget::CreateUser(Some(self.account()?)),
-            "PROCEDURE" => ShowTarget::CreateRoutine { kind: "PROCEDURE", name: self.object_name()? },
-            "FUNCTION" => ShowTarget::CreateRoutine { kind: "FUNCTION", name: self.object_name()? },
-            "TRIGGER" => ShowTarget::CreateRoutine { kind: "TRIGGER", name: self.object_name()? },
-            "EVENT" => ShowTarget::CreateRoutine { kind: "EVENT", name: self.object_name()? },
+            "PROCEDURE" => {
+                ShowTarget::CreateRoutine { kind: ProgramKind::Procedure, name: self.object_name()? }
+            }
+            "FUNCTION" => {
+                ShowTarget::CreateRoutine { kind: ProgramKind::Function, name: self.object_name()? }
+            }
+            "TRIGGER" => ShowTarget::CreateRoutine { kind: ProgramKind::Trigger, name: self.object_name()? },
+            "EVENT" => ShowTarget::CreateRoutine { kind: ProgramKind::Event, name: self.object_name()? },
             _ => return Err(self.error_at(offset)),
         })
     }

@@ -19,7 +19,7 @@ impl Parser<'_> {
     ///
     /// # Errors
     ///
-    /// Returns a syntax error, or a not-supported error for statements such as CALL and HANDLER.
+    /// Returns a syntax error, or a not-supported error for statements such as HANDLER.
     pub fn statement(&mut self) -> Result<Statement> {
         if self.is(Tok::LParen) {
             return Ok(Statement::Query(Box::new(self.query()?)));
@@ -116,10 +116,11 @@ impl Parser<'_> {
                 Ok(Statement::Shutdown)
             }
             "XA" => self.xa(),
-            "CALL" | "HANDLER" | "INSTALL" | "UNINSTALL" | "CHANGE" | "RESET" | "STOP" | "PURGE"
-            | "BINLOG" | "CACHE" | "CLONE" | "IMPORT" | "SIGNAL" | "RESIGNAL" | "GET" | "RESTART" => {
-                self.unsupported(word)
-            }
+            "CALL" => self.call_statement(),
+            "SIGNAL" | "RESIGNAL" => self.signal(word == "RESIGNAL"),
+            "GET" => self.get_diagnostics(),
+            "HANDLER" | "INSTALL" | "UNINSTALL" | "CHANGE" | "RESET" | "STOP" | "PURGE" | "BINLOG"
+            | "CACHE" | "CLONE" | "IMPORT" | "RESTART" => self.unsupported(word),
             _ => Err(self.error()),
         }
     }

@@ -50,7 +50,7 @@ pub use self::query::aggregate::is_aggregate;
 use self::query::select;
 use self::query::subquery;
 pub use default::{bind_all_rules, bind_defaults, bind_over_columns, bind_rules};
-pub use params::param_types;
+pub use expr::stored_function::bind_scalar;
 pub use partition::{bind_router, partition_key};
 pub use view::{ViewQuery, is_mergeable, preserves_base_rows, resolve_view, view_columns};
 
@@ -109,7 +109,7 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
         }
     };
     let target = Box::new(target);
-    let uses = target.uses.clone();
+    let (uses, routines) = (target.uses.clone(), target.routines.clone());
     let properties = if explain.analyze { target.properties } else { PlanProperties::default() };
     let titles = format.titles(explain.analyze);
     let cell_type = match titles {
@@ -132,6 +132,7 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
         estimates: Vec::new(),
         from_binding: false,
         uses,
+        routines,
         properties,
     })
 }
@@ -193,7 +194,7 @@ pub fn bind_constant(expr: &ast::Expr, ctx: BindContext<'_>) -> Result<Expr> {
     if !binder.subqueries.is_empty() {
         return Err(Error::not_supported("a subquery here"));
     }
-    if binder.properties.has_side_effects() {
+    if binder.properties.has_side_effects() || !binder.routines.is_empty() {
         return Err(Error::not_supported("a function with side effects here"));
     }
     Ok(bound)
@@ -265,6 +266,10 @@ pub(crate) struct Binder<'a> {
     allows_missing_definer: bool,
     /// The tables referenced so far, with the privileges needed on them.
     uses: uses::UseRecorder,
+    /// The calls of stored functions so far.
+    routines: Vec<crate::plan::RoutineUse>,
+    /// The values that the parameters stand for, in an expression of a stored program that has no plan.
+    variable_operands: Option<Vec<Expr>>,
     properties: PlanProperties,
 }
 
@@ -322,6 +327,8 @@ impl<'a> Binder<'a> {
             view_targets: view::ViewTargets::default(),
             allows_missing_definer: false,
             uses: uses::UseRecorder::default(),
+            routines: Vec::new(),
+            variable_operands: None,
             properties: PlanProperties::default(),
         }
     }
@@ -350,7 +357,11 @@ impl<'a> Binder<'a> {
                     query.into,
                     Some(ast::IntoClause::Outfile { .. } | ast::IntoClause::Dumpfile(_))
                 );
-                let rows_max = self.ctx.statement.settings.plan.select_limit_rows;
+                // `sql_select_limit` does not apply in stored programs.
+                let rows_max = match self.ctx.statement.variable_types {
+                    Some(_) => u64::MAX,
+                    None => self.ctx.statement.settings.plan.select_limit_rows,
+                };
                 let limit =
                     (rows_max != u64::MAX && query.limit.is_none()).then(|| Expr::int(rows_max as i64));
                 let limit = LimitClause { count: limit, ..LimitClause::default() };
@@ -377,6 +388,10 @@ impl<'a> Binder<'a> {
 
     /// Combines the statement's body with everything that was collected while it was bound.
     fn finish(self, statement: LogicalStatement, found_rows_limit: Option<LimitClause>) -> BoundStatement {
+        let (uses, mut properties) = (self.uses.finish(), self.properties);
+        properties.runs_programs = self.routines.iter().any(|used| used.slot.is_some())
+            || uses.iter().any(|used| used.writes && !used.table.triggers.is_empty());
+        properties.assigns_variables |= properties.runs_programs;
         BoundStatement {
             statement,
             found_rows_limit,
@@ -386,8 +401,9 @@ impl<'a> Binder<'a> {
             next_slot: self.next_slot,
             params: self.ctx.param_types.to_vec(),
             derived_params: self.param_deriver.finish(),
-            uses: self.uses.finish(),
-            properties: self.properties,
+            uses,
+            routines: self.routines,
+            properties,
         }
     }
 

@@ -21,23 +21,6 @@ use rutile_error::Result;
 use rutile_parser::ast;
 use rutile_parser::ast::{BinaryOp, UnaryOp};
 
-/// Returns the parameter types of one execution. They depend on the values that the client binds, not on
-/// where the parameters are used.
-pub fn param_types(eval: &rutile_expr::EvalContext) -> Vec<FieldType> {
-    let ty = |value: &Datum| match value {
-        Datum::Null => FieldType::null(),
-        Datum::Int(_) => FieldType::bigint(),
-        Datum::UInt(_) => FieldType::bigint_unsigned(),
-        Datum::Double(_) => FieldType::double(),
-        Datum::Decimal(value) => FieldType::decimal(value.precision(), value.scale()),
-        Datum::String(_) => FieldType::varchar(LENGTH_UNSPECIFIED, eval.connection_collation),
-        Datum::Bytes(_) => FieldType::varchar(LENGTH_UNSPECIFIED, Collation::Binary),
-        Datum::Time(_) => FieldType::new(MysqlType::DateTime).with_decimals(6),
-        Datum::Duration(_) => FieldType::time(6),
-    };
-    eval.params.iter().map(ty).collect()
-}
-
 /// Collects the derived type of each parameter. The first context that determines a type wins.
 pub(super) struct ParamDeriver {
     /// One entry per parameter while a statement is being prepared, and none otherwise.
@@ -133,6 +116,12 @@ pub(super) struct ParameterContext {
 
 impl Binder<'_> {
     pub(super) fn bind_param(&self, index: usize) -> Expr {
+        if let Some(operand) = self.variable_operands.as_ref().and_then(|operands| operands.get(index)) {
+            return operand.clone();
+        }
+        if let Some(ty) = self.ctx.statement.variable_types.as_ref().and_then(|types| types.get(index)) {
+            return Expr::Param { index, field_type: ty.clone() };
+        }
         let eval = &self.ctx.statement.eval;
         let bound_type = self.ctx.param_types.get(index).cloned();
         let (field_type, context) = match (bound_type, self.parameter_context.clone()) {

@@ -84,6 +84,19 @@ impl UseRecorder {
         self.references.len() - 1
     }
 
+    /// Returns the view definer whose privileges apply here, and the reference of the outermost enclosing view.
+    pub fn principal(&self) -> (Option<Definer>, Option<usize>) {
+        (
+            self.views.last().and_then(|view| view.principal.clone()),
+            self.views.first().map(|view| view.reference),
+        )
+    }
+
+    /// Returns the database of the innermost enclosing view.
+    pub fn view_database(&self) -> Option<&str> {
+        self.views.last().map(|view| self.references[view.reference].used.db.as_str())
+    }
+
     /// Returns the table or view of a reference.
     pub fn table(&self, reference: usize) -> &TableInfo {
         &self.references[reference].used.table

@@ -6,6 +6,7 @@
 
 mod effects;
 mod local_file;
+mod programs;
 mod txn;
 
 use std::borrow::Cow;
@@ -18,12 +19,14 @@ use futures::stream::BoxStream;
 use parking_lot::Mutex;
 use rutile_client::Client;
 use rutile_expr::context::Warning;
-use rutile_expr::types::{Collation, Datum, FieldType, Locale, TimeZone};
+use rutile_expr::types::field_type::LENGTH_UNSPECIFIED;
+use rutile_expr::types::{Collation, Datum, FieldType, Locale, MysqlType, TimeZone};
 use rutile_expr::{EvalContext, Expr, MemoryTracker, Reservation, SqlMode};
 use tokio_util::sync::CancellationToken;
 
 pub use self::effects::{Effects, RowCounts};
 pub use self::local_file::{LocalFileReader, LocalFileRequest, LocalFiles};
+pub use self::programs::Programs;
 pub use self::txn::{IsolationLevel, StatementTxn};
 use crate::plan::{Plan, SchemaRef};
 use rutile_catalog::Catalog;
@@ -87,6 +90,10 @@ pub struct StatementContext {
     pub metadata_locks: OnceLock<TransactionSchema>,
     /// Row rules of the tables that the statement may modify. Tables without rules are omitted.
     pub rules: OnceLock<TableRules>,
+    /// In a stored program, the declared types of the variables that the parameters stand for.
+    pub variable_types: Option<Arc<[FieldType]>>,
+    /// Runs the statement's stored functions and triggers, if it has any.
+    pub programs: Option<Arc<dyn Programs>>,
 }
 
 impl StatementContext {
@@ -103,6 +110,11 @@ impl StatementContext {
         let overridden = self.statistics_override.lock().clone();
         overridden
             .map_or_else(|| self.statistics.table_stats(table), |statistics| statistics.table_stats(table))
+    }
+
+    /// Returns the types of the parameters.
+    pub fn param_types(&self) -> Vec<FieldType> {
+        self.variable_types.as_ref().map_or_else(|| param_types(&self.eval), |types| types.to_vec())
     }
 
     /// Returns the values of the parameters, for a cached plan to add those of its slots.
@@ -123,6 +135,23 @@ impl StatementContext {
     pub fn generated_columns(&self, table: TableId) -> &[(usize, Expr)] {
         self.row_rules(table).map_or(&[], |rules| &rules.generated)
     }
+}
+
+/// Returns the parameter types of one execution. They depend on the values that the client binds, not on
+/// where the parameters are used.
+fn param_types(eval: &rutile_expr::EvalContext) -> Vec<FieldType> {
+    let ty = |value: &Datum| match value {
+        Datum::Null => FieldType::null(),
+        Datum::Int(_) => FieldType::bigint(),
+        Datum::UInt(_) => FieldType::bigint_unsigned(),
+        Datum::Double(_) => FieldType::double(),
+        Datum::Decimal(value) => FieldType::decimal(value.precision(), value.scale()),
+        Datum::String(_) => FieldType::varchar(LENGTH_UNSPECIFIED, eval.connection_collation),
+        Datum::Bytes(_) => FieldType::varchar(LENGTH_UNSPECIFIED, Collation::Binary),
+        Datum::Time(_) => FieldType::new(MysqlType::DateTime).with_decimals(6),
+        Datum::Duration(_) => FieldType::time(6),
+    };
+    eval.params.iter().map(ty).collect()
 }
 
 /// The [`RowRules`] of several tables.

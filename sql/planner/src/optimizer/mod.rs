@@ -102,7 +102,8 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
             PlanBody::Delete(DeletePlan { reader: optimizer.query(reader)?, targets, ignore })
         }
     };
-    let BoundStatement { found_rows_limit, params, derived_params, uses, mut properties, .. } = bound;
+    let BoundStatement { found_rows_limit, params, derived_params, uses, routines, mut properties, .. } =
+        bound;
     // The statement's own table is the only one that it uses, apart from the views above it.
     let uses_one_table = uses.iter().filter(|used| used.table.view.is_none()).count() == 1;
     properties.addressed_by_key = uses_one_table
@@ -132,6 +133,7 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
         estimates: if has_no_choice { Vec::new() } else { optimizer.estimates },
         from_binding: false,
         uses,
+        routines,
         properties,
     })
 }

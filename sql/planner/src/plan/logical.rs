@@ -528,5 +528,6 @@ pub struct BoundStatement {
     /// See `Plan::derived_params`.
     pub derived_params: Vec<Option<super::DerivedParam>>,
     pub uses: Vec<super::TableUse>,
+    pub routines: Vec<super::RoutineUse>,
     pub properties: super::PlanProperties,
 }

@@ -27,7 +27,7 @@ use rutile_expr::SideEffect;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType};
 
-use rutile_catalog::model::TableInfo;
+use rutile_catalog::model::{StoredProgram, TableInfo};
 use rutile_catalog::privilege::Privileges;
 
 /// A bound and optimized statement: immutable, and shared between executions by the plan cache.
@@ -52,6 +52,8 @@ pub struct Plan {
     pub from_binding: bool,
     /// The tables and views of the statement as written, including those that the optimizer eliminated.
     pub uses: Vec<TableUse>,
+    /// The calls of stored functions.
+    pub routines: Vec<RoutineUse>,
     /// Properties that determine how the plan is run.
     pub properties: PlanProperties,
 }
@@ -90,6 +92,8 @@ pub struct PlanProperties {
     pub assigns_variables: bool,
     /// The plan acquires or releases user-level locks, which a rollback does not undo.
     pub takes_named_locks: bool,
+    /// The plan may run stored functions or triggers, which can do almost anything.
+    pub runs_programs: bool,
 }
 
 impl PlanProperties {
@@ -134,6 +138,19 @@ pub struct TableUse {
     /// Privileges needed on columns that the statement does not name, as for `*`. If one is missing, the
     /// error names the table instead of the column.
     pub wildcard_privileges: Privileges,
+}
+
+/// One call of a stored function.
+#[derive(Debug, Clone)]
+pub struct RoutineUse {
+    pub db: String,
+    pub routine: Arc<StoredProgram>,
+    /// The slot by which the call refers to the function, or `None` if it is inlined.
+    pub slot: Option<usize>,
+    /// The view definer who calls the function, or `None` for the session's account.
+    pub definer: Option<Definer>,
+    /// For a call inside a view: the index in `Plan::uses` of the view that the statement names.
+    pub view: Option<usize>,
 }
 
 /// User and host of a view's definer, with whose privileges the view runs.

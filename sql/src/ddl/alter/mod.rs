@@ -275,6 +275,12 @@ pub fn alter_table(
     for action in actions {
         apply(&mut altered, action, ctx)?;
     }
+    if let Some((database, _)) = &altered.renamed
+        && !table.triggers.is_empty()
+        && database.to_lowercase() != fk_context.database.to_lowercase()
+    {
+        return Err(Error::TriggerInWrongSchema);
+    }
     let minimum = if auto_increment::keeps_counter(table, &altered.table) { table.auto_increment } else { 0 };
     altered.table.auto_increment = minimum.max(auto_increment::requested(actions).unwrap_or(0));
     columns::apply_positions(&mut altered)?;

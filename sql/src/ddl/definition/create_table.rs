@@ -114,6 +114,7 @@ pub fn build_with(
         version: 0,
         change: None,
         locks: Vec::new(),
+        triggers: Vec::new(),
     };
     options.merge_into(&mut table.options);
     table.handle = index::handle_kind(table.primary().map(|primary| &**primary), &table.columns);

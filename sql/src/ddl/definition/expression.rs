@@ -63,11 +63,25 @@ const NONDETERMINISTIC_FUNCTIONS: [&str; 20] = [
     "uuid_short",
 ];
 
-/// Returns the canonical name of the first nondeterministic or stateful function in an expression.
+/// Returns the quoted name of the first stored function in an expression.
+pub fn first_stored_function(expr: &ast::Expr) -> Option<String> {
+    let mut name = None;
+    expr.any(&mut |part| {
+        if let E::Function(function) = part
+            && name.is_none()
+        {
+            name = function.stored_name();
+        }
+        name.is_some()
+    });
+    name
+}
+
+/// Returns the canonical name of the first nondeterministic, stateful or stored function in an expression.
 pub fn first_nondeterministic_function(expr: &ast::Expr) -> Option<String> {
     let is_disallowed =
         |name: &str| STATEFUL_FUNCTIONS.contains(&name) || NONDETERMINISTIC_FUNCTIONS.contains(&name);
-    functions(expr).into_iter().find(|name| is_disallowed(name))
+    functions(expr).into_iter().find(|name| is_disallowed(name)).or_else(|| first_stored_function(expr))
 }
 
 /// Returns the columns whose values or defaults a stored expression references.
@@ -179,6 +193,9 @@ pub fn stored(owner: ExprOwner<'_>, expr: &ast::Expr, source: &str, ctx: &EvalCo
             return Err(owner.disallowed_function(&if is_builtin { name } else { format!("`{name}`") }));
         }
     }
+    if let Some(name) = first_stored_function(expr) {
+        return Err(owner.disallowed_function(&name));
+    }
     let charset = ctx.connection_collation.charset().name();
     Ok(expr.canonical(charset).unwrap_or_else(|| source.to_owned()))
 }
@@ -188,7 +205,7 @@ fn functions(expr: &ast::Expr) -> Vec<String> {
     let mut names = Vec::new();
     expr.any(&mut |part| {
         let name = match part {
-            E::Function(function) => function.name.to_lowercase(),
+            E::Function(function) if function.schema.is_none() => function.name.to_lowercase(),
             E::Values(_) => "values".to_owned(),
             E::Match { .. } => "match".to_owned(),
             _ => return false,

@@ -187,7 +187,9 @@ fn function(
             {
                 return Err(Error::bad_field(&column.name, "partition function"));
             }
-            if expr.any(&mut |part| matches!(part, ast::Expr::Cast { .. })) {
+            if expr.any(&mut |part| matches!(part, ast::Expr::Cast { .. }))
+                || expression::first_stored_function(expr).is_some()
+            {
                 return Err(not_allowed_function());
             }
             let charset = ctx.eval.connection_collation.charset().name();

@@ -87,6 +87,8 @@ impl JobHost {
             write_reservation: Mutex::default(),
             metadata_locks: OnceLock::new(),
             rules: OnceLock::new(),
+            variable_types: None,
+            programs: None,
         }
     }
 }

@@ -161,6 +161,22 @@ impl Session {
             }
             Statement::CreateIndex(create) => vec![&create.table],
             Statement::DropIndex(drop) => vec![&drop.table],
+            Statement::CreateTrigger(create) => {
+                let database = create.table.schema.as_deref().or(create.name.schema.as_deref());
+                locked.check(
+                    database.map_or_else(|| ctx.current_database(), Ok)?,
+                    &create.table.name,
+                    true,
+                )?;
+                return Ok(());
+            }
+            Statement::DropProgram { kind: rutile_catalog::model::ProgramKind::Trigger, name, .. } => {
+                let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+                if let Some(table) = crate::ddl::trigger::table_of(&ctx.schema, database, &name.name) {
+                    locked.check(database, &table.name, true)?;
+                }
+                return Ok(());
+            }
             _ if matches!(locked.scope, LockScope::All) => return Err(Error::CantUpdateWithReadlock),
             _ => {
                 return Err(Error::LockOrActiveTransaction);

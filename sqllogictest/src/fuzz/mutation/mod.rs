@@ -129,7 +129,7 @@ pub async fn fuzz_mutations(
     Ok(report)
 }
 
-/// Returns a script with random tables, indexes, changes and queries.
+/// Returns a script with random tables, indexes, changes, queries and stored programs.
 fn generated_script(rng: &mut StdRng) -> Vec<String> {
     let schema = FuzzSchema::random(rng);
     let mut script = vec!["DROP TABLE IF EXISTS t0, t1".to_owned()];
@@ -137,6 +137,7 @@ fn generated_script(rng: &mut StdRng) -> Vec<String> {
     for _ in 0..GENERATED_STATEMENTS {
         script.extend([schema.change(rng).to_string(), schema.query(rng).to_string()]);
     }
+    script.extend(schema.programs(rng).iter().map(ToString::to_string));
     script
 }
 

@@ -121,6 +121,28 @@ fn import_resumes_from_checkpoint() -> Result<()> {
     db.stop()
 }
 
+/// Stored programs keep their settings, and imported rows fire no triggers.
+#[test]
+fn imports_stored_programs() -> Result<()> {
+    if !have("mysql") {
+        return Ok(());
+    }
+    let mut db = Playground::start()?;
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("dump.sql");
+    let text = "CREATE DATABASE shop; USE shop; CREATE TABLE item (id INT); CREATE TABLE audit (id INT);\n\
+                SET sql_mode = 'PIPES_AS_CONCAT,NO_AUTO_CREATE_USER';\nDELIMITER $$\n\
+                CREATE TRIGGER noted AFTER INSERT ON item FOR EACH ROW\n\
+                BEGIN INSERT INTO audit VALUES (NEW.id || 0); END$$\nDELIMITER ;\n\
+                INSERT INTO item VALUES (1);\n";
+    std::fs::write(&file, text)?;
+    import(&db, &dir.path().join("checkpoint"), &[&file.to_string_lossy()])?;
+    let statements = "INSERT INTO shop.item VALUES (2); SELECT * FROM shop.audit";
+    let audit = run(client("mysql", &db).args(["-N", "-e", statements]))?;
+    ensure!(audit == "20\n", "{audit:?}");
+    db.stop()
+}
+
 /// CSV and Parquet files, compressed or not. Invalid values leave the table unchanged.
 #[test]
 fn imports_csv_and_parquet() -> Result<()> {

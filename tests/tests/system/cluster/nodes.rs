@@ -183,8 +183,20 @@ async fn emptied_directory_never_creates_a_second_cluster() -> Result<()> {
     wait_for_voters(&cluster, &[0, 1, 2])?;
     wait_for_replicas(&cluster, &[0, 1, 2])?;
 
+    // It also waits if its list names only itself.
+    cluster.nodes.iter().for_each(ServerProcess::kill);
+    std::fs::remove_dir_all(cluster.dir().join(&node.name))?;
+    let args = joining(node, &node.address.to_string());
+    let itself = ServerProcess::new(cluster.dir(), "itself", node.address, args);
+    itself.spawn()?;
+    wait_until("the node waits", || Ok(itself.log().contains("--join names only this node")))?;
+    (0..3).filter(|index| *index != first).try_for_each(|index| cluster.nodes[index].spawn())?;
+    expect_table(&cluster, first).await?;
+    wait_for_voters(&cluster, &[0, 1, 2])?;
+    wait_for_replicas(&cluster, &[0, 1, 2])?;
+
     // Even without a list of nodes, it is found by the cluster.
-    node.kill();
+    itself.kill();
     std::fs::remove_dir_all(cluster.dir().join(&node.name))?;
     let alone = ServerProcess::new(cluster.dir(), "alone", node.address, joining(node, ""));
     alone.spawn()?;
@@ -192,6 +204,31 @@ async fn emptied_directory_never_creates_a_second_cluster() -> Result<()> {
     wait_for_voters(&cluster, &[0, 1, 2])?;
     ensure!(cluster_id(&cluster)? == id);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_of_a_node_starts_only_after_the_original_has_stopped() -> Result<()> {
+    let cluster = Cluster::of_nodes(4, "")?;
+    cluster.nodes[..3].iter().try_for_each(ServerProcess::spawn)?;
+    wait_for_voters(&cluster, &[0, 1, 2])?;
+    create_table(&cluster, 0).await?;
+    wait_for_replicas(&cluster, &[0, 1, 2])?;
+    let (original, copy) = (&cluster.nodes[2], &cluster.nodes[3]);
+    let copy_directory = || {
+        original.kill();
+        let (from, to) = (cluster.dir().join(&original.name), cluster.dir().join(&copy.name));
+        tools::run(Command::new("cp").arg("-r").arg(from).arg(to))
+    };
+    copy_directory()?;
+    original.spawn()?;
+    expect_table(&cluster, 2).await?;
+    expect_refusal(&copy.args, "which is running at")?;
+
+    std::fs::remove_dir_all(cluster.dir().join(&copy.name))?;
+    copy_directory()?;
+    copy.spawn()?;
+    expect_table(&cluster, 3).await?;
+    wait_for_voters(&cluster, &[0, 1, 3])
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

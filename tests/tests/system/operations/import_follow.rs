@@ -39,9 +39,15 @@ fn migrate_from(shell: &Shell, from: u16) -> Result<()> {
     db.spawn()?;
     sql(from, "INSERT INTO moving.parent VALUES (99)")?;
     wait_until("replication resumes", || Ok(sql(to, "SELECT MAX(id) FROM moving.parent")? == "99"))?;
+    let enabled_events = "SELECT COUNT(*) FROM information_schema.events WHERE status = 'ENABLED'";
+    ensure!(sql(to, enabled_events)? == "0");
     drop(load);
     let (succeeded, log) = cut_over(following)?;
     ensure!(succeeded && log.contains("applications can now use"), "{log}");
+    ensure!(sql(to, enabled_events)? == "2", "{log}");
+    let programs = "USE moving; CALL notes(); SELECT trigger_name FROM information_schema.triggers \
+                    WHERE trigger_schema = 'moving' ORDER BY 1";
+    ensure!(sql(from, programs)? == sql(to, programs)?);
     let select_all =
         "USE moving; SELECT * FROM sbtest1 ORDER BY id; SELECT * FROM child ORDER BY 1; SELECT * FROM seen";
     ensure!(sql(from, select_all)? == sql(to, select_all)?);

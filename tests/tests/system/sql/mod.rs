@@ -9,6 +9,7 @@ mod monitoring;
 mod pipeline;
 mod plan_cache;
 mod privileges;
+mod programs;
 mod result_metadata;
 mod rows_examined;
 mod sessions;

@@ -24,8 +24,8 @@ pub(super) enum BulkLoadState {
 
 impl BulkLoadState {
     pub fn for_plan(plan: &InsertPlan) -> BulkLoadState {
-        // Resolving conflicts with existing rows needs a transaction.
-        if plan.replace || !plan.on_duplicate.is_empty() {
+        // Triggers, and resolving conflicts with existing rows, need a transaction.
+        if !plan.table.triggers.is_empty() || plan.replace || !plan.on_duplicate.is_empty() {
             BulkLoadState::Disabled
         } else {
             BulkLoadState::Pending

@@ -15,9 +15,11 @@ use rutile_expr::{EvalContext, Expr, FieldType, OnBadValue};
 use super::insert;
 use super::source::{CHUNK_BYTES, CHUNK_ROWS, RowSource};
 use crate::dml;
+use crate::dml::triggers;
 use crate::operator::ExecContext;
 use crate::writer::cascade::RowChange;
 use crate::writer::{KeyMode, TableWriter, UniqueConflict};
+use rutile_catalog::model::program::TriggerEvent;
 use rutile_catalog::model::{ColumnDefault, ColumnInfo, HandleKind, IndexInfo, TableInfo};
 use rutile_catalog::table::constraint;
 use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
@@ -97,6 +99,8 @@ pub(crate) struct Inserter<'a> {
     /// The values that expressions see for columns that are not assigned yet; empty if no expression reads a
     /// column.
     unassigned: Row,
+    /// The columns of the current row that have neither a value nor a default, and wait for a trigger.
+    without_default: Vec<usize>,
     pub counts: InsertCounts,
     row_number: usize,
     load: BulkLoadState,
@@ -150,6 +154,7 @@ impl<'a> Inserter<'a> {
             writer,
             defaults,
             unassigned: unassigned(plan, eval),
+            without_default: Vec::new(),
             counts: InsertCounts::default(),
             row_number: 0,
             load: BulkLoadState::for_plan(plan),
@@ -207,7 +212,7 @@ impl<'a> Inserter<'a> {
                     deferred.push(*offset);
                     continue;
                 }
-                row[*offset] = self.column_default(*offset)?;
+                row[*offset] = self.initial_value(*offset)?;
                 continue;
             };
             let value = self.exec.eval_row(self.eval, expr, &row).await?;
@@ -277,7 +282,8 @@ impl<'a> Inserter<'a> {
         self.finish(row, false, source).await
     }
 
-    /// Converts a value for its column. NULL for the AUTO_INCREMENT column requests a generated value.
+    /// Converts a value for its column. NULL for the AUTO_INCREMENT column requests a generated value, and a
+    /// BEFORE INSERT trigger may still replace any NULL.
     pub(crate) fn convert_value(
         &self,
         value: Datum,
@@ -285,7 +291,9 @@ impl<'a> Inserter<'a> {
         slot: ColumnSlot<'_>,
         single: bool,
     ) -> Result<Datum> {
-        if value.is_null() && slot.column.auto_increment {
+        if value.is_null()
+            && (slot.column.auto_increment || triggers::exist_before(self.table(), TriggerEvent::Insert))
+        {
             return Ok(Datum::Null);
         }
         let value = constraint::convert(self.eval, value, from, slot)?;
@@ -295,6 +303,7 @@ impl<'a> Inserter<'a> {
     /// Returns a row of defaults. Columns that the statement names hold a placeholder until they are
     /// assigned.
     pub(crate) fn default_row(&mut self) -> Result<Row> {
+        self.without_default.clear();
         let mut row = Vec::with_capacity(self.table().columns.len());
         for offset in 0..self.table().columns.len() {
             let named = self.plan.columns.contains(&offset);
@@ -304,10 +313,52 @@ impl<'a> Inserter<'a> {
             } else if named {
                 self.unassigned.get(offset).cloned().unwrap_or_default()
             } else {
-                self.column_default(offset)?
+                self.initial_value(offset)?
             });
         }
         Ok(row)
+    }
+
+    /// Returns a column's default for a new row. A missing default is not an error while a trigger may assign the column.
+    fn initial_value(&mut self, offset: usize) -> Result<Datum> {
+        let column = &self.table().columns[offset];
+        let awaits_trigger = triggers::exist_before(self.table(), TriggerEvent::Insert)
+            && column.default == ColumnDefault::None
+            && column.state.is_public()
+            && !column.auto_increment
+            && column.generated.is_none();
+        if !awaits_trigger {
+            return self.column_default(offset);
+        }
+        self.without_default.push(offset);
+        Ok(implicit_default(&column.ty))
+    }
+
+    /// Fires the BEFORE INSERT triggers, and then makes the checks that were left until they had run.
+    async fn before_insert(&mut self, row: &mut Row, single: bool) -> Result<()> {
+        let table = self.table();
+        // The triggers see a value that is yet to be generated as zero.
+        let generated = table.auto_column().filter(|(offset, _)| row[*offset].is_null());
+        if let Some((offset, column)) = generated {
+            row[offset] = implicit_default(&column.ty);
+        }
+        let assigned = triggers::before(self.ctx, table, TriggerEvent::Insert, &[], row).await?;
+        if let Some((offset, _)) = generated.filter(|(offset, _)| !assigned.contains(offset)) {
+            row[offset] = Datum::Null;
+        }
+        for (offset, column) in table.columns.iter().enumerate() {
+            if self.without_default.contains(&offset) && !assigned.contains(&offset) {
+                row[offset] = self.column_default(offset)?;
+            } else if row[offset].is_null()
+                && !column.auto_increment
+                && column.generated.is_none()
+                && column.state.is_public()
+            {
+                let slot = ColumnSlot { table: &table.name, column, row: self.row_number };
+                row[offset] = constraint::check_null(self.eval, Datum::Null, slot, single, self.plan.ignore)?;
+            }
+        }
+        Ok(())
     }
 
     fn column_default(&mut self, offset: usize) -> Result<Datum> {
@@ -354,6 +405,9 @@ impl<'a> Inserter<'a> {
     /// Computes the row's AUTO_INCREMENT value, generated columns and handle.
     async fn finish(&mut self, mut row: Row, single: bool, source: Row) -> Result<NewRow> {
         let table = self.table();
+        if triggers::exist_before(table, TriggerEvent::Insert) {
+            Box::pin(self.before_insert(&mut row, single)).await?;
+        }
         let generated = match &mut self.ids {
             Some(ids) => ids.assign(&mut row).await?,
             None => None,
@@ -414,7 +468,9 @@ impl<'a> Inserter<'a> {
     pub(crate) async fn add(&mut self, new: NewRow) -> Result<()> {
         self.pending_bytes += dml::row_bytes(&new.row) + dml::row_bytes(&new.source);
         self.pending.push(new);
-        if self.pending.len() < CHUNK_ROWS && self.pending_bytes < CHUNK_BYTES {
+        // Triggers and stored functions must see the rows before theirs.
+        if self.ctx.programs.is_none() && self.pending.len() < CHUNK_ROWS && self.pending_bytes < CHUNK_BYTES
+        {
             return Ok(());
         }
         self.ctx.check_cancelled()?;
@@ -492,6 +548,9 @@ impl<'a> Inserter<'a> {
             let conflict = self.write_row(&new).await?;
             if self.counts.inserted == inserted_before {
                 self.release_id(&new, conflict);
+            } else if !self.table().triggers.is_empty() {
+                Box::pin(triggers::after(self.ctx, self.table(), TriggerEvent::Insert, &[], &new.row))
+                    .await?;
             }
         }
     }
@@ -595,12 +654,23 @@ impl<'a> Inserter<'a> {
                 InsertValue::Default => self.column_default(assignment.column)?,
                 InsertValue::Expr(expr) => {
                     let value = self.exec.eval_row(self.eval, expr, &input).await?;
-                    dml::convert_assigned(self.eval, value, expr.field_type(), slot, self.plan.ignore)?
+                    dml::convert_updated(
+                        self.eval,
+                        table,
+                        (value, expr.field_type()),
+                        slot,
+                        self.plan.ignore,
+                    )?
                 }
             };
         }
         let mut changed = input;
         changed.truncate(columns);
+        let row_ctx = RowContext::for_update(self.row_number, self.plan.ignore);
+        let is_assigned = |offset| self.plan.on_duplicate.iter().any(|a| a.column == offset);
+        let set_by_triggers =
+            dml::before_update(self.ctx, self.eval, table, (&old, &mut changed), is_assigned, row_ctx)
+                .await?;
         match self.plan.source {
             InsertSource::Values(_) => self.track_row_id(&changed),
             // MySQL does not report the value of a row that INSERT … SELECT updates.
@@ -608,10 +678,9 @@ impl<'a> Inserter<'a> {
         }
         if changed == old {
             self.add_affected(u64::from(self.ctx.settings.found_rows));
-            return Ok(());
+            return triggers::after(self.ctx, table, TriggerEvent::Update, &old, &old).await;
         }
-        let assigned = |offset| self.plan.on_duplicate.iter().any(|a| a.column == offset);
-        let row_ctx = RowContext::for_update(self.row_number, self.plan.ignore);
+        let assigned = |offset| set_by_triggers.contains(&offset) || is_assigned(offset);
         dml::fill_automatic_columns(self.ctx, self.eval, table, &mut changed, assigned, row_ctx)?;
         if !self.check_view(&changed).await? {
             return Ok(());
@@ -636,7 +705,7 @@ impl<'a> Inserter<'a> {
         }
         self.counts.updated += 1;
         self.add_affected(2);
-        Ok(())
+        triggers::after(self.ctx, table, TriggerEvent::Update, &change.old, &change.new).await
     }
 }
 
@@ -660,9 +729,14 @@ pub(crate) async fn replace_row(inserter: &mut Inserter<'_>, new: &NewRow) -> Re
         }
         let old = inserter.writer.get_row(&conflict.handle, &new.row).await?;
         let old = old.ok_or_else(|| Error::internal("an index entry has no row"))?;
+        let (ctx, table) = (inserter.ctx, inserter.table());
         let last_unique = inserter.table().indexes.iter().rfind(|index| index.unique);
-        let is_in_place =
-            last_unique.is_some_and(|index| index.id == conflict.index.id) && !inserter.writer.has_children();
+        let is_in_place = last_unique.is_some_and(|index| index.id == conflict.index.id)
+            && !inserter.writer.has_children()
+            && !table
+                .triggers
+                .iter()
+                .any(|trigger| trigger.trigger().is_some_and(|on| on.event == TriggerEvent::Delete));
         if !is_in_place || old != new.row {
             inserter.counts.deleted += 1;
             inserter.add_affected(1);
@@ -680,7 +754,9 @@ pub(crate) async fn replace_row(inserter: &mut Inserter<'_>, new: &NewRow) -> Re
             inserter.count_inserted(new);
             return Ok(());
         }
+        triggers::before(ctx, table, TriggerEvent::Delete, &old, &mut []).await?;
         inserter.writer.delete_one(&old, &conflict.handle, Some(new.row.as_slice())).await?;
+        triggers::after(ctx, table, TriggerEvent::Delete, &old, &[]).await?;
     }
     inserter.insert(new).await?;
     inserter.writer.apply_referential_actions().await

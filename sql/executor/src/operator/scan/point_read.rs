@@ -51,6 +51,7 @@ impl PointRead {
         let PlanBody::Query(query) = &plan.body else { return None };
         let PhysicalNode::PointGet(get) = &query.node else { return None };
         let plain = plan.subqueries.is_empty()
+            && plan.routines.is_empty()
             && !plan.from_binding
             && get.filter.is_empty()
             && get.access.lock.is_none()

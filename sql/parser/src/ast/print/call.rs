@@ -109,17 +109,18 @@ impl Printer<'_> {
     }
 
     fn function(&self, function: &Function) -> Option<String> {
-        if function.schema.is_some() {
-            return None;
-        }
         let written = function.name.to_lowercase();
         if function.over.is_none()
+            && function.schema.is_none()
             && !function.distinct
             && let Some(text) = self.rewritten_function(&written, function)
         {
             return text;
         }
         let name = SYNONYMS.iter().find(|(other, _)| *other == written).map_or(&*written, |(_, name)| name);
+        if let Some(stored) = function.stored_name() {
+            return Some(format!("{stored}({})", self.list(&function.args)?));
+        }
         let mut text = format!("{name}(");
         if function.distinct && !matches!(name, "min" | "max") {
             text.push_str("distinct ");

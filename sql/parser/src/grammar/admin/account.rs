@@ -3,8 +3,8 @@
 use rutile_error::{Error, Result};
 
 use crate::ast::{
-    AccountRef, AuthOption, CreateUser, Grant, GrantLevel, ObjectName, PasswordOption, Privilege, Revoke,
-    SetRole, Statement, TlsRequirement, UserLimit,
+    AccountRef, AuthOption, CreateUser, Grant, GrantLevel, ObjectName, PasswordOption, Privilege,
+    ProgramKind, Revoke, SetRole, Statement, TlsRequirement, UserLimit,
 };
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
@@ -316,10 +316,19 @@ impl Parser<'_> {
     }
 
     fn grant_level(&mut self) -> Result<GrantLevel> {
-        if let Some(kind) = self.eat_any(&["PROCEDURE", "FUNCTION"]) {
-            return Ok(GrantLevel::Routine { kind: kind.into(), name: self.object_name()? });
+        let object_type = self.eat_any(&["PROCEDURE", "FUNCTION", "TABLE"]);
+        match (object_type, self.grant_target()?) {
+            (None | Some("TABLE"), level) => Ok(level),
+            (Some(word), GrantLevel::Table(name)) => {
+                let kind = if word == "FUNCTION" { ProgramKind::Function } else { ProgramKind::Procedure };
+                Ok(GrantLevel::Routine { kind, name })
+            }
+            _ => Err(Error::IllegalGrantForTable),
         }
-        self.eat_kw("TABLE");
+    }
+
+    /// `*.* | * | db.* | [db.]name`
+    fn grant_target(&mut self) -> Result<GrantLevel> {
         if self.eat(Tok::Star) {
             if self.eat(Tok::Dot) {
                 self.expect(Tok::Star)?;

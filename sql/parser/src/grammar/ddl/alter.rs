@@ -3,8 +3,8 @@
 use rutile_error::Result;
 
 use crate::ast::{
-    AlterAction, AlterTable, BindingAction, ColumnPosition, DropDatabase, DropIndex, DropTable, Statement,
-    ViewAction,
+    AlterAction, AlterTable, BindingAction, ColumnPosition, DropDatabase, DropIndex, DropTable, ProgramKind,
+    Statement, ViewAction, ViewOptions,
 };
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
@@ -30,17 +30,15 @@ impl Parser<'_> {
         if self.eat_kw("VIEW") {
             return self.view(ViewAction::Alter, options);
         }
-        const UNSUPPORTED: &[&str] = &[
-            "PROCEDURE",
-            "FUNCTION",
-            "EVENT",
-            "SERVER",
-            "TABLESPACE",
-            "INSTANCE",
-            "LOGFILE",
-            "UNDO",
-            "RESOURCE",
-        ];
+        if options.algorithm.is_none() && options.by_invoker.is_none() && self.eat_kw("EVENT") {
+            return self.alter_event(options.definer);
+        }
+        for kind in [ProgramKind::Procedure, ProgramKind::Function] {
+            if options == ViewOptions::default() && self.eat_kw(kind.name()) {
+                return self.alter_routine(kind);
+            }
+        }
+        const UNSUPPORTED: &[&str] = &["SERVER", "TABLESPACE", "INSTANCE", "LOGFILE", "UNDO", "RESOURCE"];
         match self.eat_any(UNSUPPORTED) {
             Some(word) => self.unsupported(&format!("ALTER {word}")),
             None => Err(self.error()),
@@ -314,18 +312,10 @@ impl Parser<'_> {
             let if_exists = self.eat_if_exists()?;
             return Ok(Statement::DropRole { if_exists, roles: self.comma_list(Self::account)? });
         }
-        const UNSUPPORTED: &[&str] = &[
-            "PROCEDURE",
-            "FUNCTION",
-            "TRIGGER",
-            "EVENT",
-            "SERVER",
-            "TABLESPACE",
-            "LOGFILE",
-            "UNDO",
-            "RESOURCE",
-            "SPATIAL",
-        ];
+        if let Some(kind) = self.eat_program_kind() {
+            return self.drop_program(kind);
+        }
+        const UNSUPPORTED: &[&str] = &["SERVER", "TABLESPACE", "LOGFILE", "UNDO", "RESOURCE", "SPATIAL"];
         match self.eat_any(UNSUPPORTED) {
             Some(word) => self.unsupported(&format!("DROP {word}")),
             None => Err(self.error()),

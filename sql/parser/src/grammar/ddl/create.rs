@@ -5,7 +5,7 @@ use rutile_error::Result;
 use crate::ast::{
     AlterAction, AlterDatabase, ColumnDef, ColumnOption, CreateDatabase, CreateIndex, CreateSelect,
     CreateTable, DatabaseOptions, Expr, Function, Ident, IndexColumn, IndexDef, IndexKeyPart, IndexKind,
-    IndexOptions, Literal, Reference, ReferenceOption, Statement, TableConstraint, UnaryOp,
+    IndexOptions, Literal, ProgramKind, Reference, ReferenceOption, Statement, TableConstraint, UnaryOp,
 };
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
@@ -43,18 +43,15 @@ impl Parser<'_> {
         if self.eat_kw("VIEW") {
             return self.create_view(or_replace, options);
         }
-        const UNSUPPORTED: &[&str] = &[
-            "PROCEDURE",
-            "FUNCTION",
-            "TRIGGER",
-            "EVENT",
-            "AGGREGATE",
-            "SERVER",
-            "TABLESPACE",
-            "LOGFILE",
-            "UNDO",
-            "RESOURCE",
-        ];
+        if !or_replace && options.algorithm.is_none() && options.by_invoker.is_none() {
+            match self.eat_program_kind() {
+                Some(ProgramKind::Trigger) => return self.create_trigger(options.definer),
+                Some(ProgramKind::Event) => return self.create_event(options.definer),
+                Some(kind) => return self.create_routine(kind, options.definer),
+                None => {}
+            }
+        }
+        const UNSUPPORTED: &[&str] = &["AGGREGATE", "SERVER", "TABLESPACE", "LOGFILE", "UNDO", "RESOURCE"];
         match self.eat_any(UNSUPPORTED) {
             Some(word) => self.unsupported(&format!("CREATE {word}")),
             None if self.is_kw("SPATIAL") => self.unsupported("CREATE SPATIAL REFERENCE SYSTEM"),

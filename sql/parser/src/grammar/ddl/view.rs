@@ -25,7 +25,17 @@ impl Parser<'_> {
         }
         if self.eat_kw("DEFINER") {
             self.expect(Tok::Eq)?;
-            options.definer = Some(self.account()?);
+            let definer = self.account()?;
+            for (text, what, max) in [(&definer.user, "user name", 32), (&definer.host, "host name", 255)] {
+                if text.chars().count() > max {
+                    return Err(Error::WrongStringLength {
+                        text: text.chars().take(70).collect(),
+                        what,
+                        max,
+                    });
+                }
+            }
+            options.definer = Some(definer);
         }
         if self.eat_kws(&["SQL", "SECURITY"]) {
             let security = self.eat_any(&["DEFINER", "INVOKER"]).ok_or_else(|| self.error())?;
@@ -60,6 +70,9 @@ impl Parser<'_> {
         let query = self.query()?;
         if query.into.is_some() {
             return Err(Error::ViewSelectClause { clause: "INTO" });
+        }
+        if self.params > 0 {
+            return Err(Error::ViewSelectVariable);
         }
         let mut check = None;
         for (words, option) in [

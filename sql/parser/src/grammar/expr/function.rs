@@ -351,6 +351,12 @@ impl Parser<'_> {
                 self.eat_kw("ALL");
             }
             call.args = self.expr_list()?;
+            if self.is_kw("AS") && !AGGREGATES.iter().any(|name| call.name.eq_ignore_ascii_case(name)) {
+                return Err(match call.stored_name() {
+                    Some(name) => Error::AliasInStoredCall { name },
+                    None => Error::AliasInNativeCall { name: call.name },
+                });
+            }
             if call.name.eq_ignore_ascii_case("GROUP_CONCAT") {
                 call.order_by = self.order_by()?;
                 if self.eat_kw("SEPARATOR") {
@@ -409,9 +415,7 @@ impl Parser<'_> {
     fn stable_integer(&mut self) -> Result<Expr> {
         match self.tok.kind {
             Tok::Int | Tok::Param | Tok::UserVar => self.primary(),
-            Tok::Word | Tok::QuotedIdent if self.is_ident() => {
-                Err(Error::UndeclaredVariable { name: self.ident()? })
-            }
+            Tok::Word | Tok::QuotedIdent if self.is_ident() => self.integer_variable(),
             _ => Err(self.error()),
         }
     }

@@ -327,7 +327,9 @@ impl Parser<'_> {
                     let collation = self.charset_word()?;
                     expr = Expr::Collate { expr: Box::new(expr), collation };
                 }
-                Tok::Arrow | Tok::LongArrow if matches!(expr, Expr::Column(_)) => {
+                Tok::Arrow | Tok::LongArrow
+                    if matches!((&expr, &self.program), (Expr::Column(_), _) | (Expr::Param(_), Some(_))) =>
+                {
                     let op = if self.is(Tok::Arrow) { BinaryOp::JsonExtract } else { BinaryOp::JsonUnquote };
                     self.bump();
                     let right = Box::new(Expr::literal(Literal::str(self.string_bytes()?)));
@@ -342,7 +344,7 @@ impl Parser<'_> {
         match self.tok.kind {
             Tok::Word => self.word_primary(),
             Tok::QuotedIdent => self.name_primary(),
-            Tok::Param => {
+            Tok::Param if self.program.is_none() => {
                 self.bump();
                 self.params += 1;
                 Ok(Expr::Param(self.params - 1))
@@ -601,7 +603,8 @@ impl Parser<'_> {
             let routine = self.ident_any()?;
             return self.call(Some(name), routine);
         }
-        self.column_rest(name)
+        let column = self.column_rest(name)?;
+        self.resolve_variable(column)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Binding of expressions: resolves column names, infers function types and inserts implicit casts.
 
 mod operand;
+pub(super) mod stored_function;
 
 use rutile_expr::expr::resumable::is_conditional;
 use rutile_expr::func::control;
@@ -423,9 +424,8 @@ impl Binder<'_> {
         if let Some(over) = &function.over {
             return self.bind_window_function(function, over, names);
         }
-        if let Some(schema) = &function.schema {
-            let name = format!("{schema}.{}", function.name);
-            return Err(Error::DoesNotExist { kind: "FUNCTION", name });
+        if function.schema.is_some() || !ast::Function::is_native(&name) {
+            return self.bind_stored_function(function, names);
         }
         if super::query::aggregate::is_aggregate(&name) {
             return self.bind_aggregate(function, names);

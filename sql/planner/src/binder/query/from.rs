@@ -153,6 +153,7 @@ impl Binder<'_> {
             if !factor.partitions.is_empty() {
                 return Err(Error::PartitionClauseOnNonpartitioned);
             }
+            index_hints(factor, &table)?;
             return self.bind_view(&db, &table, view, alias);
         }
         let mut scan = self.scan_table(&db, &table, alias);

@@ -6,7 +6,7 @@ use rutile_expr::context::WarningLevel;
 
 use crate::instance::now_micros;
 use crate::session::Session;
-use rutile_catalog::model::InfoSchema;
+use rutile_catalog::model::{InfoSchema, ProgramKind};
 use rutile_catalog::privilege::{
     AccountName, AccountSet, DYNAMIC, Grants, Privileges, SecurityContext, dynamic,
 };
@@ -22,6 +22,11 @@ enum GrantScope {
     Table {
         database: String,
         table: String,
+    },
+    Routine {
+        kind: ProgramKind,
+        database: String,
+        name: String,
     },
 }
 
@@ -46,11 +51,14 @@ pub(super) fn unknown_user_warning(name: &AccountName) -> (u16, String) {
     (error.code(), error.to_string())
 }
 
-/// Returns error 1141 or 1147 for a grant that does not exist.
+/// Returns error 1141, 1147 or 1403 for a grant that does not exist.
 fn no_such_grant(name: &AccountName, scope: &GrantScope) -> Error {
     let (user, host) = (name.user.clone(), name.host.clone());
     match scope {
         GrantScope::Table { table, .. } => Error::NonexistingTableGrant { user, host, table: table.clone() },
+        GrantScope::Routine { name, .. } => {
+            Error::NonexistingRoutineGrant { user, host, routine: name.clone() }
+        }
         GrantScope::Server | GrantScope::Database(_) => Error::NonexistingGrant { user, host },
     }
 }
@@ -73,6 +81,7 @@ impl PrivilegeList {
                 ("ALL", GrantScope::Server) => Privileges::GLOBAL_LEVEL,
                 ("ALL", GrantScope::Database(_)) => Privileges::DATABASE_LEVEL,
                 ("ALL", GrantScope::Table { .. }) => Privileges::TABLE_LEVEL,
+                ("ALL", GrantScope::Routine { .. }) => Privileges::ROUTINE_LEVEL,
                 _ => match Privileges::from_name(name) {
                     Some(privilege) => privilege,
                     None => {
@@ -96,6 +105,10 @@ impl PrivilegeList {
                 Err(Error::WrongUsage { left: "DB GRANT".into(), right: "GLOBAL PRIVILEGES".into() })
             }
             GrantScope::Table { .. } if exceeds(Privileges::TABLE_LEVEL) => Err(Error::IllegalGrantForTable),
+            GrantScope::Routine { .. } if !resolved.columns.is_empty() => Err(Error::Syntax),
+            GrantScope::Routine { .. } if exceeds(Privileges::ROUTINE_LEVEL) => {
+                Err(Error::IllegalGrantForTable)
+            }
             GrantScope::Server | GrantScope::Database(_) if !resolved.columns.is_empty() => {
                 Err(Error::IllegalGrantForTable)
             }
@@ -138,23 +151,28 @@ impl PrivilegeList {
                 grant.grantor = format!("{}@{}", grantor.account.user, grantor.account.host);
                 grant.at_ms = now_micros() / 1000;
             }
+            GrantScope::Routine { kind, database, name } => {
+                grants.routine_mut(*kind, database, name).add(privileges, &grantor.account);
+            }
         }
         grants.remove_empty();
     }
 
     /// Removes the privileges from `grants`. Returns `None` if they were not granted.
     fn revoke_from(&self, grants: &mut Grants, scope: &GrantScope) -> Option<()> {
+        let revoke = |current: &mut Privileges| {
+            let is_granted = !current.is_none() && (self.all || current.has(self.privileges));
+            *current = current.without(self.privileges);
+            is_granted.then_some(())
+        };
         match scope {
             GrantScope::Server => {
                 grants.global = grants.global.without(self.privileges);
                 grants.dynamic.retain(|name, _| !self.all && !self.dynamic.contains(&name.as_str()));
             }
-            GrantScope::Database(pattern) => {
-                let current = grants.database_mut(pattern);
-                if current.is_none() || !self.all && !current.has(self.privileges) {
-                    return None;
-                }
-                *current = current.without(self.privileges);
+            GrantScope::Database(pattern) => revoke(grants.database_mut(pattern))?,
+            GrantScope::Routine { kind, database, name } => {
+                revoke(&mut grants.routine_mut(*kind, database, name).privileges)?
             }
             GrantScope::Table { database, table } => {
                 let grant = grants.tables.iter_mut().find(|grant| grant.is_on(database, table))?;
@@ -198,8 +216,8 @@ impl Session {
                 GrantScope::Table { database, table: name.name.clone() }
             }
             GrantLevel::Routine { kind, name } => {
-                let kind = if kind == "PROCEDURE" { "PROCEDURE" } else { "FUNCTION" };
-                return Err(Error::DoesNotExist { kind, name: name.name.clone() });
+                let database = name.schema.clone().map_or_else(current, Ok)?;
+                GrantScope::Routine { kind: *kind, database, name: name.name.clone() }
             }
         })
     }
@@ -223,6 +241,9 @@ impl Session {
                 true => Ok(()),
                 false => Err(access.denied_database(pattern)),
             },
+            GrantScope::Routine { kind, database, name } => {
+                access.check_routine(required, *kind, database, name)
+            }
             GrantScope::Table { database, table } => {
                 access.check_table(required, database, table)?;
                 // A privilege on some columns does not extend to the others, or to the table.
@@ -248,7 +269,7 @@ impl Session {
         if let Some((user, roles)) = &grant.as_user {
             self.check_grant_as(user, roles.as_ref(), &scope)?;
         }
-        let scope = resolve_table(scope, &privileges, &self.instance.catalog.snapshot())?;
+        let scope = resolve_object(scope, &privileges, &self.instance.catalog.snapshot())?;
         let (to, grantor) = (self.resolve_accounts(&grant.to), self.frame.state.access());
         self.check_system_users(&to)?;
         let change = |accounts: &mut AccountSet| {
@@ -359,9 +380,15 @@ fn revoke_unknown_user_error(name: &AccountName, target: Option<&(PrivilegeList,
     }
 }
 
-/// Resolves the table to its stored spelling. A grant on a missing table is allowed only if it includes
-/// CREATE.
-fn resolve_table(scope: GrantScope, privileges: &PrivilegeList, schema: &InfoSchema) -> Result<GrantScope> {
+/// Resolves a table or routine to its stored spelling. It must exist, unless the grant is on a table and
+/// includes CREATE.
+fn resolve_object(scope: GrantScope, privileges: &PrivilegeList, schema: &InfoSchema) -> Result<GrantScope> {
+    if let GrantScope::Routine { kind, database, name } = scope {
+        let Some((database, routine)) = schema.program(&database, kind, &name) else {
+            return Err(Error::DoesNotExist { kind: kind.name(), name });
+        };
+        return Ok(GrantScope::Routine { kind, database: database.name.clone(), name: routine.name.clone() });
+    }
     let GrantScope::Table { database, table } = scope else { return Ok(scope) };
     let Some(info) = schema.table(&database, &table) else {
         return match privileges.privileges.has(Privileges::CREATE) {

@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::instance::now_micros;
 use crate::session::{QueryResult, Session, StatementRequest};
+use rutile_catalog::model::ProgramKind;
 use rutile_catalog::privilege::{
     Account, AccountName, AccountOptions, AccountSet, AuthPlugin, Privileges, Tls,
 };
@@ -107,6 +108,15 @@ impl Session {
             if let Some(account) = imported.get_mut(&row.account()) {
                 let grant = account.grants.table_mut(row.text("db"), row.text("table_name"));
                 *grant.column_mut(row.text("column_name")) = row.privilege_list("column_priv");
+            }
+        }
+        for row in self.shadow_rows("procs_priv").await? {
+            let kinds = [ProgramKind::Function, ProgramKind::Procedure];
+            let kind = kinds.into_iter().find(|kind| kind.name() == row.text("routine_type"));
+            if let (Some(account), Some(kind)) = (imported.get_mut(&row.account()), kind) {
+                let grant = account.grants.routine_mut(kind, row.text("db"), row.text("routine_name"));
+                grant.privileges = row.privilege_list("proc_priv");
+                grant.grantor = row.text("grantor").to_owned();
             }
         }
         for row in self.shadow_rows("global_grants").await? {

@@ -7,6 +7,7 @@ use rutile_expr::types::{Collation, Datum, FieldType};
 
 use crate::instance::now_micros;
 use crate::session::{QueryResult, Session};
+use rutile_catalog::model::ProgramKind;
 use rutile_catalog::privilege::password::{hash_password, is_hash, random_password, verify};
 use rutile_catalog::privilege::{
     Account, AccountName, AccountOptions, AccountSet, AuthPlugin, PastPassword, Tls,
@@ -216,24 +217,37 @@ impl Session {
         Ok(())
     }
 
-    /// Checks that no account is the definer of a view, which would become unusable. With
+    /// Checks that no account is the definer of a view or stored program, which would become unusable. With
     /// ALLOW_NONEXISTENT_DEFINER this is only a warning.
     fn check_definers(&self, operation: &'static str, names: &[AccountName]) -> Result<()> {
         let schema = self.instance.catalog.snapshot();
-        let definers =
-            schema.all_tables().filter_map(|(_, table)| table.view.as_ref().map(|view| &view.definer));
-        let definers: Vec<_> = definers.map(|(user, host)| AccountName::new(user, host)).collect();
-        for name in names.iter().filter(|name| definers.contains(name)) {
-            if self.frame.state.access().check_global("ALLOW_NONEXISTENT_DEFINER").is_err() {
-                return Err(Error::CannotUserReferencedAsDefiner { operation, user: name.to_string() });
+        let views = schema.all_tables().filter_map(|(_, table)| table.view.as_ref());
+        let triggers = schema.all_tables().flat_map(|(_, table)| &table.triggers);
+        let programs = schema.databases().flat_map(|database| schema.programs(database.info.id));
+        let programs = programs.chain(triggers).map(|program| match program.kind() {
+            ProgramKind::Function | ProgramKind::Procedure => (&program.definer, "a stored routine"),
+            ProgramKind::Trigger => (&program.definer, "a trigger"),
+            ProgramKind::Event => (&program.definer, "an event"),
+        });
+        let mut definers = Vec::new();
+        for ((user, host), object) in views.map(|view| (&view.definer, "a view")).chain(programs) {
+            let definer = (AccountName::new(user, host), object);
+            if names.contains(&definer.0) && !definers.contains(&definer) {
+                definers.push(definer);
             }
-            let warning = Error::UserReferencedAsDefiner { user: name.to_string() };
+        }
+        for (name, object) in definers {
+            let user = name.to_string();
+            if self.frame.state.access().check_global("ALLOW_NONEXISTENT_DEFINER").is_err() {
+                return Err(Error::CannotUserReferencedAsDefiner { operation, user, object });
+            }
+            let warning = Error::UserReferencedAsDefiner { user, object };
             self.push_warning(WarningLevel::Warning, warning.code(), warning.to_string());
         }
         Ok(())
     }
 
-    /// Checks that no new account would adopt a view whose definer does not exist.
+    /// Checks that no new account would adopt a view or stored program whose definer does not exist.
     pub(super) fn check_new_definers(&self, operation: &'static str, names: &[AccountName]) -> Result<()> {
         let schema = self.instance.catalog.snapshot();
         let new: Vec<_> =

@@ -4,6 +4,7 @@ import com.mysql.cj.jdbc.MysqlXADataSource;
 import com.mysql.cj.jdbc.MysqlXid;
 import java.math.BigDecimal;
 import java.math.BigInteger;
+import java.sql.CallableStatement;
 import java.sql.Connection;
 import java.sql.DatabaseMetaData;
 import java.sql.DriverManager;
@@ -41,6 +42,7 @@ public final class Work {
         transactions(conn);
         batches(conn);
         metadata(conn);
+        routines(conn);
       }
     }
     cursors(args[0]);
@@ -319,6 +321,52 @@ public final class Work {
     }
     try (Statement s = conn.createStatement()) {
       check(s.executeUpdate("DELETE FROM t WHERE n >= 1000"), 500, "deleted");
+    }
+  }
+
+  /** Calls a procedure and a function, and reads their metadata. */
+  private static void routines(Connection conn) throws SQLException {
+    try (Statement s = conn.createStatement()) {
+      s.execute("CREATE PROCEDURE sets(a INT, INOUT b INT, OUT d DECIMAL(6,2))"
+          + " BEGIN SELECT a; SELECT b; SET b = a * b, d = a / 8; END");
+      s.execute("CREATE FUNCTION greet(who VARCHAR(10)) RETURNS VARCHAR(20) NO SQL RETURN CONCAT('hi ', who)");
+    }
+    try (CallableStatement c = conn.prepareCall("{call sets(?, ?, ?)}")) {
+      c.setInt("a", 2);
+      c.setInt(2, 5);
+      c.registerOutParameter(2, Types.INTEGER);
+      c.registerOutParameter(3, Types.DECIMAL);
+      StringBuilder sets = new StringBuilder();
+      for (boolean more = c.execute(); more; more = c.getMoreResults()) {
+        ResultSet r = c.getResultSet();
+        r.next();
+        sets.append(r.getInt(1)).append(';');
+      }
+      check(sets.toString(), "2;5;", "result sets");
+      check(c.getInt(2), 10, "INOUT parameter");
+      check(c.getBigDecimal("d"), new BigDecimal("0.25"), "OUT parameter");
+    }
+    try (CallableStatement c = conn.prepareCall("{? = call greet(?)}")) {
+      c.registerOutParameter(1, Types.VARCHAR);
+      c.setString(2, "漢字");
+      c.execute();
+      check(c.getString(1), "hi 漢字", "function result");
+    }
+    DatabaseMetaData meta = conn.getMetaData();
+    check(column(meta.getProcedures("c_jdbc", null, "s%"), "PROCEDURE_NAME"), "sets;", "procedures");
+    check(column(meta.getFunctions("c_jdbc", null, "g%"), "FUNCTION_NAME"), "greet;", "functions");
+    check(column(meta.getProcedureColumns("c_jdbc", null, "sets", "%"), "COLUMN_TYPE"), "1;2;4;", "modes");
+    check(column(meta.getFunctionColumns("c_jdbc", null, "greet", "%"), "COLUMN_NAME"), ";who;", "parameters");
+  }
+
+  /** Returns the values of a column, each followed by a semicolon, and closes the result set. */
+  private static String column(ResultSet rows, String name) throws SQLException {
+    try (rows) {
+      StringBuilder values = new StringBuilder();
+      while (rows.next()) {
+        values.append(rows.getString(name)).append(';');
+      }
+      return values.toString();
     }
   }
 

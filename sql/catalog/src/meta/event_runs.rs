@@ -1,0 +1,89 @@
+//! The last run of each event. A server may start a run only after it has committed the run's scheduled time
+//! here, so each run starts at most once in the cluster.
+//!
+//! A record is keyed by the event's creation time, which RENAME TO keeps. No two enabled events have the same
+//! creation time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rutile_client::{Client, KeyRange, ScanOptions, Snapshot, TxnOptions};
+use rutile_error::Result;
+
+use super::{decode, encode, id_key, program_key, programs};
+use crate::model::{ProgramKey, ProgramKind, StoredProgram};
+
+const PREFIX: &[u8] = b"m/e";
+
+fn run_key(event: &StoredProgram) -> Vec<u8> {
+    id_key(PREFIX, &[event.created_ms])
+}
+
+/// Claims the run of an event that is scheduled for `time_s`. Returns false if this run or a later one has been
+/// claimed, or `event` is no longer the stored definition.
+///
+/// # Errors
+///
+/// Fails if the transaction fails or its result is unknown. The caller must not start the run, but may try to
+/// claim it again.
+pub async fn claim(client: &Client, key: &ProgramKey, event: &StoredProgram, time_s: i64) -> Result<bool> {
+    let txn = client.begin(TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() }).await?;
+    let (definition_key, run_key) = (program_key(key), run_key(event));
+    let stored = txn.get(definition_key.as_slice()).await?;
+    let stored: Option<StoredProgram> = stored.map(|value| decode(&definition_key, &value)).transpose()?;
+    let last_s = txn.get(run_key.as_slice()).await?;
+    let last_s: Option<i64> = last_s.map(|value| decode(&run_key, &value)).transpose()?;
+    if stored.as_ref() != Some(event) || last_s >= Some(time_s) {
+        txn.rollback().await?;
+        return Ok(false);
+    }
+    txn.put(run_key, encode(&time_s)?)?;
+    txn.commit().await?;
+    Ok(true)
+}
+
+/// Reads the scheduled time of each event's last run, in seconds since the Unix epoch.
+///
+/// # Errors
+///
+/// Fails if a scan fails or a record is corrupt.
+pub async fn last_runs(client: &Client) -> Result<BTreeMap<ProgramKey, i64>> {
+    let snapshot = client.snapshot(client.timestamp().await?);
+    let runs = runs(&snapshot).await?;
+    if runs.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let events = events(&snapshot).await?;
+    Ok(events.into_iter().filter_map(|(key, run_key)| Some((key, *runs.get(&run_key)?))).collect())
+}
+
+/// Deletes the records of events that no longer exist.
+///
+/// # Errors
+///
+/// Fails if a scan or the transaction fails, or a record is corrupt.
+pub async fn remove_dropped(client: &Client) -> Result<()> {
+    let txn = client.begin(TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() }).await?;
+    let snapshot = client.snapshot(txn.start_ts().await?);
+    let in_use: BTreeSet<Vec<u8>> =
+        events(&snapshot).await?.into_iter().map(|(_, run_key)| run_key).collect();
+    for key in runs(&snapshot).await?.into_keys().filter(|key| !in_use.contains(key)) {
+        txn.delete(key)?;
+    }
+    txn.commit().await?;
+    Ok(())
+}
+
+/// Reads all records by their keys.
+async fn runs(snapshot: &Snapshot) -> Result<BTreeMap<Vec<u8>, i64>> {
+    let pairs = snapshot.scan(KeyRange::prefix(PREFIX), ScanOptions::default()).collect().await?;
+    pairs.iter().map(|pair| Ok((pair.key.to_vec(), decode(&pair.key, &pair.value)?))).collect()
+}
+
+/// Lists all events with the keys of their records.
+async fn events(snapshot: &Snapshot) -> Result<Vec<(ProgramKey, Vec<u8>)>> {
+    let programs = programs(snapshot).await?;
+    let events = programs.iter().filter(|(_, program)| program.kind() == ProgramKind::Event);
+    Ok(events
+        .map(|(id, event)| (ProgramKey::new(*id, ProgramKind::Event, &event.name), run_key(event)))
+        .collect())
+}

@@ -1,0 +1,198 @@
+//! Binding of calls of stored functions, and of the expressions of stored programs.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use rutile_catalog::model::{ProgramKind, StoredProgram};
+use rutile_catalog::privilege::Privileges;
+use rutile_client::Feature;
+use rutile_error::{Error, Result};
+use rutile_expr::convert::assignment::{AssignTarget, assign};
+use rutile_expr::func::{inlined, subquery};
+use rutile_expr::types::field_type::Family;
+use rutile_expr::types::{FieldType, MysqlType};
+use rutile_expr::{Expr, Volatility, registry};
+use rutile_parser::ast;
+
+use crate::binder::scope::{Clause, ScopeChain};
+use crate::binder::{BindContext, Binder, ExprScope, is_aggregate};
+use crate::context::StatementContext;
+use crate::plan::RoutineUse;
+
+/// Maximum length of a body that is parsed to find out whether it can be inlined.
+const INLINED_BODY_BYTES_MAX: usize = 4096;
+
+/// Binds an expression of a stored program for direct evaluation, with `operands` in place of its parameters.
+/// Returns `None` if it needs a plan: it has a subquery, calls a stored function or may block.
+///
+/// # Errors
+///
+/// Fails if the expression is invalid.
+pub fn bind_scalar(
+    expr: &ast::Expr,
+    operands: Vec<Expr>,
+    statement: &StatementContext,
+) -> Result<Option<Expr>> {
+    if expr.any(&mut ast::Expr::is_subquery) {
+        return Ok(None);
+    }
+    let mut binder = Binder::new(BindContext { statement, param_types: &[] }, 0);
+    binder.variable_operands = Some(operands);
+    let chain = Rc::new(ScopeChain::default());
+    let bound = binder.bind_expr(expr, &mut ExprScope::new(&chain, Clause::FieldList))?;
+    let is_direct = binder.routines.is_empty() && !binder.properties.may_block;
+    Ok(is_direct.then(|| bound.fold(&statement.eval, false)))
+}
+
+impl Binder<'_> {
+    /// Binds a call of a function that is not built in.
+    pub(super) fn bind_stored_function(
+        &mut self,
+        call: &ast::Function,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Expr> {
+        let statement = self.ctx.statement;
+        let (definer, view) = self.uses.principal();
+        let default_database = || self.uses.view_database().map_or_else(|| statement.current_database(), Ok);
+        let db = call.schema.as_deref().map_or_else(default_database, Ok)?.to_owned();
+        if view.is_none() && self.definition_columns.is_empty() {
+            // An account without the privilege must not learn whether the function exists.
+            statement.environment.access().check_routine(
+                Privileges::EXECUTE,
+                ProgramKind::Function,
+                &db,
+                &call.name,
+            )?;
+        }
+        let name = format!("{db}.{}", call.name);
+        let found = statement.schema.program(&db, ProgramKind::Function, &call.name);
+        let Some((database, routine)) = found.filter(|_| self.definition_columns.is_empty()) else {
+            return Err(Error::DoesNotExist { kind: "FUNCTION", name });
+        };
+        let (expected, actual) = (routine.parameters().len(), call.args.len());
+        if expected != actual {
+            return Err(Error::WrongArgumentCount { kind: "FUNCTION", name, expected, actual });
+        }
+        let info = routine.routine().ok_or_else(|| Error::internal("a function has no signature"))?;
+        let result = info.returns.clone().unwrap_or_else(FieldType::null);
+        if info.deterministic
+            && matches!(names.clause, Clause::Where | Clause::On)
+            && call.args.iter().all(is_constant)
+        {
+            // A subquery is evaluated once, so its value can bound an index range.
+            return self.bind_scalar_subquery(&select(ast::Expr::Function(Box::new(call.clone()))), names);
+        }
+        let args: Vec<Expr> =
+            call.args.iter().map(|arg| self.bind_expr(arg, names)).collect::<Result<_>>()?;
+        let inlined =
+            self.inline(routine, &args).map(|body| inlined::call(body, &routine.name, result.clone()));
+        let slot = inlined.is_none().then(|| self.new_slot());
+        self.routines.push(RoutineUse {
+            db: database.name.clone(),
+            routine: Arc::clone(routine),
+            slot,
+            definer,
+            view,
+        });
+        Ok(inlined.unwrap_or_else(|| subquery::stored_function_call(slot.unwrap_or_default(), args, result)))
+    }
+
+    /// Returns the value of a function that consists of `RETURN expr`, if evaluating that in place is equivalent.
+    fn inline(&mut self, routine: &StoredProgram, args: &[Expr]) -> Option<Expr> {
+        let statement = self.ctx.statement;
+        if routine.body.len() > INLINED_BODY_BYTES_MAX
+            || routine.sql_mode != statement.eval.sql_mode.0
+            || !statement.client.supports(Feature::StoredPrograms)
+        {
+            return None;
+        }
+        let program = routine.parse().ok()?;
+        let [ast::Instruction { operation: ast::Operation::Return { fragment }, .. }] =
+            &program.instructions[..]
+        else {
+            return None;
+        };
+        let fragment = &program.fragments[*fragment];
+        let ast::Statement::Do(body) = &*fragment.statement else { return None };
+        let body = body.first().filter(|body| !body.any(&mut |part| !is_pure(part)))?;
+        let converted = |(arg, parameter): (&Expr, &rutile_catalog::model::program::ParameterInfo)| {
+            self.lossless_argument(arg, &parameter.ty)
+        };
+        let values: Vec<Expr> =
+            args.iter().zip(routine.parameters()).map(converted).collect::<Option<_>>()?;
+        let operands = fragment.slots.iter().map(|slot| values[*slot].clone()).collect();
+        let mut binder = Binder::new(self.ctx, 0);
+        binder.variable_operands = Some(operands);
+        binder.literal_collation = Some(routine.connection_collation);
+        let chain = Rc::new(ScopeChain::default());
+        let bound = binder.bind_expr(body, &mut ExprScope::new(&chain, Clause::FieldList)).ok()?;
+        // Numbers become strings in the connection's collation.
+        let is_equivalent =
+            routine.connection_collation == statement.eval.connection_collation || !has_strings(&bound);
+        is_equivalent.then_some(bound)
+    }
+
+    /// Returns an argument as a value of type `to`, if it may be evaluated any number of times and converts exactly.
+    fn lossless_argument(&self, arg: &Expr, to: &FieldType) -> Option<Expr> {
+        let from = arg.field_type();
+        match arg {
+            // A string literal would not take part in collation coercion as a variable does.
+            Expr::Literal { value, .. } if !to.is_string() => {
+                let eval = self.ctx.statement.eval.for_folding();
+                let stored =
+                    assign(&eval, value.clone(), from, &AssignTarget { column: "", row: 1, field_type: to })
+                        .ok()?;
+                (eval.warnings.count() == 0).then(|| Expr::literal(stored, to.clone()))
+            }
+            Expr::Column { .. } | Expr::Param { .. } => {
+                let is_same = from.clone().with_not_null(false) == *to
+                    && (!to.is_string() || matches!(arg, Expr::Column { .. }));
+                let is_wider = from.family() == Family::Int
+                    && from.unsigned == to.unsigned
+                    && matches!((integer_rank(from), integer_rank(to)), (Some(from), Some(to)) if from <= to);
+                (is_same || is_wider).then(|| arg.clone())
+            }
+            _ => None,
+        }
+    }
+}
+
+fn integer_rank(ty: &FieldType) -> Option<usize> {
+    use MysqlType as T;
+    [T::Tiny, T::Short, T::Int24, T::Long, T::LongLong].iter().position(|other| *other == ty.tp)
+}
+
+fn has_strings(expr: &Expr) -> bool {
+    expr.field_type().is_string() || expr.args().iter().any(has_strings)
+}
+
+/// Returns whether a node of a function's body depends only on its operands.
+fn is_pure(expr: &ast::Expr) -> bool {
+    use ast::Expr as E;
+    match expr {
+        E::Function(call) => {
+            let entry =
+                registry::lookup(&call.name).filter(|_| call.schema.is_none() && !is_aggregate(&call.name));
+            entry.is_some_and(|entry| entry.function.volatility == Volatility::Immutable)
+        }
+        E::Column(_)
+        | E::UserVar(_)
+        | E::SystemVar { .. }
+        | E::Assign { .. }
+        | E::Default(_)
+        | E::Values(_) => false,
+        expr => !expr.is_subquery(),
+    }
+}
+
+/// Returns whether an argument has the same value for all rows.
+fn is_constant(expr: &ast::Expr) -> bool {
+    !expr.any(&mut |part| !is_pure(part))
+}
+
+/// `SELECT expr`
+fn select(expr: ast::Expr) -> ast::Query {
+    let items = vec![ast::SelectItem::Expr { expr, alias: None, title: String::new() }];
+    let body = ast::SetExpr::Select(Box::new(ast::Select { items, ..ast::Select::default() }));
+    ast::Query { with: None, body, order_by: Vec::new(), limit: None, locking: Vec::new(), into: None }
+}

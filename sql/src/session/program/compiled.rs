@@ -1,0 +1,144 @@
+//! Compiled programs, and their cache.
+
+use std::sync::Arc;
+
+use ahash::AHashMap;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rutile_catalog::model::{StoredProgram, TableId, TableInfo};
+use rutile_catalog::types::variable_type;
+use rutile_error::{Error, Result};
+use rutile_expr::Expr;
+use rutile_expr::types::FieldType;
+use rutile_parser::ast::{Program, VariableKind};
+
+use super::environment::EnvironmentCache;
+use crate::runner::program_plan::ProgramPlan;
+use crate::session::named_locks::SessionLocks;
+use crate::variables::SessionSettings;
+
+/// Maximum number of compiled programs of a session, which is MySQL's default for `stored_program_cache`.
+const PROGRAMS_MAX: usize = 256;
+
+/// A program that is ready to run.
+pub(super) struct Compiled {
+    pub definition: Arc<StoredProgram>,
+    pub database: String,
+    pub program: Program,
+    /// The type of each variable.
+    pub types: Vec<FieldType>,
+    /// The state of each of the program's fragments.
+    pub fragments: Vec<CompiledFragment>,
+    /// For a trigger, its table's name, id and version.
+    pub table: Option<(String, TableId, i64)>,
+    /// The columns of OLD and NEW that a trigger uses.
+    pub columns: Vec<TriggerColumn>,
+    pub environment: EnvironmentCache,
+}
+
+/// A variable that stands for a column of OLD or NEW.
+pub(super) struct TriggerColumn {
+    pub slot: usize,
+    pub offset: usize,
+    pub is_new: bool,
+}
+
+/// The reusable state of one statement or expression.
+pub(super) struct CompiledFragment {
+    pub text: Bytes,
+    /// The types of the fragment's parameters.
+    pub types: Arc<[FieldType]>,
+    pub plan: Arc<ProgramPlan>,
+    pub scalar: Mutex<Option<Arc<BoundScalar>>>,
+}
+
+/// An expression that is bound to the slots of the variables.
+pub(super) struct BoundScalar {
+    /// The settings with which it was bound.
+    pub settings: Arc<SessionSettings>,
+    /// `None` if the expression needs a plan.
+    pub expr: Option<Expr>,
+    /// Whether it reads nothing but its operands, so that any evaluation context with these settings serves.
+    pub is_immutable: bool,
+}
+
+impl Compiled {
+    fn new(database: &str, definition: &Arc<StoredProgram>, table: Option<&TableInfo>) -> Result<Compiled> {
+        let program = definition.parse()?;
+        let (mut types, mut columns) = (Vec::with_capacity(program.variables.len()), Vec::new());
+        for (slot, variable) in program.variables.iter().enumerate() {
+            let ty = match &variable.kind {
+                VariableKind::Parameter => definition.parameters()[slot].ty.clone(),
+                VariableKind::Local(ty) => variable_type(ty, definition.database_collation)?,
+                kind @ (VariableKind::OldColumn | VariableKind::NewColumn { .. }) => {
+                    let is_new = *kind != VariableKind::OldColumn;
+                    let found = table.and_then(|table| table.column(&variable.name));
+                    let (offset, column) = found.ok_or_else(|| {
+                        Error::bad_field(&variable.name, if is_new { "NEW" } else { "OLD" })
+                    })?;
+                    columns.push(TriggerColumn { slot, offset, is_new });
+                    column.ty.clone()
+                }
+            };
+            types.push(ty.with_not_null(false));
+        }
+        let fragments = program.fragments.iter().map(|fragment| CompiledFragment {
+            text: fragment.text.clone().into(),
+            types: fragment.slots.iter().map(|slot| types[*slot].clone()).collect(),
+            plan: Arc::default(),
+            scalar: Mutex::default(),
+        });
+        Ok(Compiled {
+            definition: Arc::clone(definition),
+            database: database.to_owned(),
+            fragments: fragments.collect(),
+            program,
+            types,
+            table: table.map(|table| (table.name.clone(), table.id, table.version)),
+            columns,
+            environment: EnvironmentCache::default(),
+        })
+    }
+
+    /// Returns the name with its database, as error messages show it.
+    pub fn qualified_name(&self) -> String {
+        format!("{}.{}", self.database, self.definition.name)
+    }
+}
+
+/// The programs that a session and its nested sessions have run.
+pub(in crate::session) struct ProgramCache {
+    /// By the address of the definition, which each entry keeps alive. A changed definition has another address.
+    programs: Mutex<AHashMap<usize, Arc<Compiled>>>,
+    pub(super) named_locks: Arc<SessionLocks>,
+}
+
+impl ProgramCache {
+    pub fn new(named_locks: Arc<SessionLocks>) -> Arc<ProgramCache> {
+        Arc::new(ProgramCache { programs: Mutex::default(), named_locks })
+    }
+
+    /// Returns the compiled form of a program. `table` is that of a trigger.
+    pub(super) fn get(
+        &self,
+        database: &str,
+        definition: &Arc<StoredProgram>,
+        table: Option<&TableInfo>,
+    ) -> Result<Arc<Compiled>> {
+        let (key, mut programs) = (Arc::as_ptr(definition).addr(), self.programs.lock());
+        let is_current = |compiled: &&Arc<Compiled>| {
+            compiled.database == database
+                && compiled.table.as_ref().map(|(_, id, version)| (*id, *version))
+                    == table.map(|table| (table.id, table.version))
+        };
+        if let Some(compiled) = programs.get(&key).filter(is_current) {
+            return Ok(Arc::clone(compiled));
+        }
+        let compiled = Arc::new(Compiled::new(database, definition, table)?);
+        if programs.len() >= PROGRAMS_MAX {
+            programs.clear();
+        }
+        programs.insert(key, Arc::clone(&compiled));
+        Ok(compiled)
+    }
+}
