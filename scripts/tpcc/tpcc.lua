@@ -1,6 +1,10 @@
 -- TPC-C for sysbench, without keying and think times. `prepare` writes the tables to files; `run` executes
 -- the standard mix of the five transactions.
-sysbench.cmdline.options = { warehouses = { "Number of warehouses", 10 }, dir = { "Output directory for prepare", "." } }
+sysbench.cmdline.options = {
+  warehouses = { "Number of warehouses", 10 },
+  dir = { "Output directory for prepare", "." },
+  procedures = { "Call the procedures of procedures.sql instead of sending each statement", false },
+}
 
 local ITEMS, DISTRICTS, CUSTOMERS, DELIVERED = 100000, 10, 3000, 2100
 local SYLLABLES = { [0] = "BAR", "OUGHT", "ABLE", "PRI", "PRES", "ESE", "ANTI", "CALLY", "ATION", "EING" }
@@ -71,7 +75,8 @@ local function pick_customer(w, d)
   return row_at(0.5, "SELECT c_id FROM customer WHERE c_w_id = %d AND c_d_id = %d AND c_last = '%s' ORDER BY c_first", w, d, last_name(nurand(255, 0, 999)))
 end
 
-local function new_order(w, d)
+-- Returns the customer, the order lines, and 1 if the home warehouse supplies all of them.
+local function pick_order(w)
   local c, lines, all_local = nurand(1023, 1, CUSTOMERS), {}, 1
   for n = 1, random(5, 15) do
     lines[n] = { item = nurand(8191, 1, ITEMS), from = pick_warehouse(w, 1), quantity = random(1, 10) }
@@ -79,6 +84,11 @@ local function new_order(w, d)
   end
   table.sort(lines, function(a, b) return a.item < b.item end)
   if random(1, 100) == 1 then lines[#lines].item = ITEMS + 1 end
+  return c, lines, all_local
+end
+
+local function new_order(w, d)
+  local c, lines, all_local = pick_order(w)
   run("SELECT c_discount, c_last, c_credit, w_tax FROM customer, warehouse WHERE w_id = %d AND c_w_id = w_id AND c_d_id = %d AND c_id = %d", w, d, c)
   local o = first("SELECT d_next_o_id, d_tax FROM district WHERE d_w_id = %d AND d_id = %d FOR UPDATE", w, d)
   run("UPDATE district SET d_next_o_id = %d WHERE d_w_id = %d AND d_id = %d", o + 1, w, d)
@@ -143,12 +153,39 @@ local function stock_level(w, d)
     .. "AND s_w_id = %d AND s_i_id = ol_i_id AND s_quantity < %d", w, d, o - 20, o, w, random(10, 20))
 end
 
+-- Returns the arguments that name a customer by id or by last name.
+local function customer_arguments()
+  if random(1, 100) > 60 then return nurand(1023, 1, CUSTOMERS) .. ", NULL" end
+  return ("NULL, '%s'"):format(last_name(nurand(255, 0, 999)))
+end
+
+-- For each transaction, the call of its stored procedure.
+local calls = {
+  [new_order] = function(w, d)
+    local c, lines, all_local = pick_order(w)
+    for n, line in ipairs(lines) do lines[n] = ("%06d%05d%02d"):format(line.item, line.from, line.quantity) end
+    run("CALL new_order(%d, %d, %d, %d, '%s')", w, d, c, all_local, table.concat(lines))
+  end,
+  [payment] = function(w, d)
+    local cw = pick_warehouse(w, 15)
+    run("CALL payment(%d, %d, %d, %d, %s, %.2f)", w, d, cw, cw == w and d or random(1, DISTRICTS), customer_arguments(), random(100, 500000) / 100)
+  end,
+  [order_status] = function(w, d) run("CALL order_status(%d, %d, %s)", w, d, customer_arguments()) end,
+  [delivery] = function(w) run("CALL delivery(%d, %d)", w, random(1, 10)) end,
+  [stock_level] = function(w, d) run("CALL stock_level(%d, %d, %d)", w, d, random(10, 20)) end,
+}
+
 function thread_init() connection = sysbench.sql.driver():connect() end
 function sysbench.hooks.before_restart_event() run("ROLLBACK") end
 
 function event()
   local roll = random(1, 100)
   local work = roll <= 45 and new_order or roll <= 88 and payment or roll <= 92 and order_status or roll <= 96 and delivery or stock_level
+  local w, d = sysbench.tid % sysbench.opt.warehouses + 1, random(1, DISTRICTS)
+  if sysbench.opt.procedures then
+    calls[work](w, d)
+    return
+  end
   run("BEGIN")
-  run(work(sysbench.tid % sysbench.opt.warehouses + 1, random(1, DISTRICTS)) or "COMMIT")
+  run(work(w, d) or "COMMIT")
 end

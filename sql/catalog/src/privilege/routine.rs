@@ -8,8 +8,8 @@ use super::access::SecurityContext;
 use super::account::{AccountName, Grants, names_equal};
 use super::account_set::AccountSet;
 use super::privileges::Privileges;
-use crate::model::ProgramKind;
 use rutile_error::{Error, Result};
+use rutile_parser::ast::ProgramKind;
 
 /// The privileges granted on one procedure or function.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +33,8 @@ impl RoutineGrant {
     pub fn add(&mut self, privileges: Privileges, grantor: &AccountName) {
         self.privileges = self.privileges.or(privileges);
         self.grantor = format!("{}@{}", grantor.user, grantor.host);
-        self.at_ms = crate::service::now_ms();
+        let elapsed = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+        self.at_ms = elapsed.map_or(0, |elapsed| elapsed.as_millis() as i64);
     }
 }
 

@@ -1,6 +1,7 @@
 //! Cooperative yielding: operators periodically yield to other tasks on their thread, and check for
 //! cancellation.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
@@ -13,6 +14,12 @@ use rutile_error::Error;
 
 /// Time that a statement may compute before it yields.
 const TIME_SLICE: Duration = Duration::from_millis(5);
+
+thread_local! {
+    /// When a statement last yielded on this thread. Nested statements are polled through one another, so if each
+    /// yielded whenever its own slice expired, the innermost of a deep stack would never run.
+    static LAST_YIELD: Cell<Option<Instant>> = const { Cell::new(None) };
+}
 
 /// Tracks a statement's current time slice.
 #[derive(Debug)]
@@ -33,7 +40,12 @@ impl TimeSlice {
     fn is_expired(&self) -> bool {
         let now = self.statement_start.elapsed().as_micros() as u64 + 1;
         let slice_start = self.slice_start.load(Ordering::Relaxed);
-        let expired = slice_start != 0 && now - slice_start.min(now) > TIME_SLICE.as_micros() as u64;
+        let expired = slice_start != 0
+            && now - slice_start.min(now) > TIME_SLICE.as_micros() as u64
+            && LAST_YIELD.get().is_none_or(|at| at.elapsed() > TIME_SLICE);
+        if expired {
+            LAST_YIELD.set(Some(Instant::now()));
+        }
         if expired || slice_start == 0 {
             self.slice_start.store(if expired { 0 } else { now }, Ordering::Relaxed);
         }

@@ -6,12 +6,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use super::Warnings;
 use crate::error::{Error, Result};
+use crate::types::Datum;
 
 /// The state of stateful functions, and the diagnostics of subqueries whose values have not been read yet.
 #[derive(Debug, Default)]
 pub struct EvalState {
     /// The generator of each `RAND(constant)`, by call site.
     generators: Mutex<HashMap<i64, SeededRand>>,
+    /// The latest value of each volatile operand that an expression reads more than once, by call site.
+    operands: Mutex<HashMap<i64, Datum>>,
     /// Whether `deferred` has entries, so that reading a parameter normally takes no lock.
     has_deferred: AtomicBool,
     /// By parameter slot.
@@ -48,6 +51,14 @@ impl EvalState {
         let mut generators = self.generators.lock().unwrap_or_else(PoisonError::into_inner);
         let generator = generators.entry(site).or_insert_with(|| SeededRand::new(seed));
         (0..count).map(|_| generator.next()).collect()
+    }
+
+    pub(crate) fn save_operand(&self, site: i64, value: Datum) {
+        self.operands.lock().unwrap_or_else(PoisonError::into_inner).insert(site, value);
+    }
+
+    pub(crate) fn saved_operand(&self, site: i64) -> Datum {
+        self.operands.lock().unwrap_or_else(PoisonError::into_inner).get(&site).cloned().unwrap_or_default()
     }
 
     /// Holds back the warnings and the error of computing the parameter in `slot` until it is read.

@@ -30,7 +30,10 @@ impl Expr {
     #[must_use]
     pub fn depends_on_row_order(&self) -> bool {
         self.any_call(&|call| {
-            matches!(call.func.name, "setvar" | "getvar_now" | "volatile_subquery" | "stored_function")
+            matches!(
+                call.func.name,
+                "setvar" | "getvar_now" | "volatile_subquery" | "stored_function" | "sequence"
+            )
         })
     }
 

@@ -92,7 +92,7 @@ pub fn derivation(expr: &Expr) -> Derivation {
             "getvar" | "getvar_now" | "setvar" | "convert" => with(Coercibility::Implicit, false),
             // As for the other forms of a subquery: a parameter if uncorrelated, and otherwise a column.
             "subquery" | "volatile_subquery" if call.args.len() == 1 => with(Coercibility::Coercible, false),
-            "subquery" | "volatile_subquery" | "stored_function" | "inlined_function" => {
+            "subquery" | "volatile_subquery" | "stored_function" | "inlined_function" | "saved_operand" => {
                 with(Coercibility::Implicit, false)
             }
             name if INHERITS_COLLATION.contains(&name) => derive_from_args(call),

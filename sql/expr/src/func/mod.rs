@@ -14,6 +14,7 @@ pub mod logic;
 pub mod math;
 pub mod regexp;
 pub mod registry;
+pub mod single_use;
 pub mod string;
 pub mod subquery;
 pub mod system;

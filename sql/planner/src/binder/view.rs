@@ -423,6 +423,9 @@ impl Binder<'_> {
             [index] => index,
             _ => return Err(Error::ViewMultiUpdate { view: view.name }),
         };
+        if view.is_join && required.has(Privileges::DELETE) {
+            return Err(Error::DeleteFromJoinView { view: view.name });
+        }
         let scan = &scans[target];
         let checks = view.checks.iter().map(|condition| self.inserted_row_check(condition, scan, &scans));
         let checks: Vec<RowCheck<LogicalPlan>> = checks.collect::<Result<_>>()?;

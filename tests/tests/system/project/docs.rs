@@ -27,6 +27,7 @@ const PLAYGROUND_PAGES: &[(&str, &[&str])] = &[
     ("docs/getting-started.md", &["2.42", "127.0.0.1:20160"]),
     ("docs/migrating-from-mysql.md", &["2\tGrace", "2\tchocolate\t3.50"]),
     ("docs/key-value-api.md", &["b'hello'", "b'account/grace'", "b'30'"]),
+    ("docs/stored-programs.md", &["1\t-30.00"]),
     ("docs/operations/backup.md", &["2\tchocolate"]),
     ("docs/operations/monitoring.md", &["rutile_sql_questions", "SELECT SLEEP(0.6)", "exec_count"]),
     ("docs/operations/schema-changes.md", &["chocolate"]),

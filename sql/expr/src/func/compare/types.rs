@@ -11,6 +11,7 @@ use crate::expr::Expr;
 use crate::func::coercion;
 use crate::func::registry;
 use crate::func::registry::FunctionEntry;
+use crate::func::single_use::with_operands;
 use crate::func::time::timestamp;
 use crate::types::field_type::{DECIMAL_PRECISION_MAX, Family, LENGTH_UNSPECIFIED};
 use crate::types::time::parse::{DateRules, parse_datetime, parse_duration};
@@ -471,9 +472,11 @@ pub(crate) fn resolve_between(ctx: &EvalContext, _: &'static FunctionEntry, args
     };
     let [x, low, high] =
         <[Expr; 3]>::try_from(args).map_err(|_| Error::WrongParamCount { function: "between".into() })?;
-    let from = compare(ctx, ">=", x.clone(), low, OnInvalidDate::Zero)?;
-    let to = compare(ctx, "<=", x, high, OnInvalidDate::Zero)?;
-    registry::resolve(ctx, "and", vec![from, to])
+    with_operands(vec![x], |mut x| {
+        let from = compare(ctx, ">=", x[0].clone(), low, OnInvalidDate::Zero)?;
+        let to = compare(ctx, "<=", x.remove(0), high, OnInvalidDate::Zero)?;
+        registry::resolve(ctx, "and", vec![from, to])
+    })
 }
 
 pub(crate) fn resolve_in(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
@@ -499,9 +502,10 @@ pub(crate) fn resolve_in(ctx: &EvalContext, entry: &'static FunctionEntry, args:
         && !args.iter().all(|a| is_number(a) || a.field_type().family() == Family::Null);
     if mixed {
         // The values have different types, so each is compared separately.
-        let tests = args.drain(1..).map(|value| compare(ctx, "=", first.clone(), value, OnInvalidDate::Zero));
-        let tests = tests.collect::<Result<Vec<Expr>>>()?;
-        return registry::resolve(ctx, "or", tests);
+        return with_operands(vec![first], |first| {
+            let test = |value| compare(ctx, "=", first[0].clone(), value, OnInvalidDate::Zero);
+            registry::resolve(ctx, "or", args.drain(1..).map(test).collect::<Result<_>>()?)
+        });
     }
     let (args, collation) = unify(ctx, args, "in")?;
     Ok(entry.call(args, FieldType::boolean(), collation))

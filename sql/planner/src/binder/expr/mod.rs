@@ -5,6 +5,7 @@ pub(super) mod stored_function;
 
 use rutile_expr::expr::resumable::is_conditional;
 use rutile_expr::func::control;
+use rutile_expr::func::single_use::with_operands;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
 use rutile_expr::{Call, Expr, SqlMode, Volatility, registry};
 
@@ -261,7 +262,12 @@ impl Binder<'_> {
     ) -> Result<Expr> {
         if op.is_comparison() && (matches!(left, ast::Expr::Row(_)) || matches!(right, ast::Expr::Row(_))) {
             let (left, right) = (self.bind_row(left, names)?, self.bind_row(right, names)?);
-            return self.compare_rows(op, left, right);
+            if matches!(op, BinaryOp::Eq | BinaryOp::NullSafeEq | BinaryOp::Ne) {
+                return self.compare_rows(op, left, right);
+            }
+            return with_operands(left, |left| {
+                with_operands(right, |right| self.compare_rows(op, left, right))
+            });
         }
         match (op, left, right) {
             (BinaryOp::Add | BinaryOp::Sub, value, ast::Expr::Interval { value: amount, unit }) => {
@@ -343,12 +349,15 @@ impl Binder<'_> {
     ) -> Result<Expr> {
         if matches!(expr, ast::Expr::Row(_)) || matches!(list, [ast::Expr::Row(_), ..]) {
             let left = self.bind_row(expr, names)?;
-            let mut equalities = Vec::with_capacity(list.len());
-            for item in list {
-                let right = self.bind_row(item, names)?;
-                equalities.push(self.compare_rows(BinaryOp::Eq, left.clone(), right)?);
-            }
-            return self.negate_if(negated, self.connect("or", equalities)?);
+            let test = with_operands(left, |left| {
+                let mut equalities = Vec::with_capacity(list.len());
+                for item in list {
+                    let right = self.bind_row(item, names)?;
+                    equalities.push(self.compare_rows(BinaryOp::Eq, left.clone(), right)?);
+                }
+                self.connect("or", equalities)
+            })?;
+            return self.negate_if(negated, test);
         }
         let mut args = vec![self.bind_expr(expr, names)?];
         for item in list {
