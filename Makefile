@@ -70,6 +70,7 @@ bench: setup-bench ## Run the benchmarks beside MariaDB, Galera, etcd and, if se
 	scripts/bench-features.sh
 	scripts/bench-rows.sh
 	scripts/bench-programs.sh
+	scripts/bench-binlog.sh
 	scripts/bench-ddl.sh
 	scripts/bench-raw.sh
 	scripts/bench-raft.sh

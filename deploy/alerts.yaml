@@ -47,6 +47,16 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations: { summary: "A continuous backup is {{ $value }} s behind: see SHOW BACKUPS." }
+      - alert: RutileBinlogBehind
+        expr: max(rutile_sql_binlog_lag_seconds) > 60
+        for: 1m
+        labels: { severity: critical }
+        annotations: { summary: "The binary log is {{ $value }} s behind and holds back garbage collection: see the SQL servers' logs." }
+      - alert: RutileBinlogLarge
+        expr: max(rutile_sql_binlog_size_bytes) > 100 * 1024 * 1024 * 1024
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "The binary log exceeds 100 GiB: shorten its retention or run PURGE BINARY LOGS." }
       - alert: RutileXaTransactionOld
         expr: max(rutile_sql_xa_prepared_oldest_seconds) > 300
         for: 1m

@@ -184,7 +184,7 @@ impl CoprConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct ResolvedTsConfig {
-    /// Interval at which the resolved timestamp is advanced. `0s` disables it.
+    /// Interval at which the resolved timestamp is advanced. `0s` disables it, except for change feeds.
     pub advance_interval: ReadableDuration,
 }
 

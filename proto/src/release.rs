@@ -46,6 +46,8 @@ pub enum Feature {
     StoreLockScans,
     /// Stored programs in the catalog, and inlined stored functions in coprocessor plans.
     StoredPrograms,
+    /// The `EventFeed` RPC, which streams committed changes.
+    ChangeFeed,
 }
 
 impl Release {
@@ -105,6 +107,7 @@ impl Release {
             Feature::LongInlineValues
             | Feature::PipelinedCommits
             | Feature::StoreLockScans
+            | Feature::ChangeFeed
             | Feature::StoredPrograms => Release(0, 4, 0),
         }
     }

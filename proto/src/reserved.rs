@@ -16,6 +16,8 @@ pub const CATALOG: &[u8] = b"m/";
 pub const ACCOUNTS: &[u8] = b"m_account/";
 /// AUTO_INCREMENT and row id sequences.
 pub const AUTO_IDS: &[u8] = b"mauto";
+/// The binary log.
+pub const BINLOG: &[u8] = b"mbinlog/";
 /// Continuous backup tasks, including their credentials.
 pub const LOG_BACKUPS: &[u8] = b"mbackup";
 /// The console's history and session key.
@@ -33,8 +35,19 @@ pub const TASKS: &[u8] = b"mtask";
 pub const TABLES: &[u8] = b"t\x80";
 
 /// All reserved prefixes.
-pub const PREFIXES: [&[u8]; 10] =
-    [CATALOG, ACCOUNTS, AUTO_IDS, LOG_BACKUPS, CONSOLE, NAMED_LOCKS, RESTORES, STATISTICS, TASKS, TABLES];
+pub const PREFIXES: [&[u8]; 11] = [
+    CATALOG,
+    ACCOUNTS,
+    AUTO_IDS,
+    LOG_BACKUPS,
+    BINLOG,
+    CONSOLE,
+    NAMED_LOCKS,
+    RESTORES,
+    STATISTICS,
+    TASKS,
+    TABLES,
+];
 
 /// The reserved keys of transactional requests.
 pub static TXN_KEYS: LazyLock<KeySet> = LazyLock::new(|| KeySet::from_prefixes(PREFIXES.map(<[u8]>::to_vec)));

@@ -7,8 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use dashmap::DashMap;
-use futures::FutureExt;
-use rutile_client::{PdRequest, PdResponse, StoreRequest, StoreResponse, Transport, TransportError};
+use futures::{FutureExt, StreamExt};
+use rutile_client::{
+    FeedResponses, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport, TransportError,
+};
 use rutile_kv::server::service::Service;
 use rutile_pd::PdService;
 use rutile_proto::ids::{ClusterId, RegionId, StoreId, Timestamp};
@@ -187,6 +189,17 @@ impl Transport for LocalTransport {
         match self.stores.get(&store) {
             Some(service) => Ok(service.ingest(request).await),
             None => self.remote_store(store)?.ingest(store, request).await,
+        }
+    }
+
+    async fn event_feed(
+        &self,
+        store: StoreId,
+        request: kvrpcpb::EventFeedRequest,
+    ) -> Result<FeedResponses, TransportError> {
+        match self.stores.get(&store) {
+            Some(service) => Ok(service.scheduler().event_feed(request, false).map(Ok).boxed()),
+            None => self.remote_store(store)?.event_feed(store, request).await,
         }
     }
 

@@ -30,6 +30,9 @@ pub struct Config {
     /// Directory that the `file://` locations of BACKUP and RESTORE must be in. If unset, a playground allows
     /// any path and a SQL server allows none.
     pub backup_dir: Option<PathBuf>,
+    /// Whether the cluster's binary log is enabled at startup, like `SET GLOBAL rutile_binlog = ON`. If false, the
+    /// log stays as it is.
+    pub binlog: bool,
     /// Whether the slow query log is enabled at startup, like `SET GLOBAL slow_query_log = ON`.
     pub slow_query_log: bool,
     /// Path of the slow query log. Defaults to `slow.log` in a playground's data directory, or else in the
@@ -77,6 +80,7 @@ impl Default for Config {
             gc_life_time_seconds: 600,
             secure_file_priv: None,
             backup_dir: None,
+            binlog: false,
             slow_query_log: false,
             slow_query_log_file: None,
             long_query_time_seconds: 10.0,

@@ -20,6 +20,8 @@
 //! servers can run side by side.
 
 pub mod backup;
+pub mod binlog;
+mod change_cursor;
 pub mod config;
 pub mod ddl;
 mod events;

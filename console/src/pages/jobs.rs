@@ -73,11 +73,17 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
             }
         }
     };
+    let binlog = request.console.instance.binlog.state();
     Ok(html! {
         h2 { "Imports, backups and restores" }
         (table("Imports, backups and restores", &TITLES, &tasks, "None so far."))
         h2 { "Continuous backups" }
         (table("Continuous backups", &["Target", "Checkpoint (UTC)", "State"], &logs, "None. Start one with BACKUP DATABASE * TO '…' CONTINUOUS."))
+        h2 { "Binary log" }
+        p {
+            @if binlog.enabled { "On, " (units::seconds(binlog.lag.as_secs_f64())) " behind. " } @else { "Off. " }
+            "Its files hold " (units::bytes(binlog.size_bytes as f64)) "."
+        }
         h2 { "Schema changes" }
         (table("Schema changes", &TITLES, &changes, "None so far."))
     })

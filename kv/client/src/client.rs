@@ -71,6 +71,7 @@ impl Client {
             cluster: Arc::clone(&self.core.cluster),
             resolver: Arc::clone(&self.core.resolver),
             active_ts: Arc::clone(&self.core.active_ts),
+            lock_waits: Arc::clone(&self.core.lock_waits),
             release: Arc::clone(&self.core.release),
             private: Some(Arc::clone(&private)),
         };
@@ -264,6 +265,12 @@ impl Client {
         let stores = self.pd().all_stores().await?;
         let ids = stores.iter().filter_map(|store| store.id().if_set()).collect();
         Ok(self.core.cluster.lock_waits(ids).await)
+    }
+
+    /// Returns the statistics of the lock waits of this client's transactions.
+    #[must_use]
+    pub fn lock_wait_stats(&self) -> &crate::txn::LockWaitStats {
+        &self.core.lock_waits
     }
 
     /// Deletes all versions in a range on every store, bypassing transactions. Use it only for data that is

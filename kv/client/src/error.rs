@@ -160,6 +160,9 @@ pub enum Error {
     /// A coprocessor request failed in the store.
     #[error("coprocessor: {0}")]
     Coprocessor(String),
+    /// A change feed cannot continue.
+    #[error("change feed: {0}")]
+    ChangeFeed(String),
     /// The server's response violates the protocol.
     #[error("protocol: {0}")]
     Protocol(String),

@@ -31,7 +31,7 @@ use tonic::{Code, Status};
 
 use crate::batch_stream::{BatchStream, from_batched, to_batched};
 use crate::error::{Error, Result, TransportError};
-use crate::transport::{PdRequest, PdResponse, StoreRequest, StoreResponse, Transport};
+use crate::transport::{FeedResponses, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between HTTP/2 keep-alive pings.
@@ -452,6 +452,16 @@ impl Transport for GrpcTransport {
         let mut client = self.connection(store).await?.imports.clone();
         let response = client.multi_ingest(request).await;
         response.map(tonic::Response::into_inner).map_err(|status| to_transport_error(&status))
+    }
+
+    async fn event_feed(
+        &self,
+        store: StoreId,
+        request: kvrpcpb::EventFeedRequest,
+    ) -> Result<FeedResponses, TransportError> {
+        let mut client = self.connection(store).await?.client.clone();
+        let responses = client.event_feed(request).await.map_err(not_executed)?;
+        Ok(responses.into_inner().map_err(not_executed).boxed())
     }
 
     fn with_dedicated_connections(&self) -> Option<Arc<dyn Transport>> {

@@ -7,7 +7,7 @@
 //! 2. `pd_client` and `tso` (timestamp batching)
 //! 3. `region_cache`, `read_from`, `sender` (retries on region errors), `batch` and `backoff`
 //! 4. `txn` (transactions, snapshots and lock resolution) and `raw`
-//! 5. `client` (the entry point) and `ingest` (bulk load through SST files)
+//! 5. `client` (the entry point), `ingest` (bulk load through SST files) and `feed` (change feeds)
 //!
 //! ```no_run
 //! # async fn example() -> rutile_client::Result<()> {
@@ -25,6 +25,7 @@ mod batch;
 mod batch_stream;
 pub mod client;
 pub mod error;
+mod feed;
 pub mod grpc;
 mod ingest;
 pub mod pd_client;
@@ -39,11 +40,12 @@ pub mod txn;
 
 pub use client::Client;
 pub use error::{Error, Result, TransportError};
+pub use feed::{ChangeFeed, FeedEvent, FeedOptions, KeyChange};
 pub use raw::{RawClient, RawOptions};
 pub use read_from::ReadFrom;
 pub use rutile_proto::ids::Timestamp;
 pub use rutile_proto::release::Feature;
-pub use transport::{PdRequest, PdResponse, StoreRequest, StoreResponse, Transport};
+pub use transport::{FeedResponses, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport};
 pub use txn::{
     AbsentKey, CommitGate, CoprPage, CoprRequest, CoprStats, CoprStream, KeyRange, KvPair, LockOptions,
     LockScanOptions, LockScanner, LockWait, LockedPair, LockedRanges, LockedValue, PreparedTransaction,

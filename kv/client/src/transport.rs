@@ -6,9 +6,12 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures::stream::BoxStream;
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::import_sstpb::{IngestResponse, MultiIngestRequest, SstMeta, WriteBatch, WriteResponse};
-use rutile_proto::kvrpcpb::{CommandPri, Context, GetRequest, GetResponse};
+use rutile_proto::kvrpcpb::{
+    CommandPri, Context, EventFeedRequest, EventFeedResponse, GetRequest, GetResponse,
+};
 use rutile_proto::{coprocessor, errorpb, kvrpcpb, pdpb};
 
 use crate::error::TransportError;
@@ -152,6 +155,9 @@ pub trait StoreRpc: Clone + Send + Sync {
 for_each_store_rpc!(define_store_rpcs);
 for_each_pd_rpc!(define_pd_rpcs);
 
+/// The responses of an `EventFeed` call.
+pub type FeedResponses = BoxStream<'static, Result<EventFeedResponse, TransportError>>;
+
 /// Delivers requests to the placement driver's leader and to stores.
 #[async_trait]
 pub trait Transport: Send + Sync + 'static {
@@ -216,6 +222,19 @@ pub trait Transport: Send + Sync + 'static {
         _request: MultiIngestRequest,
     ) -> Result<IngestResponse, TransportError> {
         Err(TransportError::not_sent(format!("this transport cannot ingest SST files on store {store}")))
+    }
+
+    /// Subscribes to the changes of regions that `store` leads.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is unreachable or the transport does not support change feeds.
+    async fn event_feed(
+        &self,
+        store: StoreId,
+        _request: EventFeedRequest,
+    ) -> Result<FeedResponses, TransportError> {
+        Err(TransportError::not_sent(format!("this transport cannot read the change feed of store {store}")))
     }
 
     /// Returns a transport to the same cluster with its own connections, opened lazily by the first caller.

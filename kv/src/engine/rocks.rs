@@ -17,6 +17,7 @@ use rocksdb::{
 };
 
 use super::compaction_filter::GcFilterFactory;
+use super::recent_versions::IngestedFiles;
 use super::{Cf, EngineSnapshot, Error, Result};
 use crate::config::EngineConfig;
 
@@ -34,6 +35,7 @@ const PENDING_COMPACTION_BYTES_SLOWDOWN: usize = 64 << 30;
 pub(super) struct Inner {
     pub(super) db: DB,
     pub(super) gc_filter: GcFilterFactory,
+    pub(super) ingested: IngestedFiles,
     dir: PathBuf,
     /// Number of flushes started by [`Engine::flush_shared`], and the lock that serializes them.
     flushes: (AtomicU64, Mutex<()>),
@@ -99,6 +101,7 @@ impl Engine {
         let inner = Inner {
             db,
             gc_filter,
+            ingested: IngestedFiles::default(),
             dir: dir.to_owned(),
             flushes: (AtomicU64::new(0), Mutex::new(())),
             failure: Mutex::new(None),

@@ -29,7 +29,7 @@ pub struct IterOptions {
 pub struct EngineSnapshot {
     // Fields drop in order, so the snapshot is dropped before the database it borrows from.
     snapshot: SnapshotWithThreadMode<'static, DB>,
-    inner: Arc<Inner>,
+    pub(super) inner: Arc<Inner>,
 }
 
 impl EngineSnapshot {

@@ -34,8 +34,8 @@ impl Engine {
             let mut options = IngestExternalFileOptions::default();
             options.set_move_files(true);
             let inner: &Inner = &self.inner;
-            let result = inner.db.ingest_external_file_cf_opts(inner.handle(*cf), &options, vec![&link]);
-            result.map_err(|e| inner.read_failed(e))?;
+            let ingest = || inner.db.ingest_external_file_cf_opts(inner.handle(*cf), &options, vec![&link]);
+            inner.ingested.during(ingest).map_err(|e| inner.read_failed(e))?;
         }
         Ok(())
     }

@@ -9,19 +9,16 @@ use super::lock::Lock;
 use super::write::{WriteRef, WriteType};
 use super::{LockEffect, ReadOptions, Result, STEPS_BEFORE_SEEK_MAX, lock_effect, lock_error};
 use crate::engine::{Cf, IterOptions};
-use crate::raftstore::ChangeJournal;
 use crate::raftstore::{RegionIterator, RegionSnapshot};
 
 /// Returns the first `limit` keys (in request form) of `[lower, upper)` (in PD form) with a put or delete
-/// committed after `since` and at or before `options.ts`. Where the change journal covers the range, only its
-/// keys are examined.
+/// committed after `since` and at or before `options.ts`.
 ///
 /// # Errors
 ///
 /// Fails if a lock in the range blocks a read at `options.ts`, a record is malformed or the engine fails.
 pub fn changed_since(
     snapshot: &RegionSnapshot,
-    journal: Option<&ChangeJournal>,
     lower: &[u8],
     upper: &[u8],
     options: &ReadOptions,
@@ -37,25 +34,7 @@ pub fn changed_since(
     check_locks(snapshot, bounds(), options)?;
     let mut changed = Vec::new();
     let mut writes = snapshot.iter(Cf::Write, bounds());
-    let mut resume_key = None;
-    while changed.len() < limit
-        && let Some(journal) = journal
-        && let Some(keys) =
-            journal.changed_since(resume_key.as_deref().unwrap_or(lower), upper, since, limit - changed.len())
-    {
-        let Some(last) = keys.last() else { return Ok(changed) };
-        resume_key = Some(append_ts(last, Timestamp::ZERO));
-        for key in &keys {
-            writes.seek(&append_ts(key, options.ts))?;
-            if has_changed(&mut writes, key, options.ts, since)? {
-                changed.push(Bytes::from(codec::decode_bytes_exact(key)?));
-            }
-        }
-    }
-    match &resume_key {
-        Some(rest) => writes.seek(rest)?,
-        None => writes.seek_to_first()?,
-    };
+    writes.seek_to_first()?;
     let mut encoded = Vec::with_capacity(64);
     while writes.valid() && changed.len() < limit {
         encoded.clear();
@@ -92,8 +71,7 @@ pub(super) fn is_at_key(writes: &RegionIterator, encoded: &[u8]) -> bool {
     writes.valid() && split_ts(writes.key()).is_ok_and(|(key, _)| key == encoded)
 }
 
-/// Returns whether the key has a put or delete in `(since, until]`. The cursor must be on its newest version,
-/// or on the newest up to `until`.
+/// Returns whether the key has a put or delete in `(since, until]`. The cursor must be on its newest version.
 fn has_changed(
     writes: &mut RegionIterator,
     encoded: &[u8],

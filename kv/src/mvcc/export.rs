@@ -27,8 +27,7 @@ struct Export<'a> {
     response: ExportResponse,
 }
 
-/// Exports `[lower, upper)`, which is in PD form and within the region. If `changed` is given, only those
-/// keys are examined.
+/// Exports `[lower, upper)`, which is in PD form and within the region.
 ///
 /// # Errors
 ///
@@ -37,7 +36,6 @@ struct Export<'a> {
 pub fn export(
     snapshot: &RegionSnapshot,
     (lower, upper): (&[u8], &[u8]),
-    changed: Option<Vec<Vec<u8>>>,
     options: &ReadOptions,
     request: &ExportRequest,
 ) -> Result<ExportResponse> {
@@ -55,20 +53,14 @@ pub fn export(
     };
     let is_low_priority =
         request.context.as_ref().is_some_and(|context| context.priority() == CommandPri::Low);
-    let (mut changed, mut encoded) = (changed.map(Vec::into_iter), Vec::new());
+    let mut encoded = Vec::new();
     export.writes.seek_to_first()?;
     for count in 1u64.. {
-        match changed.as_mut().map(Iterator::next) {
-            Some(Some(key)) => {
-                export.writes.seek(&key)?;
-                encoded = key;
-            }
-            None if export.writes.valid() => split_ts(export.writes.key())?.0.clone_into(&mut encoded),
-            _ => {
-                upper.clone_into(&mut encoded);
-                break;
-            }
+        if !export.writes.valid() {
+            upper.clone_into(&mut encoded);
+            break;
         }
+        split_ts(export.writes.key())?.0.clone_into(&mut encoded);
         if export.response.read_bytes > request.max_bytes.min(READ_BYTES_MAX) {
             break;
         }

@@ -11,6 +11,7 @@
 pub mod changes;
 pub mod deleted_keys;
 pub mod export;
+pub mod feed;
 pub mod inline_value;
 pub mod key;
 pub mod lock;

@@ -155,13 +155,22 @@ pub trait RegionObserver: Send + Sync {
     }
 }
 
+/// The timestamps of a lock that a [`LockObserver`] tracks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TrackedLock {
+    pub start_ts: Timestamp,
+    /// The lock's transaction cannot commit at or below this timestamp.
+    pub bound: Timestamp,
+}
+
 /// Observer of the lock changes in one region. An apply thread calls it after the changes are visible and
 /// before they are reported as applied.
 pub trait LockObserver: Send + Sync {
-    /// Extracts the timestamp to track from a stored lock, or `None` if the lock is irrelevant.
-    fn tracked_ts(&self, lock: &[u8]) -> Option<Timestamp>;
-    /// Reports locks that were written (with their tracked timestamp) or removed, in order. Keys are encoded.
-    fn on_changes(&self, changes: &mut Vec<(Box<[u8]>, Option<Timestamp>)>);
+    /// Extracts the timestamps to track from a stored lock, or `None` if the lock is irrelevant.
+    fn tracked_ts(&self, lock: &[u8]) -> Option<TrackedLock>;
+    /// Reports locks that were written (with their tracked timestamps) or removed, in order. Keys are encoded.
+    /// They are the effect of the log up to `applied_index`.
+    fn on_changes(&self, applied_index: u64, changes: &mut Vec<(Box<[u8]>, Option<TrackedLock>)>);
     /// Reports that changes were missed.
     fn on_changes_missed(&self);
 }

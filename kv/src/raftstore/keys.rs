@@ -15,7 +15,7 @@ pub(crate) const REGIONS_MAX: &[u8] = &[LOCAL_PREFIX + 1];
 
 /// Key of the store's identity, which ties the engine's data to its Raft logs.
 pub(crate) const STORE_IDENT: &[u8] = &[LOCAL_PREFIX - 1, 0x01];
-/// Key of the ID of the cluster's first region, on the store that created it.
+/// Key of the ID of the cluster's first region, on the store that created it. The engine uses the next key.
 pub(crate) const FIRST_REGION: &[u8] = &[LOCAL_PREFIX - 1, 0x02];
 
 fn local_key(region_id: RegionId, kind: u8) -> [u8; 10] {

@@ -57,13 +57,13 @@ mod store_loop;
 pub(crate) mod worker;
 mod write_throttle;
 
-pub use self::region::change_journal::ChangeJournal;
 pub use admin::split::split_bound;
 pub use api::{
     FailureFlag, Handover, LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionEvent,
-    RegionObserver, RegionResult, WriteCallback, WriteData,
+    RegionObserver, RegionResult, TrackedLock, WriteCallback, WriteData,
 };
 pub use context::{NoopTransport, RaftRouter, RaftTransport};
+pub use region::commit_buffer::{CommitBuffer, Gap, KeyFilter};
 pub use region::dirty_keys::{DirtyKeyTracker, RegionChanges};
 pub use region::empty_ranges::{Probe, after_versions};
 pub use region::snapshot::{FlowCounter, RegionIterator, RegionSnapshot};

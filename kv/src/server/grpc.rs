@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use futures::Stream;
+use futures::{Stream, StreamExt};
 use rutile_net::{AccessPolicy, CertRole, ClientAuth};
 use rutile_proto::import_sstpb::import_sst_server::ImportSstServer;
 use rutile_proto::kvrpcpb::*;
@@ -27,9 +27,8 @@ pub(super) const ACCESS_POLICY: AccessPolicy =
 
 fn role_for(path: &str) -> CertRole {
     match path.rsplit_once('/').unwrap_or_default() {
-        ("/grpc.health.v1.Health", _) | ("/tikvpb.Tikv", "BatchCommands" | "GetStoreSafeTS" | "KvGC") => {
-            CertRole::Client
-        }
+        ("/grpc.health.v1.Health", _)
+        | ("/tikvpb.Tikv", "BatchCommands" | "EventFeed" | "GetStoreSafeTS" | "KvGC") => CertRole::Client,
         ("/tikvpb.Tikv", method) if CLIENT_METHODS.contains(&method) => CertRole::Client,
         (
             "/tikvpb.Tikv",
@@ -147,6 +146,19 @@ macro_rules! unary {
 
             async fn kv_gc(&self, _: Request<GcRequest>) -> Result<Response<GcResponse>, Status> {
                 Err(Status::unimplemented("KvGC"))
+            }
+
+            type EventFeedStream = Pin<Box<dyn Stream<Item = Result<EventFeedResponse, Status>> + Send>>;
+
+            async fn event_feed(
+                &self,
+                request: Request<EventFeedRequest>,
+            ) -> Result<Response<Self::EventFeedStream>, Status> {
+                let (is_client, request) = (is_client(&request), request.into_inner());
+                for subscription in &request.subscriptions {
+                    check_cluster(&self.service, subscription.context.as_ref())?;
+                }
+                Ok(Response::new(Box::pin(self.service.scheduler().event_feed(request, is_client).map(Ok))))
             }
 
             type BatchCommandsStream = Pin<Box<dyn Stream<Item = Result<BatchCommandsResponse, Status>> + Send>>;

@@ -218,10 +218,11 @@ impl StoreNode {
                 scheduler.lock_wait(),
                 &stop,
             );
-            if !config.resolved_ts.advance_interval.0.is_zero() {
-                let interval = config.resolved_ts.advance_interval.0;
-                tasks.push(tokio::spawn(scheduler.clone().advance_resolved_ts(interval, stop.subscribe())));
-            }
+            let interval = config.resolved_ts.advance_interval.0;
+            tasks.push(tokio::spawn(scheduler.clone().advance_resolved_ts(interval, stop.subscribe())));
+            tasks.push(tokio::spawn(
+                scheduler.clone().bound_file_timestamps(engine.clone(), stop.subscribe()),
+            ));
             tasks.push(tokio::spawn(scheduler.clone().run_range_lock_sweeps(stop.subscribe())));
             if config.load_split.keys_per_second != 0 && !config.load_split.window.0.is_zero() {
                 let (service, config) = (service.clone(), config.load_split.clone());

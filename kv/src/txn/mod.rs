@@ -15,6 +15,7 @@
 pub mod actions;
 pub mod commands;
 pub mod error;
+mod feed;
 pub mod gc;
 pub mod lock_manager;
 pub mod read;

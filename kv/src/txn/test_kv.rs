@@ -180,7 +180,7 @@ impl TestKv {
             observer.on_visible();
         }
         if let Some(observer) = &*lock_observer {
-            observer.on_changes(&mut changes);
+            observer.on_changes(0, &mut changes);
         }
     }
 

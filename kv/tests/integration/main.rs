@@ -2,6 +2,7 @@
 //!
 //! A test that measures process-wide state runs in its own child process; see `support::run_in_own_process`.
 
+mod change_feed;
 mod corruption;
 mod deadlock;
 mod group_commit;

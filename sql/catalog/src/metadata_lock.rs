@@ -155,6 +155,17 @@ impl MetadataLocks {
         connections
     }
 
+    /// Returns each table in use, with the connection that uses it.
+    pub fn list(&self) -> Vec<(u64, TableId)> {
+        let mut locks = Vec::new();
+        for transaction in &self.transactions {
+            locks.extend(transaction.tables.lock().iter().map(|table| (transaction.connection, table.id)));
+        }
+        locks.sort_unstable();
+        locks.dedup();
+        locks
+    }
+
     /// Starts tracking a transaction or autocommit statement.
     pub fn begin(self: &Arc<Self>, start_schema: Arc<InfoSchema>, connection: u64) -> TransactionSchema {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);

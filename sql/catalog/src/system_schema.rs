@@ -1,8 +1,9 @@
 //! Definitions of the tables and views of `information_schema`, `performance_schema`, `mysql` and `sys`. The
 //! executor computes their rows.
 //!
-//! `system_schema.txt` lists them as MySQL defines them. Each entry has a `database.table` line, followed by
-//! the columns as `name:type` (prefixed with `!` if NOT NULL). A view also has `AS` and its query.
+//! `system_schema.txt` and `monitoring_schema.txt` list them as MySQL defines them. Each entry has a
+//! `database.table` line, followed by the columns as `name:type` (prefixed with `!` if NOT NULL). A view also has
+//! `AS` and its query. `READ:Timers` abbreviates `COUNT_READ`, `SUM_TIMER_READ` and the `MIN`, `AVG` and `MAX` timers.
 
 use std::sync::Arc;
 use std::sync::LazyLock;
@@ -28,8 +29,9 @@ use super::model::ViewInfo;
 /// The collation of all text columns in system tables.
 pub const COLLATION: Collation = Collation::Utf8mb3GeneralCi;
 
-static DATABASES: LazyLock<Vec<(DatabaseInfo, Vec<Arc<TableInfo>>)>> =
-    LazyLock::new(|| parse(include_str!("system_schema.txt")));
+static DATABASES: LazyLock<Vec<(DatabaseInfo, Vec<Arc<TableInfo>>)>> = LazyLock::new(|| {
+    parse(concat!(include_str!("system_schema.txt"), include_str!("monitoring_schema.txt")))
+});
 
 /// Returns the system databases and their tables, which have negative IDs.
 pub fn databases() -> impl Iterator<Item = (DatabaseInfo, Vec<Arc<TableInfo>>)> {
@@ -38,32 +40,39 @@ pub fn databases() -> impl Iterator<Item = (DatabaseInfo, Vec<Arc<TableInfo>>)> 
 
 fn parse(text: &str) -> Vec<(DatabaseInfo, Vec<Arc<TableInfo>>)> {
     let mut databases: Vec<(DatabaseInfo, Vec<TableInfo>)> = Vec::new();
-    let mut next_id = -1;
+    let (mut next_id, mut current) = (-1, 0);
     for line in text.lines() {
         if let Some((database, table)) = line.split_once('.').filter(|_| !line.starts_with(' ')) {
-            if databases.last().is_none_or(|(info, _)| info.name != database) {
+            current = databases.iter().position(|(info, _)| info.name == database).unwrap_or(databases.len());
+            if current == databases.len() {
                 let info =
                     DatabaseInfo { id: DatabaseId(next_id), name: database.into(), collation: COLLATION };
                 next_id -= 1;
                 databases.push((info, Vec::new()));
             }
-            if let Some((_, tables)) = databases.last_mut() {
-                tables.push(empty_table(TableId(next_id), table));
-                next_id -= 1;
-            }
-        } else if let Some(table) = databases.last_mut().and_then(|(_, tables)| tables.last_mut()) {
+            databases[current].1.push(empty_table(TableId(next_id), table));
+            next_id -= 1;
+        } else if let Some(table) = databases.get_mut(current).and_then(|(_, tables)| tables.last_mut()) {
             if let Some(query) = line.trim_start().strip_prefix("AS ") {
                 (table.kind, table.view) = (TableKind::View, Some(Arc::new(view(query))));
                 continue;
             }
-            for word in line.split_ascii_whitespace() {
-                let column = column(word, ColumnId(table.columns.len() as i64 + 1));
+            for word in line.split_ascii_whitespace().flat_map(expand_timers) {
+                let column = column(&word, ColumnId(table.columns.len() as i64 + 1));
                 table.columns.push(column);
             }
         }
     }
     let freeze = |tables: Vec<TableInfo>| tables.into_iter().map(Arc::new).collect();
     databases.into_iter().map(|(info, tables)| (info, freeze(tables))).collect()
+}
+
+/// Returns the column definitions that `word` stands for.
+fn expand_timers(word: &str) -> Vec<String> {
+    let Some(name) = word.strip_suffix(":Timers") else { return vec![word.to_owned()] };
+    let count = format!("!COUNT_{}:UInt", if name == "WAIT" { "STAR" } else { name });
+    let timers = ["SUM", "MIN", "AVG", "MAX"].map(|function| format!("!{function}_TIMER_{name}:UInt"));
+    std::iter::once(count).chain(timers).collect()
 }
 
 fn empty_table(id: TableId, name: &str) -> TableInfo {
@@ -120,6 +129,7 @@ pub fn column(word: &str, id: ColumnId) -> ColumnInfo {
             "Blob" => FieldType::new(MysqlType::MediumBlob),
             "Moment" => FieldType::timestamp(6),
             "Time" => FieldType::time(6),
+            "Time(0)" => FieldType::time(0),
             "DateTime" => FieldType::datetime(0),
             "DateTime(2)" => FieldType::datetime(2),
             "Int" => FieldType::bigint(),

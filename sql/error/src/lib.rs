@@ -87,6 +87,10 @@ errors! {
     FileNotFound { path: String, reason: String } => 13u16, "HY000", "Can't get stat of '{path}' ({reason})";
     SecureFilePrivilege => 1290u16, "HY000", "The MySQL server is running with the --secure-file-priv option so it cannot execute this statement";
 
+    BinlogRead { message: String } => 1236u16, "HY000", "{message}";
+    UnknownTargetBinlog => 1373u16, "HY000", "Target log not found in binlog index";
+    ErrorWhenExecutingCommand { command: &'static str, reason: &'static str } => 1220u16, "HY000", "Error when executing command {command}: {reason}";
+    BinlogNumberOutOfRange { number: u64, max: u64 } => 3567u16, "HY000", "The requested value '{number}' for the next binary log index is out of range. Please use a value between '1' and '{max}'.";
     NoBinaryLogging => 1381u16, "HY000", "You are not using binary logging";
 
     // Privileges, roles and passwords.
@@ -555,6 +559,9 @@ errors! {
     LockLost => 1213u16, "40001", "Deadlock found when trying to get lock; try restarting transaction";
     QueryInterrupted => 1317u16, "70100", "Query execution was interrupted";
     TransactionInProgress => 1568u16, "25001", "Transaction characteristics can't be changed while a transaction is in progress";
+    BinlogUnsafeSystemFunction => 1674u16, "HY000", "Statement is unsafe because it uses a system function that may return a different value on the replica.";
+    SqlLogBinInTransaction => 1694u16, "HY000", "Cannot modify @@session.sql_log_bin inside a transaction";
+    SqlLogBinInStoredFunction => 1695u16, "HY000", "Cannot change the sql_log_bin inside a stored function or trigger";
     VariableNotSettableInTransaction { name: String } => 1766u16, "HY000", "The system variable {name} cannot be set when there is an ongoing transaction.";
     XaUnknownXid => 1397u16, "XAE04", "XAER_NOTA: Unknown XID";
     XaInvalidArguments => 1398u16, "XAE05", "XAER_INVAL: Invalid arguments (or unsupported command)";
@@ -716,7 +723,7 @@ impl From<rutile_client::Error> for Error {
             E::ResultUndetermined(_) => Error::ResultUndetermined,
             E::CommitTsRejected => Error::SchemaChanged,
             E::Cancelled => Error::QueryInterrupted,
-            E::TransactionEnded | E::Raw(_) | E::Coprocessor(_) | E::Protocol(_) => {
+            E::TransactionEnded | E::Raw(_) | E::Coprocessor(_) | E::ChangeFeed(_) | E::Protocol(_) => {
                 Error::internal(error.to_string())
             }
         }

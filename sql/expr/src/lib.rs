@@ -48,5 +48,5 @@ pub use expr::{Call, Coercibility, Expr, ScalarFunction, SideEffect, Volatility}
 pub use func::time::timestamp;
 pub use func::{agg, registry, window};
 pub use memory::{MemoryBudget, MemoryTracker, Reservation};
-pub use stage::{ExecutionStage, StageGuard};
+pub use stage::{ExecutionStage, IoTarget, StageGuard, TableIo};
 pub use types::{Charset, Collation, Datum, Decimal, Duration, FieldType, MysqlType, Time, TimeZone};

@@ -6,11 +6,47 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 /// The current activity of a connection's statement, as shown in the State column of SHOW PROCESSLIST (empty
-/// by default), and its count of examined rows.
+/// by default), and the counts of its work.
 #[derive(Debug, Default)]
 pub struct ExecutionStage {
     text: Mutex<Cow<'static, str>>,
     examined: AtomicU64,
+    sorted: AtomicU64,
+    table_io: Mutex<Vec<(IoTarget, TableIo)>>,
+}
+
+/// The rows of a table, or one of its indexes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct IoTarget {
+    /// The ID of the table or partition.
+    pub table: i64,
+    /// The ID of the index, or `None` for the rows.
+    pub index: Option<i64>,
+}
+
+/// Counts of the operations on an [`IoTarget`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TableIo {
+    /// Searches for a key or a range.
+    pub searches: u64,
+    /// Full scans.
+    pub scans: u64,
+    /// Rows or index entries read.
+    pub fetches: u64,
+    pub inserts: u64,
+    pub updates: u64,
+    pub deletes: u64,
+}
+
+impl std::ops::AddAssign for TableIo {
+    fn add_assign(&mut self, other: TableIo) {
+        self.searches += other.searches;
+        self.scans += other.scans;
+        self.fetches += other.fetches;
+        self.inserts += other.inserts;
+        self.updates += other.updates;
+        self.deletes += other.deletes;
+    }
 }
 
 impl ExecutionStage {
@@ -29,6 +65,37 @@ impl ExecutionStage {
     /// Returns the number of examined rows and resets it.
     pub fn take_examined(&self) -> u64 {
         self.examined.swap(0, Ordering::Relaxed)
+    }
+
+    /// Adds to the number of examined rows, and attributes them to `target`.
+    pub fn add_fetched(&self, target: IoTarget, rows: u64) {
+        self.add_examined(rows);
+        self.count_io(target, |io| io.fetches += rows);
+    }
+
+    /// Updates the operation counts of `target`.
+    pub fn count_io(&self, target: IoTarget, count: impl FnOnce(&mut TableIo)) {
+        let mut table_io = self.table_io.lock();
+        let position = table_io.iter().position(|(other, _)| *other == target).unwrap_or(table_io.len());
+        if position == table_io.len() {
+            table_io.push((target, TableIo::default()));
+        }
+        count(&mut table_io[position].1);
+    }
+
+    /// Passes the operation counts of each target to `consume`, and resets them.
+    pub fn drain_io(&self, mut consume: impl FnMut(IoTarget, TableIo)) {
+        self.table_io.lock().drain(..).for_each(|(target, io)| consume(target, io));
+    }
+
+    /// Adds to the number of sorted rows.
+    pub fn add_sorted(&self, rows: u64) {
+        self.sorted.fetch_add(rows, Ordering::Relaxed);
+    }
+
+    /// Returns the number of sorted rows and resets it.
+    pub fn take_sorted(&self) -> u64 {
+        self.sorted.swap(0, Ordering::Relaxed)
     }
 
     /// Returns the current stage text.

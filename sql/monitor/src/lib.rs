@@ -1,4 +1,4 @@
-//! Statement monitoring: summaries by digest, the slow query log and the audit log.
+//! Statement monitoring: status counters, summaries by digest, the slow query log and the audit log.
 //!
 //! The session reports an [`Execution`] at the end of each statement. The results are exposed through tables
 //! in `performance_schema` and `mysql`.
@@ -7,6 +7,7 @@ pub mod audit;
 pub mod secrets;
 pub mod slow_log;
 pub mod statements;
+pub mod status;
 
 use std::time::Duration;
 

@@ -431,7 +431,7 @@ pub fn unescape(text: &[u8], quote: u8, backslash_escapes: bool) -> Vec<u8> {
 
 /// Returns `text`, which may start or end inside a version comment, without the markers of such comments. Comments
 /// for later versions are removed entirely. Everything else is kept, so the result has the same tokens.
-pub(crate) fn without_version_markers(text: &[u8], options: crate::ParseOptions) -> Vec<u8> {
+pub fn without_version_markers(text: &[u8], options: crate::ParseOptions) -> Vec<u8> {
     let (mut kept, mut rest) = (Vec::with_capacity(text.len()), text);
     let through = |rest: &[u8], from: usize, end: &[u8]| {
         memchr::memmem::find(&rest[from..], end).map_or(rest.len(), |at| from + at + end.len())

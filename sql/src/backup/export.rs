@@ -1,22 +1,30 @@
 //! Writes a backup segment. The stores scan, sort and compress the data. The SQL server seals and uploads
 //! their files, so the stores need neither credentials nor a shared directory.
+//!
+//! A log segment takes the changes of existing spans from a change feed instead. Their blocks may overlap, and are
+//! listed oldest first, which is the order in which a restore applies them.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
-use rutile_client::{Client, KeyRange, Snapshot, Timestamp};
+use rutile_client::{Client, KeyChange, KeyRange, Snapshot, Timestamp};
 use rutile_expr::context::WarningLevel;
+use rutile_proto::export::Writer;
 use serde::{Deserialize, Serialize};
 
 use super::definitions::{self, BackupScope, CATALOG, span_range, table_spans};
 use super::progress::BackupProgress;
-use super::segment::{BackupBlock, KvChecksum, Manifest, Segment, SpanId};
+use super::segment::{BackupBlock, KvChecksum, Manifest, Segment, SpanBackup, SpanId};
 use super::storage::BackupStorage;
 use super::{BackupSummary, RESUME_TTL_S, ServiceSafePoint, check_stores, format_utc, log};
+use crate::change_cursor::ChangeCursor;
 use rutile_error::{Error, Result};
+use rutile_executor::bulk::Priority;
 use rutile_parser::ast::{Backup, BackupKind};
 use rutile_planner::context::StatementContext;
 
@@ -25,6 +33,12 @@ const PENDING: &str = "pending";
 const FILE_BYTES: usize = 16 << 20;
 /// Age at which a data file is closed, which bounds the work lost in an interruption.
 const FILE_AGE: Duration = Duration::from_secs(2);
+/// Size of the changes from a feed that are sorted and compressed together.
+const CHANGES_BYTES: usize = 8 << 20;
+/// Time after which a log segment stops waiting for the change feed and is exported by the stores. The feed may have
+/// to catch up first, so the duration of the segment is added, up to `FEED_TIMEOUT_MAX`.
+const FEED_TIMEOUT: Duration = Duration::from_secs(30);
+const FEED_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// Default retention of MVCC versions for the next incremental backup; enough for daily backups.
 const KEEP_HOURS: u64 = 26;
 
@@ -61,7 +75,7 @@ pub async fn back_up(
         let manifest = safe_point
             .hold_while(
                 segment.since(),
-                write(client, &storage, &scope, segment, previous_segment, &progress),
+                write(client, &storage, &scope, segment, previous_segment, &progress, &mut None),
             )
             .await?;
         let (ts, keep_s) =
@@ -176,7 +190,8 @@ struct SegmentWriter<'a> {
     parts: Mutex<Vec<(SpanId, KeyRange)>>,
 }
 
-/// Writes a segment, or the parts that an interrupted attempt left out.
+/// Writes a segment, or the parts that an interrupted attempt left out. `changes` carries the change feed from one
+/// log segment to the next.
 ///
 /// # Errors
 ///
@@ -188,7 +203,10 @@ pub async fn write(
     segment: Segment,
     previous_segment: Option<Segment>,
     progress: &BackupProgress,
+    changes: &mut Option<ChangeCursor>,
 ) -> Result<Manifest> {
+    // A failure drops the feed, so that nothing accumulates during an outage.
+    let previous_cursor = changes.take();
     let previous = match previous_segment {
         Some(before) => before.manifest(storage).await?,
         None => Manifest::new(),
@@ -205,7 +223,8 @@ pub async fn write(
         manifest: Mutex::new(manifest),
         parts: Mutex::default(),
     };
-    writer.find_parts(client).await?;
+    let cursor = if segment.is_log { writer.read_feed(client, previous_cursor).await? } else { None };
+    writer.find_parts(client, cursor.is_some()).await?;
     let mut files: Vec<DataFile> = (0..progress.concurrency).map(|_| DataFile::new()).collect();
     let block = writer.append(&mut files[0], &catalog);
     writer.add_to_manifest(ExportedRange {
@@ -232,6 +251,7 @@ pub async fn write(
     for checkpoint in writer.checkpoint_files().await? {
         storage.discard(&checkpoint).await;
     }
+    *changes = cursor;
     Ok(manifest)
 }
 
@@ -256,16 +276,74 @@ impl SegmentWriter<'_> {
         span.blocks.extend(range.block);
     }
 
-    /// Reuses the ranges that an earlier attempt exported and queues the rest.
-    async fn find_parts(&self, client: &Client) -> Result<()> {
+    /// Writes the changes of all spans that are not copied in full, and returns the cursor for the next segment.
+    /// Returns `None` if the stores must export those spans.
+    async fn read_feed(
+        &self,
+        client: &Client,
+        previous: Option<ChangeCursor>,
+    ) -> Result<Option<ChangeCursor>> {
+        let spans = self.spans(|span| !span.is_full);
+        let ranges: Vec<KeyRange> = spans.iter().map(span_range).collect();
+        let (from, to) = (self.segment.since(), Timestamp(self.segment.to));
+        let Some(mut cursor) = ChangeCursor::resume(previous, client, ranges.clone(), from) else {
+            return Ok(None);
+        };
+        let duration = Duration::from_millis(to.physical_ms().saturating_sub(from.physical_ms()));
+        let timeout = FEED_TIMEOUT_MAX.min(FEED_TIMEOUT + duration);
+        let (mut changes, mut bytes) = (Vec::new(), 0);
+        loop {
+            let batch = match cursor.next(to, timeout).await {
+                Ok(batch) => batch,
+                Err(error) => {
+                    // The exported blocks follow those that are already written, and supersede them.
+                    tracing::info!(%error, "continuous backup scans for changes instead of reading the change feed");
+                    return Ok(None);
+                }
+            };
+            let is_complete = batch.is_none();
+            for change in batch.unwrap_or_default() {
+                bytes +=
+                    size_of::<KeyChange>() + change.key.len() + change.value.as_ref().map_or(0, Bytes::len);
+                changes.push(change);
+            }
+            if is_complete || bytes >= CHANGES_BYTES {
+                let (changes, ranges) = (std::mem::take(&mut changes), ranges.clone());
+                let blocks = Priority::Foreground.run(move || Ok(encode_changes(changes, &ranges))).await?;
+                let mut file = DataFile::new();
+                for (span, sorted) in spans.iter().zip(blocks) {
+                    let (span, block) = (span.clone(), self.append(&mut file, &sorted));
+                    let sum = KvChecksum::default();
+                    file.ranges.push(ExportedRange { span, start: Vec::new(), end: Vec::new(), sum, block });
+                }
+                self.upload(file).await?;
+                bytes = 0;
+            }
+            if is_complete {
+                return Ok(Some(cursor));
+            }
+        }
+    }
+
+    /// Returns the spans of tables and indexes that pass a filter, in key order.
+    fn spans(&self, filter: impl Fn(&SpanBackup) -> bool) -> Vec<SpanId> {
+        let manifest = self.manifest.lock();
+        manifest
+            .iter()
+            .filter(|(id, span)| *id != CATALOG && filter(span))
+            .map(|(id, _)| id.clone())
+            .collect()
+    }
+
+    /// Reuses the ranges that an earlier attempt exported and queues the rest. `only_full` leaves out the spans whose
+    /// changes came from the feed.
+    async fn find_parts(&self, client: &Client, only_full: bool) -> Result<()> {
         let mut done: Vec<ExportedRange> = Vec::new();
         for checkpoint in self.checkpoint_files().await? {
             done.extend(self.storage.record::<Vec<ExportedRange>>(&checkpoint).await?.unwrap_or_default());
         }
         done.sort_by(|a, b| b.start.cmp(&a.start));
-        let spans: Vec<SpanId> =
-            self.manifest.lock().keys().filter(|span| *span != CATALOG).cloned().collect();
-        for span in spans {
+        for span in self.spans(|span| span.is_full || !only_full) {
             let (mut rest, mut gaps) = (span_range(&span), Vec::new());
             while let Some(piece) = done.pop_if(|exported| exported.span == span) {
                 // Two attempts may have run concurrently, so ranges can overlap.
@@ -335,5 +413,45 @@ impl SegmentWriter<'_> {
         }
         file.ranges.into_iter().for_each(|range| self.add_to_manifest(range));
         Ok(())
+    }
+}
+
+/// Returns a sorted file for each range, which is empty if the range has no changes.
+fn encode_changes(mut changes: Vec<KeyChange>, ranges: &[KeyRange]) -> Vec<Bytes> {
+    changes.sort_unstable_by(|a, b| (&a.key, Reverse(a.commit_ts)).cmp(&(&b.key, Reverse(b.commit_ts))));
+    let encode = |range: &KeyRange| {
+        let (mut file, first) =
+            (Writer::default(), changes.partition_point(|change| change.key < range.start));
+        for change in changes[first..].iter().take_while(|change| range.contains(&change.key)) {
+            file.add(&change.key, change.commit_ts, change.value.as_deref());
+        }
+        file.finish()
+    };
+    ranges.iter().map(encode).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_are_grouped_by_span_with_the_newest_version_first() {
+        let change = |key: &'static str, ts| KeyChange {
+            key: key.into(),
+            value: None,
+            old_value: None,
+            start_ts: Timestamp::ZERO,
+            commit_ts: Timestamp(ts),
+        };
+        let changes = vec![change("c1", 1), change("a2", 2), change("a1", 3), change("a2", 4)];
+        let files = encode_changes(changes, &[b"a", b"b", b"c"].map(|prefix| KeyRange::prefix(prefix)));
+        let versions = |file: &Bytes| -> Vec<(Bytes, u64)> {
+            let versions = rutile_proto::export::read(file).unwrap();
+            versions.into_iter().map(|version| (version.key, version.commit_ts.0)).collect()
+        };
+        let version = |key: &'static str, ts: u64| (Bytes::from(key), ts);
+        assert_eq!(versions(&files[0]), [version("a1", 3), version("a2", 4), version("a2", 2)]);
+        assert!(files[1].is_empty());
+        assert_eq!(versions(&files[2]), [version("c1", 1)]);
     }
 }

@@ -1,6 +1,7 @@
 //! Continuous (log) backup. Every few seconds, the leader SQL server writes a segment with all new versions.
 //! Tasks are stored as JSON under the key `mbackup` + location.
 //!
+//! The versions come from a change feed, which is dropped when a segment fails and reopened at the last one.
 //! Until a segment is written, the log is just the stores' MVCC versions, protected from GC by a service safe
 //! point. The backup storage, a store or a server may therefore be unavailable for hours. If two servers both
 //! act as leader, they write overlapping segments, which is harmless.
@@ -18,6 +19,7 @@ use super::progress::BackupProgress;
 use super::segment::Segment;
 use super::storage::BackupStorage;
 use super::{ServiceSafePoint, export};
+use crate::change_cursor::ChangeCursor;
 use rutile_catalog::{Catalog, meta};
 use rutile_error::Result;
 use rutile_error::panic::catch_panic;
@@ -64,16 +66,24 @@ impl LogBackup {
         format!("{} to {}", self.scope, self.location)
     }
 
-    async fn write_next_segment(&self, client: &Client, storage: &Result<BackupStorage>) -> Result<()> {
+    async fn write_next_segment(
+        &self,
+        client: &Client,
+        storage: &Result<BackupStorage>,
+        changes: &mut Option<ChangeCursor>,
+    ) -> Result<()> {
         let segment = Segment { to: client.timestamp().await?.0, from: self.last.to, is_log: true };
         let error = match storage {
             Ok(storage) => {
                 let progress = BackupProgress::new(&Default::default());
                 let written =
-                    export::write(client, storage, &self.scope, segment, Some(self.last), &progress).await;
-                written.err().map(|error| error.to_string())
+                    export::write(client, storage, &self.scope, segment, Some(self.last), &progress, changes);
+                written.await.err().map(|error| error.to_string())
             }
-            Err(error) => Some(error.to_string()),
+            Err(error) => {
+                *changes = None;
+                Some(error.to_string())
+            }
         };
         let last = if error.is_none() { segment } else { self.last };
         if let Some(error) = error.as_ref().filter(|_| self.error.is_none()) {
@@ -150,12 +160,11 @@ pub async fn stop(client: &Client, url: &str) -> Result<bool> {
 
 /// Runs the continuous backup loop until the future is dropped.
 pub async fn run(catalog: Arc<Catalog>, backup_dir: Option<PathBuf>) {
-    let mut storages = HashMap::new();
+    let (mut storages, mut cursors) = (HashMap::new(), HashMap::new());
     loop {
         tokio::time::sleep(INTERVAL).await;
-        if let Err(error) =
-            catch_panic("continuous backups", tick(&catalog, backup_dir.as_deref(), &mut storages)).await
-        {
+        let tick = tick(&catalog, backup_dir.as_deref(), &mut storages, &mut cursors);
+        if let Err(error) = catch_panic("continuous backups", tick).await {
             tracing::debug!(%error, "continuous backup iteration failed; will retry");
         }
     }
@@ -167,7 +176,10 @@ async fn tick(
     catalog: &Catalog,
     backup_dir: Option<&Path>,
     storages: &mut HashMap<String, Result<BackupStorage>>,
+    cursors: &mut HashMap<String, Option<ChangeCursor>>,
 ) -> Result<()> {
+    // Only the feeds of the tasks that run now are kept.
+    let mut previous = std::mem::take(cursors);
     let logs = LogBackup::list(catalog.client()).await?;
     storages.retain(|url, storage| storage.is_ok() && logs.iter().any(|log| log.url == *url));
     if logs.is_empty() || !catalog.is_leader().await? {
@@ -179,7 +191,13 @@ async fn tick(
             storage.key = log.key;
         }
     }
-    let writes: Vec<_> =
-        logs.iter().map(|log| log.write_next_segment(catalog.client(), &storages[&log.url])).collect();
-    futures::future::join_all(writes).await.into_iter().collect()
+    let mut changes: Vec<_> = logs.iter().map(|log| previous.remove(&log.location).flatten()).collect();
+    drop(previous);
+    let mut writes = Vec::new();
+    for (log, changes) in logs.iter().zip(&mut changes) {
+        writes.push(log.write_next_segment(catalog.client(), &storages[&log.url], changes));
+    }
+    let results = futures::future::join_all(writes).await;
+    cursors.extend(logs.into_iter().map(|log| log.location).zip(changes));
+    results.into_iter().collect()
 }

@@ -23,6 +23,7 @@ use super::storage::BackupStorage;
 use super::target::{Renaming, RestoreTarget};
 use super::{BackupSummary, RESUME_TTL_S, ServiceSafePoint, backup_error, check_stores, format_utc};
 use crate::ddl::definition::create_table::check_table_name;
+use crate::ddl::logging;
 use rutile_catalog::model::{CatalogChange, TableId};
 use rutile_catalog::statistics;
 use rutile_catalog::table::auto_id;
@@ -120,7 +121,11 @@ pub async fn restore(
             })
             .await?;
         let mut warnings = Vec::new();
-        catalog.change(|schema, ids| target.changes(schema, ids, &mut warnings)).await?;
+        catalog
+            .change(|schema, ids| {
+                Ok(logging::with_definitions(target.changes(schema, ids, &mut warnings)?, schema, ctx))
+            })
+            .await?;
         ctx.statistics.record_changes(&rows);
         let keys =
             target.dropped_foreign_keys.iter().map(|key| Error::ForeignKeyNotRestored { key: key.clone() });

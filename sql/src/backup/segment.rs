@@ -3,7 +3,7 @@
 //! ```text
 //! rutile-backup.json        backup metadata
 //! segments/TO-FROM-KIND     a Manifest; written last, so a segment without one is incomplete
-//! data/TO/FILE              sealed blocks, each a sorted file exported by a store
+//! data/TO/FILE              sealed blocks, each a sorted file of versions
 //! pending, notes/TO/FILE    the segment in progress, and the ranges that its files cover
 //! ```
 

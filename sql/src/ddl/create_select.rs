@@ -12,15 +12,15 @@ use rutile_catalog::model::{
     CatalogChange, ColumnDefault, ColumnId, ColumnInfo, DatabaseInfo, SchemaState, TableAccess, TableChange,
     TableId, TableInfo,
 };
-use rutile_catalog::service::Catalog;
 use rutile_catalog::service::active_changes::ChangeGuard;
+use rutile_catalog::service::{Catalog, unblocking_changes};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{ColumnDef, ColumnOption, CreateTable, TableConstraint};
 use rutile_planner::context::StatementContext;
 use rutile_planner::plan::OutputColumn;
 
 use super::definition::{create_table, partition};
-use super::{database_name, job, note, temporary, writable_database};
+use super::{database_name, job, logging, note, temporary, writable_database};
 
 /// A table that is being filled.
 pub struct PendingTable {
@@ -141,7 +141,10 @@ pub async fn end(
     };
     ctx.temporary.hide(id);
     if filled {
-        return catalog.unblock_tables(*guard).await;
+        let publish = catalog.change(|schema, _| {
+            Ok(logging::with_definitions(unblocking_changes(schema, *guard), schema, ctx))
+        });
+        return publish.await.map(|_| ());
     }
     let drop = |database| CatalogChange::DropTable(database, id);
     catalog

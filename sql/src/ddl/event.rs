@@ -15,7 +15,7 @@ use rutile_planner::binder::{BindContext, bind_constant};
 use rutile_planner::context::StatementContext;
 
 use super::program::{check_may_change, check_name, check_supported, check_variable_types, new_program};
-use super::{database_name, note, writable_database};
+use super::{database_name, logging, note, writable_database};
 
 /// The largest interval, counted in the smallest field of its unit.
 const QUANTITY_MAX: i128 = 1_000_000_000;
@@ -53,7 +53,8 @@ pub(super) async fn create(create: &CreateEvent, ctx: &StatementContext, catalog
         let id = writable_database(schema, &database, ctx)?.info.id;
         check_absent(schema, &database, name)?;
         let created_ms = unique_creation_time(schema, event.created_ms, None);
-        Ok(vec![CatalogChange::PutProgram(id, Arc::new(StoredProgram { created_ms, ..event.clone() }))])
+        let event = Arc::new(StoredProgram { created_ms, ..event.clone() });
+        Ok(logging::with_statement(vec![CatalogChange::PutProgram(id, event)], schema, ctx))
     });
     match created.await {
         Err(error @ Error::EventExists { .. }) if create.if_not_exists => {
@@ -114,7 +115,7 @@ pub(super) async fn alter(alter: &AlterEvent, ctx: &StatementContext, catalog: &
             _ => unique_creation_time(schema, old.created_ms, Some(old)),
         };
         changes.push(CatalogChange::PutProgram(target_id, Arc::new(event)));
-        Ok(changes)
+        Ok(logging::with_statement(changes, schema, ctx))
     };
     catalog.change_and_sync(decide).await?;
     if disables {
@@ -134,7 +135,8 @@ pub(super) async fn drop(
     let dropped = catalog.change_and_sync(|schema| {
         let (id, event, _) = find(schema, &database, &name.name)?;
         check_may_change(event, ctx)?;
-        Ok(vec![CatalogChange::DropProgram(ProgramKey::new(id, ProgramKind::Event, &name.name))])
+        let key = ProgramKey::new(id, ProgramKind::Event, &name.name);
+        Ok(logging::with_statement(vec![CatalogChange::DropProgram(key)], schema, ctx))
     });
     match dropped.await {
         Err(Error::EventDoesNotExist { name }) if if_exists => {

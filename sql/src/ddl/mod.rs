@@ -13,6 +13,7 @@ mod drop;
 mod event;
 mod exclusive;
 pub mod job;
+pub(crate) mod logging;
 pub mod mysql_tables;
 mod prepared;
 pub(crate) mod program;
@@ -44,7 +45,7 @@ use self::definition::table_options;
 use rutile_catalog::model::{
     CatalogChange, DatabaseEntry, InfoSchema, TableAccess, TableChange, TableId, TableInfo, TableKind,
 };
-use rutile_catalog::service::Catalog;
+use rutile_catalog::service::{Catalog, unblocking_changes};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{CreateTable, ObjectName, ProgramKind, Statement};
 use rutile_planner::context::StatementContext;
@@ -140,7 +141,7 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
             let mut changes = foreign_key::propagate(None, &mut table, &database, fk_context)?;
             parents = foreign_key::parents(&table.foreign_keys, table_id, schema);
             if !parents.is_empty() {
-                table.change = Some(*guard);
+                table.change = Some(TableChange { creates: true, ..*guard });
             }
             changes.extend(foreign_key::bump_versions(&parents, schema));
             changes.push(CatalogChange::PutTable(entry.info.id, Arc::new(table)));
@@ -167,7 +168,12 @@ async fn publish_child_table(
 ) -> Result<()> {
     let timeout = Duration::from_millis(ctx.settings.table_wait_timeout_ms);
     match catalog.wait_for_metadata_locks(parents, timeout, &ctx.eval.stage).await {
-        Ok(()) => catalog.unblock_tables(table_change).await,
+        Ok(()) => {
+            let publish = catalog.change(|schema, _| {
+                Ok(logging::with_statement(unblocking_changes(schema, table_change), schema, ctx))
+            });
+            publish.await.map(drop)
+        }
         Err(error) => {
             let database_id =
                 |schema: &InfoSchema| schema.table_by_id(table).map(|(database, _)| database.id);

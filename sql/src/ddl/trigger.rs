@@ -17,7 +17,7 @@ use rutile_parser::ast::{CreateTrigger, ObjectName, VariableKind};
 use rutile_planner::context::StatementContext;
 
 use super::exclusive::exclusively_after;
-use super::{database_name, find_table, job, note, program};
+use super::{database_name, find_table, job, logging, note, program};
 
 /// A table with the triggers that it is to have.
 struct TriggerChange {
@@ -177,16 +177,18 @@ async fn change(
         let changes =
             vec![CatalogChange::PutTable(id, Arc::new(TableInfo { triggers, ..TableInfo::clone(&table) }))];
         let changes = job::with_history(changes, kind, (database, &table.name), schema, ctx, catalog);
-        replaced = Some(table);
+        replaced = Some((table, logging::is_enabled(schema, ctx)));
         Ok(changes)
     })
     .await?;
-    let old = replaced.ok_or(Error::SchemaChanged)?;
+    let (old, is_logged) = replaced.ok_or(Error::SchemaChanged)?;
     let (tables, timeout) = ([old.id], Duration::from_millis(ctx.settings.table_wait_timeout_ms));
     let waited = tokio::select! {
         waited = catalog.wait_for_metadata_locks(&tables, timeout, &ctx.eval.stage) => waited,
         () = ctx.cancel.cancelled() => Err(Error::QueryInterrupted),
     };
+    // A change that is in the binary log cannot be undone.
+    let waited = if is_logged { Ok(()) } else { waited };
     catalog
         .change(|schema, _| {
             let entry = schema.table_by_id(old.id);

@@ -22,6 +22,7 @@ use rutile_expr::checkpoint::preemptible;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
+use crate::ddl::logging;
 use crate::instance::Instance;
 use crate::session::Session;
 use crate::variables::{lookup, value_in};
@@ -140,7 +141,15 @@ impl Timer {
         if next_s.is_none() {
             self.instance
                 .catalog
-                .change(|schema, _| Ok(self.expiration(schema).into_iter().collect()))
+                .change(|schema, _| {
+                    Ok(match self.expiration(schema) {
+                        Some(dropped @ CatalogChange::DropProgram(_)) => {
+                            logging::with_server_definitions(vec![dropped], schema)
+                        }
+                        // Events are disabled on a replica anyway.
+                        disabled => disabled.into_iter().collect(),
+                    })
+                })
                 .await?;
         }
         Ok(next_s)

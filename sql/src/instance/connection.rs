@@ -1,4 +1,5 @@
-//! The state of a connection that other connections can see and change: SHOW PROCESSLIST and KILL.
+//! The state of a connection that other connections can see and change: SHOW PROCESSLIST, KILL and
+//! `performance_schema`.
 
 use std::sync::Arc;
 use std::sync::OnceLock;
@@ -12,13 +13,19 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rutile_client::Transaction;
 use rutile_expr::ExecutionStage;
+use rutile_expr::context::UserVars;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
+use rutile_catalog::model::LockHolder;
 use rutile_monitor::secrets;
+use rutile_monitor::status::StatusCounters;
 use rutile_planner::context::ProcessInfo;
-use rutile_planner::context::StatementTxn;
+use rutile_planner::context::{MetadataLockRequest, SessionInfo, StatementTxn, TransactionProperties};
 use rutile_planner::plan::Plan;
+
+/// The user name of a connection that has not logged in.
+pub(super) const UNAUTHENTICATED: &str = "unauthenticated user";
 
 /// A connection's entry in the registry, through which other sessions inspect or kill it.
 pub struct ConnectionHandle {
@@ -32,11 +39,15 @@ pub struct ConnectionHandle {
     pub killed: Arc<AtomicBool>,
     /// Execution stage of the running statement, shown in the process list.
     pub stage: Arc<ExecutionStage>,
+    /// The session's status counters. Other connections lock them only to read them.
+    pub status: Mutex<StatusCounters>,
     /// Name and level of the protocol compression algorithm, if the connection uses one.
     pub(crate) compression: OnceLock<(&'static str, u8)>,
     /// The client disconnected or the server is shutting down.
     pub(crate) disconnected: AtomicBool,
     pub(crate) activity: Mutex<ConnectionActivity>,
+    /// The replica that uses the connection, if any.
+    pub(crate) replica: Mutex<super::replicas::ReplicaState>,
 }
 
 pub(crate) struct ConnectionActivity {
@@ -49,6 +60,25 @@ pub(crate) struct ConnectionActivity {
     pub(crate) plan: Option<Arc<Plan>>,
     pub(crate) cancel: CancellationToken,
     pub(crate) transaction: Weak<OnceCell<Transaction>>,
+    pub(crate) properties: TransactionProperties,
+    pub(crate) user_vars: Weak<UserVars>,
+    pub(crate) lock_holder: Option<LockHolder>,
+    /// The metadata locks for which the running statement may have to wait.
+    pub(crate) lock_requests: Vec<MetadataLockRequest>,
+}
+
+impl ConnectionActivity {
+    /// Records the transaction that the session uses.
+    pub(crate) fn set_transaction(&mut self, txn: &StatementTxn, foreign_key_checks: bool) {
+        let previous = std::mem::replace(&mut self.transaction, txn.downgrade());
+        self.properties = TransactionProperties {
+            isolation: txn.isolation(),
+            is_read_only: txn.is_read_only(),
+            is_explicit: txn.is_explicit(),
+            foreign_key_checks,
+            rows_modified: if previous.ptr_eq(&self.transaction) { self.properties.rows_modified } else { 0 },
+        };
+    }
 }
 
 impl ConnectionHandle {
@@ -66,9 +96,10 @@ impl ConnectionHandle {
     }
 
     /// Records the plan and transaction of the running statement.
-    pub fn set_plan(&self, plan: Arc<Plan>, txn: &StatementTxn) {
+    pub fn set_plan(&self, plan: Arc<Plan>, txn: &StatementTxn, foreign_key_checks: bool) {
         let mut activity = self.activity.lock();
-        (activity.plan, activity.transaction) = (Some(plan), txn.downgrade());
+        activity.plan = Some(plan);
+        activity.set_transaction(txn, foreign_key_checks);
     }
 
     /// The plan of the running statement, if it has one.
@@ -92,6 +123,7 @@ impl ConnectionHandle {
         }
         let start = std::mem::replace(&mut activity.since, now);
         activity.statement = None;
+        activity.lock_requests.clear();
         (now.saturating_duration_since(start), activity.plan.take())
     }
 
@@ -108,6 +140,12 @@ impl ConnectionHandle {
     /// Returns the account's user name.
     pub fn user(&self) -> String {
         self.activity.lock().user.clone()
+    }
+
+    /// Returns the user name and the client's host, once the client has logged in.
+    pub(super) fn account(&self) -> Option<(String, &str)> {
+        let host = self.host.rsplit_once(':').map_or(self.host.as_str(), |(host, _)| host);
+        Some((self.user(), host)).filter(|(user, _)| user != UNAUTHENTICATED)
     }
 
     /// Stops the running statement.
@@ -140,6 +178,20 @@ impl ConnectionHandle {
     /// Returns whether a statement is running.
     pub fn is_busy(&self) -> bool {
         self.activity.lock().command != "Sleep"
+    }
+
+    pub(super) fn session(&self) -> SessionInfo {
+        let process = self.process();
+        let activity = self.activity.lock();
+        let transaction = activity.transaction.upgrade().and_then(|cell| cell.get().cloned());
+        SessionInfo {
+            process,
+            transaction: transaction.filter(|txn| txn.try_start_ts().is_some() && !txn.is_ended()),
+            properties: activity.properties,
+            user_vars: activity.user_vars.upgrade(),
+            lock_holder: activity.lock_holder,
+            lock_requests: activity.lock_requests.clone(),
+        }
     }
 
     pub(crate) fn process(&self) -> ProcessInfo {

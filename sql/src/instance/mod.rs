@@ -5,6 +5,8 @@ pub mod account_usage;
 pub mod connection;
 pub(crate) mod gc;
 pub mod named_locks;
+pub mod replicas;
+mod status;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,9 +23,11 @@ use self::account_usage::AccountLimiter;
 use self::connection::ConnectionActivity;
 use self::connection::ConnectionHandle;
 use self::named_locks::NamedLockManager;
+use self::status::RetiredStatus;
 use super::variables::lookup;
 use super::variables::value_in;
 use super::variables::{VariableValue, VariableValues};
+use crate::binlog::Binlog;
 use crate::config::Config;
 use crate::plan_cache::PlanCache;
 use crate::plan_cache::baseline::PlanBaselines;
@@ -37,7 +41,7 @@ use rutile_monitor::audit::AuditLog;
 use rutile_monitor::slow_log;
 use rutile_monitor::slow_log::SlowLog;
 use rutile_monitor::statements::StatementSummaries;
-use rutile_planner::context::ProcessInfo;
+use rutile_planner::context::{ProcessInfo, SessionInfo};
 
 /// Server version string: the compatible MySQL version followed by the Rutile version.
 pub const VERSION: &str = concat!("8.4.6-rutile-", env!("CARGO_PKG_VERSION"));
@@ -54,6 +58,8 @@ pub struct Instance {
     pub named_locks: Arc<NamedLockManager>,
     /// Prepared XA transactions.
     pub xa: Arc<XaManager>,
+    /// The cluster's binary log.
+    pub binlog: Arc<Binlog>,
     /// Table statistics for the optimizer.
     pub statistics: Arc<Statistics>,
     /// Cached plans of text and prepared statements.
@@ -74,6 +80,9 @@ pub struct Instance {
     pub audit: AuditLog,
     /// Memory quota shared by all statements.
     pub memory: Arc<MemoryBudget>,
+    /// Description of the last deadlock whose victim ran on this server.
+    pub last_deadlock: Mutex<Option<String>>,
+    retired: Mutex<RetiredStatus>,
     globals: RwLock<Arc<VariableValues>>,
     connections: DashMap<u64, Arc<ConnectionHandle>>,
     next_connection_id: AtomicU64,
@@ -82,33 +91,23 @@ pub struct Instance {
     pub shutdown: CancellationToken,
 }
 
-/// Counters for SHOW STATUS and `/metrics`.
+/// Server-wide counters for SHOW STATUS and `/metrics`. Frequent events are counted per session instead.
 #[derive(Debug, Default)]
 pub struct Counters {
     /// Total number of connection attempts.
     pub connections: AtomicU64,
     /// Connections that were rejected or closed before login completed.
     pub aborted_connects: AtomicU64,
-    /// Statements received from clients.
-    pub questions: AtomicU64,
+    /// Connections that ended without COM_QUIT, because of a network error or a timeout.
+    pub aborted_clients: AtomicU64,
+    /// Connections that were rejected because of `max_connections`.
+    pub excess_connections: AtomicU64,
+    /// The highest number of simultaneous connections since the last FLUSH STATUS.
+    pub connections_max: AtomicU64,
     /// Statements that failed.
     pub errors: AtomicU64,
     /// Prepared statements that are currently open.
     pub prepared: AtomicU64,
-    /// Rows sent.
-    pub rows_sent: AtomicU64,
-    /// SELECTs.
-    pub com_select: AtomicU64,
-    /// INSERTs and REPLACEs.
-    pub com_insert: AtomicU64,
-    /// UPDATEs.
-    pub com_update: AtomicU64,
-    /// DELETEs.
-    pub com_delete: AtomicU64,
-    /// COMMITs.
-    pub com_commit: AtomicU64,
-    /// ROLLBACKs.
-    pub com_rollback: AtomicU64,
     /// Statements retried after a conflict.
     pub retries: AtomicU64,
 }
@@ -129,6 +128,7 @@ impl Instance {
             client,
             named_locks: NamedLockManager::new(Arc::clone(&catalog)),
             xa: XaManager::new(Arc::clone(&catalog), Arc::clone(&statistics)),
+            binlog: Binlog::new(Arc::clone(&catalog)),
             catalog,
             statistics,
             plan_cache: Arc::default(),
@@ -140,6 +140,8 @@ impl Instance {
             baselines: PlanBaselines::default(),
             slow_log: Arc::default(),
             counters: Counters::default(),
+            last_deadlock: Mutex::default(),
+            retired: Mutex::default(),
             globals: RwLock::new(Arc::new(globals)),
             connections: DashMap::new(),
             next_connection_id: AtomicU64::new(1),
@@ -180,6 +182,19 @@ impl Instance {
         Arc::make_mut(&mut globals).insert(name, value);
     }
 
+    /// Runs the binary log's background tasks until `stop` is cancelled, and mirrors the log's cluster-wide
+    /// settings in the global variables.
+    pub async fn run_binlog(self: Arc<Self>, stop: CancellationToken) {
+        let mirror = |settings: &crate::binlog::Settings| {
+            for name in crate::binlog::Settings::VARIABLES {
+                if let Some(value) = settings.get(name) {
+                    self.set_global(name, VariableValue::UInt(value));
+                }
+            }
+        };
+        Arc::clone(&self.binlog).run(VERSION, mirror, stop).await;
+    }
+
     /// Registers a new connection.
     ///
     /// # Errors
@@ -193,17 +208,22 @@ impl Instance {
         Counters::increment(&self.counters.connections);
         // One extra connection is reserved for an administrator.
         if self.connections.len() as u64 > max {
+            Counters::increment(&self.counters.excess_connections);
             return Err(Error::TooManyConnections);
         }
         let ended = CancellationToken::new();
         let id = self.next_connection_id.fetch_add(1, Ordering::Relaxed);
         let activity = ConnectionActivity {
-            user: "unauthenticated user".to_owned(),
+            user: connection::UNAUTHENTICATED.to_owned(),
             database: None,
             command: "Connect",
             since: Instant::now(),
             statement: None,
             transaction: Weak::new(),
+            properties: Default::default(),
+            user_vars: Weak::new(),
+            lock_holder: None,
+            lock_requests: Vec::new(),
             plan: None,
             cancel: ended.child_token(),
         };
@@ -213,17 +233,15 @@ impl Instance {
             ended,
             killed: Arc::new(AtomicBool::new(false)),
             stage: Arc::default(),
+            status: Mutex::default(),
             compression: OnceLock::new(),
             disconnected: AtomicBool::new(false),
             activity: Mutex::new(activity),
+            replica: Mutex::default(),
         });
         self.connections.insert(id, Arc::clone(&connection));
+        self.counters.connections_max.fetch_max(self.connections.len() as u64, Ordering::Relaxed);
         Ok(connection)
-    }
-
-    /// Removes a connection from the registry.
-    pub fn disconnect(&self, id: u64) {
-        self.connections.remove(&id);
     }
 
     /// The connection with this id.
@@ -256,12 +274,19 @@ impl Instance {
         processes
     }
 
+    /// Returns the state of all sessions, ordered by id.
+    pub fn sessions(&self) -> Vec<SessionInfo> {
+        let mut sessions: Vec<_> = self.connections.iter().map(|entry| entry.session()).collect();
+        sessions.sort_by_key(|session| session.process.id);
+        sessions
+    }
+
     /// Seconds since the server started.
     pub fn uptime_seconds(&self) -> u64 {
         self.started.elapsed().as_secs()
     }
 
-    /// Returns the rows of SHOW STATUS.
+    /// Returns the global status variables that the server measures.
     pub fn status(&self) -> Vec<(String, String)> {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let counters = &self.counters;
@@ -269,25 +294,17 @@ impl Instance {
         let done = |(_, end, _): &&(_, &str, _)| *end == JobState::Done.name();
         let jobs_done = ended.iter().filter(done).map(|(_, _, ended)| ended.jobs).sum();
         let numbers = [
-            ("Aborted_clients", 0),
+            ("Aborted_clients", get(&counters.aborted_clients)),
             ("Aborted_connects", get(&counters.aborted_connects)),
-            ("Com_commit", get(&counters.com_commit)),
-            ("Com_delete", get(&counters.com_delete)),
-            ("Com_insert", get(&counters.com_insert)),
-            ("Com_rollback", get(&counters.com_rollback)),
-            ("Com_select", get(&counters.com_select)),
-            ("Com_update", get(&counters.com_update)),
+            ("Connection_errors_max_connections", get(&counters.excess_connections)),
             ("Connections", get(&counters.connections)),
             ("Ddl_jobs_done", jobs_done),
             ("Ddl_jobs_failed", ended.iter().map(|(_, _, ended)| ended.jobs).sum::<u64>() - jobs_done),
             ("Ddl_jobs_running", self.catalog.job_count() as u64),
             ("Ddl_rows_done", ended.iter().map(|(_, _, ended)| ended.rows).sum()),
             ("Ddl_schema_version", self.catalog.snapshot().version() as u64),
-            ("Open_tables", 0),
-            ("Opened_tables", 0),
+            ("Max_used_connections", get(&counters.connections_max)),
             ("Prepared_stmt_count", get(&counters.prepared)),
-            ("Queries", get(&counters.questions)),
-            ("Questions", get(&counters.questions)),
             ("Rutile_memory_limit_bytes", self.memory.limit_bytes() as u64),
             ("Rutile_memory_used_bytes", self.memory.used_bytes() as u64),
             ("Rutile_plans_kept", get(&self.baselines.rejected)),
@@ -300,7 +317,8 @@ impl Instance {
             ("Xa_prepared", self.xa.backlog().count),
             ("Xa_prepared_oldest_seconds", self.xa.backlog().oldest_seconds),
         ];
-        numbers.into_iter().map(|(name, value)| (name.to_owned(), value.to_string())).collect()
+        let numbers = numbers.into_iter().chain(self.activity_status());
+        numbers.map(|(name, value)| (name.to_owned(), value.to_string())).collect()
     }
 }
 

@@ -162,6 +162,11 @@ impl Frame {
         Arc::clone(&self.state.variables.read().derived)
     }
 
+    /// Returns whether the session's transactions must be left out of the binary log.
+    pub fn skips_binlog(&self) -> bool {
+        !self.state.variables.read().derived.log_bin && self.instance().catalog.snapshot().binlog_enabled()
+    }
+
     /// Returns the summary that accumulates the executions of `text`. This computes its digest.
     pub fn summary(&self, text: &[u8]) -> Arc<Summary> {
         self.instance().statements.summary(text, self.settings().parse, self.database.as_deref())
@@ -273,6 +278,7 @@ impl Frame {
             auto_increment: settings.auto_increment,
             foreign_key_checks: settings.foreign_key_checks,
             unique_checks: settings.unique_checks,
+            log_bin: settings.log_bin,
             coprocessor: settings.coprocessor,
             result_cache: settings.result_cache,
             scan_concurrency: settings.scan_concurrency,

@@ -21,7 +21,9 @@
 
 pub mod authorize;
 pub(crate) mod baseline;
+pub mod binlog;
 mod frame;
+mod plan_counters;
 pub mod planning;
 pub mod point_read;
 pub mod program_plan;
@@ -48,6 +50,7 @@ use self::program_plan::ProgramPlan;
 use crate::instance::Counters;
 use crate::plan_cache::CachedStatement;
 use crate::transaction::{OpenTransaction, TransactionScope, TransactionState, commit_error};
+use rutile_catalog::meta::binlog::mark_unlogged;
 use rutile_catalog::metadata_lock::SchemaPin;
 use rutile_catalog::model::{TableAccess, TableId, TableInfo};
 use rutile_catalog::service::commit_gate::SchemaGate;
@@ -56,7 +59,7 @@ use rutile_expr::checkpoint::THREAD_STACK_BYTES;
 use rutile_parser::ast::{Expr, LoadConflict, SetExpr, SetVar, Statement};
 use rutile_planner::binder::{bind_all_rules, is_aggregate};
 use rutile_planner::context::{
-    IsolationLevel, LocalFiles, Output, ResultRows, StatementContext, StatementTxn,
+    IsolationLevel, LocalFiles, MetadataLockRequest, Output, ResultRows, StatementContext, StatementTxn,
 };
 use rutile_planner::plan::{Plan, PlanBody, PlanProperties, SchemaRef};
 
@@ -140,7 +143,6 @@ impl Runner<'_> {
         request: &StatementRequest,
         cancel: CancellationToken,
     ) -> Result<Outcome> {
-        self.count_statement(statement);
         self.frame.statement.time_limit = self.time_limit(statement, &cancel);
         match self.run_source(Source::Statement(statement), request, cancel).await? {
             Outcome::Rows(result) if matches!(statement, Statement::Do(_)) => {
@@ -290,7 +292,7 @@ impl Runner<'_> {
             if let Some(open) = &mut self.txn.open {
                 open.pin(&self.frame.instance().catalog, &pin.schema, self.frame.state.connection.id);
             }
-            let (ctx, plan, properties) = {
+            let (ctx, mut plan, properties) = {
                 let txn = self.txn.for_metadata(&self.frame.client);
                 let mut ctx = self.frame.context(self.txn, txn, request, source.is_strict(), cancel.clone());
                 let plan = self.plan(source, request, &mut ctx);
@@ -329,9 +331,20 @@ impl Runner<'_> {
                 }
                 (Arc::new(ctx), plan, properties)
             };
+            if self.frame.state.gtid_executed.was_missing() {
+                match Box::pin(self.binlog_position(&cancel)).await {
+                    Ok(position) => {
+                        self.frame.state.gtid_executed.provide(position);
+                        self.reset_warnings(request);
+                        continue;
+                    }
+                    Err(error) => plan = Err(error),
+                }
+            }
             let mut variables = properties.assigns_variables.then(|| {
                 (self.frame.user_vars.snapshot(), self.frame.state.last_insert_id.load(Ordering::Relaxed))
             });
+            let attempted = plan.as_ref().ok().cloned();
             let owns_transaction = self.txn.scope() == Some(TransactionScope::Statement);
             let error = match self.attempt(source, plan, request, &ctx, pin).await {
                 Ok(outcome) => return Ok(outcome),
@@ -368,6 +381,9 @@ impl Runner<'_> {
                 // A client would otherwise see a conflict that only asks for another attempt.
                 return Err(if is_retryable && is_conflict { Error::QueryInterrupted } else { error });
             } else if error == Error::TableChanging {
+                if let Some(plan) = &attempted {
+                    self.frame.state.connection.activity.lock().lock_requests = lock_requests(plan);
+                }
                 match Box::pin(self.await_schema(version, start, &cancel)).await {
                     Err(Error::Deadlock) => return Err(Box::pin(self.abort_on_deadlock()).await),
                     result => result?,
@@ -424,17 +440,6 @@ impl Runner<'_> {
     /// Returns whether a schema change is waiting for the open transaction.
     fn blocks_ddl(&self) -> bool {
         self.txn.open.as_ref().is_some_and(|open| open.blocks_ddl(&self.frame.instance().catalog.snapshot()))
-    }
-
-    fn count_statement(&self, statement: &Statement) {
-        let counters = &self.frame.instance().counters;
-        match statement {
-            Statement::Query(_) => Counters::increment(&counters.com_select),
-            Statement::Insert(_) | Statement::LoadData(_) => Counters::increment(&counters.com_insert),
-            Statement::Update(_) => Counters::increment(&counters.com_update),
-            Statement::Delete(_) => Counters::increment(&counters.com_delete),
-            _ => {}
-        }
     }
 
     /// Returns the isolation level and READ ONLY mode of an autocommit statement. Consumes the settings that SET
@@ -502,7 +507,8 @@ impl Runner<'_> {
             self.trace_plan(request, &plan);
         }
         self.frame.state.plan_from_binding.store(plan.from_binding, Ordering::Relaxed);
-        self.frame.state.connection.set_plan(Arc::clone(&plan), &ctx.txn);
+        self.frame.state.connection.set_plan(Arc::clone(&plan), &ctx.txn, ctx.settings.foreign_key_checks);
+        plan_counters::count(&plan, &mut self.frame.state.connection.status.lock());
         let output = match plan.properties.may_block {
             true => Box::pin(execute_on_thread(Arc::clone(&plan), Arc::clone(ctx))).await?,
             false => tokio::select! {
@@ -583,6 +589,12 @@ impl Runner<'_> {
             open.abort().await?;
             return Err(error);
         }
+        if let Some(txn) = open.started_transaction().filter(|_| self.frame.skips_binlog())
+            && let Err(error) = Box::pin(mark_unlogged(txn)).await
+        {
+            open.abort().await?;
+            return Err(error);
+        }
         match open.commit(gate).await {
             Ok(()) => {
                 instance.statistics.record_changes(open.changes());
@@ -625,6 +637,9 @@ impl Runner<'_> {
             });
             if let Some(gate) = &gate {
                 Box::pin(gate.wait()).await?;
+                if self.frame.skips_binlog() {
+                    Box::pin(mark_unlogged(txn)).await?;
+                }
             }
             self.frame.writes_hot_row |= txn.has_unconfirmed_reads();
             let committed = Box::pin(txn.commit_with_gate(gate.map(|gate| gate as _))).await;
@@ -656,6 +671,11 @@ impl Runner<'_> {
     /// Rolls back the changes of a statement that failed with `error`. A deadlock or a lost lock rolls back
     /// the whole transaction.
     pub async fn abort(&mut self, ctx: &StatementContext, error: &Error) {
+        if *error == Error::Deadlock
+            && let Some(report) = rutile_executor::system_tables::deadlock_report(ctx)
+        {
+            *self.frame.instance().last_deadlock.lock() = Some(report);
+        }
         let savepoint = self.frame.statement.savepoint.take();
         if ctx.txn.is_explicit() {
             match (&self.txn.open, savepoint) {
@@ -757,6 +777,16 @@ async fn execute_on_thread(plan: Arc<Plan>, ctx: Arc<StatementContext>) -> Resul
         .spawn(move || drop(sender.send(runtime.block_on(execution))))
         .map_err(|error| Error::internal(format!("cannot start a thread for the statement: {error}")))?;
     receiver.await.unwrap_or_else(|_| Err(Error::internal("the statement's thread panicked")))
+}
+
+/// Returns the metadata locks that a plan needs.
+fn lock_requests(plan: &Plan) -> Vec<MetadataLockRequest> {
+    let request = |used: &rutile_planner::plan::TableUse| MetadataLockRequest {
+        database: used.db.clone(),
+        table: used.table.name.clone(),
+        lock_type: if used.writes { "SHARED_WRITE" } else { "SHARED_READ" },
+    };
+    plan.uses.iter().map(request).collect()
 }
 
 /// Returns error 1114 for a temporary table that exceeds the server's memory quota.

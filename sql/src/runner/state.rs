@@ -1,6 +1,6 @@
 //! The session state that a running statement can read, through `@@x`, SHOW and `information_schema`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::io::Read;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use rutile_expr::context::ServerContext;
 use rutile_expr::context::{Warning, WarningLevel};
 use rutile_expr::types::{Datum, FieldType};
 
+use super::binlog::{GTID_EXECUTED, GtidExecuted, binlog_variable};
 use crate::instance::connection::ConnectionHandle;
 use crate::instance::{Instance, now_micros};
 use crate::variables;
@@ -22,7 +23,8 @@ use rutile_error::{Error, Result};
 use rutile_executor::into_file;
 use rutile_monitor::slow_log::SlowLog;
 use rutile_monitor::statements::StatementSummaries;
-use rutile_planner::context::{Environment, ProcessInfo, VariableScope};
+use rutile_monitor::status::{self, TableIoCounts, UserTotals};
+use rutile_planner::context::{Environment, ProcessInfo, SessionInfo, VariableScope};
 use rutile_planner::plan::Plan;
 
 /// State that a session shares with its running statement.
@@ -57,6 +59,8 @@ pub struct SessionState {
     pub last_plan_from_binding: AtomicBool,
     /// Text and plan of the last statement under `optimizer_trace`.
     pub optimizer_trace: Mutex<Option<(String, String)>>,
+    /// The value of `@@gtid_executed` for the statement that is being planned.
+    pub gtid_executed: GtidExecuted,
     /// Warnings of the previous statement.
     pub previous_warnings: Mutex<Vec<Warning>>,
     /// Number of the previous statement's warnings that were dropped because of `max_error_count`.
@@ -140,6 +144,7 @@ impl SessionState {
         self.last_plan_from_cache.store(last, Ordering::Relaxed);
         let last = self.plan_from_binding.swap(false, Ordering::Relaxed);
         self.last_plan_from_binding.store(last, Ordering::Relaxed);
+        self.gtid_executed.begin_statement();
     }
 
     /// Returns the value of a variable that is computed on read.
@@ -167,13 +172,19 @@ impl SessionState {
         })
     }
 
+    fn global_value(&self, variable: &'static Variable) -> VariableValue {
+        binlog_variable(&self.instance, variable.name)
+            .unwrap_or_else(|| value_in(&self.instance.globals(), variable))
+    }
+
     fn session_value(&self, variable: &'static Variable) -> VariableValue {
         match variable.scopes {
-            Scopes::Global => value_in(&self.instance.globals(), variable),
+            Scopes::Global => self.global_value(variable),
             Scopes::Session => {
                 self.computed_variable(variable.name).unwrap_or_else(|| self.variables.read().get(variable))
             }
-            Scopes::Both => self.variables.read().get(variable),
+            Scopes::Both => binlog_variable(&self.instance, variable.name)
+                .unwrap_or_else(|| self.variables.read().get(variable)),
         }
     }
 
@@ -188,7 +199,10 @@ impl SessionState {
         match (scope, variable.scopes) {
             (Some(VariableScope::Global), Scopes::Session) => Err(wrong_scope("SESSION")),
             (Some(VariableScope::Session), Scopes::Global) => Err(wrong_scope("GLOBAL")),
-            (Some(VariableScope::Global), _) => Ok(value_in(&self.instance.globals(), variable)),
+            _ if variable.name == GTID_EXECUTED => {
+                Ok(self.gtid_executed.read().map_or_else(|| self.global_value(variable), VariableValue::text))
+            }
+            (Some(VariableScope::Global), _) => Ok(self.global_value(variable)),
             _ => Ok(self.session_value(variable)),
         }
     }
@@ -201,20 +215,26 @@ impl Environment for SessionState {
 
     fn variables(&self, scope: VariableScope) -> Vec<(String, String)> {
         match scope {
-            VariableScope::Global => {
-                let globals = self.instance.globals();
-                variables::list(scope, |variable| value_in(&globals, variable))
-            }
+            VariableScope::Global => variables::list(scope, |variable| self.global_value(variable)),
             VariableScope::Session => variables::list(scope, |variable| self.session_value(variable)),
         }
     }
 
     fn status(&self, scope: VariableScope) -> Vec<(String, String)> {
-        let mut status = self.instance.status();
+        let mut status: Vec<_> =
+            status::not_applicable().map(|name| (name.to_owned(), "0".to_owned())).collect();
+        status.extend(self.instance.status());
+        if let Ok(page_size) = self.value(None, "innodb_page_size") {
+            status.push(("Innodb_page_size".to_owned(), page_size.as_u64().to_string()));
+        }
         let (version, cipher) = self.tls.clone().unwrap_or_default();
         status.push(("Ssl_cipher".to_owned(), cipher));
         status.push(("Ssl_version".to_owned(), version));
         if !matches!(scope, VariableScope::Global) {
+            let mut counters = self.connection.status.lock();
+            counters.collect(&self.connection.stage);
+            let own = counters.list().filter(|(name, _)| !matches!(*name, "Queries" | "Innodb_rows_read"));
+            status.extend(own.map(|(name, value)| (name.to_owned(), value.to_string())));
             let compression = self.connection.compression.get().copied();
             let (algorithm, level) = compression.unwrap_or_default();
             status.push((
@@ -224,8 +244,26 @@ impl Environment for SessionState {
             status.push(("Compression_algorithm".to_owned(), algorithm.to_owned()));
             status.push(("Compression_level".to_owned(), level.to_string()));
         }
-        status.sort();
-        status
+        // A later value replaces an earlier one with the same name.
+        let mut sorted = BTreeMap::new();
+        sorted.extend(status);
+        sorted.into_iter().collect()
+    }
+
+    fn sessions(&self) -> Vec<SessionInfo> {
+        self.instance.sessions()
+    }
+
+    fn table_io(&self) -> TableIoCounts {
+        self.instance.table_io()
+    }
+
+    fn user_totals(&self) -> Vec<(String, UserTotals)> {
+        self.instance.user_totals()
+    }
+
+    fn last_deadlock(&self) -> Option<String> {
+        self.instance.last_deadlock.lock().clone()
     }
 
     fn processes(&self) -> Vec<ProcessInfo> {
@@ -329,6 +367,10 @@ impl ServerContext for SessionState {
         let options = self.variables.read().derived.parse;
         rutile_parser::digest(statement.as_bytes(), options)
             .map_err(|error| rutile_expr::Error::function(error.code(), error.to_string()))
+    }
+
+    fn executed_gtids(&self) -> String {
+        binlog_variable(&self.instance, GTID_EXECUTED).map(|value| value.show()).unwrap_or_default()
     }
 
     fn roles_graph(&self) -> String {

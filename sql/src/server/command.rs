@@ -15,6 +15,7 @@ use super::response::{write_column, write_end, write_eof, write_error, write_fie
 use super::resultset::RowFormat;
 use crate::session::{OkInfo, StatementRequest};
 use rutile_error::{Error, Result};
+use rutile_monitor::status::Counter;
 use rutile_parser::Parsed;
 use rutile_parser::ast::Statement;
 use rutile_parser::text::shape::Shape;
@@ -30,6 +31,8 @@ const COM_PROCESS_KILL: u8 = 12;
 const COM_DEBUG: u8 = 13;
 const COM_PING: u8 = 14;
 const COM_CHANGE_USER: u8 = 17;
+const COM_BINLOG_DUMP: u8 = 18;
+const COM_REGISTER_REPLICA: u8 = 21;
 const COM_STMT_PREPARE: u8 = 22;
 const COM_STMT_EXECUTE: u8 = 23;
 const COM_STMT_SEND_LONG_DATA: u8 = 24;
@@ -37,6 +40,7 @@ const COM_STMT_CLOSE: u8 = 25;
 const COM_STMT_RESET: u8 = 26;
 const COM_SET_OPTION: u8 = 27;
 const COM_STMT_FETCH: u8 = 28;
+const COM_BINLOG_DUMP_GTID: u8 = 30;
 const COM_RESET_CONNECTION: u8 = 31;
 
 type CommandResult<T = AfterCommand> = std::result::Result<T, ConnectionError>;
@@ -69,6 +73,10 @@ impl Conn {
             COM_STMT_PREPARE => Box::pin(self.prepare(body)).await,
             COM_STMT_FETCH => Box::pin(self.fetch(&body)).await?,
             COM_CHANGE_USER => return Box::pin(self.change_user(&body)).await,
+            COM_BINLOG_DUMP | COM_BINLOG_DUMP_GTID => {
+                Box::pin(self.dump(&body, command == COM_BINLOG_DUMP_GTID)).await?;
+                return Ok(AfterCommand::Close);
+            }
             COM_PROCESS_INFO => {
                 self.run_text(Bytes::from_static(b"SHOW PROCESSLIST"), Arc::default()).await?
             }
@@ -80,6 +88,29 @@ impl Conn {
         }
         self.io.flush().await?;
         Ok(AfterCommand::Continue)
+    }
+
+    /// Adds a finished command and its traffic to the session's status counters.
+    pub(super) fn count_command(&mut self, command: Option<u8>) {
+        let (received, sent) = self.io.take_traffic();
+        let mut counters = self.session.connection().status.lock();
+        counters[Counter::BytesReceived] += received;
+        counters[Counter::BytesSent] += sent;
+        let counter = match command {
+            None | Some(COM_QUERY | COM_QUIT | COM_PROCESS_INFO) => return,
+            Some(COM_STMT_EXECUTE) => Counter::ComStmtExecute,
+            Some(COM_STMT_PREPARE) => Counter::ComStmtPrepare,
+            Some(COM_STMT_CLOSE) => Counter::ComStmtClose,
+            Some(COM_STMT_FETCH) => Counter::ComStmtFetch,
+            Some(COM_STMT_RESET) => Counter::ComStmtReset,
+            Some(COM_STMT_SEND_LONG_DATA) => Counter::ComStmtSendLongData,
+            Some(COM_INIT_DB) => Counter::ComChangeDb,
+            Some(COM_FIELD_LIST) => Counter::ComShowFields,
+            Some(COM_PROCESS_KILL) => Counter::ComKill,
+            Some(COM_SET_OPTION) => Counter::ComSetOption,
+            Some(_) => Counter::ComAdminCommands,
+        };
+        counters[counter] += 1;
     }
 
     /// Handles the commands whose response is just OK, EOF or an error.
@@ -109,6 +140,7 @@ impl Conn {
                 self.session.kill_connection(id, false)
             }
             COM_FIELD_LIST => self.field_list(body),
+            COM_REGISTER_REPLICA => self.register_replica(body),
             COM_DEBUG => Ok(()),
             _ => Err(Error::UnknownCommand),
         }
@@ -374,7 +406,7 @@ impl Conn {
             "Uptime: {}  Threads: {}  Questions: {}  Slow queries: {}  Opens: 0  Flush tables: 0  Open tables: 0",
             instance.uptime_seconds(),
             instance.connection_count(),
-            instance.counters.questions.load(std::sync::atomic::Ordering::Relaxed),
+            instance.status_counters()[Counter::Questions],
             instance.slow_log.queries.load(std::sync::atomic::Ordering::Relaxed),
         );
         self.io.write(text.as_bytes());

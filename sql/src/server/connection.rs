@@ -157,7 +157,9 @@ impl Conn {
                 // After a stall, a command can arrive before the lease task has closed the connection.
                 Ok(_) if self.session.has_lost_named_locks() => return,
                 Ok(payload) => {
+                    let command = payload.first().copied();
                     let result = AssertUnwindSafe(self.dispatch(payload)).catch_unwind().await;
+                    self.count_command(command);
                     result.unwrap_or_else(|panic| {
                         Err(ConnectionError::Panicked(panic_error("command", &*panic)))
                     })
@@ -183,6 +185,7 @@ impl Conn {
 
     /// Reports the error that closes the connection to the client, if that is still possible.
     async fn close_with(&mut self, error: ConnectionError) {
+        Counters::increment(&self.shared.instance.counters.aborted_clients);
         match error {
             ConnectionError::Packet(PacketError::TooLarge { .. }) => {
                 self.send_final_error(&Error::PacketTooLarge).await;

@@ -233,8 +233,10 @@ async fn challenge(
             false => Err(access_denied(&response.auth).into()),
         };
     }
+    // A client that lacks the announced plugin, such as a MariaDB replica, sends no data and awaits a new challenge.
+    let awaits_challenge = empty && response.plugin.as_deref().is_some_and(|plugin| plugin != DEFAULT_PLUGIN);
     let (nonce, auth_data) = match nonce {
-        Some(nonce) if client_plugin == account.plugin.name() => {
+        Some(nonce) if client_plugin == account.plugin.name() && !awaits_challenge => {
             (nonce, Bytes::copy_from_slice(&response.auth))
         }
         _ => switch_auth_plugin(io, account.plugin).await?,

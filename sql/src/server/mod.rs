@@ -9,6 +9,7 @@ mod codec;
 mod command;
 mod compression;
 mod connection;
+mod dump;
 mod handshake;
 mod login;
 mod packet;
@@ -111,6 +112,14 @@ impl Server {
             let root_password = instance.secure_root(configured_password, is_exposed).await;
             let root_password =
                 root_password.map_err(|e| StartError(format!("cannot set the root password: {e}")))?;
+            let ended = CancellationToken::new();
+            tokio::spawn(Arc::clone(&instance).run_binlog(ended.clone()));
+            if instance.config.binlog
+                && !instance.catalog.snapshot().binlog_enabled()
+                && let Err(error) = instance.binlog.enable().await
+            {
+                tracing::error!(%error, "cannot enable the binary log: retry with SET GLOBAL rutile_binlog = ON");
+            }
             let shared = Arc::new(Shared { instance, tls, auth: Arc::default() });
             let connections = TaskTracker::new();
             let tasks = vec![
@@ -128,7 +137,6 @@ impl Server {
             let gc_worker =
                 GcWorker::new(Arc::clone(&instance.catalog), Arc::clone(&instance.named_locks), life_time);
             let gc_worker = tokio::spawn(gc_worker.run(instance.shutdown.clone()));
-            let ended = CancellationToken::new();
             let worker = StatsWorker {
                 client: instance.client.clone(),
                 catalog: Arc::clone(&instance.catalog),

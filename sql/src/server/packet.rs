@@ -170,6 +170,8 @@ pub struct PacketIo {
     packet_start: usize,
     /// The sequence number of the response's first packet, until part of the response has been sent.
     response_sequence: Option<u8>,
+    /// Bytes received and sent since [`PacketIo::take_traffic`], before compression.
+    traffic: (u64, u64),
 }
 
 impl PacketIo {
@@ -185,7 +187,13 @@ impl PacketIo {
             payload_bytes_max,
             packet_start: 0,
             response_sequence: None,
+            traffic: (0, 0),
         }
+    }
+
+    /// Returns the numbers of bytes received and sent since the last call.
+    pub fn take_traffic(&mut self) -> (u64, u64) {
+        std::mem::take(&mut self.traffic)
     }
 
     /// Sets the bound on a packet's payload (`max_allowed_packet`).
@@ -273,6 +281,7 @@ impl PacketIo {
         }
         self.input.advance(4);
         self.fill(length).await?;
+        self.traffic.0 += 4 + length as u64;
         self.response_sequence = Some(self.sequence);
         Ok((self.input.split_to(length).freeze(), length == PACKET_PAYLOAD_BYTES_MAX))
     }
@@ -367,6 +376,7 @@ impl PacketIo {
                 Box::pin(frames.write_rest(&mut self.stream, &self.out, &mut self.flushed)).await?
             }
         }
+        self.traffic.1 += self.out.len() as u64;
         self.out.clear();
         self.flushed = 0;
         Ok(())
@@ -420,6 +430,17 @@ impl PacketIo {
             Ok(0) | Err(_) => {}
             // The next command has arrived, so the client is alive.
             Ok(_) => std::future::pending().await,
+        }
+    }
+
+    /// Discards all input until the client closes the connection or the stream fails. Cancel-safe.
+    pub async fn discard_until_closed(&mut self) {
+        loop {
+            self.input.clear();
+            self.input.reserve(READ_BYTES);
+            if !self.stream.read_buf(&mut self.input).await.is_ok_and(|read| read > 0) {
+                return;
+            }
         }
     }
 

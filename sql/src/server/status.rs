@@ -67,6 +67,17 @@ async fn backup_metrics(instance: &Instance, text: &mut String) {
     let _ = writeln!(text, "# TYPE {name} gauge\n{name} {}", lag_ms.unwrap_or(0) / 1000);
 }
 
+fn binlog_metrics(instance: &Instance, text: &mut String) {
+    let state = instance.binlog.state();
+    for (name, kind, value) in [
+        ("lag_seconds", "gauge", state.lag.as_secs_f64()),
+        ("size_bytes", "gauge", state.size_bytes as f64),
+        ("transactions_total", "counter", state.transactions as f64),
+    ] {
+        let _ = writeln!(text, "# TYPE rutile_sql_binlog_{name} {kind}\nrutile_sql_binlog_{name} {value}");
+    }
+}
+
 async fn status(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
     Json(serde_json::json!({
         "version": VERSION,
@@ -81,6 +92,7 @@ async fn metrics(State(instance): State<Arc<Instance>>, extra_metrics: fn() -> S
     let mut text = rutile_net::Vitals::metrics() + &extra_metrics();
     statement_metrics(&instance, &mut text);
     backup_metrics(&instance, &mut text).await;
+    binlog_metrics(&instance, &mut text);
     for (name, value) in instance.status() {
         let name = format!("rutile_sql_{}", name.to_lowercase());
         let _ = writeln!(text, "# TYPE {name} gauge\n{name} {value}");

@@ -6,8 +6,8 @@ use rutile_catalog::model::InfoSchema;
 use rutile_catalog::privilege::{AccountName, Privileges, SecurityContext};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
-    Admin, AlterAction, AlterTable, BackupAction, ColumnDef, ColumnOption, CreateTable, FlushTarget,
-    MaintenanceOp, ObjectName, PartitionAction, ProgramKind, Reference, ShowTarget, Statement,
+    Admin, AlterAction, AlterTable, BackupAction, BinlogStatement, ColumnDef, ColumnOption, CreateTable,
+    FlushTarget, MaintenanceOp, ObjectName, PartitionAction, ProgramKind, Reference, ShowTarget, Statement,
     TableConstraint, ViewAction,
 };
 use rutile_planner::plan::needs_privileges;
@@ -43,6 +43,14 @@ impl Session {
                 .check_global("SUPER, SYSTEM_VARIABLES_ADMIN or SESSION_VARIABLES_ADMIN"),
             false => Ok(()),
         }
+    }
+
+    /// Checks that the account may register as a replica and read the binary log.
+    pub(crate) fn check_replication(&self) -> Result<()> {
+        if self.password_expired {
+            return Err(Error::MustChangePassword);
+        }
+        self.frame.state.access().check_global("REPLICATION SLAVE")
     }
 
     /// Checks the privileges for a statement that has no plan.
@@ -207,6 +215,10 @@ impl PrivilegeChecker<'_> {
             .into_iter()
             .try_for_each(|required| self.access.check_global(required)),
             Statement::Admin(Admin::Jobs { .. }) => self.access.check_global("SUPER"),
+            Statement::Binlog(binlog) => self.access.check_global(match **binlog {
+                BinlogStatement::Reset { .. } => "RELOAD",
+                _ => "SUPER or BINLOG_ADMIN",
+            }),
             Statement::Shutdown => self.access.check_global("SHUTDOWN"),
             Statement::Describe { table, .. } => self.check_show_table(table),
             Statement::Bind(bind) if bind.global => {
@@ -345,7 +357,9 @@ impl PrivilegeChecker<'_> {
             ShowTarget::BinaryLogs | ShowTarget::BinaryLogStatus | ShowTarget::ReplicaStatus => {
                 self.access.check_global("SUPER, REPLICATION CLIENT")
             }
-            ShowTarget::Replicas | ShowTarget::BinlogEvents => self.access.check_global("REPLICATION SLAVE"),
+            ShowTarget::Replicas | ShowTarget::BinlogEvents { .. } => {
+                self.access.check_global("REPLICATION SLAVE")
+            }
             _ => Ok(()),
         }
     }

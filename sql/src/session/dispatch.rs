@@ -10,7 +10,6 @@ use tokio_util::sync::CancellationToken;
 use super::tracking;
 use super::{OkInfo, QueryResult, Session, StateChange, StatementRequest};
 use crate::ddl::mysql_tables;
-use crate::instance::Counters;
 use crate::runner::{Outcome, authorize, planning};
 use crate::transaction::{OpenTransaction, no_savepoint};
 use crate::variables::TrackTransaction;
@@ -40,6 +39,7 @@ impl Session {
             let database = prepared.database.clone();
             return Box::pin(self.dispatch_in_database(database, statement, request, cancel)).await;
         }
+        self.count_statement(&statement);
         // Only a statement that is one plan may keep it. The others plan several.
         let is_one_plan = matches!(
             *statement,
@@ -117,7 +117,7 @@ impl Session {
                 result
             }
             Statement::Call(call) => Box::pin(self.call(call, &request, cancel)).await,
-            Statement::Show(_) | Statement::Describe { .. } => {
+            Statement::Show(_) | Statement::Describe { .. } | Statement::Help(_) => {
                 Box::pin(self.show(&statement, &request, cancel)).await
             }
             Statement::CreateTable(create) if create.select.is_some() => {
@@ -179,7 +179,7 @@ impl Session {
         value.ok_or_else(|| Error::internal("expression has no value"))
     }
 
-    /// Runs SHOW or DESCRIBE.
+    /// Runs SHOW, DESCRIBE or HELP.
     async fn show(
         &mut self,
         statement: &Statement,
@@ -197,10 +197,19 @@ impl Session {
             result = crate::show::execute(statement, &ctx).await;
         }
         let mut result = result?;
+        if let Statement::Show(show) = statement
+            && let Some(rows) = self.binlog_rows(&show.target, &ctx).await?
+        {
+            result = result.with_rows(rows);
+        }
         if let Some(condition) = result.condition(statement) {
             let matches =
                 self.runner().filter(&result.columns, &result.rows, &condition, request, cancel).await?;
             result.rows = matches.into_iter().map(|index| std::mem::take(&mut result.rows[index])).collect();
+        }
+        if let Statement::Show(show @ ast::Show { target: ast::ShowTarget::Variables { .. }, .. }) = statement
+        {
+            self.set_gtid_executed(show, &mut result.rows, &ctx).await?;
         }
         Ok(self.output_to_result(result.output()?, ctx))
     }
@@ -261,9 +270,10 @@ impl Session {
             | Statement::GrantRoles { .. }
             | Statement::RevokeRoles { .. }
             | Statement::SetRole(_)
-            | Statement::SetDefaultRole { .. } => return self.change_accounts(statement).await,
+            | Statement::SetDefaultRole { .. } => return self.change_accounts(statement, ctx).await,
             Statement::Analyze(analyze) => return self.analyze(analyze, ctx).await,
             Statement::Bind(bind) => self.bind(bind).await?,
+            Statement::Binlog(binlog) => Box::pin(self.delete_binlogs(binlog, ctx)).await?,
             Statement::Backup(backup) => return Box::pin(self.backup(backup, ctx)).await,
             Statement::Admin(admin) => return self.execute_admin(admin, ctx).await,
             Statement::TableMaintenance { verb, tables } => {
@@ -421,6 +431,8 @@ impl Session {
             let text = tracking::characteristics(begin, requested_isolation, &open);
             open.set_characteristics(text);
         }
+        let txn = open.statement(&self.frame.client, false);
+        self.connection.activity.lock().set_transaction(&txn, ctx.settings.foreign_key_checks);
         self.txn.open = Some(open);
         Ok(())
     }
@@ -429,8 +441,6 @@ impl Session {
         self.txn.check_no_xa()?;
         let (chain_default, release_default) = self.settings().completion;
         let next = self.txn.open.as_ref().map(OpenTransaction::chained);
-        let counters = &self.instance.counters;
-        Counters::increment(if commit { &counters.com_commit } else { &counters.com_rollback });
         match commit {
             true => self.commit_open_txn().await?,
             false => {
@@ -483,7 +493,6 @@ impl Session {
 fn statement_name(statement: &Statement) -> &'static str {
     match statement {
         Statement::LockInstance { .. } => "LOCK INSTANCE",
-        Statement::Help(_) => "HELP",
         Statement::Shutdown => "SHUTDOWN",
         _ => "this statement",
     }

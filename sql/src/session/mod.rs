@@ -48,6 +48,7 @@ use rutile_catalog::privilege::{AccountName, SecurityContext};
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::{Error, Result};
 use rutile_monitor::Execution;
+use rutile_monitor::status::Counter;
 use rutile_parser::ast::{ObjectName, Statement};
 use rutile_planner::context::{Output, StatementContext};
 
@@ -127,6 +128,7 @@ impl Session {
             plan_from_cache: AtomicBool::new(false),
             last_plan_from_cache: AtomicBool::new(false),
             optimizer_trace: Mutex::default(),
+            gtid_executed: Default::default(),
             bindings: RwLock::default(),
             plan_from_binding: AtomicBool::new(false),
             last_plan_from_binding: AtomicBool::new(false),
@@ -169,6 +171,7 @@ impl Session {
             )
         };
         session.refresh_connection_info();
+        session.connection.activity.lock().user_vars = Arc::downgrade(&session.frame.user_vars);
         session
     }
 
@@ -319,7 +322,7 @@ impl Session {
         let command = if request.prepared.is_some() { "Execute" } else { "Query" };
         let cancel = self.connection.begin(command, Some(request.text.clone()));
         self.begin_record(&statement, &request);
-        Counters::increment(&self.instance.counters.questions);
+        self.connection.status.lock()[Counter::Questions] += 1;
         self.frame.state.begin_statement();
         let diagnostic = is_diagnostic(&statement);
         if diagnostic {
@@ -386,7 +389,8 @@ impl Session {
 
     /// Records the failure of a statement that could not be parsed.
     pub fn record_parse_error(&mut self, error: &Error) {
-        Counters::increment(&self.instance.counters.questions);
+        self.connection.status.lock()[Counter::Questions] += 1;
+        self.connection.status.lock().count_command(None);
         self.clear_warnings();
         self.frame.row_count = -1;
         self.fail(error);
@@ -435,7 +439,6 @@ impl Session {
                 Err(error)
             }
         };
-        self.instance.counters.rows_sent.fetch_add(rows, Ordering::Relaxed);
         self.frame.found_rows = context.effects.found_rows().unwrap_or(rows);
         self.frame.row_count = -1;
         match result {
@@ -535,6 +538,7 @@ impl Session {
         self.instance.counters.prepared.fetch_sub(closed, Ordering::Relaxed);
         *self.frame.state.variables.write() = SessionVariables::new(self.instance.globals());
         self.frame.user_vars = Arc::default();
+        self.connection.activity.lock().user_vars = Arc::downgrade(&self.frame.user_vars);
         self.frame.state.last_insert_id.store(0, Ordering::Relaxed);
         self.txn.next = (None, None);
         self.clear_warnings();

@@ -1,5 +1,5 @@
-//! Records finished statements in the statement summary, the audit log and the slow-query log, and configures
-//! the slow-query log.
+//! Records finished statements in the status counters, the statement summary, the audit log and the slow-query
+//! log, and configures the slow-query log.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -8,15 +8,19 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use rutile_expr::context::WarningLevel;
+use rutile_expr::{IoTarget, TableIo};
 
 use super::{Session, StatementRequest};
 use crate::instance::now_micros;
 use crate::runner::StatementState;
 use crate::variables::{VariableValue, lookup, value_in};
+use rutile_catalog::model::TableId;
 use rutile_error::{Error, Result};
 use rutile_monitor::statements::Summary;
+use rutile_monitor::status::{Counter, command_counter};
 use rutile_monitor::{Execution, audit, secrets, slow_log};
-use rutile_parser::ast::Statement;
+use rutile_parser::ast::{ObjectName, Statement};
+use rutile_planner::context::MetadataLockRequest;
 use rutile_planner::plan::Plan;
 use rutile_planner::plan::explain::describe;
 
@@ -33,6 +37,7 @@ pub(super) struct PointReadRecord<'a> {
     pub summary: &'a Summary,
     pub start: Instant,
     pub text: &'a [u8],
+    pub table: TableId,
 }
 
 impl Session {
@@ -59,6 +64,39 @@ impl Session {
             Some(RunningStatement { is_admin, audit_text: self.audit_text(statement, &request.text) });
     }
 
+    /// Counts a statement of the client or of a stored program, and publishes the tables that DDL must lock.
+    pub(super) fn count_statement(&self, statement: &Statement) {
+        self.connection.status.lock().count_command(command_counter(statement));
+        let tables: Vec<&ObjectName> = match statement {
+            Statement::AlterTable(alter) => vec![&alter.table],
+            Statement::CreateIndex(create) => vec![&create.table],
+            Statement::DropIndex(drop) => vec![&drop.table],
+            Statement::TruncateTable(table) => vec![table],
+            Statement::DropTable(drop) => drop.names.iter().collect(),
+            Statement::RenameTable(renames) => renames.iter().map(|(from, _)| from).collect(),
+            _ => return,
+        };
+        let request = |name: &ObjectName| {
+            let database = name.schema.as_deref().or(self.database())?.to_owned();
+            Some(MetadataLockRequest { database, table: name.name.clone(), lock_type: "EXCLUSIVE" })
+        };
+        self.connection.activity.lock().lock_requests = tables.into_iter().filter_map(request).collect();
+    }
+
+    /// Adds a finished statement to the status counters, and publishes what the session still holds.
+    fn count_execution(&self, execution: &Execution, plan: Option<&Plan>) {
+        let mut counters = self.connection.status.lock();
+        counters.count_execution(execution, plan.is_some_and(|plan| !plan.uses.is_empty()));
+        counters.collect(&self.connection.stage);
+        drop(counters);
+        if self.txn.open.is_some() || self.txn.locked_tables.is_some() {
+            let changes = self.txn.open.iter().flat_map(|open| open.changes());
+            let mut activity = self.connection.activity.lock();
+            activity.properties.rows_modified = changes.map(|change| change.modified).sum();
+            activity.lock_holder = self.txn.lock_holder();
+        }
+    }
+
     fn audit_text(&self, statement: &Statement, text: &Bytes) -> Option<Bytes> {
         use Statement as S;
         match statement {
@@ -75,6 +113,7 @@ impl Session {
             | S::SetDefaultRole { .. }
             | S::SetPassword { .. }
             | S::Flush { .. }
+            | S::Binlog(_)
             | S::Backup(_) => Some(text.clone()),
             S::Execute { name, .. } => {
                 let prepared = self.prepared.peek(self.prepared.id_of(name, "EXECUTE").ok()?)?;
@@ -97,6 +136,7 @@ impl Session {
                 has_full_scan: plan.as_ref().is_some_and(|plan| plan.has_full_scan()),
                 ..execution
             };
+            self.count_execution(&execution, plan.as_deref());
             self.record(&statement, running, plan.as_deref(), &execution, now);
             if let Some(verification) = statement.verification.take() {
                 self.runner().spawn_plan_verification(verification, &execution);
@@ -135,10 +175,17 @@ impl Session {
 
     /// Records execution statistics for a fast-path point get.
     pub(super) fn record_point_read(&self, read: &PointReadRecord<'_>, now: Instant, rows: u64) {
-        let PointReadRecord { summary, start, text } = *read;
+        let PointReadRecord { summary, start, text, table } = *read;
         let elapsed = now.saturating_duration_since(start);
         let execution = Execution { elapsed, rows_sent: rows, rows_examined: rows, ..Execution::default() };
         summary.add(&execution, now, text);
+        let mut counters = self.connection.status.lock();
+        counters[Counter::Questions] += 1;
+        counters.count_command(Some(Counter::ComSelect));
+        counters.count_execution(&execution, true);
+        let io = TableIo { searches: 1, fetches: rows, ..TableIo::default() };
+        counters.count_io(IoTarget { table: table.0, index: None }, io);
+        drop(counters);
         self.log_if_slow(&execution, text, false);
     }
 

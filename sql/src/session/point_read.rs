@@ -9,7 +9,6 @@ use rutile_expr::types::Datum;
 
 use super::monitoring::PointReadRecord;
 use super::{OkInfo, Session};
-use crate::instance::Counters;
 use crate::plan_cache::CachedStatement;
 use crate::runner::point_read;
 use rutile_executor::operator::scan::point_read::{PointRead, PointRow};
@@ -48,14 +47,14 @@ impl Session {
         };
         let now = Instant::now();
         self.record_point_read(
-            &PointReadRecord { summary: &summary, start, text },
+            &PointReadRecord { summary: &summary, start, text, table: read.table() },
             now,
             u64::from(row.is_some()),
         );
         Some(self.finish_point_read(read, row, now))
     }
 
-    /// Updates the session state and counters as the end of a statement does, and builds the result.
+    /// Updates the session state as the end of a statement does, and builds the result.
     fn finish_point_read(
         &mut self,
         read: Arc<PointRead>,
@@ -66,10 +65,6 @@ impl Session {
         self.frame.state.begin_statement();
         self.frame.state.plan_from_cache.store(true, Ordering::Relaxed);
         let rows = u64::from(row.is_some());
-        let counters = &self.instance.counters;
-        Counters::increment(&counters.questions);
-        Counters::increment(&counters.com_select);
-        counters.rows_sent.fetch_add(rows, Ordering::Relaxed);
         self.frame.found_rows = rows;
         self.frame.row_count = -1;
         self.connection.end(now);

@@ -2,7 +2,9 @@
 
 mod bindings;
 mod columns;
+mod help;
 mod jobs;
+mod privileges;
 mod programs;
 mod result;
 mod server;
@@ -16,7 +18,21 @@ use rutile_planner::context::{StatementContext, VariableScope};
 
 pub use result::ShowResult;
 
-/// Returns the rows of SHOW or DESCRIBE, before LIKE or WHERE is applied.
+/// The columns of SHOW REPLICA STATUS.
+const REPLICA_STATUS_COLUMNS: &str = "Replica_IO_State Source_Host Source_User Source_Port:int Connect_Retry:int \
+    Source_Log_File Read_Source_Log_Pos:n Relay_Log_File Relay_Log_Pos:n Relay_Source_Log_File Replica_IO_Running \
+    Replica_SQL_Running Replicate_Do_DB Replicate_Ignore_DB Replicate_Do_Table Replicate_Ignore_Table \
+    Replicate_Wild_Do_Table Replicate_Wild_Ignore_Table Last_Errno:int Last_Error Skip_Counter:int \
+    Exec_Source_Log_Pos:n Relay_Log_Space:n Until_Condition Until_Log_File Until_Log_Pos:n Source_SSL_Allowed \
+    Source_SSL_CA_File Source_SSL_CA_Path Source_SSL_Cert Source_SSL_Cipher Source_SSL_Key Seconds_Behind_Source:n \
+    Source_SSL_Verify_Server_Cert Last_IO_Errno:int Last_IO_Error Last_SQL_Errno:int Last_SQL_Error \
+    Replicate_Ignore_Server_Ids Source_Server_Id:int Source_UUID Source_Info_File SQL_Delay:int \
+    SQL_Remaining_Delay:int Replica_SQL_Running_State Source_Retry_Count:n Source_Bind Last_IO_Error_Timestamp \
+    Last_SQL_Error_Timestamp Source_SSL_Crl Source_SSL_Crlpath Retrieved_Gtid_Set Executed_Gtid_Set \
+    Auto_Position:int Replicate_Rewrite_DB Channel_Name Source_TLS_Version Source_public_key_path \
+    Get_Source_public_key:int Network_Namespace";
+
+/// Returns the rows of SHOW, DESCRIBE or HELP, before LIKE or WHERE is applied.
 ///
 /// # Errors
 ///
@@ -25,6 +41,7 @@ pub async fn execute(statement: &Statement, ctx: &StatementContext) -> Result<Sh
     match statement {
         Statement::Show(show) => rows(&show.target, pattern(&show.filter), ctx).await,
         Statement::Describe { table, .. } => columns::columns(table, false, ctx),
+        Statement::Help(search) => Ok(help::help(search)),
         _ => Err(Error::internal("not a SHOW statement")),
     }
 }
@@ -66,30 +83,34 @@ async fn rows(target: &ShowTarget, pattern: Option<String>, ctx: &StatementConte
         W::Errors { count, limit } => Ok(server::warnings(*count, *limit, true, ctx)),
         W::ProcessList { full } => Ok(server::process_list(*full, ctx)),
         W::Grants { user, using } => server::grants(user.as_ref(), using, ctx),
-        W::Engine { name, option } => server::engine(name, option),
+        W::Engine { name, option } => server::engine(name, option, ctx),
         W::CharacterSet | W::Collation | W::Engines | W::Plugins | W::Privileges => Ok(server::list(target)),
         W::Tasks { kind } => tasks::tasks(kind, ctx).await,
         W::DdlJobs { limit } => jobs::jobs(*limit, ctx).await,
         W::StatsMeta => Ok(statistics::meta(ctx)),
         W::StatsHistograms => Ok(statistics::histograms(ctx)),
         W::StatsHealthy => Ok(statistics::healthy(ctx)),
-        W::BinaryLogs => Err(Error::NoBinaryLogging),
-        W::BinaryLogStatus | W::BinlogEvents | W::Replicas | W::ReplicaStatus | W::Profiles | W::Profile => {
-            Ok(empty_result(target))
-        }
+        W::BinaryLogs
+        | W::BinaryLogStatus
+        | W::BinlogEvents { .. }
+        | W::Replicas
+        | W::ReplicaStatus
+        | W::Profiles
+        | W::Profile => Ok(empty_result(target)),
     }
 }
 
-/// Returns the empty result set for a kind of object that Rutile does not have.
+/// Returns the columns for a kind of object that Rutile does not have, or whose rows the session adds.
 fn empty_result(target: &ShowTarget) -> ShowResult {
     use ShowTarget as W;
     ShowResult::empty(match target {
         W::BinaryLogStatus => "File Position:n Binlog_Do_DB Binlog_Ignore_DB Executed_Gtid_Set",
-        W::BinlogEvents => "Log_name Pos:n Event_type Server_id:n End_log_pos:n Info",
+        W::BinaryLogs => "Log_name:255 File_size:n Encrypted:3",
+        W::BinlogEvents { .. } => "Log_name Pos:n Event_type Server_id:n End_log_pos:n Info",
         W::Replicas => "Server_Id:n Host Port:n Source_Id:n Replica_UUID",
         W::Profiles => "Query_ID:n Duration Query",
         W::Profile => "Status Duration",
-        _ => "Replica_IO_State Source_Host Source_User Source_Port:n",
+        _ => REPLICA_STATUS_COLUMNS,
     })
 }
 

@@ -135,7 +135,7 @@ fn resolve_account(user: Option<&AccountRef>, access: &SecurityContext) -> Accou
 /// # Errors
 ///
 /// Fails with `UnknownStorageEngine` for any engine other than InnoDB.
-pub fn engine(name: &str, option: &str) -> Result<ShowResult> {
+pub fn engine(name: &str, option: &str, ctx: &StatementContext) -> Result<ShowResult> {
     if !name.eq_ignore_ascii_case("innodb") {
         return Err(Error::UnknownStorageEngine { engine: name.into() });
     }
@@ -143,7 +143,7 @@ pub fn engine(name: &str, option: &str) -> Result<ShowResult> {
         "STATUS" => vec![vec![
             string("InnoDB"),
             string(""),
-            string("Rutile keeps its data in a replicated key-value store; see its status port"),
+            string(rutile_executor::system_tables::engine_status(ctx)),
         ]],
         _ => Vec::new(),
     };
@@ -171,7 +171,7 @@ pub fn list(target: &ShowTarget) -> ShowResult {
             let rows = server::plugins().into_iter().map(|row| project(&row, &[0, 2, 3, 5, 9])).collect();
             ShowResult::empty("Name:64 Status:10 Type:80 Library:64 License:80").with_rows(rows)
         }
-        _ => privileges(),
+        _ => super::privileges::privileges(),
     }
 }
 
@@ -183,32 +183,4 @@ fn sorted_by_name(mut rows: Vec<Vec<Datum>>) -> Vec<Vec<Datum>> {
 
 fn project(row: &[Datum], positions: &[usize]) -> Vec<Datum> {
     positions.iter().map(|position| row[*position].clone()).collect()
-}
-
-fn privileges() -> ShowResult {
-    const LIST: &[(&str, &str, &str)] = &[
-        ("Alter", "Tables", "To alter the table"),
-        ("Create", "Databases,Tables,Indexes", "To create new databases and tables"),
-        ("Create user", "Server Admin", "To create new users"),
-        ("Delete", "Tables", "To delete existing rows"),
-        ("Drop", "Databases,Tables", "To drop databases, tables, and views"),
-        (
-            "Grant option",
-            "Databases,Tables,Functions,Procedures",
-            "To give to other users those privileges you possess",
-        ),
-        ("Index", "Tables", "To create or drop indexes"),
-        ("Insert", "Tables", "To insert data into tables"),
-        ("Process", "Server Admin", "To view the plain text of currently executing queries"),
-        ("Select", "Tables", "To retrieve rows from table"),
-        ("Show databases", "Server Admin", "To see all databases with SHOW DATABASES"),
-        ("Super", "Server Admin", "To use KILL thread, SET GLOBAL, CHANGE MASTER, etc."),
-        ("Update", "Tables", "To update existing rows"),
-        ("Usage", "Server Admin", "No privileges - allow connect only"),
-    ];
-    let rows = LIST
-        .iter()
-        .map(|(name, context, comment)| vec![string(*name), string(*context), string(*comment)])
-        .collect();
-    ShowResult::empty("Privilege:10 Context:15 Comment:64").with_rows(rows)
 }

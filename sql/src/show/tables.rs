@@ -66,7 +66,7 @@ pub fn tables(
 ///
 /// # Errors
 ///
-/// Fails if the database does not exist, or if row counts or auto-increment values cannot be read.
+/// Fails if the database does not exist, or if sizes or auto-increment values cannot be read.
 pub async fn table_status(database: &str, ctx: &StatementContext) -> Result<ShowResult> {
     let entry = ctx.schema.database(database).ok_or_else(|| Error::BadDb { db: database.into() })?;
     let mut rows = Vec::new();
@@ -81,17 +81,18 @@ pub async fn table_status(database: &str, ctx: &StatementContext) -> Result<Show
             Some(_) => uint(system_tables::next_auto_id(table, ctx).await?.max(1)),
             None => Datum::Null,
         };
+        let [row_count, row_length, data_length, index_length] = system_tables::sizes(table, ctx).await?;
         let null_if_system = |value: Datum| if system { Datum::Null } else { value };
         rows.push(vec![
             string(&table.name),
             null_if_system(string(table.engine())),
             uint(10),
             null_if_system(string(describe::row_format(table))),
-            uint(if system { 0 } else { system_tables::row_count(table, ctx).await? }),
+            row_count,
+            row_length,
+            data_length,
             uint(0),
-            uint(if system { 0 } else { 16_384 }),
-            uint(0),
-            uint(0),
+            index_length,
             uint(0),
             next_auto_id,
             null_if_system(datetime_from_ms(table.create_time_ms, ctx)),

@@ -266,6 +266,12 @@ impl OpenTransaction {
             && self.started_transaction().and_then(Transaction::try_read_ts).is_some()
     }
 
+    /// Returns the timestamp of the snapshot of a REPEATABLE READ transaction, if it has one.
+    pub fn snapshot_ts(&self) -> Option<Timestamp> {
+        let ts = self.options.start_ts.or_else(|| self.started_transaction()?.try_read_ts());
+        ts.filter(|_| self.isolation == IsolationLevel::RepeatableRead)
+    }
+
     /// Rejects tables that were created or rebuilt after the transaction's snapshot, in which they would
     /// appear empty.
     ///

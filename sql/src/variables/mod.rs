@@ -432,6 +432,8 @@ pub struct SessionSettings {
     pub foreign_key_checks: bool,
     /// `unique_checks`
     pub unique_checks: bool,
+    /// `sql_log_bin`
+    pub log_bin: bool,
     /// `rutile_triggers`
     pub fires_triggers: bool,
     /// `wait_timeout`
@@ -576,6 +578,7 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
         insert_id: number("insert_id"),
         foreign_key_checks: get("foreign_key_checks").is_on(),
         unique_checks: get("unique_checks").is_on(),
+        log_bin: get("sql_log_bin").is_on(),
         fires_triggers: get("rutile_triggers").is_on(),
         cipher_mode: CipherMode::parse(get("block_encryption_mode").as_str()).unwrap_or_default(),
         non_prepared_plan_cache: get("rutile_text_plan_cache").is_on(),

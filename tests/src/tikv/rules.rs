@@ -11,8 +11,16 @@ use rutile_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
 use rutile_proto::{codec, errorpb, metapb};
 
 /// Methods that TiKV lacks, or that the SQL server could only call with Rutile's formats.
-pub(super) const RUTILE_METHODS: [&str; 7] =
-    ["Coprocessor", "Export", "TakeKeySamples", "Write", "MultiIngest", "KvLockRead", "KvUpdateLocks"];
+pub(super) const RUTILE_METHODS: [&str; 8] = [
+    "Coprocessor",
+    "EventFeed",
+    "Export",
+    "TakeKeySamples",
+    "Write",
+    "MultiIngest",
+    "KvLockRead",
+    "KvUpdateLocks",
+];
 
 /// The default of `raftstore.raft-entry-max-size`.
 const ENTRY_BYTES_MAX: usize = 8 << 20;
@@ -53,7 +61,7 @@ pub(super) fn apply(cmd: &mut Cmd, region: Option<&metapb::Region>) -> Result<Op
         }
         Cmd::Scan(scan) => {
             ensure!(scan.changed_since == 0, "a scan for changes");
-            (scan.max_bytes, scan.follows_changes) = (0, false);
+            scan.max_bytes = 0;
             if scan.reverse {
                 ensure!(!scan.start_key.is_empty(), "a reverse scan without an upper bound finds nothing");
                 check_range(&scan.end_key, &scan.start_key, region)?;

@@ -23,7 +23,7 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
 use rutile_proto::kvrpcpb::{
     BatchRollbackRequest, CommitRequest, Context, DiskFullOpt, KeyError, LockInfo, Mutation, Op,
-    PendingVersion, PrewriteRequest, PrewriteResponse, RangeLock,
+    PendingVersion, PrewriteRequest, PrewriteResponse, RangeLock, TxnHeartBeatRequest,
 };
 use rutile_proto::release::{Feature, Release};
 
@@ -33,7 +33,7 @@ use crate::error::{Error, Result};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
 use crate::txn::gate::CommitGate;
-use crate::txn::heartbeat::keep_alive;
+use crate::txn::heartbeat::{ASYNC_COMMIT_INTERVAL_MS, LOCK_TTL_MS, keep_alive_every};
 use crate::txn::locking::{LockOwner, LockSet};
 use crate::txn::mutations::{TxnMutation, build_mutations};
 use crate::txn::read_set::ReadValidator;
@@ -58,6 +58,8 @@ const PARALLEL_COMMITS: usize = 32;
 const PARALLEL_COMMIT_KEYS_MAX: usize = 4 * batch::KEYS_MAX;
 /// Maximum time for which the result of a commit is held back until its range locks are released.
 const RELEASE_WAIT_MAX: Duration = Duration::from_secs(3);
+/// Duration from which an attempt to commit is likely to be overtaken by a change feed's next push.
+const SLOW_ATTEMPT: Duration = Duration::from_millis(200);
 const TTL_MS_MIN: u64 = 3_000;
 const TTL_MS_MAX: u64 = 20_000;
 /// Maximum time for which an optimistic commit that holds locks waits for a pessimistic transaction, which
@@ -191,7 +193,11 @@ impl Committer {
         let (owner, mut unreleased) = (self.owner.clone(), std::mem::take(&mut self.uncertain_locks));
         let mut range_locks = self.range_locks.clone();
         let (core, primary) = (self.core.clone(), self.primary.clone());
-        let heartbeat = keep_alive(core, self.start_ts, owner.started, primary, self.base_ttl_ms);
+        let (interval_ms, ttl_ms) = match self.async_commit && !self.for_update_ts.is_zero() {
+            true => (ASYNC_COMMIT_INTERVAL_MS, LOCK_TTL_MS),
+            false => (self.base_ttl_ms / 2, self.base_ttl_ms),
+        };
+        let heartbeat = keep_alive_every(interval_ms, core, self.start_ts, owner.started, primary, ttl_ms);
         let result = tokio::select! {
             biased;
             result = self.execute(&mut range_locks) => result,
@@ -642,13 +648,14 @@ impl Committer {
     async fn commit_in_two_phases(self, may_have_committed: bool) -> Result<Timestamp> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let commit_ts = loop {
+            let attempt_start = Instant::now();
             let commit_ts = match self.validated_commit_ts().await {
                 Ok(commit_ts) => commit_ts,
                 Err(error) => return Err(self.abort(error, may_have_committed).await),
             };
             match self.commit_primary(commit_ts, &mut backoff).await {
                 Ok(Some(commit_ts)) => break commit_ts,
-                Ok(None) => {}
+                Ok(None) => self.pause_pushes(attempt_start.elapsed()).await,
                 Err(error) if backoff.maybe_executed() && !is_definite(&error) => {
                     return Err(Error::ResultUndetermined(error.to_string()));
                 }
@@ -658,6 +665,23 @@ impl Committer {
         let primary = self.primary.clone();
         self.commit_in_background(commit_ts, Some(primary));
         Ok(commit_ts)
+    }
+
+    /// Asks change feeds not to push `min_commit_ts` during the next attempt to commit, which could otherwise never
+    /// outrun them. They recognize the request by a TTL that is renewed in advance.
+    async fn pause_pushes(&self, attempt: Duration) {
+        if attempt < SLOW_ATTEMPT {
+            return;
+        }
+        let request = TxnHeartBeatRequest {
+            primary_lock: self.primary.clone(),
+            start_version: self.start_ts.0,
+            advise_lock_ttl: self.owner.lock_ttl_ms() + 2 * attempt.as_millis() as u64,
+            ..Default::default()
+        };
+        let (pd_key, mut backoff) = (codec::encoded_bytes(&self.primary), Backoff::new(Backoff::READ_MS));
+        // After a failure, the next attempt asks again.
+        drop(self.core.cluster.call(&pd_key, &request, |_| (), &mut backoff).await);
     }
 
     /// Allocates a commit timestamp, and checks that the transaction may commit at it.

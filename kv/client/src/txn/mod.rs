@@ -21,7 +21,7 @@ mod copr;
 mod copr_cache;
 mod gate;
 pub(crate) mod gc;
-mod heartbeat;
+pub(crate) mod heartbeat;
 mod locking;
 mod membuffer;
 mod mutations;
@@ -29,7 +29,7 @@ mod overlay;
 mod prepared;
 mod private;
 mod read_set;
-mod resolver;
+pub(crate) mod resolver;
 mod scanner;
 mod snapshot;
 mod transaction;
@@ -41,6 +41,7 @@ pub use locking::{
     AbsentKey, LockOptions, LockScanOptions, LockScanner, LockWait, LockedPair, LockedRanges, LockedValue,
     RangeSlot,
 };
+pub use locking::{GrantedLock, LockWaitStats};
 pub use prepared::{PreparedTransaction, PrivateWrites};
 pub use private::PrivateKeys;
 pub use scanner::TxnScanner;
@@ -57,6 +58,7 @@ pub(crate) struct TxnCore {
     pub cluster: Arc<ClusterHandle>,
     pub resolver: Arc<resolver::LockResolver>,
     pub active_ts: Arc<active_ts::ActiveTimestamps>,
+    pub lock_waits: Arc<LockWaitStats>,
     /// The oldest release in the cluster, as last fetched.
     pub release: Arc<RwLock<Release>>,
     /// Keys stored locally instead of in the cluster.
@@ -73,6 +75,7 @@ impl TxnCore {
             release,
             active_ts: Arc::default(),
             copr_cache: Arc::default(),
+            lock_waits: Arc::default(),
             private: None,
         }
     }
@@ -170,7 +173,4 @@ pub struct ScanOptions {
     /// Returns only the keys written after this timestamp, including deleted ones, without values. Not
     /// supported in reverse scans.
     pub changed_since: Option<Timestamp>,
-    /// Whether the caller will ask for changes again. The stores then maintain a change journal for a while,
-    /// so that the cost depends on the writes rather than on the data size.
-    pub track_changes: bool,
 }

@@ -33,16 +33,13 @@ use crate::error::{Error, Result};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
 use crate::txn::active_ts::ActiveTsGuard;
-use crate::txn::heartbeat::{LOCK_TTL_MS, keep_alive};
+use crate::txn::heartbeat::{ENDLESS_TTL_MS, LOCK_TTL_MS, keep_alive};
 use crate::txn::locking::{LockOwner, LockSet};
 use crate::txn::mutations::{TxnMutation, build_mutations};
 use crate::txn::read_set::ReadValidator;
 use crate::txn::resolver::resolve_request;
 use crate::txn::transaction::TxnState;
 use crate::txn::{LockWait, PrivateKeys, Transaction, TxnCore, TxnMode};
-
-/// A TTL that outlasts the largest timestamp, so that not even a forced resolution removes the lock.
-const ENDLESS_TTL_MS: u64 = 1 << 62;
 
 /// A transaction whose locks are replicated. See [`Transaction::prepare`].
 pub struct PreparedTransaction {

@@ -48,7 +48,6 @@ pub struct TxnScanner {
     reverse: bool,
     key_only: bool,
     changed_since: Option<Timestamp>,
-    track_changes: bool,
     limit_left: usize,
     page_size: usize,
     buffered: VecDeque<BufferedWrite>,
@@ -73,7 +72,6 @@ impl TxnScanner {
             reverse: options.reverse,
             key_only: options.key_only,
             changed_since: options.changed_since,
-            track_changes: options.track_changes,
             limit_left: options.limit.unwrap_or(usize::MAX),
             buffered: VecDeque::new(),
             own_writes: None,
@@ -352,7 +350,6 @@ impl TxnScanner {
             reverse: self.reverse,
             max_bytes: RESPONSE_BYTES_MAX,
             changed_since: self.changed_since.map_or(0, |ts| ts.0),
-            follows_changes: self.track_changes,
             ..Default::default()
         }
     }

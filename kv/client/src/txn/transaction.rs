@@ -16,7 +16,7 @@ use crate::read_from::ReadFrom;
 use crate::txn::active_ts::ActiveTsGuard;
 use crate::txn::committer::Committer;
 use crate::txn::gate::CommitGate;
-use crate::txn::locking::{HeldLocks, LockOwner};
+use crate::txn::locking::{HeldLocks, LastRequest, LockOwner};
 use crate::txn::membuffer::MemBuffer;
 use crate::txn::read_set::ReadValidator;
 use crate::txn::{KeyRange, ReadView, ScanOptions, Snapshot, TxnCore, TxnScanner};
@@ -101,6 +101,7 @@ struct Inner {
 pub(crate) struct TxnState {
     pub buffer: MemBuffer,
     pub locks: HeldLocks,
+    pub last_request: LastRequest,
     /// The newest timestamp that was allocated for a lock, or zero.
     pub for_update_ts: Timestamp,
     ended: bool,

@@ -52,6 +52,7 @@ impl Applier {
         ingest: &IngestCommand,
         callback: Option<Callback>,
     ) {
+        delegate.handle.changes.begin(index).record_ingestion();
         let result = self.ingest_files(delegate, index, ingest);
         match (result, callback) {
             (Ok(()), Some(Callback::Ingest(callback))) => self.pending_callbacks.push(callback),

@@ -2,13 +2,13 @@
 
 use super::RegionHandle;
 use crate::engine::Cf;
+use crate::raftstore::TrackedLock;
 use crate::raftstore::command::ModifyRef;
-use rutile_proto::ids::Timestamp;
 
 /// The lock changes of one region in the current batch.
 #[derive(Default)]
 pub(super) struct LockChanges {
-    changes: Vec<(Box<[u8]>, Option<Timestamp>)>,
+    changes: Vec<(Box<[u8]>, Option<TrackedLock>)>,
     /// Some changes happened without an observer, or affected a whole range.
     missed: bool,
 }
@@ -35,14 +35,14 @@ impl LockChanges {
 
     /// Delivers the changes after the batch is visible. An observer that registered partway through is
     /// notified that it missed changes, because its own scan may or may not include them.
-    pub(super) fn deliver(&mut self, handle: &RegionHandle) {
+    pub(super) fn deliver(&mut self, handle: &RegionHandle, applied_index: u64) {
         let missed = std::mem::take(&mut self.missed);
         if !missed && self.changes.is_empty() {
             return;
         }
         match &*handle.lock_observer.read() {
             Some(observer) if missed => observer.on_changes_missed(),
-            Some(observer) => observer.on_changes(&mut self.changes),
+            Some(observer) => observer.on_changes(applied_index, &mut self.changes),
             None => {}
         }
         self.changes.clear();

@@ -376,7 +376,7 @@ impl Applier {
         let mut dirty = std::mem::take(&mut self.dirty);
         for region_id in &dirty {
             if let Some(delegate) = self.delegates.get_mut(region_id) {
-                delegate.locks.deliver(&delegate.handle);
+                delegate.locks.deliver(&delegate.handle, delegate.applied_index);
                 delegate.records.deliver(&delegate.handle);
             }
             self.publish(*region_id);

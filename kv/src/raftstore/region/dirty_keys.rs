@@ -17,10 +17,9 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use rutile_proto::codec;
-use rutile_proto::ids::Timestamp;
 use smallvec::SmallVec;
 
-use super::change_journal::ChangeJournal;
+use super::commit_buffer::{CommitBuffer, KeyFilter};
 use super::empty_ranges::{EmptyRanges, Probe};
 use crate::engine::Cf;
 
@@ -34,7 +33,7 @@ const SEGMENTS_MAX: usize = 8192;
 /// Tracking stops after this many changes without a query.
 const UNQUERIED_CHANGES_MAX: u32 = 1 << 20;
 
-/// The change subscribers of a region: its dirty-key trackers, its change journal and its empty ranges.
+/// The change subscribers of a region: its dirty-key trackers, its empty ranges and its change feeds.
 #[derive(Debug, Default)]
 pub struct RegionChanges(Mutex<Subscribers>);
 
@@ -43,8 +42,8 @@ struct Subscribers {
     /// Index of the last command that has started to apply.
     latest_index: u64,
     trackers: Vec<Weak<DirtyKeyTracker>>,
+    feeds: Vec<Weak<CommitBuffer>>,
     empty_ranges: Option<Arc<EmptyRanges>>,
-    journal: Option<Arc<ChangeJournal>>,
 }
 
 /// Tracks changes to the keys with one prefix. All keys are encoded and have no timestamp.
@@ -69,8 +68,8 @@ struct Segment {
 pub(crate) struct ChangeRecorder {
     index: u64,
     trackers: SmallVec<[Arc<DirtyKeyTracker>; 1]>,
+    feeds: SmallVec<[Arc<CommitBuffer>; 2]>,
     empty_ranges: Option<Arc<EmptyRanges>>,
-    journal: Option<Arc<ChangeJournal>>,
 }
 
 impl RegionChanges {
@@ -79,13 +78,19 @@ impl RegionChanges {
         let mut state = self.0.lock();
         state.latest_index = index;
         let trackers = if state.trackers.is_empty() { SmallVec::new() } else { state.live_trackers() };
-        state.journal.take_if(|journal| journal.is_invalidated());
-        ChangeRecorder {
-            index,
-            trackers,
-            empty_ranges: state.empty_ranges.clone(),
-            journal: state.journal.clone(),
-        }
+        let mut feeds = SmallVec::new();
+        state.feeds.retain(|feed| feed.upgrade().map(|feed| feeds.push(feed)).is_some());
+        ChangeRecorder { index, trackers, feeds, empty_ranges: state.empty_ranges.clone() }
+    }
+
+    /// Buffers the keys of new write records until the returned buffer is dropped.
+    #[must_use]
+    pub fn buffer_commits(&self, filter: KeyFilter) -> Arc<CommitBuffer> {
+        let mut state = self.0.lock();
+        let buffer = Arc::new(CommitBuffer::new(filter, state.latest_index));
+        state.feeds.retain(|feed| feed.strong_count() > 0);
+        state.feeds.push(Arc::downgrade(&buffer));
+        buffer
     }
 
     /// Returns the region's empty ranges, unless no scan has looked for any.
@@ -100,14 +105,6 @@ impl RegionChanges {
         state.empty_ranges.get_or_insert_default().probe(key, applied_index, latest_index)
     }
 
-    /// Returns the region's change journal, creating it if necessary.
-    #[must_use]
-    pub fn journal(&self) -> Arc<ChangeJournal> {
-        let mut state = self.0.lock();
-        state.journal.take_if(|journal| journal.is_invalidated());
-        Arc::clone(state.journal.get_or_insert_default())
-    }
-
     /// Records that the command at `index` changes the entire region.
     pub(crate) fn invalidate_all(&self, index: u64) {
         self.begin(index).record_range(&[], &[]);
@@ -119,7 +116,8 @@ impl RegionChanges {
         // Earlier snapshots may already include the last command, so use the next index.
         let index = state.latest_index + 1;
         let trackers = state.live_trackers();
-        ChangeRecorder { index, trackers, empty_ranges: None, journal: None }.record_range(start, end);
+        ChangeRecorder { index, trackers, feeds: SmallVec::new(), empty_ranges: None }
+            .record_range(start, end);
     }
 
     /// Starts tracking the keys that extend the raw key prefix `raw_prefix`.
@@ -159,17 +157,17 @@ impl ChangeRecorder {
         match cf {
             Cf::Lock => self.record(key),
             Cf::Write => {
-                let (key, mut ts) = key.split_at(key.len().saturating_sub(TS_LEN));
-                self.record(key);
-                if let Some(journal) = &self.journal
-                    && let Ok(ts) = codec::decode_u64_desc(&mut ts)
-                {
-                    journal.record(key, Timestamp(ts));
-                }
+                self.record(&key[..key.len().saturating_sub(TS_LEN)]);
+                self.feeds.iter().for_each(|feed| feed.add(key, self.index));
             }
             // A value only becomes visible through its write record, which is tracked separately.
             Cf::Default | Cf::Raft => {}
         }
+    }
+
+    /// Tells the change feeds that SST files are ingested.
+    pub(crate) fn record_ingestion(&self) {
+        self.feeds.iter().for_each(|feed| feed.add_ingestion(self.index));
     }
 
     /// Records a delete. Versions are only deleted once they are no longer readable, so only locks matter.
@@ -190,9 +188,6 @@ impl ChangeRecorder {
 
     /// Records that any key in `[start, end)` may have changed. An empty end means unbounded.
     pub(crate) fn record_range(&self, start: &[u8], end: &[u8]) {
-        if let Some(journal) = &self.journal {
-            journal.invalidate();
-        }
         if let Some(empty_ranges) = &self.empty_ranges {
             empty_ranges.clear();
         }

@@ -1,6 +1,6 @@
 //! Read-side state of a region: snapshots, change tracking, and views of its metadata.
 
-pub(crate) mod change_journal;
+pub(crate) mod commit_buffer;
 pub(crate) mod dirty_keys;
 pub(crate) mod empty_ranges;
 pub(crate) mod snapshot;

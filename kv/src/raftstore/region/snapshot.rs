@@ -175,6 +175,24 @@ impl RegionSnapshot {
         (std::cmp::max(lower, &self.region.start_key[..]), upper)
     }
 
+    /// Calls [`EngineSnapshot::visit_recent_versions`] for the part of a range that lies in the region. Bounds and
+    /// visited keys are encoded.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the engine cannot be read.
+    pub fn visit_recent_versions(
+        &self,
+        lower: &[u8],
+        upper: &[u8],
+        since: Timestamp,
+        mut visit: impl FnMut(&[u8]) -> bool,
+    ) -> Result<()> {
+        let (lower, upper) = self.clamp(lower, upper);
+        let (lower, upper) = (key::data_key(lower), key::data_end_key(upper));
+        self.snapshot.visit_recent_versions((&lower, &upper), since, |data_key| visit(&data_key[1..]))
+    }
+
     /// Returns an iterator over the part of the range that lies in the region. Bounds are encoded keys.
     #[must_use]
     pub fn iter(&self, cf: Cf, options: IterOptions) -> RegionIterator {

@@ -7,7 +7,8 @@ use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
 use crate::txn::error::{Error, Result};
 
-/// Raises the TTL of the primary lock to `ttl` and returns the resulting TTL.
+/// Raises the TTL of the primary lock to `ttl` and returns the resulting TTL. It also raises `min_commit_ts`, except
+/// for async commit. Change feeds use that to copy the primary's `min_commit_ts` to a secondary lock.
 ///
 /// # Errors
 ///

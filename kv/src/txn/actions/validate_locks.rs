@@ -42,7 +42,7 @@ pub fn validate_lost_range(reader: &CommandReader, span: &KeySpan, start_ts: Tim
     let options =
         ReadOptions { bypass_locks: vec![start_ts.0], ..ReadOptions::for_ts(Timestamp::MAX.prev()) };
     let changed: Option<Bytes> =
-        match changed_since(reader.snapshot(), None, &span.start, &span.end, &options, start_ts, 1) {
+        match changed_since(reader.snapshot(), &span.start, &span.end, &options, start_ts, 1) {
             Ok(keys) => keys.into_iter().next(),
             Err(mvcc::Error::KeyIsLocked(info)) => Some(info.key),
             Err(error) => return Err(error.into()),

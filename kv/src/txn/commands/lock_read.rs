@@ -143,7 +143,7 @@ impl<'a> LockRead<'a> {
     }
 
     /// Builds the response, and parks the request if it is still queued and its client will return.
-    fn into_response(self, result: Result<()>) -> Result<LockReadResponse> {
+    fn into_response(self, result: Result<()>, wait_us: u64) -> Result<LockReadResponse> {
         let LockRead { req, rest, place, mut reply, .. } = self;
         let (mut wait_ticket, mut error) = (0, None);
         match (result, place) {
@@ -180,6 +180,7 @@ impl<'a> LockRead<'a> {
             newest_commit_ts: reply.newest_ts.0,
             skipped_locks: reply.skipped_locks,
             pending_versions: reply.pending_versions,
+            wait_us,
         })
     }
 
@@ -219,10 +220,13 @@ impl Scheduler {
             Some(scan) => Box::pin(self.try_lock_scan(&mut read, scan)).await,
             None => self.try_lock_keys(&mut read).await,
         };
+        let mut wait_us = 0;
         if result.is_ok() && read.place.is_some() {
+            let queued = tokio::time::Instant::now();
             result = Box::pin(self.wait_for_lock(&mut read)).await;
+            wait_us = (queued.elapsed().as_micros() as u64).max(1);
         }
-        read.into_response(result)
+        read.into_response(result, wait_us)
     }
 
     /// Repeats a queued request until it has a result or its time is up. Only in the latter case does it stay

@@ -2,8 +2,8 @@
 //! reads depend on it.
 //!
 //! In each round, a leader takes a timestamp T from PD and raises `max_ts` to it. It then reads, in this
-//! order, the smallest bound of the in-flight writes, the applied index A, and the smallest bound of the
-//! persisted locks, and finally confirms its leadership. Let S be the minimum of T and these bounds. Every
+//! order, the smallest bound of the in-flight writes, and the smallest bound of the persisted locks as of an
+//! applied index A, and finally confirms its leadership. Let S be the minimum of T and these bounds. Every
 //! commit at or below S is applied at A, because:
 //!
 //! - a lock applied by A keeps S below any commit timestamp that it can get;
@@ -15,15 +15,18 @@
 //! without a lease. That RPC bypasses Raft, so it does not wake hibernating regions.
 //!
 //! A round covers the active regions, but only a bounded number of hibernating ones, which take turns. A stale read
-//! that finds such a region behind goes to its leader, and thereby makes it active.
+//! that finds such a region behind goes to its leader, and thereby makes it active. While change feeds are subscribed,
+//! additional rounds cover exactly their regions, hibernating or not.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ahash::AHashMap;
 use dashmap::DashMap;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use rutile_proto::errorpb;
 use rutile_proto::ids::{RegionId, StoreId, Timestamp};
@@ -32,14 +35,15 @@ use rutile_proto::kvrpcpb::{
     StoreSafeTsRequest,
 };
 use rutile_proto::metapb::{self, PeerRole};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep_until};
 
 use super::Scheduler;
 use super::blocking::run_blocking;
 use crate::engine::{Cf, IterOptions};
 use crate::mvcc::lock::{Lock, LockType};
 use crate::mvcc::reader::MvccReader;
-use crate::raftstore::{LockObserver, PeerStatus, RegionSnapshot};
+use crate::raftstore::{LockObserver, PeerStatus, RegionSnapshot, TrackedLock};
 use crate::txn::error::{Error, Result};
 use crate::txn::lock_manager::span::KeySpan;
 
@@ -50,6 +54,8 @@ const SCANS_MAX: usize = 1024;
 /// Maximum number of hibernating regions in one round, on average.
 const HIBERNATING_MAX: usize = 1024;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval of the rounds for regions with change feeds.
+const FEED_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns a timestamp at or below which this lock cannot commit.
 fn bound(lock: &Lock) -> Timestamp {
@@ -58,13 +64,31 @@ fn bound(lock: &Lock) -> Timestamp {
 
 /// Returns the bound of a persisted lock. Pessimistic locks have none, because their transactions take a
 /// commit timestamp after prewrite. Neither do shared locks, whose commits no read observes.
-fn stored_lock_bound(stored: &[u8]) -> Option<Timestamp> {
+fn stored_lock_bound(stored: &[u8]) -> Option<TrackedLock> {
     match Lock::parse_exclusive(stored) {
         Ok(None) => None,
         Ok(Some(lock)) if lock.lock_type == LockType::Pessimistic => None,
-        Ok(Some(lock)) => Some(bound(&lock)),
-        Err(_) => Some(Timestamp::ZERO),
+        Ok(Some(lock)) => Some(TrackedLock { start_ts: lock.start_ts, bound: bound(&lock) }),
+        Err(_) => Some(TrackedLock { start_ts: Timestamp::ZERO, bound: Timestamp::ZERO }),
     }
+}
+
+/// Returns the bound of each transaction by start timestamp, with the encoded key of one of its locks. A transaction has
+/// one commit timestamp, so the largest bound of its locks holds for all of them, and pushing one lock is enough.
+fn transaction_bounds(locks: &AHashMap<Box<[u8]>, TrackedLock>) -> AHashMap<Timestamp, (&[u8], Timestamp)> {
+    let mut transactions: AHashMap<Timestamp, (&[u8], Timestamp)> = AHashMap::new();
+    for (key, lock) in locks {
+        let largest = transactions.entry(lock.start_ts).or_insert((&key[..], lock.bound));
+        if lock.bound > largest.1 {
+            *largest = (&key[..], lock.bound);
+        }
+    }
+    transactions
+}
+
+/// Returns the smallest bound of any transaction, with the encoded key of one of its locks.
+fn oldest_lock(locks: &AHashMap<Box<[u8]>, TrackedLock>) -> Option<(&[u8], Timestamp)> {
+    transaction_bounds(locks).values().copied().min_by_key(|(_, bound)| *bound)
 }
 
 #[derive(Default)]
@@ -73,24 +97,27 @@ enum TrackerState {
     #[default]
     Uninitialized,
     /// A scan is in progress; holds the changes since it began, by key.
-    Scanning(AHashMap<Box<[u8]>, Option<Timestamp>>),
+    Scanning(AHashMap<Box<[u8]>, Option<TrackedLock>>),
     /// Holds the bound of every lock, by key.
-    Ready(AHashMap<Box<[u8]>, Timestamp>),
+    Ready(AHashMap<Box<[u8]>, TrackedLock>),
 }
 
 /// Tracks the locks of a region for one term and epoch version.
 struct LockTracker {
     term: u64,
     version: u64,
+    /// The log index of the latest changes, which may not have been reported as applied yet.
+    applied_index: AtomicU64,
     state: Mutex<TrackerState>,
 }
 
 impl LockObserver for LockTracker {
-    fn tracked_ts(&self, lock: &[u8]) -> Option<Timestamp> {
+    fn tracked_ts(&self, lock: &[u8]) -> Option<TrackedLock> {
         stored_lock_bound(lock)
     }
 
-    fn on_changes(&self, changes: &mut Vec<(Box<[u8]>, Option<Timestamp>)>) {
+    fn on_changes(&self, applied_index: u64, changes: &mut Vec<(Box<[u8]>, Option<TrackedLock>)>) {
+        self.applied_index.fetch_max(applied_index, Ordering::SeqCst);
         match &mut *self.state.lock() {
             TrackerState::Uninitialized => {}
             TrackerState::Scanning(changed) => changed.extend(changes.drain(..)),
@@ -114,7 +141,7 @@ impl LockTracker {
     /// Returns the smallest bound, or `None` if the locks are unknown.
     fn min_bound(&self) -> Option<Timestamp> {
         match &*self.state.lock() {
-            TrackerState::Ready(locks) => Some(locks.values().copied().min().unwrap_or(Timestamp::MAX)),
+            TrackerState::Ready(locks) => Some(oldest_lock(locks).map_or(Timestamp::MAX, |(_, bound)| bound)),
             TrackerState::Uninitialized | TrackerState::Scanning(_) => None,
         }
     }
@@ -139,7 +166,7 @@ impl LockTracker {
 
     /// Merges the scanned locks with the buffered changes. A key's last change wins, whether or not the scan
     /// saw it.
-    fn finish_scan(&self, scanned: AHashMap<Box<[u8]>, Timestamp>) {
+    fn finish_scan(&self, scanned: AHashMap<Box<[u8]>, TrackedLock>) {
         let mut state = self.state.lock();
         let TrackerState::Scanning(changed) = &mut *state else { return };
         let mut locks = scanned;
@@ -169,9 +196,63 @@ pub struct ResolvedTs {
     rounds: AtomicUsize,
     /// Number of hibernating leaders in the last round.
     hibernating: AtomicUsize,
+    /// Number of change feed subscriptions of each region that has any.
+    subscribed: Arc<Mutex<HashMap<RegionId, usize>>>,
+    new_subscription: Notify,
+    /// Announces the end of each round, and holds whether the rounds have stopped.
+    round_ends: watch::Sender<bool>,
+}
+
+/// Keeps a region in the rounds for change feeds until it is dropped.
+pub(in crate::txn) struct SubscribedRegion {
+    region_id: RegionId,
+    subscribed: Arc<Mutex<HashMap<RegionId, usize>>>,
+}
+
+impl Drop for SubscribedRegion {
+    fn drop(&mut self) {
+        let mut subscribed = self.subscribed.lock();
+        if let Some(count) = subscribed.remove(&self.region_id).filter(|count| *count > 1) {
+            subscribed.insert(self.region_id, count - 1);
+        }
+    }
+}
+
+/// The locally led regions that a round covers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RoundScope {
+    All,
+    Subscribed,
 }
 
 impl ResolvedTs {
+    /// Adds a region to the rounds for change feeds, and starts one.
+    pub(in crate::txn) fn subscribe(&self, region_id: RegionId) -> SubscribedRegion {
+        *self.subscribed.lock().entry(region_id).or_default() += 1;
+        self.new_subscription.notify_one();
+        SubscribedRegion { region_id, subscribed: Arc::clone(&self.subscribed) }
+    }
+
+    fn has_subscribers(&self) -> bool {
+        !self.subscribed.lock().is_empty()
+    }
+
+    /// Returns a receiver that is notified after each round, and holds whether the rounds have stopped.
+    pub(in crate::txn) fn rounds(&self) -> watch::Receiver<bool> {
+        self.round_ends.subscribe()
+    }
+
+    /// Returns the start timestamps of the `limit` transactions that hold back a region the most, each with the encoded
+    /// key of one of its locks.
+    pub(in crate::txn) fn lock_owners(&self, region_id: RegionId, limit: usize) -> Vec<(Timestamp, Vec<u8>)> {
+        let Some(tracker) = self.trackers.lock().get(&region_id).cloned() else { return Vec::new() };
+        let state = tracker.state.lock();
+        let TrackerState::Ready(locks) = &*state else { return Vec::new() };
+        let mut owners: Vec<_> = transaction_bounds(locks).into_iter().collect();
+        owners.sort_unstable_by_key(|(_, (_, bound))| *bound);
+        owners.into_iter().take(limit).map(|(start_ts, (key, _))| (start_ts, key.to_vec())).collect()
+    }
+
     fn record(&self, region_id: RegionId, read_state: SafeReadState) {
         let mut states = self.read_states.entry(region_id).or_default();
         states.retain(|existing| existing.version >= read_state.version);
@@ -186,7 +267,7 @@ impl ResolvedTs {
     }
 
     /// Returns the largest timestamp at which a peer may serve stale reads, or zero if there is none.
-    fn safe_ts(&self, state: &PeerStatus) -> Timestamp {
+    pub(in crate::txn) fn safe_ts(&self, state: &PeerStatus) -> Timestamp {
         let version = epoch_version(&state.region);
         let Some(read_states) = self.read_states.get(&state.region.id()) else { return Timestamp::ZERO };
         let is_usable = |read_state: &&SafeReadState| {
@@ -243,22 +324,36 @@ impl Candidate {
 }
 
 impl Scheduler {
-    /// Advances the resolved timestamps every `interval` until stopped.
+    /// Advances the resolved timestamps until stopped: those of all regions every `interval`, unless that is zero, and
+    /// those of regions with change feeds more often.
     pub async fn advance_resolved_ts(self, interval: Duration, mut stop: watch::Receiver<bool>) {
-        loop {
-            tokio::select! {
-                _ = stop.wait_for(|stop| *stop) => return,
-                () = tokio::time::sleep(interval) => {}
+        let rounds = async {
+            let (mut all_at, mut subscribed_at) = (Instant::now() + interval, Instant::now());
+            loop {
+                let scope = tokio::select! {
+                    biased;
+                    () = sleep_until(all_at), if !interval.is_zero() => RoundScope::All,
+                    () = self.resolved_ts().new_subscription.notified() => RoundScope::Subscribed,
+                    () = sleep_until(subscribed_at), if self.resolved_ts().has_subscribers() => RoundScope::Subscribed,
+                };
+                if scope == RoundScope::Subscribed {
+                    subscribed_at = Instant::now() + FEED_INTERVAL;
+                }
+                self.resolve_round(scope).await;
+                if scope == RoundScope::All {
+                    all_at = Instant::now() + interval;
+                }
             }
-            tokio::select! {
-                _ = stop.wait_for(|stop| *stop) => return,
-                () = self.resolve_round() => {}
-            }
+        };
+        tokio::select! {
+            _ = stop.wait_for(|stop| *stop) => {}
+            () = rounds => {}
         }
+        self.resolved_ts().round_ends.send_replace(true);
     }
 
-    /// Runs one round for all locally led regions.
-    pub async fn resolve_round(&self) {
+    /// Runs one round. Rounds must not overlap.
+    async fn resolve_round(&self, scope: RoundScope) {
         let ts = match self.timestamp().await {
             Ok(ts) => ts,
             Err(error) => {
@@ -268,7 +363,7 @@ impl Scheduler {
         };
         self.concurrency().update_max_ts(ts);
         let upper_bound = self.concurrency().smallest_in_flight(bound).unwrap_or(ts).min(ts);
-        let (candidates, unscanned) = self.resolve_candidates(upper_bound);
+        let (candidates, unscanned) = self.resolve_candidates(upper_bound, scope);
         let confirmed = self.confirm_leadership(candidates).await;
         for candidate in &confirmed {
             let read_state = SafeReadState {
@@ -278,7 +373,13 @@ impl Scheduler {
             };
             self.resolved_ts().record(candidate.state.region.id(), read_state);
         }
-        self.broadcast_check_leader(&confirmed, true).await;
+        self.resolved_ts().round_ends.send_replace(false);
+        if scope == RoundScope::All {
+            let this = self.clone();
+            let broadcast = async move { drop(this.broadcast_check_leader(&confirmed, true).await) };
+            // An unresponsive store must not delay the next round for change feeds.
+            if self.resolved_ts().has_subscribers() { drop(tokio::spawn(broadcast)) } else { broadcast.await }
+        }
         if !unscanned.is_empty() {
             let this = self.clone();
             let read = move || {
@@ -293,14 +394,23 @@ impl Scheduler {
     fn resolve_candidates(
         &self,
         upper_bound: Timestamp,
+        scope: RoundScope,
     ) -> (Vec<Candidate>, Vec<(Arc<metapb::Region>, Arc<LockTracker>)>) {
         let (mut candidates, mut unscanned) = (Vec::new(), Vec::new());
         let mut trackers = self.resolved_ts().trackers.lock();
         let mut local_regions = ahash::AHashSet::new();
-        let round = self.resolved_ts().rounds.fetch_add(1, Ordering::Relaxed);
+        let covers_all = scope == RoundScope::All;
+        let round = self.resolved_ts().rounds.fetch_add(usize::from(covers_all), Ordering::Relaxed);
         let turns = self.resolved_ts().hibernating.load(Ordering::Relaxed).div_ceil(HIBERNATING_MAX).max(1);
         let mut hibernating = 0;
-        for (region, is_leader) in self.raft().regions() {
+        let regions = if covers_all {
+            self.raft().regions()
+        } else {
+            let subscribed: Vec<RegionId> = self.resolved_ts().subscribed.lock().keys().copied().collect();
+            let states = subscribed.into_iter().filter_map(|region_id| self.raft().peer_status(region_id));
+            states.map(|state| (state.region, state.is_leader)).collect()
+        };
+        for (region, is_leader) in regions {
             local_regions.insert(region.id());
             if !is_leader {
                 if trackers.remove(&region.id()).is_some() {
@@ -308,25 +418,35 @@ impl Scheduler {
                 }
                 continue;
             }
-            // The applied index must be read after the in-flight writes and before the locks.
-            let Some(state) = self.raft().peer_status(region.id()) else { continue };
+            // The applied index must be read after the in-flight writes.
+            let Some(mut state) = self.raft().peer_status(region.id()) else { continue };
             if !state.is_leader || state.merging || state.applied_term != state.term {
                 continue;
             }
             hibernating += usize::from(state.hibernating);
-            if state.hibernating && hibernating % turns != round % turns {
+            if covers_all && state.hibernating && hibernating % turns != round % turns {
                 continue;
             }
             let version = epoch_version(&state.region);
             let tracker = trackers.get(&region.id());
             let tracker = tracker.filter(|t| (t.term, t.version) == (state.term, version));
             match tracker.map(|tracker| (tracker, tracker.min_bound())) {
-                Some((_, Some(smallest))) => {
+                Some((tracker, Some(smallest))) => {
+                    // A commit may have removed a lock since the status was read.
+                    state.applied_index =
+                        state.applied_index.max(tracker.applied_index.load(Ordering::SeqCst));
                     candidates.push(Candidate { state, resolved: upper_bound.min(smallest) });
                 }
                 other if unscanned.len() < SCANS_MAX => {
                     let tracker = other.map_or_else(
-                        || Arc::new(LockTracker { term: state.term, version, state: Mutex::default() }),
+                        || {
+                            Arc::new(LockTracker {
+                                term: state.term,
+                                version,
+                                applied_index: AtomicU64::new(0),
+                                state: Mutex::default(),
+                            })
+                        },
                         |(tracker, _)| Arc::clone(tracker),
                     );
                     trackers.insert(region.id(), Arc::clone(&tracker));
@@ -335,9 +455,11 @@ impl Scheduler {
                 _ => {}
             }
         }
-        self.resolved_ts().hibernating.store(hibernating, Ordering::Relaxed);
-        trackers.retain(|id, _| local_regions.contains(id));
-        self.resolved_ts().read_states.retain(|id, _| local_regions.contains(id));
+        if covers_all {
+            self.resolved_ts().hibernating.store(hibernating, Ordering::Relaxed);
+            trackers.retain(|id, _| local_regions.contains(id));
+            self.resolved_ts().read_states.retain(|id, _| local_regions.contains(id));
+        }
         (candidates, unscanned)
     }
 
@@ -348,7 +470,7 @@ impl Scheduler {
             return;
         }
         let ctx = self.local_context(region);
-        let read = || -> Option<AHashMap<Box<[u8]>, Timestamp>> {
+        let read = || -> Option<AHashMap<Box<[u8]>, TrackedLock>> {
             let snapshot = self.raft().local_snapshot(&ctx).ok()?;
             let mut cursor =
                 snapshot.iter(Cf::Lock, IterOptions { skip_cache: true, ..IterOptions::default() });
@@ -465,9 +587,18 @@ impl Scheduler {
             (store_id, response.ok().and_then(std::result::Result::ok).unwrap_or_default())
         };
         let mut agreed: HashMap<RegionId, Vec<StoreId>> = HashMap::new();
-        for (store_id, response) in futures::future::join_all(by_store.into_iter().map(send)).await {
+        let mut responses: FuturesUnordered<_> = by_store.into_iter().map(send).collect();
+        while let Some((store_id, response)) = responses.next().await {
             for region_id in response.regions {
                 agreed.entry(RegionId(region_id)).or_default().push(store_id);
+            }
+            let is_confirmed = |candidate: &Candidate| {
+                let stores = agreed.get(&candidate.state.region.id());
+                candidate.has_quorum(local_store_id, stores.map_or(&[][..], Vec::as_slice))
+            };
+            // Change feeds do not wait for an unresponsive minority.
+            if !with_state && self.resolved_ts().has_subscribers() && candidates.iter().all(is_confirmed) {
+                break;
             }
         }
         agreed
@@ -551,39 +682,49 @@ mod tests {
     use super::*;
 
     fn tracker() -> LockTracker {
-        LockTracker { term: 1, version: 1, state: Mutex::default() }
+        LockTracker { term: 1, version: 1, applied_index: AtomicU64::new(0), state: Mutex::default() }
     }
 
-    fn changes(list: &[(&str, Option<u64>)]) -> Vec<(Box<[u8]>, Option<Timestamp>)> {
-        list.iter().map(|(key, ts)| (key.as_bytes().into(), ts.map(Timestamp))).collect()
+    fn changes(list: &[(&str, Option<u64>)]) -> Vec<(Box<[u8]>, Option<TrackedLock>)> {
+        list.iter().map(|(key, ts)| (key.as_bytes().into(), ts.map(unpushed))).collect()
     }
 
-    fn read(list: &[(&str, u64)]) -> AHashMap<Box<[u8]>, Timestamp> {
-        list.iter().map(|(key, ts)| (key.as_bytes().into(), Timestamp(*ts))).collect()
+    fn read(list: &[(&str, u64)]) -> AHashMap<Box<[u8]>, TrackedLock> {
+        list.iter().map(|(key, ts)| (key.as_bytes().into(), unpushed(*ts))).collect()
+    }
+
+    fn unpushed(start_ts: u64) -> TrackedLock {
+        TrackedLock { start_ts: Timestamp(start_ts), bound: Timestamp(start_ts) }
+    }
+
+    #[test]
+    fn pushed_lock_raises_the_bound_of_its_transaction_only() {
+        let mut locks = read(&[("a", 10), ("b", 10), ("c", 20)]);
+        locks.insert(b"b"[..].into(), TrackedLock { bound: Timestamp(50), ..unpushed(10) });
+        assert_eq!(oldest_lock(&locks), Some((&b"c"[..], Timestamp(20))));
+        locks.remove(&b"c"[..]);
+        assert_eq!(oldest_lock(&locks), Some((&b"b"[..], Timestamp(50))));
     }
 
     #[test]
     fn last_change_of_a_key_wins() {
         let tracker = tracker();
-        tracker.on_changes(&mut changes(&[("a", Some(5))]));
+        tracker.on_changes(0, &mut changes(&[("a", Some(5))]));
         assert_eq!(tracker.min_bound(), None);
         tracker.begin_scan();
         // `a` was scanned and then removed, `b` was added and removed, and `c` was locked again.
-        tracker.on_changes(&mut changes(&[
-            ("a", None),
-            ("b", Some(2)),
-            ("b", None),
-            ("c", None),
-            ("c", Some(30)),
-        ]));
+        tracker.on_changes(
+            0,
+            &mut changes(&[("a", None), ("b", Some(2)), ("b", None), ("c", None), ("c", Some(30))]),
+        );
         assert_eq!(tracker.min_bound(), None);
         tracker.finish_scan(read(&[("a", 1), ("c", 3), ("d", 40)]));
         assert_eq!(tracker.min_bound(), Some(Timestamp(30)));
-        tracker.on_changes(&mut changes(&[("c", None)]));
+        tracker.on_changes(0, &mut changes(&[("c", None)]));
         assert_eq!(tracker.min_bound(), Some(Timestamp(40)));
-        tracker.on_changes(&mut changes(&[("d", None)]));
+        tracker.on_changes(0, &mut changes(&[("d", None)]));
         assert_eq!(tracker.min_bound(), Some(Timestamp::MAX));
-        tracker.on_changes(&mut changes(&[("e", Some(50)), ("f", Some(60))]));
+        tracker.on_changes(0, &mut changes(&[("e", Some(50)), ("f", Some(60))]));
         tracker.remove_range(b"e", b"f");
         assert_eq!(tracker.min_bound(), Some(Timestamp(60)), "the other locks are still tracked");
         tracker.on_changes_missed();

@@ -168,7 +168,8 @@ impl SourceServer {
         for conn in &mut conns {
             begin_snapshot(conn).await?;
         }
-        let position = self.current_position(&mut lock).await?;
+        // A Rutile source reports the exact position of the connection's snapshot.
+        let position = self.current_position(conns.first_mut().unwrap_or(&mut lock)).await?;
         lock.query_drop("UNLOCK TABLES").await?;
         Ok(SourceSnapshot { conns, position })
     }

@@ -19,6 +19,7 @@
 //! m/l job_id                the job's rate limit in rows per second, decimal
 //! m/h job_id                Subtasks as JSON: backfill work assigned to other servers
 //! m/g table_id              DroppedTable as JSON: data awaiting deletion
+//! m/o, m/u                  whether the binary log is enabled; unlogged transactions; see `binlog`
 //! m/x, m/y, m/z             prepared XA transactions; see `prepared`
 //! ```
 //!
@@ -27,6 +28,7 @@
 //! Accounts are stored as JSON at `m_account/` user NUL host. [`rutile_proto::reserved`] lists the prefixes of
 //! the other modules.
 
+pub mod binlog;
 pub mod event_runs;
 pub mod prepared;
 pub(crate) mod schema_diff;
@@ -520,6 +522,18 @@ impl<'a> Meta<'a> {
     /// Fails if the transaction rejects the write.
     pub fn put_bindings(&self, bindings: &Bindings) -> Result<()> {
         Ok(self.txn.put(BINDINGS_KEY.to_vec(), encode(bindings)?)?)
+    }
+
+    /// Enables or disables the binary log.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
+    pub fn set_binlog(&self, enabled: bool) -> Result<()> {
+        match enabled {
+            true => Ok(self.txn.put(binlog::ENABLED_KEY.to_vec(), encode(&true)?)?),
+            false => Ok(self.txn.delete(binlog::ENABLED_KEY.to_vec())?),
+        }
     }
 
     /// Records the last schema version that changed accounts.

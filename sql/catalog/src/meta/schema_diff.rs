@@ -7,7 +7,7 @@ use rutile_client::Snapshot;
 use serde::{Deserialize, Serialize};
 
 use crate::meta;
-use crate::model::{CatalogChange, DatabaseId, InfoSchema, ProgramKey, TableId};
+use crate::model::{CatalogChange, DatabaseId, InfoSchema, LoggedStatement, ProgramKey, TableId};
 use rutile_error::Result;
 
 /// Number of schema diffs retained. A server that is further behind does a full reload.
@@ -23,6 +23,12 @@ pub struct SchemaDiff {
     tables: BTreeSet<(i64, i64)>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     programs: BTreeSet<ProgramKey>,
+    /// Set if this version enables or disables the binary log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub binlog: Option<bool>,
+    /// The statements that take effect in this version. Empty while the binary log is disabled.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub logged: Vec<LoggedStatement>,
 }
 
 impl SchemaDiff {
@@ -43,6 +49,8 @@ impl SchemaDiff {
                     diff.programs.insert(ProgramKey::new(*database, program.kind(), &program.name));
                 }
                 CatalogChange::DropProgram(key) => drop(diff.programs.insert(key.clone())),
+                CatalogChange::Log(statement) => diff.logged.push(LoggedStatement::clone(statement)),
+                CatalogChange::SetBinlog(enabled) => diff.binlog = Some(*enabled),
                 CatalogChange::PutAccount(_)
                 | CatalogChange::DropAccount(_)
                 | CatalogChange::PutBindings(_)
@@ -99,5 +107,6 @@ pub async fn changes_since(
     }
     // Apply removals first, because a name may have moved from one object to another.
     changes.extend(puts);
+    changes.extend(versions.iter().filter_map(|diff| diff.binlog).map(CatalogChange::SetBinlog));
     Ok(Some((latest, changes)))
 }

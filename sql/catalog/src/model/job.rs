@@ -10,7 +10,7 @@ use std::sync::Arc;
 use rutile_client::KeyRange;
 use serde::{Deserialize, Serialize};
 
-use super::{IndexId, SchemaState, TableId, TableInfo};
+use super::{IndexId, LoggedStatement, SchemaState, TableId, TableInfo};
 use rutile_error::Error;
 
 /// A job ID: the schema version that created the job.
@@ -165,6 +165,12 @@ pub struct JobWork {
     /// continues.
     pub since: i64,
     pub settings: JobSettings,
+    /// The statement for the binary log, until the step that makes the target public.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub statement: Option<Box<LoggedStatement>>,
+    /// Whether the statement is in the binary log, so that the job must not be rolled back.
+    #[serde(default)]
+    pub is_logged: bool,
 }
 
 /// The stages of a DDL job, in order. Stages that do not apply to a change are skipped.

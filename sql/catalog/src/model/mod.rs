@@ -7,6 +7,7 @@ pub mod binding;
 pub mod engine;
 pub mod event;
 pub mod job;
+mod logged_statement;
 pub mod partition;
 pub mod program;
 pub mod references;
@@ -19,6 +20,7 @@ use rutile_expr::convert::assignment::implicit_default;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, Time, TimeZone, format};
 use serde::{Deserialize, Serialize};
 
+pub use self::logged_statement::LoggedStatement;
 pub use self::partition::{PartitionInfo, Partitioning};
 pub use self::program::{ProgramKey, ProgramKind, StoredProgram};
 pub use self::references::{ForeignKeyInfo, ReferentialAction, Referrer};
@@ -299,6 +301,20 @@ impl TableInfo {
     /// The primary key.
     pub fn primary(&self) -> Option<&Arc<IndexInfo>> {
         self.indexes.iter().find(|index| index.primary)
+    }
+
+    /// The name of the column of a generated invisible primary key.
+    pub const GENERATED_KEY_COLUMN: &str = "my_row_id";
+
+    /// Returns whether the table has a generated invisible primary key. MySQL recognizes it by its definition.
+    pub fn has_generated_key(&self) -> bool {
+        let Some((offset, column)) = self.public_columns().next() else { return false };
+        column.name.eq_ignore_ascii_case(Self::GENERATED_KEY_COLUMN)
+            && column.ty.tp == MysqlType::LongLong
+            && column.ty.unsigned
+            && column.invisible
+            && column.auto_increment
+            && self.primary().is_some_and(|key| key.columns.len() == 1 && key.columns[0].offset == offset)
     }
 
     /// Returns the unique index on exactly these columns, in this order.

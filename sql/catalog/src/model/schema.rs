@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 use ahash::AHashMap;
 
 use super::{
-    DatabaseId, DatabaseInfo, IndexId, ProgramKey, ProgramKind, Referrer, SchemaState, StoredProgram,
-    TableId, TableInfo, lower_eq,
+    DatabaseId, DatabaseInfo, IndexId, LoggedStatement, ProgramKey, ProgramKind, Referrer, SchemaState,
+    StoredProgram, TableId, TableInfo, lower_eq,
 };
 use crate::model::binding::Bindings;
 use crate::model::job::DdlJob;
@@ -44,6 +44,10 @@ pub enum CatalogChange {
     PutBindings(Arc<Bindings>),
     /// Creates or updates a DDL job record.
     PutJob(Arc<DdlJob>),
+    /// Enables or disables the binary log. Every SQL server must support `Feature::ChangeFeed`.
+    SetBinlog(bool),
+    /// Adds a statement to the binary log, if the log is enabled.
+    Log(Box<LoggedStatement>),
 }
 
 impl CatalogChange {
@@ -75,6 +79,7 @@ pub struct InfoSchema {
     accounts: Arc<AccountSet>,
     /// Global plan bindings.
     bindings: Arc<Bindings>,
+    binlog_enabled: bool,
     /// Foreign keys by parent table, computed on first use.
     pub(crate) referrers: OnceLock<Arc<AHashMap<TableId, Vec<Referrer>>>>,
 }
@@ -158,6 +163,17 @@ impl InfoSchema {
         &self.bindings
     }
 
+    /// Returns this snapshot with the binary log enabled or disabled.
+    #[must_use]
+    pub fn with_binlog(self, binlog_enabled: bool) -> Self {
+        Self { binlog_enabled, ..self }
+    }
+
+    /// Returns whether the binary log is enabled.
+    pub fn binlog_enabled(&self) -> bool {
+        self.binlog_enabled
+    }
+
     /// This snapshot with changes applied.
     pub fn with_changes(&self, version: i64, changes: &[CatalogChange]) -> Self {
         let mut schema = Self { version, referrers: OnceLock::new(), ..self.clone() };
@@ -215,9 +231,11 @@ impl InfoSchema {
                 Arc::make_mut(&mut self.accounts).remove(name);
             }
             CatalogChange::PutBindings(bindings) => self.bindings = Arc::clone(bindings),
+            CatalogChange::SetBinlog(enabled) => self.binlog_enabled = *enabled,
             CatalogChange::DropIndexData(..)
             | CatalogChange::DropData(_)
             | CatalogChange::KeepData(_)
+            | CatalogChange::Log(_)
             | CatalogChange::PutJob(_) => {}
         }
     }

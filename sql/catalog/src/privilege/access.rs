@@ -25,6 +25,10 @@ pub struct SecurityContext {
     databases: Vec<(String, Privileges)>,
 }
 
+/// The tables of `performance_schema` that every account may read.
+const PUBLIC_PERFORMANCE_TABLES: [&str; 5] =
+    ["global_status", "global_variables", "processlist", "session_status", "session_variables"];
+
 /// Returns whether every account may read the database. Its rows are still filtered by privileges.
 fn is_public_database(database: &str) -> bool {
     database.eq_ignore_ascii_case("information_schema") || database.eq_ignore_ascii_case("performance_schema")
@@ -99,8 +103,11 @@ impl SecurityContext {
     /// Returns the privileges that apply to a whole table.
     pub fn on_table(&self, database: &str, table: &str) -> Privileges {
         let granted = self.table(database, table).map_or(Privileges::NONE, |grant| grant.privileges);
-        // These tables expose other users' statements and transactions, so they are not public.
-        let is_private = || table.starts_with("events_") || table.eq_ignore_ascii_case("data_lock_waits");
+        // Most of `performance_schema` exposes other users' statements and transactions.
+        let is_private = || {
+            database.eq_ignore_ascii_case("performance_schema")
+                && !PUBLIC_PERFORMANCE_TABLES.iter().any(|public| public.eq_ignore_ascii_case(table))
+        };
         let is_public = is_public_database(database) && !is_private();
         let public = if is_public { Privileges::SELECT } else { Privileges::NONE };
         granted.or(public).or(self.on_database(database))

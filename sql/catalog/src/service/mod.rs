@@ -245,6 +245,7 @@ impl Catalog {
             (info, tables)
         });
         let schema = InfoSchema::new(loaded.version, system_schema::databases().chain(stored));
+        let schema = schema.with_binlog(meta::binlog::is_enabled(&snapshot).await?);
         let (bindings, programs) = (meta::bindings(&snapshot).await?, meta::programs(&snapshot).await?);
         self.install(schema.with_accounts(accounts).with_bindings(bindings).with_programs(programs));
         Ok(())
@@ -275,17 +276,7 @@ impl Catalog {
     ///
     /// Returns the error of `change`, or fails if the catalog change cannot be committed.
     pub async fn change_accounts(&self, mut change: impl FnMut(&mut AccountSet) -> Result<()>) -> Result<()> {
-        self.change_and_sync(|schema| {
-            let mut accounts = AccountSet::clone(schema.accounts());
-            change(&mut accounts)?;
-            let (put, dropped) = schema.accounts().changes(&accounts);
-            Ok(put
-                .into_iter()
-                .map(CatalogChange::PutAccount)
-                .chain(dropped.into_iter().map(CatalogChange::DropAccount))
-                .collect())
-        })
-        .await
+        self.change_and_sync(|schema| account_changes(schema, &mut change)).await
     }
 
     /// Changes the global plan bindings and waits until all servers have loaded the change.
@@ -393,7 +384,11 @@ impl Catalog {
             if changes.iter().any(CatalogChange::is_account_change) {
                 meta.set_accounts_version(version)?;
             }
-            meta.put_schema_diff(version, &SchemaDiff::from_changes(&changes))?;
+            let mut diff = SchemaDiff::from_changes(&changes);
+            if !schema.binlog_enabled() {
+                diff.logged.clear();
+            }
+            meta.put_schema_diff(version, &diff)?;
             meta.set_version(version)?;
             match txn.commit().await {
                 Ok(_) => {
@@ -414,6 +409,11 @@ impl Catalog {
             }
         }
         Err(Error::SchemaChanged)
+    }
+
+    /// Returns the tables that this server's transactions hold metadata locks on, each with the connection.
+    pub fn tables_in_use(&self) -> Vec<(u64, TableId)> {
+        self.metadata_locks.list()
     }
 
     /// Starts tracking the metadata locks of a transaction or autocommit statement.
@@ -538,17 +538,7 @@ impl Catalog {
     ///
     /// Fails if the catalog change cannot be committed.
     pub async fn unblock_tables(&self, table_change: TableChange) -> Result<()> {
-        let is_blocked =
-            |table: &TableInfo| table.change.is_some_and(|change| change.is_same_change(table_change));
-        self.change(|schema, _| {
-            let blocked = schema.all_tables().filter(|(_, table)| is_blocked(table));
-            let unblocked = blocked.map(|(database, table)| {
-                let table = TableInfo { change: None, ..TableInfo::clone(table) };
-                CatalogChange::PutTable(database.id, Arc::new(table))
-            });
-            Ok(unblocked.collect())
-        })
-        .await?;
+        self.change(|schema, _| Ok(unblocking_changes(schema, table_change))).await?;
         Ok(())
     }
 
@@ -679,6 +669,34 @@ impl Catalog {
         .await?;
         Ok(())
     }
+}
+
+/// Returns the catalog changes that result from applying `change` to the accounts.
+///
+/// # Errors
+///
+/// Returns the error of `change`.
+pub fn account_changes(
+    schema: &InfoSchema,
+    change: impl FnOnce(&mut AccountSet) -> Result<()>,
+) -> Result<Vec<CatalogChange>> {
+    let mut accounts = AccountSet::clone(schema.accounts());
+    change(&mut accounts)?;
+    let (put, dropped) = schema.accounts().changes(&accounts);
+    let put = put.into_iter().map(CatalogChange::PutAccount);
+    Ok(put.chain(dropped.into_iter().map(CatalogChange::DropAccount)).collect())
+}
+
+/// Returns the catalog changes that make the tables blocked by `table_change` accessible.
+pub fn unblocking_changes(schema: &InfoSchema, table_change: TableChange) -> Vec<CatalogChange> {
+    let is_blocked =
+        |table: &TableInfo| table.change.is_some_and(|change| change.is_same_change(table_change));
+    let blocked = schema.all_tables().filter(|(_, table)| is_blocked(table));
+    let unblocked = blocked.map(|(database, table)| {
+        let table = TableInfo { change: None, ..TableInfo::clone(table) };
+        CatalogChange::PutTable(database.id, Arc::new(table))
+    });
+    unblocked.collect()
 }
 
 /// Returns the milliseconds since the Unix epoch.

@@ -75,6 +75,9 @@ pub fn write(meta: &Meta<'_>, schema: &InfoSchema, changes: &[CatalogChange]) ->
             CatalogChange::PutAccount(account) => meta.put_account(account)?,
             CatalogChange::DropAccount(name) => meta.delete_account(name)?,
             CatalogChange::PutBindings(bindings) => meta.put_bindings(bindings)?,
+            CatalogChange::SetBinlog(enabled) => meta.set_binlog(*enabled)?,
+            // The statement is stored in the schema diff.
+            CatalogChange::Log(_) => {}
             CatalogChange::PutJob(job) => meta.put_job(job)?,
             CatalogChange::KeepData(table) => meta.delete_dropped(&DroppedTable::garbage(*table, None))?,
             CatalogChange::DropData(table) => dropped.push(DroppedTable::garbage(*table, None)),

@@ -1,13 +1,52 @@
-//! Approximate row counts for `information_schema.TABLES.TABLE_ROWS`.
+//! Approximate row counts and row sizes for `information_schema.TABLES`.
 
 use rutile_client::{Client, KeyRange, ScanOptions};
 
-use super::row;
+use super::{index, row};
 use crate::model::{HandleKind, TableInfo};
 use rutile_error::Result;
 
 /// Number of keys sampled. Counts up to this value are exact.
 pub const SAMPLE_ROWS: usize = 1000;
+/// Number of rows, and of entries of each index, whose sizes are averaged.
+const SIZE_SAMPLE_ROWS: usize = 32;
+
+/// The average size of the keys and values that are stored for one row, before compression.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RowSize {
+    pub data_bytes: f64,
+    /// The sum over all secondary indexes.
+    pub index_bytes: f64,
+}
+
+/// Estimates the size of a row from the first rows and index entries of the first partition that has any.
+///
+/// # Errors
+///
+/// Fails if a timestamp or scan request fails.
+pub async fn row_size(client: &Client, table: &TableInfo) -> Result<RowSize> {
+    let snapshot = client.snapshot(client.timestamp().await?);
+    for table in table.physical_tables() {
+        let mut ranges = vec![row::row_range(table.id)];
+        for index in &table.indexes {
+            if index.state.is_public() && !table.is_clustered(index) {
+                ranges.push(index::index_range(table, index));
+            }
+        }
+        let options = || ScanOptions { limit: Some(SIZE_SAMPLE_ROWS), ..ScanOptions::default() };
+        let scans: Vec<_> =
+            ranges.into_iter().map(|range| snapshot.scan(range, options()).collect()).collect();
+        let samples = futures::future::try_join_all(scans).await?;
+        let mut averages = samples.iter().map(|pairs| {
+            let bytes: usize = pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
+            bytes as f64 / pairs.len().max(1) as f64
+        });
+        if let Some(data_bytes) = averages.next().filter(|bytes| *bytes > 0.0) {
+            return Ok(RowSize { data_bytes, index_bytes: averages.sum() });
+        }
+    }
+    Ok(RowSize::default())
+}
 
 /// Estimates the number of rows in a table, summed over its partitions.
 ///

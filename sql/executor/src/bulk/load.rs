@@ -277,6 +277,8 @@ impl BulkLoad {
             }
         }
         self.ctx.effects.record_bulk_load(target.id, self.rows - count);
+        let rows = rutile_expr::IoTarget { table: target.id.0, index: None };
+        self.ctx.eval.stage.count_io(rows, |io| io.inserts += self.rows - count);
         Ok(LoadOutcome::Done { skipped: count })
     }
 
@@ -312,6 +314,7 @@ fn is_eligible(table: &TableInfo, ctx: &StatementContext) -> bool {
     let txn = &ctx.txn;
     ctx.client.supports(rutile_client::Feature::Files)
         && !txn.is_explicit()
+        && !ctx.schema.binlog_enabled()
         && table.kind == TableKind::Base
         && !table.id.is_temporary()
         && table.change.is_none()

@@ -10,7 +10,7 @@ use std::time::Duration;
 use rutile_client::{ScanOptions, Snapshot};
 
 use rutile_catalog::Catalog;
-use rutile_catalog::model::{CatalogChange, TableAccess, TableChange, TableInfo};
+use rutile_catalog::model::{CatalogChange, LoggedStatement, TableAccess, TableChange, TableInfo};
 use rutile_catalog::table::{auto_id, row};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
@@ -131,6 +131,11 @@ async fn replace_blocked(
             let mut changes = vec![CatalogChange::DetachTable(database.id, table.id)];
             changes.extend(table.physical_ids().into_iter().map(CatalogChange::DropData));
             changes.extend(staging.physical_ids().into_iter().map(CatalogChange::KeepData));
+            // The binary log may have been enabled since the load began.
+            if ctx.settings.log_bin {
+                let rows = LoggedStatement { contents: vec![staging.id], ..LoggedStatement::default() };
+                changes.push(CatalogChange::Log(Box::new(rows)));
+            }
             let staging = TableInfo { change: None, ..staging.clone() };
             changes.push(CatalogChange::PutTable(database.id, Arc::new(staging)));
             Ok(changes)

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use parking_lot::Mutex;
-use rutile_expr::types::Datum;
 
 use super::filter;
 use super::scan::partitions;
@@ -185,7 +184,7 @@ pub(crate) async fn run(explain: &ExplainPlan, ctx: ExecContext) -> Result<Outpu
         .collect();
     for line in &lines {
         for (builder, cell) in builders.iter_mut().zip(line) {
-            builder.push(&cell.as_deref().map_or(Datum::Null, Datum::from))?;
+            builder.push(cell)?;
         }
     }
     let arrays = builders.iter_mut().map(rutile_expr::array::ColumnBuilder::finish).collect();

@@ -30,7 +30,9 @@ pub(crate) fn open(
     clause: Option<&LimitClause>,
     ctx: &ExecContext,
 ) -> Result<RowStream> {
-    let stream = operator::open(input, ctx)?;
+    let stage = Arc::clone(&ctx.eval.stage);
+    let stream =
+        operator::open(input, ctx)?.inspect_ok(move |batch| stage.add_sorted(batch.num_rows() as u64));
     let bounds = clause.map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
     if bounds.is_some_and(|bounds| bounds.count == 0) {
         return Ok(Box::pin(futures::stream::empty()));
@@ -39,7 +41,7 @@ pub(crate) fn open(
     let (ctx, keys, schema) = (ctx.clone(), keys.to_vec(), input.schema.arrow());
     let fetch = bounds.map(|bounds| bounds.fetch()).filter(|fetch| *fetch != usize::MAX);
     let sorted = async move {
-        match small_input::read(stream).await? {
+        match small_input::read(stream.boxed()).await? {
             Buffered::Small(batches) => {
                 let batch = concat_batches(&schema, &batches)?;
                 let sorted = sort_batch(&batch, &keys, fetch, &ctx)?;

@@ -7,6 +7,7 @@
 
 mod accounts;
 mod databases;
+mod monitoring;
 mod partitions;
 mod processes;
 pub mod programs;
@@ -16,7 +17,8 @@ mod statements;
 mod tables;
 mod views;
 
-pub use tables::{next_auto_id, row_count};
+pub use monitoring::{deadlock_report, engine_status};
+pub use tables::{next_auto_id, sizes};
 
 use std::sync::Arc;
 
@@ -88,7 +90,6 @@ pub async fn read(
         "SCHEMATA_EXTENSIONS" => databases::extensions(ctx),
         "KEYWORDS" => server::keywords(),
         "PROCESSLIST" => processes::process_list(ctx),
-        "data_lock_waits" => processes::lock_waits(ctx).await?,
         "events_statements_summary_by_digest" => statements::by_digest(ctx),
         "events_statements_histogram_by_digest" => statements::histograms(ctx),
         "slow_log" => statements::slow_log(ctx),
@@ -108,7 +109,7 @@ pub async fn read(
             processes::variables(ctx, &info.name)
         }
         name if database.eq_ignore_ascii_case("mysql") => accounts::mysql(name, ctx),
-        _ => Vec::new(),
+        _ => monitoring::rows(info, ctx).await?,
     };
     let types: Vec<(&str, &FieldType)> =
         info.columns.iter().map(|column| (column.name.as_str(), &column.ty)).collect();

@@ -2,6 +2,7 @@
 
 use rutile_expr::types::Datum;
 
+use super::tables::requested_sizes;
 use super::{CATALOG, Row, TableRequest, datetime_from_ms, opt_uint, string, uint};
 use rutile_catalog::display::describe::quote_name;
 use rutile_catalog::display::show_partitions::{description, is_by_columns};
@@ -9,7 +10,6 @@ use rutile_catalog::model::partition::{
     PartitionFunctionInfo, PartitionInput, PartitionMethod, PartitionValues,
 };
 use rutile_catalog::model::{DatabaseInfo, PartitionInfo, Partitioning, TableInfo};
-use rutile_catalog::table::estimate;
 use rutile_error::Result;
 
 /// Returns the rows of `PARTITIONS`.
@@ -102,13 +102,10 @@ async fn row(
 ) -> Result<Row> {
     let ctx = request.ctx;
     let stored = partition.map_or(table, |partition| table.physical(partition));
-    let rows = match request.reads("TABLE_ROWS") && table.view.is_none() {
-        true => estimate::rows(&ctx.client, stored).await?,
-        false => 0,
-    };
+    let [rows, row_length, data_length, index_length] = requested_sizes(stored, request).await?;
     let mut row = vec![string(CATALOG), string(&database.name), string(&table.name)];
     row.extend(columns);
-    row.extend([uint(rows), uint(0), uint(16_384), uint(0), uint(0), uint(0)]);
+    row.extend([rows, row_length, data_length, uint(0), index_length, uint(0)]);
     row.extend([datetime_from_ms(table.create_time_ms, ctx), Datum::Null, Datum::Null, Datum::Null]);
     row.extend([string(comment), string(group), Datum::Null]);
     Ok(row)

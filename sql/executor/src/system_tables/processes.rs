@@ -1,11 +1,8 @@
-//! System tables for the process list, lock waits, the optimizer trace, and system and status variables.
+//! System tables for the process list, the optimizer trace, and system and status variables.
 
-use std::collections::HashMap;
-
-use rutile_error::Result;
 use rutile_expr::types::Datum;
 
-use super::{Row, opt_string, opt_uint, string, uint};
+use super::{Row, opt_string, string, uint};
 use rutile_planner::context::{StatementContext, VariableScope};
 
 pub fn process_list(ctx: &StatementContext) -> Vec<Row> {
@@ -22,29 +19,6 @@ pub fn process_list(ctx: &StatementContext) -> Vec<Row> {
         ]
     };
     ctx.environment.processes().into_iter().map(row).collect()
-}
-
-/// Returns the rows of `data_lock_waits` for the whole cluster. A thread id is a connection id, or NULL unless
-/// the transaction belongs to a connection in the session's process list.
-///
-/// # Errors
-///
-/// Fails if PD is unreachable.
-pub async fn lock_waits(ctx: &StatementContext) -> Result<Vec<Row>> {
-    let waits = ctx.client.lock_waits().await?;
-    let processes = ctx.environment.processes();
-    let connections: HashMap<u64, u64> =
-        processes.iter().filter_map(|process| Some((process.transaction?, process.id))).collect();
-    let mut rows = Vec::with_capacity(waits.len());
-    for wait in waits {
-        let mut row = vec![string("INNODB")];
-        for txn in [wait.txn, wait.wait_for_txn] {
-            let lock_id = string(format!("{txn}:{:016x}", wait.key_hash));
-            row.extend([lock_id, uint(txn), opt_uint(connections.get(&txn).copied()), Datum::Null, uint(0)]);
-        }
-        rows.push(row);
-    }
-    Ok(rows)
 }
 
 /// Returns the rows of `OPTIMIZER_TRACE`: the plan of the last traced statement.

@@ -65,7 +65,7 @@ pub fn engines() -> Vec<Row> {
 }
 
 pub fn plugins() -> Vec<Row> {
-    let plugin = |name: &str, kind: &str| {
+    let plugin = |name: &str, kind: &str, description: &str| {
         vec![
             string(name),
             string("1.0"),
@@ -74,16 +74,16 @@ pub fn plugins() -> Vec<Row> {
             string("1.0"),
             Datum::Null,
             Datum::Null,
-            Datum::Null,
-            Datum::Null,
+            string("Rutile"),
+            string(description),
             string("Apache-2.0"),
             string("FORCE"),
         ]
     };
     vec![
-        plugin("mysql_native_password", "AUTHENTICATION"),
-        plugin("caching_sha2_password", "AUTHENTICATION"),
-        plugin("InnoDB", "STORAGE ENGINE"),
+        plugin("mysql_native_password", "AUTHENTICATION", "Native MySQL authentication"),
+        plugin("caching_sha2_password", "AUTHENTICATION", "Caching sha2 authentication"),
+        plugin("InnoDB", "STORAGE ENGINE", "Transactional tables in the replicated key-value store"),
     ]
 }
 

@@ -8,6 +8,7 @@ use rutile_catalog::display::describe;
 use rutile_catalog::model::{
     CheckInfo, DatabaseInfo, ForeignKeyInfo, IndexColumnInfo, IndexInfo, TableInfo, TableKind,
 };
+use rutile_catalog::table::estimate::{self, RowSize};
 use rutile_error::Result;
 use rutile_planner::context::StatementContext;
 
@@ -53,7 +54,7 @@ async fn table_row(database: &DatabaseInfo, table: &TableInfo, request: &TableRe
         Some(_) if request.reads("AUTO_INCREMENT") => Some(next_auto_id(table, ctx).await?.max(1)),
         _ => None,
     };
-    let rows = if request.reads("TABLE_ROWS") { row_count(table, ctx).await? } else { 0 };
+    let [rows, row_length, data_length, index_length] = requested_sizes(table, request).await?;
     Ok(vec![
         string(CATALOG),
         string(&database.name),
@@ -62,11 +63,11 @@ async fn table_row(database: &DatabaseInfo, table: &TableInfo, request: &TableRe
         string(table.engine()),
         Datum::Int(10),
         string(describe::row_format(table)),
-        uint(rows),
+        rows,
+        row_length,
+        data_length,
         uint(0),
-        uint(16_384),
-        uint(0),
-        uint(0),
+        index_length,
         uint(0),
         opt_uint(next_auto_id),
         datetime_from_ms(table.create_time_ms, ctx),
@@ -77,6 +78,28 @@ async fn table_row(database: &DatabaseInfo, table: &TableInfo, request: &TableRe
         string(describe::create_options(table)),
         string(&table.comment),
     ])
+}
+
+/// Returns `TABLE_ROWS`, `AVG_ROW_LENGTH`, `DATA_LENGTH` and `INDEX_LENGTH` of a table or partition.
+///
+/// # Errors
+///
+/// Fails if the table cannot be sampled.
+pub async fn sizes(table: &TableInfo, ctx: &StatementContext) -> Result<[Datum; 4]> {
+    let rows = if table.kind == TableKind::Base { row_count(table, ctx).await? } else { 0 };
+    let size = if rows > 0 { estimate::row_size(&ctx.client, table).await? } else { RowSize::default() };
+    let total = |bytes: f64| uint((bytes * rows as f64).round() as u64);
+    Ok([uint(rows), uint(size.data_bytes as u64), total(size.data_bytes), total(size.index_bytes)])
+}
+
+/// Returns the values of [`sizes`], with zeros for those that the query does not read and that cost a request.
+pub(super) async fn requested_sizes(table: &TableInfo, request: &TableRequest<'_>) -> Result<[Datum; 4]> {
+    if request.reads("AVG_ROW_LENGTH") || request.reads("DATA_LENGTH") || request.reads("INDEX_LENGTH") {
+        return sizes(table, request.ctx).await;
+    }
+    let counts_rows = request.reads("TABLE_ROWS") && table.kind == TableKind::Base;
+    let rows = if counts_rows { row_count(table, request.ctx).await? } else { 0 };
+    Ok([rows, 0, 0, 0].map(uint))
 }
 
 /// Returns the next AUTO_INCREMENT value of a table.
@@ -178,14 +201,10 @@ pub fn column_statistics(request: &TableRequest<'_>) -> Vec<Row> {
 /// # Errors
 ///
 /// Fails if the table cannot be sampled.
-pub async fn row_count(table: &TableInfo, ctx: &StatementContext) -> Result<u64> {
-    let sampled = rutile_catalog::table::estimate::rows(&ctx.client, table).await?;
+async fn row_count(table: &TableInfo, ctx: &StatementContext) -> Result<u64> {
+    let sampled = estimate::rows(&ctx.client, table).await?;
     let stats = ctx.statistics.table_stats(table);
-    Ok(if sampled < rutile_catalog::table::estimate::SAMPLE_ROWS as u64 || stats.is_pseudo() {
-        sampled
-    } else {
-        stats.rows as u64
-    })
+    Ok(if sampled < estimate::SAMPLE_ROWS as u64 || stats.is_pseudo() { sampled } else { stats.rows as u64 })
 }
 
 pub fn statistics(request: &TableRequest<'_>) -> Vec<Row> {

@@ -23,6 +23,7 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use rutile_client::{Client, LockWait, Savepoint, Transaction, TxnMode};
 use rutile_expr::EvalContext;
+use rutile_expr::IoTarget;
 use rutile_expr::types::Datum;
 use rutile_proto::codec;
 
@@ -466,6 +467,7 @@ impl<'a> TableWriter<'a> {
             self.charge_multi_valued(index)?;
         }
         self.effects.record_row_change(self.table.id, 1);
+        self.eval.stage.count_io(IoTarget { table: self.table.id.0, index: None }, |io| io.inserts += 1);
         Ok(())
     }
 
@@ -515,6 +517,7 @@ impl<'a> TableWriter<'a> {
             self.charge_multi_valued(index)?;
         }
         self.effects.record_row_change(self.table.id, -1);
+        self.eval.stage.count_io(IoTarget { table: self.table.id.0, index: None }, |io| io.deletes += 1);
         Ok(self.txn.delete(row::row_key(table.id, handle))?)
     }
 
@@ -600,6 +603,7 @@ impl<'a> TableWriter<'a> {
             }
         }
         self.effects.record_row_change(self.table.id, 0);
+        self.eval.stage.count_io(IoTarget { table: self.table.id.0, index: None }, |io| io.updates += 1);
         Ok(self.txn.put(row::row_key(table.id, handle), row::encode_row(self.table, new)?)?)
     }
 

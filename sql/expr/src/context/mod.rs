@@ -152,6 +152,12 @@ impl UserVars {
         UserVars(Mutex::new(self.0.lock().unwrap_or_else(|e| e.into_inner()).clone()))
     }
 
+    /// Returns the name, value and type of each variable.
+    #[must_use]
+    pub fn list(&self) -> Vec<(String, (Datum, FieldType))> {
+        self.0.lock().unwrap_or_else(|e| e.into_inner()).clone().into_iter().collect()
+    }
+
     /// Replaces all variables with those of a snapshot.
     pub fn restore(&self, snapshot: UserVars) {
         let values = snapshot.0.into_inner().unwrap_or_else(|e| e.into_inner());
@@ -210,6 +216,8 @@ pub trait ServerContext: Send + Sync + std::fmt::Debug {
     fn digest(&self, statement: &str) -> Result<([u8; 32], String)>;
     /// Returns the accounts and their granted roles as a GraphML document.
     fn roles_graph(&self) -> String;
+    /// Returns the GTID set of the transactions that this server knows to be in the binary log.
+    fn executed_gtids(&self) -> String;
 }
 
 /// Policy for a value that cannot be converted without loss.

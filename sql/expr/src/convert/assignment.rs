@@ -507,7 +507,8 @@ fn assign_string(
         ctx.bad_value(target.incorrect("string", printable(&text.as_bytes()[offset..])))?;
         text = convert::convert_charset(text, to.collation);
     }
-    if to.flen != LENGTH_UNSPECIFIED && text.len() > to.flen as usize {
+    let bytes_max = if charset.is_utf8() { text.len() } else { text.len() * 4 };
+    if to.flen != LENGTH_UNSPECIFIED && bytes_max > to.flen as usize {
         text = truncate_text(ctx, text, target)?;
     }
     if to.tp == MysqlType::Char {
@@ -543,7 +544,16 @@ fn truncate_text(ctx: &EvalContext, mut text: String, target: &AssignTarget<'_>)
     let to = target.field_type;
     let length = to.flen as usize;
     let end = if to.is_blob() {
-        (0..=length).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0)
+        // The limit is in bytes of the column's character set.
+        let (charset, mut encoded) = (to.collation.charset(), Vec::new());
+        let excess = text.char_indices().find(|(_, c)| {
+            charset.encode_char(*c, &mut encoded);
+            encoded.len() > length
+        });
+        match excess {
+            Some((end, _)) => end,
+            None => return Ok(text),
+        }
     } else {
         match text.char_indices().nth(length) {
             Some((end, _)) => end,

@@ -194,7 +194,12 @@ pub enum ShowTarget {
     /// `SHOW MASTER STATUS` and `SHOW BINARY LOG STATUS`
     BinaryLogStatus,
     BinaryLogs,
-    BinlogEvents,
+    /// `SHOW BINLOG EVENTS [IN 'file'] [FROM position] [LIMIT [offset,] count]`
+    BinlogEvents {
+        file: Option<String>,
+        position: Option<u64>,
+        limit: Option<(u64, u64)>,
+    },
     Replicas,
     ReplicaStatus,
     Profiles,
@@ -258,8 +263,19 @@ pub enum FlushTarget {
         names: Vec<ObjectName>,
         read_lock: bool,
     },
-    /// `[kind] LOGS` and other options that have no effect in Rutile, as upper-case text.
+    /// `[kind] LOGS` and options that have no effect in Rutile, as upper-case text.
     Other(String),
+}
+
+/// A statement that deletes binary log files.
+#[derive(Debug, Clone, PartialEq)]
+pub enum BinlogStatement {
+    /// `PURGE BINARY LOGS TO 'file'`
+    PurgeTo(String),
+    /// `PURGE BINARY LOGS BEFORE datetime`
+    PurgeBefore(Expr),
+    /// `RESET BINARY LOGS AND GTIDS [TO first_number]`
+    Reset { first_number: u32 },
 }
 
 /// A statement that creates, drops, enables or disables a plan binding. The bound statements are stored as

@@ -160,6 +160,7 @@ pub enum Statement {
     Admin(Admin),
     Backup(Box<Backup>),
     Bind(BindingStatement),
+    Binlog(Box<BinlogStatement>),
     Shutdown,
 
     CreateUser(CreateUser),
@@ -226,6 +227,7 @@ impl Statement {
             | S::UnlockTables
             | S::SetPassword(_)
             | S::Flush { .. }
+            | S::Binlog(_)
             | S::Analyze(_)
             | S::TableMaintenance { .. }
             | S::Admin(_)

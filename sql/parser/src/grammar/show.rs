@@ -162,8 +162,9 @@ impl Parser<'_> {
             }
             "BINLOG" => {
                 self.expect_kw("EVENTS")?;
-                self.rest()?;
-                ShowTarget::BinlogEvents
+                let file = if self.eat_kw("IN") { Some(self.string()?) } else { None };
+                let position = if self.eat_kw("FROM") { Some(self.unsigned()?) } else { None };
+                ShowTarget::BinlogEvents { file, position, limit: self.show_limit()? }
             }
             "REPLICAS" => ShowTarget::Replicas,
             "SLAVE" | "REPLICA" => match self.eat_any(&["STATUS", "HOSTS"]) {
@@ -271,7 +272,8 @@ impl Parser<'_> {
         if self.is_kw("FORMAT") && self.peek().kind == Tok::Eq {
             self.bump();
             self.bump();
-            explain.format = Some(self.ident_or_string()?.to_ascii_uppercase());
+            let format = if self.eat_kw("ROW") { "ROW".to_owned() } else { self.ident_or_string()? };
+            explain.format = Some(format.to_ascii_uppercase());
         }
         if self.eat_kw("INTO") {
             return self.unsupported("EXPLAIN INTO");

@@ -5,14 +5,16 @@ use rutile_error::Result;
 
 use super::cursor::Parser;
 use crate::ast::{
-    Analyze, Begin, EndTransaction, FlushTarget, HistogramClause, Kill, MaintenanceOp, PrepareSource, Query,
-    Statement, TableLockType,
+    Analyze, Begin, BinlogStatement, EndTransaction, FlushTarget, HistogramClause, Kill, MaintenanceOp,
+    PrepareSource, Query, Statement, TableLockType,
 };
 use crate::lexer::Tok;
 
 /// Default number of histogram buckets.
 const HISTOGRAM_BUCKETS: u32 = 100;
 const HISTOGRAM_BUCKETS_MAX: u64 = 1024;
+/// The largest number of a binary log file that RESET accepts.
+const BINLOG_NUMBER_MAX: u64 = 2_000_000_000;
 
 impl Parser<'_> {
     /// Parses one statement, excluding its semicolon.
@@ -119,8 +121,10 @@ impl Parser<'_> {
             "CALL" => self.call_statement(),
             "SIGNAL" | "RESIGNAL" => self.signal(word == "RESIGNAL"),
             "GET" => self.get_diagnostics(),
-            "HANDLER" | "INSTALL" | "UNINSTALL" | "CHANGE" | "RESET" | "STOP" | "PURGE" | "BINLOG"
-            | "CACHE" | "CLONE" | "IMPORT" | "RESTART" => self.unsupported(word),
+            "PURGE" => self.purge_binary_logs(),
+            "RESET" => self.reset_binary_logs(),
+            "HANDLER" | "INSTALL" | "UNINSTALL" | "CHANGE" | "STOP" | "BINLOG" | "CACHE" | "CLONE"
+            | "IMPORT" | "RESTART" => self.unsupported(word),
             _ => Err(self.error()),
         }
     }
@@ -265,6 +269,40 @@ impl Parser<'_> {
             })
         })?;
         Ok(Statement::Flush { local, targets })
+    }
+
+    /// `PURGE {BINARY | MASTER} LOGS {TO 'file' | BEFORE datetime}`
+    fn purge_binary_logs(&mut self) -> Result<Statement> {
+        self.bump();
+        if self.eat_any(&["BINARY", "MASTER"]).is_none() {
+            return Err(self.error());
+        }
+        self.expect_kw("LOGS")?;
+        let purge = match self.eat_any(&["TO", "BEFORE"]) {
+            Some("TO") => BinlogStatement::PurgeTo(self.string()?),
+            Some(_) => BinlogStatement::PurgeBefore(self.expr()?),
+            None => return Err(self.error()),
+        };
+        Ok(Statement::Binlog(Box::new(purge)))
+    }
+
+    /// `RESET [REPLICA,] {BINARY LOGS AND GTIDS | MASTER} [TO number]`
+    fn reset_binary_logs(&mut self) -> Result<Statement> {
+        self.bump();
+        // `mysqladmin refresh` also resets the replica state, which Rutile does not have.
+        if self.eat_any(&["REPLICA", "SLAVE"]).is_some() && !self.eat(Tok::Comma) {
+            return self.unsupported("RESET");
+        }
+        match self.eat_any(&["BINARY", "MASTER"]) {
+            Some("BINARY") => self.expect_kws(&["LOGS", "AND", "GTIDS"])?,
+            Some(_) => {}
+            None => return self.unsupported("RESET"),
+        }
+        let number = if self.eat_kw("TO") { self.unsigned()? } else { 1 };
+        if !(1..=BINLOG_NUMBER_MAX).contains(&number) {
+            return Err(rutile_error::Error::BinlogNumberOutOfRange { number, max: BINLOG_NUMBER_MAX });
+        }
+        Ok(Statement::Binlog(Box::new(BinlogStatement::Reset { first_number: number as u32 })))
     }
 
     /// `UPDATE HISTOGRAM ON columns [WITH n BUCKETS] [AUTO | MANUAL UPDATE] | DROP HISTOGRAM ON columns`

@@ -93,6 +93,8 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
         Format::Json(_) if !explain.analyze => {
             Format::Json(variable("explain_json_format_version")?.as_i64().unwrap_or(1) as u8)
         }
+        // The default format cannot show execution statistics.
+        Format::Traditional if explain.analyze && explain.format.is_none() => Format::Row,
         Format::Traditional if explain.analyze => {
             return Err(Error::not_supported("EXPLAIN ANALYZE with TRADITIONAL format"));
         }
@@ -111,14 +113,8 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
     let target = Box::new(target);
     let (uses, routines) = (target.uses.clone(), target.routines.clone());
     let properties = if explain.analyze { target.properties } else { PlanProperties::default() };
-    let titles = format.titles(explain.analyze);
-    let cell_type = match titles {
-        // MySQL declares this length, whatever the length of the plan.
-        [_] => FieldType::varchar(78, Collation::DEFAULT).with_not_null(true),
-        _ => FieldType::varchar(rutile_expr::types::field_type::LENGTH_UNSPECIFIED, Collation::DEFAULT),
-    };
-    let columns =
-        titles.iter().enumerate().map(|(id, title)| OutputColumn::computed(id, *title, cell_type.clone()));
+    let columns = format.columns(explain.analyze).into_iter().enumerate();
+    let columns = columns.map(|(id, (title, ty))| OutputColumn::computed(id, title, ty));
     let schema = Schema::new(columns.collect());
     let body = PlanBody::Explain(ExplainPlan { analyze: explain.analyze, format, text, target, schema });
     let params = ctx.param_types.to_vec();

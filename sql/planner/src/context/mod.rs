@@ -7,6 +7,7 @@
 mod effects;
 mod local_file;
 mod programs;
+mod sessions;
 mod txn;
 
 use std::borrow::Cow;
@@ -27,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::effects::{Effects, RowCounts};
 pub use self::local_file::{LocalFileReader, LocalFileRequest, LocalFiles};
 pub use self::programs::Programs;
+pub use self::sessions::{MetadataLockRequest, SessionInfo, TransactionProperties};
 pub use self::txn::{IsolationLevel, StatementTxn};
 use crate::plan::{Plan, SchemaRef};
 use rutile_catalog::Catalog;
@@ -40,6 +42,7 @@ use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::{Error, Result};
 use rutile_monitor::slow_log::SlowLog;
 use rutile_monitor::statements::StatementSummaries;
+use rutile_monitor::status::{TableIoCounts, UserTotals};
 
 /// The state of one statement execution.
 pub struct StatementContext {
@@ -219,6 +222,8 @@ pub struct ExecutionSettings {
     pub foreign_key_checks: bool,
     /// `unique_checks`
     pub unique_checks: bool,
+    /// `sql_log_bin`
+    pub log_bin: bool,
     /// `rutile_coprocessor`
     pub coprocessor: bool,
     /// `rutile_result_cache`
@@ -247,6 +252,7 @@ impl Default for ExecutionSettings {
             auto_increment: (1, 1),
             foreign_key_checks: true,
             unique_checks: true,
+            log_bin: true,
             coprocessor: true,
             result_cache: true,
             scan_concurrency: 8,
@@ -335,6 +341,22 @@ pub trait Environment: Send + Sync {
     /// Returns the server's statement summary by digest.
     fn statements(&self) -> Arc<StatementSummaries> {
         Arc::default()
+    }
+    /// Returns all sessions of the server, ordered by id, regardless of the account's privileges.
+    fn sessions(&self) -> Vec<SessionInfo> {
+        Vec::new()
+    }
+    /// Returns the operation counts of the tables and indexes that the server has used.
+    fn table_io(&self) -> TableIoCounts {
+        TableIoCounts::default()
+    }
+    /// Returns the activity of each user name on the server.
+    fn user_totals(&self) -> Vec<(String, UserTotals)> {
+        Vec::new()
+    }
+    /// Returns the description of the last deadlock whose victim ran on this server.
+    fn last_deadlock(&self) -> Option<String> {
+        None
     }
     /// The server's slow-query log.
     fn slow_log(&self) -> Arc<SlowLog> {

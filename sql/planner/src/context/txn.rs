@@ -140,6 +140,11 @@ impl StatementTxn {
         self
     }
 
+    /// Returns whether the transaction is READ ONLY.
+    pub fn is_read_only(&self) -> bool {
+        self.read_only
+    }
+
     /// Returns the isolation level.
     pub fn isolation(&self) -> IsolationLevel {
         self.isolation

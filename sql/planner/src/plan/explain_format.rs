@@ -3,11 +3,13 @@
 use std::fmt::{self, Write as _};
 
 use rutile_expr::checkpoint::Charge;
+use rutile_expr::types::field_type::LENGTH_UNSPECIFIED;
+use rutile_expr::types::{Collation, Datum, FieldType};
 use serde_json::{Value, json};
 
 use super::explain::{ExplainNode, PartitionsFn, RuntimeStatsFn, describe};
 use super::explain_tree::{ExplainStep, build_tree};
-use super::{ExplainPlan, PlanBody, query_block};
+use super::{ExplainPlan, PlanBody, explain_table, query_block};
 
 /// `EXPLAIN FORMAT = …`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,37 +45,41 @@ impl Format {
         })
     }
 
-    /// Returns the column titles; `analyze` adds the columns for runtime statistics.
-    pub fn titles(self, analyze: bool) -> &'static [&'static str] {
-        match (self, analyze) {
-            (Format::Row | Format::Brief, false) => {
-                &["id", "estRows", "task", "access object", "operator info"]
-            }
-            (Format::Row | Format::Brief, true) => {
+    /// Returns the titles and types of the result columns; `analyze` adds the columns for runtime statistics.
+    pub fn columns(self, analyze: bool) -> Vec<(&'static str, FieldType)> {
+        // MySQL declares this length, whatever the length of the plan.
+        let document = || FieldType::varchar(78, Collation::DEFAULT).with_not_null(true);
+        let titles: &[&str] = match self {
+            Format::Row | Format::Brief if analyze => {
                 &["id", "estRows", "actRows", "task", "access object", "execution info", "operator info"]
             }
-            (Format::Traditional, _) => query_block::TITLES,
-            (Format::Tree | Format::Json(_) | Format::TidbJson, _) => &["EXPLAIN"],
-            (Format::Dot, _) => &["dot contents"],
-        }
+            Format::Row | Format::Brief => &["id", "estRows", "task", "access object", "operator info"],
+            Format::Traditional => return explain_table::columns(),
+            Format::Tree | Format::Json(_) | Format::TidbJson => return vec![("EXPLAIN", document())],
+            Format::Dot => return vec![("dot contents", document())],
+        };
+        titles
+            .iter()
+            .map(|title| (*title, FieldType::varchar(LENGTH_UNSPECIFIED, Collation::DEFAULT)))
+            .collect()
     }
 
-    /// Returns the result rows, with one cell per title.
+    /// Returns the result rows, with one cell per column.
     pub fn rows(
         self,
         explain: &ExplainPlan,
         measure: RuntimeStatsFn<'_>,
         partitions: PartitionsFn<'_>,
-    ) -> Vec<Vec<Option<String>>> {
-        let single_cell = |text: String| vec![vec![Some(text)]];
+    ) -> Vec<Vec<Datum>> {
+        let single_cell = |text: String| vec![vec![Datum::String(text)]];
         let nodes = || describe(&explain.target, measure, partitions);
         let root = || build_tree(&explain.target, measure);
         match self {
             Format::Row | Format::Brief => {
                 let rows = node_rows(&nodes(), explain.analyze, self == Format::Row);
-                rows.into_iter().map(|row| row.into_iter().map(Some).collect()).collect()
+                rows.into_iter().map(|row| row.into_iter().map(Datum::String).collect()).collect()
             }
-            Format::Traditional => query_block::table(&query_block::document(&root())),
+            Format::Traditional => explain_table::rows(&explain.target, partitions),
             Format::Tree => {
                 let mut output = ChargedText::default();
                 root().write_tree(0, &mut output);

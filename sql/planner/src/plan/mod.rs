@@ -5,6 +5,7 @@ pub mod dml;
 pub mod estimate;
 pub mod explain;
 pub mod explain_format;
+mod explain_table;
 mod explain_tree;
 pub mod exprs;
 pub mod logical;

@@ -174,6 +174,8 @@ pub struct IndexLookup {
     pub desc: bool,
     pub keep_order: bool,
     pub limit: Option<LimitClause>,
+    /// Estimated number of index entries scanned.
+    pub scanned: f64,
 }
 
 /// A scan of an information_schema table.

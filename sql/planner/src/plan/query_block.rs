@@ -1,26 +1,9 @@
-//! MySQL's `EXPLAIN FORMAT=JSON` version 1 and `FORMAT=TRADITIONAL` output: one block per query, which lists
-//! its tables in join order.
+//! MySQL's `EXPLAIN FORMAT=JSON` version 1: one block per query, which lists its tables in join order.
 
 use rutile_expr::checkpoint::checkpoint;
 use serde_json::{Map, Value, json};
 
 use super::explain_tree::ExplainStep;
-
-/// The columns of `EXPLAIN FORMAT=TRADITIONAL`.
-pub const TITLES: &[&str] = &[
-    "id",
-    "select_type",
-    "table",
-    "partitions",
-    "type",
-    "possible_keys",
-    "key",
-    "key_len",
-    "ref",
-    "rows",
-    "filtered",
-    "Extra",
-];
 
 /// The work of building the members for one step.
 const BLOCK_STEPS: usize = 100;
@@ -199,94 +182,4 @@ fn derived_table(step: &ExplainStep, selects: &mut u64) -> Value {
 fn materialization(step: &ExplainStep, selects: &mut u64) -> Value {
     let properties = json!({ "using_temporary_table": true, "dependent": false, "cacheable": true });
     with_member(properties, "query_block", block(step, selects))
-}
-
-/// Converts a version 1 JSON document to the traditional format, with one row per table.
-pub fn table(document: &Value) -> Vec<Vec<Option<String>>> {
-    let is_simple = document.to_string().matches("\"select_id\"").count() == 1;
-    let mut table = TraditionalRows { rows: Vec::new(), extras: Vec::new() };
-    table.collect(document, if is_simple { "SIMPLE" } else { "PRIMARY" }, 1);
-    table.rows
-}
-
-struct TraditionalRows {
-    rows: Vec<Vec<Option<String>>>,
-    /// Pending `Extra` notes, attached to the next table.
-    extras: Vec<&'static str>,
-}
-
-impl TraditionalRows {
-    fn collect(&mut self, value: &Value, kind: &str, id: u64) {
-        let object = match value {
-            Value::Object(object) => object,
-            Value::Array(items) => return items.iter().for_each(|item| self.collect(item, kind, id)),
-            _ => return,
-        };
-        let id = object.get("select_id").and_then(Value::as_u64).unwrap_or(id);
-        for (property, text) in
-            [("using_temporary_table", "Using temporary"), ("using_filesort", "Using filesort")]
-        {
-            if object.get(property) == Some(&Value::Bool(true)) {
-                self.extras.push(text);
-            }
-        }
-        if let Some(message) = object.get("message").and_then(Value::as_str) {
-            let mut row = vec![None; TITLES.len()];
-            (row[0], row[1], row[11]) =
-                (Some(id.to_string()), Some(kind.to_owned()), Some(message.to_owned()));
-            self.rows.push(row);
-        }
-        if let Some(table) = object.get("table") {
-            let extras = std::mem::take(&mut self.extras);
-            self.rows.push(row(table, kind, id, &extras));
-        }
-        let children = object.iter().filter(|(name, _)| *name != "table" && *name != "attached_subqueries");
-        for (name, inner) in children {
-            match inner.as_array().filter(|_| name == "query_specifications") {
-                Some(specifications) => {
-                    for (i, specification) in specifications.iter().enumerate() {
-                        self.collect(specification, if i == 0 { kind } else { "UNION" }, id);
-                    }
-                }
-                None => self.collect(inner, kind, id),
-            }
-        }
-        // The query of a derived table is listed after the table.
-        let derived = object.get("table").and_then(|table| table.get("materialized_from_subquery"));
-        derived.into_iter().for_each(|inner| self.collect(inner, "DERIVED", id));
-        let subqueries = object.get("attached_subqueries");
-        subqueries.into_iter().for_each(|inner| self.collect(inner, "SUBQUERY", id));
-    }
-}
-
-fn row(table: &Value, kind: &str, id: u64, extra: &[&str]) -> Vec<Option<String>> {
-    let text = |name: &str| table.get(name).and_then(Value::as_str).map(str::to_owned);
-    let verbs = ["insert", "replace", "update", "delete"];
-    let kind = verbs
-        .iter()
-        .find(|verb| table.get(**verb).is_some())
-        .map_or(kind.to_owned(), |verb| verb.to_uppercase());
-    let mut extras = Vec::new();
-    if table.get("attached_condition").is_some() {
-        extras.push("Using where");
-    }
-    if table.get("using_index").is_some() {
-        extras.push("Using index");
-    }
-    extras.extend(extra);
-    let rows = table.get("rows_examined_per_scan").map(Value::to_string);
-    vec![
-        Some(id.to_string()),
-        Some(kind),
-        text("table_name"),
-        None,
-        text("access_type"),
-        text("key"),
-        text("key"),
-        None,
-        None,
-        rows,
-        text("filtered"),
-        (!extras.is_empty()).then(|| extras.join("; ")),
-    ]
 }

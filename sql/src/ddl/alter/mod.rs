@@ -37,7 +37,8 @@ use super::definition::{
 };
 use super::exclusive::retry_while_busy_unless;
 use super::job::{TableSize, queue};
-use super::{access_denied, database_name, find_table, job, temporary, types, writable_database};
+use super::rebuild::Copier;
+use super::{access_denied, database_name, find_table, job, logging, temporary, types, writable_database};
 
 /// MySQL's reason for requiring ALGORITHM=COPY for a type change.
 pub const TYPE_CHANGE_REASON: &str = "Cannot change column type INPLACE";
@@ -177,6 +178,15 @@ async fn run(
     let touches_rows = planned.needs_rebuild || planned.adds_indexes();
     let rows =
         if touches_rows { TableSize::classify(catalog.client(), &table).await? } else { TableSize::Small };
+    // A replica would compute other values for the existing rows.
+    if planned.needs_rebuild
+        && rows != TableSize::Empty
+        && logging::is_enabled(&ctx.schema, ctx)
+        && !Copier::new(&current, &Arc::new(planned.table.clone()), planned.algorithm, ctx)?
+            .is_deterministic()
+    {
+        return Err(Error::BinlogUnsafeSystemFunction);
+    }
     if let Some(requested) = auto_increment::requested(actions)
         && auto_increment::keeps_counter(&table, &planned.table)
     {

@@ -12,9 +12,15 @@ use rutile_parser::ast::{
 };
 use rutile_planner::context::{StatementContext, VariableScope};
 
-const NAME: &str = "my_row_id";
+const NAME: &str = TableInfo::GENERATED_KEY_COLUMN;
 
-fn is_on(ctx: &StatementContext, variable: &str) -> bool {
+/// Returns whether tables without a primary key get a generated one.
+pub fn is_enabled(ctx: &StatementContext) -> bool {
+    is_on(ctx, "sql_generate_invisible_primary_key")
+}
+
+/// Returns whether a Boolean session variable is on.
+pub fn is_on(ctx: &StatementContext, variable: &str) -> bool {
     let value = ctx.environment.variable(Some(VariableScope::Session), variable);
     matches!(value, Ok((Datum::Int(1) | Datum::UInt(1), _)))
 }
@@ -34,7 +40,7 @@ pub fn with_key<'c>(create: &'c CreateTable, ctx: &StatementContext) -> Result<C
     if has(&|option| matches!(option, O::PrimaryKey | O::Key)) || create.constraints.iter().any(is_primary) {
         return Ok(Cow::Borrowed(create));
     }
-    if !is_on(ctx, "sql_generate_invisible_primary_key") {
+    if !is_enabled(ctx) {
         return match is_on(ctx, "sql_require_primary_key") {
             true => Err(missing()),
             false => Ok(Cow::Borrowed(create)),
@@ -60,17 +66,6 @@ fn missing() -> Error {
     Error::TableWithoutPk
 }
 
-/// Returns whether the table has a generated invisible primary key.
-fn is_generated(table: &TableInfo) -> bool {
-    table.primary().is_some_and(|primary| match primary.columns.as_slice() {
-        [part] => {
-            let column = &table.columns[part.offset];
-            column.name == NAME && column.invisible && column.auto_increment
-        }
-        _ => false,
-    })
-}
-
 /// Checks that ALTER TABLE leaves a generated key unchanged or drops it with its column, and that a required
 /// primary key remains.
 ///
@@ -90,7 +85,7 @@ pub fn check_alter(
         ));
     }
     use AlterAction as A;
-    if is_generated(old) {
+    if old.has_generated_key() {
         for action in actions {
             let name = match action {
                 A::ModifyColumn { column, .. } => &column.name,

@@ -37,6 +37,7 @@ use rutile_parser::ast::AlterAction;
 use rutile_planner::context::StatementContext;
 
 use super::alter::AlteredTable;
+use super::logging;
 use context::JobHost;
 use progress::StopReason;
 use run::{Runner, is_outage};
@@ -127,6 +128,8 @@ pub fn begin(
         stage: JobStage::Initial,
         since: 0,
         settings: context::job_settings(ctx),
+        statement: logging::job_statement(schema, ctx),
+        is_logged: false,
         old: altered.old,
     };
     let mut job = queued.unwrap_or_else(|| record(kind::for_alter(actions), schema, ctx, catalog));
@@ -138,8 +141,8 @@ pub fn begin(
     step::step(&job, to, schema)
 }
 
-/// Appends a finished job record to the changes of a single-step statement. A statement without changes gets
-/// no record.
+/// Appends a finished job record and the binary log entry to the changes of a single-step statement. A statement
+/// without changes gets neither.
 pub fn with_history(
     mut changes: Vec<CatalogChange>,
     kind: &str,
@@ -170,7 +173,7 @@ pub fn with_history(
         job.schema_state = SchemaState::Absent;
     }
     changes.push(CatalogChange::PutJob(Arc::new(job)));
-    changes
+    logging::with_statement(changes, schema, ctx)
 }
 
 /// Creates the record of a finished single-step job.

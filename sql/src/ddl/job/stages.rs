@@ -59,10 +59,10 @@ pub fn previous(work: &JobWork) -> JobStage {
     JobStage::Initial
 }
 
-/// Returns whether the job can no longer be rolled back, because dropped indexes have lost entries or clients
-/// may have used what was added.
+/// Returns whether the job can no longer be rolled back, because dropped indexes have lost entries, clients
+/// may have used what was added, or the statement is in the binary log.
 pub fn is_irrevocable(work: &JobWork) -> bool {
-    work.stage >= JobStage::Public && previous(work) != JobStage::Initial
+    work.is_logged || work.stage >= JobStage::Public && previous(work) != JobStage::Initial
 }
 
 /// Returns whether the stage processes existing rows.

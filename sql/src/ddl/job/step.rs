@@ -99,6 +99,12 @@ pub fn step(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Result<(DdlJob, 
     if is_end {
         changes.extend(garbage(&work, to));
     }
+    // A rebuilt table is inaccessible while its foreign keys are validated, which may still fail.
+    let is_public = is_visible && access(&work, to) != TableAccess::None;
+    if let Some(statement) = work.statement.take_if(|_| is_public).filter(|_| schema.binlog_enabled()) {
+        work.is_logged = true;
+        changes.push(CatalogChange::Log(statement));
+    }
     let mut job = job.clone();
     job.schema_state = schema_state(&work, to);
     (work.stage, work.since) = (to, schema.version() + 1);

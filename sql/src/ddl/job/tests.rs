@@ -42,6 +42,8 @@ fn work(create: &str, alter: &str) -> JobWork {
         stage: JobStage::Initial,
         since: 0,
         settings: super::context::job_settings(&ctx),
+        statement: None,
+        is_logged: false,
     }
 }
 

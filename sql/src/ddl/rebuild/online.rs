@@ -2,10 +2,10 @@
 //!
 //! 1. The rows are read at one timestamp S and ingested into the new table as SST files. Its indexes are
 //!    backfilled from them.
-//! 2. Catch-up rounds find the rows changed since S by their MVCC versions and replace their copies. Each
-//!    round advances to a later timestamp.
-//! 3. The last round runs with writes blocked. It is short because the stores find the changed rows in their
-//!    change journals.
+//! 2. Catch-up rounds find the rows changed since S and replace their copies. Each round advances to a later
+//!    timestamp.
+//! 3. The last round runs with writes blocked. It is short because a change feed delivers the changed rows.
+//!    Without the feed, a round scans the MVCC versions of all rows.
 //!
 //! Each timestamp is checkpointed before anything is written at it, and repeating a range or a round is
 //! idempotent, so another server can resume the job. Writes that are not committed at S are fenced by the job
@@ -14,13 +14,16 @@
 //! This requires that a row's new form depends only on that row. Conversions that depend on row order (row
 //! numbers in messages, generated AUTO_INCREMENT values) fall back to the offline `rebuild`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryStreamExt};
-use rutile_client::{Client, KeyRange, KvPair, ScanOptions, Snapshot, Timestamp, TxnMode, TxnOptions};
+use rutile_client::{
+    Client, Feature, KeyRange, KvPair, ScanOptions, Snapshot, Timestamp, TxnMode, TxnOptions,
+};
 
 use rutile_catalog::model::{HandleKind, TableId, TableInfo};
 use rutile_catalog::table::{auto_id, index, row};
@@ -31,6 +34,7 @@ use rutile_executor::bulk::sort::{Chunk, ChunkBuilder};
 use rutile_planner::context::StatementContext;
 
 use super::{Copier, CopyResult, EncodedPair};
+use crate::change_cursor::ChangeCursor;
 use crate::ddl::backfill;
 use crate::ddl::backfill::splitter::RangeSplitter;
 use crate::ddl::job::ownership::JobOwnership;
@@ -40,12 +44,10 @@ use crate::ddl::job::progress::ProgressTracker;
 const BATCH_ROWS: usize = 512;
 /// A round with fewer changed rows is small enough for the remainder to be applied with writes blocked.
 const FINAL_ROUND_ROWS_MAX: usize = 2000;
-/// Maximum duration of such a round. A slower round means that the stores had no change journals and scanned
-/// all rows.
-const FINAL_ROUND_DURATION_MAX: Duration = Duration::from_millis(300);
-/// Number of slow rounds after which the journals are in effect: one round starts them, and the next still
-/// reads from before their start.
-const ROUNDS_UNJOURNALED: usize = 2;
+/// Memory for the changed keys of a round. A round with more of them scans the table.
+const CHANGED_KEYS_BYTES_MAX: usize = 64 << 20;
+/// Time after which a round stops waiting for the change feed and scans the table.
+const FEED_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of catch-up rounds before writes are blocked, regardless of the write rate.
 const ROUNDS_MAX: usize = 12;
 
@@ -57,6 +59,8 @@ pub struct OnlineRebuild {
     copy: Copier,
     ownership: JobOwnership,
     snapshot: Snapshot,
+    /// The changes after `snapshot`, if the last round read the change feed.
+    changes: Option<ChangeCursor>,
     rows: i64,
     last_auto_id: u64,
 }
@@ -99,21 +103,6 @@ pub fn first_id(old: &TableInfo, new: &TableInfo) -> TableId {
     new.physical_ids_not_in(old).first().copied().unwrap_or(new.id)
 }
 
-fn changes_since(ts: Timestamp) -> ScanOptions {
-    ScanOptions { changed_since: Some(ts), track_changes: true, ..ScanOptions::default() }
-}
-
-/// Starts a change journal in each region of the old table by sending it a one-key scan.
-async fn begin_journals(copy: &Copier, client: &Client) -> Result<()> {
-    let snapshot = client.snapshot(client.timestamp().await?);
-    for id in copy.old.physical_ids_not_in(&copy.new) {
-        for (_, part) in client.regions(&row::row_range(id)).await? {
-            snapshot.scan(KeyRange::point(&part.start), changes_since(snapshot.ts())).collect().await?;
-        }
-    }
-    Ok(())
-}
-
 impl OnlineRebuild {
     /// Copies the table and catches up until few changes remain. Returns `None` if the table must be rebuilt
     /// offline.
@@ -132,15 +121,12 @@ impl OnlineRebuild {
             return Ok(None);
         }
         let client = &ctx.client;
-        if progress.checkpoint().is_none() {
-            begin_journals(&copy, client).await?;
-        }
         let ts = progress.checkpoint_ts(first_id(&copy.old, &copy.new), client).await?;
         let checkpoint = progress.checkpoint().unwrap_or_default();
         let (rows, last_auto_id) = (checkpoint.rows, checkpoint.last_auto_id);
         let snapshot = client.snapshot(ts).in_background();
-        let mut rebuild =
-            OnlineRebuild { copy: copy.with_private_warnings(), ownership, snapshot, rows, last_auto_id };
+        let copy = copy.with_private_warnings();
+        let mut rebuild = OnlineRebuild { copy, ownership, snapshot, changes: None, rows, last_auto_id };
         if let Some(catch_up_ts) = checkpoint.catch_up_ts {
             rebuild.snapshot = client.snapshot(ts);
             // The initial copy was complete. Redo the interrupted catch-up round.
@@ -160,14 +146,11 @@ impl OnlineRebuild {
         }
         // Catch-up runs at normal priority, because it races with writers and finally blocks them.
         rebuild.snapshot = client.snapshot(rebuild.snapshot.ts());
-        let mut long_rounds = 0;
         for _ in 0..ROUNDS_MAX {
-            let started_at = Instant::now();
-            if rebuild.catch_up(ctx, progress).await? < FINAL_ROUND_ROWS_MAX {
-                if started_at.elapsed() < FINAL_ROUND_DURATION_MAX || long_rounds == ROUNDS_UNJOURNALED {
-                    break;
-                }
-                long_rounds += 1;
+            let is_small = rebuild.catch_up(ctx, progress).await? < FINAL_ROUND_ROWS_MAX;
+            // The last round should find the feed running.
+            if is_small && (rebuild.changes.is_some() || !client.supports(Feature::ChangeFeed)) {
+                break;
             }
         }
         Ok(Some(rebuild))
@@ -314,27 +297,81 @@ impl OnlineRebuild {
         ctx: &StatementContext,
     ) -> Result<usize> {
         let to = ctx.client.snapshot(to);
+        let ranges: Vec<KeyRange> =
+            self.copy.old.physical_ids_not_in(&self.copy.new).into_iter().map(row::row_range).collect();
+        let changed = self.keys_from_feed(ranges.clone(), to.ts(), ctx).await?;
+        let options = ScanOptions { changed_since: Some(self.snapshot.ts()), ..ScanOptions::default() };
         // Delete all old versions before inserting new ones, because a unique value may have moved between
         // rows.
         let mut count = 0;
         for inserting in [false, true] {
-            for id in self.copy.old.physical_ids_not_in(&self.copy.new) {
-                let mut pages = to.scan(row::row_range(id), changes_since(self.snapshot.ts()));
+            if let Some(keys) = &changed {
+                count += self.apply_keys(keys, inserting, is_retry, &to, ctx).await?;
+                continue;
+            }
+            for range in &ranges {
+                let mut pages = to.scan(range.clone(), options);
                 while let Some(page) = pages.next_page().await? {
                     let keys: Vec<Bytes> = page.into_iter().map(|pair| pair.key).collect();
-                    for keys in keys.chunks(BATCH_ROWS) {
-                        ctx.check_cancelled()?;
-                        match inserting {
-                            true => self.put(keys, &to, ctx).await?,
-                            false => self.remove(keys, is_retry.then_some(&to), ctx).await?,
-                        }
-                    }
-                    count += if inserting { keys.len() } else { 0 };
+                    count += self.apply_keys(&keys, inserting, is_retry, &to, ctx).await?;
                 }
             }
         }
         self.snapshot = to;
         Ok(count)
+    }
+
+    /// Returns the keys that changed up to `to`, or `None` if a scan must find them.
+    async fn keys_from_feed(
+        &mut self,
+        ranges: Vec<KeyRange>,
+        to: Timestamp,
+        ctx: &StatementContext,
+    ) -> Result<Option<Vec<Bytes>>> {
+        let cursor = ChangeCursor::resume(self.changes.take(), &ctx.client, ranges, self.snapshot.ts());
+        let Some(mut cursor) = cursor else { return Ok(None) };
+        let (mut keys, mut bytes) = (BTreeSet::new(), 0);
+        while bytes <= CHANGED_KEYS_BYTES_MAX {
+            ctx.check_cancelled()?;
+            match cursor.next(to, FEED_TIMEOUT).await {
+                Ok(Some(changes)) => {
+                    for change in changes {
+                        // A copy does not keep the buffer with the values alive.
+                        if keys.insert(Bytes::copy_from_slice(&change.key)) {
+                            bytes += change.key.len() + 2 * size_of::<Bytes>();
+                        }
+                    }
+                }
+                Ok(None) => {
+                    self.changes = Some(cursor);
+                    return Ok(Some(keys.into_iter().collect()));
+                }
+                Err(error) => {
+                    tracing::info!(%error, "online rebuild scans for changes instead of reading the change feed");
+                    break;
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Deletes the copies of these rows, or inserts their new versions. Returns the number of keys if it inserts.
+    async fn apply_keys(
+        &mut self,
+        keys: &[Bytes],
+        inserting: bool,
+        is_retry: bool,
+        to: &Snapshot,
+        ctx: &StatementContext,
+    ) -> Result<usize> {
+        for keys in keys.chunks(BATCH_ROWS) {
+            ctx.check_cancelled()?;
+            match inserting {
+                true => self.put(keys, to, ctx).await?,
+                false => self.remove(keys, is_retry.then_some(to), ctx).await?,
+            }
+        }
+        Ok(if inserting { keys.len() } else { 0 })
     }
 
     /// Deletes the copies of these rows. `retry_snapshot` is the timestamp of an interrupted round, which may

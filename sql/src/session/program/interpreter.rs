@@ -466,7 +466,6 @@ impl Session {
         let (batches, reservation) = self.runner().collect(result).await?;
         let rows = batches.iter().map(RecordBatch::num_rows).sum::<usize>() as u64;
         self.frame.found_rows = context.effects.found_rows().unwrap_or(rows);
-        self.instance.counters.rows_sent.fetch_add(rows, Ordering::Relaxed);
         let result = ResultSet { schema, rows: ResultRows::Batches(batches), context };
         let result = self.procedure_result(result, reservation);
         self.emit_result(result, compiled).await

@@ -39,10 +39,20 @@ impl Session {
             let db = database_of(name, ctx)?;
             let table = format!("{db}.{}", name.name);
             let mut messages = TableMessages { rows: Vec::new(), table, op: verb.name() };
-            match ctx.schema.table(&db, &name.name).filter(|table| table.kind != TableKind::System) {
+            match ctx.schema.table(&db, &name.name) {
                 None => {
                     messages.push("Error", format!("Table '{db}.{}' doesn't exist", name.name));
                     messages.push("status", "Operation failed");
+                }
+                // A system table is computed on read, so it cannot be corrupt.
+                Some(table) if table.kind == TableKind::System => {
+                    if verb == MaintenanceOp::Check && !db.eq_ignore_ascii_case("performance_schema") {
+                        messages.push("status", "OK");
+                    } else {
+                        let note =
+                            format!("The storage engine for the table doesn't support {}", verb.name());
+                        messages.push("note", note);
+                    }
                 }
                 Some(view) if view.kind == TableKind::View && verb == MaintenanceOp::Check => {
                     match planning::check_view(&db, view, ctx) {

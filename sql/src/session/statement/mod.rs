@@ -4,6 +4,7 @@ pub(crate) mod accounts;
 pub(crate) mod admin;
 pub(crate) mod analyze;
 pub(crate) mod bindings;
+pub(crate) mod binlog;
 pub(crate) mod create_select;
 pub(crate) mod maintenance;
 pub(crate) mod set;

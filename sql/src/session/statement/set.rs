@@ -91,7 +91,11 @@ impl Session {
                 VariableChange::User(name, datum, field_type) => {
                     self.frame.user_vars.set(&name, datum, field_type)
                 }
-                VariableChange::Global(name, value) => self.set_global(name, value)?,
+                VariableChange::Global(name, value) => {
+                    if Box::pin(self.set_binlog_variable(name, &value)).await? {
+                        self.set_global(name, value)?;
+                    }
+                }
                 VariableChange::Session(values) => {
                     let may_commit = values.iter().any(|(name, _)| *name == "autocommit");
                     pending.extend(values);
@@ -160,6 +164,10 @@ impl Session {
             _ if global => {}
             // Enabling autocommit would commit.
             "autocommit" if value.is_on() && !self.settings().autocommit => self.txn.check_no_xa()?,
+            "sql_log_bin" if self.frame.invocation.is_some() => return Err(Error::SqlLogBinInStoredFunction),
+            "sql_log_bin" if self.txn.xa.is_some() || self.is_in_transaction() => {
+                return Err(Error::SqlLogBinInTransaction);
+            }
             "xa_detach_on_prepare" if self.txn.xa.is_some() || self.is_in_transaction() => {
                 return Err(Error::VariableNotSettableInTransaction { name: variable.name.to_owned() });
             }

@@ -54,15 +54,25 @@ impl Session {
         authorize::check_privileges(&plan, &self.frame)
     }
 
-    /// Runs FLUSH. Only PRIVILEGES, LOGS, SLOW LOGS and `TABLES [names] WITH READ LOCK` have an effect.
+    /// Runs FLUSH. Only PRIVILEGES, `[BINARY | SLOW] LOGS` and `TABLES [names] WITH READ LOCK` have an effect.
     pub(crate) async fn flush(&mut self, statement: &Statement, ctx: &Arc<StatementContext>) -> Result<()> {
         let Statement::Flush { targets, .. } = statement else { return Ok(()) };
+        if targets.contains(&FlushTarget::Status) {
+            self.instance.flush_status(&self.connection);
+        }
         if targets.contains(&FlushTarget::Privileges) {
             self.import_accounts().await?;
         }
-        let is_log = |target: &FlushTarget| matches!(target, FlushTarget::Other(text) if text == "LOGS" || text == "SLOW LOGS");
-        if targets.iter().any(is_log) {
+        let flushes = |logs: &str| {
+            targets
+                .iter()
+                .any(|target| matches!(target, FlushTarget::Other(text) if text == "LOGS" || text == logs))
+        };
+        if flushes("SLOW LOGS") {
             self.reopen_slow_log().await?;
+        }
+        if flushes("BINARY LOGS") {
+            Box::pin(self.instance.binlog.flush()).await?;
         }
         for target in targets {
             let FlushTarget::Tables { names, read_lock: true } = target else { continue };

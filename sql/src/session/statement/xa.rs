@@ -10,6 +10,7 @@ use crate::show::ShowResult;
 use crate::transaction::OpenTransaction;
 use crate::transaction::xa::{XaBranch, XaState};
 use crate::xa::AttachedBranch;
+use rutile_catalog::meta::binlog::mark_unlogged;
 use rutile_catalog::system_schema::text;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{Xa, XaStartOption, Xid};
@@ -95,6 +96,11 @@ impl Session {
             return Err(Error::XaUnknownXid);
         }
         self.instance.xa.check_supported().await?;
+        if let Some(txn) = self.txn.open.as_ref().and_then(OpenTransaction::started_transaction)
+            && self.frame.skips_binlog()
+        {
+            mark_unlogged(txn).await?;
+        }
         let (branch, open) = self.txn.xa.take().zip(self.txn.open.take()).ok_or(NO_BRANCH)?;
         // `open` keeps the metadata locks until the stored branch has taken them over.
         let result = self.instance.xa.prepare(xid, open.branch_work(&self.instance.catalog)).await;

@@ -119,8 +119,11 @@ fn commands_succeed_or_fail_with_mysql_error_codes() -> Result<()> {
     ensure!(raw.command(&[31])?[0] == 0, "COM_RESET_CONNECTION");
     ensure!(raw.command(&[9])?.starts_with(b"Uptime"), "COM_STATISTICS");
     ensure!(raw.command(&[27, 1, 0])?[0] == 0xfe, "COM_SET_OPTION: several statements off");
-    // COM_BINLOG_DUMP, COM_REGISTER_REPLICA, COM_SLEEP and unknown command bytes.
-    for command in [18, 21, 0, 30, 200] {
+    ensure!(raw.error_code(&[21, 0, 0, 0, 0])? == 1835, "truncated COM_REGISTER_REPLICA");
+    let dump = [18, 4, 0, 0, 0, 0, 0, 7, 0, 0, 0];
+    ensure!(RawConn::log_in(&playground)?.error_code(&dump)? == 1236, "COM_BINLOG_DUMP without a log");
+    // COM_SLEEP and an unknown command byte.
+    for command in [0, 200] {
         ensure!(raw.error_code(&[command, 0, 0, 0, 0])? == 1047, "command {command}");
     }
     ensure!(raw.error_code(b"\x02no_such_db")? == 1049, "COM_INIT_DB");

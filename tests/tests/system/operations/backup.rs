@@ -257,7 +257,7 @@ fn point_in_time_restore_is_consistent_under_faults() -> Result<()> {
                         wait_until("the error is reported", || Ok(bank("SHOW BACKUPS")?.contains("cannot be used")))?;
                         bucket.connect()?;
                     }
-                    // Wait long enough for the stores to serve changes from their change journals.
+                    // Wait long enough for consecutive segments to share a change feed.
                     _ => std::thread::sleep(Duration::from_secs(5)),
                 }
                 // Space the restore points randomly over the transfers.

@@ -1,12 +1,11 @@
-//! Live migration from a running MariaDB, and from a MySQL server given as `MYSQL_PEER=127.0.0.1:port`.
+//! Live migration from a running MariaDB, from another Rutile, and from a MySQL server given as `MYSQL_PEER=127.0.0.1:port`.
 
 use anyhow::{Result, ensure};
 use rutile_tests::limiter::{Permit, Weight};
-use rutile_tests::ports;
 use rutile_tests::process::Playground;
 use rutile_tests::wait::wait_until;
 
-use super::machines::{BackgroundCommand, Shell, expect_contains, source, sql};
+use super::machines::{BackgroundCommand, MariaDb, Shell, expect_contains, mysql_peer, source, sql};
 
 fn migrate_from(shell: &Shell, from: u16) -> Result<()> {
     let mut db = Playground::start()?;
@@ -60,20 +59,19 @@ fn migrate_from(shell: &Shell, from: u16) -> Result<()> {
 #[test]
 fn from_mariadb() -> Result<()> {
     let _permit = Permit::acquire(Weight::Cluster);
-    let (shell, [port]) = (Shell::new()?, ports::free()?);
-    let common = "--no-defaults --user=$(id -un) --datadir=$PWD/maria --innodb-log-file-size=8M";
-    shell.run(&format!("mariadb-install-db {common} --auth-root-authentication-method=normal"))?;
-    let _server = shell.spawn(&format!("mariadbd {common} --socket=$PWD/sock --bind-address=127.0.0.1 --port={port} --log-bin=log --binlog-format=ROW 2>maria.log"))?;
-    wait_until("MariaDB is up", || sql(port, "DO 1").map(|_| true))?;
-    migrate_from(&shell, port)
+    let shell = Shell::new()?;
+    let server = MariaDb::start(&shell, "--log-bin=log --binlog-format=ROW")?;
+    migrate_from(&shell, server.port)
+}
+
+#[test]
+fn from_rutile() -> Result<()> {
+    let source = Playground::start()?;
+    sql(source.ports.sql, "SET GLOBAL rutile_binlog = ON")?;
+    migrate_from(&Shell::new()?, source.ports.sql)
 }
 
 #[test]
 fn from_mysql() -> Result<()> {
-    let Some(port) = std::env::var("MYSQL_PEER").ok().and_then(|peer| peer.rsplit(':').next()?.parse().ok())
-    else {
-        eprintln!("SKIPPED: give a MySQL server as MYSQL_PEER=127.0.0.1:port");
-        return Ok(());
-    };
-    migrate_from(&Shell::new()?, port)
+    mysql_peer().map_or(Ok(()), |port| migrate_from(&Shell::new()?, port))
 }

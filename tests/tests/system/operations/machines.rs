@@ -80,6 +80,35 @@ pub fn sql(port: u16, statements: &str) -> Result<String> {
     Ok(tools::run(Command::new("mysql").args(options).args(["-e", statements]))?.trim_end().to_owned())
 }
 
+/// A MariaDB server with its data in a shell's directory. It is killed on drop.
+pub struct MariaDb {
+    pub port: u16,
+    _server: BackgroundCommand,
+}
+
+impl MariaDb {
+    /// Starts a server with additional command-line options, and waits until it accepts connections.
+    pub fn start(shell: &Shell, options: &str) -> Result<MariaDb> {
+        let [port] = ports::free()?;
+        let common = "--no-defaults --user=$(id -un) --datadir=$PWD/maria --innodb-log-file-size=8M";
+        shell.run(&format!("mariadb-install-db {common} --auth-root-authentication-method=normal"))?;
+        let server = shell.spawn(&format!(
+            "mariadbd {common} --socket=$PWD/sock --bind-address=127.0.0.1 --port={port} {options} 2>maria.log"
+        ))?;
+        wait_until("MariaDB is up", || sql(port, "DO 1").map(|_| true))?;
+        Ok(MariaDb { port, _server: server })
+    }
+}
+
+/// Returns the port of the MySQL server given as `MYSQL_PEER=127.0.0.1:port`, or reports that the test is skipped.
+pub fn mysql_peer() -> Option<u16> {
+    let port = std::env::var("MYSQL_PEER").ok().and_then(|peer| peer.rsplit(':').next()?.parse().ok());
+    if port.is_none() {
+        eprintln!("SKIPPED: give a MySQL server as MYSQL_PEER=127.0.0.1:port");
+    }
+    port
+}
+
 /// Checks that a command failed and that its output contains `words`.
 pub fn expect_failure(result: Result<String>, words: &str) -> Result<()> {
     match result {

@@ -26,6 +26,7 @@ const PLAYGROUND_PAGES: &[(&str, &[&str])] = &[
     ("README.md", &["2.42"]),
     ("docs/getting-started.md", &["2.42", "127.0.0.1:20160"]),
     ("docs/migrating-from-mysql.md", &["2\tGrace", "2\tchocolate\t3.50"]),
+    ("docs/change-data-capture.md", &["Update_rows"]),
     ("docs/key-value-api.md", &["b'hello'", "b'account/grace'", "b'30'"]),
     ("docs/stored-programs.md", &["1\t-30.00"]),
     ("docs/operations/backup.md", &["2\tchocolate"]),

@@ -16,9 +16,10 @@ const LAYERS: &[(&str, &str)] = &[
     ("sql/parser", "error expr"),
     ("sql/monitor", "expr net parser"),
     ("sql/catalog", "client error expr net parser proto"),
+    ("sql/binlog", "catalog error expr"),
     ("sql/planner", "catalog client error expr monitor parser"),
     ("sql/executor", "catalog client error expr monitor parser planner proto"),
-    ("sql", "catalog client error executor expr monitor net parser planner proto"),
+    ("sql", "binlog catalog client error executor expr monitor net parser planner proto"),
     ("console", "catalog client error monitor net planner proto sql"),
     ("rutile", "catalog client console error expr kv monitor net parser pd proto sql"),
 ];

@@ -1,8 +1,8 @@
 //! Online schema changes with concurrent writes: no row is lost, and no index misses a row.
 
 mod backfill;
+mod changed_keys;
 mod jobs;
-mod journal;
 mod soak;
 mod unique;
 mod waits;
@@ -43,7 +43,7 @@ async fn check_index(conn: &mut Conn, table: &str, index: &str, column: &str) ->
     let by_index: Option<(i64, i64, i64)> = conn.query_first(&with_index).await?;
     let by_rows: Option<(i64, i64, i64)> = conn.query_first(&without).await?;
     let plan: Vec<(String, String, String, String, String)> =
-        conn.query(format!("EXPLAIN {with_index}")).await?;
+        conn.query(format!("EXPLAIN FORMAT=ROW {with_index}")).await?;
     conn.query_drop("COMMIT").await?;
     ensure!(by_index == by_rows, "{index}: {by_index:?} by the index, {by_rows:?} by the rows");
     ensure!(plan.iter().any(|line| line.3.contains(index)), "the index is not read: {plan:?}");

@@ -197,3 +197,34 @@ async fn lock_waits_name_the_waiter_and_the_blocker() -> Result<()> {
     drop((holder, observer, other));
     db.stop()
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deadlock_is_counted_and_reported() -> Result<()> {
+    let mut db = Playground::start()?;
+    let (mut first, mut second) = (db.connect("").await?, db.connect("").await?);
+    let setup =
+        ["CREATE DATABASE d", "CREATE TABLE d.t (a INT PRIMARY KEY)", "INSERT INTO d.t VALUES (1), (2)"];
+    run(&mut first, &setup).await?;
+    run(&mut first, &["BEGIN", "DELETE FROM d.t WHERE a = 1"]).await?;
+    run(&mut second, &["BEGIN", "DELETE FROM d.t WHERE a = 2"]).await?;
+    let waiting = tokio::spawn(async move { first.query_drop("DELETE FROM d.t WHERE a = 2").await });
+    let sql = "SELECT trx_rows_modified FROM information_schema.INNODB_TRX WHERE trx_state = 'LOCK WAIT'";
+    until_async("the DELETE waits", async || Ok(second.query::<u64, _>(sql).await? == [1])).await?;
+    ensure!(second.query_drop("DELETE FROM d.t WHERE a = 1").await.is_err());
+    waiting.await??;
+
+    let status: Option<(String, String, String)> = second.query_first("SHOW ENGINE INNODB STATUS").await?;
+    let (_, _, text) = status.expect("one row");
+    for part in ["WHERE a = 1", "WHERE a = 2", "PRIMARY of table `d`.`t`", "WE ROLL BACK TRANSACTION (2)"] {
+        ensure!(text.contains(part), "{text}");
+    }
+    for (scope, name, expected) in [("GLOBAL", "Com_delete", 4), ("SESSION", "Com_delete", 2)] {
+        let row: Option<(String, u64)> =
+            second.query_first(format!("SHOW {scope} STATUS LIKE '{name}'")).await?;
+        ensure!(row == Some((name.to_owned(), expected)), "{scope} {row:?}");
+    }
+    let waits: Option<(String, u64)> = second.query_first("SHOW STATUS LIKE 'Innodb_row_lock_waits'").await?;
+    ensure!(waits.is_some_and(|(_, waits)| waits > 0));
+    drop(second);
+    db.stop()
+}

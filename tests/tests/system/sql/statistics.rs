@@ -11,7 +11,7 @@ const COMMON: &str = "SELECT n FROM d.t WHERE flag = 'common'";
 
 /// Returns a plan's operators with their access objects, root first.
 async fn plan(conn: &mut Conn, sql: &str) -> Result<String> {
-    let rows: Vec<Row> = conn.query(format!("EXPLAIN {sql}")).await?;
+    let rows: Vec<Row> = conn.query(format!("EXPLAIN FORMAT=ROW {sql}")).await?;
     let line = |row: &Row| {
         let cell = |name: &str| row.get::<String, _>(name).unwrap_or_default();
         format!("{} {}", cell("id"), cell("access object"))

@@ -10,5 +10,6 @@ mod named_locks;
 mod range_locks;
 mod serializable;
 mod snapshots;
+mod stalled_locks;
 mod undetermined;
 mod xa;

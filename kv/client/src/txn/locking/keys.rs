@@ -14,6 +14,7 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::lock_read_request::{self, OnConflict};
 use rutile_proto::kvrpcpb::{LockInfo, LockReadRequest, LockReadResponse, RangeLock};
 
+use super::diagnostics::RequestRecorder;
 use super::held::{HeldLock, RangeSlot};
 use super::tentative::Tentative;
 use super::update::{LockOwner, LockSet, PARALLEL_REQUESTS};
@@ -400,6 +401,7 @@ impl<'a> KeyLocker<'a> {
             may_wait && (owner.uses_range_locks || positions.len() == 1),
         );
         let (primary, waits) = (request.primary_lock.clone(), request.on_conflict() == OnConflict::Wait);
+        let recorder = RequestRecorder::new(self.txn, &request);
         let mut tentative = Tentative::new(self.txn, owner.clone(), locks);
         let sent = if owner.uses_range_locks {
             let sent = tentative.send(region, request, backoff).await;
@@ -415,6 +417,7 @@ impl<'a> KeyLocker<'a> {
             tentative.disarm();
             return Ok(None);
         };
+        recorder.finish(&response);
         if response.error.is_some() {
             if response.range_locks.is_empty() {
                 tentative.disarm();

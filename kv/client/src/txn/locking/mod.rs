@@ -12,6 +12,7 @@
 //! Every lock that a store may have granted is either recorded in [`HeldLocks`] or owned by a [`Tentative`]
 //! guard, so all methods are cancel-safe in the sense that they leak no lock.
 
+mod diagnostics;
 mod fallback;
 mod held;
 mod keys;
@@ -29,6 +30,8 @@ use rutile_proto::codec;
 use rutile_proto::ids::{StoreId, Timestamp};
 use rutile_proto::kvrpcpb::LockReadRequest;
 
+pub(crate) use self::diagnostics::LastRequest;
+pub use self::diagnostics::{GrantedLock, LockWaitStats};
 pub use self::held::RangeSlot;
 pub(crate) use self::held::{HeldLock, HeldLocks};
 use self::keys::KeyLocker;

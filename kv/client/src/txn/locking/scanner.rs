@@ -10,6 +10,7 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::lock_read_request::{OnConflict, Scan};
 use rutile_proto::kvrpcpb::{LockInfo, RangeLock};
 
+use super::diagnostics::RequestRecorder;
 use super::held::{Protection, RangeSlot};
 use super::tentative::Tentative;
 use super::update::{LockOwner, LockSet, PARALLEL_REQUESTS};
@@ -485,6 +486,7 @@ impl RangeRequest {
                 (Some(Scan { start_key, end_key, ..self.scan.clone() }), self.key_only);
             waiter.configure(txn, &mut request, self.may_wait);
             let waits = request.on_conflict() == OnConflict::Wait;
+            let recorder = RequestRecorder::new(txn, &request);
             let mut tentative =
                 Tentative::new(txn, owner.clone(), LockSet { keys: Vec::new(), ranges: vec![lock] });
             let SendOutcome::Response(response) = tentative.send(&region, request, &mut backoff).await?
@@ -492,6 +494,7 @@ impl RangeRequest {
                 tentative.disarm();
                 continue;
             };
+            recorder.finish(&response);
             let response = *response;
             let slots = txn.with_state(|state| {
                 state.check_running()?;

@@ -1,7 +1,6 @@
 //! The `Export` command.
 
 use rutile_proto::ids::Timestamp;
-use rutile_proto::kvrpcpb::export_request::Content;
 use rutile_proto::kvrpcpb::{ExportRequest, ExportResponse};
 
 use crate::mvcc::ReadOptions;
@@ -38,14 +37,8 @@ impl Scheduler {
         if !snapshot.contains(&upper) {
             upper = snapshot.region().end_key.to_vec();
         }
-        let is_incremental = req.content() == Content::History && !req.whole;
-        let journal = if is_incremental { self.journal(&snapshot).await } else { None };
         let req = req.clone();
-        let work = move || {
-            let changed = journal
-                .and_then(|journal| journal.changed_since(&lower, &upper, Timestamp(req.since), usize::MAX));
-            export(&snapshot, (&lower, &upper), changed, &options, &req)
-        };
+        let work = move || export(&snapshot, (&lower, &upper), &options, &req);
         Ok(run_blocking(ctx.priority(), work).await??)
     }
 }

@@ -1,7 +1,6 @@
 //! The `KvScan` command.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use rutile_proto::codec;
@@ -14,7 +13,6 @@ use crate::mvcc::pair::{Arena, PairKey};
 use crate::mvcc::scanner::MvccScanner;
 use crate::mvcc::version_cache::{CacheMiss, VersionCache};
 use crate::mvcc::{self, ReadOptions};
-use crate::raftstore::region::change_journal::ChangeJournal;
 use crate::raftstore::{FlowCounter, RegionSnapshot};
 use crate::txn::error::{Error, Result};
 use crate::txn::read::cached::{CachedRead, MissKind};
@@ -31,16 +29,6 @@ const INLINE_RANGES_MAX: usize = 256;
 const PAIRS_PER_FILL: usize = 128;
 
 impl Scheduler {
-    /// Returns the change journal of the snapshot's region. A newly created journal covers commits from now
-    /// on.
-    pub(super) async fn journal(&self, snapshot: &RegionSnapshot) -> Option<Arc<ChangeJournal>> {
-        let journal = snapshot.changes()?.journal();
-        if journal.is_new() {
-            journal.open(self.timestamp().await.ok()?);
-        }
-        Some(journal)
-    }
-
     /// Scans ranges at a timestamp. Fewer than `limit` pairs means that the region's part of the ranges is
     /// exhausted, unless the response is marked `cut_short` by the byte limit.
     ///
@@ -134,8 +122,7 @@ impl Scheduler {
         let snapshot = self.read_snapshot(ctx, &options, ReadScope::Range(start, end)).await?;
         self.check_safe_point(options.ts)?;
         let (lower, upper) = (encoded_bound(start), encoded_bound(end));
-        let journal = if req.follows_changes && lower < upper { self.journal(&snapshot).await } else { None };
-        changed_keys(snapshot, journal, lower, upper, options, req).await
+        changed_keys(snapshot, lower, upper, options, req).await
     }
 }
 
@@ -163,14 +150,13 @@ fn span(req: &ScanRequest) -> Result<(&Bytes, &Bytes)> {
 /// Returns the keys in a range that changed after a timestamp.
 async fn changed_keys(
     snapshot: RegionSnapshot,
-    journal: Option<Arc<ChangeJournal>>,
     lower: Vec<u8>,
     upper: Vec<u8>,
     options: ReadOptions,
     req: &ScanRequest,
 ) -> Result<ScanResponse> {
     let (since, limit) = (Timestamp(req.changed_since), req.limit as usize);
-    let work = move || changed_since(&snapshot, journal.as_deref(), &lower, &upper, &options, since, limit);
+    let work = move || changed_since(&snapshot, &lower, &upper, &options, since, limit);
     let priority = req.context.as_ref().map(kvrpcpb::Context::priority).unwrap_or_default();
     match run_blocking(priority, work).await? {
         Ok(keys) => {

@@ -10,7 +10,7 @@ use rutile_client::ReadView;
 
 use super::row_batch::BatchDecoder;
 use super::row_fetch::RowFetch;
-use super::{partitions, point_get};
+use super::{io_counts, partitions, point_get};
 use crate::operator::filter;
 use crate::operator::{ExecContext, RowStream};
 use rutile_catalog::table::index::{handle_of_entry, handle_of_values, unique_key};
@@ -35,7 +35,9 @@ struct BatchPointGetState {
 impl BatchPointGetState {
     async fn begin(get: BatchPointGet, schema: SchemaRef, ctx: ExecContext) -> Result<RowStream> {
         let view = ctx.view().await?;
-        let decoder = BatchDecoder::for_rows(&get.access, schema.arrow(), &ctx.eval, get.keys.len())?;
+        let decoder = BatchDecoder::for_rows(&get.access, schema.arrow(), &ctx.eval, get.keys.len())?
+            .found_through(&get.access.table, get.keys.first().and_then(|key| key.index.as_deref()));
+        io_counts::count_keys(&get.access.table, &get.keys, &ctx.eval);
         let fetch = RowFetch::new(row_keys(&get, &view, &ctx).await?);
         let state = BatchPointGetState { get, view, decoder, fetch, ctx };
         Ok(futures::stream::try_unfold(state, |mut state| async move {

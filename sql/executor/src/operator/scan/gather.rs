@@ -11,11 +11,11 @@ use prost::Message;
 use rutile_client::{CoprRequest, CoprStream, Feature, KeyRange, ReadView};
 use rutile_expr::store_plan::scan::{PREFIX_LEN, ScanSpec};
 use rutile_expr::store_plan::{StorePlan, StoreStep, can_push_down, wire};
-use rutile_expr::{Expr, Warnings};
+use rutile_expr::{Expr, IoTarget, Warnings};
 use rutile_proto::copr;
 
 use super::row_batch::{entries_spec, rows_spec};
-use super::{key_ranges, partitions, reader};
+use super::{io_counts, key_ranges, partitions, reader};
 use crate::operator;
 use crate::operator::explain::{CoprocessorStats, OriginalNodes};
 use crate::operator::{ExecContext, RowStream};
@@ -90,7 +90,7 @@ pub(crate) fn runs_locally(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
     }
     let ranges = match &leaf.node {
         PhysicalNode::TableReader(reader) if !reader.conditions.is_full() => {
-            key_ranges::for_table(&reader.access, &reader.conditions, &ctx.eval)?
+            key_ranges::for_table_uncounted(&reader.access, &reader.conditions, &ctx.eval)?
         }
         _ => return Ok(false),
     };
@@ -247,8 +247,9 @@ pub(crate) fn send_request(
     node: usize,
     ctx: &ExecContext,
 ) -> RowStream {
+    let target = io_counts::target_of_key(ranges.first().map_or(&[][..], |range| &range.start[..]));
     let responses = view.coprocess(ranges, request);
-    pages(GatherState { responses, schema, ctx: ctx.clone(), node, batches: VecDeque::new() })
+    pages(GatherState { responses, target, schema, ctx: ctx.clone(), node, batches: VecDeque::new() })
 }
 
 /// Returns the table that a chain reads.
@@ -345,6 +346,7 @@ fn chain(plan: &PhysicalPlan, steps: &mut Vec<StoreStep>, ctx: &ExecContext) -> 
 
 struct GatherState {
     responses: CoprStream,
+    target: IoTarget,
     schema: SchemaRef,
     ctx: ExecContext,
     node: usize,
@@ -382,7 +384,7 @@ impl GatherState {
             return Err(wire::decode_error(error).into());
         }
         if let Some(summary) = &response.summary {
-            self.ctx.eval.stage.add_examined(summary.scanned_keys);
+            self.ctx.eval.stage.add_fetched(self.target, summary.scanned_keys);
         }
         if let (Some(profile), Some(summary)) = (&self.ctx.profile, response.summary) {
             profile.add_coprocessor_stats(self.node, |copr: &mut CoprocessorStats| {

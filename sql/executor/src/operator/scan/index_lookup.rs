@@ -41,7 +41,8 @@ const SEEN_BYTES: usize = 48;
 
 pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     let bounds = reader.limit.as_ref().map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
-    let decoder = BatchDecoder::for_rows(&reader.access, plan.schema.arrow(), &ctx.eval, FEW_ROWS)?;
+    let decoder = BatchDecoder::for_rows(&reader.access, plan.schema.arrow(), &ctx.eval, FEW_ROWS)?
+        .found_through(&reader.access.table, Some(&reader.index));
     let in_any_order = !reader.keep_order && bounds.is_none() && ctx.rows_wanted.is_none();
     // A row repeats if it matches several elements of a multi-valued index or several branches of an index merge.
     let may_repeat = reader.index.is_multi_valued() || !reader.merged_reads.is_empty();

@@ -4,6 +4,7 @@ pub mod batch_point_get;
 mod descending;
 pub mod gather;
 pub mod index_lookup;
+mod io_counts;
 pub mod key_ranges;
 pub(crate) mod locking;
 pub mod mem_table;

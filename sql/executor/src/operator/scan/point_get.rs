@@ -50,6 +50,7 @@ pub async fn run(
     let Some(values) = key_values(&get.access.table, &get.key, ctx)? else { return Ok(None) };
     let columns = key_columns(&get.access.table, &get.key);
     let Some(table) = partitions::physical_table(&get.access, columns, &values)? else { return Ok(None) };
+    super::io_counts::count_keys(&get.access.table, std::slice::from_ref(&get.key), &ctx.eval);
     let txn = &ctx.statement.txn;
     let mode = match txn.effective_lock(get.access.lock) {
         Some(clause) => {
@@ -74,7 +75,8 @@ pub async fn run(
     let value = mode.read(&key).await?;
     let Some(value) = value else { return Ok(None) };
     let input = get.columns.arrow();
-    let mut decoder = BatchDecoder::for_rows(&get.access, input, &ctx.eval, 1)?;
+    let mut decoder = BatchDecoder::for_rows(&get.access, input, &ctx.eval, 1)?
+        .found_through(&get.access.table, get.key.index.as_deref());
     let mut row = decoder.decode_one(&key, &value)?;
     if !get.filter.is_empty() {
         row = filter::filter(row, &get.filter, &ctx.eval)?;

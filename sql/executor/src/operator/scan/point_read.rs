@@ -46,6 +46,11 @@ pub enum PointCell<'a> {
 }
 
 impl PointRead {
+    /// Returns the ID of the table that is read.
+    pub fn table(&self) -> TableId {
+        self.table
+    }
+
     /// Returns the fast path for a plan, if it qualifies.
     pub fn from_plan(plan: &Plan) -> Option<PointRead> {
         let PlanBody::Query(query) = &plan.body else { return None };

@@ -8,8 +8,9 @@ use rutile_client::KvPair;
 use rutile_expr::store_plan::scan::{
     ScanColumn, ScanColumnSource, ScanDecoder, ScanIndexPart, ScanSource, ScanSpec,
 };
-use rutile_expr::{EvalContext, ExecutionStage, Reservation};
+use rutile_expr::{EvalContext, ExecutionStage, IoTarget, Reservation};
 
+use super::io_counts;
 use crate::operator::filter;
 use rutile_catalog::model::{HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
 use rutile_catalog::table::constraint::origin_default;
@@ -89,6 +90,7 @@ pub struct BatchDecoder {
     reservation: Reservation,
     /// Receives the count of examined rows.
     stage: Arc<ExecutionStage>,
+    target: IoTarget,
 }
 
 impl BatchDecoder {
@@ -103,7 +105,8 @@ impl BatchDecoder {
         eval: &Arc<EvalContext>,
         capacity: usize,
     ) -> Result<Self> {
-        Ok(BatchDecoder::new(rows_spec(access, eval)?, schema, eval, capacity))
+        let target = io_counts::target(&access.table, None);
+        Ok(BatchDecoder::new(rows_spec(access, eval)?, target, schema, eval, capacity))
     }
 
     /// Creates a decoder for the entries of a covering index.
@@ -113,10 +116,23 @@ impl BatchDecoder {
         schema: SchemaRef,
         eval: &Arc<EvalContext>,
     ) -> Self {
-        BatchDecoder::new(entries_spec(access, index), schema, eval, FEW_ROWS)
+        let target = io_counts::target(&access.table, Some(index));
+        BatchDecoder::new(entries_spec(access, index), target, schema, eval, FEW_ROWS)
     }
 
-    fn new(spec: Arc<ScanSpec>, schema: SchemaRef, eval: &EvalContext, capacity: usize) -> Self {
+    /// Attributes the decoded rows to the index through which they are found, if any.
+    #[must_use]
+    pub fn found_through(self, table: &TableInfo, index: Option<&IndexInfo>) -> Self {
+        BatchDecoder { target: io_counts::target(table, index), ..self }
+    }
+
+    fn new(
+        spec: Arc<ScanSpec>,
+        target: IoTarget,
+        schema: SchemaRef,
+        eval: &EvalContext,
+        capacity: usize,
+    ) -> Self {
         let decoder = ScanDecoder::new(Arc::clone(&spec), capacity);
         BatchDecoder {
             decoder,
@@ -124,6 +140,7 @@ impl BatchDecoder {
             schema,
             reservation: eval.memory.reserve(),
             stage: Arc::clone(&eval.stage),
+            target,
         }
     }
 
@@ -150,7 +167,7 @@ impl BatchDecoder {
     pub fn decode(&mut self, pairs: &[KvPair]) -> Result<RecordBatch> {
         let bytes: usize = pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
         self.reservation.resize(2 * bytes)?;
-        self.stage.add_examined(pairs.len() as u64);
+        self.stage.add_fetched(self.target, pairs.len() as u64);
         self.decoder.reserve(pairs.len());
         for pair in pairs {
             self.decoder.push(&pair.key, &pair.value)?;
@@ -165,7 +182,7 @@ impl BatchDecoder {
     ///
     /// Fails if the pair is corrupt.
     pub fn decode_one(&mut self, key: &[u8], value: &[u8]) -> Result<RecordBatch> {
-        self.stage.add_examined(1);
+        self.stage.add_fetched(self.target, 1);
         self.decoder.push(key, value)?;
         let arrays = self.decoder.finish();
         filter::batch(&self.schema, arrays, 1)

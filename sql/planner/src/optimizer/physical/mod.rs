@@ -560,6 +560,7 @@ fn plan_reader(
             desc,
             keep_order,
             limit,
+            scanned,
         }),
     };
     Ok((PhysicalPlan { node, schema, rows }, ordered))

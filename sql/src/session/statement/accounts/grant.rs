@@ -281,7 +281,7 @@ impl Session {
             }
             Ok(())
         };
-        self.instance.catalog.change_accounts(change).await?;
+        self.commit_accounts(change).await?;
         self.warn_super_deprecated(&grant.privileges);
         Ok(())
     }
@@ -361,7 +361,7 @@ impl Session {
             }
             Ok(())
         };
-        self.instance.catalog.change_accounts(change).await?;
+        self.commit_accounts(change).await?;
         self.warn_super_deprecated(&revoke.privileges);
         warnings
             .into_iter()

@@ -13,12 +13,14 @@ use rutile_expr::types::format;
 use serde_json::{Map, Value};
 use tokio_util::sync::CancellationToken;
 
+use crate::ddl::logging;
 use crate::instance::now_micros;
 use crate::session::{QueryResult, Session, StatementRequest};
 use rutile_catalog::model::ProgramKind;
 use rutile_catalog::privilege::{
     Account, AccountName, AccountOptions, AccountSet, AuthPlugin, Privileges, Tls,
 };
+use rutile_catalog::service::account_changes;
 use rutile_error::{Error, Result};
 use rutile_parser::ParseOptions;
 use rutile_parser::parse_one;
@@ -87,7 +89,11 @@ impl Session {
             imported.values().for_each(|account| accounts.put(account.clone()));
             Ok(())
         };
-        self.instance.catalog.change_accounts(change).await
+        let ctx = self.statement_context(&Default::default(), false, Default::default());
+        let committed = self.instance.catalog.change_and_sync(|schema| {
+            Ok(logging::with_definitions(account_changes(schema, change)?, schema, &ctx))
+        });
+        committed.await
     }
 
     /// Adds the grants and roles from the grant tables other than `user`.

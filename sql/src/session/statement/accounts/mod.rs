@@ -7,13 +7,16 @@ mod roles;
 mod root;
 mod users;
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use rutile_expr::checkpoint::checkpoint;
 use rutile_expr::context::WarningLevel;
 
+use crate::ddl::logging;
 use crate::session::{QueryResult, Session};
-use rutile_catalog::privilege::AccountName;
+use rutile_catalog::privilege::{AccountName, AccountSet};
+use rutile_catalog::service::account_changes;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_parser::ast::{Kill, Statement};
@@ -21,6 +24,11 @@ use rutile_planner::context::StatementContext;
 
 /// The work of changing one account, which may hash a password, in the units of [`checkpoint`].
 const ACCOUNT_STEPS: usize = 10_000;
+
+tokio::task_local! {
+    /// The context of the running account statement, for the binary log.
+    static STATEMENT: Arc<StatementContext>;
+}
 
 impl Session {
     /// Resolves an account reference, including `CURRENT_USER`.
@@ -56,7 +64,25 @@ impl Session {
     }
 
     /// Runs an account management statement.
-    pub(crate) async fn change_accounts(&mut self, statement: &Statement) -> Result<QueryResult> {
+    pub(crate) async fn change_accounts(
+        &mut self,
+        statement: &Statement,
+        ctx: &Arc<StatementContext>,
+    ) -> Result<QueryResult> {
+        STATEMENT.scope(Arc::clone(ctx), self.run_account_statement(statement)).await
+    }
+
+    /// Commits the change of the running account statement together with its binary log entry.
+    async fn commit_accounts(&self, mut change: impl FnMut(&mut AccountSet) -> Result<()>) -> Result<()> {
+        let ctx =
+            STATEMENT.try_with(Arc::clone).map_err(|_| Error::internal("no account statement is running"))?;
+        let committed = self.instance.catalog.change_and_sync(|schema| {
+            logging::with_account_statement(account_changes(schema, &mut change)?, schema, &ctx)
+        });
+        committed.await
+    }
+
+    async fn run_account_statement(&mut self, statement: &Statement) -> Result<QueryResult> {
         match statement {
             Statement::CreateUser(create) => return self.create_users(create).await,
             Statement::AlterUser(alter) => return self.alter_users(alter).await,

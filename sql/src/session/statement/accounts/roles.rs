@@ -48,7 +48,7 @@ impl Session {
                 false => Err(super::users::operation_failed("CREATE ROLE", &existing, super::users::EXISTS)),
             }
         };
-        self.instance.catalog.change_accounts(change).await?;
+        self.commit_accounts(change).await?;
         for name in existing {
             let warning = Error::UserAlreadyExists { user: name.to_string() };
             self.push_warning(WarningLevel::Note, warning.code(), warning.to_string());
@@ -108,7 +108,7 @@ impl Session {
             }
             Ok(())
         };
-        self.instance.catalog.change_accounts(change).await
+        self.commit_accounts(change).await
     }
 
     /// `REVOKE role FROM user`
@@ -150,7 +150,7 @@ impl Session {
             }
             Ok(())
         };
-        self.instance.catalog.change_accounts(change).await?;
+        self.commit_accounts(change).await?;
         warnings
             .into_iter()
             .for_each(|(code, message)| self.push_warning(WarningLevel::Warning, code, message));
@@ -219,6 +219,6 @@ impl Session {
             }
             Ok(())
         };
-        self.instance.catalog.change_accounts(change).await
+        self.commit_accounts(change).await
     }
 }

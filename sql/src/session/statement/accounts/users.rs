@@ -107,7 +107,7 @@ impl Session {
                 false => Err(operation_failed("CREATE USER", &existing, EXISTS)),
             }
         };
-        self.instance.catalog.change_accounts(change).await?;
+        self.commit_accounts(change).await?;
         for name in existing {
             let warning = Error::UserAlreadyExists { user: name.to_string() };
             self.push_warning(WarningLevel::Note, warning.code(), warning.to_string());
@@ -161,7 +161,7 @@ impl Session {
                 false => Err(operation_failed("ALTER USER", &missing, MISSING)),
             }
         };
-        self.instance.catalog.change_accounts(change).await?;
+        self.commit_accounts(change).await?;
         for name in missing {
             let warning = Error::UserDoesNotExist { user: name.to_string() };
             self.push_warning(WarningLevel::Note, warning.code(), warning.to_string());
@@ -209,7 +209,7 @@ impl Session {
                 false => Err(operation_failed(operation, &missing, MISSING)),
             }
         };
-        self.instance.catalog.change_accounts(change).await?;
+        self.commit_accounts(change).await?;
         for name in missing {
             let warning = Error::UserDoesNotExist { user: name.to_string() };
             self.push_warning(WarningLevel::Note, warning.code(), warning.to_string());
@@ -280,7 +280,7 @@ impl Session {
             }
             Ok(())
         };
-        self.instance.catalog.change_accounts(change).await
+        self.commit_accounts(change).await
     }
 
     /// `SET PASSWORD`
@@ -311,7 +311,7 @@ impl Session {
             generated = apply_auth(account, &option, false, policy)?;
             Ok(())
         };
-        self.instance.catalog.change_accounts(change).await?;
+        self.commit_accounts(change).await?;
         self.password_expired &= !is_current_user;
         self.generated_passwords_result(generated.into_iter().collect())
     }

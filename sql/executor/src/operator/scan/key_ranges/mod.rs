@@ -20,6 +20,7 @@ use rutile_proto::codec;
 pub use self::position::point_value;
 use self::position::{ValuePosition, locate_value};
 use super::partitions;
+use crate::operator::scan::io_counts;
 use rutile_catalog::model::{ColumnId, HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
 use rutile_catalog::table::index::{encode_value, index_prefix, key_part};
 use rutile_catalog::table::row::{Handle, row_prefix, with_table_id};
@@ -34,6 +35,21 @@ use rutile_planner::plan::range::{AccessConditions, RangeExpr, RangeOp};
 ///
 /// Fails if a condition's value cannot be evaluated or encoded.
 pub fn for_table(
+    access: &TableAccess,
+    conditions: &AccessConditions,
+    eval: &EvalContext,
+) -> Result<VecDeque<KeyRange>> {
+    let ranges = for_table_uncounted(access, conditions, eval)?;
+    io_counts::count_ranges(io_counts::target(&access.table, None), conditions, ranges.len(), eval);
+    Ok(ranges)
+}
+
+/// Like [`for_table`], for a caller that does not read the ranges. They are not counted as searches.
+///
+/// # Errors
+///
+/// Fails as [`for_table`] does.
+pub fn for_table_uncounted(
     access: &TableAccess,
     conditions: &AccessConditions,
     eval: &EvalContext,
@@ -65,6 +81,7 @@ pub fn for_index(
     let (prefix, parts) = (index_prefix(table, index), entry_parts(table, index));
     let prefix_len = prefix.len();
     let ranges = ranges(prefix, &parts, conditions, eval)?;
+    io_counts::count_ranges(io_counts::target(table, Some(index)), conditions, ranges.len(), eval);
     let first = index.columns.first().filter(|part| part.prefix.is_none() && !part.multi);
     in_partitions(
         access,

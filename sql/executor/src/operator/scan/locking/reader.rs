@@ -222,7 +222,8 @@ impl LockingReader {
         };
         let decoder = match &covering {
             Some(index) => BatchDecoder::for_index_entries(access, index, schema, &ctx.eval),
-            None => BatchDecoder::for_rows(access, schema, &ctx.eval, searches.len().min(64))?,
+            None => BatchDecoder::for_rows(access, schema, &ctx.eval, searches.len().min(64))?
+                .found_through(&access.table, searches.front().and_then(|search| search.index.as_deref())),
         };
         let bounds = limit.map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
         Ok(LockingReader {

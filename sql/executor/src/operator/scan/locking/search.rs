@@ -8,6 +8,7 @@ use rutile_client::{KeyRange, LockScanner};
 use rutile_expr::index_key;
 
 use crate::operator::ExecContext;
+use crate::operator::scan::io_counts;
 use crate::operator::scan::{key_ranges, partitions, point_get};
 use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
 use rutile_catalog::table::index::{handle_of_values, key_part, unique_key};
@@ -58,6 +59,7 @@ pub(super) fn for_keys(
     keys: &[PointKey],
     ctx: &ExecContext,
 ) -> Result<VecDeque<Search>> {
+    io_counts::count_keys(&access.table, keys, &ctx.eval);
     let mut searches = Vec::with_capacity(keys.len());
     for key in keys {
         let Some(values) = point_get::key_values(&access.table, key, ctx)? else { continue };

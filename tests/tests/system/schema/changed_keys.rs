@@ -1,5 +1,4 @@
-//! Incremental scans, with which a table rebuild finds concurrent writes: from the stores' change journals,
-//! or from all MVCC versions.
+//! Incremental scans, with which a table rebuild finds concurrent writes where it has no change feed.
 
 use std::collections::BTreeSet;
 
@@ -50,11 +49,7 @@ async fn incremental_scan_returns_exactly_the_changed_keys() -> Result<()> {
         let to = rng.random_range(from + 1..=round);
         let expected: BTreeSet<_> =
             history[from + 1..=to].iter().flat_map(|(_, keys)| keys.clone()).collect();
-        let options = ScanOptions {
-            changed_since: Some(history[from].0),
-            track_changes: true,
-            ..ScanOptions::default()
-        };
+        let options = ScanOptions { changed_since: Some(history[from].0), ..ScanOptions::default() };
         let actual = client.snapshot(history[to].0).scan(KeyRange::prefix(b"k"), options).collect().await?;
         ensure!(
             actual.iter().map(|pair| pair.key.to_vec()).eq(expected),

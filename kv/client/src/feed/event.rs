@@ -1,0 +1,59 @@
+//! The options and events of a change feed.
+
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use rutile_proto::ids::Timestamp;
+
+use crate::txn::KeyRange;
+
+/// Options of [`Client::change_feed`](crate::Client::change_feed).
+#[derive(Clone, Debug)]
+pub struct FeedOptions {
+    /// Whether to fill in [`KeyChange::old_value`].
+    pub old_values: bool,
+    /// Whether to leave out the index entries of SQL tables.
+    pub skip_index_entries: bool,
+    /// Directory for changes that exceed `memory_bytes_max`. The default is the system's temporary directory.
+    pub spill_dir: Option<PathBuf>,
+    /// Memory for changes that have been received but not yet returned.
+    pub memory_bytes_max: usize,
+}
+
+impl Default for FeedOptions {
+    fn default() -> Self {
+        Self { old_values: false, skip_index_entries: false, spill_dir: None, memory_bytes_max: 64 << 20 }
+    }
+}
+
+/// A committed put or delete of one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyChange {
+    /// The key.
+    pub key: Bytes,
+    /// The new value, or `None` for a delete.
+    pub value: Option<Bytes>,
+    /// The previous value, or `None` if the key did not exist or old values were not requested.
+    pub old_value: Option<Bytes>,
+    /// Start timestamp of the transaction.
+    pub start_ts: Timestamp,
+    /// Commit timestamp of the transaction.
+    pub commit_ts: Timestamp,
+}
+
+/// An event of a [`ChangeFeed`](crate::ChangeFeed).
+#[derive(Clone, Debug)]
+pub enum FeedEvent {
+    /// The next changes in `(commit_ts, start_ts, key)` order; never empty. A transaction may span batches, but never
+    /// a `Resolved` event.
+    Changes(Vec<KeyChange>),
+    /// SST files may have been ingested in a range. Their versions with a timestamp that was already resolved are
+    /// not delivered as changes. The event precedes every `Resolved` timestamp that was allocated after the ingestion.
+    /// An ingestion is not reported if its region's subscription is not established yet, or breaks at the same time.
+    Ingested {
+        /// A range that includes the ingested keys.
+        range: KeyRange,
+    },
+    /// All changes up to and including this commit timestamp have been returned, and no later ones.
+    Resolved(Timestamp),
+}

@@ -1,0 +1,182 @@
+//! Frees resolved timestamps from the locks that hold them back.
+//!
+//! | The lock's transaction | Action |
+//! |---|---|
+//! | has finished or expired | Its locks in the region are resolved. |
+//! | is alive and uses 2PC | The primary's `min_commit_ts` is pushed and copied to the lock. |
+//! | uses async commit | It cannot be pushed, so it is recovered as soon as its heartbeats stop. |
+//!
+//! A store applies the largest `min_commit_ts` among a transaction's locks to all of them, so one lock per region is
+//! enough. Prepared XA transactions hold only pessimistic locks, which do not affect resolved timestamps.
+
+use std::collections::BTreeMap;
+
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::txn_pd_key;
+use rutile_proto::kvrpcpb::{CheckTxnStatusRequest, LockInfo, Op, ScanLockRequest, TxnHeartBeatRequest};
+
+use crate::backoff::Backoff;
+use crate::client::Client;
+use crate::error::Result;
+use crate::txn::heartbeat::{ASYNC_COMMIT_INTERVAL_MS, ENDLESS_TTL_MS, LOCK_TTL_MS};
+use crate::txn::resolver::ResolveScope;
+
+/// Minimum time between two pushes of a primary lock, however many regions and feeds ask for them. It leaves the
+/// transaction time to commit.
+const PUSH_INTERVAL_MS: u64 = 400;
+/// Time without a heartbeat after which a pessimistic async commit counts as abandoned.
+const SILENCE_MS_MAX: u64 = 2 * ASYNC_COMMIT_INTERVAL_MS;
+/// Maximum number of a region's locks that are examined besides the reported one.
+const SCAN_LIMIT: u32 = 256;
+
+/// What to do about a lock whose primary key is still locked.
+#[derive(Debug, PartialEq, Eq)]
+enum Remedy {
+    /// Push `min_commit_ts`.
+    Push,
+    /// Resolve the lock if the transaction has expired.
+    AwaitExpiry,
+    /// Decide the transaction now, regardless of its TTL.
+    Recover,
+}
+
+fn remedy(lock: &LockInfo, primary: &LockInfo, now: Timestamp) -> Remedy {
+    let expires_ms = Timestamp(primary.lock_version).physical_ms().saturating_add(primary.lock_ttl);
+    let renewed_ms = expires_ms.saturating_sub(LOCK_TTL_MS);
+    // The `min_commit_ts` of an async-commit lock is the time of its prewrite.
+    let async_locks = [lock, primary].into_iter().filter(|lock| lock.use_async_commit);
+    if let Some(prewritten) = async_locks.map(|lock| Timestamp(lock.min_commit_ts)).max() {
+        let is_silent = prewritten.physical_ms().max(renewed_ms) + SILENCE_MS_MAX < now.physical_ms();
+        return if is_silent && lock.lock_for_update_ts > 0 { Remedy::Recover } else { Remedy::AwaitExpiry };
+    }
+    // A delayed request may lock the primary key again after the commit. That lock is newer than the prewrite.
+    let may_be_stale =
+        primary.lock_type() == Op::PessimisticLock && primary.lock_for_update_ts >= lock.min_commit_ts;
+    // A commit with a slow validation renews its lock in advance, to ask for a pause.
+    let is_paused = renewed_ms > now.physical_ms() && primary.lock_ttl < ENDLESS_TTL_MS;
+    if may_be_stale || is_paused { Remedy::AwaitExpiry } else { Remedy::Push }
+}
+
+impl Client {
+    /// Lets the resolved timestamp of a region advance past `lock`, if possible. It also handles the other old
+    /// transactions in the region, because a failed server leaves many. It does not wait for a live transaction, so
+    /// the caller repeats it while the region is stalled.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD or a region stays unavailable.
+    pub(crate) async fn push_lock(&self, lock: LockInfo) -> Result<()> {
+        let now = self.timestamp().await?;
+        let old = Timestamp::compose(now.physical_ms().saturating_sub(PUSH_INTERVAL_MS), 0);
+        let request = ScanLockRequest { max_version: old.0, limit: SCAN_LIMIT, ..Default::default() };
+        let mut backoff = Backoff::new(Backoff::READ_MS);
+        let response = self.core.cluster.call(&txn_pd_key(&lock.key), &request, |_| (), &mut backoff).await?;
+        let is_stalling = |lock: &LockInfo| {
+            matches!(lock.lock_type(), Op::Put | Op::Del | Op::Lock) && lock.min_commit_ts <= old.0
+        };
+        let locks = response.locks.into_iter().filter(is_stalling).chain([lock]);
+        let by_txn: BTreeMap<u64, LockInfo> = locks.map(|lock| (lock.lock_version, lock)).collect();
+        let pushes: Vec<_> = by_txn.into_values().map(|lock| self.push_txn(lock, old, now)).collect();
+        futures::future::join_all(pushes).await.into_iter().collect()
+    }
+
+    /// Pushes the lock's transaction to `now` unless it is already beyond `old`, or resolves it.
+    async fn push_txn(&self, mut lock: LockInfo, old: Timestamp, now: Timestamp) -> Result<()> {
+        let mut backoff = Backoff::new(Backoff::READ_MS);
+        let primary = self.primary_lock(&lock, Timestamp::ZERO, now).await?;
+        match primary.map_or(Remedy::AwaitExpiry, |primary| remedy(&lock, &primary, now)) {
+            Remedy::Push => {
+                if let Some(primary) = self.primary_lock(&lock, old, now).await?
+                    && remedy(&lock, &primary, now) == Remedy::Push
+                {
+                    let request = TxnHeartBeatRequest {
+                        primary_lock: lock.key.clone(),
+                        start_version: lock.lock_version,
+                        min_commit_ts: primary.min_commit_ts,
+                        ..Default::default()
+                    };
+                    // A key error means that the lock is gone.
+                    self.core.cluster.call(&txn_pd_key(&lock.key), &request, |_| (), &mut backoff).await?;
+                    return Ok(());
+                }
+            }
+            Remedy::AwaitExpiry => {}
+            Remedy::Recover => lock.lock_ttl = 0,
+        }
+        // Resolve all of the transaction's locks in the region, however few it has.
+        lock.txn_size = u64::MAX;
+        self.core.resolver.resolve(vec![lock], Timestamp::ZERO, ResolveScope::Regions, &mut backoff).await?;
+        Ok(())
+    }
+
+    /// Returns the primary lock of a lock's transaction, after pushing it as a reader at `reader_ts` does.
+    async fn primary_lock(
+        &self,
+        lock: &LockInfo,
+        reader_ts: Timestamp,
+        now: Timestamp,
+    ) -> Result<Option<LockInfo>> {
+        let request = CheckTxnStatusRequest {
+            primary_key: lock.primary_lock.clone(),
+            lock_ts: lock.lock_version,
+            caller_start_ts: reader_ts.0,
+            current_ts: now.0,
+            verify_is_primary: true,
+            ..Default::default()
+        };
+        let (pd_key, mut backoff) = (txn_pd_key(&lock.primary_lock), Backoff::new(Backoff::READ_MS));
+        Ok(self.core.cluster.call(&pd_key, &request, |_| (), &mut backoff).await?.lock_info)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(ms: u64) -> Timestamp {
+        Timestamp::compose(100_000 + ms, 0)
+    }
+
+    /// Returns a lock of a pessimistic transaction that started at 0 and was prewritten at 100.
+    fn prewritten() -> LockInfo {
+        LockInfo {
+            lock_version: at(0).0,
+            lock_for_update_ts: at(50).0,
+            min_commit_ts: at(100).0,
+            lock_ttl: LOCK_TTL_MS + 50,
+            ..LockInfo::default()
+        }
+    }
+
+    #[test]
+    fn two_phase_commit_is_pushed_unless_it_asked_for_a_pause() {
+        let lock = prewritten();
+        assert_eq!(remedy(&lock, &lock, at(10_000)), Remedy::Push);
+        let paused = LockInfo { lock_ttl: LOCK_TTL_MS + 5000, ..prewritten() };
+        assert_eq!(remedy(&lock, &paused, at(4000)), Remedy::AwaitExpiry);
+        assert_eq!(remedy(&lock, &paused, at(6000)), Remedy::Push);
+        let xa = LockInfo { lock_ttl: ENDLESS_TTL_MS, ..prewritten() };
+        assert_eq!(remedy(&lock, &xa, at(4000)), Remedy::Push);
+    }
+
+    #[test]
+    fn pessimistic_primary_is_pushed_unless_it_may_be_stale() {
+        let primary = LockInfo { lock_type: Op::PessimisticLock as i32, ..prewritten() };
+        assert_eq!(remedy(&prewritten(), &primary, at(1000)), Remedy::Push);
+        let relocked = LockInfo { lock_for_update_ts: at(200).0, ..primary };
+        assert_eq!(remedy(&prewritten(), &relocked, at(1000)), Remedy::AwaitExpiry);
+    }
+
+    #[test]
+    fn async_commit_is_recovered_when_its_heartbeats_stop() {
+        let lock = LockInfo { use_async_commit: true, ..prewritten() };
+        assert_eq!(remedy(&lock, &lock, at(3000)), Remedy::AwaitExpiry);
+        assert_eq!(remedy(&lock, &lock, at(3200)), Remedy::Recover);
+        assert_eq!(remedy(&prewritten(), &lock, at(1000)), Remedy::AwaitExpiry);
+        assert_eq!(remedy(&lock, &prewritten(), at(1000)), Remedy::AwaitExpiry);
+        let renewed = LockInfo { lock_ttl: LOCK_TTL_MS + 1600, ..lock.clone() };
+        assert_eq!(remedy(&lock, &renewed, at(3200)), Remedy::AwaitExpiry);
+        let optimistic = LockInfo { lock_for_update_ts: 0, ..lock };
+        assert_eq!(remedy(&optimistic, &optimistic, at(3200)), Remedy::AwaitExpiry);
+    }
+}

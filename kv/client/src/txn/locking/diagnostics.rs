@@ -1,0 +1,130 @@
+//! Lock diagnostics: the locks of a transaction, the deadlock that ended it, and statistics of lock waits.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use rutile_proto::kvrpcpb::{LockReadRequest, LockReadResponse, WaitForEntry};
+
+use crate::txn::{Transaction, TxnMode};
+
+/// Statistics of the lock waits of a client's transactions. TiKV does not report waits.
+#[derive(Debug, Default)]
+pub struct LockWaitStats {
+    /// Number of waits.
+    pub waits: AtomicU64,
+    /// Total time of all waits.
+    pub time_us: AtomicU64,
+    /// Time of the longest wait.
+    pub time_us_max: AtomicU64,
+    /// Number of waits in progress. A wait is known only once the store has reported it, after about a second.
+    pub current: AtomicU64,
+}
+
+/// A lock that a transaction holds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GrantedLock {
+    /// The locked key, or the start of the locked range.
+    pub key: Bytes,
+    /// The exclusive end of a locked range, or `None` for a key lock.
+    pub end: Option<Bytes>,
+    /// Whether others may lock the key for reading. That is always so for a range lock.
+    pub shared: bool,
+}
+
+/// The last lock request of a transaction.
+#[derive(Default)]
+pub(crate) struct LastRequest {
+    shared: bool,
+    /// The time of the wait so far, which may span several requests.
+    wait_us: u64,
+    deadlock: Vec<WaitForEntry>,
+}
+
+/// Records a lock request and its response.
+pub(super) struct RequestRecorder<'a> {
+    txn: &'a Transaction,
+    /// Whether the request continues the wait of an earlier one.
+    is_resumed: bool,
+}
+
+impl<'a> RequestRecorder<'a> {
+    pub fn new(txn: &'a Transaction, request: &LockReadRequest) -> Self {
+        let is_resumed = request.wait_ticket != 0;
+        let shared = request.scan.as_ref().is_some_and(|scan| scan.shared)
+            || request.keys.first().is_some_and(|key| key.shared);
+        txn.with_state(|state| state.last_request.shared = shared);
+        if is_resumed {
+            txn.core().lock_waits.current.fetch_add(1, Ordering::Relaxed);
+        }
+        RequestRecorder { txn, is_resumed }
+    }
+
+    pub fn finish(self, response: &LockReadResponse) {
+        if let Some(deadlock) = response.error.as_ref().and_then(|error| error.deadlock.as_ref()) {
+            self.txn.with_state(|state| state.last_request.deadlock.clone_from(&deadlock.wait_chain));
+        }
+        if response.wait_us == 0 {
+            return;
+        }
+        let total_us = self.txn.with_state(|state| {
+            let last = &mut state.last_request;
+            last.wait_us = response.wait_us + if self.is_resumed { last.wait_us } else { 0 };
+            last.wait_us
+        });
+        let stats = &self.txn.core().lock_waits;
+        stats.waits.fetch_add(u64::from(!self.is_resumed), Ordering::Relaxed);
+        stats.time_us.fetch_add(response.wait_us, Ordering::Relaxed);
+        stats.time_us_max.fetch_max(total_us, Ordering::Relaxed);
+    }
+}
+
+impl Drop for RequestRecorder<'_> {
+    fn drop(&mut self) {
+        if self.is_resumed {
+            self.txn.core().lock_waits.current.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Transaction {
+    /// Returns at most `limit` of the transaction's locks, the key locks first. An optimistic transaction has none.
+    #[must_use]
+    pub fn granted_locks(&self, limit: usize) -> Vec<GrantedLock> {
+        if self.mode() == TxnMode::Optimistic {
+            return Vec::new();
+        }
+        self.with_state(|state| {
+            let keys = state.locks.keys();
+            let keys =
+                keys.map(|(key, lock)| GrantedLock { key: key.clone(), end: None, shared: lock.shared });
+            let ranges = state.locks.range_locks().into_iter();
+            let ranges =
+                ranges.map(|lock| GrantedLock { key: lock.start_key, end: Some(lock.end_key), shared: true });
+            keys.chain(ranges).take(limit).collect()
+        })
+    }
+
+    /// Returns the number of key locks and range locks that the transaction holds.
+    #[must_use]
+    pub fn lock_count(&self) -> usize {
+        match self.mode() {
+            TxnMode::Optimistic => 0,
+            TxnMode::Pessimistic => {
+                self.with_state(|state| state.locks.keys().len() + state.locks.range_locks().len())
+            }
+        }
+    }
+
+    /// Returns whether the last lock request asked for a shared lock.
+    #[must_use]
+    pub fn requests_shared_lock(&self) -> bool {
+        self.with_state(|state| state.last_request.shared)
+    }
+
+    /// Takes the cycle of waits of which the transaction was the victim. Its own wait is the last. The result is
+    /// empty if there was no deadlock.
+    #[must_use]
+    pub fn take_deadlock(&self) -> Vec<WaitForEntry> {
+        self.with_state(|state| std::mem::take(&mut state.last_request.deadlock))
+    }
+}

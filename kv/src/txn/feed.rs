@@ -1,0 +1,320 @@
+//! The store's side of the change feed: the `EventFeed` RPC. Counterpart of TiKV's `cdc` component.
+//!
+//! One task serves the subscriptions of a call. After each round of resolved timestamps, it sends every subscription's
+//! versions up to its region's resolved timestamp, and then that timestamp. It learns their keys from a
+//! [`CommitBuffer`], or from an incremental scan if the buffer has a gap. A subscription lasts for one term and one
+//! epoch version of its region.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use prost::Message;
+use rutile_proto::codec;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::{
+    CommandPri, Context, EventFeedRequest, EventFeedResponse, FeedSubscription, LockInfo, SubscriptionEvent,
+};
+use rutile_proto::reserved::TXN_KEYS;
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::time::{Instant, timeout};
+
+use super::error::{Error, Result};
+use super::read::encoded_bound;
+use super::scheduler::blocking::run_blocking;
+use super::scheduler::resolved_ts::SubscribedRegion;
+use super::scheduler::{Scheduler, key_not_in_region};
+use crate::engine::{self, Cf, Engine};
+use crate::mvcc::feed::{find_versions, read_changes};
+use crate::mvcc::lock::Lock;
+use crate::raftstore::{CommitBuffer, KeyFilter, RegionSnapshot, region_error};
+
+/// Size at which a response is sent before the end of a round.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// Longest time without a response. An empty one tells the client that the store is alive.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
+/// Time for which a transaction's locks hold back a region before they are reported.
+const LOCK_REPORT_DELAY: Duration = Duration::from_millis(200);
+/// Number of transactions per subscription whose locks are timed.
+const LOCK_OWNERS_MAX: usize = 64;
+/// Time without progress after which a leader is woken, to confirm or lose its leadership.
+const WAKE_DELAY: Duration = Duration::from_secs(1);
+/// Interval at which new SST files get a timestamp bound.
+const FILE_BOUND_INTERVAL: Duration = Duration::from_secs(5);
+/// Amount by which a commit timestamp that a store has derived may be ahead of PD.
+const FILE_BOUND_MARGIN_MS: u64 = 1000;
+
+/// Limits the pages of incremental scans that run at the same time.
+static SCANS: Semaphore = Semaphore::const_new(4);
+
+impl Scheduler {
+    /// Streams the changes of the requested ranges until every subscription has ended with an error, the store stops or
+    /// the stream is dropped. With `hides_reserved`, the keys of the SQL layer are left out.
+    #[must_use]
+    pub fn event_feed(
+        &self,
+        request: EventFeedRequest,
+        hides_reserved: bool,
+    ) -> BoxStream<'static, EventFeedResponse> {
+        let (sender, receiver) = mpsc::channel(2);
+        let feed = Feed {
+            scheduler: self.clone(),
+            old_values: request.old_values,
+            hides_reserved,
+            sender: sender.clone(),
+            response: EventFeedResponse::default(),
+            response_bytes: 0,
+        };
+        let mut rounds = self.resolved_ts().rounds();
+        tokio::spawn(async move {
+            let served = feed.serve(request, rounds.clone());
+            tokio::select! {
+                () = served => {}
+                () = sender.closed() => {}
+                _ = rounds.wait_for(|is_stopped| *is_stopped) => {}
+            }
+        });
+        let next = |mut receiver: mpsc::Receiver<EventFeedResponse>| async move {
+            let response = timeout(HEARTBEAT_INTERVAL, receiver.recv()).await;
+            Some((response.unwrap_or_else(|_| Some(EventFeedResponse::default()))?, receiver))
+        };
+        futures::stream::unfold(receiver, next).boxed()
+    }
+
+    /// Gives the engine's new SST files a timestamp bound until stopped, so that incremental scans can skip them.
+    pub async fn bound_file_timestamps(self, engine: Engine, mut stop: watch::Receiver<bool>) {
+        let mut bounded = None;
+        loop {
+            let step = async {
+                tokio::time::sleep(FILE_BOUND_INTERVAL).await;
+                let listed = engine.clone();
+                let files = run_blocking(CommandPri::Normal, move || listed.file_set()).await.ok()?.ok()?;
+                if bounded != Some(files) {
+                    let now = self.timestamp().await.ok()?;
+                    let ts = Timestamp::compose(now.physical_ms() + FILE_BOUND_MARGIN_MS, 0);
+                    let engine = engine.clone();
+                    let bound = move || -> engine::Result<()> { engine.bound_files(files, ts) };
+                    run_blocking(CommandPri::Normal, bound).await.ok()?.ok()?;
+                }
+                Some(files)
+            };
+            bounded = tokio::select! {
+                _ = stop.wait_for(|stop| *stop) => return,
+                files = step => files,
+            };
+        }
+    }
+}
+
+/// A subscription to a range within one region.
+struct Subscription {
+    id: u64,
+    ctx: Context,
+    term: u64,
+    buffer: Arc<CommitBuffer>,
+    /// All changes up to this timestamp have been sent.
+    sent: Timestamp,
+    /// When the region's resolved timestamp last passed `sent`, or its leader was woken.
+    advanced_at: Instant,
+    /// The transactions that may hold back the region, by start timestamp, with the time they were first seen.
+    lock_owners: HashMap<Timestamp, Instant>,
+    _region: SubscribedRegion,
+}
+
+/// The state of one call.
+struct Feed {
+    scheduler: Scheduler,
+    old_values: bool,
+    hides_reserved: bool,
+    sender: mpsc::Sender<EventFeedResponse>,
+    response: EventFeedResponse,
+    response_bytes: usize,
+}
+
+impl Feed {
+    async fn serve(mut self, request: EventFeedRequest, mut rounds: watch::Receiver<bool>) {
+        let mut subscriptions = Vec::new();
+        for requested in request.subscriptions {
+            match self.subscribe(&requested, request.skip_index_entries) {
+                Ok(subscription) => subscriptions.push(subscription),
+                Err(error) => self.send(failure(requested.id, error)).await,
+            }
+        }
+        self.flush().await;
+        while !subscriptions.is_empty() {
+            // Leader changes must be noticed even if no round completes.
+            let _ = timeout(HEARTBEAT_INTERVAL, rounds.changed()).await;
+            for mut subscription in std::mem::take(&mut subscriptions) {
+                match self.advance(&mut subscription).await {
+                    Ok(()) => subscriptions.push(subscription),
+                    Err(error) => self.send(failure(subscription.id, error)).await,
+                }
+                tokio::task::coop::consume_budget().await;
+            }
+            self.flush().await;
+        }
+    }
+
+    fn subscribe(&self, requested: &FeedSubscription, skip_index_entries: bool) -> Result<Subscription> {
+        let Context { region_id, region_epoch, peer, .. } = requested.context.clone().unwrap_or_default();
+        let ctx = Context { region_id, region_epoch, peer, ..Context::default() };
+        self.scheduler.raft().check(&ctx)?;
+        let snapshot = self.scheduler.raft().local_snapshot(&ctx)?;
+        let (lower, upper) = (encoded_bound(&requested.start_key), encoded_bound(&requested.end_key));
+        if snapshot.clamp(&lower, &upper) != (&lower[..], &upper[..]) {
+            return Err(key_not_in_region(&requested.start_key, snapshot.region()).into());
+        }
+        let changes = snapshot.changes().ok_or_else(region_error::stale_command)?;
+        Ok(Subscription {
+            id: requested.id,
+            term: snapshot.term(),
+            buffer: changes.buffer_commits(KeyFilter { lower, upper, skip_index_entries }),
+            sent: Timestamp(requested.since),
+            advanced_at: Instant::now(),
+            lock_owners: HashMap::new(),
+            _region: self.scheduler.resolved_ts().subscribe(ctx.region_id()),
+            ctx,
+        })
+    }
+
+    /// Takes a snapshot, provided that this store has led the region since the subscription began.
+    fn snapshot(&self, subscription: &Subscription) -> Result<RegionSnapshot> {
+        let snapshot = self.scheduler.raft().local_snapshot(&subscription.ctx)?;
+        if snapshot.term() == subscription.term {
+            Ok(snapshot)
+        } else {
+            Err(region_error::stale_command().into())
+        }
+    }
+
+    /// Sends the changes up to the region's resolved timestamp, and then that timestamp.
+    async fn advance(&mut self, subscription: &mut Subscription) -> Result<()> {
+        let (raft, id) = (Arc::clone(self.scheduler.raft()), subscription.id);
+        let region_id = subscription.ctx.region_id();
+        let status = raft.peer_status(region_id).ok_or_else(|| region_error::region_not_found(region_id))?;
+        let resolved = self.scheduler.resolved_ts().safe_ts(&status);
+        // Checked last, so that the timestamp is known to belong to the subscription's epoch.
+        if raft.check(&subscription.ctx)?.1 != subscription.term {
+            return Err(region_error::stale_command().into());
+        }
+        // A new leader must first apply the commits of its predecessor.
+        let is_stalled = resolved <= subscription.sent || status.applied_term != subscription.term;
+        if (is_stalled || !subscription.lock_owners.is_empty())
+            && let Some(lock) = self.stalled_lock(subscription)?
+        {
+            self.send(SubscriptionEvent { id, locks: vec![lock], ..Default::default() }).await;
+        }
+        if is_stalled {
+            if subscription.advanced_at.elapsed() >= WAKE_DELAY {
+                subscription.advanced_at = Instant::now();
+                let ctx = subscription.ctx.clone();
+                tokio::spawn(async move { drop(timeout(WAKE_DELAY, raft.snapshot(&ctx)).await) });
+            }
+            return Ok(());
+        }
+        match subscription.buffer.take(subscription.sent, resolved) {
+            Ok(versions) if versions.is_empty() => {}
+            Ok(versions) => self.send_changes(subscription, versions).await?,
+            Err(gap) => {
+                if gap.ingested {
+                    self.send(SubscriptionEvent { id, ingested: true, ..Default::default() }).await;
+                }
+                raft.await_applied(region_id, gap.index).await?;
+                self.scan(subscription, resolved).await?;
+            }
+        }
+        (subscription.sent, subscription.advanced_at) = (resolved, Instant::now());
+        self.send(SubscriptionEvent { id, resolved_ts: resolved.0, ..Default::default() }).await;
+        Ok(())
+    }
+
+    /// Sends the changes up to `until` from an incremental scan, and buffers the later ones.
+    async fn scan(&mut self, subscription: &Subscription, until: Timestamp) -> Result<()> {
+        let mut rest = Some(subscription.buffer.filter().lower.clone());
+        while let Some(start) = rest {
+            let (snapshot, buffer) = (self.snapshot(subscription)?, Arc::clone(&subscription.buffer));
+            let (period, permit) = ((subscription.sent, until), SCANS.acquire().await);
+            let find = move || find_versions(&snapshot, &buffer, &start, period);
+            let page = run_blocking(CommandPri::Normal, find).await??;
+            drop(permit);
+            rest = page.rest;
+            self.send_changes(subscription, page.versions).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads and sends versions. Even if there are none, it checks that the region is still here and that garbage
+    /// collection has removed nothing that should have been sent.
+    async fn send_changes(&mut self, subscription: &Subscription, versions: Vec<Vec<u8>>) -> Result<()> {
+        let (mut versions, old_values) = (versions.into_iter(), self.old_values);
+        loop {
+            let snapshot = self.snapshot(subscription)?;
+            if versions.as_slice().is_empty() {
+                return self.scheduler.check_safe_point(subscription.sent);
+            }
+            let read =
+                move || (read_changes(&snapshot, &mut versions, old_values, RESPONSE_BYTES_MAX), versions);
+            let (changes, rest) = run_blocking(CommandPri::Normal, read).await?;
+            self.scheduler.check_safe_point(subscription.sent)?;
+            let mut changes = changes?;
+            changes.retain(|change| self.is_visible(&change.key));
+            self.send(SubscriptionEvent { id: subscription.id, changes, ..Default::default() }).await;
+            versions = rest;
+        }
+    }
+
+    /// Returns a lock of a transaction that has held back the region for a while. The client finds the others itself.
+    fn stalled_lock(&self, subscription: &mut Subscription) -> Result<Option<LockInfo>> {
+        let owners = self.scheduler.resolved_ts().lock_owners(subscription.ctx.region_id(), LOCK_OWNERS_MAX);
+        let (known, now) = (std::mem::take(&mut subscription.lock_owners), Instant::now());
+        let mut stalled = None;
+        for (start_ts, key) in owners {
+            let seen_at = known.get(&start_ts).copied().unwrap_or(now);
+            subscription.lock_owners.insert(start_ts, seen_at);
+            if stalled.is_some() || now - seen_at < LOCK_REPORT_DELAY {
+                continue;
+            }
+            let snapshot = self.snapshot(subscription)?;
+            if snapshot.contains(&key)
+                && let Some(stored) = snapshot.get(Cf::Lock, &key)?
+                && let Ok(Some(lock)) = Lock::parse_exclusive(&stored)
+                && let Ok(key) = codec::decode_bytes_exact(&key)
+                && self.is_visible(&key)
+                && self.is_visible(&lock.primary)
+            {
+                stalled = Some(lock.to_info(key.into()));
+            }
+        }
+        Ok(stalled)
+    }
+
+    fn is_visible(&self, key: &[u8]) -> bool {
+        !self.hides_reserved || !TXN_KEYS.contains(key)
+    }
+
+    async fn send(&mut self, event: SubscriptionEvent) {
+        self.response_bytes += event.encoded_len();
+        self.response.events.push(event);
+        if self.response_bytes >= RESPONSE_BYTES_MAX {
+            self.flush().await;
+        }
+    }
+
+    /// Waits until the reader has room for the collected events.
+    async fn flush(&mut self) {
+        if std::mem::take(&mut self.response_bytes) > 0 {
+            // The task ends once the reader is gone.
+            let _ = self.sender.send(std::mem::take(&mut self.response)).await;
+        }
+    }
+}
+
+/// Returns the event that ends a subscription.
+fn failure(id: u64, error: Error) -> SubscriptionEvent {
+    match error {
+        Error::Region(error) => SubscriptionEvent { id, region_error: Some(*error), ..Default::default() },
+        error => SubscriptionEvent { id, error: error.to_string(), ..Default::default() },
+    }
+}

@@ -1,0 +1,251 @@
+//! Tests of the change feed against a model of the committed writes.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use rutile_client::{
+    ChangeFeed, Client, FeedEvent, FeedOptions, FeedResponses, KeyChange, KeyRange, PdRequest, PdResponse,
+    StoreRequest, StoreResponse, Transport, TransportError, TxnOptions,
+};
+use rutile_kv::raftstore::RaftKv;
+use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
+use rutile_proto::key::txn_pd_key;
+use rutile_proto::kvrpcpb::{EventFeedRequest, FeedSubscription};
+use rutile_proto::tikvpb::tikv_client::TikvClient;
+use rutile_proto::{coprocessor, kvrpcpb, pdpb};
+
+use crate::support::nodes::TestNodes;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Answers for PD from the state of the nodes, and reads change feeds over gRPC.
+struct NodeTransport(Arc<TestNodes>);
+
+macro_rules! dispatch_store {
+    ($(($variant:ident, $request:ty, $response:ty, $method:ident),)*) => {
+        async fn dispatch_store(service: rutile_kv::server::service::Service, request: StoreRequest) -> StoreResponse {
+            match request {
+                $(StoreRequest::$variant(request) => {
+                    let request: $request = request;
+                    StoreResponse::$variant(Box::pin(service.$method(request)).await)
+                })*
+            }
+        }
+    };
+}
+
+rutile_client::for_each_store_rpc!(dispatch_store);
+
+#[async_trait]
+impl Transport for NodeTransport {
+    fn cluster_id(&self) -> ClusterId {
+        ClusterId::new(self.0.nodes[0].cluster_id()).unwrap()
+    }
+
+    async fn tso(&self, count: u32) -> Result<Timestamp, TransportError> {
+        Ok(rutile_kv::pd_client::PdClient::timestamps(&self.0.pd, count).await.unwrap())
+    }
+
+    async fn pd(&self, request: PdRequest) -> Result<PdResponse, TransportError> {
+        Ok(match request {
+            PdRequest::GetRegion(request) => {
+                let regions =
+                    self.0.nodes.iter().filter_map(|node| node.raft().region_by_key(&request.region_key));
+                let newest = regions.max_by_key(|region| region.region_epoch.unwrap().version);
+                let region = newest.map(Arc::unwrap_or_clone);
+                PdResponse::GetRegion(pdpb::GetRegionResponse { region, ..Default::default() })
+            }
+            PdRequest::GetAllStores(_) => {
+                let stores = rutile_kv::pd_client::PdClient::get_all_stores(&self.0.pd).await.unwrap();
+                PdResponse::GetAllStores(pdpb::GetAllStoresResponse { stores, ..Default::default() })
+            }
+            PdRequest::GetMembers(_) => PdResponse::GetMembers(Default::default()),
+            request => return Err(TransportError::not_sent(format!("unexpected {request:?}"))),
+        })
+    }
+
+    async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {
+        let node = self.0.nodes.iter().find(|node| node.store_id() == store).unwrap();
+        Ok(dispatch_store(node.service(), request).await)
+    }
+
+    async fn event_feed(
+        &self,
+        store: StoreId,
+        request: EventFeedRequest,
+    ) -> Result<FeedResponses, TransportError> {
+        let failed = |status: tonic::Status| TransportError::not_sent(status.to_string());
+        let client = TikvClient::connect(format!("http://{}", self.0.pd.store_address(store.get()))).await;
+        let mut client = client.map_err(|error| TransportError::not_sent(error.to_string()))?;
+        Ok(client.event_feed(request).await.map_err(failed)?.into_inner().map_err(failed).boxed())
+    }
+}
+
+/// A cluster, and the changes that were committed through it.
+struct Model {
+    nodes: Arc<TestNodes>,
+    client: Client,
+    values: HashMap<Bytes, Bytes>,
+    unread: Vec<KeyChange>,
+}
+
+impl Model {
+    async fn start(stores: usize) -> Self {
+        let nodes = Arc::new(TestNodes::start(stores, |_| ()).await);
+        let client = Client::new(Arc::new(NodeTransport(Arc::clone(&nodes))));
+        Self { nodes, client, values: HashMap::new(), unread: Vec::new() }
+    }
+
+    fn feed(&self, since: Timestamp) -> ChangeFeed {
+        let options = FeedOptions { old_values: true, memory_bytes_max: 16 << 10, ..FeedOptions::default() };
+        self.client.change_feed(vec![KeyRange::new("a", "zz")], since, options)
+    }
+
+    /// Commits puts and deletes of keys in ascending order.
+    async fn commit(&mut self, writes: Vec<(Bytes, Option<Bytes>)>) {
+        let txn = self.client.begin(TxnOptions::default()).await.unwrap();
+        for (key, value) in writes.clone() {
+            match value {
+                Some(value) => txn.put(key, value).unwrap(),
+                None => txn.delete(key).unwrap(),
+            }
+        }
+        let start_ts = txn.start_ts().await.unwrap();
+        let commit_ts = txn.commit().await.unwrap().unwrap();
+        for (key, value) in writes {
+            let old_value = match value.clone() {
+                Some(value) => self.values.insert(key.clone(), value),
+                None => self.values.remove(&key),
+            };
+            self.unread.push(KeyChange { key, value, old_value, start_ts, commit_ts });
+        }
+    }
+
+    /// Commits transactions of one to three keys, with short values, long values and deletes.
+    async fn write(&mut self, transactions: usize) {
+        for i in 0..transactions {
+            let write = |(j, prefix): (usize, &str)| {
+                let value = ((i + j) % 5 != 0).then(|| format!("{i}-").repeat(1 + i % 4 * 1500).into());
+                (format!("{prefix}{}", i % 4).into(), value)
+            };
+            self.commit(["b", "n", "x"].into_iter().enumerate().skip(i % 3).map(write).collect()).await;
+        }
+    }
+
+    /// Asserts that the feed delivers exactly the unread changes, each between the right resolved timestamps.
+    async fn check(&mut self, feed: &mut ChangeFeed) {
+        let (now, mut resolved) = (self.client.timestamp().await.unwrap(), Timestamp::ZERO);
+        let mut received: Vec<KeyChange> = Vec::new();
+        while resolved < now {
+            match tokio::time::timeout(TIMEOUT, feed.next()).await.unwrap().unwrap() {
+                FeedEvent::Changes(changes) => {
+                    assert!(changes[0].commit_ts > resolved);
+                    received.extend(changes);
+                }
+                FeedEvent::Resolved(ts) => {
+                    assert!(ts > resolved && received.last().is_none_or(|change| change.commit_ts <= ts));
+                    resolved = ts;
+                }
+                FeedEvent::Ingested { range } => panic!("nothing was ingested in {range:?}"),
+            }
+        }
+        let expected = std::mem::take(&mut self.unread);
+        let positions = |changes: &[KeyChange]| -> Vec<_> {
+            changes.iter().map(|change| (change.commit_ts, change.start_ts, change.key.clone())).collect()
+        };
+        assert_eq!(positions(&received), positions(&expected));
+        assert!(received == expected, "the values differ");
+    }
+
+    async fn merge(&self, source: &str, target: &str) {
+        loop {
+            let (leader, ctx) = self.nodes.wait_leader(source).await;
+            let raft = self.nodes.nodes[leader].raft();
+            if let Some(target) = raft.region_by_key(&txn_pd_key(target.as_bytes()))
+                && (target.id() == ctx.region_id()
+                    || raft.merge(ctx.region_id(), (*target).clone()).await.is_ok())
+            {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    async fn shutdown(self) {
+        for node in &self.nodes.nodes {
+            node.shutdown().await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn feed_continues_across_splits_merges_and_leader_transfers() {
+    let mut model = Model::start(3).await;
+    model.write(10).await;
+    model.unread.clear();
+    let since = model.client.timestamp().await.unwrap();
+    model.write(20).await;
+    let mut feed = model.feed(since);
+    model.check(&mut feed).await;
+    for round in 0..3 {
+        model.write(10).await;
+        model.nodes.split("m").await;
+        model.write(10).await;
+        model.nodes.transfer_leader("b", (round + 1) % 3).await;
+        model.write(10).await;
+        model.check(&mut feed).await;
+        model.write(10).await;
+        tokio::time::timeout(TIMEOUT, model.merge("b", "n")).await.unwrap();
+        model.write(10).await;
+        model.check(&mut feed).await;
+    }
+    drop(feed);
+    model.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_reader_blocks_no_writer_and_misses_nothing() {
+    let mut model = Model::start(1).await;
+    let mut feed = model.feed(model.client.timestamp().await.unwrap());
+    model.check(&mut feed).await;
+    // The keys exceed all buffers between the apply thread and the reader.
+    let padding = "k".repeat(3000);
+    for round in 0..40 {
+        let write = |i: usize| (format!("k{round:02}{i:03}{padding}").into(), Some(Bytes::from("v")));
+        model.commit((0..250).map(write).collect()).await;
+    }
+    model.check(&mut feed).await;
+    drop(feed);
+    model.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn feed_fails_below_the_gc_safe_point() {
+    let model = Model::start(1).await;
+    let since = model.client.timestamp().await.unwrap();
+    model.nodes.nodes[0].service().scheduler().raise_safe_point(model.client.timestamp().await.unwrap());
+    let error = model.feed(since).next().await.unwrap_err();
+    assert!(error.to_string().contains("safe point"), "{error}");
+    model.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn key_value_clients_see_no_reserved_keys() {
+    let mut model = Model::start(1).await;
+    let since = model.client.timestamp().await.unwrap().0;
+    model.commit(["m/schema", "mykey"].map(|key| (key.into(), Some("v".into()))).into()).await;
+    let (now, (_, context)) = (model.client.timestamp().await.unwrap(), model.nodes.wait_leader("m").await);
+    let subscriptions = vec![FeedSubscription { id: 1, context: Some(context), since, ..Default::default() }];
+    let request = EventFeedRequest { subscriptions, ..Default::default() };
+    let responses = model.nodes.nodes[0].service().scheduler().event_feed(request, true);
+    let events = responses.flat_map(|response| futures::stream::iter(response.events));
+    let events: Vec<_> =
+        events.take_while(|event| std::future::ready(event.resolved_ts < now.0)).collect().await;
+    let keys: Vec<_> = events.into_iter().flat_map(|event| event.changes).map(|change| change.key).collect();
+    assert_eq!(keys, ["mykey"]);
+    model.shutdown().await;
+}

@@ -1,0 +1,39 @@
+//! Attribution of reads to tables and indexes, for the `Handler_read_*` counters and the table I/O summaries.
+
+use rutile_expr::{EvalContext, IoTarget};
+
+use crate::writer::decode_index_id;
+use rutile_catalog::model::{IndexInfo, TableInfo};
+use rutile_catalog::table::row::table_of_key;
+use rutile_planner::plan::physical::PointKey;
+use rutile_planner::plan::range::AccessConditions;
+
+/// Returns the target for an index of a table or, if `index` is `None`, for its rows.
+pub(crate) fn target(table: &TableInfo, index: Option<&IndexInfo>) -> IoTarget {
+    let index = index.filter(|index| !table.is_clustered(index));
+    IoTarget { table: table.id.0, index: index.map(|index| index.id.0) }
+}
+
+/// Returns the target that a key belongs to.
+pub(super) fn target_of_key(key: &[u8]) -> IoTarget {
+    IoTarget { table: table_of_key(key).0, index: decode_index_id(key) }
+}
+
+/// Counts the searches for point keys, which all belong to one index.
+pub(super) fn count_keys(table: &TableInfo, keys: &[PointKey], eval: &EvalContext) {
+    let index = keys.first().and_then(|key| key.index.as_deref());
+    eval.stage.count_io(target(table, index), |io| io.searches += keys.len() as u64);
+}
+
+/// Counts a full scan, or the searches for the `ranges` ranges that satisfy `conditions`.
+pub(super) fn count_ranges(
+    target: IoTarget,
+    conditions: &AccessConditions,
+    ranges: usize,
+    eval: &EvalContext,
+) {
+    eval.stage.count_io(target, |io| match conditions.is_full() {
+        true => io.scans += 1,
+        false => io.searches += ranges as u64,
+    });
+}

@@ -1,0 +1,85 @@
+//! System tables for monitoring: sessions, transactions, locks and table I/O, and SHOW ENGINE INNODB STATUS.
+//!
+//! They describe this SQL server, except for lock waits, which cover the cluster. A thread id is a connection id,
+//! and a transaction id is a start timestamp. A row names only the columns that apply to Rutile. The others are
+//! NULL, or 0 or empty if they cannot be NULL.
+
+mod engine_status;
+mod innodb;
+mod locks;
+mod sessions;
+mod table_io;
+
+use rutile_expr::types::Datum;
+
+pub use self::engine_status::{deadlock_report, engine_status};
+use super::{Row, string, uint};
+use rutile_catalog::model::{ColumnInfo, TableInfo};
+use rutile_error::Result;
+use rutile_planner::context::StatementContext;
+
+/// The values of some columns of a row, by column name.
+type NamedRow = Vec<(&'static str, Datum)>;
+
+const PICOS_PER_MS: u64 = 1_000_000_000;
+
+/// Returns the rows of a monitoring table. A table for something that Rutile does not have is empty.
+///
+/// # Errors
+///
+/// Fails if the table needs the PROCESS privilege and the account lacks it, or if PD is unreachable.
+pub async fn rows(table: &TableInfo, ctx: &StatementContext) -> Result<Vec<Row>> {
+    if table.name.starts_with("INNODB_") || table.name == "rutile_lock_waits" {
+        ctx.environment.access().check_global("PROCESS")?;
+    }
+    let rows = match table.name.as_str() {
+        "INNODB_TRX" => locks::Snapshot::take(ctx).await?.transactions(),
+        "data_locks" => locks::Snapshot::take(ctx).await?.data_locks(),
+        "data_lock_waits" => locks::Snapshot::take(ctx).await?.data_lock_waits(),
+        "rutile_lock_waits" => locks::Snapshot::take(ctx).await?.innodb_lock_waits(),
+        "metadata_locks" => locks::metadata_locks(ctx),
+        "INNODB_TABLES" => innodb::tables(ctx),
+        "INNODB_INDEXES" => innodb::indexes(ctx),
+        "INNODB_METRICS" => innodb::metrics(ctx),
+        "threads" => sessions::threads(ctx),
+        "processlist" => sessions::process_list(ctx),
+        "events_transactions_current" => sessions::transactions(ctx),
+        "user_variables_by_thread" => sessions::user_variables(ctx),
+        "users" => sessions::users(ctx),
+        "rutile_user_summary" => sessions::user_summary(ctx)?,
+        "setup_instruments" => sessions::instruments(),
+        "setup_consumers" => sessions::consumers(),
+        "table_io_waits_summary_by_table" => table_io::by_table(ctx),
+        "table_io_waits_summary_by_index_usage" => table_io::by_index(ctx),
+        _ => Vec::new(),
+    };
+    Ok(rows.into_iter().map(|row| complete(table, row)).collect())
+}
+
+/// Orders the values as the table's columns, and supplies those that are missing.
+fn complete(table: &TableInfo, mut values: NamedRow) -> Row {
+    let value = |column: &ColumnInfo| match values.iter().position(|(name, _)| *name == column.name) {
+        Some(position) => values.swap_remove(position).1,
+        None if !column.ty.not_null => Datum::Null,
+        None if column.ty.is_string() => string(""),
+        None => uint(0),
+    };
+    let row = table.columns.iter().map(value).collect();
+    debug_assert!(values.is_empty(), "{} lacks columns: {values:?}", table.name);
+    row
+}
+
+/// Returns the host of a `host:port` address.
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+/// Returns the milliseconds since the physical time of a timestamp.
+fn age_ms(timestamp: u64, ctx: &StatementContext) -> u64 {
+    now_ms(ctx).saturating_sub(rutile_client::Timestamp(timestamp).physical_ms())
+}
+
+/// Returns the start time of the statement in Unix milliseconds.
+fn now_ms(ctx: &StatementContext) -> u64 {
+    ctx.eval.now_micros as u64 / 1000
+}

@@ -1,0 +1,82 @@
+//! The table I/O summaries. They count operations, but do not time them.
+
+use ahash::AHashMap;
+use rutile_expr::TableIo;
+
+use super::NamedRow;
+use crate::system_tables::{all_tables, opt_string, string, uint};
+use rutile_catalog::model::{DatabaseInfo, TableInfo, TableKind};
+use rutile_planner::context::StatementContext;
+
+/// The counts of a table's rows (`None`) and of each of its indexes.
+type IndexCounts = AHashMap<Option<i64>, TableIo>;
+
+/// Returns the base tables, each with the sum of the counts of its partitions.
+fn counted_tables(ctx: &StatementContext) -> Vec<(&DatabaseInfo, &TableInfo, IndexCounts)> {
+    let mut by_table: AHashMap<i64, Vec<_>> = AHashMap::new();
+    for (target, io) in ctx.environment.table_io() {
+        by_table.entry(target.table).or_default().push((target.index, io));
+    }
+    let mut tables = Vec::new();
+    for (database, table) in all_tables(ctx).filter(|(_, table)| table.kind == TableKind::Base) {
+        let mut counts = IndexCounts::new();
+        let ids = table.physical_ids().into_iter().chain([table.id]);
+        for (index, io) in ids.filter_map(|id| by_table.remove(&id.0)).flatten() {
+            *counts.entry(index).or_default() += io;
+        }
+        // A search that finds nothing counts as a fetch, so that an index with no fetches is really unused.
+        counts.values_mut().for_each(|io| io.fetches = io.fetches.max(io.searches + io.scans));
+        tables.push((database, table, counts));
+    }
+    tables
+}
+
+fn row(database: &DatabaseInfo, table: &TableInfo, io: TableIo) -> NamedRow {
+    let writes = io.inserts + io.updates + io.deletes;
+    vec![
+        ("OBJECT_TYPE", string("TABLE")),
+        ("OBJECT_SCHEMA", string(&database.name)),
+        ("OBJECT_NAME", string(&table.name)),
+        ("COUNT_STAR", uint(io.fetches + writes)),
+        ("COUNT_READ", uint(io.fetches)),
+        ("COUNT_WRITE", uint(writes)),
+        ("COUNT_FETCH", uint(io.fetches)),
+        ("COUNT_INSERT", uint(io.inserts)),
+        ("COUNT_UPDATE", uint(io.updates)),
+        ("COUNT_DELETE", uint(io.deletes)),
+    ]
+}
+
+/// Returns the rows of `table_io_waits_summary_by_table`.
+pub fn by_table(ctx: &StatementContext) -> Vec<NamedRow> {
+    let rows = counted_tables(ctx).into_iter().map(|(database, table, counts)| {
+        let mut total = TableIo::default();
+        counts.values().for_each(|io| total += *io);
+        row(database, table, total)
+    });
+    rows.collect()
+}
+
+/// Returns the rows of `table_io_waits_summary_by_index_usage`. As in MySQL, inserts belong to no index. The other
+/// operations on rows belong to the clustered index, if there is one.
+pub fn by_index(ctx: &StatementContext) -> Vec<NamedRow> {
+    let mut rows = Vec::new();
+    for (database, table, counts) in counted_tables(ctx) {
+        let mut push = |name: Option<&str>, io| {
+            let mut row = row(database, table, io);
+            row.push(("INDEX_NAME", opt_string(name)));
+            rows.push(row);
+        };
+        let mut unindexed = counts.get(&None).copied().unwrap_or_default();
+        for index in table.indexes.iter().filter(|index| index.state.is_public()) {
+            let mut io = counts.get(&Some(index.id.0)).copied().unwrap_or_default();
+            if table.is_clustered(index) {
+                io = TableIo { inserts: 0, ..unindexed };
+                unindexed = TableIo { inserts: unindexed.inserts, ..TableIo::default() };
+            }
+            push(Some(index.name.as_str()), io);
+        }
+        push(None, unindexed);
+    }
+    rows
+}

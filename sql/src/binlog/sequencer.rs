@@ -1,0 +1,301 @@
+//! The binary log's background tasks. The leader SQL server runs the sequencer, which turns the change feed into
+//! transactions, and applies retention. Every server keeps its cached head current.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rutile_catalog::meta::binlog::{self as catalog_log, FollowedRecord, LoggedStatement};
+use rutile_catalog::model::TableId;
+use rutile_catalog::table::row;
+use rutile_client::{Client, FeedEvent, FeedOptions, KeyChange, KeyRange, ScanOptions, Timestamp};
+use rutile_error::Result;
+use rutile_error::panic::catch_panic;
+use rutile_expr::EvalContext;
+use rutile_proto::reserved::TABLES;
+use tokio_util::sync::CancellationToken;
+
+use super::Binlog;
+use super::rows::TransactionRows;
+use super::storage::{self, Head, Settings};
+use super::tables::LoggedTables;
+use super::writer::LogWriter;
+
+/// Interval between reads of the head and between checks for leadership, while the log is on.
+const TICK: Duration = Duration::from_millis(250);
+/// Interval between rounds of retention, and between reads of the head of a log that is off.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval at which an idle log stores its checkpoint.
+const IDLE_CHECKPOINT_MS: u64 = 2_000;
+/// Time after which a difference between the catalog's flag and the head is due to an interrupted statement.
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(15);
+
+impl Binlog {
+    /// Runs this server's share of the background work until `stop` is cancelled. Calls `on_settings` when the
+    /// cluster's settings have changed. A cluster that has never had a log sees no requests after the first.
+    pub async fn run(
+        self: Arc<Self>,
+        server_version: &'static str,
+        on_settings: impl Fn(&Settings) + Send,
+        stop: CancellationToken,
+    ) {
+        tokio::select! {
+            () = stop.cancelled() => {}
+            () = self.follow_head(on_settings) => {}
+            () = self.campaign(server_version) => {}
+            () = self.maintain() => {}
+        }
+    }
+
+    fn is_active(&self) -> bool {
+        self.is_enabled() || self.cached().enabled
+    }
+
+    async fn follow_head(&self, on_settings: impl Fn(&Settings) + Send) {
+        let (mut settings, mut polled) = (Settings::default(), None::<Instant>);
+        loop {
+            let is_due = |at: Instant| self.cached().revision > 0 && at.elapsed() >= MAINTENANCE_INTERVAL;
+            if (self.is_active() || polled.is_none_or(is_due)) && self.poll().await.is_ok() {
+                polled = Some(Instant::now());
+            }
+            let head = self.cached();
+            if head.settings != settings {
+                settings = head.settings.clone();
+                on_settings(&settings);
+            }
+            tokio::time::sleep(TICK).await;
+        }
+    }
+
+    /// Runs the sequencer whenever the log is on and this server is the leader. A new leader deposes the old one.
+    async fn campaign(&self, server_version: &'static str) {
+        let mut changes = self.head.subscribe();
+        loop {
+            let _ = tokio::time::timeout(TICK, changes.changed()).await;
+            if self.cached().enabled
+                && self.catalog.is_leader().await.unwrap_or(false)
+                && let Err(error) = catch_panic("the binary log", self.lead(server_version)).await
+            {
+                tracing::warn!(%error, "the binary log's sequencer stopped; it resumes at its checkpoint");
+                tokio::time::sleep(TICK * 2).await;
+            }
+        }
+    }
+
+    /// Starts a new epoch and runs the sequencer until the epoch ends.
+    async fn lead(&self, server_version: &'static str) -> Result<()> {
+        let take_over = |head: &mut Head| {
+            head.epoch += 1;
+            head.check_enabled()
+        };
+        let head = self.update(&[], take_over).await?;
+        let epoch = head.epoch;
+        tracing::info!(epoch, "this server is now the sequencer of the binary log");
+        if !self.hold_safe_point(Timestamp(head.checkpoint)).await? {
+            tracing::error!(
+                "garbage collection has overtaken the binary log; it continues after an incident"
+            );
+            let now = self.client().timestamp().await?;
+            let skip = |head: &mut Head| {
+                if head.epoch == epoch {
+                    head.restart_at(now);
+                }
+                Ok(())
+            };
+            return self.update(&[], skip).await.map(drop);
+        }
+        let mut changes = self.head.subscribe();
+        let deposed = async { changes.wait_for(|head| head.epoch > epoch).await.is_ok() };
+        let sequence =
+            async { Sequencer::run(self.client(), LogWriter::open(self, server_version, head).await?).await };
+        tokio::select! {
+            biased;
+            _ = deposed => Ok(()),
+            result = sequence => result,
+        }
+    }
+
+    async fn maintain(&self) {
+        let mut consistent_at = Instant::now();
+        loop {
+            tokio::time::sleep(MAINTENANCE_INTERVAL).await;
+            let head = self.cached();
+            if head.enabled == self.is_enabled() {
+                consistent_at = Instant::now();
+            }
+            let is_interrupted = consistent_at.elapsed() >= SWITCH_TIMEOUT;
+            if (head.enabled || head.swept < head.start() || is_interrupted)
+                && let Err(error) =
+                    catch_panic("binary log retention", self.maintain_once(is_interrupted)).await
+            {
+                tracing::debug!(%error, "binary log retention failed; will retry");
+            }
+        }
+    }
+
+    /// On the leader, advances the GC safe point, applies retention and deletes purged records. Also completes
+    /// an interrupted statement that turned the log on or off.
+    async fn maintain_once(&self, is_interrupted: bool) -> Result<()> {
+        if !self.catalog.is_leader().await? {
+            return Ok(());
+        }
+        if is_interrupted {
+            let (snapshot, _) = self.snapshot().await?;
+            return if catalog_log::is_enabled(&snapshot).await? {
+                self.start().await
+            } else {
+                self.stop().await
+            };
+        }
+        let (snapshot, head) = self.snapshot().await?;
+        if head.enabled {
+            self.hold_safe_point(Timestamp(head.checkpoint)).await?;
+            // The log may have been turned off in the meantime.
+            if !self.poll().await?.enabled {
+                return self.release_safe_point().await;
+            }
+            let files = storage::files(&snapshot, &head).await?;
+            let first = head.settings.first_retained(&files, head.end, snapshot.ts().physical_ms());
+            if let Some(first) = first.filter(|first| first.start > head.start()) {
+                self.purge_before(first).await?;
+            }
+        }
+        if head.swept < head.start() {
+            storage::delete(self.client(), storage::purged(&head), |_| Ok(())).await?;
+            let start = head.start();
+            let sweep = |head: &mut Head| {
+                head.swept = head.swept.max(start);
+                Ok(())
+            };
+            self.update(&[], sweep).await?;
+        }
+        Ok(())
+    }
+}
+
+/// A transaction of which the feed has delivered some changes.
+struct OpenTransaction {
+    start_ts: Timestamp,
+    commit_ts: Timestamp,
+    is_logged: bool,
+    statements: Vec<LoggedStatement>,
+    rows: TransactionRows,
+}
+
+/// Groups the changes of the feed into transactions and appends them to the log.
+struct Sequencer<'a> {
+    client: &'a Client,
+    writer: LogWriter<'a>,
+    tables: LoggedTables,
+    eval: EvalContext,
+    open: Option<OpenTransaction>,
+}
+
+impl<'a> Sequencer<'a> {
+    /// Follows the feed from the checkpoint until an error occurs.
+    async fn run(client: &'a Client, writer: LogWriter<'a>) -> Result<()> {
+        let checkpoint = Timestamp(writer.head().checkpoint);
+        let mut ranges = catalog_log::followed_ranges();
+        ranges.push(KeyRange::prefix(TABLES));
+        let options = FeedOptions { old_values: true, skip_index_entries: true, ..FeedOptions::default() };
+        let mut feed = client.change_feed(ranges, checkpoint, options);
+        let tables = LoggedTables::load(&client.snapshot(checkpoint)).await?;
+        let mut sequencer = Sequencer { client, writer, tables, eval: EvalContext::default(), open: None };
+        loop {
+            match feed.next().await? {
+                FeedEvent::Changes(changes) => {
+                    for change in changes {
+                        sequencer.on_change(change).await?;
+                    }
+                    tokio::task::yield_now().await;
+                }
+                FeedEvent::Resolved(ts) => sequencer.on_resolved(ts).await?,
+                // While the log is on, only index backfills and the copies of tables are ingested.
+                FeedEvent::Ingested { .. } => {}
+            }
+        }
+    }
+
+    async fn on_change(&mut self, change: KeyChange) -> Result<()> {
+        let KeyChange { key, value, old_value, start_ts, commit_ts } = change;
+        if let Some(ended) =
+            self.open.take_if(|open| (open.commit_ts, open.start_ts) != (commit_ts, start_ts))
+        {
+            let ended_ts = ended.commit_ts;
+            self.append(ended).await?;
+            // A checkpoint cannot separate transactions with the same commit timestamp.
+            if ended_ts < commit_ts && self.writer.is_full() {
+                self.writer.publish(ended_ts).await?;
+            }
+        }
+        let server_id = self.writer.head().settings.server_id();
+        let open = self.open.get_or_insert_with(|| OpenTransaction {
+            start_ts,
+            commit_ts,
+            is_logged: true,
+            statements: Vec::new(),
+            rows: TransactionRows::new(server_id, commit_ts),
+        });
+        // The catalog's keys sort before the rows, so they come first within a transaction.
+        if !key.starts_with(TABLES) {
+            match catalog_log::decode_record(&key, value.as_deref())? {
+                Some(FollowedRecord::Change(change)) => self.tables.apply(change),
+                Some(FollowedRecord::Diff { diff, .. }) => open.statements.extend(diff.logged),
+                Some(FollowedRecord::Unlogged) => open.is_logged = false,
+                None => {}
+            }
+        } else if let Some(table) = self.tables.of_row(&key).filter(|_| open.is_logged) {
+            open.rows.add(&self.eval, table, &key, old_value.as_deref(), value.as_deref());
+            open.rows.spill_if_large().await?;
+        }
+        Ok(())
+    }
+
+    async fn on_resolved(&mut self, resolved: Timestamp) -> Result<()> {
+        if let Some(ended) = self.open.take() {
+            self.append(ended).await?;
+        }
+        if !self.writer.has_unpublished() {
+            self.writer.refresh().await?;
+        }
+        self.writer.rotate_if_due(resolved);
+        let head = self.writer.head();
+        let is_stale =
+            resolved.physical_ms() >= Timestamp(head.checkpoint).physical_ms() + IDLE_CHECKPOINT_MS;
+        if self.writer.has_unpublished() || head.wanted_ts > head.checkpoint || is_stale {
+            self.writer.publish(resolved).await?;
+        }
+        Ok(())
+    }
+
+    async fn append(&mut self, transaction: OpenTransaction) -> Result<()> {
+        let OpenTransaction { commit_ts, is_logged, statements, rows, .. } = transaction;
+        if !is_logged {
+            return Ok(());
+        }
+        for statement in statements {
+            if !statement.sql.is_empty() {
+                self.writer.statement(commit_ts, &statement);
+            }
+            for table in statement.contents {
+                self.append_contents(commit_ts, table).await?;
+            }
+        }
+        self.writer.transaction(commit_ts, rows).await
+    }
+
+    /// Appends a transaction that inserts the rows that a table has at `commit_ts`.
+    async fn append_contents(&mut self, commit_ts: Timestamp, table: TableId) -> Result<()> {
+        let Some(table) = self.tables.get(table) else { return Ok(()) };
+        let mut rows = TransactionRows::new(self.writer.head().settings.server_id(), commit_ts);
+        for id in table.info.physical_ids() {
+            let mut pages = self.client.snapshot(commit_ts).scan(row::row_range(id), ScanOptions::default());
+            while let Some(page) = pages.next_page().await? {
+                for pair in page {
+                    rows.add(&self.eval, table, &pair.key, None, Some(&pair.value[..]));
+                }
+                rows.spill_if_large().await?;
+            }
+        }
+        self.writer.transaction(commit_ts, rows).await
+    }
+}

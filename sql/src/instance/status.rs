@@ -1,0 +1,124 @@
+//! Server-wide sums of the sessions' status counters.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use rutile_expr::IoTarget;
+use rutile_monitor::status::{Counter, StatusCounters, TableIoCounts, UserTotals};
+
+use super::Instance;
+use super::connection::ConnectionHandle;
+
+/// Minimum growth in the number of table I/O entries before those of dropped tables are removed.
+const PRUNE_ENTRIES_MIN: usize = 1024;
+
+/// The counters that sessions have handed over, because they ended or ran FLUSH STATUS.
+#[derive(Default)]
+pub(super) struct RetiredStatus {
+    counters: StatusCounters,
+    users: BTreeMap<String, UserTotals>,
+    /// Number of table I/O entries after those of dropped tables were last removed.
+    pruned_entries: usize,
+    flushed: Option<Instant>,
+}
+
+impl RetiredStatus {
+    /// Takes over the counters of a connection, which start again from zero.
+    fn absorb(&mut self, connection: &ConnectionHandle, has_ended: bool) {
+        let mut counters = std::mem::take(&mut *connection.status.lock());
+        counters.collect(&connection.stage);
+        self.counters.add_counters(&counters);
+        add_io(&mut self.counters.table_io, &counters.table_io);
+        if let Some((user, host)) = connection.account() {
+            let totals = self.users.entry(user).or_default();
+            totals.add(host, &counters);
+            totals.ended_connections += u64::from(has_ended);
+        }
+    }
+}
+
+fn add_io(totals: &mut TableIoCounts, counts: &TableIoCounts) {
+    for (target, io) in counts {
+        *totals.entry(*target).or_default() += *io;
+    }
+}
+
+impl Instance {
+    /// Removes a connection from the registry, and adds its counters to the server's.
+    pub fn disconnect(&self, id: u64) {
+        // Readers hold this lock too, so that they count the connection exactly once.
+        let mut retired = self.retired.lock();
+        let Some((_, connection)) = self.connections.remove(&id) else { return };
+        retired.absorb(&connection, true);
+        if retired.counters.table_io.len() > 2 * retired.pruned_entries + PRUNE_ENTRIES_MIN {
+            let schema = self.catalog.snapshot();
+            let ids =
+                schema.all_tables().flat_map(|(_, table)| table.physical_ids().into_iter().chain([table.id]));
+            let ids: ahash::AHashSet<i64> = ids.map(|id| id.0).collect();
+            retired.counters.table_io.retain(|IoTarget { table, .. }, _| ids.contains(table));
+            retired.pruned_entries = retired.counters.table_io.len();
+        }
+    }
+
+    /// Runs FLUSH STATUS, which resets the session's counters but not the global ones.
+    pub fn flush_status(&self, connection: &ConnectionHandle) {
+        let mut retired = self.retired.lock();
+        retired.absorb(connection, false);
+        retired.flushed = Some(Instant::now());
+        self.counters.connections_max.store(self.connections.len() as u64, Ordering::Relaxed);
+    }
+
+    /// Returns the sum of the counters of all current and past sessions, without their table I/O.
+    pub fn status_counters(&self) -> StatusCounters {
+        let (retired, mut totals) = (self.retired.lock(), StatusCounters::default());
+        totals.add_counters(&retired.counters);
+        self.connections.iter().for_each(|connection| totals.add_counters(&connection.status.lock()));
+        totals
+    }
+
+    /// Returns the table I/O of all current and past sessions.
+    pub fn table_io(&self) -> TableIoCounts {
+        let retired = self.retired.lock();
+        let mut totals = retired.counters.table_io.clone();
+        self.connections
+            .iter()
+            .for_each(|connection| add_io(&mut totals, &connection.status.lock().table_io));
+        totals
+    }
+
+    /// Returns the activity of each user name, ordered by name.
+    pub fn user_totals(&self) -> Vec<(String, UserTotals)> {
+        let retired = self.retired.lock();
+        let mut users = retired.users.clone();
+        for connection in &self.connections {
+            let Some((user, host)) = connection.account() else { continue };
+            let totals = users.entry(user).or_default();
+            totals.add(host, &connection.status.lock());
+            totals.current_connections += 1;
+        }
+        users.into_iter().collect()
+    }
+
+    /// Returns the global status variables that count the work of sessions and their lock waits.
+    pub(super) fn activity_status(&self) -> Vec<(&'static str, u64)> {
+        let (totals, locks) = (self.status_counters(), self.client.lock_wait_stats());
+        let [waits, time_us, time_us_max, current] =
+            [&locks.waits, &locks.time_us, &locks.time_us_max, &locks.current]
+                .map(|counter| counter.load(Ordering::Relaxed));
+        let since_flush = self.retired.lock().flushed.unwrap_or(self.started).elapsed();
+        let derived = [
+            ("Flush_commands", totals[Counter::ComFlush]),
+            ("Innodb_row_lock_current_waits", current),
+            ("Innodb_row_lock_time", time_us / 1000),
+            ("Innodb_row_lock_time_avg", time_us / 1000 / waits.max(1)),
+            ("Innodb_row_lock_time_max", time_us_max / 1000),
+            ("Innodb_row_lock_waits", waits),
+            ("Innodb_rows_deleted", totals[Counter::HandlerDelete]),
+            ("Innodb_rows_inserted", totals[Counter::HandlerWrite]),
+            ("Innodb_rows_updated", totals[Counter::HandlerUpdate]),
+            ("Uptime_since_flush_status", since_flush.as_secs()),
+        ];
+        totals.list().chain(derived).collect()
+    }
+}

@@ -1,0 +1,313 @@
+//! The binary log as its consumers see it: a MariaDB replica and a stream reader under faults, snapshot positions, and
+//! a MySQL replica given as `MYSQL_PEER=127.0.0.1:port`.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use futures::StreamExt;
+use mysql_async::binlog::events::EventData;
+use mysql_async::binlog::row::BinlogRow;
+use mysql_async::prelude::Queryable;
+use mysql_async::{BinlogStream, BinlogStreamRequest, Conn, Sid, Value};
+use rutile_tests::cluster::{Cluster, ClusterSpec, NodeId, Role, sql as cluster_sql};
+use rutile_tests::process::Playground;
+use rutile_tests::tools::env_number;
+use rutile_tests::wait::{TIMEOUT, until_async, wait_until};
+
+use super::machines::{MariaDb, Shell, mysql_peer, numbers, source, sql};
+
+const ACCOUNTS: i64 = 40;
+const OPENING_BALANCE: i64 = 100;
+/// MariaDB does not have the default collation.
+const SHARED_COLLATION: &str =
+    "SET NAMES utf8mb4 COLLATE utf8mb4_general_ci, collation_server = utf8mb4_general_ci";
+
+/// A row of SHOW BINARY LOG STATUS.
+struct LogStatus {
+    file: String,
+    offset: u64,
+    gtids: String,
+}
+
+impl LogStatus {
+    async fn read(conn: &mut Conn) -> Result<LogStatus> {
+        let row: Option<(String, u64, String, String, String)> =
+            conn.query_first("SHOW BINARY LOG STATUS").await?;
+        let (file, offset, _, _, gtids) = row.context("the binary log is off")?;
+        Ok(LogStatus { file, offset, gtids })
+    }
+
+    fn last_gtid(&self) -> Result<u64> {
+        Ok(self.gtids.rsplit([':', '-']).next().context("no GTID")?.parse()?)
+    }
+}
+
+/// A copy of the table `account`, maintained from the binary log. Its first two columns are the id and the balance.
+struct Ledger {
+    uuid: String,
+    balances: HashMap<i64, i64>,
+    /// The last transaction that has been applied.
+    gtid: u64,
+}
+
+impl Ledger {
+    /// Reads a consistent snapshot and its position.
+    async fn snapshot(conn: &mut Conn) -> Result<Ledger> {
+        conn.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
+        let gtid = LogStatus::read(conn).await?.last_gtid()?;
+        let rows: Vec<(i64, i64)> = conn.query("SELECT id, balance FROM test.account").await?;
+        let uuid = conn.query_first("SELECT @@server_uuid").await?.context("no row")?;
+        conn.query_drop("COMMIT").await?;
+        Ok(Ledger { uuid, balances: rows.into_iter().collect(), gtid })
+    }
+
+    async fn subscribe(&self, server: SocketAddr) -> Result<BinlogStream> {
+        let mut conn = cluster_sql::connect(server, "").await.map_err(anyhow::Error::msg)?;
+        conn.query_drop("SET @source_heartbeat_period = 200000000").await?;
+        let executed: Sid = format!("{}:1-{}", self.uuid, self.gtid).parse()?;
+        let request = BinlogStreamRequest::new(7).with_pos(4).with_gtid().with_gtid_set([executed]);
+        Ok(conn.get_binlog_stream(request).await?)
+    }
+
+    /// Applies the transactions of a stream until `is_done` or until the stream breaks. Fails if a GTID is out of
+    /// sequence, a row's old value is not the ledger's, or a transaction changes the total.
+    async fn apply(&mut self, mut stream: BinlogStream, is_done: impl Fn(u64) -> bool) -> Result<()> {
+        let mut pending = self.balances.clone();
+        while !is_done(self.gtid) {
+            let Ok(Some(Ok(event))) = tokio::time::timeout(Duration::from_secs(5), stream.next()).await
+            else {
+                break;
+            };
+            match event.read_data()? {
+                Some(EventData::GtidEvent(gtid)) => {
+                    ensure!(gtid.gno() == self.gtid + 1, "GTID {} follows {}", gtid.gno(), self.gtid);
+                }
+                Some(EventData::RowsEvent(rows)) => {
+                    let table = stream.get_tme(rows.table_id()).context("no table map")?;
+                    for images in rows.rows(table).filter(|_| table.table_name() == "account") {
+                        let (Some(old), Some(new)) = images? else {
+                            bail!("an account was inserted or deleted")
+                        };
+                        let ((id, old), (_, new)) = (account(old)?, account(new)?);
+                        ensure!(pending.insert(id, new) == Some(old), "account {id} did not have {old}");
+                    }
+                }
+                Some(EventData::XidEvent(_)) => {
+                    let total: i64 = pending.values().sum();
+                    self.gtid += 1;
+                    ensure!(
+                        total == ACCOUNTS * OPENING_BALANCE,
+                        "the total is {total} after GTID {}",
+                        self.gtid
+                    );
+                    self.balances.clone_from(&pending);
+                }
+                Some(EventData::QueryEvent(query)) if query.query() != "BEGIN" => self.gtid += 1,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+fn account(mut row: BinlogRow) -> Result<(i64, i64)> {
+    let mut column = |index| -> Result<i64> {
+        Ok(mysql_async::from_value_opt(Value::try_from(row.take(index).context("no such column")?)?)?)
+    };
+    Ok((column(0)?, column(1)?))
+}
+
+/// Moves money between accounts until `stop` is set, and counts the commits. A trigger records each change.
+async fn transfer(servers: Vec<SocketAddr>, worker: i64, stop: Arc<AtomicBool>, commits: Arc<AtomicU64>) {
+    let mut client = cluster_sql::session(&servers, worker as usize);
+    for n in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+        let from = (n * 7 + worker) % ACCOUNTS + 1;
+        let to = (from + n % (ACCOUNTS - 1)) % ACCOUNTS + 1;
+        let statement = "UPDATE account SET balance = balance + IF(id = ?, -3, 3) WHERE id IN (?, ?)";
+        commits.fetch_add(
+            u64::from(client.change(statement, (from, from, to)).await.is_ok()),
+            Ordering::Relaxed,
+        );
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// Makes a replica continue from `server`, at the position that it has applied.
+fn repoint(replica: u16, server: SocketAddr) -> Result<()> {
+    sql(replica, "STOP SLAVE")?;
+    let (file, offset) = applied_position(replica)?;
+    follow(replica, server, &file, offset)
+}
+
+fn follow(replica: u16, server: SocketAddr, file: &str, offset: u64) -> Result<()> {
+    let (host, port) = (server.ip(), server.port());
+    let change = format!(
+        "CHANGE MASTER TO MASTER_HOST = '{host}', MASTER_PORT = {port}, MASTER_USER = 'replica', MASTER_PASSWORD = 'secret',
+           MASTER_LOG_FILE = '{file}', MASTER_LOG_POS = {offset}, MASTER_USE_GTID = no, MASTER_CONNECT_RETRY = 1; START SLAVE"
+    );
+    sql(replica, &change).map(drop)
+}
+
+/// Returns the position that a MariaDB replica has applied. Fails if it has stopped at an error.
+fn applied_position(replica: u16) -> Result<(String, u64)> {
+    let status = sql(replica, "SHOW SLAVE STATUS")?;
+    // Relay_Master_Log_File, Last_Errno, Last_Error and Exec_Master_Log_Pos.
+    let columns: Vec<&str> = status.split('\t').collect();
+    ensure!(columns[18] == "0", "the replica has stopped: {}", columns[19]);
+    Ok((columns[9].to_owned(), columns[21].parse()?))
+}
+
+/// `KILLS=10` sets the number of rounds of faults.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consumers_stay_consistent_under_faults() -> Result<()> {
+    let cluster = Cluster::launch(ClusterSpec::default()).await;
+    let (servers, shell) = (cluster.sql_addresses(), Shell::new()?);
+    let replica = MariaDb::start(&shell, "--server-id=9")?;
+    let connect = async |server: usize| {
+        let mut conn = cluster_sql::connect(servers[server], "test").await.map_err(anyhow::Error::msg)?;
+        conn.query_drop(SHARED_COLLATION).await?;
+        anyhow::Ok(conn)
+    };
+    let mut conn = connect(0).await?;
+    conn.query_drop(
+        "CREATE USER replica IDENTIFIED WITH mysql_native_password BY 'secret'; GRANT REPLICATION SLAVE ON *.* TO replica;
+         ALTER DATABASE test COLLATE utf8mb4_general_ci; SET GLOBAL max_binlog_size = 65536, GLOBAL rutile_binlog = ON",
+    )
+    .await?;
+    let start = LogStatus::read(&mut conn).await?;
+    sql(replica.port, "CREATE OR REPLACE DATABASE test COLLATE utf8mb4_general_ci")?;
+    follow(replica.port, servers[0], &start.file, start.offset)?;
+    conn.query_drop(format!(
+        "CREATE TABLE account (id INT PRIMARY KEY, balance BIGINT NOT NULL, spare INT) PARTITION BY HASH (id) PARTITIONS 4;
+         CREATE TABLE audit (n BIGINT AUTO_INCREMENT PRIMARY KEY, id INT, balance BIGINT);
+         INSERT INTO account SELECT id, {OPENING_BALANCE}, id FROM {};
+         CREATE TRIGGER audited AFTER UPDATE ON account FOR EACH ROW INSERT INTO audit (id, balance) VALUES (NEW.id, NEW.balance)",
+        numbers(ACCOUNTS as u32)
+    ))
+    .await?;
+    cluster.wait_for_table("test.audit").await;
+
+    let (stop, commits) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let workers: Vec<_> = (0..3)
+        .map(|n| tokio::spawn(transfer(servers.clone(), n, Arc::clone(&stop), Arc::clone(&commits))))
+        .collect();
+    let more_commits = async || {
+        let target = commits.load(Ordering::Relaxed) + 30;
+        until_async("transfers commit", async || Ok(commits.load(Ordering::Relaxed) >= target)).await
+    };
+    more_commits().await?;
+    // The reader starts from a snapshot that is taken during the transfers.
+    let (mut ledger, last_gtid) = (Ledger::snapshot(&mut conn).await?, Arc::new(AtomicU64::new(u64::MAX)));
+    let reader = tokio::spawn({
+        let (servers, last_gtid) = (servers.clone(), Arc::clone(&last_gtid));
+        async move {
+            let is_done = |gtid| gtid >= last_gtid.load(Ordering::Relaxed);
+            let mut server = 0;
+            while !is_done(ledger.gtid) {
+                server = (server + 1) % servers.len();
+                match ledger.subscribe(servers[server]).await {
+                    Ok(stream) => ledger.apply(stream, is_done).await?,
+                    Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+                }
+            }
+            anyhow::Ok(ledger)
+        }
+    });
+
+    let sql_nodes: Vec<NodeId> = cluster.with_role(Role::Sql).collect();
+    for round in 0..env_number("KILLS", 2) as usize {
+        let (victim, survivor) = (round % 2, (round + 1) % 2);
+        let mut conn = connect(survivor).await?;
+        conn.query_drop(format!(
+            "ALTER TABLE account ADD c{round} VARCHAR(9) DEFAULT 'new', ADD INDEX i{round} (balance)"
+        ))
+        .await?;
+        cluster[sql_nodes[victim]].kill();
+        repoint(replica.port, servers[survivor])?;
+        more_commits().await?;
+        conn.query_drop(
+            ["ALTER TABLE account MODIFY spare VARCHAR(20)", "ALTER TABLE account MODIFY spare INT"][victim],
+        )
+        .await?;
+        cluster[sql_nodes[victim]].spawn()?;
+        let store = cluster.leader_of("test.audit").await.context("the table has no leader")?;
+        cluster[store].kill();
+        more_commits().await?;
+        conn.query_drop(format!("ALTER TABLE account DROP c{round}")).await?;
+        cluster[store].spawn()?;
+        cluster.wait_for_recovery(3).await;
+        until_async("the SQL server is back", async || Ok(connect(victim).await.is_ok())).await?;
+    }
+    stop.store(true, Ordering::Relaxed);
+    for worker in workers {
+        worker.await?;
+    }
+
+    let mut conn = connect(0).await?;
+    let end = LogStatus::read(&mut conn).await?;
+    last_gtid.store(end.last_gtid()?, Ordering::Relaxed);
+    let ledger = tokio::time::timeout(TIMEOUT, reader).await???;
+    ensure!(ledger.balances == Ledger::snapshot(&mut conn).await?.balances);
+    ensure!(end.file != start.file, "the log has not been rotated");
+    let events = format!("SHOW BINLOG EVENTS IN '{}'", start.file);
+    let rows = async |conn: &mut Conn, query: &str| -> Result<Vec<Vec<Value>>> {
+        Ok(conn.query_map(query, mysql_async::Row::unwrap).await?)
+    };
+    ensure!(rows(&mut conn, &events).await? == rows(&mut connect(1).await?, &events).await?);
+
+    let end = (end.file, end.offset);
+    until_async("the replica catches up", async || Ok(applied_position(replica.port)? >= end)).await?;
+    let mut copy = rutile_tests::process::connect(replica.port, "test").await?;
+    for query in ["SELECT * FROM account ORDER BY id", "SELECT * FROM audit ORDER BY n"] {
+        ensure!(rows(&mut conn, query).await? == rows(&mut copy, query).await?, "{query} differs");
+    }
+    cluster.assert_no_crashes();
+    Ok(())
+}
+
+/// Replicates every column type and many kinds of statement to MySQL, with GTID auto-positioning. The MySQL server is
+/// left with `gtid_mode = ON`.
+#[test]
+fn mysql_replica_applies_everything() -> Result<()> {
+    let Some(replica) = mysql_peer() else { return Ok(()) };
+    let db = Playground::start()?;
+    let port = db.ports.sql;
+    sql(port, "SET GLOBAL rutile_binlog = ON")?;
+    if sql(replica, "SELECT @@gtid_mode")? != "ON" {
+        sql(replica, "SET GLOBAL enforce_gtid_consistency = ON")?;
+        for mode in ["OFF_PERMISSIVE", "ON_PERMISSIVE", "ON"] {
+            sql(replica, &format!("SET GLOBAL gtid_mode = {mode}"))?;
+        }
+    }
+    let reset =
+        "STOP REPLICA; RESET REPLICA ALL; DROP DATABASE IF EXISTS logged; DROP USER IF EXISTS logged_user";
+    sql(replica, reset)?;
+    let change = format!(
+        "CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {port}, SOURCE_USER = 'root',
+           SOURCE_AUTO_POSITION = 1, GET_SOURCE_PUBLIC_KEY = 1; START REPLICA"
+    );
+    sql(replica, &change)?;
+    sql(port, &std::fs::read_to_string(source("tests/clients/sql/logged.sql"))?)?;
+
+    let executed = sql(port, "SELECT @@gtid_executed")?;
+    let errors = "SELECT last_error_message FROM performance_schema.replication_applier_status_by_worker
+        UNION SELECT last_error_message FROM performance_schema.replication_connection_status";
+    wait_until("the replica catches up or stops", || {
+        let is_done = sql(replica, &format!("SELECT GTID_SUBSET('{executed}', @@gtid_executed)"))? == "1";
+        Ok(is_done || !sql(replica, errors)?.is_empty())
+    })?;
+    let errors = sql(replica, errors)?;
+    ensure!(errors.is_empty(), "{errors}");
+    let tables = sql(port, "SHOW TABLES FROM logged")?;
+    let selects = tables.lines().map(|table| format!("SELECT * FROM logged.{table} ORDER BY 1"));
+    let others = ["SHOW TABLES FROM logged", "SHOW GRANTS FOR logged_user", "SELECT logged.twice(2)"];
+    for query in selects.chain(others.map(str::to_owned)) {
+        let (expected, actual) = (sql(port, &query)?, sql(replica, &query)?);
+        ensure!(expected == actual, "{query}:\n{expected}\non the replica:\n{actual}");
+    }
+    sql(replica, reset).map(drop)
+}
