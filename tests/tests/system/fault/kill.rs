@@ -27,12 +27,14 @@ fn report_recovery_times(scenario: &str, mut durations: Vec<Duration>, failures:
 
 /// Waits until a restarted process accepts connections and every region has three up-to-date replicas.
 async fn wait_for_restart(cluster: &Cluster, node: NodeId) {
-    let address = cluster.address(node);
-    eventually("the process is back", || async {
-        assert_eq!(cluster.unexpected_exit(), None);
-        tokio::net::TcpStream::connect(address).await.is_ok()
-    })
-    .await;
+    // A node opens its SQL port after its other ports.
+    for address in std::iter::once(cluster.address(node)).chain(cluster.sql_addresses()) {
+        eventually("the process is back", || async {
+            assert_eq!(cluster.unexpected_exit(), None);
+            tokio::net::TcpStream::connect(address).await.is_ok()
+        })
+        .await;
+    }
     eventually("all stores are up", || async {
         cluster.stores().await.len() == cluster.with_role(Role::Kv).count()
     })
