@@ -83,7 +83,7 @@ pub enum NodeState {
     Removed,
 }
 
-/// What the leader should do next.
+/// The leader's next step towards the desired membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Propose a membership change.

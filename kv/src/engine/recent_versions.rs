@@ -26,7 +26,7 @@ const BOUNDS_MAX: usize = 256;
 /// The column family ID in a file that was written outside the engine.
 const EXTERNAL_FAMILY_ID: u64 = i32::MAX as u64;
 
-/// What is known about the timestamps in ingested files.
+/// Bounds on the timestamps in ingested files.
 #[derive(Default)]
 pub(super) struct IngestedFiles(Mutex<IngestState>);
 

@@ -1,4 +1,4 @@
-//! What a store knows about its disk: whether there is space to write, and whether syncs are slow.
+//! Disk state of a store: whether there is space to write, and whether syncs are slow.
 //!
 //! A full disk would stop the store, so it stops growing well before that:
 //!

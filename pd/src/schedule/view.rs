@@ -82,11 +82,11 @@ pub struct StoreView {
     pub removing: usize,
     /// Free space in bytes above the low-space threshold, less that of the peers being added. May be negative.
     pub spare_bytes: i64,
-    /// Whether its free space is below half of that threshold, so that peers are moved away.
+    /// Whether the store's free space is below half of that threshold, so that peers are moved away.
     pub is_nearly_full: bool,
-    /// Whether it reports a slow or full disk, so that leaders are moved away.
+    /// Whether the store reports a slow or full disk, so that leaders are moved away.
     pub is_busy: bool,
-    /// Whether it is sending, receiving or applying too many snapshots.
+    /// Whether the store is sending, receiving or applying too many snapshots.
     pub has_many_snapshots: bool,
 }
 

@@ -1,4 +1,4 @@
-//! How a [node](crate::nodes) with an empty data directory joins a cluster or creates one.
+//! Cluster discovery: a [node](crate::nodes) with an empty data directory joins a cluster or creates one.
 //!
 //! The node asks all addresses that it was given. If any belongs to a cluster, it joins that. It creates a cluster
 //! only if all of them are new nodes with the same list, and its own address sorts first in it. Two nodes with a
@@ -40,7 +40,7 @@ const INCOMPATIBLE_WAIT: Duration = Duration::from_secs(2);
 const ONLY_ITSELF: &str =
     "--join names only this node; list all nodes, or omit --join to create a new cluster";
 
-/// Where a node looks for its cluster.
+/// The addresses at which a node looks for its cluster.
 pub struct JoinOptions {
     /// The `host:port` of other nodes' PD members.
     pub addresses: Vec<String>,
@@ -55,7 +55,7 @@ pub struct JoinOptions {
     pub on_waiting: Box<dyn Fn(String) + Send + Sync>,
 }
 
-/// What a node says about itself.
+/// The identity and state that a node reports.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum NodeDescription {
@@ -116,7 +116,7 @@ impl Peer for ContactRecorder {
     }
 }
 
-/// What a new node should do after it has asked all addresses.
+/// The next step of a new node after it has asked all addresses.
 #[derive(Debug, PartialEq, Eq)]
 enum Decision {
     /// Ask the leader at this address for admission.

@@ -20,7 +20,7 @@ use crate::replicated::command::SystemBatch;
 use crate::schedule::config::{LEADER_AFFINITY, ScheduleConfig};
 use crate::schedule::view::StoreHealth;
 
-/// What a node sends as the member list of its introduction.
+/// The member list that a node sends in its introduction.
 pub(super) const NODE_MEMBER_LIST: &str = "nodes started with `rutile start`";
 /// HTTP path of a node's heartbeats.
 pub(super) const HEARTBEAT_PATH: &str = "/pd/api/v1/nodes/heartbeat";
@@ -32,7 +32,7 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which a moved node's old address may answer. A heartbeat waits for it within `HEARTBEAT_TIMEOUT`.
 const OLD_ADDRESS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What a node reports about its store and its SQL server.
+/// A node's report on its store and its SQL server.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeStatus {

@@ -10,7 +10,7 @@ use crate::ports::resolve;
 /// The port of a `--join` address that names none.
 const DEFAULT_PD_PORT: u16 = 2379;
 
-/// Where a node listens, and how it and the other nodes are reached.
+/// A node's listen and advertised addresses, and the addresses of the other nodes.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct NodeAddresses {
     /// The host to listen on.

@@ -27,13 +27,13 @@ use crate::instance::Instance;
 use crate::session::Session;
 use crate::variables::{lookup, value_in};
 
-/// How often the server's copy of the catalog is checked for changed events.
+/// Interval at which the server's copy of the catalog is checked for changed events.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The longest time for which a timer sleeps without reading the clock, which may be adjusted.
 const SLEEP_MS_MAX: i64 = 1000;
 /// A run of a recurring event is skipped if it cannot start within this time.
 const DELAY_S_MAX: i64 = 300;
-/// How long the other servers leave the expiration of an event to the server that claimed its last run.
+/// Time for which the other servers leave the expiration of an event to the server that claimed its last run.
 const EXPIRATION_DELAY_S: i64 = 60;
 
 /// Keeps a timer running for each enabled event, until the task is aborted. Runs are spawned on `connections`.

@@ -189,7 +189,7 @@ impl Conn {
     }
 }
 
-/// Writes the events of a dump, and tracks the position that the replica has been told.
+/// Writes the events of a dump, and tracks the last position that was sent to the replica.
 struct EventSender<'a> {
     io: &'a mut PacketIo,
     /// The source's `server_id`.

@@ -29,7 +29,7 @@ const SILENCE_MS_MAX: u64 = 2 * ASYNC_COMMIT_INTERVAL_MS;
 /// Maximum number of a region's locks that are examined besides the reported one.
 const SCAN_LIMIT: u32 = 256;
 
-/// What to do about a lock whose primary key is still locked.
+/// The action for a lock whose primary key is still locked.
 #[derive(Debug, PartialEq, Eq)]
 enum Remedy {
     /// Push `min_commit_ts`.

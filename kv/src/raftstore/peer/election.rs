@@ -15,10 +15,10 @@ use crate::raftstore::context::StoreContext;
 
 /// Maximum duration of a lease. A follower forgets its promise when it restarts, and then assumes this one.
 const LEASE_MAX: Duration = Duration::from_millis(400);
-/// Number of early campaigns after the loss of a leader. Only pre-votes are repeated, which disturb nobody.
+/// Number of early campaigns after the loss of a leader. Only pre-votes are repeated, which do not disrupt a leader.
 const EARLY_CAMPAIGNS_MAX: u8 = 5;
 
-/// What a follower knows about its leader.
+/// A follower's state for detecting the loss of its leader.
 pub(super) struct LeaderWatch {
     /// Number of ticks after a message for which the leader may hold its lease.
     pub(super) promised_ticks: usize,

@@ -2,7 +2,7 @@
 //! Lock Violation" (Graefe et al., SIGMOD 2013).
 //!
 //! A pipelined commit releases its key latches and locks as soon as it is proposed, and leaves its versions in
-//! [`PendingWrites`] until it is applied or has failed. Meanwhile:
+//! `PendingWrites` until it is applied or has failed. Meanwhile:
 //!
 //! | Request for one of its keys | Behavior |
 //! |---|---|

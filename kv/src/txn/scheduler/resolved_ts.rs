@@ -531,7 +531,7 @@ impl Scheduler {
         Ok(confirmed.into_iter().map(bounds).collect())
     }
 
-    /// Returns whether a leader's region has no lock from `max_ts` or earlier, or `None` if that cannot be told.
+    /// Returns whether a leader's region has no lock from `max_ts` or earlier, or `None` if that is unknown.
     fn is_unlocked(&self, state: &PeerStatus, max_ts: Timestamp) -> Option<bool> {
         // A lock may move from memory to storage, but never back.
         let memory = self.memory_locks().view(&state.region, state.term);
