@@ -70,7 +70,10 @@ bench: setup-bench ## Run the benchmarks beside MariaDB, Galera, etcd and, if se
 	scripts/bench-features.sh
 	scripts/bench-rows.sh
 	scripts/bench-programs.sh
+	scripts/bench-fulltext.sh
+	scripts/bench-vector.sh
 	scripts/bench-binlog.sh
+	scripts/bench-spatial.sh
 	scripts/bench-ddl.sh
 	scripts/bench-raw.sh
 	scripts/bench-raft.sh
@@ -84,11 +87,16 @@ soak: build ## Run the randomized tests for hours. docs/testing.md lists the opt
 	SIM_SEEDS=1-$${SIMULATIONS:-2000} SIM_EDGES=1 cargo test --release --locked --workspace --lib -- sim::tests --nocapture
 	SIM_SEEDS=1-$${SIMULATIONS:-2000} cargo test --release --locked --workspace --lib -- sim::txn::tests::histories --nocapture
 	SCALE_REGIONS=1000000 cargo test --release --locked --workspace --test integration -- scale:: --nocapture
-	RUTILE_CRASH_ROUNDS=$${ROUNDS:-200} cargo test --release --locked --workspace --test system -- transactions::crash:: --nocapture
+	RUTILE_CRASH_ROUNDS=$${ROUNDS:-200} cargo test --release --locked --workspace --test system -- transactions::crash:: sql::vector_index:: --nocapture
 	FAULTS=$${ROUNDS:-200} FAULT_SECONDS=$${FAULT_SECONDS:-3600} KILLS=10 SCALE_OUT_REGIONS=150 \
 		cargo test --release --locked --workspace --test system -- fault:: --nocapture --test-threads 1
 	SCHEMA_SOAK_SECONDS=$${SCHEMA_SOAK_SECONDS:-3600} cargo test --release --locked --workspace --test system -- schema::soak:: --nocapture --test-threads 1
 	PORT_FUZZ_SECONDS=$${PORT_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --test system -- operations::port_fuzz:: --nocapture
+	cargo test --release --locked --workspace --test system -- operations::rolling_upgrade:: --nocapture
+	XML_FUZZ_SECONDS=$${XML_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --lib -- load_xml::tests::fuzz
+	SPATIAL_FUZZ_SECONDS=$${SPATIAL_FUZZ_SECONDS:-3600} cargo test --release --locked -p rutile-spatial --lib -- fuzz::
+	FULLTEXT_FUZZ_SECONDS=$${FULLTEXT_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --lib -- fulltext::tests::fuzz
+	VECTOR_FUZZ_SECONDS=$${VECTOR_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --lib -- vector::tests::fuzz vector::keys::tests::fuzz
 	SLT_TIKV_FILTER=.slt cargo test --release --locked --workspace --test slt -- cases_against_tikv
 	COMMIT_ROUNDS=$${ROUNDS:-200} cargo test --release --locked --workspace --test integration -- multi_region_commits
 	LINEAR_SEEDS=$$(seq -s, 1 $${SEEDS:-100}) cargo test --release --locked --workspace --test integration -- linearizability:: --nocapture

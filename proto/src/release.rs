@@ -48,6 +48,12 @@ pub enum Feature {
     StoredPrograms,
     /// The `EventFeed` RPC, which streams committed changes.
     ChangeFeed,
+    /// Geometry columns, spatial reference systems, and spatial functions in coprocessor plans.
+    SpatialData,
+    /// FULLTEXT, SPATIAL and VECTOR indexes.
+    SearchIndexes,
+    /// Vector distance functions in coprocessor plans.
+    VectorDistances,
 }
 
 impl Release {
@@ -108,6 +114,9 @@ impl Release {
             | Feature::PipelinedCommits
             | Feature::StoreLockScans
             | Feature::ChangeFeed
+            | Feature::SpatialData
+            | Feature::SearchIndexes
+            | Feature::VectorDistances
             | Feature::StoredPrograms => Release(0, 4, 0),
         }
     }

@@ -136,6 +136,7 @@ pub fn context(tables: &[Arc<TableInfo>]) -> StatementContext {
         write_reservation: Mutex::default(),
         metadata_locks: OnceLock::new(),
         rules: std::sync::OnceLock::new(),
+        stopwords: std::sync::OnceLock::new(),
         variable_types: None,
         programs: None,
     }

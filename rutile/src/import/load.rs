@@ -7,6 +7,7 @@ use futures::StreamExt;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
 use parking_lot::Mutex;
+use rutile_expr::types::geometry::GeometryType;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -128,11 +129,19 @@ pub async fn column_encodings(
         Ok(match ty.to_ascii_lowercase().as_str() {
             "bit" => ColumnEncoding::Bits,
             "json" => ColumnEncoding::Json,
-            ty if ty.ends_with("blob") || ty.ends_with("binary") || ty == "vector" => ColumnEncoding::Bytes,
+            ty if ty.ends_with("blob") || ty.ends_with("binary") || ty == "vector" || is_geometry(ty) => {
+                ColumnEncoding::Bytes
+            }
             _ => ColumnEncoding::Text,
         })
     };
     columns.iter().map(encoding).collect()
+}
+
+/// Returns whether a `DATA_TYPE` of `information_schema` is a spatial type.
+fn is_geometry(data_type: &str) -> bool {
+    data_type == "geometry"
+        || GeometryType::ALL.iter().any(|subtype| data_type.eq_ignore_ascii_case(subtype.name()))
 }
 
 /// Builds the LOAD DATA statement for lines in the format that the `values` module writes.

@@ -23,6 +23,7 @@ mod field {
     pub const COLUMN_NAME: u8 = 4;
     pub const SET_VALUES: u8 = 5;
     pub const ENUM_VALUES: u8 = 6;
+    pub const GEOMETRY_TYPE: u8 = 7;
     pub const SIMPLE_PRIMARY_KEY: u8 = 8;
     pub const PRIMARY_KEY_WITH_PREFIX: u8 = 9;
     pub const ENUM_AND_SET_DEFAULT_CHARSET: u8 = 10;
@@ -125,7 +126,7 @@ impl TableMap {
 }
 
 /// Returns the fields of `binlog_row_metadata = FULL` in MySQL's order. Those that do not apply are empty.
-fn optional_metadata(table: &TableInfo, columns: &[&ColumnInfo]) -> [(u8, Vec<u8>); 9] {
+fn optional_metadata(table: &TableInfo, columns: &[&ColumnInfo]) -> [(u8, Vec<u8>); 10] {
     let types = || columns.iter().map(|column| &column.ty);
     let of_type = |tp| types().filter(move |ty| ty.tp == tp);
     let collations = |family| -> Vec<u64> {
@@ -150,6 +151,10 @@ fn optional_metadata(table: &TableInfo, columns: &[&ColumnInfo]) -> [(u8, Vec<u8
     [
         (field::SIGNEDNESS, flags(numbers.map(|ty| ty.unsigned))),
         charsets(&collations(Family::String), field::DEFAULT_CHARSET, field::COLUMN_CHARSET),
+        (
+            field::GEOMETRY_TYPE,
+            packed(of_type(MysqlType::Geometry).map(|ty| ty.geometry.map_or(0, |subtype| subtype as u64))),
+        ),
         (field::VECTOR_DIMENSIONS, packed(of_type(MysqlType::Vector).map(|ty| u64::from(ty.flen / 4)))),
         (field::COLUMN_NAME, names),
         charsets(

@@ -42,6 +42,7 @@ fn table(name: &str, names: &str, types: Vec<FieldType>, key: &[(usize, Option<u
     let primary = IndexInfo {
         id: IndexId(1),
         name: "PRIMARY".into(),
+        kind: rutile_catalog::model::IndexKind::BTree,
         columns: parts.collect(),
         unique: true,
         primary: true,

@@ -154,6 +154,7 @@ pub fn column(word: &str, id: ColumnId) -> ColumnInfo {
         hidden: false,
         elements: None,
         explicit_collation: false,
+        srid: None,
         state: SchemaState::Public,
     }
 }

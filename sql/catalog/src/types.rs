@@ -111,7 +111,10 @@ pub fn field_type(column: &str, ty: &DataType, collate: Option<&str>, table: Col
         | T::LongBlob => string(column, ty, collate, table)?,
         T::Enum | T::Set => enum_or_set(column, ty, collate, table)?,
         T::Vector => vector(column, ty.length)?,
-        T::Geometry(_) => return Err(Error::not_supported("spatial data types")),
+        T::Geometry(subtype) => {
+            resolve_collation(Some("binary"), collate, table)?;
+            FieldType::geometry(subtype)
+        }
         T::Signed | T::Unsigned => return Err(Error::internal("SIGNED is not a column type")),
     };
     if ft.is_numeric() {

@@ -215,6 +215,9 @@ errors! {
     // Prepared statements and cursors.
     UnknownStatement { handler: String, operation: &'static str } => 1243u16, "HY000", "Unknown prepared statement handler ({handler}) given to {operation}";
     NotPreparable => 1295u16, "HY000", "This command is not supported in the prepared statement protocol yet";
+    WrongDocumentIdColumn { column: String } => 1797u16, "HY000", "Column '{column}' is of wrong type for an InnoDB FULLTEXT index";
+    WrongDocumentIdIndex { index: String } => 1798u16, "HY000", "Index '{index}' is of wrong type for an InnoDB FULLTEXT index";
+    FullTextIndexNotFound => 1191u16, "HY000", "Can't find FULLTEXT index matching the column list";
     WrongArguments { to: String } => 1210u16, "HY000", "Incorrect arguments to {to}";
     TooManyPlaceholders => 1390u16, "HY000", "Prepared statement contains too many placeholders";
     TooManyPrepared { max: u64 } => 1461u16, "42000", "Can't create more than max_prepared_stmt_count statements (current value: {max})";
@@ -340,6 +343,18 @@ errors! {
     FunctionalIndexPrimaryKey => 3756u16, "HY000", "The primary key cannot be a functional index";
     FunctionalIndexOnLob => 3757u16, "HY000", "Cannot create a functional index on an expression that returns a BLOB or TEXT. Please consider using CAST.";
     FunctionalIndexFunctionIsNotAllowed { index: String } => 3758u16, "HY000", "Expression of functional index '{index}' contains a disallowed function.";
+    DuplicateIndex { index: String, table: String } => 1831u16, "HY000", "Duplicate index '{index}' defined on the table '{table}'. This is deprecated and will be disallowed in a future release.";
+    BadFullTextColumn { column: String } => 1283u16, "HY000", "Column '{column}' cannot be part of FULLTEXT index";
+    TableCantHandleFullText => 1214u16, "HY000", "The used table type doesn't support FULLTEXT indexes";
+    NoFullTextOnTemporaryTable => 1796u16, "HY000", "Cannot create FULLTEXT index on temporary InnoDB table";
+    FunctionNotDefined { name: String } => 1128u16, "HY000", "Function '{name}' is not defined";
+    SpatialCantHaveNull => 1252u16, "42000", "All parts of a SPATIAL index must be NOT NULL";
+    SpatialMustHaveGeometryColumn => 1687u16, "42000", "A SPATIAL index may only contain a geometrical type column";
+    SpatialUniqueIndex => 3728u16, "HY000", "Spatial indexes can't be primary or unique indexes.";
+    IndexTypeNotSupportedForSpatialIndex { using: String } => 3729u16, "HY000", "The index type {using} is not supported for spatial indexes.";
+    UselessSpatialIndex { column: String } => 3674u16, "HY000", "The spatial index on column '{column}' will not be used by the query optimizer since the column does not have an SRID attribute. Consider adding an SRID attribute to the column.";
+    CannotAlterSridDueToIndex { column: String } => 3644u16, "HY000", "The SRID specification on the column '{column}' cannot be changed because there is a spatial index on the column. Please remove the spatial index before altering the SRID specification.";
+    CantCreateGeometryObject => 1416u16, "22003", "Cannot get geometry object from data you send to the GEOMETRY field";
     FulltextFunctionalIndex => 3759u16, "HY000", "Fulltext functional index is not supported.";
     SpatialFunctionalIndex => 3760u16, "HY000", "Spatial functional index is not supported.";
     FunctionalIndexOnField => 3762u16, "HY000", "Functional index on a column is not supported. Consider using a regular index instead.";
@@ -354,7 +369,9 @@ errors! {
     DefaultValGeneratedVariables { column: String } => 3772u16, "HY000", "Default value expression of column '{column}' cannot refer user or system variables.";
     DefaultAsVal => 3773u16, "HY000", "DEFAULT function cannot be used with default value expressions";
     FunctionalIndexRowValueIsNotAllowed { index: String } => 3800u16, "HY000", "Expression of functional index '{index}' cannot refer to a row value.";
-    CheckConstraintNamedFunctionIsNotAllowed { name: String, function: String } => 3814u16, "HY000", "An expression of a check constraint '{name}' contains disallowed function{function}.";
+    CheckConstraintNamedFunctionIsNotAllowed { name: String, function: String } => 3814u16, "HY000", "An expression of a check constraint '{name}' contains disallowed function: {function}.";
+    CheckConstraintFunctionIsNotAllowed { name: String } => 3815u16, "HY000", "An expression of a check constraint '{name}' contains disallowed function.";
+    CheckConstraintVariables { name: String } => 3816u16, "HY000", "An expression of a check constraint '{name}' cannot refer to a user or system variable.";
     CheckConstraintNotFound { name: String } => 3821u16, "HY000", "Check constraint '{name}' is not found in the table.";
     CheckConstraintDupName { name: String } => 3822u16, "HY000", "Duplicate check constraint name '{name}'.";
     InvalidJsonValueForFuncIndex { index: String } => 3903u16, "22018", "Invalid JSON value for CAST for functional index '{index}'.";
@@ -446,6 +463,7 @@ errors! {
     WindowNoRedefineOrderBy { window: String, base: String } => 3583u16, "HY000", "Window '{window}' cannot inherit '{base}' since both contain an ORDER BY clause.";
     IllegalFrameStart { window: String } => 3584u16, "HY000", "Window '{window}': frame start cannot be UNBOUNDED FOLLOWING.";
     IllegalFrameEnd { window: String } => 3585u16, "HY000", "Window '{window}': frame end cannot be UNBOUNDED PRECEDING.";
+    NonConstantFrameBound { window: String } => 3590u16, "HY000", "Window '{window}' has a non-constant frame bound.";
     IllegalFrame { window: String } => 3586u16, "HY000", "Window '{window}': frame start or end is negative, NULL or of non-integral type";
     RangeFrameOrder { window: String } => 3587u16, "HY000", "Window '{window}' with RANGE N PRECEDING/FOLLOWING frame requires exactly one deterministic ORDER BY expression, of numeric or temporal type";
     WindowRangeFrameTemporalType { window: String } => 3588u16, "HY000", "Window '{window}' with RANGE frame has ORDER BY expression of datetime type. Only INTERVAL bound value allowed.";
@@ -492,6 +510,9 @@ errors! {
     RecursionTooDeep { steps: u64 } => 3636u16, "HY000", "Recursive query aborted after {steps} iterations. Try increasing @@cte_max_recursion_depth to a larger value.";
     NotGroupingColumn { number: usize } => 3602u16, "HY000", "Argument #{number} of GROUPING function is not in GROUP BY";
     ReservedSyntax => 1382u16, "42000", "The 'NAME_CONST' syntax is reserved for purposes internal to the MySQL server";
+    ExplainIntoImplicitFormat => 6006u16, "0A000", "EXPLAIN INTO does not support implicit FORMAT.";
+    ExplainIntoFormat { format: String } => 6007u16, "0A000", "EXPLAIN INTO does not support FORMAT={format}.";
+    ExplainIntoForConnection => 6009u16, "0A000", "EXPLAIN FOR CONNECTION does not support the INTO clause.";
     ExplainNotSupported => 3012u16, "HY000", "EXPLAIN FOR CONNECTION command is supported only for SELECT/UPDATE/INSERT/DELETE/REPLACE";
     UnresolvedTableLock { table: String } => 3568u16, "HY000", "Unresolved table name `{table}` in locking clause.";
     ParseErrorInDigestFn { reason: String } => 3676u16, "HY000", "Could not parse argument to digest function: \"{reason}\".";
@@ -550,6 +571,8 @@ errors! {
     /// `scope` is `read only`, `GLOBAL` or `SESSION`.
     IncorrectVariableScope { name: String, scope: &'static str } => 1238u16, "HY000", "Variable '{name}' is a {scope} variable";
     UnknownTimeZone { zone: String } => 1298u16, "HY000", "Unknown or incorrect time zone: '{zone}'";
+    InvalidCast { to: &'static str } => 3998u16, "HY000", "Cannot cast value to {to}.";
+    UnknownKeyCache { name: String } => 1284u16, "HY000", "Unknown key cache '{name}'";
     UnknownLocale { locale: String } => 1649u16, "HY000", "Unknown locale: '{locale}'";
 
     // Transactions and execution.
@@ -660,6 +683,24 @@ errors! {
     NotHintUpdatableVariable { name: String } => 3637u16, "HY000", "Variable '{name}' cannot be set using SET_VAR hint.";
     ResourceGroupNotExists { name: String } => 3651u16, "HY000", "Resource Group '{name}' does not exist.";
     UserReferencedAsDefiner { user: String, object: &'static str } => 4005u16, "HY000", "User {user} is referenced as a definer account in {object}.";
+
+    EngineDoesNotSupport { what: &'static str } => 1178u16, "42000", "The storage engine for the table doesn't support {what}";
+    SrsNotFoundWarning { srid: u32 } => 3519u16, "01000", "There's no spatial reference system with SRID {srid}.";
+    SrsNotFound { srid: u32 } => 3548u16, "SR001", "There's no spatial reference system with SRID {srid}.";
+    WrongSridForColumn { column: String, found: u32, expected: u32 } => 3643u16, "HY000", "The SRID of the geometry does not match the SRID of the column '{column}'. The SRID of the geometry is {found}, but the SRID of the column is {expected}. Consider changing the SRID of the geometry or the SRID property of the column.";
+    BadNullNotIgnored { column: String } => 3673u16, "23000", "Column '{column}' cannot be null";
+    SrsAttributeMissing { attribute: &'static str } => 3708u16, "SR006", "Missing mandatory attribute {attribute}.";
+    SrsAttributeRepeated { attribute: &'static str } => 3709u16, "SR006", "Multiple definitions of attribute {attribute}.";
+    SrsNameInvalid => 3710u16, "SR006", "The spatial reference system name can't be an empty string or start or end with whitespace.";
+    SrsOrganizationInvalid => 3711u16, "SR006", "The organization name can't be an empty string or start or end with whitespace.";
+    SrsExists { srid: u32 } => 3712u16, "SR004", "There is already a spatial reference system with SRID {srid}.";
+    SrsExistsWarning { srid: u32 } => 3713u16, "01S00", "There is already a spatial reference system with SRID {srid}.";
+    SridZeroNotModifiable => 3714u16, "SR000", "SRID 0 is not modifiable.";
+    ReservedSrid { first: u32, last: u32 } => 3715u16, "01S01", "The SRID range [{first}, {last}] has been reserved for system use. SRSs in this range may be added, modified or removed without warning during upgrade.";
+    SrsInUse { srid: u32 } => 3716u16, "SR005", "Can't modify SRID {srid}. There is at least one column depending on it.";
+    SrsAttributeCharacter { attribute: &'static str } => 3717u16, "SR006", "Invalid character in attribute {attribute}.";
+    SrsAttributeTooLong { attribute: &'static str, chars_max: usize } => 3718u16, "SR006", "Attribute {attribute} is too long. The maximum length is {chars_max} characters.";
+    SrsAccessDenied { command: &'static str } => 6427u16, "HY000", "You need the SUPER or CREATE_SPATIAL_REFERENCE_SYSTEM privilege for command '{command}'";
 
     /// An error with an explicit number, SQLSTATE and message, such as one from expression evaluation.
     Mysql { code: u16, state: &'static str, message: String } => code, state, "{message}";

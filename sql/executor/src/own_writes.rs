@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, HashMap};
 use bytes::Bytes;
 use rutile_catalog::model::{IndexInfo, TableInfo};
 use rutile_catalog::table::index::{self, IndexEntry};
-use rutile_catalog::table::multi_valued::IndexRows;
+use rutile_catalog::table::index_kind;
 use rutile_catalog::table::row;
 use rutile_client::{KeyRange, Snapshot, Transaction};
 use rutile_error::Result;
@@ -49,7 +49,10 @@ pub(crate) async fn reconcile_indexes(plan: &Plan, txn: &Transaction, ctx: &Stat
 
 fn readable_indexes(table: &TableInfo) -> Vec<&IndexInfo> {
     let indexes = table.indexes.iter().map(|index| &**index);
-    indexes.filter(|index| index.state.is_public() && !table.is_clustered(index)).collect()
+    // A vector search examines all rows that the transaction has written.
+    indexes
+        .filter(|index| index.state.is_public() && !table.is_clustered(index) && !index.kind.is_vector())
+        .collect()
 }
 
 /// Computes the corrections for one table or partition.
@@ -106,8 +109,7 @@ impl Reconciler<'_> {
     fn entries(&self, index: &IndexInfo, row_key: &[u8], value: &[u8]) -> Result<Vec<IndexEntry>> {
         let handle = row::handle_of_row_key(self.table, row_key)?;
         let row = row::decode_row(&self.ctx.eval, self.table, &handle, value)?;
-        let rows = IndexRows::new(self.table, index, &row);
-        rows.rows().map(|row| index::entry(self.table, index, row, &handle)).collect()
+        Ok(index_kind::entries(self.table, index, &row, &handle)?.collect())
     }
 
     /// Returns the entry at `key`, which was a key of `stale_row` in the snapshot, if it belongs to another row
@@ -132,7 +134,7 @@ impl Reconciler<'_> {
 
     /// Returns the key of the row that an entry belongs to.
     fn owner(&self, index: &IndexInfo, key: &[u8], value: &[u8]) -> Result<Bytes> {
-        Ok(row::row_key(self.table.id, &index::handle_of_entry(self.table, index, key, value)?))
+        Ok(row::row_key(self.table.id, &index_kind::handle_of_entry(self.table, index, key, value)?))
     }
 }
 

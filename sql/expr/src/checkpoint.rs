@@ -40,6 +40,8 @@ const HANDOVER_TIME: Duration = Duration::from_millis(1);
 struct Scope {
     killed: Arc<AtomicBool>,
     reservation: Reservation,
+    /// The largest amount that has been passed to [`use_working_memory`].
+    working_bytes: usize,
 }
 
 /// The state of the [`preemptible`] task that a thread is polling.
@@ -83,11 +85,24 @@ fn check(steps: usize) {
     let checked = SCOPE.with_borrow_mut(|scope| match scope {
         None => Ok(()),
         Some(scope) if scope.killed.load(Ordering::Relaxed) => Err(Error::Interrupted),
-        Some(scope) => scope.reservation.resize(HELD_BYTES.get().saturating_sub(UNCHARGED_BYTES_MAX)),
+        Some(scope) => {
+            let bytes = HELD_BYTES.get().saturating_add(scope.working_bytes);
+            scope.reservation.resize(bytes.saturating_sub(UNCHARGED_BYTES_MAX))
+        }
     });
     if let Err(error) = checked {
         interrupt(error);
     }
+}
+
+/// Reports the memory that an algorithm needs at present. From the next check on, the largest such amount is charged
+/// to the enclosing [`interruptible`] computation until it ends.
+pub fn use_working_memory(bytes: usize) {
+    SCOPE.with_borrow_mut(|scope| {
+        if let Some(scope) = scope {
+            scope.working_bytes = scope.working_bytes.max(bytes);
+        }
+    });
 }
 
 /// Lets another thread run the other tasks of this worker. The current task stays on this thread until it yields.
@@ -118,7 +133,7 @@ pub fn interruptible<T, E: From<Error>>(
         return work();
     }
     HELD_BYTES.set(0);
-    SCOPE.set(Some(Scope { killed: Arc::clone(killed), reservation: memory.reserve() }));
+    SCOPE.set(Some(Scope { killed: Arc::clone(killed), reservation: memory.reserve(), working_bytes: 0 }));
     let result = catch_unwind(AssertUnwindSafe(work));
     SCOPE.set(None);
     result.unwrap_or_else(|payload| match payload.downcast::<Error>() {

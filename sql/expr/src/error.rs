@@ -161,6 +161,15 @@ pub enum Error {
     /// A JSON function error, with its MySQL error number.
     #[error("{message}")]
     Json { code: u16, message: String },
+    /// The search string of `MATCH … AGAINST` is not valid.
+    #[error("syntax error, unexpected {detail}")]
+    FullTextSyntax { detail: String },
+    /// The parentheses of a search string are nested too deeply.
+    #[error("Too many nested sub-expressions in a full-text search")]
+    FullTextTooDeep,
+    /// A phrase in a search string is too long.
+    #[error("Too many words in a FTS phrase or proximity search")]
+    FullTextPhraseTooLong,
     /// A function-specific error, with its MySQL error number.
     #[error("{message}")]
     Function { code: u16, message: String },
@@ -261,8 +270,13 @@ impl Error {
             E::NoJsonScalar { .. } => (3666, "2203F"),
             E::OutOfRangeOfTable { .. } => (3669, "22003"),
             E::Json { code: code @ (3140 | 3144 | 3146 | 3157 | 3158 | 3853), .. } => (*code, "22032"),
+            E::Json { code: 3966, .. } => (3966, "22035"),
+            E::Json { code: 3967, .. } => (3967, "22034"),
             E::Json { code, .. } => (*code, "42000"),
-            E::Function { code, .. } => (*code, "HY000"),
+            E::FullTextSyntax { .. } => (1064, "42000"),
+            E::FullTextTooDeep => (209, "HY000"),
+            E::FullTextPhraseTooLong => (191, "HY000"),
+            E::Function { code, .. } => (*code, function_sqlstate(*code)),
             E::NotSupported { .. } => (1235, "42000"),
             E::Relayed { code, sqlstate, .. } => (*code, intern_sqlstate(sqlstate)),
             E::TooDeep => (1436, "HY000"),
@@ -273,14 +287,36 @@ impl Error {
     }
 }
 
+/// The numbers of [`Error::Function`] whose SQLSTATE is not `HY000`.
+const FUNCTION_STATES: [(&str, &[u16]); 13] = [
+    ("22003", &[1416, 3706]),
+    ("22007", &[1367]),
+    ("22023", &[3037, 3558, 3559, 3560, 3561, 3562, 3563, 3564]),
+    ("22S00", &[3618, 3682, 3704, 3705, 3726, 3741, 3742, 3743, 3744]),
+    ("22S01", &[3516, 4032]),
+    ("22S02", &[3616, 3731]),
+    ("22S03", &[3617, 3732]),
+    ("22S04", &[4033]),
+    ("22S05", &[4034]),
+    ("SR001", &[3548]),
+    ("SR002", &[3517, 3736, 3737, 3738, 3739, 3740, 4105, 4106, 4107, 4124, 4125, 4126, 4127]),
+    ("SR003", &[3518]),
+    ("SU001", &[3882, 3902]),
+];
+
+fn function_sqlstate(code: u16) -> &'static str {
+    FUNCTION_STATES.iter().find(|(_, codes)| codes.contains(&code)).map_or("HY000", |(state, _)| state)
+}
+
 /// Maps a SQLSTATE that evaluation can produce to a static string, or to `HY000` if it is unknown.
 fn intern_sqlstate(text: &str) -> &'static str {
     const STATES: [&str; 13] = [
         "01000", "21000", "22001", "22003", "22007", "22008", "22012", "22018", "22032", "22035", "2203F",
         "2201E", "23000",
     ];
-    let found = STATES.into_iter().chain(["42000", "70100"]).find(|state| *state == text);
-    found.unwrap_or("HY000")
+    let mut states =
+        STATES.into_iter().chain(["42000", "70100"]).chain(FUNCTION_STATES.map(|(state, _)| state));
+    states.find(|state| *state == text).unwrap_or("HY000")
 }
 
 impl From<arrow::error::ArrowError> for Error {

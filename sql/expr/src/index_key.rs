@@ -13,7 +13,8 @@ use crate::types::field_type::Family;
 use crate::types::{Datum, Decimal, Duration, FieldType, Time};
 
 const FLAG_NULL: u8 = 0;
-const FLAG_VALUE: u8 = 1;
+/// The first byte of an ascending value that is not NULL.
+pub const FLAG_VALUE: u8 = 1;
 
 /// One key part of an index.
 #[derive(Debug, Clone, Copy)]

@@ -115,7 +115,7 @@ impl JsonTableSpec {
 impl JsonTableColumnSpec {
     fn value(&self, ctx: &EvalContext, row: JsonView<'_>, ordinal: usize) -> Result<Datum> {
         match self {
-            JsonTableColumnSpec::Ordinality => Ok(Datum::UInt(ordinal as u64 + 1)),
+            JsonTableColumnSpec::Ordinality => Ok(Datum::Int(ordinal as i64 + 1)),
             JsonTableColumnSpec::Exists { path, name, ty } => {
                 let exists = !path.find(row).is_empty();
                 assign_to_column(ctx, Datum::Int(i64::from(exists)), &FieldType::bigint(), name, ty)

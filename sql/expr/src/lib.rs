@@ -9,6 +9,7 @@
 //! - `expr::dictionary`: dictionary-encoded columns, as held in the column cache.
 //! - `memory`: memory quotas and tracking. `checkpoint`: cancellation and limits inside long computations.
 //! - `background`: low-priority threads.
+//! - `fulltext`: tokenizers, the query parser and ranking for `MATCH … AGAINST`.
 //! - `xml`: XML parsing and XPath.
 //! - `physical`: adapts an expression to DataFusion's `PhysicalExpr`.
 //!
@@ -23,6 +24,7 @@ pub mod context;
 pub mod convert;
 pub mod error;
 pub mod expr;
+pub mod fulltext;
 pub mod func;
 pub mod index_key;
 pub mod json_table;
@@ -46,7 +48,7 @@ pub use context::{ConnectionInfo, EvalContext, OnBadValue, UserVars, Warnings};
 pub use error::{Error, Result};
 pub use expr::{Call, Coercibility, Expr, ScalarFunction, SideEffect, Volatility};
 pub use func::time::timestamp;
-pub use func::{agg, registry, window};
+pub use func::{agg, registry, vector, window};
 pub use memory::{MemoryBudget, MemoryTracker, Reservation};
 pub use stage::{ExecutionStage, IoTarget, StageGuard, TableIo};
 pub use types::{Charset, Collation, Datum, Decimal, Duration, FieldType, MysqlType, Time, TimeZone};

@@ -160,14 +160,19 @@ impl<'a> Lexer<'a> {
                 return true;
             }
         }
-        let rest = &self.src[self.pos + 2..];
-        match memchr::memmem::find(rest, b"*/") {
-            Some(offset) => {
-                self.pos += 2 + offset + 2;
-                true
+        let is_skipped_version = self.byte_at(2) == b'!';
+        let mut from = self.pos + 2;
+        while let Some(length) = memchr::memmem::find(&self.src[from..], b"*/") {
+            // A version comment may contain other comments.
+            let ends_inner =
+                is_skipped_version && memchr::memmem::find(&self.src[from..from + length], b"/*").is_some();
+            from += length + 2;
+            if !ends_inner {
+                self.pos = from;
+                return true;
             }
-            None => false,
         }
+        false
     }
 
     /// Returns the next token.

@@ -250,7 +250,7 @@ fn parameters_are_numbered() {
 
 #[test]
 fn unsupported_statement_error_names_the_feature() {
-    assert_eq!(parse("HANDLER t OPEN"), Err(Error::not_supported("HANDLER")));
+    assert_eq!(parse("RESTART"), Err(Error::not_supported("RESTART")));
 }
 
 /// `canonical.txt` pairs each expression with the text that a real MySQL server prints for it.

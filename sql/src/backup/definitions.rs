@@ -147,7 +147,7 @@ pub async fn plan(
                     }
                     belongs
                 }
-                Some(CatalogChange::PutProgram(..)) | None => true,
+                Some(CatalogChange::PutProgram(..) | CatalogChange::PutSpatialSystems(_)) | None => true,
                 Some(_) => scope.is_everything(),
             };
         // The key of an account or program contains its name, so omit those outside the scope. A table renamed

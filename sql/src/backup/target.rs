@@ -100,9 +100,12 @@ impl RestoreTarget {
         let is_global_object = |record: &CatalogChange| {
             matches!(record, CatalogChange::PutAccount(_) | CatalogChange::PutBindings(_))
         };
-        target
-            .global_objects
-            .extend(records.into_iter().filter(|record| scope.is_everything() && is_global_object(record)));
+        // Restored columns may need their spatial reference systems, whatever the scope is.
+        let is_restored = |record: &CatalogChange| {
+            matches!(record, CatalogChange::PutSpatialSystems(_))
+                || (scope.is_everything() && is_global_object(record))
+        };
+        target.global_objects.extend(records.into_iter().filter(is_restored));
         Ok(target)
     }
 
@@ -183,6 +186,16 @@ impl RestoreTarget {
             match object {
                 CatalogChange::PutAccount(account) if accounts.get(&account.name).is_none() => {
                     accounts.put((**account).clone())
+                }
+                CatalogChange::PutSpatialSystems(restored) => {
+                    let current = schema.spatial_systems();
+                    let missing = restored.changes().filter(|(srid, _)| current.get(*srid).is_none());
+                    let merged =
+                        missing.fold(current.clone(), |all, (srid, system)| all.with(srid, system.cloned()));
+                    if merged != *current {
+                        // First, so that a replica knows the systems before it creates the tables.
+                        changes.insert(0, CatalogChange::PutSpatialSystems(merged));
+                    }
                 }
                 CatalogChange::PutBindings(_) if *schema.bindings() == Arc::default() => {
                     changes.push(object.clone())

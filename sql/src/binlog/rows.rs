@@ -7,9 +7,9 @@
 use ahash::{AHashSet, RandomState};
 use rutile_binlog::{EventWriter, RowChange};
 use rutile_catalog::model::{IndexInfo, TableInfo};
-use rutile_catalog::table::multi_valued::IndexRows;
+use rutile_catalog::table::index_kind;
+use rutile_catalog::table::row;
 use rutile_catalog::table::row::Handle;
-use rutile_catalog::table::{index, row};
 use rutile_client::Timestamp;
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
@@ -204,11 +204,8 @@ fn hash_unique_keys(
     hashes: &mut Vec<u64>,
 ) -> Result<()> {
     let hasher = RandomState::with_seeds(1, 2, 3, 4);
-    for row in IndexRows::new(table, index, row).rows() {
-        if let (key, true) = index::entry_key(table, index, row, handle)? {
-            hashes.push(hasher.hash_one(&key));
-        }
-    }
+    let keys = index_kind::entry_keys(table, index, row, handle)?;
+    hashes.extend(keys.filter(|(_, distinct)| *distinct).map(|(key, _)| hasher.hash_one(&key)));
     Ok(())
 }
 

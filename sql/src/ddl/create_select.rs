@@ -69,6 +69,7 @@ pub async fn begin(
     catalog: &Catalog,
 ) -> Result<PendingTable> {
     check_foreign_keys(create)?;
+    super::stopwords::load(ctx).await?;
     let selected: Vec<ColumnInfo> = query.iter().map(|column| column_from_output(column, ctx)).collect();
     let database = database_name(&create.name, ctx)?;
     // A temporary and a permanent table can have the same name. The query must still read the existing one.
@@ -177,6 +178,7 @@ fn column_from_output(column: &OutputColumn, ctx: &StatementContext) -> ColumnIn
         hidden: false,
         elements: None,
         explicit_collation: source.is_some_and(|source| source.explicit_collation),
+        srid: named.and_then(|source| source.srid),
         state: SchemaState::Public,
     };
     info.ty.not_null = column.ty.not_null;
@@ -192,7 +194,7 @@ fn column_from_output(column: &OutputColumn, ctx: &StatementContext) -> ColumnIn
         // As in MySQL, the column is nullable but has no default.
         Some(source) if source.ty.not_null && !info.ty.not_null => ColumnDefault::None,
         _ if !info.ty.not_null => ColumnDefault::Null,
-        _ if info.ty.is_blob() => ColumnDefault::None,
+        _ if info.ty.is_blob() || info.ty.is_geometry() => ColumnDefault::None,
         _ => match info.ty.family() {
             Family::Enum | Family::Json | Family::Null => ColumnDefault::None,
             Family::Time if ctx.eval.sql_mode.contains(SqlMode::NO_ZERO_DATE) => ColumnDefault::None,

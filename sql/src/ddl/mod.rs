@@ -20,6 +20,8 @@ pub(crate) mod program;
 mod rebuild;
 mod recover;
 mod rename;
+mod spatial_system;
+pub(crate) mod stopwords;
 pub mod table_locks;
 mod temporary;
 #[cfg(test)]
@@ -56,6 +58,9 @@ use rutile_planner::context::StatementContext;
 ///
 /// Returns the statement's MySQL error, or fails on a metadata lock timeout, cancellation or storage error.
 pub async fn execute(statement: &Statement, ctx: &StatementContext, catalog: &Arc<Catalog>) -> Result<()> {
+    if matches!(statement, Statement::CreateTable(_) | Statement::AlterTable(_) | Statement::CreateIndex(_)) {
+        stopwords::load(ctx).await?;
+    }
     match statement {
         Statement::CreateDatabase(create) => database::create(create, ctx, catalog).await,
         Statement::AlterDatabase(alter) => database::alter(alter, ctx, catalog).await,
@@ -77,6 +82,7 @@ pub async fn execute(statement: &Statement, ctx: &StatementContext, catalog: &Ar
         Statement::DropIndex(drop) => alter::drop_index(drop, ctx, catalog).await,
         Statement::CreateView(create) => view::create(create, ctx, catalog).await,
         Statement::DropView(drop) => view::drop(drop, ctx, catalog).await,
+        Statement::SpatialSystem(statement) => spatial_system::execute(statement, ctx, catalog).await,
         Statement::CreateEvent(create) => event::create(create, ctx, catalog).await,
         Statement::AlterEvent(alter) => event::alter(alter, ctx, catalog).await,
         Statement::DropProgram { kind: ProgramKind::Event, if_exists, name } => {

@@ -13,7 +13,7 @@ use rutile_planner::context::StatementContext;
 use super::alter::algorithm::DdlAlgorithm;
 use super::alter::{algorithm, auto_increment, columns};
 use super::definition::foreign_key::ForeignKeyContext;
-use super::definition::{create_table, partition};
+use super::definition::{create_table, index_kind, partition};
 use super::job::progress::ProgressTracker;
 use super::rebuild;
 use super::rebuild::Copier;
@@ -65,6 +65,7 @@ pub fn create(
     if table.partitioning.is_some() {
         return Err(partition::no_temporary());
     }
+    index_kind::check_temporary(&table)?;
     table.id = ctx.temporary.new_id();
     let table = Arc::new(table);
     ctx.temporary.put(Arc::clone(&entry.info), Arc::clone(&table), None);
@@ -89,6 +90,8 @@ pub async fn alter(
     let fk_context = ForeignKeyContext::new(&ctx.schema, &database.name, ctx);
     let altered = alter::alter_table(old, actions, fk_context, ctx)?;
     algorithm::check(actions, &altered)?;
+    altered.conditions.report(ctx);
+    index_kind::check_temporary(&altered.table)?;
     if !altered.table.foreign_keys.is_empty() {
         return Err(foreign_key_not_allowed());
     }

@@ -224,6 +224,7 @@ fn column_info(position: usize, name: &str, column: &OutputColumn, schema: &Info
     let source = source.and_then(|table| Some(table.column(&column.org_name)?.1));
     let default = match source {
         Some(source) if !source.auto_increment => source.default.clone(),
+        _ if column.ty.not_null && column.ty.is_geometry() => ColumnDefault::None,
         _ if column.ty.not_null => ColumnDefault::implicit(&column.ty),
         _ => ColumnDefault::Null,
     };
@@ -243,6 +244,7 @@ fn column_info(position: usize, name: &str, column: &OutputColumn, schema: &Info
         hidden: false,
         elements: None,
         explicit_collation: false,
+        srid: source.and_then(|source| source.srid),
         state: SchemaState::Public,
     }
 }
@@ -252,12 +254,7 @@ fn expand_table_statements(query: &mut Query) {
     fn in_body(body: &mut SetExpr) {
         match body {
             SetExpr::Table(name) => {
-                let table = TableFactor {
-                    name: ObjectName::clone(name),
-                    alias: None,
-                    partitions: Vec::new(),
-                    index_hints: Vec::new(),
-                };
+                let table = TableFactor::new(ObjectName::clone(name));
                 *body = SetExpr::Select(Box::new(Select {
                     items: vec![SelectItem::Wildcard],
                     from: vec![TableRef::Table(table)],

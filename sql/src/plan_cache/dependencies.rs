@@ -8,6 +8,7 @@ use rutile_catalog::model::binding::plain_digest;
 use rutile_catalog::model::{InfoSchema, TableInfo};
 use rutile_catalog::privilege::AccountName;
 use rutile_catalog::statistics::{Statistics, StatsSnapshot};
+use rutile_expr::types::geometry::SpatialSystems;
 use rutile_planner::binder::generic::{ShapedText, TableLookup};
 use rutile_planner::context::{Environment, StatementContext};
 use rutile_planner::plan::{Plan, RoutineUse};
@@ -72,6 +73,8 @@ pub(super) struct Dependencies {
     lookups: Vec<TableLookup>,
     /// The tables that foreign keys connect to those that the plan modifies.
     pub related: Vec<Arc<TableInfo>>,
+    /// Constant folding may have used these definitions.
+    spatial_systems: SpatialSystems,
     statistics: StatsSnapshot,
     /// The last schema version and statistics generation in which the dependencies were found unchanged.
     schema_version: AtomicI64,
@@ -104,6 +107,7 @@ impl Dependencies {
             binding,
             lookups,
             related: related_tables(plan, now.schema),
+            spatial_systems: now.schema.spatial_systems().clone(),
             schema_version: AtomicI64::new(now.schema.version()),
             generation: AtomicU64::new(now.statistics.generation()),
             statistics: statistics_snapshot(plan, now.statistics),
@@ -142,8 +146,10 @@ impl Dependencies {
                 .program(&used.db, used.routine.kind(), &used.routine.name)
                 .is_some_and(|(_, routine)| *routine == used.routine)
         };
-        let is_unchanged =
-            self.lookups.iter().all(resolves_alike) && plan.routines.iter().all(is_same_routine) && {
+        let is_unchanged = self.spatial_systems == *schema.spatial_systems()
+            && self.lookups.iter().all(resolves_alike)
+            && plan.routines.iter().all(is_same_routine)
+            && {
                 let related = related_tables(plan, schema);
                 related.len() == self.related.len()
                     && related.iter().zip(&self.related).all(|(a, b)| is_same_table(a, b))

@@ -201,6 +201,7 @@ impl Frame {
         let strict = strict && settings.sql_mode.is_strict();
         let memory =
             Arc::new(MemoryTracker::with_budget(&self.instance().memory, settings.memory_quota_bytes));
+        let schema = self.schema(session_txn);
         let eval = EvalContext {
             sql_mode: settings.sql_mode,
             time_zone: settings.time_zone.clone(),
@@ -221,10 +222,12 @@ impl Frame {
             row_count: self.row_count,
             div_precision_increment: settings.div_precision_increment,
             group_concat_max_len: settings.group_concat_max_len,
+            max_points_in_geometry: settings.max_points_in_geometry,
             max_allowed_packet: settings.max_allowed_packet,
             default_week_format: settings.default_week_format,
             time_names: settings.plan.time_names,
             cipher_mode: settings.cipher_mode,
+            spatial_systems: schema.spatial_systems().clone(),
             killed: Arc::clone(&self.state.connection.killed),
             stage: Arc::clone(&self.state.connection.stage),
             memory: Arc::clone(&memory),
@@ -240,7 +243,7 @@ impl Frame {
             temporary: Arc::clone(&self.temporary),
             locks: session_txn.lock_holder(),
             lease_expirations: self.instance().catalog.lease().expirations,
-            schema: self.schema(session_txn),
+            schema,
             database: self.database.clone(),
             text: request.text.clone(),
             eval: Arc::new(eval),
@@ -256,6 +259,7 @@ impl Frame {
             write_reservation: Mutex::default(),
             metadata_locks: OnceLock::new(),
             rules: OnceLock::new(),
+            stopwords: OnceLock::new(),
             variable_types: request.variable_types.clone(),
             programs: None,
         }
@@ -282,6 +286,7 @@ impl Frame {
             coprocessor: settings.coprocessor,
             result_cache: settings.result_cache,
             scan_concurrency: settings.scan_concurrency,
+            vector_search_effort: settings.vector_search_effort,
             memory_quota_bytes: settings.memory_quota_bytes,
             recursion_depth_max: settings.recursion_depth_max,
             found_rows: self.client_found_rows,

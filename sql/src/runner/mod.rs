@@ -520,6 +520,7 @@ impl Runner<'_> {
         if let Output::Rows { schema, rows } = output {
             let into = match source {
                 Source::Statement(Statement::Query(query)) => query.into.as_ref(),
+                Source::Statement(Statement::Explain(explain)) => explain.into.as_ref(),
                 _ => None,
             };
             let Some(into) = into else {

@@ -163,6 +163,7 @@ fn text_or_bytes(param_type: ParamType, bytes: &[u8], charset: Charset) -> Datum
             | C::MYSQL_TYPE_LONG_BLOB
             | C::MYSQL_TYPE_BLOB
             | C::MYSQL_TYPE_VECTOR
+            | C::MYSQL_TYPE_GEOMETRY
     );
     match if blob { None } else { charset.decode(bytes) } {
         Some(text) => Datum::String(text.into_owned()),

@@ -172,7 +172,7 @@ fn collation_and_length(metadata: &Metadata, charset: Option<(Charset, u16)>) ->
 fn column_decimals(metadata: &Metadata) -> u8 {
     const NOT_FIXED: u8 = 31;
     let ty = &metadata.ty;
-    let is_text = ty.has_charset() && !ty.unsigned || ty.tp == MysqlType::Json;
+    let is_text = ty.has_charset() && !ty.unsigned && !ty.is_geometry() || ty.tp == MysqlType::Json;
     if is_text && metadata.origin == Origin::Expression { NOT_FIXED } else { ty.decimals }
 }
 
@@ -190,10 +190,7 @@ fn column_flags(metadata: &Metadata, key: KeyFlags) -> ColumnFlags {
     flags.set(F::NO_DEFAULT_VALUE_FLAG, key.no_default);
     flags.set(F::ON_UPDATE_NOW_FLAG, key.on_update_now);
     let is_blob = ty.is_blob() || ty.tp == MysqlType::Json;
-    flags.set(
-        F::BLOB_FLAG,
-        (is_blob && is_stored) || matches!(ty.tp, MysqlType::Geometry | MysqlType::Vector),
-    );
+    flags.set(F::BLOB_FLAG, ((is_blob || ty.is_geometry()) && is_stored) || ty.tp == MysqlType::Vector);
     flags.set(F::UNSIGNED_FLAG, ty.unsigned);
     flags.set(F::ZEROFILL_FLAG, is_stored && (ty.zerofill || ty.tp == MysqlType::Year));
     flags.set(F::ENUM_FLAG, is_stored && ty.tp == MysqlType::Enum);

@@ -159,6 +159,10 @@ impl PrivilegeChecker<'_> {
             Statement::DropTable(drop) if drop.temporary => Ok(()),
             Statement::DropTable(drop) => self.tables(P::DROP, &drop.names),
             Statement::DropView(drop) => drop.names.iter().try_for_each(|name| self.permanent(P::DROP, name)),
+            Statement::SpatialSystem(statement) => {
+                let allowed = self.access.check_global("SUPER or CREATE_SPATIAL_REFERENCE_SYSTEM");
+                allowed.map_err(|_| Error::SrsAccessDenied { command: statement.command() })
+            }
             Statement::RenameTable(pairs) => pairs.iter().try_for_each(|(from, to)| self.rename(from, to)),
             Statement::RecoverTable(recover) => {
                 self.permanent(P::CREATE.or(P::DROP), &recover.table)?;

@@ -116,6 +116,7 @@ impl Session {
                 self.prepared.executing.pop();
                 result
             }
+            Statement::Handler(handler) => Box::pin(self.table_handler(handler, &request, cancel)).await,
             Statement::Call(call) => Box::pin(self.call(call, &request, cancel)).await,
             Statement::Show(_) | Statement::Describe { .. } | Statement::Help(_) => {
                 Box::pin(self.show(&statement, &request, cancel)).await
@@ -221,6 +222,7 @@ impl Session {
         ctx: &Arc<StatementContext>,
     ) -> Result<QueryResult> {
         self.check_statement(statement)?;
+        self.handlers.release_for(statement, self.frame.database.as_deref());
         self.tracker.changed |=
             matches!(statement, Statement::Set(_) | Statement::Prepare { .. } | Statement::Deallocate { .. });
         match statement {
@@ -300,6 +302,7 @@ impl Session {
             | Statement::CreateEvent(_)
             | Statement::AlterEvent(_)
             | Statement::DropProgram { .. }
+            | Statement::SpatialSystem(_)
             | Statement::DropView(_) => return Box::pin(self.execute_ddl(statement, ctx)).await,
             other => return Err(Error::not_supported(statement_name(other))),
         }

@@ -33,6 +33,7 @@ use named_locks::SessionLocks;
 
 pub use self::outcome::{OkInfo, QueryResult, StateChange};
 use self::program::{ProgramCache, ProgramState};
+use self::statement::handler::OpenHandlers;
 use self::statement::set;
 use crate::instance::account_usage::ConnectionGuard;
 use crate::instance::connection::ConnectionHandle;
@@ -65,6 +66,7 @@ pub struct Session {
     /// Prepared statements of this session.
     pub prepared: PreparedStatements,
     programs: ProgramState,
+    handlers: OpenHandlers,
     user: String,
     /// The password has expired and must be changed before any other statement runs.
     password_expired: bool,
@@ -191,6 +193,7 @@ impl Session {
             named_locks,
             prepared: PreparedStatements::default(),
             programs,
+            handlers: OpenHandlers::default(),
             user,
             password_expired: false,
             connection_guard: None,
@@ -537,6 +540,7 @@ impl Session {
         let closed = self.prepared.clear() as u64;
         self.instance.counters.prepared.fetch_sub(closed, Ordering::Relaxed);
         *self.frame.state.variables.write() = SessionVariables::new(self.instance.globals());
+        self.handlers = OpenHandlers::default();
         self.frame.user_vars = Arc::default();
         self.connection.activity.lock().user_vars = Arc::downgrade(&self.frame.user_vars);
         self.frame.state.last_insert_id.store(0, Ordering::Relaxed);

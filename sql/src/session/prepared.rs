@@ -147,6 +147,7 @@ pub fn is_preparable(statement: &Statement) -> bool {
             | Statement::Execute { .. }
             | Statement::Deallocate { .. }
             | Statement::LoadData(_)
+            | Statement::Handler(_)
             | Statement::Xa(_)
             | Statement::Signal(_)
             | Statement::CreateRoutine(_)
@@ -155,6 +156,7 @@ pub fn is_preparable(statement: &Statement) -> bool {
             | Statement::CreateEvent(_)
             | Statement::AlterEvent(_)
             | Statement::DropProgram { .. }
+            | Statement::SpatialSystem(_)
             | Statement::Empty
     )
 }

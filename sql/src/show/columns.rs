@@ -47,9 +47,9 @@ pub fn columns(name: &ObjectName, full: bool, ctx: &StatementContext) -> Result<
     }
     let titles = match full {
         true => {
-            "Field:64 Type:text Collation:64 Null:3 Key:3 Default:text Extra:256 Privileges:154 Comment:text"
+            "Field:64 Type:text Collation:64 Null:3 Key:enum Default:text Extra:256 Privileges:154 Comment:text"
         }
-        false => "Field:64 Type:text Null:3 Key:3 Default:text Extra:256",
+        false => "Field:64 Type:text Null:3 Key:enum Default:text Extra:256",
     };
     Ok(ShowResult::empty(titles).with_rows(rows))
 }
@@ -66,18 +66,19 @@ pub fn indexes(name: &ObjectName, ctx: &StatementContext) -> Result<ShowResult> 
         for (position, part) in index.columns.iter().enumerate() {
             let column = &table.columns[part.offset];
             let (name, expression) = describe::key_part(table, part);
+            let (order, length) = describe::key_order_and_length(index, part);
             rows.push(vec![
                 string(&table.name),
                 uint(u64::from(!index.unique)),
                 string(&index.name),
                 uint(position as u64 + 1),
                 opt_string(name),
-                string(if part.desc { "D" } else { "A" }),
+                order.map_or(Datum::Null, string),
                 uint(ctx.statistics.cardinality(table, index, position)),
-                part.prefix.map_or(Datum::Null, |prefix| uint(u64::from(prefix))),
+                length.map_or(Datum::Null, |length| uint(u64::from(length))),
                 Datum::Null,
                 string(if column.ty.not_null { "" } else { "YES" }),
-                string("BTREE"),
+                string(index.kind.name()),
                 string(""),
                 string(&index.comment),
                 string(if index.invisible { "NO" } else { "YES" }),

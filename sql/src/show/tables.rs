@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rutile_expr::SqlMode;
 use rutile_expr::context::WarningLevel;
 use rutile_expr::types::{Datum, FieldType};
 
@@ -14,6 +15,7 @@ use rutile_error::{Error, Result};
 use rutile_executor::system_tables;
 use rutile_executor::system_tables::{datetime_from_ms, string, uint};
 use rutile_parser::ast::ObjectName;
+use rutile_parser::keywords;
 use rutile_planner::binder;
 use rutile_planner::binder::BindContext;
 use rutile_planner::context::StatementContext;
@@ -129,6 +131,47 @@ fn view_status(database: &str, table: &Arc<TableInfo>, ctx: &StatementContext) -
     row
 }
 
+/// Returns a CREATE statement with its names quoted as `sql_quote_show_create` and `ANSI_QUOTES` request.
+fn definition(mut rest: &str, ctx: &StatementContext) -> Result<Datum> {
+    let quotes_all = ctx.environment.variable(None, "sql_quote_show_create")?.0.as_u64() != Some(0);
+    let quote = if ctx.eval.sql_mode.contains(SqlMode::ANSI_QUOTES) { "\"" } else { "`" };
+    let mut text = String::with_capacity(rest.len());
+    while let Some(start) = rest.find(['`', '\'']) {
+        text.push_str(&rest[..start]);
+        let (token, tail) = rest[start..].split_at(quoted_length(&rest.as_bytes()[start..]));
+        rest = tail;
+        match token.strip_prefix('`').and_then(|token| token.strip_suffix('`')) {
+            None => text.push_str(token),
+            Some(name) if !quotes_all && is_plain_name(name) => text.push_str(name),
+            Some(name) => {
+                text.extend([quote, &name.replace("``", "`").replace(quote, &quote.repeat(2)), quote]);
+            }
+        }
+    }
+    Ok(string(text + rest))
+}
+
+/// Returns the length in bytes of the string literal or quoted name at the start of `text`.
+fn quoted_length(text: &[u8]) -> usize {
+    let mut end = 1;
+    while let Some(&byte) = text.get(end) {
+        end += match byte {
+            b'\\' if text[0] == b'\'' => 2,
+            _ if byte != text[0] => 1,
+            _ if text.get(end + 1) == Some(&byte) => 2,
+            _ => return end + 1,
+        };
+    }
+    text.len()
+}
+
+/// Returns true if a name needs no quotes.
+fn is_plain_name(name: &str) -> bool {
+    name.starts_with(|c: char| c.is_ascii_alphabetic())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$'))
+        && keywords::keyword(name).is_none()
+}
+
 /// Builds the result of SHOW CREATE TABLE.
 ///
 /// # Errors
@@ -145,7 +188,7 @@ pub async fn create_table(name: &ObjectName, ctx: &StatementContext) -> Result<S
     };
     let row = vec![
         string(&table.name),
-        string(show_create::table(&database.info.name, table, next_auto_id, &ctx.eval.time_zone)),
+        definition(&show_create::table(&database.info.name, table, next_auto_id, &ctx.eval.time_zone), ctx)?,
     ];
     Ok(ShowResult::empty("Table:64 Create~Table").with_rows(vec![row]))
 }
@@ -166,8 +209,12 @@ pub fn create_view(name: &ObjectName, ctx: &StatementContext) -> Result<ShowResu
         ctx.eval.warnings.push(WarningLevel::Warning, error.code(), error.to_string());
     }
     let text = show_create::view(database, table, view, ctx.database.as_deref())?;
-    let row =
-        vec![string(&table.name), string(text), string(&view.client_charset), string(view.collation.name())];
+    let row = vec![
+        string(&table.name),
+        definition(&text, ctx)?,
+        string(&view.client_charset),
+        string(view.collation.name()),
+    ];
     Ok(ShowResult::empty("View:64 Create~View character_set_client:32 collation_connection:32")
         .with_rows(vec![row]))
 }
@@ -179,6 +226,7 @@ pub fn create_view(name: &ObjectName, ctx: &StatementContext) -> Result<ShowResu
 /// Fails with `BadDb` if the database does not exist.
 pub fn create_database(name: &str, if_not_exists: bool, ctx: &StatementContext) -> Result<ShowResult> {
     let entry = ctx.schema.database(name).ok_or_else(|| Error::BadDb { db: name.into() })?;
-    let row = vec![string(&entry.info.name), string(show_create::database(&entry.info, if_not_exists))];
+    let row =
+        vec![string(&entry.info.name), definition(&show_create::database(&entry.info, if_not_exists), ctx)?];
     Ok(ShowResult::empty("Database:64 Create~Database").with_rows(vec![row]))
 }

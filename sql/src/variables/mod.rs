@@ -20,7 +20,7 @@ use rutile_planner::context::{IsolationLevel, PlanSettings, VariableScope};
 /// A variable's value.
 #[derive(Debug, Clone, PartialEq)]
 pub enum VariableValue {
-    /// Used only by `CharsetOrNull` variables.
+    /// Used only by `CharsetOrNull` and `TextOrNull` variables.
     Null,
     /// ON or OFF.
     Bool(bool),
@@ -103,7 +103,7 @@ fn default_of(variable: &Variable) -> VariableValue {
         VariableKind::Double(..) => {
             VariableValue::Double(text.parse().expect("default of a numeric variable is a number"))
         }
-        VariableKind::CharsetOrNull if text == "NULL" => VariableValue::Null,
+        VariableKind::CharsetOrNull | VariableKind::TextOrNull if text == "NULL" => VariableValue::Null,
         _ => VariableValue::text(text),
     }
 }
@@ -177,7 +177,8 @@ pub fn coerce(
         VariableKind::Set(words) => {
             as_word_set(datum, words).map(VariableValue::text).ok_or_else(wrong_value)
         }
-        VariableKind::Text => match datum {
+        VariableKind::Text | VariableKind::TextOrNull => match datum {
+            Datum::Null if variable.kind == VariableKind::TextOrNull => Ok(VariableValue::Null),
             Datum::Null => Err(wrong_value()),
             _ => Ok(VariableValue::text(format_datum(datum))),
         },
@@ -390,6 +391,8 @@ pub struct SessionSettings {
     pub result_cache: bool,
     /// `rutile_scan_concurrency`
     pub scan_concurrency: usize,
+    /// `mhnsw_ef_search`
+    pub vector_search_effort: usize,
     /// `rutile_mem_quota_query`
     pub memory_quota_bytes: usize,
     /// `cte_max_recursion_depth`
@@ -410,6 +413,8 @@ pub struct SessionSettings {
     pub max_allowed_packet: u64,
     /// `group_concat_max_len`
     pub group_concat_max_len: u64,
+    /// `max_points_in_geometry`
+    pub max_points_in_geometry: u32,
     /// `div_precision_increment`
     pub div_precision_increment: u8,
     /// `default_week_format`
@@ -536,6 +541,7 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
         time_names: Locale::find(get("lc_time_names").as_str()).unwrap_or(Locale::english()),
         select_limit_rows: number("sql_select_limit"),
         safe_updates: get("sql_safe_updates").is_on(),
+        auto_is_null: get("sql_auto_is_null").is_on(),
     };
     SessionSettings {
         plan: Arc::new(plan),
@@ -554,6 +560,7 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
         coprocessor: get("rutile_coprocessor").is_on(),
         result_cache: get("rutile_result_cache").is_on(),
         scan_concurrency: number("rutile_scan_concurrency") as usize,
+        vector_search_effort: number("mhnsw_ef_search") as usize,
         memory_quota_bytes: number("rutile_mem_quota_query") as usize,
         recursion_depth_max: number("cte_max_recursion_depth"),
         read_from: match get("rutile_replica_read").as_str() {
@@ -568,6 +575,7 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
         max_execution_ms: number("max_execution_time"),
         max_allowed_packet: number("max_allowed_packet"),
         group_concat_max_len: number("group_concat_max_len"),
+        max_points_in_geometry: number("max_points_in_geometry") as u32,
         div_precision_increment: number("div_precision_increment") as u8,
         default_week_format: number("default_week_format") as u8,
         max_error_count: number("max_error_count") as usize,
@@ -660,8 +668,8 @@ mod tests {
             set("transaction_isolation", Datum::from("read-committed")),
             Ok(VariableValue::text("READ-COMMITTED"))
         );
-        assert_eq!(set("sql_auto_is_null", Datum::Int(0)), Ok(VariableValue::Bool(false)));
-        assert_eq!(set("sql_auto_is_null", Datum::Int(1)).unwrap_err().code(), 1235);
+        assert_eq!(set("innodb_deadlock_detect", Datum::Int(1)), Ok(VariableValue::Bool(true)));
+        assert_eq!(set("innodb_deadlock_detect", Datum::Int(0)).unwrap_err().code(), 1235);
         let trace = |value| set("optimizer_trace", value).map(|set| set.show());
         assert_eq!(trace(Datum::from("ENABLED=on")).unwrap(), "enabled=on,one_line=off");
         assert_eq!(trace(Datum::from("one_line=on,default")).unwrap(), "enabled=off,one_line=off");

@@ -29,6 +29,8 @@ async fn main() -> Result<()> {
     let mut chosen: Vec<PathBuf> = args.map(PathBuf::from).collect();
     if chosen.is_empty() {
         chosen = files(&cases_dir())?;
+        let is_extension = |text: String| text.lines().any(|line| line == "# Not supported by MySQL.");
+        chosen.retain(|file| peer.is_none() || !std::fs::read_to_string(file).is_ok_and(is_extension));
     }
     let mut failed = 0;
     for file in &chosen {

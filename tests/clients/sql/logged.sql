@@ -88,6 +88,13 @@ SET sql_generate_invisible_primary_key = OFF;
 INSERT INTO generated_key VALUES (1), (2);
 UPDATE generated_key SET a = a + 1;
 
+-- Geometry columns, with a SPATIAL index.
+CREATE TABLE shapes (id INT PRIMARY KEY, p POINT NOT NULL SRID 4326, g GEOMETRY, c GEOMCOLLECTION, SPATIAL KEY (p));
+INSERT INTO shapes VALUES (1, ST_GeomFromText('POINT(0 0)', 4326), LineString(Point(0, 0), Point(2, 2)), GeomCollection()),
+  (2, ST_GeomFromText('POINT(2 8)', 4326), NULL, MultiPoint(Point(2, 2)));
+UPDATE shapes SET g = ST_Envelope(g);
+DELETE FROM shapes WHERE id = 2;
+
 -- Stored programs, views and accounts. The replica must not fire the trigger again.
 CREATE FUNCTION twice(x INT) RETURNS INT DETERMINISTIC SQL SECURITY INVOKER RETURN x * 2;
 CREATE SQL SECURITY INVOKER VIEW names AS SELECT id, name FROM parent;

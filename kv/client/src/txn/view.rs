@@ -137,6 +137,17 @@ impl ReadView {
         self.txn.as_ref().is_some_and(|txn| txn.with_buffer(|buffer| writes(buffer) || corrections(buffer)))
     }
 
+    /// Returns the keys in a range that the transaction has put, or `None` if it has written `keys_max` keys or more
+    /// there.
+    #[must_use]
+    pub fn written_keys(&self, range: &KeyRange, keys_max: usize) -> Option<Vec<Bytes>> {
+        let Some(txn) = &self.txn else { return Some(Vec::new()) };
+        let (writes, more) = txn.with_buffer(|buffer| {
+            buffer.page(range, false, keys_max.max(1), buffer.read_savepoint(self.before_statement))
+        });
+        more.is_none().then(|| writes.into_iter().filter_map(|(key, value)| value.map(|_| key)).collect())
+    }
+
     /// Runs a coprocessor plan in the stores over sorted, non-overlapping ranges. Buffered writes are **not**
     /// visible to it.
     #[must_use]

@@ -52,6 +52,9 @@ impl Migration {
                 )
                 .await?;
         }
+        if !self.source.is_mariadb {
+            copy_spatial_systems(&mut conns[0], target).await?;
+        }
         self.create(&mut conns[0], target, "TABLE", &tables).await?;
         // Views may call functions.
         for kind in [ProgramKind::Function, ProgramKind::Procedure] {
@@ -156,6 +159,19 @@ impl Migration {
         self.progress.print_line(&format!("checksums agree: {rows} rows of {} tables", tables.len()));
         Ok(())
     }
+}
+
+/// Creates the spatial reference systems that columns of the source use and the target lacks.
+async fn copy_spatial_systems(source: &mut Conn, target: &mut Conn) -> Result<()> {
+    let query = "SELECT CONCAT('CREATE SPATIAL REFERENCE SYSTEM IF NOT EXISTS ', srs_id, ' NAME ', QUOTE(srs_name), \
+                 ' DEFINITION ', QUOTE(definition), IFNULL(CONCAT(' ORGANIZATION ', QUOTE(organization), \
+                 ' IDENTIFIED BY ', organization_coordsys_id), ''), ' DESCRIPTION ', QUOTE(IFNULL(description, ''))) \
+                 FROM information_schema.st_spatial_reference_systems \
+                 WHERE srs_id IN (SELECT srs_id FROM information_schema.st_geometry_columns WHERE srs_id > 0)";
+    for statement in source.query::<String, _>(query).await? {
+        target.query_drop(statement).await?;
+    }
+    Ok(())
 }
 
 fn append_line(row: Row, encodings: &[ColumnEncoding], line: &mut Vec<u8>) {

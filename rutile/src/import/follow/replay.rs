@@ -325,6 +325,8 @@ fn changed_databases<'a>(statement: &'a Statement, current: &'a str) -> Vec<&'a 
         Statement::CreateDatabase(create) => return vec![&create.name],
         Statement::AlterDatabase(alter) => return vec![alter.name.as_deref().unwrap_or(current)],
         Statement::DropDatabase(drop) => return vec![&drop.name],
+        // A spatial reference system belongs to no database.
+        Statement::SpatialSystem(_) => return vec![""],
         Statement::CreateTable(create) => vec![&create.name],
         Statement::CreateView(create) => vec![&create.name],
         Statement::AlterTable(alter) => vec![&alter.table],

@@ -6,7 +6,9 @@ use rutile_expr::types::field_type::NOT_FIXED_DECIMALS;
 use rutile_expr::types::{Collation, FieldType, MysqlType};
 
 use crate::model::partition::PartitionInput;
-use crate::model::{ColumnDefault, ColumnInfo, IndexColumnInfo, Partitioning, TableInfo};
+use crate::model::{
+    ColumnDefault, ColumnInfo, IndexColumnInfo, IndexInfo, IndexKind, Partitioning, TableInfo,
+};
 
 /// Returns the bare type name, such as `int` or `varchar`.
 pub fn data_type(ty: &FieldType) -> &'static str {
@@ -42,7 +44,7 @@ pub fn data_type(ty: &FieldType) -> &'static str {
         MysqlType::Enum => "enum",
         MysqlType::Set => "set",
         MysqlType::Json => "json",
-        MysqlType::Geometry => "geometry",
+        MysqlType::Geometry => rutile_expr::types::geometry::type_name(ty.geometry),
         MysqlType::Vector => "vector",
     }
 }
@@ -296,12 +298,24 @@ pub fn key(table: &TableInfo, offset: usize) -> &'static str {
             return "PRI";
         }
     }
-    let starts_with_column =
-        |index: &&std::sync::Arc<crate::model::IndexInfo>| index.columns[0].offset == offset;
+    let starts_with_column = |index: &&std::sync::Arc<IndexInfo>| index.columns[0].offset == offset;
     if public().filter(starts_with_column).any(|index| index.unique && index.columns.len() == 1) {
         return "UNI";
     }
     if public().any(|index| starts_with_column(&index)) { "MUL" } else { "" }
+}
+
+/// Returns the `Collation` and `Sub_part` columns of SHOW INDEX for a key part.
+pub fn key_order_and_length(
+    index: &IndexInfo,
+    part: &IndexColumnInfo,
+) -> (Option<&'static str>, Option<u32>) {
+    match index.kind {
+        IndexKind::FullText(_) => (None, None),
+        // MySQL shows the size of a bounding rectangle.
+        IndexKind::Spatial(_) => (Some("A"), Some(32)),
+        IndexKind::BTree | IndexKind::Vector(_) => (Some(if part.desc { "D" } else { "A" }), part.prefix),
+    }
 }
 
 /// `CHARACTER_MAXIMUM_LENGTH` and `CHARACTER_OCTET_LENGTH`.

@@ -7,7 +7,9 @@ use rutile_expr::types::{Charset, Collation, MysqlType};
 
 use super::describe::{column_type, default_clause, on_update_clause, quote, quote_name, table_options};
 use super::show_partitions;
-use crate::model::{ColumnInfo, DatabaseInfo, IndexInfo, TableInfo, ViewInfo};
+use crate::model::{
+    ColumnInfo, DatabaseInfo, FullTextParser, IndexInfo, IndexKind, TableInfo, VectorMetric, ViewInfo,
+};
 use crate::table::foreign_key;
 use rutile_error::Result;
 use rutile_parser::ast::Statement;
@@ -80,6 +82,20 @@ pub fn view(database: &str, table: &TableInfo, view: &ViewInfo, current: Option<
     Ok(sql)
 }
 
+/// Returns the statement that creates a spatial reference system if its SRID is not in use.
+pub fn spatial_system(srid: u32, definition: &rutile_expr::types::geometry::SrsDefinition) -> String {
+    let (name, wkt) = (quote(&definition.name), quote(&definition.wkt));
+    let mut sql =
+        format!("CREATE SPATIAL REFERENCE SYSTEM IF NOT EXISTS {srid} NAME {name} DEFINITION {wkt}");
+    if let Some((organization, id)) = &definition.organization {
+        let _ = write!(sql, " ORGANIZATION {} IDENTIFIED BY {id}", quote(organization));
+    }
+    if let Some(description) = &definition.description {
+        let _ = write!(sql, " DESCRIPTION {}", quote(description));
+    }
+    sql
+}
+
 fn column_line(table: &TableInfo, column: &ColumnInfo, zone: &TimeZone) -> String {
     let ty = &column.ty;
     let mut line = format!("  {} {}", quote_name(&column.name), column_type(ty));
@@ -104,6 +120,9 @@ fn column_line(table: &TableInfo, column: &ColumnInfo, zone: &TimeZone) -> Strin
     } else if ty.tp == MysqlType::Timestamp {
         line.push_str(" NULL");
     }
+    if let Some(srid) = column.srid {
+        let _ = write!(line, " /*!80003 SRID {srid} */");
+    }
     if let Some(default) = default_clause(column, zone) {
         let _ = write!(line, " {default}");
     }
@@ -126,7 +145,8 @@ fn index_line(table: &TableInfo, index: &IndexInfo) -> String {
     let mut line = match (index.primary, index.unique) {
         (true, _) => "  PRIMARY KEY".to_string(),
         (_, true) => format!("  UNIQUE KEY {}", quote_name(&index.name)),
-        _ => format!("  KEY {}", quote_name(&index.name)),
+        _ if index.kind.is_btree() => format!("  KEY {}", quote_name(&index.name)),
+        _ => format!("  {} KEY {}", index.kind.name(), quote_name(&index.name)),
     };
     let columns: Vec<String> = index
         .columns
@@ -155,6 +175,20 @@ fn index_line(table: &TableInfo, index: &IndexInfo) -> String {
     }
     if index.invisible {
         line.push_str(" /*!80000 INVISIBLE */");
+    }
+    match &index.kind {
+        IndexKind::FullText(options) if options.parser == FullTextParser::Ngram => {
+            line.push_str(" /*!50100 WITH PARSER `ngram` */ ");
+        }
+        IndexKind::Vector(options) => {
+            if let Some(m) = options.m {
+                let _ = write!(line, " `M`='{m}'");
+            }
+            if options.metric == VectorMetric::Cosine {
+                line.push_str(" `DISTANCE`='cosine'");
+            }
+        }
+        _ => {}
     }
     line
 }

@@ -12,6 +12,7 @@
 //! m/s server_id             ServerEntry as JSON: an SQL server and the definitions it may use
 //! m/a                       last schema version that changed accounts, decimal
 //! m/b                       Bindings as JSON: global plan bindings
+//! m/q                       SpatialSystems as JSON: created and dropped spatial reference systems
 //! m/c version               SchemaDiff as JSON, for recent schema versions
 //! m/j job_id                DdlJob as JSON: a running or finished DDL job
 //! m/p job_id                JobProgress as JSON
@@ -24,6 +25,8 @@
 //! ```
 //!
 //! The record of a table with triggers starts with `triggers:`. A release that would not fire them cannot decode it.
+//! Likewise, `gated:` keeps a table or a job from a release that would not validate its geometry columns, or would
+//! take its FULLTEXT, SPATIAL or VECTOR indexes for ordered ones.
 //!
 //! Accounts are stored as JSON at `m_account/` user NUL host. [`rutile_proto::reserved`] lists the prefixes of
 //! the other modules.
@@ -39,6 +42,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rutile_client::{Client, KeyRange, ReadView, ScanOptions, Snapshot, Transaction, TxnOptions};
+use rutile_expr::types::geometry::SpatialSystems;
 use rutile_proto::codec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -47,6 +51,7 @@ use self::schema_diff::{SchemaDiff, VERSIONS_MAX};
 use super::model::{CatalogChange, DatabaseId, DatabaseInfo, ProgramKey, StoredProgram, TableId, TableInfo};
 use crate::metadata_lock::VersionsInUse;
 use crate::model::binding::Bindings;
+use crate::model::features;
 use crate::model::job::{ControlRequest, DdlJob, JobId, JobProgress, Subtasks};
 use crate::privilege::{Account, AccountName, AccountSet};
 use rutile_error::{Error, Result};
@@ -56,11 +61,14 @@ const UPDATE_RETRIES_MAX: u32 = 10;
 const VERSION_KEY: &[u8] = b"m/v";
 const LAST_ID_KEY: &[u8] = b"m/n";
 const BINDINGS_KEY: &[u8] = b"m/b";
+const SPATIAL_SYSTEMS_KEY: &[u8] = b"m/q";
 const DATABASE_PREFIX: &[u8] = b"m/d";
 const TABLE_PREFIX: &[u8] = b"m/t";
 const PROGRAM_PREFIX: &[u8] = b"m/r";
 /// The start of the record of a table with triggers.
 const TRIGGERS_MARKER: &[u8] = b"triggers:";
+/// The start of any other record with a table definition that needs one of the [`features`].
+const GATED_MARKER: &[u8] = b"gated:";
 const DROPPED_PREFIX: &[u8] = b"m/g";
 const SERVER_PREFIX: &[u8] = b"m/s";
 const SCHEMA_DIFF_PREFIX: &[u8] = b"m/c";
@@ -74,8 +82,8 @@ const ACCOUNTS_VERSION_KEY: &[u8] = b"m/a";
 pub const ACCOUNT_PREFIX: &[u8] = rutile_proto::reserved::ACCOUNTS;
 
 /// Key prefixes of the records included in a backup. Databases come before programs and tables.
-pub const BACKUP_PREFIXES: [&[u8]; 5] =
-    [BINDINGS_KEY, DATABASE_PREFIX, PROGRAM_PREFIX, TABLE_PREFIX, ACCOUNT_PREFIX];
+pub const BACKUP_PREFIXES: [&[u8]; 6] =
+    [BINDINGS_KEY, DATABASE_PREFIX, SPATIAL_SYSTEMS_KEY, PROGRAM_PREFIX, TABLE_PREFIX, ACCOUNT_PREFIX];
 
 /// Returns the change that recreates a backed-up record, or `None` for any other key.
 ///
@@ -93,6 +101,7 @@ pub fn change_from_record(key: &[u8], value: &[u8]) -> Result<Option<CatalogChan
             CatalogChange::PutAccount(Arc::new(Account::decode(value)?))
         }
         None if key == BINDINGS_KEY => CatalogChange::PutBindings(decode(key, value)?),
+        None if key == SPATIAL_SYSTEMS_KEY => CatalogChange::PutSpatialSystems(decode(key, value)?),
         None => return Ok(None),
     }))
 }
@@ -181,7 +190,8 @@ pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>> {
 ///
 /// Fails if the record is corrupt.
 pub fn decode<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T> {
-    serde_json::from_slice(value.strip_prefix(TRIGGERS_MARKER).unwrap_or(value)).map_err(|error| {
+    let unmarked = value.strip_prefix(TRIGGERS_MARKER).or_else(|| value.strip_prefix(GATED_MARKER));
+    serde_json::from_slice(unmarked.unwrap_or(value)).map_err(|error| {
         Error::internal(format!("the catalog record at {} is corrupt: {error}", hex::encode(key)))
     })
 }
@@ -385,6 +395,16 @@ pub async fn bindings(snapshot: &Snapshot) -> Result<Arc<Bindings>> {
     stored.map_or_else(|| Ok(Arc::default()), |value| decode(BINDINGS_KEY, &value).map(Arc::new))
 }
 
+/// Loads the spatial reference systems.
+///
+/// # Errors
+///
+/// Fails if the read fails or the record is corrupt.
+pub async fn spatial_systems(snapshot: &Snapshot) -> Result<SpatialSystems> {
+    let stored = snapshot.get(SPATIAL_SYSTEMS_KEY).await?;
+    stored.map_or_else(|| Ok(SpatialSystems::default()), |value| decode(SPATIAL_SYSTEMS_KEY, &value))
+}
+
 fn account_key(name: &AccountName) -> Vec<u8> {
     [ACCOUNT_PREFIX, name.user.as_bytes(), b"\0", name.host.as_bytes()].concat()
 }
@@ -473,6 +493,8 @@ impl<'a> Meta<'a> {
         let mut record = encode(table)?;
         if !table.triggers.is_empty() {
             record = [TRIGGERS_MARKER, &record].concat();
+        } else if features::is_gated(table) {
+            record = [GATED_MARKER, &record].concat();
         }
         Ok(self.txn.put(id_key(TABLE_PREFIX, &[database.0, table.id.0]), record)?)
     }
@@ -524,6 +546,13 @@ impl<'a> Meta<'a> {
         Ok(self.txn.put(BINDINGS_KEY.to_vec(), encode(bindings)?)?)
     }
 
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
+    pub fn put_spatial_systems(&self, systems: &SpatialSystems) -> Result<()> {
+        Ok(self.txn.put(SPATIAL_SYSTEMS_KEY.to_vec(), encode(systems)?)?)
+    }
+
     /// Enables or disables the binary log.
     ///
     /// # Errors
@@ -560,7 +589,11 @@ impl<'a> Meta<'a> {
     ///
     /// Fails if the transaction rejects the write.
     pub fn put_job(&self, job: &DdlJob) -> Result<()> {
-        Ok(self.txn.put(id_key(JOB_PREFIX, &[job.id.0]), encode(job)?)?)
+        let mut record = encode(job)?;
+        if job.work.as_ref().is_some_and(|work| features::is_gated(&work.target)) {
+            record = [GATED_MARKER, &record].concat();
+        }
+        Ok(self.txn.put(id_key(JOB_PREFIX, &[job.id.0]), record)?)
     }
 
     /// Reads a job's record.

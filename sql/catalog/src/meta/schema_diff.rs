@@ -23,6 +23,8 @@ pub struct SchemaDiff {
     tables: BTreeSet<(i64, i64)>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     programs: BTreeSet<ProgramKey>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    spatial_systems: bool,
     /// Set if this version enables or disables the binary log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub binlog: Option<bool>,
@@ -49,6 +51,7 @@ impl SchemaDiff {
                     diff.programs.insert(ProgramKey::new(*database, program.kind(), &program.name));
                 }
                 CatalogChange::DropProgram(key) => drop(diff.programs.insert(key.clone())),
+                CatalogChange::PutSpatialSystems(_) => diff.spatial_systems = true,
                 CatalogChange::Log(statement) => diff.logged.push(LoggedStatement::clone(statement)),
                 CatalogChange::SetBinlog(enabled) => diff.binlog = Some(*enabled),
                 CatalogChange::PutAccount(_)
@@ -104,6 +107,9 @@ pub async fn changes_since(
             Some(program) => puts.push(CatalogChange::PutProgram(key.database, program)),
             None => changes.push(CatalogChange::DropProgram(key)),
         }
+    }
+    if versions.iter().any(|diff| diff.spatial_systems) {
+        puts.push(CatalogChange::PutSpatialSystems(meta::spatial_systems(snapshot).await?));
     }
     // Apply removals first, because a name may have moved from one object to another.
     changes.extend(puts);

@@ -6,6 +6,8 @@
 pub mod binding;
 pub mod engine;
 pub mod event;
+pub(crate) mod features;
+mod index;
 pub mod job;
 mod logged_statement;
 pub mod partition;
@@ -20,6 +22,10 @@ use rutile_expr::convert::assignment::implicit_default;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, Time, TimeZone, format};
 use serde::{Deserialize, Serialize};
 
+pub use self::index::{
+    FullTextOptions, FullTextParser, IndexColumnInfo, IndexInfo, IndexKind, Stopwords, Surface, VectorMetric,
+    VectorOptions,
+};
 pub use self::logged_statement::LoggedStatement;
 pub use self::partition::{PartitionInfo, Partitioning};
 pub use self::program::{ProgramKey, ProgramKind, StoredProgram};
@@ -393,6 +399,9 @@ pub struct ColumnInfo {
     /// the table's.
     #[serde(default)]
     pub explicit_collation: bool,
+    /// The SRID attribute of a geometry column, which all its values must have.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub srid: Option<u32>,
     pub state: SchemaState,
 }
 
@@ -474,53 +483,6 @@ pub struct GeneratedColumn {
     pub stored: bool,
 }
 
-/// An index.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IndexInfo {
-    pub id: IndexId,
-    /// `PRIMARY` for the primary key.
-    pub name: String,
-    pub columns: Vec<IndexColumnInfo>,
-    pub unique: bool,
-    pub primary: bool,
-    pub invisible: bool,
-    pub comment: String,
-    /// The declared index type (`USING BTREE` or `USING HASH`), if any.
-    pub using: Option<String>,
-    /// Whether the index was created implicitly for a foreign key. It is dropped once another index can
-    /// support the key.
-    #[serde(default)]
-    pub generated: bool,
-    /// Whether all columns of a non-integer primary key can be read from the entries. It is false for an index
-    /// that was created while the cluster had an older release.
-    #[serde(default)]
-    pub covers_primary_key: bool,
-    pub state: SchemaState,
-}
-
-impl IndexInfo {
-    /// Returns whether this is a multi-valued index, in which a row has any number of entries.
-    pub fn is_multi_valued(&self) -> bool {
-        self.columns.iter().any(|part| part.multi)
-    }
-
-    /// Returns whether the index starts with these columns, in this order and without prefixes.
-    pub fn starts_with(&self, columns: &[ColumnId]) -> bool {
-        self.columns.len() >= columns.len()
-            && !self.is_multi_valued()
-            && self
-                .columns
-                .iter()
-                .zip(columns)
-                .all(|(part, column)| part.column == *column && part.prefix.is_none())
-    }
-
-    /// Returns whether the index can support a foreign key on these columns. Descending key parts cannot.
-    pub fn supports_foreign_key(&self, columns: &[ColumnId]) -> bool {
-        self.starts_with(columns) && !self.columns[..columns.len()].iter().any(|part| part.desc)
-    }
-}
-
 /// The change that a statement made to a table's counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableDelta {
@@ -529,20 +491,6 @@ pub struct TableDelta {
     pub rows: i64,
     /// Rows inserted, updated and deleted.
     pub modified: u64,
-}
-
-/// One column of an index.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IndexColumnInfo {
-    pub column: ColumnId,
-    /// Position in `TableInfo::columns`, updated when columns move.
-    pub offset: usize,
-    /// Prefix length in characters, or in bytes for a binary column.
-    pub prefix: Option<u32>,
-    pub desc: bool,
-    /// Whether this is a multi-valued key part, with one entry per array element.
-    #[serde(default)]
-    pub multi: bool,
 }
 
 /// A CHECK constraint.

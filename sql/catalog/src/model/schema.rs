@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use ahash::AHashMap;
+use rutile_expr::types::geometry::SpatialSystems;
 
 use super::{
     DatabaseId, DatabaseInfo, IndexId, LoggedStatement, ProgramKey, ProgramKind, Referrer, SchemaState,
@@ -42,6 +43,8 @@ pub enum CatalogChange {
     DropAccount(AccountName),
     /// Replaces all global plan bindings.
     PutBindings(Arc<Bindings>),
+    /// Replaces the spatial reference systems.
+    PutSpatialSystems(SpatialSystems),
     /// Creates or updates a DDL job record.
     PutJob(Arc<DdlJob>),
     /// Enables or disables the binary log. Every SQL server must support `Feature::ChangeFeed`.
@@ -79,6 +82,7 @@ pub struct InfoSchema {
     accounts: Arc<AccountSet>,
     /// Global plan bindings.
     bindings: Arc<Bindings>,
+    spatial_systems: SpatialSystems,
     binlog_enabled: bool,
     /// Foreign keys by parent table, computed on first use.
     pub(crate) referrers: OnceLock<Arc<AHashMap<TableId, Vec<Referrer>>>>,
@@ -163,6 +167,17 @@ impl InfoSchema {
         &self.bindings
     }
 
+    /// Returns this snapshot with its spatial reference systems replaced.
+    #[must_use]
+    pub fn with_spatial_systems(self, spatial_systems: SpatialSystems) -> Self {
+        Self { spatial_systems, ..self }
+    }
+
+    /// Returns the spatial reference systems.
+    pub fn spatial_systems(&self) -> &SpatialSystems {
+        &self.spatial_systems
+    }
+
     /// Returns this snapshot with the binary log enabled or disabled.
     #[must_use]
     pub fn with_binlog(self, binlog_enabled: bool) -> Self {
@@ -231,6 +246,7 @@ impl InfoSchema {
                 Arc::make_mut(&mut self.accounts).remove(name);
             }
             CatalogChange::PutBindings(bindings) => self.bindings = Arc::clone(bindings),
+            CatalogChange::PutSpatialSystems(systems) => self.spatial_systems = systems.clone(),
             CatalogChange::SetBinlog(enabled) => self.binlog_enabled = *enabled,
             CatalogChange::DropIndexData(..)
             | CatalogChange::DropData(_)

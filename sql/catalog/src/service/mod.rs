@@ -35,8 +35,10 @@ use crate::meta::schema_diff;
 use crate::meta::schema_diff::SchemaDiff;
 use crate::metadata_lock::{MetadataLocks, SchemaPin, TransactionSchema};
 use crate::model::binding::Bindings;
+use crate::model::features;
 use crate::model::job::{DdlJob, JobId};
 use crate::privilege::AccountSet;
+use crate::table::index_kind::vector::VectorIndexes;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 
@@ -55,6 +57,8 @@ const REFRESH_CHANGING_MS: u64 = 10;
 const FAST_REFRESH_PERIOD: Duration = Duration::from_secs(3);
 /// Interval between checks for schema changes and table locks abandoned by dead servers.
 const RECOVER_MS: u64 = 2_000;
+/// Interval between checks for vector indexes that need maintenance.
+const VECTOR_MAINTENANCE_MS: u64 = 100;
 /// Maximum time that a statement waits for an expired schema lease to be renewed.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for deregistering the server at shutdown.
@@ -94,6 +98,7 @@ pub struct Catalog {
     next_job: AtomicU64,
     active_changes: ActiveChanges,
     pub job_counters: JobCounters,
+    pub vector_indexes: VectorIndexes,
     /// When the version of `current` was installed.
     installed_at: Mutex<Instant>,
     /// Version of the accounts in `current`.
@@ -123,6 +128,7 @@ impl Catalog {
             next_job: AtomicU64::new(1),
             active_changes: ActiveChanges::default(),
             job_counters: JobCounters::default(),
+            vector_indexes: VectorIndexes::default(),
             change_lock: tokio::sync::Mutex::new(()),
             stop: CancellationToken::new(),
             deregistered: CancellationToken::new(),
@@ -132,6 +138,7 @@ impl Catalog {
             bootstrap::create(&catalog).await?;
         }
         tokio::spawn(Arc::clone(&catalog).recover());
+        tokio::spawn(Arc::clone(&catalog).maintain_vector_indexes());
         Ok(catalog)
     }
 
@@ -246,6 +253,7 @@ impl Catalog {
         });
         let schema = InfoSchema::new(loaded.version, system_schema::databases().chain(stored));
         let schema = schema.with_binlog(meta::binlog::is_enabled(&snapshot).await?);
+        let schema = schema.with_spatial_systems(meta::spatial_systems(&snapshot).await?);
         let (bindings, programs) = (meta::bindings(&snapshot).await?, meta::programs(&snapshot).await?);
         self.install(schema.with_accounts(accounts).with_bindings(bindings).with_programs(programs));
         Ok(())
@@ -374,6 +382,15 @@ impl Catalog {
             if changes.is_empty() {
                 txn.rollback().await?;
                 return Ok(schema);
+            }
+            for needed in features::introduced(&changes, &schema) {
+                if !self.all_servers_support(needed.feature).await? {
+                    txn.rollback().await?;
+                    let name = needed.name;
+                    return Err(Error::not_supported(format!(
+                        "{name} while a SQL server of an older release is running"
+                    )));
+                }
             }
             let version = version + 1;
             let changes = stamp(changes, version);
@@ -636,6 +653,14 @@ impl Catalog {
             {
                 tracing::warn!(%error, "failed to roll back an abandoned schema change");
             }
+        }
+    }
+
+    /// Periodically starts the maintenance of the vector indexes that this server has used.
+    async fn maintain_vector_indexes(self: Arc<Self>) {
+        let interval = Duration::from_millis(VECTOR_MAINTENANCE_MS);
+        while self.stop.run_until_cancelled(tokio::time::sleep(interval)).await.is_some() {
+            self.vector_indexes.start_maintenance(&self.snapshot(), &self.client, &self.stop);
         }
     }
 

@@ -75,6 +75,7 @@ pub fn write(meta: &Meta<'_>, schema: &InfoSchema, changes: &[CatalogChange]) ->
             CatalogChange::PutAccount(account) => meta.put_account(account)?,
             CatalogChange::DropAccount(name) => meta.delete_account(name)?,
             CatalogChange::PutBindings(bindings) => meta.put_bindings(bindings)?,
+            CatalogChange::PutSpatialSystems(systems) => meta.put_spatial_systems(systems)?,
             CatalogChange::SetBinlog(enabled) => meta.set_binlog(*enabled)?,
             // The statement is stored in the schema diff.
             CatalogChange::Log(_) => {}

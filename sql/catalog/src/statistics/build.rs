@@ -20,8 +20,9 @@ use super::model::{
 };
 use super::mysql_histogram;
 use super::sample::RowSample;
-use crate::model::{ColumnId, ColumnInfo, HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
+use crate::model::{ColumnId, ColumnInfo, HandleKind, IndexInfo, TableInfo};
 use crate::table::constraint::origin_default;
+use crate::table::index_kind::spatial;
 use crate::table::row;
 use rutile_error::Result;
 
@@ -96,8 +97,7 @@ fn index_stats(index: &IndexInfo, ranks: &Ranks, reader: &SampleReader<'_>) -> R
         stats.ndvs.push(estimate_ndv(occurrences, sample.sample_rate()).max(1.0));
     }
     // Quantiles hold whole values, so they end at the first key part that does not.
-    let is_whole = |part: &&IndexColumnInfo| part.prefix.is_none() && !part.multi;
-    let whole = &index.columns[..index.columns.iter().take(parts.len()).take_while(is_whole).count()];
+    let whole = &index.columns[..index.leading_columns().count().min(parts.len())];
     if whole.len() < 2 {
         return Ok(stats);
     }
@@ -134,7 +134,13 @@ struct SampleReader<'a> {
 impl SampleReader<'_> {
     /// Returns a column value, truncated if it is long, and its key.
     fn short_value(&self, offset: usize, row: usize) -> Result<(Datum, Vec<u8>)> {
-        let value = truncate_value(self.value(offset, row)?.0);
+        let mut value = self.value(offset, row)?.0;
+        if self.table.columns[offset].ty.is_geometry()
+            && let Some(point) = value.as_bytes().and_then(spatial::sample_point)
+        {
+            value = Datum::Bytes(point);
+        }
+        let value = truncate_value(value);
         let key = encode_key(&value, &self.table.columns[offset].ty).unwrap_or_default();
         Ok((value, key))
     }
@@ -257,7 +263,7 @@ impl ColumnSample {
             correlation: self.correlation(&runs),
             ..ColumnStats::default()
         };
-        if column.ty.family() == Family::Json {
+        if column.ty.family() == Family::Json || column.ty.is_geometry() {
             return Ok(stats);
         }
         // The rows are picked at random, because evenly spaced ones would miss periodic values.

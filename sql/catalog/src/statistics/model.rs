@@ -11,7 +11,7 @@ use rutile_expr::index_key::{self, KeyPart};
 use rutile_expr::types::{Datum, FieldType};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{ColumnId, IndexColumnInfo, IndexId, IndexInfo, TableInfo};
+use crate::model::{ColumnId, IndexId, IndexInfo, TableInfo};
 
 /// Row count assumed for a table without statistics.
 pub const PSEUDO_ROWS: f64 = 10_000.0;
@@ -206,10 +206,7 @@ impl TableStats {
     /// independent, except for the longest prefix of an index among them.
     pub fn joint_ndv(&self, table: &TableInfo, offsets: &[usize]) -> f64 {
         let prefixes = table.indexes.iter().filter_map(|index| {
-            let is_among = |part: &&IndexColumnInfo| {
-                part.prefix.is_none() && !part.multi && offsets.contains(&part.offset)
-            };
-            let length = index.columns.iter().take_while(is_among).count();
+            let length = index.leading_columns().take_while(|offset| offsets.contains(offset)).count();
             Some((&index.columns[..length], self.prefix_ndv(index, length)?))
         });
         let (parts, ndv) = prefixes.max_by_key(|(parts, _)| parts.len()).unwrap_or((&[], 1.0));

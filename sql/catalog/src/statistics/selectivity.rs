@@ -19,6 +19,7 @@ use rutile_expr::{Call, EvalContext, Expr};
 use super::histogram::{NULL_KEY, RangeBound};
 use super::model::{ColumnStats, IndexStats, TableStats, encode_key};
 use crate::model::{IndexInfo, TableInfo};
+use crate::table::index_kind::spatial::Proximity;
 
 /// Selectivity of a condition that cannot be estimated.
 const UNKNOWN_SELECTIVITY: f64 = 0.8;
@@ -30,6 +31,8 @@ const CLOSED_RANGE_SELECTIVITY: f64 = 1.0 / 40.0;
 const CORRELATED_RANGE_SELECTIVITY: f64 = 0.001;
 /// Selectivity of a JSON array membership test.
 const ELEMENT_SELECTIVITY: f64 = 0.01;
+/// The number of rows in a small spatial window, relative to the square root of the table's row count.
+const SMALL_WINDOW_FACTOR: f64 = 0.25;
 /// Selectivity of `LIKE '%x%'`.
 const INNER_LIKE_SELECTIVITY: f64 = 0.1;
 /// Minimum estimated row count, because statistics can never prove that no row matches.
@@ -332,8 +335,8 @@ impl<'a> Conjunction<'a> {
         let prefixes = estimator.table.indexes.iter().filter_map(|index| {
             let stats = estimator.stats.indexes.get(&index.id)?;
             let mut columns = Vec::new();
-            for part in index.columns.iter().take_while(|part| part.prefix.is_none() && !part.multi) {
-                let Some(column) = self.columns.iter().find(|column| column.offset == part.offset) else {
+            for offset in index.leading_columns() {
+                let Some(column) = self.columns.iter().find(|column| column.offset == offset) else {
                     break;
                 };
                 if !column.keys().is_empty() || column.is_range() {
@@ -586,6 +589,9 @@ impl Estimator<'_> {
             return Some(f64::from(!is_false(&value)));
         }
         let Expr::Call(call) = filter else { return None };
+        if let Some((column, proximity)) = Proximity::of(call) {
+            return Some(self.spatial_selectivity(self.offset(column)?, &proximity));
+        }
         match (call.func.name, call.args.as_slice()) {
             ("member_of" | "json_contains" | "json_overlaps", _) => Some(ELEMENT_SELECTIVITY),
             ("or", alternatives) => {
@@ -619,6 +625,24 @@ impl Estimator<'_> {
                 self.offset(left).and(self.offset(right)).map(|_| RANGE_SELECTIVITY)
             }
             _ => None,
+        }
+    }
+
+    /// Estimates a spatial condition from the sampled rows in its window. A window that holds too few of them, or
+    /// is not known yet, is assumed to be small.
+    fn spatial_selectivity(&self, offset: usize, proximity: &Proximity) -> f64 {
+        let small = SMALL_WINDOW_FACTOR / self.stats.rows.max(1.0).sqrt();
+        let rows = self.column(offset).map_or(&[][..], |column| &column.rows[..]);
+        let peek = |operand: &Expr| Ok(self.eval.peek(operand).unwrap_or_default());
+        let Ok(Some(window)) = proximity.window(self.eval, peek) else { return small };
+        match rows
+            .iter()
+            .filter_map(|(point, _)| point.as_bytes())
+            .filter(|point| window.admits_point(point))
+            .count()
+        {
+            0 | 1 => small,
+            inside => inside as f64 / rows.len() as f64,
         }
     }
 

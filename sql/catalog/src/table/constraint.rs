@@ -9,10 +9,11 @@ use std::sync::Arc;
 use rutile_expr::convert::assignment;
 use rutile_expr::convert::assignment::AssignTarget;
 use rutile_expr::types::field_type::Family;
+use rutile_expr::types::geometry::Stored;
 use rutile_expr::types::{Datum, FieldType, MysqlType, Time, TimeZone};
 use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, SqlMode};
 
-use super::multi_valued;
+use super::index_kind::multi_valued;
 use crate::model::{ColumnDefault, ColumnInfo, TableInfo};
 use rutile_error::{Error, Result};
 
@@ -80,7 +81,7 @@ fn is_exact(value: &Datum, from: &FieldType, to: &FieldType) -> bool {
 /// # Errors
 ///
 /// Returns `BadNull` (1048) for NULL in a NOT NULL column, in strict mode or in a single-row INSERT without
-/// IGNORE.
+/// IGNORE. A geometry has no implicit default, so it fails with `BadNullNotIgnored` (3673) in any mode.
 pub fn check_null(
     eval: &EvalContext,
     value: Datum,
@@ -90,6 +91,9 @@ pub fn check_null(
 ) -> Result<Datum> {
     if !value.is_null() || !slot.column.ty.not_null {
         return Ok(value);
+    }
+    if slot.column.ty.is_geometry() {
+        return Err(Error::BadNullNotIgnored { column: slot.column.name.clone() });
     }
     let error = rutile_expr::Error::BadNull { column: slot.column.name.clone() };
     if eval.on_bad_value == OnBadValue::Fail || (single_row && !ignore) {
@@ -152,7 +156,7 @@ fn missing_default(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
         return Ok(assignment::implicit_default(&column.ty));
     }
     let error = Error::NoDefaultForField { column: column.name.clone() };
-    if eval.on_bad_value == OnBadValue::Fail {
+    if eval.on_bad_value == OnBadValue::Fail || column.ty.is_geometry() {
         return Err(error);
     }
     eval.warnings.push(rutile_expr::context::WarningLevel::Warning, error.code(), error.to_string());
@@ -188,13 +192,13 @@ pub fn now(eval: &EvalContext, ty: &FieldType) -> Result<Datum> {
     Ok(Datum::Time(now.truncate(ty.fsp())))
 }
 
-/// Validates a complete row against the table's NOT NULL and CHECK constraints. Every row passes this function
-/// before it is stored, whether a statement, a cascade, a bulk load or a table rebuild writes it. The values
+/// Validates a complete row against the table's NOT NULL, SRID and CHECK constraints. Every row passes this
+/// function before it is stored, whether a statement, a cascade, a bulk load or a table rebuild writes it. The values
 /// must already have their columns' types (see [`convert`]). A CHECK that is NULL is not violated.
 ///
 /// # Errors
 ///
-/// Returns `BadNull` or `CheckViolated`, or the error from evaluating a condition.
+/// Returns `BadNull`, `WrongSridForColumn` or `CheckViolated`, or the error from evaluating a condition.
 pub fn validate_row(
     eval: &EvalContext,
     table: &TableInfo,
@@ -204,6 +208,12 @@ pub fn validate_row(
     for (column, value) in table.columns.iter().zip(row) {
         if value.is_null() && column.ty.not_null && column.state.is_public() {
             return Err(rutile_expr::Error::BadNull { column: column.name.clone() }.into());
+        }
+        if let Some(expected) = column.srid
+            && let Some(Ok(found)) = value.as_bytes().map(Stored::srid_of)
+            && found != expected
+        {
+            return Err(Error::WrongSridForColumn { column: column.name.clone(), found, expected });
         }
     }
     for (name, condition) in checks {

@@ -1,4 +1,4 @@
-//! Index entry encoding.
+//! Entry encoding of B-tree indexes. See [`super::index_kind`] for the entries of a row in any index.
 //!
 //! Key: `t ‖ table_id ‖ _i ‖ index_id ‖ columns [‖ handle]`. The handle is appended unless the entry is
 //! *distinct*, meaning that the index is unique and no column is NULL. Strings are encoded as their collation
@@ -39,6 +39,15 @@ pub fn index_prefix(table: &TableInfo, index: &IndexInfo) -> Vec<u8> {
     let mut key = row::indexes_prefix(table.id, 64);
     codec::encode_i64(&mut key, index.id.0);
     key
+}
+
+/// Replaces the contents of `key` with the key prefix of an index.
+pub(super) fn write_prefix(key: &mut Vec<u8>, table: &TableInfo, index: &IndexInfo) {
+    key.clear();
+    key.push(row::TABLE_PREFIX);
+    codec::encode_i64(key, table.id.0);
+    key.extend_from_slice(&row::INDEX_PREFIX_SEP[..]);
+    codec::encode_i64(key, index.id.0);
 }
 
 /// Returns the key range of all entries of an index.
@@ -123,7 +132,7 @@ pub fn handle_of_row(table: &TableInfo, row: &[Datum]) -> Result<Option<Handle>>
 /// # Errors
 ///
 /// Fails if a column value cannot be encoded.
-pub fn entry_key(
+pub(super) fn entry_key(
     table: &TableInfo,
     index: &IndexInfo,
     row: &[Datum],
@@ -140,7 +149,7 @@ pub fn entry_key(
 /// # Errors
 ///
 /// Fails if a column value cannot be encoded.
-pub fn write_key(
+pub(super) fn write_key(
     key: &mut Vec<u8>,
     table: &TableInfo,
     index: &IndexInfo,
@@ -166,7 +175,12 @@ pub fn write_key(
 /// # Errors
 ///
 /// Fails if a column value cannot be encoded or the handle is too long.
-pub fn entry(table: &TableInfo, index: &IndexInfo, row: &[Datum], handle: &Handle) -> Result<IndexEntry> {
+pub(super) fn entry(
+    table: &TableInfo,
+    index: &IndexInfo,
+    row: &[Datum],
+    handle: &Handle,
+) -> Result<IndexEntry> {
     let (key, distinct) = entry_key(table, index, row, handle)?;
     let mut value = Vec::new();
     write_value(&mut value, table, index, row, distinct.then_some(handle))?;
@@ -178,7 +192,7 @@ pub fn entry(table: &TableInfo, index: &IndexInfo, row: &[Datum], handle: &Handl
 /// # Errors
 ///
 /// Fails if the encoded handle is longer than 65,535 bytes.
-pub fn write_value(
+pub(super) fn write_value(
     value: &mut Vec<u8>,
     table: &TableInfo,
     index: &IndexInfo,
@@ -225,28 +239,12 @@ pub fn restored_parts<'a>(
         .columns
         .iter()
         .chain(covered_handle_parts(table, index))
-        .filter(move |part| is_restored(table, part))
+        .filter(move |part| index.kind.is_btree() && is_restored(table, part))
 }
 
 /// Returns whether a column's value cannot be recovered from the key.
 fn is_restored(table: &TableInfo, part: &IndexColumnInfo) -> bool {
     part.prefix.is_none() && !index_key::is_restorable(&key_part(table.columns[part.offset].key_type(), part))
-}
-
-/// Decodes the row handle from an index entry.
-///
-/// # Errors
-///
-/// Fails if the entry is malformed.
-pub fn handle_of_entry(table: &TableInfo, index: &IndexInfo, key: &[u8], value: &[u8]) -> Result<Handle> {
-    if let (Some(handle), _) = split_value(value)? {
-        return Handle::decode(&table.handle, handle);
-    }
-    let mut rest = key.get(PREFIX_LEN + 8..).ok_or_else(|| Error::internal("an index key is too short"))?;
-    for part in &index.columns {
-        index_key::decode(&mut rest, &key_part(table.columns[part.offset].key_type(), part))?;
-    }
-    Handle::decode(&table.handle, rest)
 }
 
 /// Decodes the column values of an index entry, in index order. Prefix columns cannot be

@@ -5,7 +5,7 @@ pub mod constraint;
 pub mod estimate;
 pub mod foreign_key;
 pub mod index;
-pub mod multi_valued;
+pub mod index_kind;
 pub mod row;
 
 pub use row::{Handle, Row};

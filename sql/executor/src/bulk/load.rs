@@ -26,10 +26,10 @@ use super::{MEMORY_BYTES_MAX, Priority, duplicates, publish, spill};
 use crate::writer::decode_index_id;
 use rutile_catalog::Catalog;
 use rutile_catalog::model::{IndexInfo, TableId, TableInfo, TableKind};
-use rutile_catalog::table::multi_valued::IndexRows;
+use rutile_catalog::table::index_kind::{self, EntryBuffer};
 use rutile_catalog::table::row;
 use rutile_catalog::table::row::PREFIX_LEN;
-use rutile_catalog::table::{Handle, Row, index};
+use rutile_catalog::table::{Handle, Row};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 
@@ -279,6 +279,7 @@ impl BulkLoad {
         self.ctx.effects.record_bulk_load(target.id, self.rows - count);
         let rows = rutile_expr::IoTarget { table: target.id.0, index: None };
         self.ctx.eval.stage.count_io(rows, |io| io.inserts += self.rows - count);
+        self.catalog.vector_indexes.cluster(target, &self.ctx.client, &self.ctx.cancel).await;
         Ok(LoadOutcome::Done { skipped: count })
     }
 
@@ -428,7 +429,7 @@ impl Encoder {
     fn encode(&self, rows: &[NumberedRow]) -> Result<Vec<Chunk>> {
         let mut chunks = self.builders();
         let router = self.ctx.row_rules(self.table.id).and_then(|rules| rules.router.as_deref());
-        let (target, mut entry_value) = (&*self.target, Vec::new());
+        let (target, mut buffer, mut entry_value) = (&*self.target, EntryBuffer::default(), Vec::new());
         for (number, row, handle) in rows {
             let table = match router {
                 Some(router) => router.physical_table(target, row)?,
@@ -437,20 +438,12 @@ impl Encoder {
             let value = row::encode_row(target, row)?;
             chunks[0].push(&row::row_key(table.id, handle), &with_row_number(&value, *number))?;
             for (chunk, index) in chunks[1..].iter_mut().zip(self.entry_indexes()) {
-                for index_row in IndexRows::new(table, index, row).rows() {
-                    let mut key = index::index_prefix(table, index);
-                    let is_distinct = index::write_key(&mut key, table, index, index_row, handle)?;
+                index_kind::for_each_entry(table, index, row, handle, &mut buffer, |entry| {
                     entry_value.clear();
-                    index::write_value(
-                        &mut entry_value,
-                        table,
-                        index,
-                        index_row,
-                        is_distinct.then_some(handle),
-                    )?;
+                    entry_value.extend_from_slice(entry.value);
                     entry_value.extend_from_slice(&number.to_be_bytes());
-                    chunk.push(&key, &entry_value)?;
-                }
+                    chunk.push(entry.key, &entry_value)
+                })?;
             }
         }
         Ok(chunks.into_iter().map(ChunkBuilder::sorted).collect())

@@ -45,6 +45,9 @@ async fn delete_chunk(
             || !target.table.triggers.is_empty()
             || writer.is_self_referencing()
             || (chunk.len() == 1 && writer.has_children());
+        writer
+            .prefetch_locators(|_| chunk.iter().filter_map(|row| row.handles[index].clone()).collect())
+            .await?;
         for candidate in chunk {
             let Some(handle) = &candidate.handles[index] else { continue };
             let (row, current);
@@ -70,7 +73,7 @@ async fn delete_chunk(
                     continue;
                 }
             } else {
-                writer.delete(row, handle)?;
+                writer.delete(row, handle).await?;
             }
             ctx.statement.effects.add_affected(1);
             triggers::after(&ctx.statement, &target.table, TriggerEvent::Delete, row, &[]).await?;

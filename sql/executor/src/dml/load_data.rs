@@ -1,4 +1,4 @@
-//! `LOAD DATA [LOCAL] INFILE`: inserts the lines of a text file as rows.
+//! `LOAD {DATA | XML} [LOCAL] INFILE`: inserts the lines of a text file, or the elements of an XML file, as rows.
 
 use bytes::Bytes;
 use rutile_expr::convert::assignment::implicit_default;
@@ -9,12 +9,13 @@ use tokio::io::AsyncReadExt;
 
 use super::insert::{Inserter, NewRow};
 use super::load_lines::{Field, FieldLayout, LineReader, ParsedLine};
+use super::load_xml::XmlRowReader;
 use crate::into_file::{check_secure_path, os_error_text};
 use rutile_catalog::model::{ColumnDefault, ColumnInfo};
 use rutile_catalog::table::constraint;
 use rutile_catalog::table::constraint::ColumnSlot;
 use rutile_error::{Error, Result};
-use rutile_parser::ast::LoadData;
+use rutile_parser::ast::{LoadData, LoadTarget};
 use rutile_planner::context::{LocalFileReader, StatementContext};
 use rutile_planner::plan::InsertPlan;
 use rutile_planner::plan::dml::{FieldTarget, LoadSource};
@@ -41,8 +42,7 @@ pub(super) async fn load(
         row_number: 0,
     };
     loader.inserter.supply_defaults();
-    let layout = field_layout(load, loader.targets, &plan.table.columns)?;
-    let mut lines = LineReader::new(&load.format, layout, loader.ty.collation.charset());
+    let mut lines = RowReader::new(file, &plan.table.columns)?;
     let mut skip_left = load.skip_lines;
     let mut unparsed = ctx.memory.reserve();
     loop {
@@ -51,11 +51,11 @@ pub(super) async fn load(
         let at_end = chunk.is_none();
         lines.push(chunk.as_deref().unwrap_or_default());
         unparsed.resize(lines.buffered_bytes())?;
-        while skip_left > 0 && lines.skip_line(at_end) {
+        while skip_left > 0 && lines.skip_row(at_end) {
             skip_left -= 1;
         }
         while skip_left == 0
-            && let Some(line) = lines.next_line(at_end)
+            && let Some(line) = lines.next_row(at_end)
         {
             let new = loader.row(line).await?;
             loader.inserter.add(new).await?;
@@ -76,6 +76,65 @@ pub(super) async fn load(
         counts.records, counts.deleted
     ));
     Ok(())
+}
+
+/// Splits a file into rows of fields.
+enum RowReader<'a> {
+    Lines(Box<LineReader<'a>>),
+    Xml(Box<XmlRowReader>),
+}
+
+impl<'a> RowReader<'a> {
+    fn new(file: &'a LoadSource, columns: &[ColumnInfo]) -> Result<Self> {
+        let (load, charset) = (&file.statement, file.text_type.collation.charset());
+        if !load.is_xml {
+            let layout = field_layout(load, &file.fields, columns)?;
+            return Ok(RowReader::Lines(Box::new(LineReader::new(&load.format, layout, charset))));
+        }
+        let names: Vec<&String> = match load.columns.is_empty() {
+            true => file
+                .fields
+                .iter()
+                .filter_map(FieldTarget::column)
+                .map(|offset| &columns[offset].name)
+                .collect(),
+            false => load
+                .columns
+                .iter()
+                .map(|(LoadTarget::Column(name) | LoadTarget::UserVar(name))| name)
+                .collect(),
+        };
+        let names = names.into_iter().map(|name| name.as_bytes().to_vec()).collect();
+        Ok(RowReader::Xml(Box::new(XmlRowReader::new(&load.format.lines_terminated, names))))
+    }
+
+    fn push(&mut self, bytes: &[u8]) {
+        match self {
+            RowReader::Lines(reader) => reader.push(bytes),
+            RowReader::Xml(reader) => reader.push(bytes),
+        }
+    }
+
+    fn buffered_bytes(&self) -> usize {
+        match self {
+            RowReader::Lines(reader) => reader.buffered_bytes(),
+            RowReader::Xml(reader) => reader.buffered_bytes(),
+        }
+    }
+
+    fn next_row(&mut self, at_end: bool) -> Option<ParsedLine> {
+        match self {
+            RowReader::Lines(reader) => reader.next_line(at_end),
+            RowReader::Xml(reader) => reader.next_row(at_end),
+        }
+    }
+
+    fn skip_row(&mut self, at_end: bool) -> bool {
+        match self {
+            RowReader::Lines(reader) => reader.skip_line(at_end),
+            RowReader::Xml(reader) => reader.next_row(at_end).is_some(),
+        }
+    }
 }
 
 /// Determines how lines are split into fields. Without terminators and enclosure, each field has its column's

@@ -5,6 +5,7 @@ pub mod delete;
 pub mod insert;
 mod load_data;
 pub(crate) mod load_lines;
+mod load_xml;
 pub mod source;
 mod triggers;
 pub mod update;

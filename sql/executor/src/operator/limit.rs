@@ -102,7 +102,7 @@ fn returns_every_key(plan: &PhysicalPlan) -> bool {
         PhysicalNode::TableReader(reader) => reader.filter.is_empty(),
         PhysicalNode::IndexReader(reader) => reader.filter.is_empty(),
         PhysicalNode::IndexLookup(reader) => {
-            reader.filter.is_empty() && reader.merged_reads.is_empty() && !reader.index.is_multi_valued()
+            reader.filter.is_empty() && reader.merged_reads.is_empty() && reader.index.is_ordered()
         }
         _ => false,
     }

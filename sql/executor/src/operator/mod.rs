@@ -70,7 +70,11 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
         PhysicalNode::BatchPointGet(get) => Ok(self::scan::batch_point_get::open(get, &plan.schema, ctx)),
         PhysicalNode::TableReader(reader) => self::scan::reader::open_table(reader, plan, ctx),
         PhysicalNode::IndexReader(reader) => self::scan::reader::open_index(reader, plan, ctx),
-        PhysicalNode::IndexLookup(reader) => self::scan::index_lookup::open(reader, plan, ctx),
+        PhysicalNode::IndexLookup(reader) => match reader.conditions.search {
+            Some(slot) => self::scan::full_text::open(reader, slot, plan, ctx),
+            None => self::scan::index_lookup::open(reader, plan, ctx),
+        },
+        PhysicalNode::VectorSearch(search) => self::scan::vector_search::open(search, plan, ctx),
         PhysicalNode::MemTable(table) => Ok(self::scan::mem_table::open(table, &plan.schema, ctx)),
         PhysicalNode::Values { rows } if rows.iter().flatten().any(Expr::is_row_wise) => {
             Ok(row_wise::values(rows, &plan.schema, ctx))
@@ -159,6 +163,8 @@ pub struct ExecContext {
     pub(crate) ctes: Arc<[cte::MaterializedCte]>,
     /// The statement's on-demand subqueries, by slot.
     on_demand: Option<Arc<HashMap<usize, subquery::OnDemandSubquery>>>,
+    /// The results of the statement's full-text searches, each with its parameter slot.
+    searches: Arc<[(usize, Arc<scan::full_text::SearchResult>)]>,
     /// The current new rows of each enclosing recursive CTE, by its number.
     new_rows: Arc<[(usize, Arc<[RecordBatch]>)]>,
     time_slice: Arc<cooperative::TimeSlice>,
@@ -189,6 +195,7 @@ impl ExecContext {
             task: Arc::default(),
             ctes: Arc::default(),
             on_demand: None,
+            searches: Arc::default(),
             new_rows: Arc::default(),
             time_slice: Arc::default(),
             profile: None,

@@ -10,6 +10,7 @@ use rutile_expr::expr::resumable::{Evaluation, Progress};
 use rutile_expr::types::Datum;
 use rutile_expr::{Call, EvalContext, Expr, Volatility, Warnings};
 
+use super::scan::full_text;
 use super::{ExecContext, demand};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::{PhysicalPlan, SubqueryKind, SubqueryPlan, SubqueryTiming};
@@ -72,6 +73,9 @@ pub(super) async fn prepare(subqueries: &[SubqueryPlan], mut ctx: ExecContext) -
     for subquery in subqueries {
         if !matches!(subquery.timing, SubqueryTiming::OnDemand { .. }) {
             let value = run_ahead(subquery, &ctx).await?;
+            if let SubqueryTiming::Search(search) = &subquery.timing {
+                Box::pin(full_text::run(search, subquery.slot, &value, &mut ctx)).await?;
+            }
             ctx = ctx.with_params([(subquery.slot, value)]);
         }
     }
@@ -80,6 +84,9 @@ pub(super) async fn prepare(subqueries: &[SubqueryPlan], mut ctx: ExecContext) -
 
 /// Runs a subquery whose value may never be read. An error that its data causes is deferred until then.
 async fn run_ahead(subquery: &SubqueryPlan, ctx: &ExecContext) -> Result<Datum> {
+    if matches!(subquery.timing, SubqueryTiming::Search(_)) {
+        return subquery_value(&subquery.plan, subquery.kind, ctx).await;
+    }
     let (warnings, mut inner) = (Arc::new(Warnings::default()), ctx.clone());
     if subquery.timing == SubqueryTiming::Speculative {
         let (warnings, params) = (Arc::clone(&warnings), ctx.eval.params.clone());

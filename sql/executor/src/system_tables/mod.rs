@@ -13,6 +13,7 @@ mod processes;
 pub mod programs;
 mod request;
 pub mod server;
+mod spatial;
 mod statements;
 mod tables;
 mod views;
@@ -88,6 +89,9 @@ pub async fn read(
             tables::extensions(name, request)
         }
         "SCHEMATA_EXTENSIONS" => databases::extensions(ctx),
+        "ST_GEOMETRY_COLUMNS" => spatial::geometry_columns(request),
+        "ST_SPATIAL_REFERENCE_SYSTEMS" => spatial::reference_systems(ctx),
+        "ST_UNITS_OF_MEASURE" => spatial::units(),
         "KEYWORDS" => server::keywords(),
         "PROCESSLIST" => processes::process_list(ctx),
         "events_statements_summary_by_digest" => statements::by_digest(ctx),

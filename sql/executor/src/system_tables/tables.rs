@@ -150,7 +150,7 @@ pub fn columns(request: &TableRequest<'_>) -> Vec<Row> {
                         .as_ref()
                         .map_or_else(String::new, |g| describe::escape_expression(&g.expr)),
                 ),
-                Datum::Null,
+                opt_uint(column.srid.map(u64::from)),
             ]);
         }
     }
@@ -214,6 +214,7 @@ pub fn statistics(request: &TableRequest<'_>) -> Vec<Row> {
             for (position, part) in parts(index) {
                 let column = &table.columns[part.offset];
                 let (name, expression) = describe::key_part(table, part);
+                let (order, length) = describe::key_order_and_length(index, part);
                 rows.push(vec![
                     string(CATALOG),
                     string(&database.name),
@@ -223,12 +224,12 @@ pub fn statistics(request: &TableRequest<'_>) -> Vec<Row> {
                     string(&index.name),
                     uint(position),
                     opt_string(name),
-                    string(if part.desc { "D" } else { "A" }),
+                    order.map_or(Datum::Null, string),
                     Datum::Int(request.ctx.statistics.cardinality(table, index, position as usize - 1) as i64),
-                    opt_int(part.prefix.map(i64::from)),
+                    opt_int(length.map(i64::from)),
                     Datum::Null,
                     string(if column.ty.not_null { "" } else { "YES" }),
-                    string("BTREE"),
+                    string(index.kind.name()),
                     string(""),
                     string(&index.comment),
                     yes_no(!index.invisible),

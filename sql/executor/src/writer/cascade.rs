@@ -28,7 +28,7 @@ use rutile_catalog::table::foreign_key::{
     ChildKey, Parent, ParentChange, ParentKey, database_name, missing_parent_error, referenced_parent_error,
 };
 use rutile_catalog::table::row::Row;
-use rutile_catalog::table::{Handle, index, row};
+use rutile_catalog::table::{Handle, index, index_kind, row};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 
@@ -243,7 +243,7 @@ impl<'a> TableWriter<'a> {
     ) -> Result<()> {
         self.references.record_change(row, replacement, true);
         self.apply_actions_before_write().await?;
-        self.remove_record(row, handle)
+        self.remove_record(row, handle).await
     }
 
     /// Updates several rows and then their children, without waiting. Returns false if the rows must be updated one by
@@ -547,8 +547,9 @@ impl<'a> TableWriter<'a> {
     }
 
     async fn delete_all(&mut self, children: &[Child<'_>]) -> Result<()> {
+        self.prefetch_locators(|_| children.iter().map(|child| child.handle.clone()).collect()).await?;
         for Child { row, handle, .. } in children {
-            self.delete(row, handle)?;
+            self.delete(row, handle).await?;
         }
         self.apply_nested_actions().await
     }
@@ -598,6 +599,6 @@ fn child_handle(key: &ChildKey<'_>, pair: &LockedPair) -> Result<Handle> {
     let table = &key.referrer.table;
     match table.is_clustered(key.index) {
         true => row::handle_of_row_key(table, &pair.key),
-        false => index::handle_of_entry(table, key.index, &pair.key, &pair.value),
+        false => index_kind::handle_of_entry(table, key.index, &pair.key, &pair.value),
     }
 }

@@ -17,8 +17,9 @@
 
 pub(crate) mod cascade;
 mod key_locks;
+mod vector;
 
-use std::collections::HashSet;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rutile_client::{Client, LockWait, Savepoint, Transaction, TxnMode};
@@ -35,7 +36,7 @@ use rutile_catalog::model::{HandleKind, IndexInfo, InfoSchema, TableAccess, Tabl
 use rutile_catalog::table::auto_id;
 use rutile_catalog::table::index;
 use rutile_catalog::table::index::IndexEntry;
-use rutile_catalog::table::multi_valued::IndexRows;
+use rutile_catalog::table::index_kind;
 use rutile_catalog::table::row;
 use rutile_catalog::table::row::Row;
 use rutile_catalog::table::row::{Handle, INDEX_PREFIX_SEP, PREFIX_LEN, RECORD_PREFIX_SEP, TABLE_PREFIX};
@@ -62,6 +63,7 @@ pub struct TableWriter<'a> {
     unique_mode: KeyMode,
     /// Whether writes of the current chunk were undone.
     has_undone_rows: bool,
+    directories: vector::Directories,
 }
 
 /// A unique key violation: the index and the existing row.
@@ -101,6 +103,7 @@ impl<'a> TableWriter<'a> {
             named_partitions: None,
             unique_mode: KeyMode::Insert,
             has_undone_rows: false,
+            directories: Vec::new(),
             may_check_at_commit: true,
         })
     }
@@ -190,8 +193,7 @@ impl<'a> TableWriter<'a> {
             keys.push(row::row_key(table.id, handle));
         }
         for index in self.entry_indexes().filter(|i| (i.unique || !only_unique) && i.state.is_writable()) {
-            for row in IndexRows::new(table, index, row).rows() {
-                let (key, distinct) = index::entry_key(table, index, row, handle)?;
+            for (key, distinct) in index_kind::entry_keys(table, index, row, handle)? {
                 if distinct || !only_unique {
                     keys.push(key);
                 }
@@ -263,7 +265,7 @@ impl<'a> TableWriter<'a> {
         self.locks.prefetch(owners, mode).await
     }
 
-    /// Locks the new parents and new unique keys of rows that will be updated, like [`TableWriter::prefetch`].
+    /// Locks the new parents and new unique keys of rows that will be updated, like `prefetch`.
     /// Also moves the AUTO_INCREMENT counter past their new values.
     ///
     /// # Errors
@@ -289,6 +291,14 @@ impl<'a> TableWriter<'a> {
                 keys.extend(after.drain(..).filter(|key| before.binary_search(key).is_err()));
             }
             Box::pin(self.locks.prefetch(keys, KeyMode::Insert)).await?;
+            let changed_in = |index: &IndexInfo| {
+                let changed = changes.iter().filter(|change| {
+                    change.old_handle != change.new_handle
+                        || !has_same_values(index, &change.old, &change.new)
+                });
+                changed.map(|change| change.old_handle.clone()).collect()
+            };
+            self.prefetch_locators(changed_in).await?;
         }
         let Some((offset, _)) = self.table.auto_column() else { return Ok(()) };
         let changed = changes.iter().filter(|change| change.old[offset] != change.new[offset]);
@@ -342,7 +352,7 @@ impl<'a> TableWriter<'a> {
     fn handle_of_entry(&self, key: &Bytes, value: &[u8]) -> Result<Option<Handle>> {
         let id = decode_index_id(key);
         let Some(index) = self.table.indexes.iter().find(|i| Some(i.id.0) == id) else { return Ok(None) };
-        index::handle_of_entry(self.table, index, key, value).map(Some)
+        index_kind::handle_of_entry(self.table, index, key, value).map(Some)
     }
 
     /// Locks the unique keys of a row in order, up to the first that belongs to another row, and returns that.
@@ -366,11 +376,11 @@ impl<'a> TableWriter<'a> {
             if table.is_clustered(index) || !index.unique || !index.state.is_writable() {
                 continue;
             }
-            for entry in index_entries(table, index, row, handle)? {
+            for entry in index_kind::entries(table, index, row, handle)? {
                 if entry.distinct
                     && let Some(value) = self.locks.lock(&entry.key, mode).await?
                 {
-                    let owner = index::handle_of_entry(self.table, index, &entry.key, &value)?;
+                    let owner = index_kind::handle_of_entry(self.table, index, &entry.key, &value)?;
                     if owner != *handle {
                         let mut keys = Vec::new();
                         self.push_keys(row, handle, true, &mut keys)?;
@@ -457,14 +467,14 @@ impl<'a> TableWriter<'a> {
             if table.is_clustered(index) || !index.state.is_writable() {
                 continue;
             }
-            if !index.is_multi_valued() {
-                self.put_entry(index, index::entry(table, index, row, handle)?, row).await?;
+            if index.kind.is_vector() {
+                Box::pin(self.add_vector(index, row, handle)).await?;
                 continue;
             }
-            for entry in index_entries(table, index, row, handle)? {
+            for entry in index_kind::entries(table, index, row, handle)? {
                 self.put_entry(index, entry, row).await?;
             }
-            self.charge_multi_valued(index)?;
+            self.charge_entries(index)?;
         }
         self.effects.record_row_change(self.table.id, 1);
         self.eval.stage.count_io(IoTarget { table: self.table.id.0, index: None }, |io| io.inserts += 1);
@@ -500,21 +510,25 @@ impl<'a> TableWriter<'a> {
     ///
     /// # Errors
     ///
-    /// Fails if the row has no writable partition or the transaction rejects the write.
-    pub fn delete(&mut self, row: &[Datum], handle: &Handle) -> Result<()> {
-        self.remove_record(row, handle)?;
+    /// Fails if the row has no writable partition or the transaction rejects the write, or if the row's entry in a
+    /// vector index cannot be locked.
+    pub async fn delete(&mut self, row: &[Datum], handle: &Handle) -> Result<()> {
+        self.remove_record(row, handle).await?;
         self.references.record_change(row, None, true);
         Ok(())
     }
 
-    fn remove_record(&self, row: &[Datum], handle: &Handle) -> Result<()> {
+    async fn remove_record(&mut self, row: &[Datum], handle: &Handle) -> Result<()> {
         let table = self.physical(row)?;
         for index in self.entry_indexes() {
-            for row in IndexRows::new(table, index, row).rows() {
-                let (key, _) = index::entry_key(table, index, row, handle)?;
+            if index.kind.is_vector() {
+                Box::pin(self.remove_vector(index, handle)).await?;
+                continue;
+            }
+            for (key, _) in index_kind::entry_keys(table, index, row, handle)? {
                 self.write_entry(index, key, None)?;
             }
-            self.charge_multi_valued(index)?;
+            self.charge_entries(index)?;
         }
         self.effects.record_row_change(self.table.id, -1);
         self.eval.stage.count_io(IoTarget { table: self.table.id.0, index: None }, |io| io.deletes += 1);
@@ -548,7 +562,7 @@ impl<'a> TableWriter<'a> {
             if let Some(duplicate) = self.lock_new_handle(new, new_handle).await? {
                 return Err(duplicate);
             }
-            self.remove_record(old, old_handle)?;
+            self.remove_record(old, old_handle).await?;
             Box::pin(self.add_record(new, new_handle)).await?;
         }
         Ok(())
@@ -580,12 +594,23 @@ impl<'a> TableWriter<'a> {
             {
                 continue;
             }
-            if index.is_multi_valued() {
-                Box::pin(self.update_multi_valued(index, old, new, handle)).await?;
+            if index.kind.is_vector() {
+                Box::pin(self.remove_vector(index, handle)).await?;
+                if index.state.is_writable() {
+                    Box::pin(self.add_vector(index, new, handle)).await?;
+                }
                 continue;
             }
-            let (old_key, _) = index::entry_key(table, index, old, handle)?;
-            let entry = index::entry(table, index, new, handle)?;
+            if !index.is_ordered() {
+                Box::pin(self.update_entries(index, old, new, handle)).await?;
+                continue;
+            }
+            let old_key = index_kind::entry_keys(table, index, old, handle)?.next();
+            let Some(((old_key, _), entry)) =
+                old_key.zip(index_kind::entries(table, index, new, handle)?.next())
+            else {
+                return Err(Error::internal("a row has no entry in an ordered index"));
+            };
             let moved = old_key != entry.key;
             let is_outdated = moved || self.restore_data_changed(index, old, new);
             // Delete an entry that cannot be updated; otherwise the backfill would mistake it for another
@@ -607,26 +632,28 @@ impl<'a> TableWriter<'a> {
         Ok(self.txn.put(row::row_key(table.id, handle), row::encode_row(self.table, new)?)?)
     }
 
-    /// Updates a row's entries in a multi-valued index, which has one entry per array element.
-    async fn update_multi_valued(
+    /// Updates a row's entries in an index in which it may have any number of them.
+    async fn update_entries(
         &mut self,
         index: &IndexInfo,
         old: &[Datum],
         new: &[Datum],
         handle: &Handle,
     ) -> Result<()> {
-        let (table, mut stale) = (self.physical(new)?, HashSet::new());
-        for row in IndexRows::new(table, index, old).rows() {
-            stale.insert(index::entry_key(table, index, row, handle)?.0);
-        }
+        let table = self.physical(new)?;
+        let mut stale: BTreeMap<Bytes, Bytes> =
+            index_kind::entries(table, index, old, handle)?.map(|entry| (entry.key, entry.value)).collect();
         let mut added = Vec::new();
-        for row in IndexRows::new(table, index, new).rows() {
-            let entry = index::entry(table, index, row, handle)?;
-            if !stale.remove(&entry.key) {
-                added.push(entry);
+        for entry in index_kind::entries(table, index, new, handle)? {
+            match stale.remove(&entry.key) {
+                None => added.push(entry),
+                Some(value) if value == entry.value => {}
+                Some(_) => {
+                    self.write_entry(index, entry.key, index.state.is_writable().then_some(entry.value))?
+                }
             }
         }
-        for key in stale {
+        for key in stale.into_keys() {
             self.write_entry(index, key, None)?;
         }
         if index.state.is_writable() {
@@ -634,13 +661,13 @@ impl<'a> TableWriter<'a> {
                 self.put_entry(index, entry, new).await?;
             }
         }
-        self.charge_multi_valued(index)
+        self.charge_entries(index)
     }
 
-    /// Checks the memory quota and cancellation after a row's entries in a multi-valued index were written. A
+    /// Checks the memory quota and cancellation after a row's entries were written. Unless the index is ordered, a
     /// row can have thousands of them, so the checks between chunks are not enough.
-    fn charge_multi_valued(&self, index: &IndexInfo) -> Result<()> {
-        if !index.is_multi_valued() {
+    fn charge_entries(&self, index: &IndexInfo) -> Result<()> {
+        if index.is_ordered() {
             return Ok(());
         }
         self.ctx.check_cancelled()?;
@@ -686,17 +713,6 @@ pub(crate) fn is_row_error(error: &Error) -> bool {
 /// Returns whether two versions of a row have identical values in the columns of an index.
 fn has_same_values(index: &IndexInfo, old: &[Datum], new: &[Datum]) -> bool {
     index.columns.iter().all(|part| old[part.offset] == new[part.offset])
-}
-
-/// Returns the entries of a row in an index.
-fn index_entries(
-    table: &TableInfo,
-    index: &IndexInfo,
-    row: &[Datum],
-    handle: &Handle,
-) -> Result<Vec<IndexEntry>> {
-    let rows = IndexRows::new(table, index, row);
-    rows.rows().map(|row| index::entry(table, index, row, handle)).collect()
 }
 
 fn is_index_key(key: &[u8]) -> bool {
@@ -745,9 +761,9 @@ async fn decode_duplicate_error(
     } else {
         let index = table.indexes.iter().find(|i| Some(i.id.0) == decode_index_id(key));
         let Some(index) = index else { return Ok(None) };
-        if index.is_multi_valued() {
+        if !index.is_ordered() {
             // The entry holds one array element; the message needs the whole array from the row.
-            let handle = index::handle_of_entry(table, index, key, &value)?;
+            let handle = index_kind::handle_of_entry(table, index, key, &value)?;
             if let Some(value) = buffered_value(&row::row_key(table.id, &handle)) {
                 let row = row::decode_row(eval, table, &handle, &value)?;
                 return Ok(Some(index::duplicate_entry_error(eval, table, index, &row)));

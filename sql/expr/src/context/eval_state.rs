@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use super::Warnings;
 use crate::error::{Error, Result};
+use crate::fulltext::Scorer;
 use crate::types::Datum;
 
 /// The state of stateful functions, and the diagnostics of subqueries whose values have not been read yet.
@@ -15,6 +16,8 @@ pub struct EvalState {
     generators: Mutex<HashMap<i64, SeededRand>>,
     /// The latest value of each volatile operand that an expression reads more than once, by call site.
     operands: Mutex<HashMap<i64, Datum>>,
+    /// The full-text searches that have run, by parameter slot.
+    searches: Mutex<HashMap<usize, Arc<dyn Scorer>>>,
     /// Whether `deferred` has entries, so that reading a parameter normally takes no lock.
     has_deferred: AtomicBool,
     /// By parameter slot.
@@ -59,6 +62,15 @@ impl EvalState {
 
     pub(crate) fn saved_operand(&self, site: i64) -> Datum {
         self.operands.lock().unwrap_or_else(PoisonError::into_inner).get(&site).cloned().unwrap_or_default()
+    }
+
+    /// Registers the search by which the calls of `MATCH` with this parameter slot score their rows.
+    pub fn set_search(&self, slot: usize, search: Arc<dyn Scorer>) {
+        self.searches.lock().unwrap_or_else(PoisonError::into_inner).insert(slot, search);
+    }
+
+    pub(crate) fn search(&self, slot: usize) -> Option<Arc<dyn Scorer>> {
+        self.searches.lock().unwrap_or_else(PoisonError::into_inner).get(&slot).cloned()
     }
 
     /// Holds back the warnings and the error of computing the parameter in `slot` until it is read.

@@ -15,7 +15,8 @@ use crate::memory::MemoryTracker;
 use crate::sql_mode::SqlMode;
 use crate::stage::ExecutionStage;
 use crate::types::cipher::CipherMode;
-use crate::types::{Charset, Collation, Datum, FieldType, Locale, TimeZone};
+use crate::types::geometry::SpatialSystems;
+use crate::types::{Charset, Collation, Datum, FieldType, Locale, MysqlType, TimeZone};
 
 /// Severity of a condition, as shown by SHOW WARNINGS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -141,8 +142,12 @@ impl UserVars {
         self.0.lock().unwrap_or_else(|e| e.into_inner()).get(&name.to_lowercase()).cloned()
     }
 
-    /// Sets the variable.
-    pub fn set(&self, name: &str, value: Datum, field_type: FieldType) {
+    /// Sets the variable. As in MySQL, a geometry or a hexadecimal literal becomes a plain binary string.
+    pub fn set(&self, name: &str, value: Datum, mut field_type: FieldType) {
+        if field_type.is_geometry() {
+            field_type = FieldType::varchar(FieldType::new(MysqlType::MediumBlob).flen, Collation::Binary);
+        }
+        field_type.unsigned &= !field_type.is_binary_string();
         self.0.lock().unwrap_or_else(|e| e.into_inner()).insert(name.to_lowercase(), (value, field_type));
     }
 
@@ -257,11 +262,14 @@ pub struct EvalContext {
     pub div_precision_increment: u8,
     pub group_concat_max_len: u64,
     pub max_allowed_packet: u64,
+    pub max_points_in_geometry: u32,
     pub default_week_format: u8,
     /// `lc_time_names`: names of days and months.
     pub time_names: &'static Locale,
     /// `block_encryption_mode`
     pub cipher_mode: CipherMode,
+    /// The spatial reference systems of the statement's schema version. A store has only the predefined ones.
+    pub spatial_systems: SpatialSystems,
     pub killed: Arc<AtomicBool>,
     pub stage: Arc<ExecutionStage>,
     /// Memory tracker that results are charged to.
@@ -295,9 +303,11 @@ impl Default for EvalContext {
             div_precision_increment: 4,
             group_concat_max_len: 1024,
             max_allowed_packet: 64 << 20,
+            max_points_in_geometry: 65_536,
             default_week_format: 0,
             time_names: Locale::english(),
             cipher_mode: CipherMode::default(),
+            spatial_systems: SpatialSystems::default(),
             killed: Arc::default(),
             stage: Arc::default(),
             memory: Arc::default(),
@@ -406,9 +416,11 @@ impl EvalContext {
             div_precision_increment: self.div_precision_increment,
             group_concat_max_len: self.group_concat_max_len,
             max_allowed_packet: self.max_allowed_packet,
+            max_points_in_geometry: self.max_points_in_geometry,
             default_week_format: self.default_week_format,
             time_names: self.time_names,
             cipher_mode: self.cipher_mode,
+            spatial_systems: self.spatial_systems.clone(),
             killed: self.killed.clone(),
             stage: self.stage.clone(),
             memory: self.memory.clone(),

@@ -12,6 +12,7 @@ use crate::types::datum::Datum;
 use crate::types::decimal::Decimal;
 use crate::types::field_type::{Family, FieldType, LENGTH_UNSPECIFIED, MysqlType, NOT_FIXED_DECIMALS};
 use crate::types::format::{to_bytes, to_text};
+use crate::types::geometry::Stored;
 use crate::types::json;
 use crate::types::json::JsonParseError;
 use crate::types::number;
@@ -72,8 +73,8 @@ impl AssignTarget<'_> {
 ///
 /// # Errors
 ///
-/// In strict mode, fails if the value is out of range, truncated or invalid. Invalid JSON and VECTOR values
-/// fail in any mode.
+/// In strict mode, fails if the value is out of range, truncated or invalid. Invalid JSON, geometry and
+/// VECTOR values fail in any mode.
 pub fn assign(ctx: &EvalContext, value: Datum, from: &FieldType, target: &AssignTarget<'_>) -> Result<Datum> {
     let to = target.field_type;
     match (&value, to.family()) {
@@ -89,6 +90,7 @@ pub fn assign(ctx: &EvalContext, value: Datum, from: &FieldType, target: &Assign
         (_, Family::Decimal) => assign_decimal(ctx, &value, from, target),
         (_, Family::Time) => assign_time(ctx, &value, from, target),
         (_, Family::Duration) => assign_duration(ctx, &value, from, target),
+        (_, Family::String) if to.is_geometry() => assign_geometry(value, from, to),
         (_, Family::String) => assign_string(ctx, value, from, target),
         (_, Family::Enum) => assign_enum(ctx, &value, from, target),
         (_, Family::Json) => assign_json(&value, from, target),
@@ -518,6 +520,22 @@ fn assign_string(
     Ok(Datum::String(text))
 }
 
+/// Assigns a geometry, which must be well-formed and of the column's subtype.
+fn assign_geometry(value: Datum, from: &FieldType, to: &FieldType) -> Result<Datum> {
+    let bytes = match value {
+        Datum::Bytes(bytes) if from.is_string() => bytes,
+        other => to_bytes(&other, from),
+    };
+    let fits = |stored: Stored| to.geometry.is_none_or(|subtype| stored.geometry_type.is_a(subtype));
+    if !Stored::scan(&bytes).is_ok_and(fits) {
+        return Err(Error::function(
+            1416,
+            "Cannot get geometry object from data you send to the GEOMETRY field",
+        ));
+    }
+    Ok(Datum::Bytes(bytes))
+}
+
 /// Formats a double to fit in `length` characters, using an exponent and fewer digits if necessary.
 fn fit_double_text(number: f64, full_text: String, length: usize) -> String {
     if full_text.len() <= length {
@@ -611,7 +629,9 @@ fn assign_enum(
     from: &FieldType,
     target: &AssignTarget<'_>,
 ) -> Result<Datum> {
-    match to_enum(value, from, target.field_type) {
+    // Copying an ENUM's error value is no new error.
+    let is_error_value = from.tp == MysqlType::Enum && matches!(value, Datum::UInt(0));
+    match if is_error_value { Some(0) } else { to_enum(value, from, target.field_type) } {
         Some(number) => Ok(Datum::UInt(number)),
         None => {
             ctx.bad_value(target.truncated())?;

@@ -258,7 +258,7 @@ impl Call {
         let all_scalar = args.iter().all(|arg| matches!(arg, EvalValue::Scalar(_)));
         if all_scalar && (rows == 1 || self.func.volatility < Volatility::Volatile) {
             let values: Vec<Datum> = args.iter().filter_map(|arg| arg.as_scalar().cloned()).collect();
-            let call = || self.call_scalar(&scope, &values).map(EvalValue::Scalar);
+            let call = || self.call_scalar(&scope, &values, self.func.scalar).map(EvalValue::Scalar);
             let is_large = values.len() > SMALL_CALL_ARGS_MAX
                 || values.iter().any(|v| heap_size(v) > SMALL_CALL_BYTES_MAX);
             return if is_large { ctx.interruptible(call) } else { call() };
@@ -266,16 +266,21 @@ impl Call {
         ctx.interruptible(|| {
             checkpoint(rows.saturating_mul(args.len()) / VECTOR_STEP_VALUES + 1);
             let vectorized = self.func.vector.and_then(|vector| vector(&scope, args, rows));
-            vectorized.unwrap_or_else(|| self.apply_row_by_row(&scope, args, rows))
+            vectorized.unwrap_or_else(|| self.apply_row_by_row(&scope, args, rows, self.func.scalar))
         })
     }
 
-    fn call_scalar(&self, scope: &CallContext<'_>, values: &[Datum]) -> Result<Datum> {
+    fn call_scalar(
+        &self,
+        scope: &CallContext<'_>,
+        values: &[Datum],
+        scalar: impl Fn(&CallContext<'_>, &[Datum]) -> Result<Datum>,
+    ) -> Result<Datum> {
         if self.func.null_in_null_out && values.iter().any(Datum::is_null) {
             return Ok(Datum::Null);
         }
         checkpoint(values.len() + values.iter().map(heap_size).sum::<usize>() / STEP_BYTES);
-        let value = (self.func.scalar)(scope, values)?;
+        let value = scalar(scope, values)?;
         if heap_size(&value) > LARGE_VALUE_BYTES {
             // Functions whose result is at most twice the size of their arguments do not check the quota in
             // advance.
@@ -284,12 +289,13 @@ impl Call {
         Ok(value)
     }
 
-    /// Calls the scalar function for every row.
-    fn apply_row_by_row(
+    /// Calls `scalar`, an implementation of the function, for every row.
+    pub(crate) fn apply_row_by_row(
         &self,
         scope: &CallContext<'_>,
         args: &[EvalValue],
         rows: usize,
+        scalar: impl Fn(&CallContext<'_>, &[Datum]) -> Result<Datum>,
     ) -> Result<EvalValue> {
         let readers: Vec<ArgReader<'_>> = args
             .iter()
@@ -314,7 +320,7 @@ impl Call {
                     *value = reader.get(row);
                 }
             }
-            let value = self.call_scalar(scope, &values)?;
+            let value = self.call_scalar(scope, &values, &scalar)?;
             if heap_size(&value) > LARGE_VALUE_BYTES {
                 reservation.grow(heap_size(&value))?;
             }

@@ -152,9 +152,9 @@ fn merge(a: Derivation, b: Derivation) -> Option<Derivation> {
         stronger
     } else if a.coercibility == Coercibility::Explicit {
         return None;
-    } else if a.collation.is_bin() {
+    } else if a.collation.has_binary_order() {
         a
-    } else if b.collation.is_bin() {
+    } else if b.collation.has_binary_order() {
         b
     } else {
         let collation = a.collation.charset().bin_collation();
@@ -292,6 +292,8 @@ pub fn common_type(ctx: &EvalContext, exprs: &[&Expr], operation: &str) -> Resul
         } else {
             same
         }
+    } else if all(&FieldType::is_geometry) {
+        FieldType::geometry(None)
     } else if all(&|t| t.tp == MysqlType::Bit) {
         same.with_flen(max_by(&|t| t.flen))
     } else if all(&FieldType::is_numeric) {
@@ -320,7 +322,7 @@ fn text_collation(ctx: &EvalContext, non_null: &[&Expr], operation: &str) -> Res
 fn common_string(ctx: &EvalContext, non_null: &[&Expr], operation: &str) -> Result<FieldType> {
     let collation = text_collation(ctx, non_null, operation)?;
     let texts = non_null.iter().map(|e| crate::types::format::text_type(e.field_type(), collation).flen);
-    let is_blob = non_null.iter().any(|e| e.field_type().is_blob());
+    let is_blob = non_null.iter().any(|e| e.field_type().is_blob() || e.field_type().is_geometry());
     let flen = texts.max().unwrap_or(LENGTH_UNSPECIFIED);
     let mut field_type = FieldType::varchar(flen, collation);
     if is_blob {

@@ -139,12 +139,14 @@ fn tables() -> Vec<&'static [FunctionEntry]> {
         super::math::ENTRIES,
         super::regexp::ENTRIES,
         super::system::server::ENTRIES,
+        super::spatial::entries(),
         super::string::ENTRIES,
         super::time::ENTRIES,
         super::time::arith::ENTRIES,
         super::time::format::ENTRIES,
         super::system::units::ENTRIES,
         super::vector::ENTRIES,
+        super::vector::distance::ENTRIES,
         super::string::weight_string::ENTRIES,
         super::xml::ENTRIES,
     ]
@@ -183,9 +185,18 @@ const ALIASES: &[(&str, &str)] = &[
     ("sha", "sha1"),
     ("random", "rand"),
     ("json_merge", "json_merge_preserve"),
+    ("geometrycollection", "geomcollection"),
+    ("st_asbinary", "st_aswkb"),
+    ("st_aswkt", "st_astext"),
+    ("st_numinteriorring", "st_numinteriorrings"),
     ("->", "json_extract"),
     ("to_vector", "string_to_vector"),
     ("from_vector", "vector_to_string"),
+    ("vec_fromtext", "string_to_vector"),
+    ("vec_from_text", "string_to_vector"),
+    ("vec_as_text", "vec_totext"),
+    ("vec_l2_distance", super::vector::distance::EUCLIDEAN),
+    ("vec_cosine_distance", super::vector::distance::COSINE),
 ];
 
 fn index() -> &'static HashMap<&'static str, &'static FunctionEntry> {
@@ -224,6 +235,7 @@ pub fn function(name: &str) -> Option<&'static ScalarFunction> {
         &timestamp::EARLIEST,
         &timestamp::LATEST,
         &timestamp::SECONDS,
+        &super::vector::distance::VECTOR_ARGUMENT,
     ];
     let listed = || index().get(name).map(|entry| &entry.function).filter(|f| f.name == name);
     unlisted.into_iter().find(|f| f.name == name).or_else(listed)
@@ -246,6 +258,7 @@ pub fn resolve(ctx: &EvalContext, name: &str, args: Vec<Expr>) -> Result<Expr> {
         return Err(Error::WrongParamCount { function: name.to_string() });
     }
     check_vector_args(entry.function.name, &args)?;
+    super::spatial::check_args(entry.function.name, &args)?;
     super::time::check_fsp(entry.function.name, &args)?;
     let args = timestamp::convert_args(entry.function.name, args);
     let args = super::system::variable_operand::widen_operands(ctx, entry.function.name, args)?;

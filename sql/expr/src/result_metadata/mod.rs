@@ -366,6 +366,7 @@ fn common_type(values: &[FieldType], evaluated: &FieldType) -> FieldType {
         Family::String if !has_own_format(&ty) => {
             let by_precedence = [MysqlType::LongBlob, MysqlType::Blob, MysqlType::Varchar, MysqlType::Char];
             let tp = by_precedence.into_iter().find(|tp| has(*tp) && !has(MysqlType::Json));
+            let tp = has(MysqlType::Geometry).then_some(MysqlType::LongBlob).or(tp);
             let collation = ty.collation;
             ty.flen = max(&|value| text_chars(value, collation));
             (ty.tp, ty.unsigned) = (tp.unwrap_or(MysqlType::Varchar), false);

@@ -97,8 +97,8 @@ impl StorePlan {
     }
 }
 
-/// Stable functions that read session state, which only the SQL server has.
-const SESSION_FUNCTIONS: [&str; 13] = [
+/// Functions that read session state, which only the SQL server has.
+const SESSION_FUNCTIONS: [&str; 15] = [
     "aes_decrypt",
     "aes_encrypt",
     "database",
@@ -110,7 +110,9 @@ const SESSION_FUNCTIONS: [&str; 13] = [
     "found_rows",
     "row_count",
     "getvar",
+    "match",
     "mysql_query_attribute_string",
+    "st_buffer_strategy",
     "subquery",
 ];
 
@@ -135,10 +137,10 @@ pub fn can_push_down(expr: &Expr) -> bool {
 /// Returns true if the partial phase of the aggregate can be pushed down.
 #[must_use]
 pub fn can_push_down_aggregate(call: &AggregateCall) -> bool {
-    // The states of DISTINCT, GROUP_CONCAT and the JSON aggregates hold all values, so pushdown would save
-    // nothing.
+    // The states of DISTINCT, GROUP_CONCAT, ST_Collect and the JSON aggregates hold all values, so pushdown would
+    // save nothing.
     !call.distinct
-        && !["group_concat", "json_arrayagg", "json_objectagg"]
+        && !["group_concat", "json_arrayagg", "json_objectagg", "st_collect"]
             .iter()
             .any(|name| call.name.eq_ignore_ascii_case(name))
         && call.order_by.is_empty()

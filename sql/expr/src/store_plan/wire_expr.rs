@@ -13,12 +13,15 @@ use crate::error::{Error, Result};
 use crate::expr::Expr;
 use crate::func::registry;
 use crate::sql_mode::SqlMode;
+use crate::types::geometry::GeometryType;
 use crate::types::{Collation, Datum, Decimal, Duration, FieldType, MysqlType, Time, TimeZone};
 
 const UNSIGNED: u32 = 1;
 const NOT_NULL: u32 = 2;
 const ZEROFILL: u32 = 4;
 const BOOLEAN: u32 = 8;
+/// The flags from this bit on hold the WKB type code of a geometry subtype.
+const GEOMETRY_SHIFT: u32 = 16;
 
 pub(super) fn malformed(reason: impl std::fmt::Display) -> Error {
     Error::Internal(format!("malformed plan: {reason}"))
@@ -73,7 +76,8 @@ pub fn encode_type(ty: &FieldType) -> copr::FieldType {
         flags: flag(ty.unsigned, UNSIGNED)
             | flag(ty.not_null, NOT_NULL)
             | flag(ty.zerofill, ZEROFILL)
-            | flag(ty.boolean, BOOLEAN),
+            | flag(ty.boolean, BOOLEAN)
+            | ty.geometry.map_or(0, |subtype| (subtype as u32) << GEOMETRY_SHIFT),
         flen: ty.flen,
         decimals: u32::from(ty.decimals),
         collation: u32::from(ty.collation.id()),
@@ -100,6 +104,7 @@ pub fn decode_type(ty: Option<copr::FieldType>) -> Result<FieldType> {
         collation: decode_collation(ty.collation)?,
         elems: ty.has_elems.then(|| ty.elems.into()),
         boolean: ty.flags & BOOLEAN != 0,
+        geometry: GeometryType::from_wkb_code(ty.flags >> GEOMETRY_SHIFT),
     };
     let is_decimal = field_type.tp == MysqlType::Decimal;
     if is_decimal

@@ -51,6 +51,21 @@ fn call(ctx: &EvalContext, function: &str, args: &[&str]) -> Result<Datum> {
 }
 
 #[test]
+fn computed_points_are_charged_and_interruptible() {
+    let line = call(&EvalContext::default(), "st_geomfromtext", &["LINESTRING(0 0,1 1)"]).unwrap();
+    let interpolate = |ctx: &EvalContext, fraction: &str| {
+        let args = vec![Expr::literal(line.clone(), FieldType::geometry(None)), Expr::number(fraction)?];
+        let points = registry::resolve(ctx, "st_lineinterpolatepoints", args)?;
+        points.eval_scalar(ctx).map(drop)
+    };
+    let ctx = EvalContext { memory: Arc::new(MemoryTracker::with_quota(4 << 20)), ..EvalContext::default() };
+    assert_eq!(interpolate(&ctx, "1e-3"), Ok(()));
+    assert_eq!(interpolate(&ctx, "1e-5"), Err(Error::MemoryQuotaExceeded));
+    ctx.killed.store(true, Ordering::Relaxed);
+    assert_eq!(interpolate(&ctx, "1e-5"), Err(Error::Interrupted));
+}
+
+#[test]
 fn kill_stops_a_regular_expression() {
     let ctx = EvalContext::default();
     let subject = "ab".repeat(40_000);

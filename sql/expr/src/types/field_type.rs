@@ -6,6 +6,7 @@ use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 
 use super::collation::Collation;
+use super::geometry::{self, GeometryType};
 
 /// Maximum precision of a DECIMAL.
 pub const DECIMAL_PRECISION_MAX: u32 = 65;
@@ -95,6 +96,9 @@ pub struct FieldType {
     /// The value is a boolean. JSON distinguishes TRUE and FALSE from 1 and 0.
     #[serde(default)]
     pub boolean: bool,
+    /// The subtype of a geometry, such as POINT. `None` for GEOMETRY and for all other types.
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "geometry::wkb_code")]
+    pub geometry: Option<GeometryType>,
 }
 
 impl FieldType {
@@ -135,6 +139,7 @@ impl FieldType {
             collation: Collation::Binary,
             elems: None,
             boolean: false,
+            geometry: None,
         }
     }
 
@@ -182,6 +187,12 @@ impl FieldType {
     #[must_use]
     pub fn varchar(flen: u32, collation: Collation) -> FieldType {
         FieldType::new(MysqlType::Varchar).with_flen(flen).with_collation(collation)
+    }
+
+    /// GEOMETRY, or one of its subtypes.
+    #[must_use]
+    pub fn geometry(subtype: Option<GeometryType>) -> FieldType {
+        FieldType { geometry: subtype, ..FieldType::new(MysqlType::Geometry) }
     }
 
     /// DATE.
@@ -311,6 +322,12 @@ impl FieldType {
     pub fn is_blob(&self) -> bool {
         use MysqlType as T;
         matches!(self.tp, T::TinyBlob | T::Blob | T::MediumBlob | T::LongBlob)
+    }
+
+    /// Returns true for GEOMETRY and its subtypes.
+    #[must_use]
+    pub fn is_geometry(&self) -> bool {
+        self.tp == MysqlType::Geometry
     }
 
     #[must_use]
@@ -502,7 +519,7 @@ impl FieldType {
             T::Enum => self.elems_sql("enum"),
             T::Set => self.elems_sql("set"),
             T::Json => "json".into(),
-            T::Geometry => "geometry".into(),
+            T::Geometry => geometry::type_name(self.geometry).into(),
             T::Vector => format!("vector({})", self.flen / 4),
         };
         if self.unsigned && self.is_numeric() && !matches!(self.tp, T::Year | T::Bit) {

@@ -8,6 +8,7 @@ pub mod datum;
 pub mod decimal;
 pub mod field_type;
 pub mod format;
+pub mod geometry;
 pub mod gtid;
 pub mod json;
 pub mod locale;

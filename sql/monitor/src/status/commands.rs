@@ -1,7 +1,8 @@
 //! The `Com_*` counter of each kind of statement.
 
 use rutile_parser::ast::{
-    BinlogStatement, InsertSource, MaintenanceOp, ProgramKind, ShowTarget, Statement, TableRef, Xa,
+    BinlogStatement, InsertSource, MaintenanceOp, ProgramKind, ShowTarget, Statement, TableHandler, TableRef,
+    Xa,
 };
 
 use super::Counter::{self, *};
@@ -23,6 +24,11 @@ pub fn command_counter(statement: &Statement) -> Option<Counter> {
         S::Delete(delete) if is_join(&delete.from) => ComDeleteMulti,
         S::Delete(_) => ComDelete,
         S::LoadData(_) => ComLoad,
+        S::Handler(handler) => match **handler {
+            TableHandler::Open { .. } => ComHaOpen,
+            TableHandler::Read(_) => ComHaRead,
+            TableHandler::Close(_) => ComHaClose,
+        },
         S::Do(_) => ComDo,
         S::Empty => ComEmptyQuery,
         S::CreateDatabase(_) => ComCreateDb,
@@ -37,6 +43,10 @@ pub fn command_counter(statement: &Statement) -> Option<Counter> {
         S::DropIndex(_) => ComDropIndex,
         S::CreateView(_) => ComCreateView,
         S::DropView(_) => ComDropView,
+        S::SpatialSystem(statement) if statement.action == rutile_parser::ast::SrsAction::Drop => {
+            ComDropSpatialReferenceSystem
+        }
+        S::SpatialSystem(_) => ComCreateSpatialReferenceSystem,
         S::CreateRoutine(create) if create.kind == ProgramKind::Function => ComCreateFunction,
         S::CreateRoutine(_) => ComCreateProcedure,
         S::AlterRoutine { kind: ProgramKind::Function, .. } => ComAlterFunction,
@@ -85,6 +95,7 @@ pub fn command_counter(statement: &Statement) -> Option<Counter> {
             MaintenanceOp::Checksum => ComChecksum,
             MaintenanceOp::Optimize => ComOptimize,
             MaintenanceOp::Repair => ComRepair,
+            MaintenanceOp::AssignToKeyCache | MaintenanceOp::PreloadKeys => return None,
         },
         S::Binlog(binlog) => match **binlog {
             BinlogStatement::PurgeTo(_) => ComPurge,

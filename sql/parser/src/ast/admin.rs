@@ -226,6 +226,8 @@ pub struct Explain {
     pub analyze: bool,
     /// Format name in upper case: TRADITIONAL, JSON, TREE, …
     pub format: Option<String>,
+    /// `INTO @variable`
+    pub into: Option<super::IntoClause>,
     /// Byte offset of the explained statement in the SQL text.
     pub statement_offset: usize,
     pub target: ExplainTarget,
@@ -305,6 +307,10 @@ pub enum MaintenanceOp {
     Checksum,
     Optimize,
     Repair,
+    /// `CACHE INDEX`
+    AssignToKeyCache,
+    /// `LOAD INDEX INTO CACHE`
+    PreloadKeys,
 }
 
 impl MaintenanceOp {
@@ -315,6 +321,8 @@ impl MaintenanceOp {
             Self::Checksum => "checksum",
             Self::Optimize => "optimize",
             Self::Repair => "repair",
+            Self::AssignToKeyCache => "assign_to_keycache",
+            Self::PreloadKeys => "preload_keys",
         }
     }
 }

@@ -1,5 +1,7 @@
 //! AST of DDL statements.
 
+use rutile_expr::types::geometry::{GeometryType, SrsDefinition};
+
 use super::{
     ColumnName, Expr, Ident, MaintenanceOp, ObjectName, PartitionAction, PartitionClause, PartitionNames,
     Query,
@@ -22,7 +24,6 @@ pub struct DataType {
     pub collate: Option<String>,
     /// Members of ENUM and SET.
     pub elems: Vec<Vec<u8>>,
-    pub srid: Option<u64>,
 }
 
 impl DataType {
@@ -38,7 +39,6 @@ impl DataType {
             charset: None,
             collate: None,
             elems: Vec::new(),
-            srid: None,
         }
     }
 }
@@ -81,24 +81,48 @@ pub enum TypeName {
     Set,
     Json,
     Vector,
-    Geometry(GeometryKind),
+    /// GEOMETRY, or one of its subtypes.
+    Geometry(Option<GeometryType>),
     /// `CAST(… AS SIGNED)`
     Signed,
     /// `CAST(… AS UNSIGNED)`
     Unsigned,
 }
 
-/// A spatial data type.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum GeometryKind {
-    Geometry,
-    Point,
-    LineString,
-    Polygon,
-    MultiPoint,
-    MultiLineString,
-    MultiPolygon,
-    GeometryCollection,
+/// CREATE or DROP SPATIAL REFERENCE SYSTEM.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SrsStatement {
+    pub srid: u32,
+    /// IF NOT EXISTS or IF EXISTS.
+    pub is_conditional: bool,
+    pub action: SrsAction,
+}
+
+/// The effect of an [`SrsStatement`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SrsAction {
+    Create { or_replace: bool, definition: SrsDefinition },
+    Drop,
+}
+
+impl SrsStatement {
+    pub(crate) const DROP_COMMAND: &'static str = "DROP SPATIAL REFERENCE SYSTEM";
+
+    pub(crate) fn create_command(or_replace: bool) -> &'static str {
+        if or_replace {
+            "CREATE OR REPLACE SPATIAL REFERENCE SYSTEM"
+        } else {
+            "CREATE SPATIAL REFERENCE SYSTEM"
+        }
+    }
+
+    /// Returns the name of the statement in error messages.
+    pub fn command(&self) -> &'static str {
+        match self.action {
+            SrsAction::Create { or_replace, .. } => Self::create_command(or_replace),
+            SrsAction::Drop => Self::DROP_COMMAND,
+        }
+    }
 }
 
 /// Options of CREATE and ALTER DATABASE.
@@ -234,7 +258,7 @@ pub enum TableConstraint {
 /// An index in CREATE TABLE, ALTER TABLE or CREATE INDEX.
 #[derive(Debug, Clone, PartialEq)]
 pub struct IndexDef {
-    pub kind: IndexKind,
+    pub kind: KeyKind,
     /// The index name, or else the `CONSTRAINT` name. If `None`, the index is named after its first column,
     /// as in MySQL. Ignored for PRIMARY KEY.
     pub name: Option<Ident>,
@@ -242,21 +266,23 @@ pub struct IndexDef {
     pub options: IndexOptions,
 }
 
-/// The kind of an index.
+/// The keyword with which an index is declared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum IndexKind {
+pub enum KeyKind {
     Primary,
     Unique,
     Plain,
     Fulltext,
     Spatial,
+    Vector,
 }
 
 /// One key part of an index, with its sort direction.
 #[derive(Debug, Clone, PartialEq)]
 pub struct IndexColumn {
     pub part: IndexKeyPart,
-    pub desc: bool,
+    /// True for `DESC`, false for `ASC`, and `None` if neither is given.
+    pub desc: Option<bool>,
 }
 
 /// A key part: a column or an expression.
@@ -277,6 +303,10 @@ pub struct IndexOptions {
     pub invisible: Option<bool>,
     pub key_block_size: Option<u64>,
     pub parser: Option<Ident>,
+    /// The `M` option of a VECTOR index.
+    pub m: Option<u64>,
+    /// The `DISTANCE` option of a VECTOR index, in upper case.
+    pub distance: Option<String>,
     /// True if the index was not written but added implicitly for a foreign key.
     pub generated: bool,
 }
@@ -408,6 +438,10 @@ pub enum AlterAction {
     Lock(String),
     Validation(bool),
     Partition(PartitionAction),
+    /// The `IF EXISTS` or `IF NOT EXISTS` of the next action, which drops or adds a column or an index.
+    Condition,
+    /// TiDB's `SET TIFLASH REPLICA count`, which is ignored. It is the only action of its statement.
+    TiFlashReplica,
 }
 
 /// `DROP TABLE` or `DROP VIEW`.
@@ -421,6 +455,7 @@ pub struct DropTable {
 /// `CREATE INDEX`
 #[derive(Debug, Clone, PartialEq)]
 pub struct CreateIndex {
+    pub if_not_exists: bool,
     pub table: ObjectName,
     pub index: IndexDef,
     /// `ALGORITHM` and `LOCK`.
@@ -430,6 +465,7 @@ pub struct CreateIndex {
 /// `DROP INDEX`
 #[derive(Debug, Clone, PartialEq)]
 pub struct DropIndex {
+    pub if_exists: bool,
     pub table: ObjectName,
     pub name: Ident,
     /// `ALGORITHM` and `LOCK`.

@@ -79,9 +79,11 @@ pub struct Delete {
     pub limit: Option<Limit>,
 }
 
-/// `LOAD DATA [LOCAL] INFILE`
+/// `LOAD {DATA | XML} [LOCAL] INFILE`
 #[derive(Debug, Clone, PartialEq)]
 pub struct LoadData {
+    /// Whether this is LOAD XML. `format.lines_terminated` then holds the start tag of a row.
+    pub is_xml: bool,
     pub local: bool,
     pub path: String,
     pub on_conflict: LoadConflict,

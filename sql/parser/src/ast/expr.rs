@@ -186,6 +186,8 @@ pub enum Expr {
         ty: Box<DataType>,
         array: bool,
     },
+    /// `expr AT TIME ZONE '+00:00'`, the operand of a cast to DATETIME.
+    AtUtc(Box<Expr>),
     /// `CONVERT(expr USING charset)`
     ConvertUsing {
         expr: Box<Expr>,

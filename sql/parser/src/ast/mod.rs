@@ -17,6 +17,7 @@ mod print;
 mod program;
 mod query;
 mod resolved_names;
+mod table_handler;
 mod view;
 mod walk;
 mod xa;
@@ -32,7 +33,9 @@ pub use json::*;
 pub use partition::*;
 pub use program::*;
 pub use query::*;
+pub use table_handler::*;
 pub use view::*;
+pub use walk::ObjectReference;
 pub use xa::*;
 
 /// An identifier as written, without its quotes.
@@ -69,6 +72,7 @@ pub enum Statement {
     Update(Box<Update>),
     Delete(Box<Delete>),
     LoadData(Box<LoadData>),
+    Handler(Box<TableHandler>),
     /// `DO expr, …`
     Do(Vec<Expr>),
     /// A statement that consists only of comments. Clients send these unfiltered.
@@ -87,6 +91,7 @@ pub enum Statement {
     DropIndex(DropIndex),
     CreateView(Box<CreateView>),
     DropView(DropTable),
+    SpatialSystem(Box<SrsStatement>),
 
     CreateRoutine(Box<CreateRoutine>),
     AlterRoutine {
@@ -216,6 +221,7 @@ impl Statement {
             | S::DropIndex(_)
             | S::CreateView(_)
             | S::DropView(_)
+            | S::SpatialSystem(_)
             | S::CreateRoutine(_)
             | S::AlterRoutine { .. }
             | S::CreateTrigger(_)
@@ -248,6 +254,7 @@ impl Statement {
             | S::Update(_)
             | S::Delete(_)
             | S::LoadData(_)
+            | S::Handler(_)
             | S::Do(_)
             | S::Empty
             | S::Call(_)

@@ -150,6 +150,19 @@ pub struct TableFactor {
     pub alias: Option<Ident>,
     pub partitions: Vec<Ident>,
     pub index_hints: Vec<IndexHint>,
+    /// Whether names can also refer to the hidden columns of functional indexes and to
+    /// [`TableFactor::ROW_KEY_COLUMN`]. Only the queries that implement HANDLER set this.
+    pub exposes_keys: bool,
+}
+
+impl TableFactor {
+    /// The name of the row key of a table without a primary key. No column name can end in a space.
+    pub const ROW_KEY_COLUMN: &str = "row key ";
+
+    /// Creates a reference that consists only of a name.
+    pub fn new(name: ObjectName) -> Self {
+        Self { name, alias: None, partitions: Vec::new(), index_hints: Vec::new(), exposes_keys: false }
+    }
 }
 
 /// `USE | IGNORE | FORCE INDEX [FOR …] (…)`

@@ -1,7 +1,10 @@
 //! Traversal of expression trees.
 
 use super::expr::{ColumnName, Expr};
-use super::{InsertSource, JoinConstraint, Query, SelectItem, SetExpr, Statement, TableRef};
+use super::{
+    InsertSource, JoinConstraint, ObjectName, ProgramKind, Query, SelectItem, SetExpr, SetItem, Statement,
+    TableRef,
+};
 
 impl Expr {
     /// Returns the direct subexpressions from left to right, without descending into subqueries.
@@ -24,6 +27,7 @@ impl Expr {
             | Expr::InSubquery { expr, .. }
             | Expr::Quantified { left: expr, .. }
             | Expr::Cast { expr, .. }
+            | Expr::AtUtc(expr)
             | Expr::ConvertUsing { expr, .. }
             | Expr::Collate { expr, .. }
             | Expr::Extract { expr, .. }
@@ -78,21 +82,95 @@ impl Expr {
     }
 }
 
+/// A name of a schema object in a statement.
+#[derive(Debug, Clone, PartialEq)]
+pub enum ObjectReference {
+    /// A table, a view or a common table expression, and whether the statement may change its rows.
+    Table {
+        name: ObjectName,
+        may_write: bool,
+    },
+    Routine(ProgramKind, ObjectName),
+}
+
+/// The outermost expressions, queries and table references of a statement.
+struct StatementParts<'a> {
+    exprs: Vec<&'a Expr>,
+    queries: Vec<&'a Query>,
+    /// The FROM clause of UPDATE or DELETE.
+    tables: &'a [TableRef],
+}
+
+impl StatementParts<'_> {
+    /// Calls `visit` on all expressions, including those of subqueries.
+    fn for_each_expr(&self, visit: &mut dyn FnMut(&Expr)) {
+        let mut test = |expr: &Expr| {
+            visit(expr);
+            false
+        };
+        for query in &self.queries {
+            query.any_expr(&mut test);
+        }
+        for table in self.tables {
+            any_in_table(table, &mut test);
+        }
+        for expr in &self.exprs {
+            any_with_subqueries(expr, &mut test);
+        }
+    }
+}
+
 impl Statement {
+    /// Returns the tables and routines that a query, a DML statement, SET or CALL names.
+    pub fn references(&self) -> Vec<ObjectReference> {
+        let mut found = match self {
+            Statement::Insert(insert) => {
+                vec![ObjectReference::Table { name: insert.table.clone(), may_write: true }]
+            }
+            Statement::Call(call) => {
+                vec![ObjectReference::Routine(ProgramKind::Procedure, call.name.clone())]
+            }
+            _ => Vec::new(),
+        };
+        let parts = self.parts();
+        parts.tables.iter().for_each(|table| tables_of_reference(table, true, &mut found));
+        parts.queries.iter().for_each(|query| tables_of_query(query, &mut found));
+        parts.for_each_expr(&mut |expr| match expr {
+            Expr::Exists(query)
+            | Expr::Subquery(query)
+            | Expr::InSubquery { query, .. }
+            | Expr::Quantified { query, .. } => tables_of_query(query, &mut found),
+            Expr::Function(call) if call.stored_name().is_some() => {
+                let name = ObjectName { schema: call.schema.clone(), name: call.name.clone() };
+                found.push(ObjectReference::Routine(ProgramKind::Function, name));
+            }
+            _ => {}
+        });
+        found
+    }
+
     /// Calls `visit` on the name of each user variable that a query or DML statement assigns with `:=`.
     pub fn for_each_assigned_variable(&self, visit: &mut dyn FnMut(&str)) {
-        let mut test = |expr: &Expr| {
+        self.parts().for_each_expr(&mut |expr| {
             if let Expr::Assign { var, .. } = expr {
                 visit(var);
             }
-            false
-        };
+        });
+    }
+
+    fn parts(&self) -> StatementParts<'_> {
         let mut exprs: Vec<&Expr> = Vec::new();
         let mut queries: Vec<&Query> = Vec::new();
         let mut tables: &[TableRef] = &[];
         match self {
             Statement::Query(query) => queries.push(query),
             Statement::Do(values) => exprs.extend(values),
+            Statement::Call(call) => exprs.extend(&call.args),
+            Statement::Set(items) => exprs.extend(items.iter().filter_map(|item| match item {
+                SetItem::User { value, .. } => Some(value),
+                SetItem::System { value, .. } => value.as_ref(),
+                _ => None,
+            })),
             Statement::LoadData(load) => {
                 exprs.extend(load.assignments.iter().map(|assignment| &assignment.value))
             }
@@ -120,15 +198,41 @@ impl Statement {
             }
             _ => {}
         }
-        for query in queries {
-            query.any_expr(&mut test);
+        StatementParts { exprs, queries, tables }
+    }
+}
+
+/// Adds the tables of a query, except for those in the subqueries of its expressions.
+fn tables_of_query(query: &Query, found: &mut Vec<ObjectReference>) {
+    query.with.iter().flat_map(|with| &with.ctes).for_each(|cte| tables_of_query(&cte.query, found));
+    let mut bodies = vec![&query.body];
+    while let Some(body) = bodies.pop() {
+        match body {
+            SetExpr::Select(select) => {
+                select.from.iter().for_each(|table| tables_of_reference(table, false, found))
+            }
+            SetExpr::Table(name) => {
+                found.push(ObjectReference::Table { name: name.clone(), may_write: false })
+            }
+            SetExpr::Query(query) => tables_of_query(query, found),
+            SetExpr::SetOp { left, right, .. } => bodies.extend([&**left, &**right]),
+            SetExpr::Values(_) => {}
         }
-        for table in tables {
-            any_in_table(table, &mut test);
+    }
+}
+
+fn tables_of_reference(table: &TableRef, may_write: bool, found: &mut Vec<ObjectReference>) {
+    match table {
+        TableRef::Table(factor) => {
+            found.push(ObjectReference::Table { name: factor.name.clone(), may_write })
         }
-        for expr in exprs {
-            any_with_subqueries(expr, &mut test);
+        TableRef::Derived { query, .. } => tables_of_query(query, found),
+        TableRef::JsonTable(_) => {}
+        TableRef::Join(join) => {
+            tables_of_reference(&join.left, may_write, found);
+            tables_of_reference(&join.right, may_write, found);
         }
+        TableRef::List(refs) => refs.iter().for_each(|table| tables_of_reference(table, may_write, found)),
     }
 }
 

@@ -73,8 +73,14 @@ impl Parser<'_> {
 
     fn insert_source(&mut self, insert: &mut Insert) -> Result<()> {
         if self.is_kw("VALUES") || self.is_kw("VALUE") {
+            let mark = self.mark();
             self.bump();
+            let is_constructor = self.is_kw("ROW");
             insert.source = InsertSource::Values(self.comma_list(Self::value_row)?);
+            if is_constructor && self.continues_query() {
+                self.reset(mark);
+                insert.source = InsertSource::Query(Box::new(self.query()?));
+            }
         } else if !insert.has_columns && self.eat_kw("SET") {
             let mut row = Vec::new();
             for Assignment { column, value } in self.assignments()? {
@@ -236,21 +242,20 @@ impl Parser<'_> {
         })
     }
 
-    /// Parses LOAD DATA.
+    /// Parses LOAD DATA or LOAD XML.
     ///
     /// # Errors
     ///
-    /// Returns a syntax error, or a not-supported error for LOAD XML and LOAD INDEX.
+    /// Returns a syntax error if the input does not match this rule.
     pub fn load_data(&mut self) -> Result<Statement> {
         self.expect_kw("LOAD")?;
-        if self.is_kw("XML") || self.is_kw("INDEX") {
-            return self.unsupported(if self.is_kw("XML") { "LOAD XML" } else { "LOAD INDEX INTO CACHE" });
-        }
-        self.expect_kw("DATA")?;
+        let is_xml = self.eat_any(&["DATA", "XML"]).ok_or_else(|| self.error())? == "XML";
         let _ = self.eat_kw("LOW_PRIORITY") || self.eat_kw("CONCURRENT");
+        self.eat_kw("FROM");
         let local = self.eat_kw("LOCAL");
         self.expect_kw("INFILE")?;
         let path = self.string()?;
+        self.eat_kws(&["IN", "PRIMARY", "KEY", "ORDER"]);
         let on_conflict = match self.eat_any(&["REPLACE", "IGNORE"]) {
             Some("REPLACE") => LoadConflict::Replace,
             Some(_) => LoadConflict::Ignore,
@@ -259,7 +264,14 @@ impl Parser<'_> {
         self.expect_kws(&["INTO", "TABLE"])?;
         let table = self.object_name()?;
         let partitions = self.partition_names()?;
-        let format = self.load_format()?;
+        let charset = if self.eat_charset_keyword() { Some(self.charset_name()?) } else { None };
+        let row_tag =
+            if self.eat_kws(&["ROWS", "IDENTIFIED", "BY"]) { Some(self.string_bytes()?) } else { None };
+        let mut format = self.load_format()?;
+        format.charset = charset.or(format.charset);
+        if is_xml {
+            format.lines_terminated = row_tag.unwrap_or_else(|| b"<row>".to_vec());
+        }
         let mut skip_lines = 0;
         if self.eat_kw("IGNORE") {
             skip_lines = self.unsigned()?;
@@ -270,6 +282,7 @@ impl Parser<'_> {
         let columns = if self.is(Tok::LParen) { self.load_columns()? } else { Vec::new() };
         let assignments = if self.eat_kw("SET") { self.assignments()? } else { Vec::new() };
         Ok(Statement::LoadData(Box::new(LoadData {
+            is_xml,
             local,
             path,
             on_conflict,

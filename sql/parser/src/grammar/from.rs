@@ -143,7 +143,7 @@ impl Parser<'_> {
         if self.is_kw("TABLESAMPLE") {
             return self.unsupported("TABLESAMPLE");
         }
-        Ok(TableRef::Table(TableFactor { name, alias, partitions, index_hints }))
+        Ok(TableRef::Table(TableFactor { alias, partitions, index_hints, ..TableFactor::new(name) }))
     }
 
     /// Parses a query or table references in parentheses. After `((SELECT …)`, the next token decides which.

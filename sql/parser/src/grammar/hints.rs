@@ -197,7 +197,8 @@ impl Parser<'_> {
         hints.push(hint);
     }
 
-    fn add_variable(&mut self, set: SetVar) {
+    /// Sets a variable for the duration of the statement. The first value of a variable wins.
+    pub(super) fn add_variable(&mut self, set: SetVar) {
         if self.set_vars.iter().any(|existing| existing.name.eq_ignore_ascii_case(&set.name)) {
             let value = match &set.value {
                 Literal::Str { value, .. } => format!("'{}'", String::from_utf8_lossy(value)),

@@ -12,6 +12,7 @@ pub(crate) mod query;
 pub(crate) mod set;
 pub(crate) mod show;
 pub(crate) mod statement;
+pub(crate) mod table_handler;
 pub(crate) mod types;
 pub mod warnings;
 pub(crate) mod xa;

@@ -5,7 +5,7 @@ use rutile_error::Result;
 use super::cursor::Parser;
 use crate::ast::{
     AccountRef, BindingAction, Expr, IsolationLevelName, Literal, SetItem, SetPassword, SetRole,
-    SetTransaction, Statement, VarScope,
+    SetTransaction, SetVar, Statement, VarScope,
 };
 use crate::lexer::Tok;
 
@@ -35,6 +35,10 @@ impl Parser<'_> {
             self.bump();
             return self.binding_target(true, action);
         }
+        if self.is_kw("STATEMENT") && self.peek().kind == Tok::Word && self.peek2().kind == Tok::Eq {
+            self.bump();
+            return self.statement_with_variables();
+        }
         if self.is_kw("RESOURCE") && self.next_is("GROUP") {
             return self.unsupported("SET RESOURCE GROUP");
         }
@@ -46,6 +50,26 @@ impl Parser<'_> {
         }
         self.reset(mark);
         Ok(Statement::Set(self.comma_list(Self::set_item)?))
+    }
+
+    /// Parses the rest of MariaDB's `SET STATEMENT name = value, … FOR statement`, which means SET_VAR hints.
+    fn statement_with_variables(&mut self) -> Result<Statement> {
+        let variables = self.comma_list(|p| {
+            let name = p.ident()?;
+            p.expect(Tok::Eq)?;
+            let value = match p.tok.kind {
+                Tok::Int => Literal::Int(p.unsigned()?),
+                Tok::Word => Literal::str(p.ident_any()?),
+                _ => Literal::str(p.string()?),
+            };
+            Ok(SetVar { name, value })
+        })?;
+        variables.into_iter().for_each(|variable| self.add_variable(variable));
+        self.expect_kw("FOR")?;
+        if !self.is_any(&["SELECT", "WITH", "INSERT", "REPLACE", "UPDATE", "DELETE", "EXPLAIN"]) {
+            return self.unsupported("SET STATEMENT for this kind of statement");
+        }
+        self.nested(Self::statement)
     }
 
     /// Consumes an optional `GLOBAL`, `SESSION`, `LOCAL`, `PERSIST` or `PERSIST_ONLY`.

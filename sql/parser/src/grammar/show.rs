@@ -1,10 +1,11 @@
 //! Parses SHOW, DESCRIBE and EXPLAIN.
 
-use rutile_error::Result;
+use rutile_error::{Error, Result};
 
 use super::cursor::Parser;
 use crate::ast::{
-    Explain, ExplainTarget, Ident, ObjectName, ProgramKind, Show, ShowFilter, ShowTarget, Statement,
+    AssignmentTarget, Explain, ExplainTarget, Ident, IntoClause, ObjectName, ProgramKind, Show, ShowFilter,
+    ShowTarget, Statement,
 };
 use crate::lexer::Tok;
 
@@ -255,12 +256,13 @@ impl Parser<'_> {
     ///
     /// # Errors
     ///
-    /// Returns a syntax error, or a not-supported error for EXPLAIN INTO.
+    /// Returns a syntax error, or an error for INTO with a format other than JSON.
     pub fn explain(&mut self) -> Result<Statement> {
         self.bump();
         let mut explain = Explain {
             analyze: false,
             format: None,
+            into: None,
             statement_offset: 0,
             target: ExplainTarget::Connection(0),
         };
@@ -276,7 +278,14 @@ impl Parser<'_> {
             explain.format = Some(format.to_ascii_uppercase());
         }
         if self.eat_kw("INTO") {
-            return self.unsupported("EXPLAIN INTO");
+            let token = self.expect(Tok::UserVar)?;
+            explain.into = Some(IntoClause::Vars(vec![AssignmentTarget::User(self.user_var_name(token)?)]));
+            match explain.format.as_deref() {
+                _ if self.is_kw("FOR") => return Err(Error::ExplainIntoForConnection),
+                Some("JSON") => {}
+                Some(format) => return Err(Error::ExplainIntoFormat { format: format.to_owned() }),
+                None => return Err(Error::ExplainIntoImplicitFormat),
+            }
         }
         if self.eat_kws(&["FOR", "CONNECTION"]) {
             explain.target = ExplainTarget::Connection(self.unsigned()?);

@@ -21,7 +21,7 @@ impl Parser<'_> {
     ///
     /// # Errors
     ///
-    /// Returns a syntax error, or a not-supported error for statements such as HANDLER.
+    /// Returns a syntax error, or a not-supported error for statements such as CLONE.
     pub fn statement(&mut self) -> Result<Statement> {
         if self.is(Tok::LParen) {
             return Ok(Statement::Query(Box::new(self.query()?)));
@@ -61,6 +61,8 @@ impl Parser<'_> {
                 self.eat_kw("TABLE");
                 Ok(Statement::TruncateTable(self.object_name()?))
             }
+            b"LOAD" if self.next_is("INDEX") => self.key_cache(MaintenanceOp::PreloadKeys),
+            b"CACHE" => self.key_cache(MaintenanceOp::AssignToKeyCache),
             b"LOAD" => self.load_data(),
             b"GRANT" => self.grant(),
             b"REVOKE" => self.revoke(),
@@ -123,8 +125,10 @@ impl Parser<'_> {
             "GET" => self.get_diagnostics(),
             "PURGE" => self.purge_binary_logs(),
             "RESET" => self.reset_binary_logs(),
-            "HANDLER" | "INSTALL" | "UNINSTALL" | "CHANGE" | "STOP" | "BINLOG" | "CACHE" | "CLONE"
-            | "IMPORT" | "RESTART" => self.unsupported(word),
+            "HANDLER" => self.table_handler(),
+            "INSTALL" | "UNINSTALL" | "CHANGE" | "STOP" | "BINLOG" | "CLONE" | "IMPORT" | "RESTART" => {
+                self.unsupported(word)
+            }
             _ => Err(self.error()),
         }
     }
@@ -332,6 +336,38 @@ impl Parser<'_> {
             self.expect_kw("UPDATE")?;
         }
         Ok(Some(HistogramClause { columns, buckets: Some(buckets) }))
+    }
+
+    /// `CACHE INDEX tables IN DEFAULT | LOAD INDEX INTO CACHE tables`. Only MyISAM has key caches, so the lists of
+    /// partitions and indexes are not kept.
+    fn key_cache(&mut self, verb: MaintenanceOp) -> Result<Statement> {
+        self.bump();
+        let is_preload = verb == MaintenanceOp::PreloadKeys;
+        self.expect_kw("INDEX")?;
+        if is_preload {
+            self.expect_kws(&["INTO", "CACHE"])?;
+        }
+        let tables = self.comma_list(|p| {
+            let name = p.object_name()?;
+            if p.eat_kw("PARTITION") {
+                p.paren_list(Self::ident_any)?;
+            }
+            if p.eat_any(&["INDEX", "KEY"]).is_some() {
+                p.paren_list(Self::ident_any)?;
+            }
+            if is_preload {
+                p.eat_kws(&["IGNORE", "LEAVES"]);
+            }
+            Ok(name)
+        })?;
+        if !is_preload {
+            self.expect_kw("IN")?;
+            let name = self.ident_any()?;
+            if !name.eq_ignore_ascii_case("default") {
+                return Err(rutile_error::Error::UnknownKeyCache { name });
+            }
+        }
+        Ok(Statement::TableMaintenance { verb, tables })
     }
 
     fn maintenance(&mut self, word: &str) -> Result<Statement> {

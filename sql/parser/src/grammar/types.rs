@@ -1,9 +1,10 @@
 //! Parsing of data types.
 
 use rutile_error::Result;
+use rutile_expr::types::geometry::{self, GeometryType};
 
 use super::cursor::Parser;
-use crate::ast::{DataType, GeometryKind, TypeName};
+use crate::ast::{DataType, TypeName};
 use crate::lexer::Tok;
 
 /// Character set names that are valid as an introducer.
@@ -82,8 +83,9 @@ impl Parser<'_> {
             "SET" => return self.enum_or_set_type(T::Set),
             "JSON" => (T::Json, TypeArgs::None),
             "VECTOR" => (T::Vector, TypeArgs::Length),
-            _ => match geometry(&word) {
-                Some(kind) => (T::Geometry(kind), TypeArgs::None),
+            "GEOMETRY" => (T::Geometry(None), TypeArgs::None),
+            _ => match geometry_subtype(&word) {
+                Some(subtype) => (T::Geometry(Some(subtype)), TypeArgs::None),
                 None => return Err(self.error_at(offset)),
             },
         };
@@ -225,16 +227,10 @@ impl Parser<'_> {
     }
 }
 
-fn geometry(word: &str) -> Option<GeometryKind> {
-    Some(match word {
-        "GEOMETRY" => GeometryKind::Geometry,
-        "POINT" => GeometryKind::Point,
-        "LINESTRING" => GeometryKind::LineString,
-        "POLYGON" => GeometryKind::Polygon,
-        "MULTIPOINT" => GeometryKind::MultiPoint,
-        "MULTILINESTRING" => GeometryKind::MultiLineString,
-        "MULTIPOLYGON" => GeometryKind::MultiPolygon,
-        "GEOMETRYCOLLECTION" | "GEOMCOLLECTION" => GeometryKind::GeometryCollection,
-        _ => return None,
-    })
+/// Returns the geometry subtype that a keyword names, in any case.
+pub(super) fn geometry_subtype(word: &str) -> Option<GeometryType> {
+    let is_named = |subtype: &GeometryType| {
+        word.eq_ignore_ascii_case(subtype.name()) || word.eq_ignore_ascii_case(geometry::cast_name(*subtype))
+    };
+    GeometryType::ALL.into_iter().find(is_named)
 }

@@ -4,8 +4,10 @@
 //! generic plan therefore does not treat literals as parameters. It is bound with the literals, and afterwards the
 //! converted constants at certain *sites* are replaced by parameter slots:
 //!
-//! - comparisons, BETWEEN, IN, LIKE and FIELD, except where they may have to match a key of GROUP BY or DISTINCT,
+//! - comparisons, BETWEEN, IN, LIKE, FIELD and the functions of two geometries, except where they may have to match a
+//!   key of GROUP BY or DISTINCT,
 //! - assigned values, and the operands of arithmetic in them,
+//! - the search string of `MATCH … AGAINST`,
 //! - a large OFFSET.
 //!
 //! Each execution binds the sites again with its own values ([`Substitution::values`]). The plan applies only if
@@ -166,6 +168,11 @@ fn has_input(expr: &ast::Expr) -> bool {
     })
 }
 
+/// Returns whether a call of the function with this lowercase name can be a site.
+fn is_site_function(name: &str) -> bool {
+    name == "field" || rutile_expr::func::spatial::is_binary(name)
+}
+
 /// An expression that is bound again for each execution.
 struct Site {
     /// The syntax tree. Its only columns are named by an index into `operands`.
@@ -268,7 +275,7 @@ impl Slots<'_> {
         match name {
             "and" | "or" | "not" => args.iter_mut().try_for_each(|arg| self.replace_operands(arg, is_padded)),
             "+" | "-" | "*" | "/" => args.iter_mut().try_for_each(|arg| self.replace(arg, true)),
-            "field" => args.iter_mut().try_for_each(|arg| self.replace(arg, false)),
+            _ if is_site_function(name) => args.iter_mut().try_for_each(|arg| self.replace(arg, false)),
             "like" => args.iter_mut().take(2).try_for_each(|arg| self.replace(arg, false)),
             "=" | "<=>" | "<>" | "<" | "<=" | ">" | ">=" | "in" => {
                 if name == "in" && is_padded {
@@ -343,6 +350,14 @@ fn limit_value(number: &ast::Expr, params: &[Datum]) -> Option<u64> {
 enum Step {
     Site(Box<Site>),
     Limit(LimitNumber),
+    /// Two parameters or slots whose values must be equal.
+    Equal([usize; 2]),
+}
+
+/// Returns whether two slots exist and have equal values. The slots in `values` follow those in `params`.
+fn are_equal(slots: [usize; 2], params: &[Datum], values: &[Datum]) -> bool {
+    let [a, b] = slots.map(|slot| params.iter().chain(values).nth(slot));
+    a.is_some() && a == b
 }
 
 /// The first row of `INSERT … VALUES`, as the template of all rows.
@@ -405,6 +420,7 @@ impl Substitution {
                         values.push(Datum::Int(value as i64));
                     }
                 }
+                Step::Equal(slots) => are_equal(*slots, params, &values).then_some(())?,
             }
         }
         Some(values)
@@ -495,6 +511,7 @@ impl Recorder<'_> {
         let template = match &step {
             Step::Site(site) => &site.template,
             Step::Limit(number) => &number.template,
+            Step::Equal(_) => return self.steps.push(step),
         };
         positions(template)
             .iter()
@@ -647,7 +664,9 @@ impl Binder<'_> {
         let is_operator = match expr {
             E::Binary { op, .. } => op.is_comparison() || (names.in_assignment && params::is_arithmetic(*op)),
             E::Function(call) => {
-                call.name.eq_ignore_ascii_case("field") && call.schema.is_none() && call.over.is_none()
+                is_site_function(&call.name.to_ascii_lowercase())
+                    && call.schema.is_none()
+                    && call.over.is_none()
             }
             _ => matches!(expr, E::Between { .. } | E::InList { .. } | E::Like { .. }),
         };
@@ -675,7 +694,9 @@ impl Binder<'_> {
             E::Interval { .. } => false,
             _ => !has_rows,
         };
+        // The bound on a relevance decides whether the FULLTEXT index can be used.
         if !is_allowed
+            || others.iter().any(|operand| matches!(operand, E::Match { .. }))
             || others.is_empty()
             || !others.iter().all(is_scalar)
             || !constants.into_iter().any(has_input)
@@ -777,6 +798,23 @@ impl Binder<'_> {
         let index = self.ctx.param_types.len() + recorder.values.len();
         recorder.values.push(Datum::Int(value as i64));
         Ok(Expr::Param { index, field_type: FieldType::bigint().with_not_null(true) })
+    }
+
+    /// Returns whether two expressions are parameters with equal values. If so, the plan is restricted to the
+    /// executions in which they are.
+    pub(super) fn assume_equal(&mut self, a: &Expr, b: &Expr) -> bool {
+        let (Expr::Param { index: a, .. }, Expr::Param { index: b, .. }) = (a, b) else { return false };
+        let (eval, slots) = (&self.ctx.statement.eval, [*a, *b]);
+        let Some(params) = eval.params.get(..self.ctx.param_types.len()) else { return false };
+        let values = self.recorder.as_ref().map_or(&[][..], |recorder| &recorder.values);
+        if !are_equal(slots, params, values) {
+            return false;
+        }
+        match &mut self.recorder {
+            Some(recorder) => recorder.add(Step::Equal(slots)),
+            None => eval.state.mark_execution_dependent(),
+        }
+        true
     }
 
     /// Returns the operand that a column of a site's template stands for.

@@ -9,6 +9,7 @@
 
 use rutile_expr::context::{WarningLevel, Warnings};
 
+use super::scope::Scope;
 use crate::plan::logical::{IndexHint, IndexHintKind, JoinKind, JoinMethod, LogicalJoin, LogicalPlan};
 use crate::plan::schema::Schema;
 use rutile_error::Error;
@@ -30,13 +31,14 @@ pub(super) fn apply(
     mut plan: LogicalPlan,
     hints: &[Hint],
     straight_join: bool,
+    scope: &Scope,
     warnings: &Warnings,
 ) -> LogicalPlan {
     if straight_join {
         fix_join_order(&mut plan);
     }
     for hint in hints {
-        let tables = resolve_hint_tables(&plan, hint, warnings);
+        let tables = resolve_hint_tables(&plan, hint, scope, warnings);
         match hint.name.as_str() {
             "JOIN_FIXED_ORDER" | "STRAIGHT_JOIN" => fix_join_order(&mut plan),
             "JOIN_ORDER" | "JOIN_PREFIX" | "LEADING" => plan = apply_leading(plan, &tables),
@@ -52,7 +54,7 @@ pub(super) fn apply(
 }
 
 /// Returns the hint's tables that exist in the query block, and raises a warning for each of the others.
-fn resolve_hint_tables(plan: &LogicalPlan, hint: &Hint, warnings: &Warnings) -> Vec<String> {
+fn resolve_hint_tables(plan: &LogicalPlan, hint: &Hint, scope: &Scope, warnings: &Warnings) -> Vec<String> {
     let takes_tables = !matches!(hint.name.as_str(), "QB_NAME" | "RESOURCE_GROUP");
     let mut resolved = Vec::new();
     for table in hint.tables.iter().filter(|_| takes_tables) {
@@ -61,7 +63,7 @@ fn resolve_hint_tables(plan: &LogicalPlan, hint: &Hint, warnings: &Warnings) -> 
             warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
         } else if has_table(plan, &table.name) {
             resolved.push(table.name.clone());
-        } else {
+        } else if !scope.has_table(None, &table.name) {
             let block_suffix = match hint.name.as_str() {
                 // Join order hints do not apply to a single table.
                 "JOIN_ORDER" | "JOIN_PREFIX" | "JOIN_SUFFIX" | "LEADING" => match plan {

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use rutile_expr::func::json::value;
 use rutile_expr::func::json::value::JsonValueFallback;
 use rutile_expr::json_table::{JsonTableColumnSpec, JsonTableFallback, JsonTableSpec};
-use rutile_expr::types::json;
 use rutile_expr::types::json::{JsonPath, invalid_json_error, invalid_path_error};
-use rutile_expr::types::{Collation, FieldType, MysqlType};
+use rutile_expr::types::{Collation, FieldType};
+use rutile_expr::types::{geometry, json};
 use rutile_expr::{EvalContext, Expr, OnBadValue};
 
 use super::scope::{Clause, ScopeChain};
@@ -69,8 +69,7 @@ impl Binder<'_> {
         for column in definitions {
             columns.push(match column {
                 JsonColumn::Ordinality(name) => {
-                    let ty = FieldType::new(MysqlType::Long).with_unsigned(true);
-                    output.push(self.output(name, ty));
+                    output.push(self.output(name, FieldType::bigint()));
                     JsonTableColumnSpec::Ordinality
                 }
                 JsonColumn::Exists { name, ty, path: text } => {
@@ -132,6 +131,11 @@ impl Binder<'_> {
         let document = self.bind_expr(&value.document, names)?;
         let ty = match &value.returning {
             None => FieldType::varchar(VALUE_LENGTH, Collation::Utf8mb4_0900Bin),
+            Some(ast::DataType { name: ast::TypeName::Geometry(Some(target)), .. }) => {
+                let target = geometry::cast_name(*target).to_uppercase();
+                let message = format!("Invalid cast from JSON to {target}.");
+                return Err(rutile_expr::Error::function(4032, message).into());
+            }
             Some(returning) => match self.cast_type(returning)? {
                 ty if ty.has_charset() && !ty.is_binary_string() && returning.charset.is_none() => {
                     ty.with_collation(Collation::Utf8mb4_0900Bin)

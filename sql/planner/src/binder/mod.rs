@@ -210,6 +210,8 @@ pub(crate) struct Binder<'a> {
     recursive_cte_count: usize,
     /// Keys of the tables in the statement, for functional dependencies.
     keys: Vec<aggregate::TableKeys>,
+    /// The columns that `MATCH` can name.
+    searchable_columns: HashMap<ColumnId, expr::full_text::SearchableColumn>,
     /// The result metadata of computed columns and subqueries.
     metadata: MetadataScope,
     /// Set while operands that consist only of parameters are being bound.
@@ -237,6 +239,10 @@ pub(crate) struct Binder<'a> {
     /// The account needs at least one of these privileges on each table that the statement may modify.
     target_privileges: &'static [Privileges],
     is_dml: bool,
+    /// Whether the ORDER BY of the next query block has no effect, so that its keys only need valid names.
+    ignores_order: bool,
+    /// The columns inside ANY_VALUE, which SELECT DISTINCT may sort by.
+    any_value_columns: HashSet<ColumnId>,
     /// The lock on tables that the statement only reads and that no locking clause names.
     implicit_lock: Option<LockClause>,
     /// The tables of the FROM clause being bound that a locking clause can name.
@@ -278,7 +284,7 @@ enum ScanPurpose {
 }
 
 /// Maximum nesting depth of queries.
-const QUERY_DEPTH_MAX: usize = 61;
+const QUERY_DEPTH_MAX: usize = 64;
 /// Maximum nesting depth of expressions and set operations. The parser limits each statement and each view, but
 /// not their sum.
 const NESTING_MAX: usize = 3000;
@@ -296,6 +302,7 @@ impl<'a> Binder<'a> {
             bound_ctes: Vec::new(),
             recursive_cte_count: 0,
             keys: Vec::new(),
+            searchable_columns: HashMap::new(),
             metadata: MetadataScope::new(ctx.statement.eval.sql_mode.is_strict()),
             parameter_context: None,
             window_columns: HashSet::new(),
@@ -310,6 +317,8 @@ impl<'a> Binder<'a> {
             purpose: ScanPurpose::Read,
             target_privileges: &[],
             is_dml: false,
+            ignores_order: false,
+            any_value_columns: HashSet::new(),
             implicit_lock: None,
             lockable: Vec::new(),
             block_tables: Vec::new(),

@@ -92,6 +92,7 @@ impl ParamDeriver {
 fn widest_type(ty: &FieldType) -> FieldType {
     match (ty.tp, ty.family()) {
         (MysqlType::Year | MysqlType::Date | MysqlType::Json, _) => FieldType::new(ty.tp),
+        (MysqlType::Geometry, _) => FieldType::geometry(None),
         (MysqlType::Bit, _) => FieldType::new(ty.tp).with_flen(64),
         (_, Family::Int) => FieldType::bigint().with_unsigned(ty.unsigned).with_flen(21),
         (_, Family::Double) => FieldType::double().with_flen(23),

@@ -26,7 +26,7 @@ pub(super) struct ColumnRef {
 /// The table or view column behind a column in scope.
 #[derive(Debug, Clone)]
 pub struct ColumnSource {
-    column: ColumnRef,
+    pub(super) column: ColumnRef,
     reads: Rc<RefCell<Vec<ColumnRef>>>,
 }
 

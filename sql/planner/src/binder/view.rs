@@ -374,8 +374,7 @@ impl Binder<'_> {
         statement: &'static str,
     ) -> Result<InsertTarget<LogicalPlan>> {
         self.purpose = ScanPurpose::Modify;
-        let (alias, partitions, index_hints) = (None, Vec::new(), Vec::new());
-        let factor = ast::TableFactor { name: name.clone(), alias, partitions, index_hints };
+        let factor = ast::TableFactor::new(name.clone());
         let subqueries = self.subqueries.len();
         let bound = self.bind_from(&[ast::TableRef::Table(factor)], None);
         self.purpose = ScanPurpose::Read;

@@ -35,9 +35,10 @@ use rutile_catalog::Catalog;
 use rutile_catalog::metadata_lock::TransactionSchema;
 use rutile_catalog::model::binding::Bindings;
 use rutile_catalog::model::partition::router::Router;
-use rutile_catalog::model::{InfoSchema, LockHolder, TableId, TableInfo};
+use rutile_catalog::model::{IndexInfo, InfoSchema, LockHolder, TableId, TableInfo};
 use rutile_catalog::privilege::{AccountName, SecurityContext};
 use rutile_catalog::statistics::{Statistics, TableStats};
+use rutile_catalog::table::index_kind::vector::VectorIndex;
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::{Error, Result};
 use rutile_monitor::slow_log::SlowLog;
@@ -93,6 +94,8 @@ pub struct StatementContext {
     pub metadata_locks: OnceLock<TransactionSchema>,
     /// Row rules of the tables that the statement may modify. Tables without rules are omitted.
     pub rules: OnceLock<TableRules>,
+    /// The words of the session's stopword table, if it has one and the statement may create a FULLTEXT index.
+    pub stopwords: OnceLock<rutile_catalog::model::Stopwords>,
     /// In a stored program, the declared types of the variables that the parameters stand for.
     pub variable_types: Option<Arc<[FieldType]>>,
     /// Runs the statement's stored functions and triggers, if it has any.
@@ -113,6 +116,17 @@ impl StatementContext {
         let overridden = self.statistics_override.lock().clone();
         overridden
             .map_or_else(|| self.statistics.table_stats(table), |statistics| statistics.table_stats(table))
+    }
+
+    /// Returns this server's state of a vector index.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the statement does not run in a server.
+    pub fn vector_index(&self, table: &TableInfo, index: &IndexInfo) -> Result<Arc<VectorIndex>> {
+        let catalog =
+            self.catalog.as_ref().ok_or_else(|| Error::internal("a vector index needs a server"))?;
+        Ok(catalog.vector_indexes.get(table, index))
     }
 
     /// Returns the types of the parameters.
@@ -190,6 +204,8 @@ pub struct PlanSettings {
     pub select_limit_rows: u64,
     /// `sql_safe_updates`
     pub safe_updates: bool,
+    /// `sql_auto_is_null`
+    pub auto_is_null: bool,
 }
 
 impl Default for PlanSettings {
@@ -203,6 +219,7 @@ impl Default for PlanSettings {
             time_names: Locale::english(),
             select_limit_rows: u64::MAX,
             safe_updates: false,
+            auto_is_null: false,
         }
     }
 }
@@ -230,6 +247,8 @@ pub struct ExecutionSettings {
     pub result_cache: bool,
     /// `rutile_scan_concurrency`
     pub scan_concurrency: usize,
+    /// `mhnsw_ef_search`
+    pub vector_search_effort: usize,
     /// `rutile_mem_quota_query`: the memory quota of one statement.
     pub memory_quota_bytes: usize,
     /// `cte_max_recursion_depth`
@@ -256,6 +275,7 @@ impl Default for ExecutionSettings {
             coprocessor: true,
             result_cache: true,
             scan_concurrency: 8,
+            vector_search_effort: 20,
             memory_quota_bytes: 1 << 30,
             recursion_depth_max: 1000,
             found_rows: false,

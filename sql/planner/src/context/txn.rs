@@ -260,6 +260,17 @@ impl StatementTxn {
         Ok(view.await?.clone())
     }
 
+    /// Returns a view of the data that is committed now, overlaid with the transaction's writes. It shows which
+    /// rows a locking read will find, but locks nothing.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a timestamp cannot be obtained from PD.
+    pub async fn current_view(&self) -> Result<ReadView> {
+        let now = self.client.timestamp().await?;
+        Ok(self.txn.get().map_or_else(|| self.client.snapshot(now).into(), |txn| self.view_at(txn, now)))
+    }
+
     /// Returns a view of the latest committed data that needs no timestamp. It may replace
     /// [`StatementTxn::read_view`] only if the whole statement reads a single key. Returns `None` inside a
     /// transaction.

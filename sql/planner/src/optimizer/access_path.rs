@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use rutile_expr::Expr;
 
+use super::index_kind::InvertedPart;
 use super::locking;
 use super::ranges::{KeyColumn, KeyMatch, lookup_value, match_key};
 use super::rules::factor_or::split_or;
@@ -89,16 +90,11 @@ impl AccessPath {
 /// Returns the best access path. `order` is the order that the parent needs, and `wanted` the number of rows
 /// after which it stops reading.
 pub fn choose(scan: &LogicalScan, order: &[SortKey], wanted: Option<f64>) -> AccessPath {
-    let mut paths = vec![table_path(scan, order)];
-    for index in &scan.table.indexes {
-        if index.state.is_public()
-            && !index.invisible
-            && !scan.table.is_clustered(index)
-            && is_allowed_by_hints(scan, index)
-        {
-            paths.extend(index_path(scan, index, order));
-        }
+    if let Some(path) = super::index_kind::full_text::path(scan) {
+        return path;
     }
+    let mut paths = vec![table_path(scan, order)];
+    paths.extend(visible_indexes(scan).filter_map(|index| index_path(scan, index, order)));
     paths.extend(index_merge_path(scan));
     let forced = scan.hints.iter().any(|hint| hint.kind == IndexHintKind::Force && !hint.indexes.is_empty());
     // As in MySQL, a locking read scans the table rather than all of an index that does not help it.
@@ -177,12 +173,17 @@ pub fn seek_penalty(scan: &LogicalScan) -> f64 {
     (scan.stats.rows / LARGE_TABLE_ROWS_MIN).clamp(1.0, LOOKUP_PENALTY_MAX)
 }
 
-/// Returns the secondary indexes that a scan may use and that have one entry for each row.
-pub fn usable_indexes(scan: &LogicalScan) -> impl Iterator<Item = &Arc<IndexInfo>> {
+/// Returns the secondary indexes of any kind that a scan may use.
+pub fn visible_indexes(scan: &LogicalScan) -> impl Iterator<Item = &Arc<IndexInfo>> {
     scan.table.indexes.iter().filter(move |index| {
-        let usable = index.state.is_public() && !index.invisible && !index.is_multi_valued();
-        usable && !scan.table.is_clustered(index) && is_allowed_by_hints(scan, index)
+        let is_visible = index.state.is_public() && !index.invisible;
+        is_visible && !scan.table.is_clustered(index) && is_allowed_by_hints(scan, index)
     })
+}
+
+/// Returns the ordered secondary indexes that a scan may use.
+pub fn usable_indexes(scan: &LogicalScan) -> impl Iterator<Item = &Arc<IndexInfo>> {
+    visible_indexes(scan).filter(|index| index.is_ordered())
 }
 
 /// Returns the cost of a row read through `index`. It falls as the index order correlates with the table
@@ -220,7 +221,7 @@ pub fn key_columns(scan: &LogicalScan, index: &IndexInfo) -> Vec<KeyColumn> {
         ty: scan.table.columns[column.offset].key_type().clone(),
         prefix: column.prefix.is_some(),
         desc: column.desc,
-        multi: column.multi,
+        inverted: InvertedPart::of(index, column),
         repeated: false,
     });
     columns.collect()
@@ -249,7 +250,7 @@ fn match_column(scan: &LogicalScan, offset: usize) -> KeyMatch {
         ty,
         prefix: false,
         desc: false,
-        multi: false,
+        inverted: None,
         repeated: false,
     };
     match_key(&[column], &scan.filters)
@@ -271,7 +272,7 @@ fn handle_columns(scan: &LogicalScan) -> Vec<KeyColumn> {
                 ty,
                 prefix: false,
                 desc: false,
-                multi: false,
+                inverted: None,
                 repeated: false,
             }]
         }
@@ -293,9 +294,10 @@ fn table_path(scan: &LogicalScan, order: &[SortKey]) -> AccessPath {
 fn index_path(scan: &LogicalScan, index: &Arc<IndexInfo>, order: &[SortKey]) -> Option<AccessPath> {
     let columns = ordering_columns(scan, Some(&**index));
     // The entries of a unique index hold the handle in their value.
-    let in_key = if index.unique || index.is_multi_valued() { index.columns.len() } else { columns.len() };
+    let in_key = if index.unique || !index.is_ordered() { index.columns.len() } else { columns.len() };
     let key_match = match_key(&columns[..in_key], &scan.filters);
-    if let Some(position) = columns.iter().position(|column| column.multi) {
+    if !index.is_ordered() {
+        let position = columns.iter().position(|column| column.inverted.is_some())?;
         let path = |found| build_path(scan, Some(Arc::clone(index)), columns, found, &[], false, false);
         return (key_match.conditions.columns.len() > position).then(|| path(key_match));
     }
@@ -456,7 +458,7 @@ pub fn covers(table: &TableInfo, index: &IndexInfo, offsets: &[usize]) -> bool {
 /// `conditions`, or with constants by the scan's filters. Returns the path, whose conditions are a
 /// placeholder, and the lookup values.
 pub fn lookup(scan: &LogicalScan, conditions: &[Expr], outer: &Schema) -> Option<(AccessPath, Vec<Expr>)> {
-    if scan.is_virtual {
+    if scan.is_virtual || scan.search.is_some() {
         return None;
     }
     let mut best: Option<(AccessPath, Vec<Expr>)> = None;
@@ -531,7 +533,7 @@ fn following_range(scan: &LogicalScan, columns: &[KeyColumn]) -> Option<(Vec<Vec
 /// Returns the keys for a point get if the filters fix a whole unique key; there are several if one column
 /// has an IN list. Also returns the indexes of the filters that the keys make redundant.
 pub fn point_keys(scan: &LogicalScan) -> Option<(Vec<PointKey>, Vec<usize>)> {
-    if scan.is_virtual {
+    if scan.is_virtual || scan.search.is_some() {
         return None;
     }
     let handle = usable_handle_columns(scan);
@@ -539,15 +541,8 @@ pub fn point_keys(scan: &LogicalScan) -> Option<(Vec<PointKey>, Vec<usize>)> {
     if !handle.is_empty() {
         candidates.push((None, handle));
     }
-    for index in &scan.table.indexes {
-        let usable = index.unique
-            && !index.is_multi_valued()
-            && index.state.is_public()
-            && !index.invisible
-            && is_allowed_by_hints(scan, index);
-        if usable && !scan.table.is_clustered(index) {
-            candidates.push((Some(Arc::clone(index)), key_columns(scan, index)));
-        }
+    for index in usable_indexes(scan).filter(|index| index.unique) {
+        candidates.push((Some(Arc::clone(index)), key_columns(scan, index)));
     }
     let mut best: Option<(Vec<PointKey>, Vec<usize>)> = None;
     for (index, columns) in candidates {

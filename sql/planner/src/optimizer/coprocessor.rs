@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
-use rutile_expr::Expr;
 use rutile_expr::store_plan::{can_push_down, can_push_down_aggregate};
+use rutile_expr::{Expr, vector};
 
 use crate::plan::logical::{LimitClause, SortKey};
 use crate::plan::physical::{AggregateNode, AggregatePhase, Gather, PhysicalNode, PhysicalPlan, ProbeLookup};
@@ -49,6 +49,10 @@ fn push_side(plan: PhysicalPlan, is_lookup: bool) -> PhysicalPlan {
             let gather = GatherOptions { keep_order: reader.keep_order, is_lookup };
             with_gather(make_plan(PhysicalNode::IndexReader(reader)), should_push, gather)
         }
+        PhysicalNode::VectorSearch(mut search) => {
+            search.exact = push_child(search.exact);
+            make_plan(PhysicalNode::VectorSearch(search))
+        }
         PhysicalNode::Filter { input, predicates } => {
             let can_push = all_pushable(&predicates);
             push_below_gather(in_order_for(&predicates, push_child(input)), can_push, |input| {
@@ -56,8 +60,9 @@ fn push_side(plan: PhysicalPlan, is_lookup: bool) -> PhysicalPlan {
             })
         }
         PhysicalNode::Project { input, exprs } => {
-            let can_push =
-                all_pushable(&exprs) && exprs.len() <= input.schema.len() && !exprs.iter().any(may_be_long);
+            // A vector distance is worth an extra column, because a TopN by it can then follow it to the stores.
+            let is_worthwhile = exprs.len() <= input.schema.len() || exprs.iter().any(vector::has_extension);
+            let can_push = all_pushable(&exprs) && is_worthwhile && !exprs.iter().any(may_be_long);
             push_below_gather(in_order_for(&exprs, push_child(input)), can_push, |input| {
                 make_plan(PhysicalNode::Project { input, exprs })
             })

@@ -34,6 +34,8 @@ const EXACT_MAX: usize = 12;
 const BUILD_COST: f64 = 1.5;
 /// Cost of testing a pair of rows in a join without an equality.
 const PAIR_COST: f64 = 0.2;
+/// Cost of testing a pair of rows with a spatial function.
+const SPATIAL_PAIR_COST: f64 = 5.0;
 /// Cost of sorting a row under a limit, which keeps only the first rows.
 const SORT_COST: f64 = 0.5;
 /// Cost of one comparison in a sort that keeps all rows.
@@ -216,6 +218,8 @@ struct Search<'g> {
     adjacent: Vec<Mask>,
     /// The neighbors of each node to which an equality connects it.
     equated: Vec<Mask>,
+    /// The neighbors of each node to which a condition with a spatial function connects it.
+    spatially_joined: Vec<Mask>,
     /// For each node, its column in each equivalence class that it belongs to.
     classes: Vec<Vec<(usize, ColumnId)>>,
     /// For each equivalence class, its columns as (node, column, NDV).
@@ -326,7 +330,12 @@ impl<'g> Search<'g> {
         };
         Search {
             costs: graph.nodes.iter().map(cost).collect(),
-            equated: equated_nodes(graph),
+            equated: nodes_joined_by(graph, graph.classes.iter().map(|class| class.mask), is_equality),
+            spatially_joined: nodes_joined_by(
+                graph,
+                std::iter::empty(),
+                rutile_expr::func::spatial::has_call,
+            ),
             adjacent: (0..graph.nodes.len()).map(|index| graph.neighbors(1 << index)).collect(),
             conditions: conditions.collect(),
             dependent: dependent.collect(),
@@ -506,7 +515,13 @@ impl<'g> Search<'g> {
     fn join(&mut self, (l, r): (Mask, Mask), (left, right): (&JoinTree, &JoinTree), rows: f64) -> JoinTree {
         let (small, large) = (left.rows.min(right.rows), left.rows.max(right.rows));
         let is_hashed = node_indexes(l).any(|index| self.equated[index] & r != 0);
-        let pairs = if is_hashed { 0.0 } else { small * large * PAIR_COST };
+        let pairs = match is_hashed {
+            true => 0.0,
+            false if node_indexes(l).any(|index| self.spatially_joined[index] & r != 0) => {
+                small * large * SPATIAL_PAIR_COST
+            }
+            false => small * large * PAIR_COST,
+        };
         let mut cost = left.cost + right.cost + HASH_JOIN_COST + small * BUILD_COST + large + pairs;
         let kind = self.graph.nodes[r.trailing_zeros() as usize].kind;
         if kind == JoinKind::Semi
@@ -682,17 +697,20 @@ fn find_lookup(inner: &LogicalPlan, conditions: &[Expr]) -> Option<LookupPath> {
     index_join::find_lookup(&Schema::new(outer_columns(inner, conditions)), inner, conditions)
 }
 
-/// Returns, for each node, the nodes with which it shares an equality that a hash join can use.
-fn equated_nodes(graph: &JoinGraph) -> Vec<Mask> {
-    let conditions =
-        graph.conditions.iter().filter(|(condition, _)| is_equality(condition)).map(|(_, mask)| *mask);
-    let dependent = graph.nodes.iter().enumerate().filter(|(_, node)| node.on.iter().any(is_equality));
+/// Returns, for each node, the nodes with which it shares one of `classes`, or a condition that satisfies `test`.
+fn nodes_joined_by(
+    graph: &JoinGraph,
+    classes: impl Iterator<Item = Mask>,
+    test: fn(&Expr) -> bool,
+) -> Vec<Mask> {
+    let conditions = graph.conditions.iter().filter(|(condition, _)| test(condition)).map(|(_, mask)| *mask);
+    let dependent = graph.nodes.iter().enumerate().filter(|(_, node)| node.on.iter().any(test));
     let dependent = dependent.map(|(index, node)| node.requires | 1 << index);
-    let mut equated = vec![0; graph.nodes.len()];
-    for mask in graph.classes.iter().map(|class| class.mask).chain(conditions).chain(dependent) {
-        node_indexes(mask).for_each(|index| equated[index] |= mask);
+    let mut joined = vec![0; graph.nodes.len()];
+    for mask in classes.chain(conditions).chain(dependent) {
+        node_indexes(mask).for_each(|index| joined[index] |= mask);
     }
-    equated
+    joined
 }
 
 fn is_equality(condition: &Expr) -> bool {

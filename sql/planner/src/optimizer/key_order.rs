@@ -68,7 +68,7 @@ fn output_order(plan: &PhysicalPlan) -> Vec<usize> {
 
 /// Returns the offsets of an index's leading columns that are ascending and not prefixes.
 fn ascending(index: &IndexInfo) -> impl Iterator<Item = usize> {
-    let leading = index.columns.iter().take_while(|part| part.prefix.is_none() && !part.desc && !part.multi);
+    let leading = index.ordered_parts().iter().take_while(|part| part.prefix.is_none() && !part.desc);
     leading.map(|part| part.offset)
 }
 

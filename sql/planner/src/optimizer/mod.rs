@@ -8,7 +8,8 @@
 //! 4. `rules::factor_or`: extract common conjuncts from disjunctions.
 //! 5. `rules::propagate`: propagate constants through equalities.
 //! 6. `rules::push_down`: push predicates down.
-//! 7. `rules::generated_columns`: substitute indexed generated columns for their expressions.
+//! 7. `rules::generated_columns`: substitute indexed generated columns for their expressions. Then
+//!    `rules::full_text`: read tables through the searches that their filters require.
 //! 8. `rules::drop_distinct`: remove DISTINCT where rows are already unique.
 //! 9. `rules::row_lists`: turn long row IN lists into semi joins.
 //! 10. `locking::joins`: plan the joins of locking reads, so that they lock few rows.
@@ -26,6 +27,7 @@ pub mod cardinality;
 mod coprocessor;
 mod demand;
 mod index_join;
+mod index_kind;
 mod join_graph;
 mod join_key;
 mod join_order;
@@ -43,6 +45,7 @@ use std::sync::Arc;
 use rutile_expr::EvalContext;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::index_kind::vector::distance_function;
 use crate::plan::dml::{
     Assignment, DeletePlan, InsertPlan, InsertSource, InsertValue, UpdatePlan, ViewCheck,
 };
@@ -61,8 +64,14 @@ use rutile_error::{Error, Result};
 /// Fails with `QueryInterrupted` if `cancel` fires, or if the plan needs an unsupported operator.
 pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &CancellationToken) -> Result<Plan> {
     rules::ctes::inline_ctes(&mut bound)?;
-    let mut optimizer =
-        Optimizer { eval, cancel, next_slot: bound.next_slot, cte_rows: Vec::new(), estimates: Vec::new() };
+    let mut optimizer = Optimizer {
+        eval,
+        cancel,
+        next_slot: bound.next_slot,
+        cte_rows: Vec::new(),
+        estimates: Vec::new(),
+        locks: Vec::new(),
+    };
     let mut ctes = Vec::with_capacity(bound.ctes.len());
     for cte in bound.ctes {
         let plan = optimizer.query(cte.plan)?;
@@ -102,6 +111,7 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
             PlanBody::Delete(DeletePlan { reader: optimizer.query(reader)?, targets, ignore })
         }
     };
+    rules::full_text::lock_searches(&mut subqueries, &optimizer.locks);
     let BoundStatement { found_rows_limit, params, derived_params, uses, routines, mut properties, .. } =
         bound;
     // The statement's own table is the only one that it uses, apart from the views above it.
@@ -156,6 +166,7 @@ struct Optimizer<'a> {
     cte_rows: Vec<f64>,
     /// See `Plan::estimates`.
     estimates: Vec<ScanEstimate>,
+    locks: rules::full_text::ScanLocks,
 }
 
 impl Optimizer<'_> {
@@ -186,6 +197,7 @@ impl Optimizer<'_> {
         apply(&mut rules::propagate::propagate)?;
         apply(&mut |plan| rules::push_down::push_down(plan, eval))?;
         apply(&mut rules::generated_columns::substitute_generated_columns)?;
+        apply(&mut |plan| rules::full_text::use_full_text_indexes(plan, &mut self.locks))?;
         apply(&mut rules::drop_distinct::drop_distinct)?;
         apply(&mut |plan| rules::row_lists::join_row_lists(plan, eval))?;
         apply(&mut |plan| locking::joins::plan_joins(plan, eval, next_slot))?;

@@ -10,14 +10,12 @@ use std::collections::HashSet;
 
 use rutile_expr::timestamp;
 use rutile_expr::types::field_type::Family;
-use rutile_expr::types::json;
-use rutile_expr::types::json::Json;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
-use rutile_expr::{Call, EvalContext, Expr};
+use rutile_expr::{Call, Expr};
 
+use super::index_kind::InvertedPart;
 use crate::plan::range::{AccessConditions, RangeExpr, RangeOp};
 use crate::plan::schema::ColumnId;
-use rutile_catalog::table::multi_valued::lookup_values;
 
 /// One column of an index or handle.
 #[derive(Debug, Clone)]
@@ -29,8 +27,8 @@ pub struct KeyColumn {
     pub prefix: bool,
     /// Whether the column is in descending order.
     pub desc: bool,
-    /// Whether this is a multi-valued key part, with one entry of type `ty` per array element.
-    pub multi: bool,
+    /// The tokens that the key holds instead of the column's value, if any.
+    pub inverted: Option<InvertedPart>,
     /// Whether this is a column of the handle that the index before it also contains.
     pub repeated: bool,
 }
@@ -97,8 +95,8 @@ fn match_columns(columns: &[KeyColumn], filters: &[&Expr]) -> KeyMatch {
             if found.exact && !column.prefix {
                 exact_filters.push(i);
             }
-            if column.multi {
-                // Different elements of an array can satisfy two conditions, so their ranges do not intersect.
+            if column.inverted.is_some() {
+                // Different tokens of a row can satisfy two conditions, so their ranges do not intersect.
                 break;
             }
         }
@@ -150,7 +148,8 @@ fn match_branches(
     depth: usize,
     budget: &mut usize,
 ) -> Option<Branches> {
-    if columns.len() < 2 || depth > BRANCH_DEPTH_MAX || columns.iter().any(|column| column.multi) {
+    if columns.len() < 2 || depth > BRANCH_DEPTH_MAX || columns.iter().any(|column| column.inverted.is_some())
+    {
         return None;
     }
     let spans_columns = |filter: &Expr| {
@@ -211,6 +210,7 @@ pub fn count_ranges(conditions: &[RangeExpr]) -> usize {
         | RangeExpr::IsNull
         | RangeExpr::IsNotNull
         | RangeExpr::Like { .. }
+        | RangeExpr::Near(_)
         | RangeExpr::Guard(_) => 1,
     };
     // When range sets are intersected, each range boundary starts at most one new range.
@@ -254,7 +254,7 @@ fn condition_on(filter: &Expr, negated: bool, column: &KeyColumn) -> Option<Colu
             true => RangeExpr::Cmp { op: RangeOp::Eq, value: Expr::int(0) },
             false => RangeExpr::NotIn(vec![Expr::int(0)]),
         };
-        let is_integer = is_column(filter) && column.ty.family() == Family::Int && !column.multi;
+        let is_integer = is_column(filter) && column.ty.family() == Family::Int && column.inverted.is_none();
         return is_integer.then(|| ColumnMatch::new(condition, true));
     };
     let is_local_time = |arg: &Expr| timestamp::instant_of(arg).is_some_and(is_column);
@@ -264,8 +264,8 @@ fn condition_on(filter: &Expr, negated: bool, column: &KeyColumn) -> Option<Colu
         ("is_false", false, [inner]) => condition_on(inner, true, column),
         ("and", false, parts) | ("or", true, parts) => conjunction_on(parts, negated, column),
         ("or", false, parts) | ("and", true, parts) => disjunction_on(parts, negated, column),
-        _ if column.multi => {
-            let condition = elements_condition(call, is_column, column).filter(|_| !negated)?;
+        _ if column.inverted.is_some() => {
+            let condition = column.inverted?.condition(call, is_column, &column.ty).filter(|_| !negated)?;
             Some(ColumnMatch::new(condition, false))
         }
         (_, _, args) if column.ty.is_timestamp() && args.iter().any(is_local_time) => {
@@ -285,7 +285,7 @@ fn conjunction_on(parts: &[Expr], negated: bool, column: &KeyColumn) -> Option<C
     let mut all = ColumnMatch { conditions: Vec::new(), extent: Extent::Range, exact: true };
     for part in parts {
         match condition_on(part, negated, column) {
-            Some(found) if !column.multi || all.conditions.is_empty() => {
+            Some(found) if column.inverted.is_none() || all.conditions.is_empty() => {
                 all.conditions.extend(found.conditions);
                 all.extent = all.extent.min(found.extent);
                 all.exact &= found.exact;
@@ -299,7 +299,10 @@ fn conjunction_on(parts: &[Expr], negated: bool, column: &KeyColumn) -> Option<C
 fn disjunction_on(parts: &[Expr], negated: bool, column: &KeyColumn) -> Option<ColumnMatch> {
     let (mut disjuncts, mut extent, mut exact) = (Vec::with_capacity(parts.len()), Extent::List, true);
     let is_guard = |part: &Expr| {
-        !negated && !column.multi && part.field_type().family() == Family::Int && part.is_constant()
+        !negated
+            && column.inverted.is_none()
+            && part.field_type().family() == Family::Int
+            && part.is_constant()
     };
     for part in parts {
         let guard = || is_guard(part).then(|| ColumnMatch::new(RangeExpr::Guard(part.clone()), true));
@@ -449,55 +452,6 @@ fn local_time_condition(call: &Call, negated: bool, is_column: impl Fn(&Expr) ->
     })
 }
 
-/// Derives a condition for a multi-valued index: the array must contain one element, or at least one of
-/// several.
-fn elements_condition(
-    call: &Call,
-    is_column: impl Fn(&Expr) -> bool,
-    column: &KeyColumn,
-) -> Option<RangeExpr> {
-    let eval = EvalContext::default();
-    let literal = |value: Datum| Expr::literal(value, column.ty.clone());
-    match (call.func.name, call.args.as_slice()) {
-        ("member_of", [Expr::Literal { value, field_type }, array]) if is_column(array) => {
-            let [value] =
-                lookup_values(&eval, &Json::from_datum(value, field_type), &column.ty)?.try_into().ok()?;
-            Some(RangeExpr::Cmp { op: RangeOp::Eq, value: literal(value) })
-        }
-        ("member_of", [value, array]) if is_column(array) && value.is_constant() => {
-            let families = (column.ty.family(), value.field_type().family());
-            let comparable = matches!(
-                families,
-                (Family::Int | Family::Decimal, Family::Int | Family::Decimal)
-                    | (Family::String, Family::String)
-            );
-            comparable.then(|| RangeExpr::Cmp { op: RangeOp::Eq, value: value.clone() })
-        }
-        ("json_contains", [array, document]) if is_column(array) => {
-            // An array that contains all elements contains the first. An empty document gives no condition,
-            // as every array contains it.
-            let first = lookup_values(&eval, &literal_document(document)?, &column.ty)?.into_iter().next()?;
-            Some(RangeExpr::Cmp { op: RangeOp::Eq, value: literal(first) })
-        }
-        ("json_overlaps", [array, document] | [document, array]) if is_column(array) => {
-            let elements = lookup_values(&eval, &literal_document(document)?, &column.ty)?;
-            Some(RangeExpr::In(elements.into_iter().map(literal).collect()))
-        }
-        _ => None,
-    }
-}
-
-/// Returns the JSON document that a literal represents.
-fn literal_document(expr: &Expr) -> Option<Json> {
-    match expr {
-        Expr::Literal { value: Datum::String(text), .. } => json::parse(text).ok(),
-        Expr::Literal { value: Datum::Bytes(stored), field_type } if field_type.tp == MysqlType::Json => {
-            Some(json::JsonView::new(stored).to_tree())
-        }
-        _ => None,
-    }
-}
-
 fn compare_op(name: &str) -> Option<RangeOp> {
     Some(match name {
         "=" => RangeOp::Eq,
@@ -588,7 +542,7 @@ mod tests {
             ty: FieldType::bigint(),
             prefix: false,
             desc: false,
-            multi: false,
+            inverted: None,
             repeated: false,
         };
         vec![column(0), column(1)]

@@ -89,6 +89,7 @@ pub fn describe(plan: &Plan, measure: RuntimeStatsFn<'_>, partitions: Partitions
         let kind = if subquery.kind == SubqueryKind::Exists { "exists" } else { "scalar" };
         let info = match subquery.timing {
             super::SubqueryTiming::OnDemand { .. } => format!("{kind}, on demand:{}", subquery.slot),
+            super::SubqueryTiming::Search(_) => format!("full-text search, param:{}", subquery.slot),
             _ => format!("{kind}, param:{}", subquery.slot),
         };
         trees.push(builder.statement("Subquery", String::new(), info, Some(&*subquery.plan)));
@@ -185,6 +186,9 @@ fn operator_info(plan: &PhysicalPlan) -> (&'static str, String, String) {
                 order(reader.keep_order, reader.desc),
             ];
             ("IndexLookUp", object(&reader.access, Some(&reader.index)), join_non_empty(details))
+        }
+        PhysicalNode::VectorSearch(search) => {
+            ("VectorSearch", object(&search.access, Some(&search.index)), filter(&search.filter))
         }
         PhysicalNode::MemTable(table) => ("MemTableScan", object(&table.access, None), filter(&table.filter)),
         PhysicalNode::Values { rows } => ("TableDual", String::new(), format!("rows:{}", rows.len())),
@@ -337,6 +341,9 @@ fn ranges(conditions: &AccessConditions, _index: Option<&IndexInfo>) -> String {
     if conditions.is_full() {
         return String::new();
     }
+    if let Some(slot) = conditions.search {
+        return format!("search:?{slot}");
+    }
     let format_columns = |columns: &Vec<Vec<RangeExpr>>| {
         let columns =
             columns.iter().map(|conjuncts| conjuncts.iter().map(range).collect::<Vec<_>>().join(" and "));
@@ -388,6 +395,7 @@ fn range(condition: &RangeExpr) -> String {
         RangeExpr::NotIn(list) => format!("not in({})", exprs(list)),
         RangeExpr::IsNull => "is null".into(),
         RangeExpr::IsNotNull => "is not null".into(),
+        RangeExpr::Near(proximity) => proximity.to_string(),
         RangeExpr::Guard(condition) => format!("all if {condition}"),
         RangeExpr::Like { pattern, .. } => format!("like {pattern}"),
         RangeExpr::Or(alternatives) => {

@@ -66,10 +66,10 @@ pub fn rows(plan: &Plan, partitions: PartitionsFn<'_>) -> Vec<Vec<Datum>> {
         PlanBody::Delete(delete) => builder.add_dml("DELETE", &delete.targets, &delete.reader),
         PlanBody::Explain(explain) => return rows(&explain.target, partitions),
     }
-    for subquery in &plan.subqueries {
+    for subquery in plan.written_subqueries() {
         let bindings = match &subquery.timing {
             SubqueryTiming::OnDemand { bindings } => bindings.as_slice(),
-            SubqueryTiming::Eager | SubqueryTiming::Speculative => &[],
+            _ => &[],
         };
         builder.outer_values.extend(bindings.iter().map(|(_, slot)| (*slot, "func".to_owned())));
         builder
@@ -229,6 +229,11 @@ impl<'p> TableBuilder<'p> {
             N::IndexLookup(reader) => {
                 let row = self.read(&reader.access, &lookup_reads(reader), &reader.filter, reader.desc);
                 self.push_reader(row, reader.scanned, plan.rows, reader.limit.as_ref())
+            }
+            N::VectorSearch(search) => {
+                let reads = [(&*search.index, &AccessConditions::default())];
+                let row = self.read(&search.access, &reads, &search.filter, false);
+                self.push_reader(row, plan.rows, plan.rows, None)
             }
             N::MemTable(table) => {
                 let row = self.read(&table.access, &[], &table.filter, false);
@@ -426,13 +431,25 @@ impl<'p> TableBuilder<'p> {
             }
         }
         let is_possible = |index: &IndexInfo| {
-            let is_compared = index.columns.first().is_some_and(|part| compared.contains(&part.offset));
+            let is_compared = match index.kind.is_btree() {
+                true => index.columns.first().is_some_and(|part| compared.contains(&part.offset)),
+                false => reads.iter().any(|(read, _)| read.id == index.id),
+            };
             index.state.is_public() && !index.invisible && is_compared
         };
         let possible = table.indexes.iter().filter(|index| is_possible(index));
         row.possible_keys = possible.map(|index| index.name.clone()).collect();
         match reads {
             [] => {}
+            [(index, conditions)] if conditions.search.is_some() => {
+                (row.access_type, row.refs) = ("fulltext", vec!["const".to_owned()]);
+                row.keys = vec![(index.name.clone(), 0)];
+                if !row.possible_keys.contains(&index.name) {
+                    row.possible_keys.push(index.name.clone());
+                }
+                row.note("Using where");
+                row.note("Ft_hints: sorted");
+            }
             [(index, conditions)] => (row.access_type, row.refs) = self.access_type(index, conditions),
             _ if row.keys.len() == 1 => row.access_type = "range",
             _ => {
@@ -613,6 +630,8 @@ fn value_bytes(ty: &FieldType, prefix: Option<u32>) -> u32 {
     let decimals = u32::from(ty.decimals);
     let members = ty.elems.as_ref().map_or(0, |members| members.len() as u32);
     match ty.tp {
+        // A bounding rectangle and its length.
+        T::Geometry => 34,
         T::Tiny | T::Year => 1,
         T::Short => 2,
         T::Int24 | T::Date => 3,

@@ -59,7 +59,7 @@ pub fn build_tree(plan: &Plan, measure: RuntimeStatsFn<'_>) -> ExplainStep {
         PlanBody::Delete(delete) => builder.dml("Delete from", &delete.targets, &delete.reader),
         PlanBody::Explain(explain) => return self::build_tree(&explain.target, measure),
     };
-    for (i, subquery) in plan.subqueries.iter().enumerate() {
+    for (i, subquery) in plan.written_subqueries().enumerate() {
         let mut step = builder.node(&subquery.plan);
         let timing = match subquery.timing {
             super::SubqueryTiming::OnDemand { .. } => "subquery; run on demand",
@@ -182,7 +182,7 @@ struct TreeBuilder<'p> {
 impl TreeBuilder<'_> {
     /// Prints an expression with table-qualified column names.
     fn sql(&self, expr: &Expr, columns: &[&OutputColumn]) -> String {
-        let slots: Vec<usize> = self.plan.subqueries.iter().map(|subquery| subquery.slot).collect();
+        let slots: Vec<usize> = self.plan.written_subqueries().map(|subquery| subquery.slot).collect();
         let named = expr.clone().transform(&mut |part| match part {
             Expr::Column { index, name, field_type } => {
                 let name = match columns.get(index) {
@@ -312,6 +312,11 @@ impl TreeBuilder<'_> {
                         ExplainStep::new("Deduplicate rows sorted by row ID", properties).with_inputs(inputs);
                 }
                 self.with_filter(step, &reader.filter, &output_columns)
+            }
+            PhysicalNode::VectorSearch(search) => {
+                let all = AccessConditions::default();
+                let step = self.reader("Vector index", &search.access, Some(&search.index), &all, false);
+                self.with_filter(step, &search.filter, &output_columns)
             }
             PhysicalNode::MemTable(table) => {
                 self.with_filter(table_scan(&table.access), &table.filter, &output_columns)
@@ -450,7 +455,7 @@ impl TreeBuilder<'_> {
                     }
                     ApplyKind::Value(_) => {
                         self.selects += 1;
-                        let number = self.selects + self.plan.subqueries.len();
+                        let number = self.selects + self.plan.written_subqueries().count();
                         inner.heading = Some(format!("Select #{number} (subquery; dependent)"));
                         inner.set_property("subquery", true);
                         outer.with_inputs([inner])
@@ -529,6 +534,9 @@ impl TreeBuilder<'_> {
             step.operation.push_str(reverse);
             return step;
         }
+        if conditions.search.is_some() {
+            return self.range("Full-text index search", access, index, String::new());
+        }
         if let Some(skip) = &conditions.skip {
             let reads_all = skip.reads.iter().any(|read| read.rows == SkipRows::All);
             let purpose = if reads_all { "" } else { " for grouping" };
@@ -588,6 +596,7 @@ impl TreeBuilder<'_> {
                     parts.extend(keys.iter().map(|key| format!("{name} <> {}", value(key))))
                 }
                 RangeExpr::IsNull => parts.push(format!("{name} = NULL")),
+                RangeExpr::Near(_) => parts.push(format!("{name} unprintable_geometry_value")),
                 RangeExpr::Guard(condition) => parts.push(value(condition)),
                 RangeExpr::IsNotNull => low = Some("NULL < ".to_owned()),
                 RangeExpr::Like { pattern, .. } => parts.push(format!("{name} like {}", value(pattern))),

@@ -7,7 +7,7 @@ use rutile_expr::{EvalContext, Expr, agg, registry, window};
 
 use super::physical::PartitionPruning;
 use super::schema::{ColumnId, OutputColumn, Schema, SchemaRef};
-use rutile_catalog::model::TableInfo;
+use rutile_catalog::model::{IndexInfo, TableInfo};
 use rutile_catalog::statistics::{TableStats, selectivity};
 
 /// A node of the logical tree. Expressions refer to columns by id, so a node can move without renumbering.
@@ -172,6 +172,8 @@ pub struct LogicalScan {
     pub zoned_columns: Vec<ZonedColumn>,
     /// Conditions pushed down to the table, ANDed.
     pub filters: Vec<Expr>,
+    /// The full-text search to whose rows the scan is restricted, before its filters.
+    pub search: Option<SearchAccess>,
     /// The lock to take on everything that the scan reads, before its filters. `None` for a snapshot read.
     pub lock: Option<LockClause>,
     /// Partition pruning state of a partitioned table. Its conditions are filled in when the access path is
@@ -191,6 +193,17 @@ pub struct LogicalScan {
     /// Index of the table's entry in `Plan::uses`.
     pub reference: usize,
 }
+
+/// The read of a table through the result of a full-text search.
+#[derive(Debug, Clone)]
+pub struct SearchAccess {
+    /// The parameter slot that identifies the search.
+    pub slot: usize,
+    pub index: Arc<IndexInfo>,
+}
+
+/// Assumed fraction of rows that a full-text search finds.
+const SEARCH_SELECTIVITY: f64 = 0.001;
 
 /// A virtual column that is computed when it is read, in the time zone of the reading session.
 #[derive(Debug, Clone)]
@@ -214,9 +227,14 @@ impl LogicalScan {
         selectivity::estimate(&self.stats, &self.table, &|id| self.offset_of(id), filters, &self.eval)
     }
 
+    /// Estimates the number of rows to which the scan's filters apply.
+    pub fn source_rows(&self) -> f64 {
+        self.stats.rows * if self.search.is_some() { SEARCH_SELECTIVITY } else { 1.0 }
+    }
+
     /// Estimates the number of rows that pass the scan's filters; at least 1.
     pub fn rows(&self) -> f64 {
-        (self.stats.rows * self.selectivity(&self.filters)).max(1.0)
+        (self.source_rows() * self.selectivity(&self.filters)).max(1.0)
     }
 
     /// Estimates a column's number of distinct values (NDV) in the table, or returns `None` if the scan does

@@ -25,10 +25,11 @@ pub use schema::{ColumnId, OutputColumn, Schema, SchemaRef};
 use std::sync::Arc;
 
 use rutile_expr::SideEffect;
+use rutile_expr::fulltext::SearchMode;
 use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{Datum, FieldType};
+use rutile_expr::types::{Collation, Datum, FieldType};
 
-use rutile_catalog::model::{StoredProgram, TableInfo};
+use rutile_catalog::model::{IndexInfo, StoredProgram, TableInfo};
 use rutile_catalog::privilege::Privileges;
 
 /// A bound and optimized statement: immutable, and shared between executions by the plan cache.
@@ -70,7 +71,7 @@ pub struct DerivedParam {
 impl DerivedParam {
     /// Returns the type that is reported for strings, and for parameters whose context suggests no type.
     pub fn default_type() -> FieldType {
-        FieldType::varchar(16_383, rutile_expr::types::Collation::DEFAULT)
+        FieldType::varchar(16_383, Collation::DEFAULT)
     }
 }
 
@@ -204,7 +205,7 @@ pub struct SubqueryPlan {
 }
 
 /// The time at which a [`SubqueryPlan`] runs.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum SubqueryTiming {
     /// Once, before the statement's body. An evaluation error is raised only when the value is read.
     Eager,
@@ -216,6 +217,32 @@ pub enum SubqueryTiming {
         /// replaces the column.
         bindings: Vec<(ColumnId, usize)>,
     },
+    /// Like `Eager`, and the value is the string of a full-text search, which then runs.
+    Search(Arc<FullTextSearch>),
+}
+
+/// A `MATCH … AGAINST` without its search string.
+#[derive(Debug, Clone)]
+pub struct FullTextSearch {
+    pub table: Arc<TableInfo>,
+    /// The FULLTEXT index, or `None` if the rows can only be scored.
+    pub index: Option<Arc<IndexInfo>>,
+    pub collation: Collation,
+    pub mode: SearchMode,
+    /// The `LogicalScan::reference` of the table.
+    pub reference: usize,
+    /// The lock of that scan, which the optimizer fills in. A search must see the same versions as its scan.
+    pub lock: Option<logical::LockClause>,
+}
+
+/// Equal searches give the same result for the same string.
+impl PartialEq for FullTextSearch {
+    fn eq(&self, other: &FullTextSearch) -> bool {
+        let identity = |search: &FullTextSearch| {
+            (search.table.id, search.index.as_ref().map(|index| index.id), search.collation, search.mode)
+        };
+        identity(self) == identity(other) && self.lock == other.lock
+    }
 }
 
 /// The way a subquery's rows are reduced to a value.
@@ -265,6 +292,11 @@ impl Plan {
             PlanBody::Delete(delete) => delete.reader.has_full_scan(),
             PlanBody::Explain(_) => false,
         }
+    }
+
+    /// Returns the subqueries that the statement has in its text, without the strings of full-text searches.
+    pub fn written_subqueries(&self) -> impl Iterator<Item = &SubqueryPlan> {
+        self.subqueries.iter().filter(|subquery| !matches!(subquery.timing, SubqueryTiming::Search(_)))
     }
 
     /// Returns the tables that the statement references, possibly with duplicates.

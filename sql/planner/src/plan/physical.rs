@@ -33,6 +33,7 @@ pub enum PhysicalNode {
     TableReader(TableReader),
     IndexReader(IndexReader),
     IndexLookup(IndexLookup),
+    VectorSearch(VectorSearch),
     /// A table of information_schema.
     MemTable(MemTable),
     Values {
@@ -176,6 +177,21 @@ pub struct IndexLookup {
     pub limit: Option<LimitClause>,
     /// Estimated number of index entries scanned.
     pub scanned: f64,
+}
+
+/// A search of a vector index, below a TopN by distance. Returns, in any order, a few more rows than the TopN needs:
+/// those that pass the filter and are approximately the nearest.
+#[derive(Debug, Clone)]
+pub struct VectorSearch {
+    pub access: TableAccess,
+    pub index: Arc<IndexInfo>,
+    /// The constant vector from which distances are measured.
+    pub query: Expr,
+    pub filter: Vec<Expr>,
+    /// The limit of the TopN.
+    pub limit: LimitClause,
+    /// The reader of all rows that pass the filter, which runs if the index is of no help. It is not an input.
+    pub exact: Box<PhysicalPlan>,
 }
 
 /// A scan of an information_schema table.
@@ -360,6 +376,7 @@ impl PhysicalPlan {
             PhysicalNode::TableReader(reader) => Some(&reader.access),
             PhysicalNode::IndexReader(reader) => Some(&reader.access),
             PhysicalNode::IndexLookup(reader) => Some(&reader.access),
+            PhysicalNode::VectorSearch(search) => Some(&search.access),
             _ => None,
         }
     }
@@ -405,6 +422,7 @@ impl PhysicalPlan {
             | PhysicalNode::TableReader(_)
             | PhysicalNode::IndexReader(_)
             | PhysicalNode::IndexLookup(_)
+            | PhysicalNode::VectorSearch(_)
             | PhysicalNode::MemTable(_)
             | PhysicalNode::CteRead(_)
             | PhysicalNode::Values { .. } => Vec::new(),
@@ -436,6 +454,7 @@ impl PhysicalPlan {
             | PhysicalNode::TableReader(_)
             | PhysicalNode::IndexReader(_)
             | PhysicalNode::IndexLookup(_)
+            | PhysicalNode::VectorSearch(_)
             | PhysicalNode::MemTable(_)
             | PhysicalNode::CteRead(_)
             | PhysicalNode::Values { .. } => Vec::new(),

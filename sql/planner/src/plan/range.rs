@@ -1,6 +1,7 @@
 //! Access conditions: the part of an index or table that a reader scans. They are stored as conditions rather
 //! than key ranges, so that a cached plan can compute its ranges from each execution's parameters.
 
+use rutile_catalog::table::index_kind::spatial::Proximity;
 use rutile_expr::Expr;
 use rutile_expr::types::Datum;
 
@@ -18,6 +19,8 @@ pub struct AccessConditions {
     pub keys: Option<Vec<Vec<Datum>>>,
     /// The parts of the ranges to read, if the scan skips the rest.
     pub skip: Option<Box<SkipScan>>,
+    /// For a FULLTEXT index, the parameter slot of the search whose rows are read instead of any ranges.
+    pub search: Option<usize>,
 }
 
 /// A skip scan or loose index scan: seeks from one value of a key prefix to the next, and reads only some of
@@ -63,6 +66,8 @@ pub enum RangeExpr {
         pattern: Expr,
         escape: Option<char>,
     },
+    /// A condition on the geometries of a SPATIAL index.
+    Near(Box<Proximity>),
     /// A disjunction of conjunctions.
     Or(Vec<Vec<RangeExpr>>),
     /// A disjunct that does not depend on the row, as in `? IS NULL OR c = ?`. It allows all values if it is
@@ -85,6 +90,6 @@ pub enum RangeOp {
 impl AccessConditions {
     /// Returns whether the whole table or index is scanned.
     pub fn is_full(&self) -> bool {
-        self.columns.is_empty() && self.keys.is_none() && self.skip.is_none()
+        self.columns.is_empty() && self.keys.is_none() && self.skip.is_none() && self.search.is_none()
     }
 }

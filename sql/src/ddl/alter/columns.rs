@@ -11,7 +11,7 @@ use rutile_catalog::model::{ColumnDefault, ColumnId, ColumnInfo, HandleKind, Tab
 use rutile_catalog::table::constraint::{self, ColumnSlot};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
-    AlterAction, ColumnDef, ColumnPosition, IndexColumn, IndexDef, IndexKeyPart, IndexKind, IndexOptions,
+    AlterAction, ColumnDef, ColumnPosition, IndexColumn, IndexDef, IndexKeyPart, IndexOptions, KeyKind,
 };
 use rutile_planner::context::StatementContext;
 
@@ -109,16 +109,16 @@ fn key_attributes(altered: &mut AlteredTable, built: &BuiltColumn) -> Result<()>
         name: None,
         columns: vec![IndexColumn {
             part: IndexKeyPart::Column { name: built.info.name.clone(), length: None },
-            desc: false,
+            desc: None,
         }],
         options: IndexOptions::default(),
     };
     if built.primary {
         altered.require_rebuild(DdlAlgorithm::Inplace);
-        altered.added_indexes.push(def(IndexKind::Primary));
+        altered.added_indexes.push(def(KeyKind::Primary));
     }
     if built.unique {
-        altered.added_indexes.push(def(IndexKind::Unique));
+        altered.added_indexes.push(def(KeyKind::Unique));
     }
     Ok(())
 }
@@ -145,6 +145,11 @@ fn add(
         ColumnDefault::Value(value) => ColumnDefault::Value(value.clone()),
         ColumnDefault::Null => ColumnDefault::Null,
         ColumnDefault::None if !info.ty.not_null => ColumnDefault::Null,
+        // A geometry has no implicit default, so the rebuild fails unless the table is empty.
+        ColumnDefault::None if info.ty.is_geometry() => {
+            computed = computed.or(Some(DdlAlgorithm::Inplace));
+            ColumnDefault::Null
+        }
         ColumnDefault::None => ColumnDefault::implicit(&info.ty),
         ColumnDefault::CurrentTimestamp => {
             let now = rutile_catalog::table::constraint::now(&ctx.eval, &info.ty)?;
@@ -406,8 +411,12 @@ fn keeps_stored_form(old: &ColumnInfo, new: &ColumnInfo, indexed: bool) -> bool 
     if let (Some(from), Some(to)) = (rank(a), rank(b)) {
         return a.unsigned == b.unsigned && from <= to;
     }
+    if a.is_geometry() || b.is_geometry() {
+        return (a.tp, a.geometry) == (b.tp, b.geometry) && (new.srid.is_none() || new.srid == old.srid);
+    }
     if a.is_string() && b.is_string() {
-        let fixed = |ty: &FieldType| ty.tp == MysqlType::Char;
+        // An indexed vector has exactly the declared length.
+        let fixed = |ty: &FieldType| ty.tp == MysqlType::Char || (indexed && ty.tp == MysqlType::Vector);
         return a.collation == b.collation
             && a.flen <= b.flen
             && fixed(a) == fixed(b)

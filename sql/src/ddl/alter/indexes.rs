@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rutile_catalog::model::{ColumnId, HandleKind, IndexColumnInfo, IndexId, IndexInfo, TableInfo};
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{IndexDef, IndexKind};
+use rutile_parser::ast::{IndexDef, KeyKind};
 
 use super::AlteredTable;
 use crate::ddl::definition::index;
@@ -112,7 +112,7 @@ pub fn push_index(table: &mut TableInfo, def: &IndexDef) -> Result<IndexId> {
     if table.indexes.len() >= index::KEYS_MAX {
         return Err(Error::TooManyKeys { max: index::KEYS_MAX });
     }
-    if def.kind == IndexKind::Primary && table.primary().is_some() {
+    if def.kind == KeyKind::Primary && table.primary().is_some() {
         return Err(Error::MultiplePrimaryKey);
     }
     let id = table.next_index_id;

@@ -7,6 +7,7 @@
 pub(crate) mod algorithm;
 pub(crate) mod auto_increment;
 pub(crate) mod columns;
+pub(crate) mod conditions;
 pub(crate) mod indexes;
 pub(crate) mod partitions;
 pub(crate) mod references;
@@ -21,24 +22,27 @@ use rutile_catalog::model::{
 use rutile_catalog::service::{Catalog, IdAllocator};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
-    AlterAction, AlterTable, ColumnPosition, CreateIndex, DropIndex, IndexDef, IndexKind, ObjectName,
+    AlterAction, AlterTable, ColumnPosition, CreateIndex, DropIndex, IndexDef, KeyKind, ObjectName,
     TableConstraint, TableOption,
 };
 use rutile_planner::context::StatementContext;
 
 use self::algorithm::DdlAlgorithm;
+use self::conditions::Conditions;
 use self::indexes::{
     check_index_names, drop_foreign_key, drop_superseded, edit_index, push_index, remove_index, rename_index,
 };
 use super::definition::foreign_key;
 use super::definition::foreign_key::{ForeignKeyContext, ForeignKeyDef};
 use super::definition::{
-    check, comment, create_table, generated_key, index, key_expr, partition, table_options,
+    check, comment, create_table, generated_key, index, index_kind, key_expr, partition, table_options,
 };
 use super::exclusive::retry_while_busy_unless;
 use super::job::{TableSize, queue};
 use super::rebuild::Copier;
-use super::{access_denied, database_name, find_table, job, logging, temporary, types, writable_database};
+use super::{
+    access_denied, database_name, find_table, job, logging, note, temporary, types, writable_database,
+};
 
 /// MySQL's reason for requiring ALGORITHM=COPY for a type change.
 pub const TYPE_CHANGE_REASON: &str = "Cannot change column type INPLACE";
@@ -67,6 +71,7 @@ pub struct AlteredTable {
     pub redefined_columns: Vec<ColumnId>,
     /// Pending FIRST and AFTER clauses.
     pub positions: Vec<(ColumnId, ColumnPosition)>,
+    pub conditions: Conditions,
 }
 
 impl AlteredTable {
@@ -118,7 +123,8 @@ pub async fn create_index(
     ctx: &StatementContext,
     catalog: &Arc<Catalog>,
 ) -> Result<()> {
-    let mut actions = vec![AlterAction::AddConstraint(TableConstraint::Index(create.index.clone()))];
+    let mut actions = Vec::from_iter(create.if_not_exists.then_some(AlterAction::Condition));
+    actions.push(AlterAction::AddConstraint(TableConstraint::Index(create.index.clone())));
     actions.extend_from_slice(&create.online);
     run(&create.table, &actions, ctx, catalog).await
 }
@@ -133,7 +139,8 @@ pub async fn drop_index(drop: &DropIndex, ctx: &StatementContext, catalog: &Arc<
         true => AlterAction::DropPrimaryKey,
         false => AlterAction::DropIndex(drop.name.clone()),
     };
-    let mut actions = vec![action];
+    let mut actions = Vec::from_iter(drop.if_exists.then_some(AlterAction::Condition));
+    actions.push(action);
     actions.extend_from_slice(&drop.online);
     run(&drop.table, &actions, ctx, catalog).await
 }
@@ -149,6 +156,10 @@ async fn run(
     }
     let database = database_name(name, ctx)?;
     let table = base_table(&catalog.snapshot(), &database, &name.name, ctx)?;
+    if matches!(actions, [AlterAction::TiFlashReplica]) {
+        note(ctx, &Error::not_supported("TiFlash replicas"));
+        return Ok(());
+    }
     let metadata_action = actions.iter().find_map(|action| match action {
         AlterAction::Partition(action) if partitions::is_metadata_only(&table, action) => Some(action),
         _ => None,
@@ -170,6 +181,10 @@ async fn run(
     });
     table_options::check_engines(options, None, ctx)?;
     algorithm::check(actions, &planned)?;
+    if planned.conditions.skip_all(actions) {
+        planned.conditions.report(ctx);
+        return Ok(());
+    }
     let zero_dates = columns::added_zero_dates(&table, &planned.table);
     if !zero_dates.is_empty() && TableSize::classify(catalog.client(), &table).await? != TableSize::Empty {
         columns::check_zero_dates(&zero_dates, &table.name, ctx)?;
@@ -209,9 +224,10 @@ async fn run(
                     alter_table(&table, actions, ForeignKeyContext::new(schema, &database, ctx), ctx)?;
                 let rebuild = (altered.needs_rebuild || altered.adds_indexes() && rows == TableSize::Empty)
                     .then_some(rows);
+                let conditions = altered.conditions.clone();
                 let (job, changes) =
                     job::begin(altered, queued.clone(), rebuild, actions, schema, ids, ctx, catalog)?;
-                *started_job.lock() = Some(job);
+                *started_job.lock() = Some((job, conditions));
                 Ok(changes)
             };
             let result = catalog.change(decide).await;
@@ -225,8 +241,14 @@ async fn run(
         queue.leave(&error).await?;
         return Err(error);
     }
-    if let Some(job) = started_job.into_inner() {
+    if let Some((job, conditions)) = started_job.into_inner() {
+        conditions.report(ctx);
         job::finish(job, ctx, catalog).await?;
+    }
+    // A new or rebuilt vector index is correct already, but would be slow until its entries are clustered.
+    let altered = catalog.snapshot().table(&database, &name.name).cloned();
+    if let Some(altered) = altered.filter(|_| touches_rows) {
+        catalog.vector_indexes.cluster(&altered, &ctx.client, &ctx.cancel).await;
     }
     let copied = ctx.effects.affected_rows();
     ctx.effects.set_info(format!("Records: {copied}  Duplicates: 0  Warnings: 0"));
@@ -281,8 +303,14 @@ pub fn alter_table(
         claimed_columns: Vec::new(),
         redefined_columns: Vec::new(),
         positions: Vec::new(),
+        conditions: Conditions::default(),
     };
-    for action in actions {
+    for (at, action) in actions.iter().enumerate() {
+        if matches!(actions[..at].last(), Some(AlterAction::Condition))
+            && !conditions::evaluate(&mut altered, action)
+        {
+            continue;
+        }
         apply(&mut altered, action, ctx)?;
     }
     if let Some((database, _)) = &altered.renamed
@@ -315,6 +343,8 @@ pub fn alter_table(
         drop_superseded(&mut altered.table);
         index::cover_primary_key(&mut altered.table.indexes, &table.indexes, &ctx.client);
     }
+    index_kind::prepare_new(&mut altered.table, Some(table), ctx)?;
+    index_kind::warn_of_duplicates(&altered.table, Some(table), fk_context.database, ctx);
     if altered.needs_rebuild {
         let primary = altered.table.primary().cloned();
         altered.table.handle = index::handle_kind(primary.as_deref(), &altered.table.columns);
@@ -324,7 +354,7 @@ pub fn alter_table(
     foreign_key::propagate(Some(table), &mut altered.table.clone(), fk_context.database, fk_context)?;
     comment::enforce_limits(&mut altered.table, &ctx.eval)?;
     create_table::check_table(&altered.table)?;
-    partition::check_altered(table, &mut altered, ctx)?;
+    partition::check_altered(table, &mut altered, actions, ctx)?;
     Ok(altered)
 }
 
@@ -364,7 +394,7 @@ fn apply(altered: &mut AlteredTable, action: &AlterAction, ctx: &StatementContex
         | A::ColumnVisibility { .. } => columns::apply(altered, action, ctx),
         A::AddConstraint(TableConstraint::Index(def)) => {
             key_expr::check_kind(def)?;
-            if def.kind == IndexKind::Primary {
+            if def.kind == KeyKind::Primary {
                 altered.require_rebuild(DdlAlgorithm::Inplace);
             }
             altered.added_indexes.push(def.clone());
@@ -428,6 +458,8 @@ fn apply(altered: &mut AlteredTable, action: &AlterAction, ctx: &StatementContex
         A::Partition(action) => partitions::apply(altered, action, ctx),
         // These actions only choose how the change is done, or request the existing behavior.
         A::OrderBy(_) | A::Keys { .. } | A::Force | A::Algorithm(_) | A::Lock(_) | A::Validation(_) => Ok(()),
+        // The callers handle these.
+        A::Condition | A::TiFlashReplica => Ok(()),
     }
 }
 

@@ -423,7 +423,11 @@ fn check_exchangeable(table: &TableInfo, partition: &str, other: &TableInfo) -> 
         let parts = |index: &Arc<rutile_catalog::model::IndexInfo>| -> Vec<_> {
             index.columns.iter().map(|part| (part.offset, part.prefix, part.desc)).collect()
         };
-        table.indexes.iter().map(|index| (index.name.to_lowercase(), index.unique, parts(index))).collect()
+        table
+            .indexes
+            .iter()
+            .map(|index| (index.name.to_lowercase(), index.kind.clone(), index.unique, parts(index)))
+            .collect()
     };
     if columns(table) != columns(other)
         || indexes(table) != indexes(other)

@@ -13,8 +13,7 @@ use rutile_expr::EvalContext;
 use super::PendingUniqueCheck;
 use rutile_catalog::model::{IndexInfo, TableInfo};
 use rutile_catalog::statistics::sample;
-use rutile_catalog::table::multi_valued::IndexRows;
-use rutile_catalog::table::{Handle, index, row};
+use rutile_catalog::table::{Handle, index, index_kind, row};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 
@@ -124,7 +123,7 @@ impl UniqueChecker<'_> {
         // Read first: a get waits for in-flight commits, but listing versions does not.
         let stored = view.get(key).await?;
         let versions = self.client.values_since(key, self.pending.snapshot.ts()).await?;
-        let handle = |value: &Bytes| index::handle_of_entry(table, index, key, value);
+        let handle = |value: &Bytes| index_kind::handle_of_entry(table, index, key, value);
         let handles: BTreeSet<Handle> = versions.iter().chain(&stored).map(handle).collect::<Result<_>>()?;
         let rows: Vec<Bytes> = handles.iter().map(|handle| row::row_key(table.id, handle)).collect();
         let row_values = view.batch_get(rows.clone()).await?;
@@ -132,8 +131,7 @@ impl UniqueChecker<'_> {
         for (handle, row_key) in handles.iter().zip(&rows) {
             let Some(stored) = row_values.get(row_key) else { continue };
             let values = row::decode_row(self.eval, table, handle, stored)?;
-            for index_row in IndexRows::new(table, index, &values).rows() {
-                let entry = index::entry(table, index, index_row, handle)?;
+            for entry in index_kind::entries(table, index, &values, handle)? {
                 if entry.key == *key
                     && expected.replace(entry.value.clone()).is_some_and(|other| other != entry.value)
                 {

@@ -30,12 +30,13 @@ use futures::stream::FuturesUnordered;
 use rutile_client::{Client, CoprStream, KeyRange, KvPair, ReadView, ScanOptions, Snapshot, Timestamp};
 use rutile_expr::Reservation;
 
-use self::scan::{EntryEncoder, INDEX_PREFIX_LEN};
+use self::scan::EntryEncoder;
 use self::splitter::RangeSplitter;
 use crate::ddl::job::progress::ProgressTracker;
 use rutile_catalog::model::job::{BackfillResult, JobId};
 use rutile_catalog::model::{IndexId, IndexInfo, TableInfo};
 use rutile_catalog::statistics::sample;
+use rutile_catalog::table::index_kind::{self, INDEX_PREFIX_LEN};
 use rutile_catalog::table::{index, row};
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::ingest;
@@ -220,7 +221,7 @@ impl<'a> IngestBackfill<'a> {
 
     /// Builds the duplicate entry error for an entry whose key occurs twice.
     async fn duplicate(&self, index: &IndexInfo, entry: &KvPair) -> Result<Error> {
-        let handle = index::handle_of_entry(self.table, index, &entry.key, &entry.value)?;
+        let handle = index_kind::handle_of_entry(self.table, index, &entry.key, &entry.value)?;
         let stored = self.snapshot.get(&row::row_key(self.table.id, &handle)).await?;
         let stored = stored.ok_or_else(|| Error::internal("index entry has no row"))?;
         let row = row::decode_row(&self.ctx.eval, self.table, &handle, &stored)?;

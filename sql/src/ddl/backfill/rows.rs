@@ -16,7 +16,7 @@ use crate::ddl::job::progress::ProgressTracker;
 use rutile_catalog::model::{IndexId, IndexInfo, TableInfo};
 use rutile_catalog::table::index;
 use rutile_catalog::table::index::IndexEntry;
-use rutile_catalog::table::multi_valued::IndexRows;
+use rutile_catalog::table::index_kind;
 use rutile_catalog::table::row;
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
@@ -149,8 +149,7 @@ impl<'a> TxnBackfill<'a> {
             let handle = row::handle_of_row_key(table, &pair.key)?;
             let row = Arc::new(row::decode_row(eval, table, &handle, &pair.value)?);
             for &index in &self.indexes {
-                for index_row in IndexRows::new(table, index, &row).rows() {
-                    let entry = index::entry(table, index, index_row, &handle)?;
+                for entry in index_kind::entries(table, index, &row, &handle)? {
                     expected.push(ExpectedEntry {
                         index,
                         entry,

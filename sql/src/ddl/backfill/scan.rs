@@ -9,21 +9,18 @@ use prost::Message as _;
 use rutile_client::CoprRequest;
 use rutile_expr::EvalContext;
 use rutile_expr::array::DatumReader;
-use rutile_expr::store_plan::scan::{PREFIX_LEN, ScanColumn, ScanColumnSource, ScanSource, ScanSpec};
+use rutile_expr::store_plan::scan::{ScanColumn, ScanColumnSource, ScanSource, ScanSpec};
 use rutile_expr::store_plan::{StorePlan, wire};
 use rutile_expr::types::{Datum, FieldType};
 use rutile_proto::copr;
 
 use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
 use rutile_catalog::table::constraint::origin_default;
-use rutile_catalog::table::multi_valued::IndexRows;
+use rutile_catalog::table::index_kind::{self, EntryBuffer, INDEX_PREFIX_LEN};
 use rutile_catalog::table::{Handle, index, row};
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::sort::{Chunk, ChunkBuilder};
 use rutile_planner::plan::logical::row_key_type;
-
-/// Length of the key prefix shared by all entries of one index.
-pub const INDEX_PREFIX_LEN: usize = PREFIX_LEN + 8;
 
 /// Encodes index entries from scanned rows.
 pub struct EntryEncoder {
@@ -120,9 +117,7 @@ impl EntryEncoder {
         let (keys, handle_type) = (handles.as_binary_opt::<i32>(), self.handle_type());
         let numbers = keys.is_none().then(|| DatumReader::new(&**handles, &handle_type));
         let mut row = vec![Datum::Null; self.table.columns.len()];
-        let mut entry_keys: Vec<_> =
-            self.indexes.iter().map(|index| index::index_prefix(&self.table, index)).collect();
-        let mut value = Vec::new();
+        let mut buffer = EntryBuffer::default();
         for i in 0..batch.num_rows() {
             for (offset, column) in &columns {
                 row[*offset] = column.get(i);
@@ -133,20 +128,10 @@ impl EntryEncoder {
                 (None, None) => None,
             };
             let handle = handle.ok_or_else(|| Error::internal("scanned row has no handle"))?;
-            for ((index, key), chunk) in self.indexes.iter().zip(&mut entry_keys).zip(&mut *chunks) {
-                for index_row in IndexRows::new(&self.table, index, &row).rows() {
-                    key.truncate(INDEX_PREFIX_LEN);
-                    value.clear();
-                    let distinct = index::write_key(key, &self.table, index, index_row, &handle)?;
-                    index::write_value(
-                        &mut value,
-                        &self.table,
-                        index,
-                        index_row,
-                        distinct.then_some(&handle),
-                    )?;
-                    chunk.push(key, &value)?;
-                }
+            for (index, chunk) in self.indexes.iter().zip(&mut *chunks) {
+                index_kind::for_each_entry(&self.table, index, &row, &handle, &mut buffer, |entry| {
+                    chunk.push(entry.key, entry.value)
+                })?;
             }
         }
         Ok(())

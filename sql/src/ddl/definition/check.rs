@@ -13,7 +13,7 @@ use super::expression;
 ///
 /// # Errors
 ///
-/// Fails if the name is a duplicate (3822), a column is unknown, or the expression is not allowed (3814).
+/// Fails if the name is a duplicate (3822), a column is unknown, or the expression is not allowed (3814 to 3816).
 pub fn add(
     table: &mut TableInfo,
     name: Option<&String>,
@@ -34,7 +34,13 @@ pub fn add(
             return Err(Error::bad_field(&column.name, format!("check constraint {name} expression")));
         }
     }
-    if let Some(function) = disallowed(expr) {
+    if expression::has_variable(expr) {
+        return Err(Error::CheckConstraintVariables { name });
+    }
+    if expression::has_subquery(expr) {
+        return Err(Error::CheckConstraintFunctionIsNotAllowed { name });
+    }
+    if let Some(function) = expression::first_nondeterministic_function(expr) {
         return Err(Error::CheckConstraintNamedFunctionIsNotAllowed { name, function });
     }
     let charset = ctx.connection_collation.charset().name();
@@ -56,14 +62,6 @@ pub fn add_column_checks(table: &mut TableInfo, def: &ast::ColumnDef, ctx: &Eval
         }
     }
     Ok(())
-}
-
-/// Returns the error message suffix if the expression is nondeterministic or reads anything besides the row.
-fn disallowed(expr: &ast::Expr) -> Option<String> {
-    if expression::has_subquery(expr) || expression::has_variable(expr) {
-        return Some(String::new());
-    }
-    expression::first_nondeterministic_function(expr).map(|name| format!(": {name}"))
 }
 
 /// Generates a constraint name such as `t_chk_2`.

@@ -66,6 +66,7 @@ pub fn build(def: &ColumnDef, id: ColumnId, table: Collation, ctx: &EvalContext)
                 || def.ty.charset.is_some()
                 || def.ty.collate.is_some()
                 || def.ty.binary,
+            srid: None,
             state: SchemaState::Public,
         },
         primary: false,
@@ -73,7 +74,7 @@ pub fn build(def: &ColumnDef, id: ColumnId, table: Collation, ctx: &EvalContext)
         explicit_null: false,
     };
     for option in &def.options {
-        apply_attribute(&mut column, option)?;
+        apply_attribute(&mut column, option, ctx)?;
     }
     let info = &mut column.info;
     check_auto_increment(info)?;
@@ -114,7 +115,7 @@ fn column_type(
     }
 }
 
-fn apply_attribute(column: &mut BuiltColumn, option: &ColumnOption) -> Result<()> {
+fn apply_attribute(column: &mut BuiltColumn, option: &ColumnOption, ctx: &EvalContext) -> Result<()> {
     let info = &mut column.info;
     match option {
         ColumnOption::Null => {
@@ -140,6 +141,7 @@ fn apply_attribute(column: &mut BuiltColumn, option: &ColumnOption) -> Result<()
         }
         ColumnOption::Invisible => info.invisible = true,
         ColumnOption::Visible => info.invisible = false,
+        ColumnOption::Srid(srid) => info.srid = Some(srid_attribute(*srid, &info.ty, ctx)?),
         // These options are handled elsewhere or have no effect.
         ColumnOption::Check { .. }
         | ColumnOption::Generated { .. }
@@ -148,10 +150,18 @@ fn apply_attribute(column: &mut BuiltColumn, option: &ColumnOption) -> Result<()
         | ColumnOption::Collate(_)
         | ColumnOption::ColumnFormat(_)
         | ColumnOption::Storage(_)
-        | ColumnOption::EngineAttribute(_)
-        | ColumnOption::Srid(_) => {}
+        | ColumnOption::EngineAttribute(_) => {}
     }
     Ok(())
+}
+
+fn srid_attribute(srid: u64, ty: &FieldType, ctx: &EvalContext) -> Result<u32> {
+    let out_of_range = |_| Error::ValueOutOfRange { kind: "SRID".into(), expression: "SRID".into() };
+    let srid = u32::try_from(srid).map_err(out_of_range)?;
+    if !ty.is_geometry() {
+        return Err(Error::WrongUsage { left: "SRID".into(), right: "non-geometry column".into() });
+    }
+    ctx.spatial_systems.get(srid).map(|_| srid).ok_or(Error::SrsNotFound { srid })
 }
 
 fn check_auto_increment(info: &ColumnInfo) -> Result<()> {

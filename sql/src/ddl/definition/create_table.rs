@@ -10,13 +10,13 @@ use rutile_catalog::model::{
 use rutile_catalog::service::now_ms;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
-    CreateTable, IndexColumn, IndexDef, IndexKeyPart, IndexKind, IndexOptions, TableConstraint,
+    CreateTable, IndexColumn, IndexDef, IndexKeyPart, IndexOptions, KeyKind, TableConstraint,
 };
 use rutile_planner::context::StatementContext;
 
 use super::column::{self, BuiltColumn};
 use super::foreign_key::{self, ForeignKeyContext, ForeignKeyDef};
-use super::{check, comment, generated_key, index, key_expr, partition, table_options};
+use super::{check, comment, generated_key, index, index_kind, key_expr, partition, table_options};
 use crate::ddl::types;
 
 pub(crate) const COLUMNS_MAX: usize = 1017;
@@ -126,6 +126,9 @@ pub fn build_with(
             check::add(&mut table, name.as_ref(), expr, text, *enforced, &ctx.eval)?;
         }
     }
+    index_kind::prepare_new(&mut table, None, ctx)?;
+    let schema = create.name.schema.as_deref().or(ctx.database.as_deref());
+    index_kind::warn_of_duplicates(&table, None, schema.unwrap_or_default(), ctx);
     comment::enforce_limits(&mut table, &ctx.eval)?;
     check_table(&table)?;
     if let Some(clause) = &create.partition {
@@ -193,17 +196,17 @@ fn index_defs(create: &CreateTable, columns: &[BuiltColumn]) -> Result<Vec<Index
         name: None,
         columns: vec![IndexColumn {
             part: IndexKeyPart::Column { name: name.into(), length: None },
-            desc: false,
+            desc: None,
         }],
         options: IndexOptions::default(),
     };
     let mut defs = Vec::new();
     for column in columns {
         if column.primary {
-            defs.push(column_index(IndexKind::Primary, &column.info.name));
+            defs.push(column_index(KeyKind::Primary, &column.info.name));
         }
         if column.unique {
-            defs.push(column_index(IndexKind::Unique, &column.info.name));
+            defs.push(column_index(KeyKind::Unique, &column.info.name));
         }
     }
     for constraint in &create.constraints {
@@ -211,7 +214,7 @@ fn index_defs(create: &CreateTable, columns: &[BuiltColumn]) -> Result<Vec<Index
             defs.push(def.clone());
         }
     }
-    if defs.iter().filter(|def| def.kind == IndexKind::Primary).count() > 1 {
+    if defs.iter().filter(|def| def.kind == KeyKind::Primary).count() > 1 {
         return Err(Error::MultiplePrimaryKey);
     }
     if defs.len() > index::KEYS_MAX {
@@ -222,7 +225,7 @@ fn index_defs(create: &CreateTable, columns: &[BuiltColumn]) -> Result<Vec<Index
 
 /// Makes the primary key columns NOT NULL.
 fn make_primary_not_null(columns: &mut [BuiltColumn], defs: &[IndexDef]) -> Result<()> {
-    let Some(primary) = defs.iter().find(|def| def.kind == IndexKind::Primary) else { return Ok(()) };
+    let Some(primary) = defs.iter().find(|def| def.kind == KeyKind::Primary) else { return Ok(()) };
     for part in &primary.columns {
         let IndexKeyPart::Column { name, .. } = &part.part else { continue };
         let Some(column) = columns.iter_mut().find(|c| c.info.name.to_lowercase() == name.to_lowercase())
@@ -281,7 +284,7 @@ pub fn check_table(table: &TableInfo) -> Result<()> {
     let bytes: usize = table
         .columns
         .iter()
-        .filter(|column| !column.ty.is_blob())
+        .filter(|column| !column.ty.is_blob() && !column.ty.is_geometry())
         .map(|column| {
             let bytes = index::part_bytes(column, None);
             bytes + if column.ty.is_string() { if bytes > 255 { 2 } else { 1 } } else { 0 }

@@ -15,7 +15,7 @@ use rutile_catalog::model::{
 use rutile_catalog::table::foreign_key::constraint_name;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
-use rutile_parser::ast::{IndexColumn, IndexDef, IndexKeyPart, IndexKind, IndexOptions, Reference};
+use rutile_parser::ast::{IndexColumn, IndexDef, IndexKeyPart, IndexOptions, KeyKind, Reference};
 use rutile_planner::context::StatementContext;
 
 /// A foreign key as declared on a column or as a table constraint.
@@ -348,11 +348,11 @@ fn is_compatible(child: &FieldType, parent: &FieldType) -> bool {
 fn index_for(def: &ForeignKeyDef, table: &TableInfo) -> IndexDef {
     let column = |name: &String| IndexColumn {
         part: IndexKeyPart::Column { name: name.clone(), length: None },
-        desc: false,
+        desc: None,
     };
     let requested = def.name.clone().or_else(|| def.index.clone());
     IndexDef {
-        kind: IndexKind::Plain,
+        kind: KeyKind::Plain,
         name: requested.filter(|name| table.index(name).is_none()),
         columns: def.columns.iter().map(column).collect(),
         options: IndexOptions { generated: true, ..IndexOptions::default() },

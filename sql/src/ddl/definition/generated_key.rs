@@ -8,7 +8,7 @@ use rutile_expr::types::Datum;
 use rutile_catalog::model::TableInfo;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
-    AlterAction, ColumnDef, ColumnOption, CreateTable, DataType, IndexKind, TableConstraint, TypeName,
+    AlterAction, ColumnDef, ColumnOption, CreateTable, DataType, KeyKind, TableConstraint, TypeName,
 };
 use rutile_planner::context::{StatementContext, VariableScope};
 
@@ -36,7 +36,7 @@ pub fn with_key<'c>(create: &'c CreateTable, ctx: &StatementContext) -> Result<C
     let has = |predicate: &dyn Fn(&O) -> bool| {
         create.columns.iter().any(|column| column.options.iter().any(predicate))
     };
-    let is_primary = |constraint: &TableConstraint| matches!(constraint, TableConstraint::Index(index) if index.kind == IndexKind::Primary);
+    let is_primary = |constraint: &TableConstraint| matches!(constraint, TableConstraint::Index(index) if index.kind == KeyKind::Primary);
     if has(&|option| matches!(option, O::PrimaryKey | O::Key)) || create.constraints.iter().any(is_primary) {
         return Ok(Cow::Borrowed(create));
     }

@@ -5,9 +5,12 @@ use std::sync::Arc;
 use rutile_client::{Client, Feature};
 use rutile_expr::types::MysqlType;
 
-use rutile_catalog::model::{ColumnInfo, HandleKind, IndexColumnInfo, IndexId, IndexInfo, SchemaState};
+use super::index_kind;
+use rutile_catalog::model::{
+    ColumnInfo, HandleKind, IndexColumnInfo, IndexId, IndexInfo, IndexKind, SchemaState,
+};
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{IndexDef, IndexKeyPart, IndexKind};
+use rutile_parser::ast::{IndexDef, IndexKeyPart, KeyKind};
 
 pub const KEYS_MAX: usize = 64;
 const KEY_PARTS_MAX: usize = 16;
@@ -23,22 +26,24 @@ pub const PRIMARY: &str = "PRIMARY";
 ///
 /// # Errors
 ///
-/// Fails if the index kind is unsupported, or its name, columns or key length are invalid.
+/// Fails if its name, options, columns or key length are invalid.
 pub fn build(
     def: &IndexDef,
     id: IndexId,
     columns: &[ColumnInfo],
     name_in_use: impl Fn(&str) -> bool,
 ) -> Result<IndexInfo> {
-    match def.kind {
-        IndexKind::Fulltext => return Err(Error::not_supported("FULLTEXT indexes")),
-        IndexKind::Spatial => return Err(Error::not_supported("SPATIAL indexes")),
-        IndexKind::Primary | IndexKind::Unique | IndexKind::Plain => {}
-    }
     if def.columns.len() > KEY_PARTS_MAX {
         return Err(Error::TooManyKeyParts { max: KEY_PARTS_MAX });
     }
-    let primary = def.kind == IndexKind::Primary;
+    let primary = def.kind == KeyKind::Primary;
+    let has_geometry = def.columns.iter().any(|part| match &part.part {
+        IndexKeyPart::Column { name, .. } => {
+            find(columns, name).is_some_and(|(_, column)| column.ty.is_geometry())
+        }
+        IndexKeyPart::Expr { .. } => false,
+    });
+    let kind = index_kind::declared(def, has_geometry)?;
     let mut parts = Vec::with_capacity(def.columns.len());
     for part in &def.columns {
         let IndexKeyPart::Column { name, length } = &part.part else {
@@ -49,11 +54,14 @@ pub fn build(
         if parts.iter().any(|other: &IndexColumnInfo| other.column == column.id) {
             return Err(Error::DupFieldName { column: name.clone() });
         }
-        let prefix = prefix_length(column, *length)?;
+        let prefix = if kind.is_btree() { prefix_length(column, *length)? } else { None };
         let multi = column.elements.is_some();
-        parts.push(IndexColumnInfo { column: column.id, offset, prefix, desc: part.desc, multi });
+        let desc = part.desc == Some(true);
+        parts.push(IndexColumnInfo { column: column.id, offset, prefix, desc, multi });
     }
-    check_length(&parts, columns)?;
+    if kind.is_btree() {
+        check_length(&parts, columns)?;
+    }
     let name = match &def.name {
         _ if primary => PRIMARY.to_string(),
         Some(name) => checked_name(name, &name_in_use)?,
@@ -69,8 +77,9 @@ pub fn build(
     Ok(IndexInfo {
         id,
         name,
+        kind,
         columns: parts,
-        unique: def.kind != IndexKind::Plain,
+        unique: primary || def.kind == KeyKind::Unique,
         primary,
         invisible: def.options.invisible.unwrap_or(false),
         comment,
@@ -171,8 +180,8 @@ pub fn part_bytes(column: &ColumnInfo, prefix: Option<u32>) -> usize {
     }
 }
 
-/// Sorts indexes as MySQL does: primary, unique on NOT NULL columns, other unique, then the rest. Within each
-/// class, unique indexes without prefixes come first, then indexes without virtual columns, then definition
+/// Sorts indexes as MySQL does: primary, unique on NOT NULL columns, other unique, the rest, FULLTEXT. Within
+/// each class, unique indexes without prefixes come first, then indexes without virtual columns, then definition
 /// order.
 pub fn sort(indexes: &mut [std::sync::Arc<IndexInfo>], columns: &[ColumnInfo]) {
     indexes.sort_by_key(|index| {
@@ -182,6 +191,7 @@ pub fn sort(indexes: &mut [std::sync::Arc<IndexInfo>], columns: &[ColumnInfo]) {
             (true, ..) => 0,
             (_, true, false) => 1,
             (_, true, true) => 2,
+            _ if matches!(index.kind, IndexKind::FullText(_)) => 4,
             _ => 3,
         };
         let has_prefix = index.unique && any(&|part| part.prefix.is_some());

@@ -11,7 +11,7 @@ use super::index::FUNCTIONAL;
 use rutile_catalog::model::{ColumnDefault, ColumnId, ColumnInfo, GeneratedColumn, IndexInfo, SchemaState};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
-use rutile_parser::ast::{IndexDef, IndexKeyPart, IndexKind};
+use rutile_parser::ast::{IndexDef, IndexKeyPart, KeyKind};
 use rutile_planner::binder::{BindContext, bind_over_columns};
 use rutile_planner::context::StatementContext;
 
@@ -27,14 +27,15 @@ pub fn has_any(def: &IndexDef) -> bool {
 ///
 /// # Errors
 ///
-/// Returns error 3756, 3759 or 3760 for a primary, fulltext or spatial index.
+/// Returns error 3756, 3759, 3760 or 1210 for a primary, fulltext, spatial or vector index.
 pub fn check_kind(def: &IndexDef) -> Result<()> {
     match def.kind {
         _ if !has_any(def) => Ok(()),
-        IndexKind::Primary => Err(Error::FunctionalIndexPrimaryKey),
-        IndexKind::Fulltext => Err(Error::FulltextFunctionalIndex),
-        IndexKind::Spatial => Err(Error::SpatialFunctionalIndex),
-        IndexKind::Unique | IndexKind::Plain => Ok(()),
+        KeyKind::Primary => Err(Error::FunctionalIndexPrimaryKey),
+        KeyKind::Fulltext => Err(Error::FulltextFunctionalIndex),
+        KeyKind::Spatial => Err(Error::SpatialFunctionalIndex),
+        KeyKind::Vector => Err(super::index_kind::not_a_vector_column()),
+        KeyKind::Unique | KeyKind::Plain => Ok(()),
     }
 }
 
@@ -60,7 +61,7 @@ pub fn with_columns(
         let IndexKeyPart::Expr { expr, text } = &part.part else { continue };
         let values = validate(&index, expr, text, columns, ctx)?;
         if values.elements.is_some() {
-            if part.desc {
+            if part.desc.is_some() {
                 let (left, right) = ("multi-valued index".to_owned(), "explicit index order".to_owned());
                 return Err(Error::WrongUsage { left, right });
             }
@@ -120,7 +121,8 @@ fn validate(
         ty.flen = MetadataScope::default().describe(&bound).ty.flen;
     }
     match ty.tp {
-        MysqlType::Json | MysqlType::Geometry => Err(Error::FunctionalIndexOnJsonOrGeometryFunction),
+        MysqlType::Geometry => Err(Error::SpatialFunctionalIndex),
+        MysqlType::Json => Err(Error::FunctionalIndexOnJsonOrGeometryFunction),
         // A string expression counts as TEXT based on its length alone.
         _ if ty.is_blob() || (ty.is_string() && ty.flen > CHARS_MAX) => Err(Error::FunctionalIndexOnLob),
         _ => Ok(KeyPartExpr { expr: stored, ty, elements: None }),
@@ -160,6 +162,7 @@ fn hidden(id: ColumnId, name: String, values: KeyPartExpr) -> ColumnInfo {
         hidden: true,
         elements,
         explicit_collation: false,
+        srid: None,
         state: SchemaState::Public,
     }
 }

@@ -10,6 +10,7 @@ pub(crate) mod foreign_key;
 pub(crate) mod generated;
 pub(crate) mod generated_key;
 pub(crate) mod index;
+pub(crate) mod index_kind;
 pub(crate) mod key_expr;
 pub(crate) mod partition;
 pub(crate) mod table_options;

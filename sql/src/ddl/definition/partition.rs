@@ -1,15 +1,17 @@
 //! PARTITION BY: builds a table's partitioning from the AST and validates it.
 
+use std::collections::BTreeMap;
+
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType, MysqlType, format};
 use rutile_expr::{EvalContext, Expr, OnBadValue};
 
-use rutile_catalog::model::TableInfo;
 use rutile_catalog::model::partition::router::{PartitionKey, encode_all, to_datum};
 use rutile_catalog::model::partition::{
     PartitionDeclaration, PartitionFunctionInfo, PartitionInfo, PartitionInput, PartitionMethod,
     PartitionValue, PartitionValues, Partitioning,
 };
+use rutile_catalog::model::{ColumnId, TableInfo};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_planner::binder::{BindContext, bind_constant, bind_router, partition_key};
@@ -376,6 +378,10 @@ pub fn check(table: &TableInfo, ctx: &StatementContext) -> Result<()> {
     if !table.foreign_keys.is_empty() {
         return Err(no_foreign_keys());
     }
+    if table.columns.iter().any(|column| column.ty.is_geometry()) {
+        return Err(Error::EngineDoesNotSupport { what: "GEOMETRY" });
+    }
+    super::index_kind::check_partitioned(table)?;
     let physical = partitioning.physical().count() as u64;
     if physical > PARTITIONS_MAX {
         return Err(too_many());
@@ -442,30 +448,33 @@ fn check_order(partitioning: &Partitioning, types: &[FieldType]) -> Result<()> {
     Ok(())
 }
 
-/// Validates an altered partitioned table. The partitioning columns must keep their names. Changing their
-/// type may move rows, so it requires a rebuild.
+/// Validates an altered partitioned table. Unless the statement has a PARTITION BY clause, the columns that the
+/// partitioning names must keep their names. Changing a partitioning column may move rows, so it requires a rebuild.
 ///
 /// # Errors
 ///
-/// Returns error 3855 if a partitioning column is dropped or renamed, or any error of [`check`].
-pub fn check_altered(old: &TableInfo, altered: &mut AlteredTable, ctx: &StatementContext) -> Result<()> {
+/// Returns error 3855 if such a column is dropped or renamed, or any error of [`check`].
+pub fn check_altered(
+    old: &TableInfo,
+    altered: &mut AlteredTable,
+    actions: &[ast::AlterAction],
+    ctx: &StatementContext,
+) -> Result<()> {
     let new = &altered.table;
-    let mut moves = false;
     let bind_ctx = BindContext { statement: ctx, param_types: &[] };
-    let same_function = old.partitioning.as_ref().map(|old| &old.function)
-        == new.partitioning.as_ref().map(|new| &new.function);
-    if same_function && let Some(router) = bind_router(old, bind_ctx)? {
+    let is_redefined = actions
+        .iter()
+        .any(|action| matches!(action, ast::AlterAction::Partition(ast::PartitionAction::By(_))));
+    let kept = old.partitioning.as_ref().filter(|_| !is_redefined && new.partitioning.is_some());
+    // `KEY ()` names no columns; it follows the primary key.
+    if let Some(partitioning) = kept
+        && !matches!(&partitioning.function.by, PartitionInput::Columns(names) if names.is_empty())
+        && let Some(router) = bind_router(old, bind_ctx)?
+    {
         for offset in router.offsets() {
             let column = &old.columns[offset];
-            let current = new
-                .columns
-                .iter()
-                .find(|candidate| candidate.id == column.id && candidate.name == column.name);
-            let Some(current) = current else {
+            if !new.columns.iter().any(|current| current.id == column.id && current.name == column.name) {
                 return Err(Error::DependentByPartitionFunc { column: column.name.clone() });
-            };
-            if current.ty.clone().with_not_null(false) != column.ty.clone().with_not_null(false) {
-                moves = true;
             }
         }
     }
@@ -473,8 +482,15 @@ pub fn check_altered(old: &TableInfo, altered: &mut AlteredTable, ctx: &Statemen
         return Err(no_foreign_keys());
     }
     check(new, ctx)?;
-    if moves {
+    if kept.is_some() && input_columns(old, bind_ctx)? != input_columns(new, bind_ctx)? {
         altered.require_rebuild(DdlAlgorithm::Copy);
     }
     Ok(())
+}
+
+/// Returns the IDs and types of the columns that decide the partition of a row.
+fn input_columns(table: &TableInfo, ctx: BindContext<'_>) -> Result<BTreeMap<ColumnId, FieldType>> {
+    let offsets = bind_router(table, ctx)?.into_iter().flat_map(|router| router.offsets());
+    let columns = offsets.map(|offset| &table.columns[offset]);
+    Ok(columns.map(|column| (column.id, column.ty.clone().with_not_null(false))).collect())
 }

@@ -44,6 +44,7 @@ impl JobHost {
             ..PlanSettings::default()
         };
         let memory = Arc::new(self.memory.sibling(settings.memory_quota_bytes));
+        let schema = self.catalog.snapshot();
         let eval = EvalContext {
             sql_mode: plan.sql_mode,
             time_zone: plan.time_zone.clone(),
@@ -52,6 +53,7 @@ impl JobHost {
             div_precision_increment: plan.div_precision_increment,
             default_week_format: plan.default_week_format,
             time_names: plan.time_names,
+            spatial_systems: schema.spatial_systems().clone(),
             killed: progress.killed(),
             stage: Arc::clone(progress.stage()),
             memory: Arc::clone(&memory),
@@ -60,7 +62,7 @@ impl JobHost {
         let client = self.catalog.client().clone();
         StatementContext {
             connection_id: 0,
-            schema: self.catalog.snapshot(),
+            schema,
             lease_expirations: self.catalog.lease().expirations,
             database: None,
             text: bytes::Bytes::new(),
@@ -87,6 +89,7 @@ impl JobHost {
             write_reservation: Mutex::default(),
             metadata_locks: OnceLock::new(),
             rules: OnceLock::new(),
+            stopwords: OnceLock::new(),
             variable_types: None,
             programs: None,
         }

@@ -1,6 +1,6 @@
 //! Job type names for ADMIN SHOW DDL JOBS, as in TiDB.
 
-use rutile_parser::ast::{AlterAction, IndexKind, TableConstraint, TableOption};
+use rutile_parser::ast::{AlterAction, KeyKind, TableConstraint, TableOption};
 
 /// Returns the job type of an ALTER TABLE: that of its only action, or the multi-schema change type.
 pub fn for_alter(actions: &[AlterAction]) -> &'static str {
@@ -21,7 +21,7 @@ fn for_action(action: &AlterAction) -> Option<&'static str> {
         A::ModifyColumn { .. } | A::ChangeColumn { .. } | A::RenameColumn { .. } => "modify column",
         A::SetDefault { .. } | A::DropDefault(_) => "set default value",
         A::ColumnVisibility { .. } => "alter column visibility",
-        A::AddConstraint(TableConstraint::Index(def)) if def.kind == IndexKind::Primary => "add primary key",
+        A::AddConstraint(TableConstraint::Index(def)) if def.kind == KeyKind::Primary => "add primary key",
         A::AddConstraint(TableConstraint::Index(_)) => "add index",
         A::AddConstraint(TableConstraint::ForeignKey { .. }) => "add foreign key",
         A::AddConstraint(TableConstraint::Check { .. }) => "add check constraint",
@@ -40,6 +40,6 @@ fn for_action(action: &AlterAction) -> Option<&'static str> {
         A::Option(_) => "modify table options",
         A::Partition(_) => "alter table partition",
         A::OrderBy(_) | A::Keys { .. } | A::Force => "alter table",
-        A::Algorithm(_) | A::Lock(_) | A::Validation(_) => return None,
+        A::Algorithm(_) | A::Lock(_) | A::Validation(_) | A::Condition | A::TiFlashReplica => return None,
     })
 }

@@ -128,7 +128,7 @@ pub fn begin(
         stage: JobStage::Initial,
         since: 0,
         settings: context::job_settings(ctx),
-        statement: logging::job_statement(schema, ctx),
+        statement: logging::job_statement(&altered.old, altered.conditions.outcomes(), schema, ctx),
         is_logged: false,
         old: altered.old,
     };

@@ -36,7 +36,9 @@ pub(super) fn statements(changes: &[CatalogChange], old: &InfoSchema) -> Vec<Log
             CatalogChange::PutTable(_, table) if table.view.is_some() => views.push(table.id),
             CatalogChange::PutTable(database, table) => {
                 let database = name_of(*database);
-                let sql = show_create::table(database, table, table.auto_increment, &TimeZone::utc());
+                let mut replicated = TableInfo::clone(table);
+                replicated.indexes.retain(|index| super::is_known_to_mysql(index));
+                let sql = show_create::table(database, &replicated, table.auto_increment, &TimeZone::utc());
                 logged.push(LoggedStatement { contents: vec![table.id], ..generated(Some(database), sql) });
                 later.extend(
                     table.triggers.iter().map(|trigger| create_program(database, trigger, &table.name)),
@@ -51,6 +53,12 @@ pub(super) fn statements(changes: &[CatalogChange], old: &InfoSchema) -> Vec<Log
             }
             CatalogChange::DropProgram(key) => {
                 later.push(drop_program(name_of(key.database), key.kind, &key.name));
+            }
+            CatalogChange::PutSpatialSystems(systems) => {
+                let added = systems.changes().filter(|(srid, _)| old.spatial_systems().get(*srid).is_none());
+                let sql = added
+                    .filter_map(|(srid, definition)| Some(show_create::spatial_system(srid, definition?)));
+                logged.extend(sql.map(|sql| generated(None, sql)));
             }
             CatalogChange::PutAccount(account) => accounts.push(&**account),
             _ => {}

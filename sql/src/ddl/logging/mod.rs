@@ -9,7 +9,7 @@
 //! | DROP TABLE | the list of the permanent tables that were dropped |
 //! | a view or stored program | its `text` with an explicit definer |
 //! | an account statement | its `text` with password hashes instead of passwords |
-//! | any other | its `text` |
+//! | any other | its `text`, without VECTOR indexes and conditions on columns and indexes |
 
 mod definitions;
 #[cfg(test)]
@@ -17,7 +17,9 @@ mod tests;
 mod text;
 
 use rutile_catalog::display::describe::quote_name;
-use rutile_catalog::model::{CatalogChange, InfoSchema, LoggedStatement, TableKind};
+use rutile_catalog::model::{
+    CatalogChange, IndexInfo, IndexKind, InfoSchema, LoggedStatement, TableInfo, TableKind,
+};
 use rutile_error::Result;
 use rutile_expr::types::{Charset, Collation};
 use rutile_parser::ParseOptions;
@@ -68,7 +70,10 @@ pub fn with_statement(
             text.set_definer(&ctx.environment.access().account);
             text.finish()
         }
-        _ => text.finish(),
+        _ => {
+            text.omit_vector_indexes(|_| false);
+            text.finish()
+        }
     };
     append(changes, vec![in_session(sql, schema, ctx)])
 }
@@ -110,9 +115,25 @@ pub fn with_account_statement(
     Ok(append(changes, vec![in_session(sql, schema, ctx)]))
 }
 
-/// Returns the statement that a DDL job logs when it succeeds. The log may be enabled while the job runs.
-pub fn job_statement(schema: &InfoSchema, ctx: &StatementContext) -> Option<Box<LoggedStatement>> {
-    ctx.settings.log_bin.then(|| Box::new(in_session(statement_text(schema, ctx).finish(), schema, ctx)))
+/// Returns the statement that a DDL job on the table `old` logs when it succeeds.
+/// `conditions` are the outcomes of its `IF [NOT] EXISTS` clauses. The log may be enabled while the job runs.
+pub fn job_statement(
+    old: &TableInfo,
+    conditions: impl Iterator<Item = bool>,
+    schema: &InfoSchema,
+    ctx: &StatementContext,
+) -> Option<Box<LoggedStatement>> {
+    ctx.settings.log_bin.then(|| {
+        let mut text = statement_text(schema, ctx);
+        text.resolve_conditions(conditions);
+        text.omit_vector_indexes(|name| old.index(name).is_some_and(|index| !is_known_to_mysql(index)));
+        Box::new(in_session(text.finish(), schema, ctx))
+    })
+}
+
+/// Returns whether a MySQL replica can have an index.
+fn is_known_to_mysql(index: &IndexInfo) -> bool {
+    !matches!(index.kind, IndexKind::Vector(_))
 }
 
 fn append(mut changes: Vec<CatalogChange>, statements: Vec<LoggedStatement>) -> Vec<CatalogChange> {

@@ -37,6 +37,54 @@ fn version_comments_and_binary_strings_are_resolved() {
 }
 
 #[test]
+fn vector_indexes_are_omitted() {
+    for (sql, expected) in [
+        (
+            "CREATE TABLE t (v VECTOR(2), VECTOR INDEX (v) M=8, KEY (a))",
+            "CREATE TABLE t (v VECTOR(2), KEY (a))",
+        ),
+        ("CREATE TABLE t (vector VECTOR(2), VECTOR i (vector))", "CREATE TABLE t (vector VECTOR(2))"),
+        (
+            "CREATE TABLE t (vector TEXT, CHECK (vector IN (a)))",
+            "CREATE TABLE t (vector TEXT, CHECK (vector IN (a)))",
+        ),
+        ("CREATE VECTOR INDEX i ON d.t ((VEC_L2_DISTANCE(v))) USING HNSW", "ALTER TABLE d.t"),
+        ("DROP INDEX `vec` ON t", "ALTER TABLE t"),
+        ("DROP INDEX other ON t", "DROP INDEX other ON t"),
+        ("ALTER TABLE t DROP KEY vec,ADD VECTOR INDEX (v),ADD a INT", "ALTER TABLE t ADD a INT"),
+        ("ALTER TABLE t ADD a INT, RENAME INDEX vec TO w, ADD (VECTOR KEY (v))", "ALTER TABLE t ADD a INT"),
+    ] {
+        let mut text = text(sql.as_bytes());
+        text.omit_vector_indexes(|name| name == "vec");
+        assert_eq!(text.finish().split_whitespace().collect::<Vec<_>>().join(" "), expected);
+    }
+}
+
+#[test]
+fn conditions_are_resolved() {
+    for (sql, outcomes, expected) in [
+        ("CREATE INDEX IF NOT EXISTS i ON t (a)", &[true][..], "CREATE INDEX i ON t (a)"),
+        ("CREATE INDEX IF NOT EXISTS i ON d.t (a) LOCK=SHARED", &[false], "ALTER TABLE d.t"),
+        ("DROP INDEX IF EXISTS vec ON t", &[true], "ALTER TABLE t"),
+        (
+            "ALTER TABLE t DROP IF EXISTS a, ADD IF NOT EXISTS b INT, ADD KEY IF NOT EXISTS i (a, b), FORCE",
+            &[false, true, false],
+            "ALTER TABLE t ADD b INT, FORCE",
+        ),
+        (
+            "ALTER TABLE t ADD VECTOR KEY IF NOT EXISTS i (v), DROP KEY IF EXISTS j REMOVE PARTITIONING",
+            &[true, false],
+            "ALTER TABLE t REMOVE PARTITIONING",
+        ),
+    ] {
+        let mut text = text(sql.as_bytes());
+        text.resolve_conditions(outcomes.iter().copied());
+        text.omit_vector_indexes(|name| name == "vec");
+        assert_eq!(text.finish().split_whitespace().collect::<Vec<_>>().join(" "), expected);
+    }
+}
+
+#[test]
 fn definers_are_explicit() {
     for (sql, expected) in [
         ("create view v as select 1", "create DEFINER=`u`@`%` view v as select 1"),

@@ -8,7 +8,7 @@ use rutile_catalog::privilege::{AccountName, AccountSet, AuthPlugin};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{AccountRef, AuthOption, Statement};
 use rutile_parser::lexer::{Lexer, Tok, Token, unescape, without_version_markers};
-use rutile_parser::{ParseOptions, parse_one};
+use rutile_parser::{ParseOptions, keywords, parse_one};
 
 const VERBS: [&str; 5] = ["CREATE", "ALTER", "DROP", "RECOVER", "FLASHBACK"];
 const OBJECTS: [&str; 10] =
@@ -127,6 +127,10 @@ impl StatementText {
         if self.is(at, Tok::Word) { source.into_owned() } else { String::new() }
     }
 
+    fn is_identifier(&self, at: usize) -> bool {
+        self.is(at, Tok::QuotedIdent) || (self.is(at, Tok::Word) && !keywords::is_reserved(self.source(at)))
+    }
+
     /// Changes the case of an identifier. A word stays unquoted, because it may be a keyword.
     fn respell(&mut self, at: usize, stored: Option<&str>) {
         let Some(stored) = stored.filter(|stored| *stored != self.name(at)) else { return };
@@ -150,6 +154,108 @@ impl StatementText {
             {
                 self.replace(value..value + 1, "DEFAULT".to_owned());
             }
+        }
+    }
+
+    /// Removes `IF [NOT] EXISTS` from the clauses for columns and indexes, because MySQL cannot parse it there. A
+    /// clause whose outcome is false is removed as a whole.
+    pub fn resolve_conditions(&mut self, outcomes: impl Iterator<Item = bool>) {
+        for holds in outcomes {
+            let condition = (1..self.tokens.len()).find_map(|at| {
+                let last = at + 1 + usize::from(self.is_word(at + 1, "NOT"));
+                (self.is_word(at, "IF") && self.is_word(last, "EXISTS")).then_some(at..last + 1)
+            });
+            let Some(condition) = condition else { return };
+            let at = condition.start;
+            self.replace(condition, " ".to_owned());
+            if !holds && self.verb_and_object().1 == "INDEX" {
+                self.omit_index_statement();
+            } else if !holds
+                && let Some(verb) = (0..at).rfind(|at| self.word_among(*at, &["ADD", "DROP"]).is_some())
+            {
+                self.remove_item(verb..self.item_end(verb));
+            }
+            *self = StatementText::new(self.finish().as_bytes(), self.options);
+        }
+    }
+
+    /// Turns CREATE INDEX or DROP INDEX into an ALTER TABLE that alters nothing.
+    fn omit_index_statement(&mut self) {
+        if let Some(on) = (0..self.tokens.len()).find(|at| self.is_word(*at, "ON")) {
+            self.replace(0..on + 1, "ALTER TABLE".to_owned());
+            let end = on + if self.is(on + 2, Tok::Dot) { 4 } else { 2 };
+            self.replacements[end..].fill(Some(String::new()));
+        }
+    }
+
+    /// Removes the clauses that define VECTOR indexes, which MySQL cannot parse, and those that refer to an index
+    /// for which `is_vector_index` is true. If nothing else is left, the statement alters nothing.
+    pub fn omit_vector_indexes(&mut self, is_vector_index: impl Fn(&str) -> bool) {
+        match (self.verb_and_object(), self.object_position()) {
+            (("CREATE" | "ALTER", "TABLE"), _) => {}
+            ((verb, "INDEX"), Some(at)) => {
+                if self.is_word(1, "VECTOR") || (verb == "DROP" && is_vector_index(&self.name(at + 1))) {
+                    self.omit_index_statement();
+                }
+                return;
+            }
+            _ => return,
+        }
+        for at in 1..self.tokens.len() {
+            let names_index =
+                self.word_among(at + 1, &["INDEX", "KEY"]).is_some() && is_vector_index(&self.name(at + 2));
+            let clause = match self.word_among(at, &["DROP", "ALTER", "RENAME"]).filter(|_| names_index) {
+                Some("DROP") => at..at + 3,
+                Some("ALTER") => at..at + 4,
+                Some(_) => at..at + 5,
+                None if self.starts_vector_index(at) => {
+                    at - usize::from(self.is_word(at - 1, "ADD"))..self.item_end(at)
+                }
+                None => continue,
+            };
+            self.remove_item(clause);
+        }
+    }
+
+    /// Matches the start of `VECTOR [INDEX | KEY] [name] (column`, as an item of a list or after ADD.
+    fn starts_vector_index(&self, at: usize) -> bool {
+        let starts_key = |at: usize| {
+            self.is(at, Tok::LParen)
+                && [Tok::Word, Tok::QuotedIdent, Tok::LParen].iter().any(|kind| self.is(at + 1, *kind))
+        };
+        self.is_word(at, "VECTOR")
+            && (self.is(at - 1, Tok::Comma) || self.is(at - 1, Tok::LParen) || self.is_word(at - 1, "ADD"))
+            && (self.word_among(at + 1, &["INDEX", "KEY"]).is_some()
+                || starts_key(at + 1)
+                || (starts_key(at + 2) && self.is_identifier(at + 1)))
+    }
+
+    /// Returns the position of the comma, parenthesis or partitioning clause that ends an item of a list, or the
+    /// number of tokens.
+    fn item_end(&self, start: usize) -> usize {
+        let mut depth = 0;
+        let ends_item = |at: &usize| {
+            depth += i32::from(self.is(*at, Tok::LParen)) - i32::from(self.is(*at, Tok::RParen));
+            let is_partitioning = self.is_word(*at, "PARTITION")
+                || (self.is_word(*at, "REMOVE") && self.is_word(at + 1, "PARTITIONING"));
+            depth < 0 || (depth == 0 && (self.is(*at, Tok::Comma) || is_partitioning))
+        };
+        (start..self.tokens.len()).find(ends_item).unwrap_or(self.tokens.len())
+    }
+
+    /// Removes an item of a list with one of the commas around it, or `ADD (item)` as a whole.
+    fn remove_item(&mut self, mut item: Range<usize>) {
+        if self.is(item.start - 1, Tok::LParen)
+            && self.is(item.end, Tok::RParen)
+            && self.is_word(item.start - 2, "ADD")
+        {
+            item = item.start - 2..item.end + 1;
+        }
+        let is_kept = |at: &usize| self.replacements[*at].as_ref().is_none_or(|text| !text.trim().is_empty());
+        match (0..item.start).rev().find(is_kept).filter(|at| self.is(*at, Tok::Comma)) {
+            Some(comma) => self.replace(comma..item.end, String::new()),
+            None => self
+                .replace(item.start..item.end + usize::from(self.is(item.end, Tok::Comma)), " ".to_owned()),
         }
     }
 

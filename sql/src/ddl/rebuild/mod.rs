@@ -14,10 +14,10 @@ use rutile_expr::convert::assignment;
 use rutile_expr::types::Datum;
 use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, SqlMode, Volatility};
 
-use rutile_catalog::model::{ColumnInfo, HandleKind, TableInfo};
+use rutile_catalog::model::{ColumnDefault, ColumnInfo, HandleKind, TableInfo};
 use rutile_catalog::table::constraint;
 use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
-use rutile_catalog::table::multi_valued::IndexRows;
+use rutile_catalog::table::index_kind;
 use rutile_catalog::table::{Handle, Row, auto_id, index, row};
 use rutile_error::{Error, Result};
 use rutile_planner::binder::{BindContext, bind_defaults, bind_rules};
@@ -254,8 +254,7 @@ impl Copier {
         pairs.push(EncodedPair { key: row::row_key(table.id, handle), value, unique });
         for (position, index) in self.new.indexes.iter().enumerate() {
             if Some(position) != clustered {
-                for index_row in IndexRows::new(&self.new, index, &row).rows() {
-                    let entry = index::entry(table, index, index_row, handle)?;
+                for entry in index_kind::entries(table, index, &row, handle)? {
                     let unique = entry.distinct.then(|| (position, Arc::clone(&row)));
                     pairs.push(EncodedPair { key: entry.key, value: entry.value, unique });
                 }
@@ -273,6 +272,9 @@ impl Copier {
             let value = match self.old.columns.iter().position(|old| old.id == column.id) {
                 _ if column.generated.is_some() => Datum::Null,
                 Some(offset) => self.value(stored[offset].clone(), &self.old.columns[offset], column)?,
+                None if column.ty.is_geometry() && column.default == ColumnDefault::None => {
+                    self.value(Datum::Null, column, column)?
+                }
                 None => constraint::origin_default(&self.eval, column)?,
             };
             row.push(if column.auto_increment { self.assign_auto_id(value, column)? } else { value });
@@ -296,7 +298,9 @@ impl Copier {
     fn value(&self, value: Datum, old: &ColumnInfo, column: &ColumnInfo) -> Result<Datum> {
         if value.is_null() {
             return match column.ty.not_null && !column.auto_increment {
-                true if self.eval.sql_mode.is_strict() => Err(Error::InvalidUseOfNull),
+                true if self.eval.sql_mode.is_strict() || column.ty.is_geometry() => {
+                    Err(Error::InvalidUseOfNull)
+                }
                 true => Ok(assignment::implicit_default(&column.ty)),
                 false => Ok(value),
             };

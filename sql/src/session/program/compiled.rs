@@ -58,7 +58,7 @@ pub(super) struct BoundScalar {
     pub settings: Arc<SessionSettings>,
     /// `None` if the expression needs a plan.
     pub expr: Option<Expr>,
-    /// Whether it reads nothing but its operands, so that any evaluation context with these settings serves.
+    /// Whether the expression reads only its operands, so that any context with these settings can evaluate it.
     pub is_immutable: bool,
 }
 

@@ -128,6 +128,10 @@ impl Session {
         for column in &clause.columns {
             match table.column(column) {
                 None => messages.push("Error", format!("The column '{column}' does not exist.")),
+                Some((_, info)) if clause.buckets.is_some() && info.ty.is_geometry() => {
+                    messages
+                        .push("Error", format!("The column '{}' has an unsupported data type.", info.name));
+                }
                 Some((offset, info))
                     if clause.buckets.is_some() && has_single_column_unique_index(&table, offset) =>
                 {

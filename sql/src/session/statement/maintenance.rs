@@ -8,13 +8,17 @@ use std::sync::Arc;
 
 use arrow::record_batch::RecordBatch;
 use rutile_expr::array::datum_at;
-use rutile_expr::types::{Collation, Datum, FieldType};
+use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
 
 use super::analyze::{TableMessages, output};
 use crate::runner::planning;
 use crate::session::{QueryResult, Session};
 use rutile_catalog::model::{IndexInfo, TableInfo, TableKind};
 use rutile_catalog::statistics::build::HistogramRequests;
+use rutile_catalog::table::index::index_range;
+use rutile_catalog::table::index_kind::{self, EntryBuffer};
+use rutile_catalog::table::row;
+use rutile_client::ScanOptions;
 use rutile_error::{Error, Result};
 use rutile_executor::system_tables::{batch, string};
 use rutile_parser::ParseOptions;
@@ -72,7 +76,10 @@ impl Session {
                 Some(table) if verb == MaintenanceOp::Check => {
                     check(&db, table, &mut messages, ctx).await?;
                 }
-                Some(_) => messages.push("note", "The storage engine for the table doesn't support repair"),
+                Some(_) => {
+                    let note = format!("The storage engine for the table doesn't support {}", verb.name());
+                    messages.push("note", note);
+                }
             }
             rows.append(&mut messages.rows);
         }
@@ -186,8 +193,8 @@ async fn check(
 }
 
 /// Compares every index, or just `only`, with the table's rows in one snapshot. Returns the name of each
-/// inconsistent index with a description of the mismatch. The stores compute both sides. Multi-valued indexes
-/// are skipped, because a query cannot be forced to scan them in full.
+/// inconsistent index with a description of the mismatch. For an ordered index, the stores compute both
+/// sides. The entries of any other index are compared with those that the rows produce.
 pub(crate) async fn check_indexes(
     db: &str,
     table: &TableInfo,
@@ -199,12 +206,23 @@ pub(crate) async fn check_indexes(
         index.state.is_public()
             && !index.primary
             && !index.invisible
-            && !index.is_multi_valued()
             && only.is_none_or(|only| index.name.eq_ignore_ascii_case(only))
     };
     let key = table.primary().into_iter().flat_map(|primary| &primary.columns);
     let key: Vec<usize> = key.filter(|part| part.prefix.is_none()).map(|part| part.offset).collect();
     for index in table.indexes.iter().filter(is_checked) {
+        if !index.is_ordered() {
+            let mismatch = match index.kind.is_vector() {
+                true => {
+                    let view = ctx.client.snapshot(ctx.client.timestamp().await?).into();
+                    let state = ctx.vector_index(table, index)?;
+                    index_kind::vector::check(table, index, &state, &view, &ctx.eval).await?
+                }
+                false => compare_entries(table, index, ctx).await?,
+            };
+            mismatches.extend(mismatch.map(|description| (index.name.clone(), description)));
+            continue;
+        }
         // Include the primary key columns, which identify the row of each entry.
         let mut columns: Vec<usize> = index.columns.iter().map(|column| column.offset).collect();
         columns.extend(key.iter().filter(|offset| !index.columns.iter().any(|part| part.offset == **offset)));
@@ -222,6 +240,44 @@ pub(crate) async fn check_indexes(
     Ok(mismatches)
 }
 
+/// Compares the stored entries of an index with those that the rows produce, and describes a mismatch.
+async fn compare_entries(
+    table: &TableInfo,
+    index: &IndexInfo,
+    ctx: &StatementContext,
+) -> Result<Option<String>> {
+    let (snapshot, hasher) = (ctx.client.snapshot(ctx.client.timestamp().await?), ahash::RandomState::new());
+    let add = |(count, sum): &mut (u64, u64), key: &[u8], value: &[u8]| {
+        // Older releases did not always update the restore data of a multi-valued index, which nothing reads.
+        let value = if index.kind.is_btree() { &[][..] } else { value };
+        (*count, *sum) = (*count + 1, sum.wrapping_add(hasher.hash_one((key, value))));
+    };
+    let (mut expected, mut stored, mut buffer) = ((0, 0), (0, 0), EntryBuffer::default());
+    for table in table.physical_tables() {
+        let mut rows = snapshot.scan(row::row_range(table.id), ScanOptions::default());
+        while let Some(page) = rows.next_page().await? {
+            ctx.check_cancelled()?;
+            for pair in page {
+                let handle = row::handle_of_row_key(table, &pair.key)?;
+                let values = row::decode_row(&ctx.eval, table, &handle, &pair.value)?;
+                index_kind::for_each_entry(table, index, &values, &handle, &mut buffer, |entry| {
+                    add(&mut expected, entry.key, entry.value);
+                    Ok(())
+                })?;
+            }
+        }
+        let mut entries = snapshot.scan(index_range(table, index), ScanOptions::default());
+        while let Some(page) = entries.next_page().await? {
+            ctx.check_cancelled()?;
+            page.iter().for_each(|pair| add(&mut stored, &pair.key, &pair.value));
+        }
+    }
+    Ok(match stored.0 == expected.0 {
+        true => (stored != expected).then(|| "has other values than the rows.".to_owned()),
+        false => Some(format!("contains {} entries, should be {}.", stored.0, expected.0)),
+    })
+}
+
 /// Returns the row count and a checksum of `columns`, read with the index hint `hint`.
 async fn count_and_checksum(
     db: &str,
@@ -232,6 +288,8 @@ async fn count_and_checksum(
 ) -> Result<[Datum; 2]> {
     let value = |offset: &usize| match &table.columns[*offset] {
         column if column.hidden => format!("QUOTE({})", column.label()),
+        // QUOTE does not accept a vector.
+        column if column.ty.tp == MysqlType::Vector => format!("QUOTE(HEX({}))", quoted(&column.name)),
         column => format!("QUOTE({})", quoted(&column.name)),
     };
     let values: Vec<String> = columns.iter().map(value).collect();

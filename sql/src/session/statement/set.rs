@@ -8,6 +8,7 @@ use rutile_expr::context::{Warning, WarningLevel};
 use rutile_expr::types::Decimal;
 use rutile_expr::types::{Charset, Collation, Datum, FieldType};
 
+use crate::ddl::stopwords;
 use crate::session::{Session, StateChange};
 use crate::variables::definitions::{Scopes, Variable, VariableKind};
 use crate::variables::{
@@ -77,6 +78,7 @@ impl Session {
                 }
                 SetItem::System { scope, name, value } => {
                     let value = if value.is_some() { Some(next_value()?.0) } else { None };
+                    check_stopword_table(name, value.as_ref(), ctx)?;
                     self.system_change(*scope, name, value)?
                 }
                 SetItem::Names { charset, collate } => names_change(charset.as_deref(), collate.as_deref())?,
@@ -290,6 +292,25 @@ impl Session {
     }
 }
 
+/// Checks the value of a variable that names a stopword table. An index reveals the table's words, so the account
+/// must be allowed to read them.
+fn check_stopword_table(variable: &str, value: Option<&Datum>, ctx: &StatementContext) -> Result<()> {
+    let variable = stopwords::VARIABLES.into_iter().find(|known| known.eq_ignore_ascii_case(variable));
+    let (Some(variable), Some(name)) = (variable, value.and_then(Datum::as_bytes)) else { return Ok(()) };
+    let name = String::from_utf8_lossy(name);
+    if let Some((database, table)) = name.split_once('/') {
+        ctx.environment.access().check_table(
+            rutile_catalog::privilege::Privileges::SELECT,
+            database,
+            table,
+        )?;
+    }
+    match stopwords::find_table(&name, ctx) {
+        Some(_) => Ok(()),
+        None => Err(Error::WrongValueForVariable { name: variable.to_owned(), value: name.into_owned() }),
+    }
+}
+
 /// Evaluates simple literals without the binder. Most SET statements that clients send on connect use only
 /// these.
 fn simple_literal(literal: &Literal, collation: Collation) -> Option<(Datum, FieldType)> {
@@ -386,7 +407,7 @@ pub(crate) fn isolation_of(isolation: ast::IsolationLevelName) -> IsolationLevel
     }
 }
 
-/// MySQL variables that `SET_VAR` may set.
+/// The variables of MySQL and MariaDB that `SET_VAR` may set.
 const HINTABLE: &[&str] = &[
     "auto_increment_increment",
     "auto_increment_offset",
@@ -409,8 +430,10 @@ const HINTABLE: &[&str] = &[
     "max_heap_table_size",
     "max_join_size",
     "max_length_for_sort_data",
+    "max_points_in_geometry",
     "max_seeks_for_key",
     "max_sort_length",
+    "mhnsw_ef_search",
     "optimizer_prune_level",
     "optimizer_search_depth",
     "optimizer_switch",

@@ -1,5 +1,6 @@
 //! LOCK TABLES and FLUSH TABLES WITH READ LOCK, and the restrictions on a session that holds these locks.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use crate::ddl::table_locks::{self, LockRequest};
@@ -10,7 +11,7 @@ use rutile_catalog::model::{InfoSchema, TableAccess, TableKind};
 use rutile_catalog::privilege::Privileges;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
-    AlterAction, FlushTarget, Ident, ObjectName, Query, SetExpr, Statement, TableLockType,
+    AlterAction, FlushTarget, Ident, ObjectName, ObjectReference, Query, SetExpr, Statement, TableLockType,
 };
 use rutile_planner::context::StatementContext;
 
@@ -33,7 +34,7 @@ impl Session {
                 named.push(LockedTable { database, table, writable: *lock == TableLockType::Write });
             }
         }
-        add_tables_of_views(&mut named, &ctx.schema);
+        add_dependencies(&mut named, &ctx.schema)?;
         let find = |schema: &InfoSchema| lock_requests_for_named(&named, schema, ctx);
         let holder = self.instance.catalog.new_lock_holder();
         table_locks::lock(holder, ctx, &self.instance.catalog, find).await?;
@@ -202,25 +203,52 @@ impl Session {
     }
 }
 
-/// Adds the underlying tables of each locked view.
-fn add_tables_of_views(named: &mut Vec<LockedTable>, schema: &InfoSchema) {
+/// Adds the tables that are locked implicitly: those of locked views, and those that the triggers of write-locked
+/// tables use, also through routines.
+fn add_dependencies(named: &mut Vec<LockedTable>, schema: &InfoSchema) -> Result<()> {
+    let mut seen_routines = HashSet::new();
     let mut next = 0;
-    while let Some(LockedTable { database, table, writable }) = named.get(next) {
+    while let Some(locked) = named.get(next) {
         next += 1;
-        let view = schema.permanent(database, table).and_then(|table| table.view.clone());
-        let Some(view) = view else { continue };
-        let writable = *writable;
-        for (database, table) in &view.tables {
-            let underlying =
-                LockedTable { database: database.to_lowercase(), table: table.to_lowercase(), writable };
-            let is_same = |other: &LockedTable| {
-                other.database == underlying.database && other.table == underlying.table
+        let Some(table) = schema.permanent(&locked.database, &locked.table) else { continue };
+        let of_view = table.view.iter().flat_map(|view| &view.tables);
+        let mut used: Vec<_> =
+            of_view.map(|(db, name)| (db.clone(), name.clone(), locked.writable)).collect();
+        let triggers = table.triggers.iter().filter(|_| locked.writable);
+        let mut programs: Vec<_> = triggers.map(|trigger| (locked.database.clone(), trigger)).collect();
+        while let Some((database, program)) = programs.pop() {
+            let database_of = |name: &ObjectName| name.schema.as_ref().unwrap_or(&database).to_lowercase();
+            for reference in program.parse()?.fragments.iter().flat_map(|part| part.statement.references()) {
+                match reference {
+                    ObjectReference::Table { name, may_write } => {
+                        let database = database_of(&name);
+                        if schema
+                            .permanent(&database, &name.name)
+                            .is_some_and(|t| t.kind != TableKind::System)
+                        {
+                            used.push((database, name.name, may_write));
+                        }
+                    }
+                    ObjectReference::Routine(kind, name) => {
+                        let routine = schema.program(&database_of(&name), kind, &name.name);
+                        let unseen =
+                            routine.filter(|(_, routine)| seen_routines.insert(Arc::as_ptr(*routine)));
+                        programs.extend(unseen.map(|(database, routine)| (database.name.clone(), routine)));
+                    }
+                }
+            }
+        }
+        for (database, table, writable) in used {
+            let (database, table) = (database.to_lowercase(), table.to_lowercase());
+            let covers = |other: &LockedTable| {
+                other.database == database && other.table == table && (other.writable || !writable)
             };
-            if !named.iter().any(is_same) {
-                named.push(underlying);
+            if !named.iter().any(covers) {
+                named.push(LockedTable { database, table, writable });
             }
         }
     }
+    Ok(())
 }
 
 fn lock_requests_for_named(

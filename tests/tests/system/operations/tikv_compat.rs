@@ -31,6 +31,17 @@ async fn sql_layer_runs_on_tikv() -> Result<()> {
         "ALTER TABLE big ADD UNIQUE (v); ALTER TABLE big MODIFY v INT; ANALYZE TABLE big; ADMIN CHECK TABLE big, item",
     )?;
     ensure!(shop("SELECT COUNT(*), SUM(v) FROM big WHERE v % 2 GROUP BY v > 0")? == "10000\t100000000");
+    let found = shop(
+        "CREATE TABLE kinds (id INT PRIMARY KEY, t TEXT, g POINT NOT NULL SRID 0, v VECTOR(1) NOT NULL);
+         INSERT INTO kinds SELECT id, CONCAT('word', id), POINT(id, 0), TO_VECTOR(CONCAT('[', id, ']'))
+             FROM big WHERE id <= 300;
+         ALTER TABLE kinds ADD FULLTEXT (t), ADD SPATIAL (g), ADD VECTOR INDEX (v);
+         DELETE FROM kinds WHERE ST_Distance(g, POINT(7, 0)) < 1; ADMIN CHECK TABLE kinds;
+         SELECT id FROM kinds WHERE MATCH (t) AGAINST ('word7 word8');
+         SELECT id FROM kinds WHERE ST_Distance(g, POINT(7.4, 0)) < 1;
+         SELECT id FROM kinds ORDER BY VEC_DISTANCE_EUCLIDEAN(v, TO_VECTOR('[7.4]')) LIMIT 1",
+    )?;
+    ensure!(found == "8\n8\n8", "{found}");
     expect_failure(shop(&format!("BACKUP DATABASE shop TO 'file://{dir}/backup'")), "mysqldump")?;
     wait_until("heartbeats come", || {
         Ok(!shell

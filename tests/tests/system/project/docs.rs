@@ -29,6 +29,8 @@ const PLAYGROUND_PAGES: &[(&str, &[&str])] = &[
     ("docs/change-data-capture.md", &["Update_rows"]),
     ("docs/key-value-api.md", &["b'hello'", "b'account/grace'", "b'30'"]),
     ("docs/stored-programs.md", &["1\t-30.00"]),
+    ("docs/spatial.md", &["Paris\t264"]),
+    ("docs/vector-search.md", &["kitten\t0.01"]),
     ("docs/operations/backup.md", &["2\tchocolate"]),
     ("docs/operations/monitoring.md", &["rutile_sql_questions", "SELECT SLEEP(0.6)", "exec_count"]),
     ("docs/operations/schema-changes.md", &["chocolate"]),

@@ -4,6 +4,7 @@ mod backfill;
 mod changed_keys;
 mod jobs;
 mod soak;
+mod spatial_index;
 mod unique;
 mod waits;
 

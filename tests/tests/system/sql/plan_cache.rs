@@ -72,6 +72,14 @@ async fn statements_differing_in_literals_share_a_plan() -> Result<()> {
         ensure!((result.0.len(), result.1) == (rows, is_hit), "n={n}: {result:?}");
     }
 
+    conn.query_drop("CREATE TABLE place (id INT PRIMARY KEY, p POINT NOT NULL SRID 0, SPATIAL KEY (p))")
+        .await?;
+    conn.query_drop("INSERT INTO place VALUES (1, POINT(1, 0)), (2, POINT(2, 0)), (3, POINT(3, 0))").await?;
+    let near =
+        |x| format!("SELECT id FROM place WHERE ST_Distance(p, ST_GeomFromText('POINT({x} 0)')) < 0.5");
+    let places = query_three(&mut conn, [1, 2, 3].map(near)).await?;
+    ensure!(places[2].0 == ["'3'"] && places[2].1, "{places:?}");
+
     // DML statements.
     for (id, n) in [(1, 11), (2, 21), (3, 31)] {
         conn.query_drop(format!("UPDATE t SET n={n} WHERE id={id}")).await?;

@@ -171,8 +171,17 @@ pub(crate) fn stores_support<'e>(
     exprs: impl IntoIterator<Item = &'e rutile_expr::Expr>,
     ctx: &ExecContext,
 ) -> bool {
-    ctx.statement.client.supports(Feature::TimestampConversions)
-        || !exprs.into_iter().any(rutile_expr::timestamp::has_conversion)
+    let client = &ctx.statement.client;
+    let has_timestamps = client.supports(Feature::TimestampConversions);
+    let has_distances = client.supports(Feature::VectorDistances);
+    // A store knows only the predefined spatial reference systems.
+    let has_spatial =
+        client.supports(Feature::SpatialData) && ctx.statement.eval.spatial_systems.is_predefined();
+    exprs.into_iter().all(|expr| {
+        (has_timestamps || !rutile_expr::timestamp::has_conversion(expr))
+            && (has_distances || !rutile_expr::func::vector::has_extension(expr))
+            && (has_spatial || !rutile_expr::func::spatial::has_call(expr))
+    })
 }
 
 pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {

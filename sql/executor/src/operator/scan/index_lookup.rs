@@ -16,6 +16,7 @@ use rutile_expr::store_plan::{StorePlan, StoreStep};
 use rutile_expr::{Expr, Reservation, index_key};
 use rutile_proto::kvrpcpb::{RowLookup, row_lookup};
 
+use super::key_ranges::SpatialSearch;
 use super::paged_scan::PagedScan;
 use super::reader::row_limit;
 use super::row_batch::{BatchDecoder, FEW_ROWS, row_keys_spec};
@@ -24,7 +25,7 @@ use super::{gather, key_ranges};
 use crate::operator::{ExecContext, RowStream};
 use crate::operator::{filter, limit};
 use rutile_catalog::model::{IndexInfo, TableInfo};
-use rutile_catalog::table::index::handle_of_entry;
+use rutile_catalog::table::index_kind::{handle_of_entry, spatial};
 use rutile_catalog::table::row::{row_key, table_of_key};
 use rutile_error::Result;
 use rutile_planner::plan::physical::{IndexLookup, PhysicalPlan};
@@ -44,15 +45,17 @@ pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext)
     let decoder = BatchDecoder::for_rows(&reader.access, plan.schema.arrow(), &ctx.eval, FEW_ROWS)?
         .found_through(&reader.access.table, Some(&reader.index));
     let in_any_order = !reader.keep_order && bounds.is_none() && ctx.rows_wanted.is_none();
-    // A row repeats if it matches several elements of a multi-valued index or several branches of an index merge.
-    let may_repeat = reader.index.is_multi_valued() || !reader.merged_reads.is_empty();
+    // A row repeats if it matches with several of its entries, or in several branches of an index merge.
+    let has_one_entry = reader.index.is_ordered()
+        || spatial::has_only_points(&reader.access.table.columns[reader.index.columns[0].offset]);
+    let may_repeat = !has_one_entry || !reader.merged_reads.is_empty();
     let expected_rows = gather::for_all_keys(plan.rows, &reader.conditions);
     let source = |index: Option<&Arc<IndexInfo>>, conditions: &AccessConditions| -> Result<KeySource> {
-        let ranges = match index {
-            Some(index) => key_ranges::for_index(&reader.access, index, conditions, &ctx.eval)?,
-            None => key_ranges::for_table(&reader.access, conditions, &ctx.eval)?,
+        let (ranges, spatial) = match index {
+            Some(index) => key_ranges::search_index(&reader.access, index, conditions, &ctx.eval)?,
+            None => (key_ranges::for_table(&reader.access, conditions, &ctx.eval)?, None),
         };
-        let use_coprocessor = index.is_some()
+        let use_coprocessor = index.is_some_and(|index| index.kind.is_btree())
             && in_any_order
             && gather::should_use_coprocessor(ranges.len(), expected_rows, ctx);
         let entries = match use_coprocessor {
@@ -62,7 +65,7 @@ pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext)
                 Entries::Scan(pages.for_demand(bounds, may_repeat || !reader.filter.is_empty(), ctx))
             }
         };
-        Ok(KeySource { index: index.cloned(), entries })
+        Ok(KeySource { index: index.cloned(), entries, spatial })
     };
     let first = source(Some(&reader.index), &reader.conditions);
     let merged = reader.merged_reads.iter().map(|read| source(read.index.as_ref(), &read.conditions));
@@ -71,7 +74,7 @@ pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext)
     let may_push_down = (sources.iter().all(|source| matches!(source.entries, Entries::PendingRequest(_)))
         || (in_any_order && reader.feeds_aggregate))
         && gather::can_filter(&reader.filter, ctx);
-    if !may_push_down || expected_rows <= WHOLE_ROWS_MAX as f64 {
+    if reader.index.kind.is_btree() && (!may_push_down || expected_rows <= WHOLE_ROWS_MAX as f64) {
         for source in &mut sources {
             if let (Some(index), Entries::Scan(pages)) = (&source.index, &mut source.entries) {
                 pages.set_row_lookup(Some(describe_key(&reader.access.table, index)));
@@ -113,6 +116,8 @@ struct KeySource {
     /// The index, or `None` for ranges of the table itself.
     index: Option<Arc<IndexInfo>>,
     entries: Entries,
+    /// The search that filters the entries of a SPATIAL index, which hold bounding boxes.
+    spatial: Option<SpatialSearch>,
 }
 
 /// The state of reading row keys from a source.
@@ -208,14 +213,20 @@ impl IndexLookupState {
 
     /// Returns the row keys of the next page of entries, with the rows that arrived with them.
     async fn next_keys(&mut self, view: &ReadView) -> Result<Option<Vec<RowSlot>>> {
-        while let Some(KeySource { index, entries }) = self.sources.front_mut() {
+        while let Some(KeySource { index, entries, spatial }) = self.sources.front_mut() {
             let mut slots = Vec::new();
             match entries {
                 Entries::Scan(pages) => {
                     if self.may_push_down && self.keys_read > WHOLE_ROWS_MAX {
                         pages.set_row_lookup(None);
                     }
-                    let page = pages.next(view, &self.ctx).await?.unwrap_or_default();
+                    let mut page = pages.next(view, &self.ctx).await?.unwrap_or_default();
+                    if let Some(search) = spatial.as_ref().filter(|_| !page.is_empty()) {
+                        page.retain(|entry| search.admits(entry));
+                        if page.is_empty() {
+                            return Ok(Some(slots));
+                        }
+                    }
                     let mut rows = pages.take_rows();
                     slots.reserve(page.len());
                     for entry in page {
@@ -225,7 +236,8 @@ impl IndexLookupState {
                             (None, None) => (entry.key, None),
                             (None, Some(index)) => {
                                 let handle = handle_of_entry(&self.table, index, &entry.key, &entry.value)?;
-                                (row_key(table_of_key(&entry.key), &handle), None)
+                                let row = spatial.as_ref().and_then(|search| search.row_of(&entry));
+                                (row_key(table_of_key(&entry.key), &handle), row)
                             }
                         });
                     }

@@ -2,6 +2,7 @@
 
 pub mod batch_point_get;
 mod descending;
+pub(crate) mod full_text;
 pub mod gather;
 pub mod index_lookup;
 mod io_counts;
@@ -16,3 +17,4 @@ pub(crate) mod reader;
 pub mod row_batch;
 pub(crate) mod row_fetch;
 pub(crate) mod skip_scan;
+pub(crate) mod vector_search;

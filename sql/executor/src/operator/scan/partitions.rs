@@ -324,9 +324,11 @@ impl<'a> MonotonicFunction<'a> {
                 Ok(Some(RangeExpr::In(values)))
             }
             RangeExpr::IsNull => Ok(Some(RangeExpr::IsNull)),
-            RangeExpr::NotIn(_) | RangeExpr::IsNotNull | RangeExpr::Like { .. } | RangeExpr::Guard(_) => {
-                Ok(None)
-            }
+            RangeExpr::NotIn(_)
+            | RangeExpr::IsNotNull
+            | RangeExpr::Like { .. }
+            | RangeExpr::Near(_)
+            | RangeExpr::Guard(_) => Ok(None),
             RangeExpr::Or(alternatives) => {
                 let mut disjuncts = Vec::with_capacity(alternatives.len());
                 for alternative in alternatives {

@@ -1,10 +1,12 @@
-//! `INNODB_TABLES`, `INNODB_INDEXES` and `INNODB_METRICS`.
+//! The `INNODB_*` tables that describe tables, columns, indexes and foreign keys, and `INNODB_METRICS`.
 
-use rutile_expr::types::Datum;
+use rutile_catalog::model::IndexKind;
+use rutile_expr::types::field_type::Family;
+use rutile_expr::types::{Datum, FieldType, MysqlType};
 
 use super::NamedRow;
 use crate::system_tables::{string, uint};
-use rutile_catalog::model::TableKind;
+use rutile_catalog::model::{ForeignKeyInfo, IndexInfo, ReferentialAction, TableInfo, TableKind};
 use rutile_planner::context::{StatementContext, VariableScope};
 
 /// InnoDB counts the columns `DB_ROW_ID`, `DB_TRX_ID` and `DB_ROLL_PTR` in `N_COLS`.
@@ -38,16 +40,129 @@ pub fn tables(ctx: &StatementContext) -> Vec<NamedRow> {
     rows.collect()
 }
 
-/// Returns the rows of `INNODB_INDEXES`. An index id is unique only within its table.
+/// Returns the rows of `INNODB_COLUMNS`. `PRTYPE` has only the flags for NOT NULL and UNSIGNED, and `LEN` is known only
+/// for integers, floating-point numbers and strings that are not BLOBs.
+pub fn columns(ctx: &StatementContext) -> Vec<NamedRow> {
+    let mut rows = Vec::new();
+    for (_, table) in ctx.schema.all_tables().filter(|(_, table)| table.kind == TableKind::Base) {
+        for (position, (_, column)) in table.public_columns().enumerate() {
+            let (main_type, length) = main_type_and_length(&column.ty);
+            rows.push(vec![
+                ("TABLE_ID", uint(table.id.0 as u64)),
+                ("NAME", string(&column.name)),
+                ("POS", uint(position as u64)),
+                ("MTYPE", Datum::Int(main_type)),
+                (
+                    "PRTYPE",
+                    Datum::Int(256 * i64::from(column.ty.not_null) + 512 * i64::from(column.ty.unsigned)),
+                ),
+                ("LEN", Datum::Int(length.into())),
+            ]);
+        }
+    }
+    rows
+}
+
+/// Returns a column's `MTYPE`, as listed in the MySQL manual for `INNODB_COLUMNS`, and its length in bytes.
+fn main_type_and_length(ty: &FieldType) -> (i64, u32) {
+    use MysqlType as T;
+    match ty.tp {
+        T::Tiny | T::Year => (6, 1),
+        T::Short => (6, 2),
+        T::Int24 | T::Date => (6, 3),
+        T::Long => (6, 4),
+        T::LongLong => (6, 8),
+        T::Enum | T::Set => (6, 0),
+        T::Float => (9, 4),
+        T::Double => (10, 8),
+        T::Varchar => (if ty.is_binary_string() { 4 } else { 12 }, ty.display_bytes()),
+        T::Char => (if ty.is_binary_string() { 3 } else { 13 }, ty.display_bytes()),
+        T::Geometry => (14, 0),
+        _ if matches!(ty.family(), Family::String | Family::Json) => (5, 0),
+        _ => (3, 0),
+    }
+}
+
+/// Returns an id that is unique among the indexes of all tables.
+fn index_id(table: &TableInfo, index: &IndexInfo) -> Datum {
+    uint(((table.id.0 as u64) << 20) + index.id.0 as u64)
+}
+
+/// Returns the rows of `INNODB_FIELDS`.
+pub fn fields(ctx: &StatementContext) -> Vec<NamedRow> {
+    let mut rows = Vec::new();
+    for (_, table) in ctx.schema.all_tables() {
+        for index in table.indexes.iter().filter(|index| index.state.is_public()) {
+            rows.extend(index.columns.iter().zip(0..).map(|(part, position)| {
+                let name = string(&table.columns[part.offset].name);
+                vec![("INDEX_ID", index_id(table, index)), ("NAME", name), ("POS", uint(position))]
+            }));
+        }
+    }
+    rows
+}
+
+/// Calls `visit` with each foreign key, its table and the name of its database.
+fn for_each_foreign_key(ctx: &StatementContext, mut visit: impl FnMut(&str, &TableInfo, &ForeignKeyInfo)) {
+    for (database, table) in ctx.schema.all_tables() {
+        let keys = table.foreign_keys.iter().filter(|key| key.state.is_public());
+        keys.for_each(|key| visit(&database.name, table, key));
+    }
+}
+
+/// Returns the rows of `INNODB_FOREIGN`.
+pub fn foreign_keys(ctx: &StatementContext) -> Vec<NamedRow> {
+    let flag = |action, [cascade, set_null, no_action]: [u64; 3]| match action {
+        ReferentialAction::Cascade => cascade,
+        ReferentialAction::SetNull => set_null,
+        ReferentialAction::NoAction => no_action,
+        ReferentialAction::Restrict | ReferentialAction::SetDefault => 0,
+    };
+    let mut rows = Vec::new();
+    for_each_foreign_key(ctx, |database, table, key| {
+        rows.push(vec![
+            ("ID", string(format!("{database}/{}", key.name))),
+            ("FOR_NAME", string(format!("{database}/{}", table.name))),
+            ("REF_NAME", string(format!("{}/{}", key.parent_database, key.parent))),
+            ("N_COLS", Datum::Int(key.columns.len() as i64)),
+            ("TYPE", uint(flag(key.on_delete, [1, 2, 16]) + flag(key.on_update, [4, 8, 32]))),
+        ]);
+    });
+    rows
+}
+
+/// Returns the rows of `INNODB_FOREIGN_COLS`.
+pub fn foreign_key_columns(ctx: &StatementContext) -> Vec<NamedRow> {
+    let mut rows = Vec::new();
+    for_each_foreign_key(ctx, |database, table, key| {
+        for ((id, parent_column), position) in key.columns.iter().zip(&key.parent_columns).zip(1..) {
+            let Some(column) = table.columns.iter().find(|column| column.id == *id) else { continue };
+            rows.push(vec![
+                ("ID", string(format!("{database}/{}", key.name))),
+                ("FOR_COL_NAME", string(&column.name)),
+                ("REF_COL_NAME", string(parent_column)),
+                ("POS", uint(position)),
+            ]);
+        }
+    });
+    rows
+}
+
+/// Returns the rows of `INNODB_INDEXES`.
 pub fn indexes(ctx: &StatementContext) -> Vec<NamedRow> {
     let mut rows = Vec::new();
     for (_, table) in ctx.schema.all_tables() {
         for index in table.indexes.iter().filter(|index| index.state.is_public()) {
+            let flags = match index.kind {
+                IndexKind::FullText(_) => 32,
+                IndexKind::Spatial(_) => 64,
+                _ => i64::from(table.is_clustered(index)) + 2 * i64::from(index.unique),
+            };
             rows.push(vec![
-                ("INDEX_ID", uint(index.id.0 as u64)),
+                ("INDEX_ID", index_id(table, index)),
                 ("NAME", string(&index.name)),
                 ("TABLE_ID", uint(table.id.0 as u64)),
-                ("TYPE", Datum::Int(i64::from(table.is_clustered(index)) + 2 * i64::from(index.unique))),
+                ("TYPE", Datum::Int(flags)),
                 ("N_FIELDS", Datum::Int(index.columns.len() as i64)),
             ]);
         }

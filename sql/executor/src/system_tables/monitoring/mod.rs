@@ -10,6 +10,7 @@ mod locks;
 mod sessions;
 mod table_io;
 
+use rutile_expr::fulltext::DEFAULT_STOPWORDS;
 use rutile_expr::types::Datum;
 
 pub use self::engine_status::{deadlock_report, engine_status};
@@ -29,7 +30,8 @@ const PICOS_PER_MS: u64 = 1_000_000_000;
 ///
 /// Fails if the table needs the PROCESS privilege and the account lacks it, or if PD is unreachable.
 pub async fn rows(table: &TableInfo, ctx: &StatementContext) -> Result<Vec<Row>> {
-    if table.name.starts_with("INNODB_") || table.name == "rutile_lock_waits" {
+    let describes_innodb = table.name.starts_with("INNODB_") && table.name != "INNODB_FT_DEFAULT_STOPWORD";
+    if describes_innodb || table.name == "rutile_lock_waits" {
         ctx.environment.access().check_global("PROCESS")?;
     }
     let rows = match table.name.as_str() {
@@ -40,9 +42,15 @@ pub async fn rows(table: &TableInfo, ctx: &StatementContext) -> Result<Vec<Row>>
         "metadata_locks" => locks::metadata_locks(ctx),
         "INNODB_TABLES" => innodb::tables(ctx),
         "INNODB_INDEXES" => innodb::indexes(ctx),
+        "INNODB_COLUMNS" => innodb::columns(ctx),
+        "INNODB_FIELDS" => innodb::fields(ctx),
+        "INNODB_FOREIGN" => innodb::foreign_keys(ctx),
+        "INNODB_FOREIGN_COLS" => innodb::foreign_key_columns(ctx),
+        "INNODB_FT_DEFAULT_STOPWORD" => DEFAULT_STOPWORDS.map(|word| vec![("value", string(word))]).into(),
         "INNODB_METRICS" => innodb::metrics(ctx),
         "threads" => sessions::threads(ctx),
         "processlist" => sessions::process_list(ctx),
+        "events_statements_current" => sessions::statements(ctx),
         "events_transactions_current" => sessions::transactions(ctx),
         "user_variables_by_thread" => sessions::user_variables(ctx),
         "users" => sessions::users(ctx),

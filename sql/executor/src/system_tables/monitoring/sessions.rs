@@ -6,6 +6,7 @@ use super::{NamedRow, PICOS_PER_MS, age_ms, host_of};
 use crate::system_tables::{opt_string, string, uint, yes_no};
 use rutile_catalog::privilege::Privileges;
 use rutile_error::Result;
+use rutile_parser::{Digest, ParseOptions};
 use rutile_planner::context::{IsolationLevel, ProcessInfo, SessionInfo, StatementContext};
 
 /// Returns the name of an isolation level in system tables.
@@ -57,6 +58,28 @@ pub fn process_list(ctx: &StatementContext) -> Vec<NamedRow> {
         ]
     };
     ctx.environment.processes().into_iter().map(row).collect()
+}
+
+/// Returns the rows of `events_statements_current`: the running statements.
+pub fn statements(ctx: &StatementContext) -> Vec<NamedRow> {
+    let row = |SessionInfo { process, .. }| {
+        let text = process.info?;
+        let digest = Digest::new(text.as_bytes(), ParseOptions::default());
+        let hash = digest.hash().map(|byte| format!("{byte:02x}")).concat();
+        let digest_text = digest.text();
+        let verb = digest_text.split(' ').find(|word| *word != "(").unwrap_or_default().to_lowercase();
+        Some(vec![
+            ("THREAD_ID", uint(process.id)),
+            ("EVENT_NAME", string(format!("statement/sql/{verb}"))),
+            ("TIMER_WAIT", uint(process.seconds.saturating_mul(1000 * PICOS_PER_MS))),
+            ("SQL_TEXT", string(&text)),
+            ("DIGEST", string(hash)),
+            ("DIGEST_TEXT", string(digest_text)),
+            ("CURRENT_SCHEMA", opt_string(process.database)),
+            ("EXECUTION_ENGINE", string("PRIMARY")),
+        ])
+    };
+    ctx.environment.sessions().into_iter().filter_map(row).collect()
 }
 
 /// Returns the rows of `events_transactions_current`: the active transactions.
@@ -148,6 +171,7 @@ pub fn instruments() -> Vec<NamedRow> {
 /// Returns the rows of `setup_consumers`. The consumers are always enabled.
 pub fn consumers() -> Vec<NamedRow> {
     let consumers = [
+        "events_statements_current",
         "events_transactions_current",
         "global_instrumentation",
         "thread_instrumentation",

@@ -5,6 +5,7 @@
 mod bits;
 mod collected;
 pub(crate) mod first;
+mod geometry;
 mod group_concat;
 mod json;
 mod single_group;
@@ -76,6 +77,7 @@ pub fn is_aggregate(name: &str) -> bool {
         "any_value",
         "json_arrayagg",
         "json_objectagg",
+        "st_collect",
     ];
     NAMES.iter().any(|n| n.eq_ignore_ascii_case(name))
 }
@@ -96,12 +98,14 @@ pub fn resolve(ctx: &Arc<EvalContext>, call: AggregateCall) -> Result<ResolvedAg
         return Err(Error::WrongParamCount { function: call.name });
     }
     registry::check_vector_args(&name, &call.args)?;
+    super::spatial::check_args(&name, &call.args)?;
     match name.as_str() {
         "count" => resolve_count(call),
         "sum" | "avg" => Ok(sum::resolve(ctx, call)),
         "min" | "max" => Ok(resolve_min_max(ctx, call)),
         "group_concat" => group_concat::resolve(ctx, call),
         "bit_and" | "bit_or" | "bit_xor" => Ok(bits::resolve(call)),
+        "st_collect" => Ok(geometry::resolve(ctx, call)),
         "any_value" => Ok(resolve_any_value(call)),
         "json_objectagg" if call.args.len() != 2 => Err(Error::WrongParamCount { function: call.name }),
         "json_arrayagg" | "json_objectagg" => Ok(json::resolve(call)),

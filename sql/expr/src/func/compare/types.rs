@@ -13,7 +13,8 @@ use crate::func::registry;
 use crate::func::registry::FunctionEntry;
 use crate::func::single_use::with_operands;
 use crate::func::time::timestamp;
-use crate::types::field_type::{DECIMAL_PRECISION_MAX, Family, LENGTH_UNSPECIFIED};
+use crate::types::field_type::{DECIMAL_PRECISION_MAX, Family, LENGTH_UNSPECIFIED, NOT_FIXED_DECIMALS};
+use crate::types::format::to_text;
 use crate::types::time::parse::{DateRules, parse_datetime, parse_duration};
 use crate::types::{Collation, Datum, Decimal, FieldType, MysqlType, Time};
 
@@ -316,6 +317,32 @@ fn refine_constant(
     (name, converted.unwrap_or(constant))
 }
 
+/// Warns if a date or time column is compared with a number that denotes no date or time, such as a Unix timestamp.
+fn warn_if_not_temporal(ctx: &EvalContext, column: &Expr, constant: &Expr) {
+    let (Expr::Column { name, field_type: to, .. }, Expr::Literal { value, field_type: from }) =
+        (column, constant)
+    else {
+        return;
+    };
+    if !from.is_numeric() || value.is_null() {
+        return;
+    }
+    let (kind, is_valid) = match to.family() {
+        Family::Time => {
+            let time = convert::to_time(&ctx.for_folding(), value, from, 6, DateRules::fuzzy());
+            (if to.tp == MysqlType::Date { "date" } else { "datetime" }, matches!(time, Ok(Some(_))))
+        }
+        Family::Duration => {
+            ("time", matches!(convert::to_duration(&ctx.for_folding(), value, from, 6), Ok(Some(_))))
+        }
+        _ => return,
+    };
+    if !is_valid {
+        let column = name.to_string();
+        ctx.warn(&Error::IncorrectTemporalColumn { kind, value: to_text(value, from), column, row: 1 });
+    }
+}
+
 /// Runs a conversion and discards the result if it raised a warning; the original value is then compared.
 fn without_warning(
     ctx: &EvalContext,
@@ -373,6 +400,24 @@ fn embed_param(ctx: &EvalContext, expr: Expr, other: &Expr) -> Expr {
     }
 }
 
+/// Rounds a DOUBLE that is computed from `DOUBLE(M,D)` values, if the other operand also has a fixed number of decimals.
+/// MySQL disregards differences beyond them, so that `price * 3 = 3.3` holds for a price of 1.10.
+fn round_fixed_doubles(ctx: &EvalContext, a: Expr, b: Expr) -> Result<(Expr, Expr)> {
+    let decimals = |expr: &Expr| {
+        let ty = expr.field_type();
+        (ty.is_numeric() && ty.decimals < NOT_FIXED_DECIMALS).then_some(ty.decimals)
+    };
+    let (Some(of_a), Some(of_b)) = (decimals(&a), decimals(&b)) else { return Ok((a, b)) };
+    let round = |expr: Expr| {
+        let is_arithmetic = matches!(expr.function_name(), Some("+" | "-" | "*"));
+        match is_arithmetic && expr.field_type().family() == Family::Double {
+            true => registry::resolve(ctx, "round", vec![expr, Expr::int(of_a.max(of_b).into())]),
+            false => Ok(expr),
+        }
+    };
+    Ok((round(a)?, round(b)?))
+}
+
 fn compare(
     ctx: &EvalContext,
     name: &'static str,
@@ -392,11 +437,14 @@ fn compare(
         }
         _ => (name, literal_as_int(a.clone(), &b), literal_as_int(b, &a)),
     };
+    warn_if_not_temporal(ctx, &a, &b);
+    warn_if_not_temporal(ctx, &b, &a);
     let a = date_constant(ctx, a, b.field_type(), on_invalid)?;
     let b = date_constant(ctx, b, a.field_type(), on_invalid)?;
     // Two TIMESTAMP values are compared as instants, and a TIMESTAMP and another type in local time.
     let are_instants = a.field_type().is_timestamp() && b.field_type().is_timestamp();
     let (a, b) = if are_instants { (a, b) } else { (timestamp::local(a), timestamp::local(b)) };
+    let (a, b) = round_fixed_doubles(ctx, a, b)?;
     let kind = compare_as(ctx, &a, &b, name)?;
     let decimal = if kind == CompareAs::Decimal { decimal_type(&[&a, &b]) } else { FieldType::null() };
     let collation = if let CompareAs::String(collation) = kind { collation } else { Collation::Binary };
@@ -468,6 +516,15 @@ pub(crate) fn resolve_between(ctx: &EvalContext, _: &'static FunctionEntry, args
     let as_number = mixed && families.iter().all(|family| is_text(family) || is_number(family));
     let args: Vec<Expr> = match as_number {
         true => args.into_iter().map(|arg| registry::to_double(registry::to_number(arg))).collect(),
+        // One date among the bounds makes the other bound a date too.
+        false if families[0] == Family::String && families.contains(&Family::Time) => {
+            let as_date = |(position, arg): (usize, Expr)| match position > 0 && arg.field_type().is_string()
+            {
+                true => convert_to(ctx, arg, &CompareAs::Time(6), &FieldType::null()),
+                false => arg,
+            };
+            args.into_iter().enumerate().map(as_date).collect()
+        }
         false => args,
     };
     let [x, low, high] =

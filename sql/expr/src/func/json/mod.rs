@@ -127,7 +127,7 @@ pub(super) fn document<'a>(
             let parsed = json::parse(text).map_err(|error| invalid_json_error(error, index + 1, function))?;
             Ok(Cow::Owned(parsed.to_bytes()))
         }
-        Datum::Bytes(_) => {
+        Datum::Bytes(_) if !ty.is_geometry() => {
             Err(json_error(3144, "Cannot create a JSON value from a string with CHARACTER SET 'binary'."))
         }
         _ => Err(json_error(

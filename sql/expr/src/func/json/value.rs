@@ -72,7 +72,10 @@ fn value(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
             return fallback(2, Error::Json { code: 3966, message });
         }
         [single] => single.to_tree(),
-        many => Json::Array(many.iter().map(|value| value.to_tree()).collect()),
+        _ => {
+            let message = "More than one value was found by 'json_value' on the specified path.".to_owned();
+            return fallback(4, Error::Json { code: 3967, message });
+        }
     };
     if value == Json::Null {
         return Ok(Datum::Null);

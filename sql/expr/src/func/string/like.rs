@@ -189,9 +189,7 @@ impl Pattern {
             return true;
         }
         if a.is_ascii_alphanumeric() && b.is_ascii_alphanumeric() {
-            return !self.collation.is_bin()
-                && !self.collation.is_case_sensitive()
-                && a.eq_ignore_ascii_case(&b);
+            return a.eq_ignore_ascii_case(&b) && !self.collation.is_case_sensitive();
         }
         self.collation.chars_equal(a, b)
     }

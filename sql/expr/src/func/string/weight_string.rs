@@ -13,6 +13,8 @@ pub(crate) const ENTRIES: &[FunctionEntry] =
 
 /// Flag: pad the result to the requested length with the weight of a space, or with zeros.
 const PAD_TO_LENGTH: i64 = 0x80;
+/// An upper bound for the weights of one character: an expansion to 18 characters, with three levels of two bytes.
+const WEIGHT_BYTES_PER_CHAR_MAX: u64 = 128;
 
 /// Resolves WEIGHT_STRING. With two arguments, the second is the `n` of `AS CHAR(n)`. With four, the last
 /// three are the result length in bytes, the number of characters and the flags.
@@ -26,8 +28,14 @@ fn resolve(ctx: &EvalContext, entry: &'static FunctionEntry, mut args: Vec<Expr>
         _ => registry::to_string(ctx, text, None),
     };
     let collation = text.field_type().collation;
+    let limit = |arg: &Expr| match arg {
+        Expr::Literal { value, .. } => value.as_u64().unwrap_or(0),
+        _ => u64::MAX,
+    };
+    let chars = args.iter().take(2).map(limit).fold(u64::from(text.field_type().display_length()), u64::max);
+    let length = u32::try_from(chars.saturating_mul(WEIGHT_BYTES_PER_CHAR_MAX)).unwrap_or(LENGTH_UNSPECIFIED);
     args.insert(0, text);
-    Ok(entry.call(args, FieldType::varchar(LENGTH_UNSPECIFIED, Collation::Binary), collation))
+    Ok(entry.call(args, FieldType::varchar(length, Collation::Binary), collation))
 }
 
 /// Packed representation of the TIME 00:00:00.

@@ -31,6 +31,8 @@ pub struct WindowCall {
     /// Function name in lower case.
     pub name: String,
     pub args: Vec<Expr>,
+    /// Whether an aggregate ignores duplicates. Only ST_Collect can.
+    pub distinct: bool,
     pub frame: Frame,
 }
 
@@ -98,7 +100,7 @@ enum WindowKind {
 ///
 /// Fails if the function is unknown or its arguments are invalid.
 pub fn resolve(ctx: &Arc<EvalContext>, call: WindowCall) -> Result<WindowFunction> {
-    let WindowCall { name, args, frame } = call;
+    let WindowCall { name, args, distinct, frame } = call;
     let (kind, mut inputs, field_type) = match name.as_str() {
         "ntile" => {
             let buckets = args.into_iter().next().unwrap_or_else(Expr::null);
@@ -111,7 +113,7 @@ pub fn resolve(ctx: &Arc<EvalContext>, call: WindowCall) -> Result<WindowFunctio
                 (WindowKind::Rank(rank), Vec::new(), field_type)
             }
             None => {
-                let call = AggregateCall { name, args, ..AggregateCall::default() };
+                let call = AggregateCall { name, args, distinct, ..AggregateCall::default() };
                 let (kind, inputs, field_type) = aggregates::resolve(agg::resolve(ctx, call.clone())?, &call);
                 (WindowKind::Aggregate(kind), inputs, field_type)
             }

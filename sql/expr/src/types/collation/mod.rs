@@ -93,6 +93,12 @@ impl Collation {
         matches!(self.algorithm(), Algorithm::Bytes | Algorithm::CodePoint) || self == Collation::Latin1Bin
     }
 
+    /// Returns true for `binary` and every `_bin` collation, including those that order by a legacy encoding.
+    #[must_use]
+    pub fn has_binary_order(self) -> bool {
+        self.is_bin() || self.name().ends_with("_bin")
+    }
+
     /// Returns true if equal strings always have equal bytes, so that the bytes can be compared, hashed and
     /// grouped directly.
     #[must_use]
@@ -138,6 +144,16 @@ impl Collation {
         let mut out = Vec::with_capacity(text.len() * 2 + 2);
         self.sort_key_into(text, &mut out);
         out
+    }
+
+    /// Appends a sort key for a string without spaces, which needs no padding. With `as_prefix`, appends only the
+    /// primary weights, with which the keys of longer strings start.
+    pub fn word_key_into(self, word: &[u8], as_prefix: bool, out: &mut Vec<u8>) {
+        match self.algorithm() {
+            Algorithm::Bytes | Algorithm::CodePoint => out.extend_from_slice(word),
+            Algorithm::Weights(table) if as_prefix => table.level_key_into(word, 0, out),
+            Algorithm::Weights(table) => table.sort_key_into(word, false, out),
+        }
     }
 
     /// Returns a prefix shared by the sort keys of all strings that start with `text`.
@@ -272,6 +288,6 @@ impl Collation {
     /// Returns true if the collation is case-sensitive.
     #[must_use]
     pub fn is_case_sensitive(self) -> bool {
-        self.is_bin() || self.name().ends_with("_cs") || self.name().ends_with("_ks")
+        self.has_binary_order() || self.name().ends_with("_cs") || self.name().ends_with("_ks")
     }
 }

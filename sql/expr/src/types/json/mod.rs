@@ -78,6 +78,7 @@ impl Json {
             Datum::Decimal(v) => Json::Decimal(*v),
             Datum::String(v) => Json::String(v.clone()),
             Datum::Bytes(v) if ty.tp == MysqlType::Json => JsonView::new(v).to_tree(),
+            Datum::Bytes(v) if ty.is_geometry() => super::geometry::to_json(v).unwrap_or(Json::Null),
             Datum::Bytes(v) => Json::Opaque(type_code(ty.tp), v.clone()),
             Datum::Time(v) if ty.tp == MysqlType::Date => Json::Date(*v),
             Datum::Time(v) => Json::DateTime(*v),

@@ -2,10 +2,12 @@
 
 use std::fmt::Write;
 
+use rutile_expr::types::geometry;
+
 use super::{BinaryOp, Expr, NameStyle, Printer, quoted, quoted_name};
 use crate::ast::{
-    DataType, Frame, FrameBound, FrameUnit, Function, IntervalUnit, JsonFallback, Literal, OrderItem, Over,
-    TrimSide, TypeName, Window,
+    DataType, Frame, FrameBound, FrameUnit, Function, IntervalUnit, JsonFallback, Literal, MatchMode,
+    OrderItem, Over, TrimSide, TypeName, Window,
 };
 
 /// Function synonyms and their canonical names.
@@ -31,6 +33,10 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("stddev", "std"),
     ("stddev_pop", "std"),
     ("var_pop", "variance"),
+    ("geometrycollection", "geomcollection"),
+    ("st_asbinary", "st_aswkb"),
+    ("st_aswkt", "st_astext"),
+    ("st_numinteriorring", "st_numinteriorrings"),
 ];
 
 impl Printer<'_> {
@@ -41,6 +47,7 @@ impl Printer<'_> {
             Expr::Interval { value, unit } => self.interval(value, *unit)?,
             Expr::Unit(unit) => unit.name().to_owned(),
             Expr::Collate { expr, collation } => format!("({} collate {collation})", self.expr(expr)?),
+            Expr::AtUtc(expr) => format!("{} AT TIME ZONE '+00:00'", self.expr(expr)?),
             Expr::ConvertUsing { expr, charset } => format!("convert({} using {charset})", self.expr(expr)?),
             Expr::Cast { expr, ty, array } => {
                 let array = if *array { " array" } else { "" };
@@ -85,6 +92,18 @@ impl Printer<'_> {
                 text
             }
             Expr::Default(Some(name)) => format!("default({})", self.column(name)?),
+            Expr::Match { columns, against, mode } => {
+                let columns: Vec<String> =
+                    columns.iter().map(|name| self.column(name)).collect::<Option<_>>()?;
+                let mode = match mode {
+                    MatchMode::NaturalLanguage => "",
+                    MatchMode::Boolean => " in boolean mode",
+                    MatchMode::QueryExpansion | MatchMode::NaturalLanguageWithExpansion => {
+                        " with query expansion"
+                    }
+                };
+                format!("(match {} against ({}{mode}))", columns.join(","), self.expr(against)?)
+            }
             Expr::SystemVar { .. } | Expr::UserVar(_) | Expr::Assign { .. } | Expr::Param(_) => return None,
             _ => return None,
         })
@@ -277,6 +296,7 @@ impl Printer<'_> {
             TypeName::Year => "year".to_owned(),
             TypeName::Double => "double".to_owned(),
             TypeName::Float => "float".to_owned(),
+            TypeName::Geometry(Some(target)) => geometry::cast_name(target).to_owned(),
             TypeName::Json => "json".to_owned(),
             _ => return None,
         })

@@ -51,6 +51,7 @@ impl Expr {
             | Expr::Like { .. }
             | Expr::Regexp { .. }
             | Expr::MemberOf { .. }
+            | Expr::Match { .. }
             | Expr::Literal(Literal::Bool(_), _) => true,
             Expr::Binary { op, .. } => {
                 op.is_comparison()

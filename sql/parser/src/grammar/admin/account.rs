@@ -9,12 +9,15 @@ use crate::ast::{
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
 
+const USER_CHARS_MAX: usize = 32;
+const HOST_CHARS_MAX: usize = 255;
+
 impl Parser<'_> {
     /// `user[@host]`, `CURRENT_USER[()]` or `USER()`
     ///
     /// # Errors
     ///
-    /// Returns a syntax error if the input does not match this rule.
+    /// Returns a syntax error if the input does not match this rule, or error 1470 for a name that is too long.
     pub fn account(&mut self) -> Result<AccountRef> {
         if self.is_kw("USER") && self.peek().kind == Tok::LParen || self.is_kw("CURRENT_USER") {
             self.bump();
@@ -28,8 +31,14 @@ impl Parser<'_> {
         if self.is(Tok::UserVar) {
             let token = self.bump();
             host = self.user_var_name(token)?;
-            if host.is_empty() && token.end - token.start == 1 {
+            if host.is_empty() && token.end - token.start == 1 && (self.is(Tok::Str) || self.is_ident()) {
                 host = self.ident_or_string()?;
+            }
+        }
+        for (text, what, max) in [(&user, "user name", USER_CHARS_MAX), (&host, "host name", HOST_CHARS_MAX)]
+        {
+            if text.chars().count() > max {
+                return Err(Error::WrongStringLength { text: text.chars().take(70).collect(), what, max });
             }
         }
         Ok(AccountRef { user, host: host.to_lowercase(), current: false })

@@ -3,8 +3,8 @@
 use rutile_error::Result;
 
 use crate::ast::{
-    AlterAction, AlterTable, BindingAction, ColumnPosition, DropDatabase, DropIndex, DropTable, ProgramKind,
-    Statement, ViewAction, ViewOptions,
+    AlterAction, AlterTable, BindingAction, ColumnPosition, DropDatabase, DropIndex, DropTable, KeyKind,
+    ProgramKind, Statement, TableConstraint, ViewAction, ViewOptions,
 };
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
@@ -48,7 +48,10 @@ impl Parser<'_> {
     fn alter_table(&mut self) -> Result<Statement> {
         let table = self.object_name()?;
         let mut actions = Vec::new();
-        if !matches!(self.tok.kind, Tok::Eof | Tok::Semicolon) {
+        if self.eat_kws(&["SET", "TIFLASH", "REPLICA"]) {
+            self.unsigned()?;
+            actions.push(AlterAction::TiFlashReplica);
+        } else if !matches!(self.tok.kind, Tok::Eof | Tok::Semicolon) {
             loop {
                 if let Some(action) = self.partition_action()? {
                     actions.push(AlterAction::Partition(action));
@@ -74,6 +77,10 @@ impl Parser<'_> {
 
     /// Parses one ALTER TABLE action, or several for `ADD (column, index, …)`.
     fn alter_actions(&mut self, actions: &mut Vec<AlterAction>) -> Result<()> {
+        if let Some(action) = self.conditional_action()? {
+            actions.extend([AlterAction::Condition, action]);
+            return Ok(());
+        }
         let mark = self.mark();
         if self.eat_kw("ADD") {
             self.eat_kw("COLUMN");
@@ -86,6 +93,34 @@ impl Parser<'_> {
         }
         actions.push(self.alter_action()?);
         Ok(())
+    }
+
+    /// Parses `ADD … IF NOT EXISTS` or `DROP … IF EXISTS` of a column or a named index, as MariaDB and TiDB have them.
+    /// Consumes nothing if another action follows.
+    fn conditional_action(&mut self) -> Result<Option<AlterAction>> {
+        let mark = self.mark();
+        let Some(verb) = self.eat_any(&["ADD", "DROP"]) else { return Ok(None) };
+        let is_add = verb == "ADD";
+        let kind = if is_add { self.eat_key_kind() } else { None };
+        let kind = kind.or(self.eat_any(&["INDEX", "KEY"]).map(|_| KeyKind::Plain));
+        if kind.is_none() {
+            self.eat_kw("COLUMN");
+        }
+        if !self.eat_kws(if is_add { &["IF", "NOT", "EXISTS"] } else { &["IF", "EXISTS"] }) {
+            self.reset(mark);
+            return Ok(None);
+        }
+        Ok(Some(match (is_add, kind) {
+            (true, Some(_)) if !self.is_ident() => return Err(self.error()),
+            (true, Some(kind)) => {
+                AlterAction::AddConstraint(TableConstraint::Index(self.index_def(kind, None)?))
+            }
+            (true, None) => {
+                AlterAction::AddColumn { column: self.column_def()?, position: self.column_position()? }
+            }
+            (false, Some(_)) => AlterAction::DropIndex(self.ident()?),
+            (false, None) => AlterAction::DropColumn(self.ident()?),
+        }))
     }
 
     fn alter_action(&mut self) -> Result<AlterAction> {
@@ -295,11 +330,17 @@ impl Parser<'_> {
             return Ok(if view { Statement::DropView(drop) } else { Statement::DropTable(drop) });
         }
         if self.eat_kw("INDEX") {
+            let if_exists = self.eat_kws(&["IF", "EXISTS"]);
             let name = if self.eat_kw("PRIMARY") { "PRIMARY".into() } else { self.ident()? };
             self.expect_kw("ON")?;
             let table = self.object_name()?;
             let algorithm_and_lock = self.algorithm_and_lock()?;
-            return Ok(Statement::DropIndex(DropIndex { table, name, online: algorithm_and_lock }));
+            return Ok(Statement::DropIndex(DropIndex {
+                if_exists,
+                table,
+                name,
+                online: algorithm_and_lock,
+            }));
         }
         if self.eat_kw("PREPARE") {
             return Ok(Statement::Deallocate { name: self.ident()? });
@@ -315,7 +356,10 @@ impl Parser<'_> {
         if let Some(kind) = self.eat_program_kind() {
             return self.drop_program(kind);
         }
-        const UNSUPPORTED: &[&str] = &["SERVER", "TABLESPACE", "LOGFILE", "UNDO", "RESOURCE", "SPATIAL"];
+        if self.eat_kws(&["SPATIAL", "REFERENCE", "SYSTEM"]) {
+            return self.drop_spatial_system();
+        }
+        const UNSUPPORTED: &[&str] = &["SERVER", "TABLESPACE", "LOGFILE", "UNDO", "RESOURCE"];
         match self.eat_any(UNSUPPORTED) {
             Some(word) => self.unsupported(&format!("DROP {word}")),
             None => Err(self.error()),

@@ -3,9 +3,9 @@
 use rutile_error::Result;
 
 use crate::ast::{
-    AlterAction, AlterDatabase, ColumnDef, ColumnOption, CreateDatabase, CreateIndex, CreateSelect,
-    CreateTable, DatabaseOptions, Expr, Function, Ident, IndexColumn, IndexDef, IndexKeyPart, IndexKind,
-    IndexOptions, Literal, ProgramKind, Reference, ReferenceOption, Statement, TableConstraint, UnaryOp,
+    AlterAction, AlterDatabase, ColumnDef, ColumnOption, CreateDatabase, CreateSelect, CreateTable,
+    DatabaseOptions, Expr, Function, Ident, KeyKind, Literal, ProgramKind, Reference, ReferenceOption,
+    Statement, TableConstraint, UnaryOp,
 };
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
@@ -35,10 +35,13 @@ impl Parser<'_> {
             self.bump();
             return self.create_table(temporary);
         }
-        if self.is_any(&["INDEX", "UNIQUE", "FULLTEXT", "SPATIAL"]) {
+        let or_replace = self.eat_kws(&["OR", "REPLACE"]);
+        if self.eat_kws(&["SPATIAL", "REFERENCE", "SYSTEM"]) {
+            return self.create_spatial_system(or_replace);
+        }
+        if !or_replace && self.is_any(&["INDEX", "UNIQUE", "FULLTEXT", "SPATIAL", "VECTOR"]) {
             return self.create_index();
         }
-        let or_replace = self.eat_kws(&["OR", "REPLACE"]);
         let options = self.view_options()?;
         if self.eat_kw("VIEW") {
             return self.create_view(or_replace, options);
@@ -54,7 +57,6 @@ impl Parser<'_> {
         const UNSUPPORTED: &[&str] = &["AGGREGATE", "SERVER", "TABLESPACE", "LOGFILE", "UNDO", "RESOURCE"];
         match self.eat_any(UNSUPPORTED) {
             Some(word) => self.unsupported(&format!("CREATE {word}")),
-            None if self.is_kw("SPATIAL") => self.unsupported("CREATE SPATIAL REFERENCE SYSTEM"),
             None => Err(self.error()),
         }
     }
@@ -408,6 +410,9 @@ impl Parser<'_> {
         if !self.is(Tok::Word) {
             return Ok(None);
         }
+        if self.eat_vector_key() {
+            return self.index_def(KeyKind::Vector, None).map(|index| Some(TableConstraint::Index(index)));
+        }
         let mut name = None;
         if self.eat_kw("CONSTRAINT") && !self.is_any(&["PRIMARY", "UNIQUE", "FOREIGN", "CHECK"]) {
             name = Some(self.ident()?);
@@ -415,7 +420,7 @@ impl Parser<'_> {
         match self.eat_any(&["PRIMARY", "UNIQUE", "FOREIGN", "FULLTEXT", "SPATIAL", "INDEX", "KEY"]) {
             Some("PRIMARY") => {
                 self.expect_kw("KEY")?;
-                self.index_def(IndexKind::Primary, name).map(|index| Some(TableConstraint::Index(index)))
+                self.index_def(KeyKind::Primary, name).map(|index| Some(TableConstraint::Index(index)))
             }
             Some("FOREIGN") => {
                 self.expect_kw("KEY")?;
@@ -426,10 +431,10 @@ impl Parser<'_> {
             }
             Some(word) => {
                 let kind = match word {
-                    "UNIQUE" => IndexKind::Unique,
-                    "FULLTEXT" => IndexKind::Fulltext,
-                    "SPATIAL" => IndexKind::Spatial,
-                    _ => IndexKind::Plain,
+                    "UNIQUE" => KeyKind::Unique,
+                    "FULLTEXT" => KeyKind::Fulltext,
+                    "SPATIAL" => KeyKind::Spatial,
+                    _ => KeyKind::Plain,
                 };
                 if !matches!(word, "INDEX" | "KEY") {
                     self.eat_any(&["INDEX", "KEY"]);
@@ -443,113 +448,6 @@ impl Parser<'_> {
             None if name.is_some() => Err(self.error()),
             None => Ok(None),
         }
-    }
-
-    /// `[name] [USING …] (columns) options`
-    fn index_def(&mut self, kind: IndexKind, constraint: Option<Ident>) -> Result<IndexDef> {
-        let mut options = IndexOptions::default();
-        let mut name = None;
-        let is_type = self.is_kw("TYPE") && self.peek().kind == Tok::Word;
-        if !(self.is(Tok::LParen) || self.is_kw("USING") || is_type) {
-            name = Some(self.ident()?);
-        }
-        if self.is_kw("USING") || self.is_kw("TYPE") {
-            self.bump();
-            options.using = Some(self.upper_word()?);
-        }
-        let columns = self.paren_list(Self::index_column)?;
-        self.index_options(&mut options)?;
-        Ok(IndexDef { kind, name: name.or(constraint), columns, options })
-    }
-
-    /// `name[(n)] | (expr)` with ASC or DESC.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
-    pub fn index_column(&mut self) -> Result<IndexColumn> {
-        let part = if self.eat(Tok::LParen) {
-            let start = self.tok.start;
-            let expr = Box::new(self.expr()?);
-            let text = self.text_from(start);
-            self.expect(Tok::RParen)?;
-            IndexKeyPart::Expr { expr, text }
-        } else {
-            let name = self.ident()?;
-            let length = if self.eat(Tok::LParen) {
-                let length = self.unsigned()?;
-                self.expect(Tok::RParen)?;
-                Some(length)
-            } else {
-                None
-            };
-            IndexKeyPart::Column { name, length }
-        };
-        let desc = self.eat_any(&["ASC", "DESC"]) == Some("DESC");
-        Ok(IndexColumn { part, desc })
-    }
-
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
-    pub fn index_options(&mut self, options: &mut IndexOptions) -> Result<()> {
-        loop {
-            match self.eat_any(&[
-                "USING",
-                "TYPE",
-                "COMMENT",
-                "VISIBLE",
-                "INVISIBLE",
-                "KEY_BLOCK_SIZE",
-                "ENGINE_ATTRIBUTE",
-                "SECONDARY_ENGINE_ATTRIBUTE",
-            ]) {
-                Some("USING" | "TYPE") => options.using = Some(self.upper_word()?),
-                Some("COMMENT") => options.comment = Some(self.catalog_string()?),
-                Some("VISIBLE") => options.invisible = Some(false),
-                Some("INVISIBLE") => options.invisible = Some(true),
-                Some("KEY_BLOCK_SIZE") => {
-                    self.eat(Tok::Eq);
-                    options.key_block_size = Some(self.unsigned()?);
-                }
-                Some(_) => {
-                    self.eat(Tok::Eq);
-                    self.string()?;
-                }
-                None if self.is_kw("WITH") && self.next_is("PARSER") => {
-                    self.bump();
-                    self.bump();
-                    options.parser = Some(self.ident()?);
-                }
-                None => return Ok(()),
-            }
-        }
-    }
-
-    fn create_index(&mut self) -> Result<Statement> {
-        let kind = match self.eat_any(&["UNIQUE", "FULLTEXT", "SPATIAL"]) {
-            Some("UNIQUE") => IndexKind::Unique,
-            Some("FULLTEXT") => IndexKind::Fulltext,
-            Some(_) => IndexKind::Spatial,
-            None => IndexKind::Plain,
-        };
-        self.expect_kw("INDEX")?;
-        let name = self.ident()?;
-        let mut options = IndexOptions::default();
-        if self.is_kw("USING") || self.is_kw("TYPE") {
-            self.bump();
-            options.using = Some(self.upper_word()?);
-        }
-        self.expect_kw("ON")?;
-        let table = self.object_name()?;
-        let columns = self.paren_list(Self::index_column)?;
-        self.index_options(&mut options)?;
-        let algorithm_and_lock = self.algorithm_and_lock()?;
-        Ok(Statement::CreateIndex(CreateIndex {
-            table,
-            index: IndexDef { kind, name: Some(name), columns, options },
-            online: algorithm_and_lock,
-        }))
     }
 
     /// `ALGORITHM = …` and `LOCK = …` after CREATE and DROP INDEX.

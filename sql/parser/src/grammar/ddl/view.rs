@@ -25,17 +25,7 @@ impl Parser<'_> {
         }
         if self.eat_kw("DEFINER") {
             self.expect(Tok::Eq)?;
-            let definer = self.account()?;
-            for (text, what, max) in [(&definer.user, "user name", 32), (&definer.host, "host name", 255)] {
-                if text.chars().count() > max {
-                    return Err(Error::WrongStringLength {
-                        text: text.chars().take(70).collect(),
-                        what,
-                        max,
-                    });
-                }
-            }
-            options.definer = Some(definer);
+            options.definer = Some(self.account()?);
         }
         if self.eat_kws(&["SQL", "SECURITY"]) {
             let security = self.eat_any(&["DEFINER", "INVOKER"]).ok_or_else(|| self.error())?;

@@ -1,12 +1,14 @@
 //! Parses function calls: ordinary, aggregate and window functions, and functions with special syntax.
 
 use rutile_error::{Error, Result};
+use rutile_expr::types::geometry::GeometryType;
 
 use crate::ast::{
     DataType, Expr, Frame, FrameBound, FrameUnit, Function, Ident, Literal, MatchMode, OrderItem, Over,
     TrimSide, TypeName, Window,
 };
 use crate::grammar::cursor::Parser;
+use crate::grammar::types::geometry_subtype;
 use crate::keywords::is_reserved;
 use crate::lexer::{Tok, Token};
 
@@ -73,6 +75,7 @@ const AGGREGATES: &[&str] = &[
     "STDDEV",
     "STDDEV_POP",
     "STDDEV_SAMP",
+    "ST_COLLECT",
     "SUM",
     "VARIANCE",
     "VAR_POP",
@@ -133,7 +136,6 @@ impl Parser<'_> {
             b"SUBSTRING" | b"SUBSTR" | b"MID" => Self::substring,
             b"CHAR" => Self::char_function,
             b"VALUES" => Self::values_function,
-            b"MATCH" => Self::match_against,
             b"TIMESTAMPADD" | b"TIMESTAMPDIFF" => Self::timestamp_function,
             b"DATE_ADD" | b"DATE_SUB" | b"ADDDATE" | b"SUBDATE" => Self::date_arithmetic,
             b"GET_FORMAT" => Self::get_format,
@@ -159,8 +161,18 @@ impl Parser<'_> {
     #[inline(never)]
     fn cast(&mut self) -> Result<Expr> {
         let expr = Box::new(self.expr()?);
-        if self.is_kw("AT") {
-            return self.unsupported("CAST AT TIME ZONE");
+        if self.eat_kws(&["AT", "TIME", "ZONE"]) {
+            let is_offset = self.eat_kw("INTERVAL");
+            let zone = self.string()?;
+            self.expect_kw("AS")?;
+            if !self.is_kw("DATETIME") {
+                return Err(self.error());
+            }
+            if zone != "+00:00" && (is_offset || zone != "UTC") {
+                return Err(Error::UnknownTimeZone { zone });
+            }
+            let ty = Box::new(self.cast_type()?);
+            return Ok(Expr::Cast { expr: Box::new(Expr::AtUtc(expr)), ty, array: false });
         }
         self.expect_kw("AS")?;
         let ty = Box::new(self.cast_type()?);
@@ -250,9 +262,15 @@ impl Parser<'_> {
         Ok(Expr::Values(column))
     }
 
-    fn match_against(&mut self) -> Result<Expr> {
+    /// Parses `MATCH … AGAINST (…)`. The parentheses around the columns are optional.
+    #[inline(never)]
+    pub(super) fn match_against(&mut self) -> Result<Expr> {
+        self.bump();
+        let is_parenthesized = self.eat(Tok::LParen);
         let columns = self.comma_list(Self::column_name)?;
-        self.expect(Tok::RParen)?;
+        if is_parenthesized {
+            self.expect(Tok::RParen)?;
+        }
         self.expect_kw("AGAINST")?;
         self.expect(Tok::LParen)?;
         let against = Box::new(self.bit_expr()?);
@@ -268,6 +286,7 @@ impl Parser<'_> {
         } else {
             MatchMode::NaturalLanguage
         };
+        self.expect(Tok::RParen)?;
         Ok(Expr::Match { columns, against, mode })
     }
 
@@ -363,6 +382,15 @@ impl Parser<'_> {
                     call.separator = Some(self.string_bytes()?);
                 }
             }
+        }
+        // The geometry constructors are keywords, so a wrong number of arguments is a syntax error.
+        let has_wrong_count = match geometry_subtype(&call.name) {
+            None | Some(GeometryType::Collection) => false,
+            Some(GeometryType::Point) => call.args.len() != 2,
+            Some(_) => call.args.is_empty(),
+        };
+        if has_wrong_count && call.schema.is_none() {
+            return Err(self.error());
         }
         self.expect(Tok::RParen)?;
         if self.is_kw("OVER") && AGGREGATES.iter().any(|name| call.name.eq_ignore_ascii_case(name)) {
@@ -543,7 +571,7 @@ impl Parser<'_> {
                 | T::Float
                 | T::Json
                 | T::Year
-                | T::Geometry(_)
+                | T::Geometry(Some(_))
         );
         if allowed { Ok(ty) } else { Err(self.error_at(offset)) }
     }

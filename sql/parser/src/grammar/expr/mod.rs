@@ -466,6 +466,7 @@ impl Parser<'_> {
                 }
             }
             b'I' if is("INTERVAL") => self.leading_interval()?,
+            b'M' if is("MATCH") => self.match_against()?,
             _ => return self.special_call(),
         };
         Ok(Some(expr))

@@ -1,12 +1,14 @@
 //! Binding of expressions: resolves column names, infers function types and inserts implicit casts.
 
+pub(super) mod full_text;
 mod operand;
 pub(super) mod stored_function;
+mod vector;
 
 use rutile_expr::expr::resumable::is_conditional;
-use rutile_expr::func::control;
 use rutile_expr::func::single_use::with_operands;
-use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
+use rutile_expr::func::{control, spatial};
+use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, Time, geometry};
 use rutile_expr::{Call, Expr, SqlMode, Volatility, registry};
 
 use super::{Binder, ExprScope, params};
@@ -115,10 +117,24 @@ impl Binder<'_> {
                     ));
                 }
                 let value = self.bind_expr(expr, names)?;
+                if let ast::TypeName::Geometry(Some(target)) = ty.name {
+                    return self.call(&format!("cast_as_{}", geometry::cast_name(target)), vec![value]);
+                }
                 let ty = self.cast_type(ty)?;
+                spatial::check_cast(&value, &ty)?;
                 Ok(registry::explicit_cast(value, ty))
             }
             E::JsonValue(value) => self.bind_json_value(value, names),
+            E::AtUtc(instant) => {
+                let value = self.bind_expr(instant, names)?;
+                let is_literal = matches!(**instant, E::Literal(ast::Literal::Temporal { .. }, _));
+                if !is_literal && !matches!(value.field_type().tp, MysqlType::Timestamp | MysqlType::Null) {
+                    return Err(Error::InvalidCast { to: "TIMESTAMP WITH TIME ZONE" });
+                }
+                let epoch = Expr::literal(Datum::Time(Time::date(1970, 1, 1)), FieldType::datetime(0));
+                let seconds = self.call("unix_timestamp", vec![value])?;
+                self.call("date_add", vec![epoch, seconds, unit_expr(ast::IntervalUnit::Second)])
+            }
             E::ConvertUsing { expr, charset } => {
                 let value = self.bind_expr(expr, names)?;
                 Ok(convert_using(value, rutile_expr::types::Charset::from_name(charset)?))
@@ -167,7 +183,7 @@ impl Binder<'_> {
             E::Default(Some(name)) => self.bind_default_function(name, names),
             E::Default(None) => Err(Error::not_supported("DEFAULT here")),
             E::Values(name) => self.bind_values_function(name, names),
-            E::Match { .. } => Err(Error::not_supported("MATCH ... AGAINST")),
+            E::Match { columns, against, mode } => self.bind_match(columns, against, *mode, names),
             other => Err(Error::internal(format!("cannot bind expression {other:?}"))),
         }
     }
@@ -429,7 +445,10 @@ impl Binder<'_> {
     }
 
     fn bind_function(&mut self, function: &ast::Function, names: &mut ExprScope<'_>) -> Result<Expr> {
-        let name = function.name.to_ascii_lowercase();
+        let mut name = match self.is_vector_distance(function) {
+            true => "vector_distance".to_owned(),
+            false => function.name.to_ascii_lowercase(),
+        };
         if let Some(over) = &function.over {
             return self.bind_window_function(function, over, names);
         }
@@ -464,6 +483,7 @@ impl Binder<'_> {
         args.extend(self.bind_operands(&operands.iter().collect::<Vec<_>>(), first_branch, names)?);
         match name.as_str() {
             "any_value" if args.len() == 1 => {
+                self.any_value_columns.extend(args[0].columns());
                 let value = args.swap_remove(0);
                 if let Some(aggregates) = &mut names.aggregates {
                     aggregates.any_value.extend(value.columns());
@@ -482,6 +502,7 @@ impl Binder<'_> {
                 }
                 return Ok(args.swap_remove(1));
             }
+            "vec_distance" => name = self.indexed_distance(&args, names).map_or(name, str::to_owned),
             "adddate" | "subdate" if args.len() == 2 => args.push(unit_expr(ast::IntervalUnit::Day)),
             _ => {}
         }

@@ -42,7 +42,7 @@ pub(crate) struct TableKeys {
 
 /// Returns whether `name` is an aggregate function.
 pub fn is_aggregate(name: &str) -> bool {
-    const NAMES: [&str; 19] = [
+    const NAMES: [&str; 20] = [
         "avg",
         "bit_and",
         "bit_or",
@@ -53,6 +53,7 @@ pub fn is_aggregate(name: &str) -> bool {
         "json_objectagg",
         "max",
         "min",
+        "st_collect",
         "std",
         "stddev",
         "stddev_pop",

@@ -21,6 +21,8 @@ impl Binder<'_> {
         outputs: &[OutputColumn],
     ) -> Result<bool> {
         let strict = self.ctx.statement.eval.sql_mode.contains(SqlMode::ONLY_FULL_GROUP_BY);
+        let is_exempt = |id: &usize| self.any_value_columns.contains(id) || !plan.schema().contains(*id);
+        let strict = strict && !key.expr.columns().iter().all(is_exempt);
         if strict && references_aggregate(&key.expr, plan) {
             return Err(Error::DistinctOrderByAggregate { number });
         }
@@ -32,7 +34,7 @@ impl Binder<'_> {
             return Ok(true);
         }
         // Duplicate rows yield the same subquery result if all of its correlated columns are selected.
-        let is_hidden = |id: &usize| !is_selected(id);
+        let is_hidden = |id: &usize| !is_selected(id) && !is_exempt(id);
         if strict && sources(rewritten.columns(), plan).iter().any(is_hidden) {
             let hidden = sources(key.expr.columns(), plan).into_iter().find(is_hidden);
             return Err(Error::DistinctOrderBy { number, column: qualified_column_name(hidden, plan) });

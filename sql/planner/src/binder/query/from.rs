@@ -163,19 +163,25 @@ impl Binder<'_> {
             named,
             conditions: Vec::new(),
         });
-        if table.kind != TableKind::System && self.purpose == ScanPurpose::Modify {
+        let exposes_row_key = factor.exposes_keys && table.primary().is_none();
+        if table.kind != TableKind::System && (self.purpose == ScanPurpose::Modify || exposes_row_key) {
             self.add_row_key(&mut scan);
         }
         self.lockable.push(LockableTable { alias: alias.to_owned(), references: vec![scan.reference] });
         self.record_unique_keys(&scan);
+        self.record_searchable_columns(&scan);
         scan.hints = index_hints(factor, &table)?;
         let mut scope = Scope::default();
         let scope_columns = scan.schema.columns.iter().zip(&scan.offsets).filter_map(|(column, offset)| {
-            let info = table.columns.get(*offset).filter(|info| info.state.is_public() && !info.hidden)?;
-            Some((*offset, (column, !info.invisible)))
+            let info = table.columns.get(*offset).filter(|info| info.state.is_public())?;
+            (factor.exposes_keys || !info.hidden)
+                .then_some((*offset, (column, !info.invisible && !info.hidden)))
         });
         let columns = scope_columns.clone().map(|(_, (column, visible))| (column.clone(), visible));
-        scope.add_table(&db, alias, columns)?;
+        let row_key = scan.schema.columns.last().filter(|_| exposes_row_key).map(|key| {
+            (OutputColumn { name: ast::TableFactor::ROW_KEY_COLUMN.to_owned(), ..key.clone() }, false)
+        });
+        scope.add_table(&db, alias, columns.chain(row_key))?;
         self.uses.track(&mut scope, scan.reference, scope_columns.map(|(offset, _)| offset));
         Ok(BoundFrom { plan: LogicalPlan::Scan(scan), scope })
     }
@@ -239,6 +245,7 @@ impl Binder<'_> {
             offsets,
             schema: Schema::new(columns),
             filters: Vec::new(),
+            search: None,
             lock: self.implicit_lock_on(table),
             partitions: None,
             is_virtual: table.kind == TableKind::System,

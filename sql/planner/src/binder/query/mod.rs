@@ -163,6 +163,10 @@ impl Binder<'_> {
         });
         let cloned_keys: Vec<TableKeys> = cloned_keys.filter(|table| !table.keys.is_empty()).collect();
         self.keys.extend(cloned_keys);
+        for (old, new) in &ids {
+            let searchable = self.searchable_columns.get(old).cloned();
+            self.searchable_columns.extend(searchable.map(|column| (*new, column)));
+        }
         let renamed = |column: &OutputColumn| OutputColumn { id: ids[&column.id], ..column.clone() };
         let copies: Vec<OutputColumn> = original.columns.iter().map(renamed).collect();
         original.columns.iter().zip(&copies).for_each(|(column, copy)| self.copy_metadata(column, copy));
@@ -433,7 +437,7 @@ impl Binder<'_> {
 /// `SELECT * FROM name`
 fn select_star(name: &ast::ObjectName) -> ast::Select {
     let name = name.clone();
-    let factor = ast::TableFactor { name, alias: None, partitions: Vec::new(), index_hints: Vec::new() };
+    let factor = ast::TableFactor::new(name);
     ast::Select {
         items: vec![ast::SelectItem::Wildcard],
         from: vec![ast::TableRef::Table(factor)],

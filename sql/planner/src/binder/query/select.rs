@@ -50,6 +50,7 @@ impl Binder<'_> {
         locking: &[ast::Locking],
         outer: Option<&Rc<ScopeChain>>,
     ) -> Result<LogicalPlan> {
+        let ignores_order = std::mem::take(&mut self.ignores_order);
         if select.calc_found_rows && self.depth > 1 {
             return Err(Error::WrongPlacement { option: "SQL_CALC_FOUND_ROWS" });
         }
@@ -60,13 +61,22 @@ impl Binder<'_> {
         let tables = std::mem::replace(&mut self.lockable, saved_tables);
         let from = from?;
         let warnings = &self.ctx.statement.eval.warnings;
-        let mut plan = crate::binder::hints::apply(from.plan, &select.hints, select.straight_join, warnings);
+        let mut plan = crate::binder::hints::apply(
+            from.plan,
+            &select.hints,
+            select.straight_join,
+            &from.scope,
+            warnings,
+        );
         self.lock_scans(&mut plan, locking, &tables)?;
         let chain = Rc::new(ScopeChain::new(from.scope, outer.cloned()));
         if let Some(condition) = &select.where_ {
             plan = self.bind_where(plan, condition, &chain)?;
         }
-        let block = self.bind_block(select, order_by, &chain)?;
+        let mut block = self.bind_block(select, order_by, &chain)?;
+        if ignores_order {
+            block.order.clear();
+        }
         self.block_tables = tables;
         self.finish_block(plan, block, select.distinct, limit)
     }
@@ -81,7 +91,8 @@ impl Binder<'_> {
         let mut predicates = Vec::new();
         let mut names = ExprScope::new(chain, Clause::Where);
         for part in crate::binder::expr::conjuncts(condition) {
-            predicates.push(self.bind_condition(part, &mut names)?);
+            let predicate = self.bind_condition(part, &mut names)?;
+            predicates.push(self.apply_auto_is_null(part, predicate, chain)?);
         }
         let applies = std::mem::take(&mut names.applies);
         self.record_view_conditions(&predicates, &applies);
@@ -98,6 +109,21 @@ impl Binder<'_> {
             plan = self.apply(plan, apply)?;
         }
         Ok(with_filter(plan, on_applies))
+    }
+
+    /// With `sql_auto_is_null`, turns `auto_increment_column IS NULL` into a search for the last generated value.
+    fn apply_auto_is_null(&self, source: &ast::Expr, bound: Expr, chain: &Rc<ScopeChain>) -> Result<Expr> {
+        if self.ctx.statement.settings.plan.auto_is_null
+            && let ast::Expr::IsNull { expr, negated: false } = source
+            && let ast::Expr::Column(name) = &**expr
+            && let Ok(column) = chain.resolve(name, Clause::Where)
+            && column.key.auto_increment
+            && column.ty.not_null
+        {
+            let id = self.call("nullif", vec![self.call("last_insert_id", Vec::new())?, Expr::int(0)])?;
+            return self.call("=", vec![column_expr(column), id]);
+        }
+        Ok(bound)
     }
 
     fn bind_block(

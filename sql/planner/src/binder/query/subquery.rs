@@ -75,7 +75,7 @@ impl Binder<'_> {
 
     /// `EXISTS (…)` as a value.
     pub(crate) fn bind_exists(&mut self, query: &ast::Query, names: &mut ExprScope<'_>) -> Result<Expr> {
-        let plan = self.bind_inner(query, names)?;
+        let plan = self.bind_unordered(query, names)?;
         Ok(self.subquery_value(plan, SubqueryKind::Exists, names))
     }
 
@@ -109,7 +109,7 @@ impl Binder<'_> {
         names: &mut ExprScope<'_>,
     ) -> Result<Expr> {
         let left = self.bind_compared_row(left, names)?;
-        let plan = self.bind_inner(query, names)?;
+        let plan = self.bind_unordered(query, names)?;
         let right: Vec<Expr> = plan.schema().columns.iter().map(column_expr).collect();
         let volatile = is_volatile(&plan) || self.has_volatile_alias(&left);
         if left.len() != right.len() || volatile || is_single_row(&plan) {
@@ -202,7 +202,7 @@ impl Binder<'_> {
         names: &mut ExprScope<'_>,
     ) -> Result<Expr> {
         let left = self.bind_compared_row(left, names)?;
-        let plan = self.bind_inner(query, names)?;
+        let plan = self.bind_unordered(query, names)?;
         self.quantified(left, op, all, plan, names)
     }
 
@@ -301,6 +301,11 @@ impl Binder<'_> {
             ("<" | "<=", false) | (">" | ">=", true) => &["max"],
             _ => &["min", "max"],
         };
+        // Geometries have no order, but those that are equal have the same bytes.
+        let right = &match right.field_type().is_geometry() && functions.len() == 2 {
+            true => self.call("binary", vec![right.clone()])?,
+            false => right.clone(),
+        };
         let mut outcome: Option<Expr> = None;
         let mut min_or_max = Expr::null();
         for name in functions {
@@ -380,6 +385,12 @@ impl Binder<'_> {
         }
         self.purpose = purpose;
         plan
+    }
+
+    /// Binds the subquery of EXISTS, IN, ANY or ALL, whose order matters only under a LIMIT.
+    fn bind_unordered(&mut self, query: &ast::Query, names: &mut ExprScope<'_>) -> Result<LogicalPlan> {
+        self.ignores_order = query.limit.is_none() && matches!(query.body, ast::SetExpr::Select(_));
+        self.bind_inner(query, names)
     }
 
     /// Adds an Apply node on top of `plan`.

@@ -147,7 +147,8 @@ impl Binder<'_> {
         if name == "group_concat" {
             return Err(Error::not_supported("group_concat as window function"));
         }
-        if function.distinct && !matches!(name.as_str(), "min" | "max" | "bit_and" | "bit_or") {
+        let distinct = function.distinct && name == "st_collect";
+        if function.distinct && !distinct && !matches!(name.as_str(), "min" | "max" | "bit_and" | "bit_or") {
             return Err(Error::not_supported("<window function>(DISTINCT ..)"));
         }
         names.in_window = true;
@@ -162,7 +163,7 @@ impl Binder<'_> {
                 key.expr = rutile_expr::timestamp::local(key.expr.clone());
             }
         }
-        let call = FunctionCall { name, args, frame };
+        let call = FunctionCall { name, args, distinct, frame };
         let used = names.aggregates.iter().flat_map(|aggregates| &aggregates.windows.used);
         let window_calls = used.filter(|other| is_same_window(other, &window)).flat_map(|other| &other.calls);
         if let Some(existing) = window_calls.into_iter().find(|other| is_same_call(&other.function, &call)) {
@@ -209,7 +210,8 @@ impl Binder<'_> {
             end: WindowBound::Unbounded,
             window: UNNAMED.into(),
         };
-        let function = FunctionCall { name: "row_number".to_owned(), args: Vec::new(), frame };
+        let function =
+            FunctionCall { name: "row_number".to_owned(), args: Vec::new(), distinct: false, frame };
         let ty = window::resolve(&self.ctx.statement.eval, function.clone())?.field_type;
         let calls = vec![BoundWindowCall { function, output: self.output("", ty) }];
         let partition_by = plan.schema().columns.iter().map(column_expr).collect();
@@ -360,6 +362,9 @@ impl Binder<'_> {
         let adds_offset = following != *desc;
         let limit = match (offset, ty.is_temporal()) {
             (ast::Expr::Interval { value, unit }, true) => {
+                if value.any(&mut |part| part.is_subquery() || matches!(part, ast::Expr::Column(_))) {
+                    return Err(Error::NonConstantFrameBound { window: window() });
+                }
                 let amount = self.bind_expr(value, names)?.fold(&self.ctx.statement.eval, false);
                 if matches!(&amount, Expr::Literal { value, .. } if is_negative(value)) {
                     return Err(Error::IllegalFrame { window: window() });
@@ -426,6 +431,7 @@ fn is_same_window(a: &UsedWindow, b: &UsedWindow) -> bool {
 
 fn is_same_call(a: &FunctionCall, b: &FunctionCall) -> bool {
     a.name == b.name
+        && a.distinct == b.distinct
         && a.frame == b.frame
         && a.args.len() == b.args.len()
         && a.args.iter().zip(&b.args).all(|(a, b)| same_expr(a, b))

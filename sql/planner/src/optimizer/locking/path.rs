@@ -171,6 +171,7 @@ fn column_selectivity(conditions: &[RangeExpr], equality: f64) -> f64 {
         RangeExpr::Cmp { .. } => OPEN_RANGE_SELECTIVITY,
         RangeExpr::In(list) => equality * list.len() as f64,
         RangeExpr::IsNull => FLAG_SELECTIVITY,
+        RangeExpr::Near(_) => VALUE_SELECTIVITY,
         RangeExpr::Guard(_) => 0.0,
         RangeExpr::NotIn(_) | RangeExpr::IsNotNull => EXCLUSION_SELECTIVITY,
         RangeExpr::Like { pattern: Expr::Literal { value, .. }, .. }

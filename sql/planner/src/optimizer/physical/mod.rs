@@ -1,6 +1,7 @@
 //! Physical planning: chooses an operator for each logical node and replaces column ids by positions.
 
 mod join;
+mod vector_search;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -312,13 +313,19 @@ fn plan_sort<'p>(
     estimates: &Estimates<'p>,
 ) -> Result<PhysicalPlan> {
     let limit = limited.limit.clone();
+    let is_by_relevance = super::index_kind::full_text::provides_order(input, keys);
     // If the order cannot be passed down, all input rows are needed.
     let child_required = match !keys.is_empty() && demand::is_ordered_by(keys, input.schema()) {
+        _ if is_by_relevance => limited,
         true => RequiredProperties { order: keys.to_vec(), ..limited },
         false => RequiredProperties::default(),
     };
-    let (input, ordered) = node(input, &child_required, estimates)?;
-    if ordered {
+    let nearest = keys.first().zip(limit.as_ref()).map(|(key, limit)| vector_search::plan(input, key, limit));
+    let (input, ordered) = match nearest.transpose()?.flatten() {
+        Some(nearest) => (nearest, false),
+        None => node(input, &child_required, estimates)?,
+    };
+    if ordered || is_by_relevance {
         return Ok(match limit {
             Some(limit) => limit_node(input, limit),
             None => input,
@@ -482,7 +489,7 @@ fn plan_scan(scan: &LogicalScan, required: &RequiredProperties) -> Result<(Physi
     }
     let path = access_path::choose(scan, &required.order, wanted);
     // A skip scan provides no order, but the few rows of a loose index scan are cheap to sort.
-    let may_skip = !path.ordered || required.groups.is_some();
+    let may_skip = (!path.ordered || required.groups.is_some()) && scan.search.is_none();
     let path = may_skip
         .then(|| skip_scan::choose(scan, required.groups.as_ref(), path.cost))
         .flatten()

@@ -109,7 +109,6 @@ fn is_leading_key_column(plan: &LogicalPlan, id: ColumnId) -> bool {
     let Some(position) = scan.schema.position(id) else { return false };
     let offset = scan.offsets[position];
     let public = scan.table.indexes.iter().filter(|index| index.state.is_public() && !index.invisible);
-    let mut leading = public.filter_map(|index| index.columns.first());
-    scan.table.handle == (HandleKind::Int { offset })
-        || leading.any(|column| column.offset == offset && column.prefix.is_none() && !column.multi)
+    let mut leading = public.filter_map(|index| index.leading_columns().next());
+    scan.table.handle == (HandleKind::Int { offset }) || leading.any(|leading| leading == offset)
 }

@@ -4,6 +4,7 @@ pub mod ctes;
 pub mod decorrelate;
 pub mod drop_distinct;
 pub mod factor_or;
+pub mod full_text;
 pub mod generated_columns;
 pub mod hoist_row_wise;
 pub mod min_max;

@@ -6,6 +6,7 @@
 
 use std::collections::HashSet;
 
+use rutile_expr::func::fulltext;
 use rutile_expr::types::Datum;
 use rutile_expr::{EvalContext, Expr, Volatility};
 
@@ -323,6 +324,9 @@ fn simplify(
 /// Returns whether a condition is null-rejecting: never true when all `ids` are NULL.
 fn rejects_null(expr: &Expr, ids: &HashSet<ColumnId>) -> bool {
     let null = |arg: &Expr| propagates_null(arg, ids);
+    if let Some((_, columns)) = fulltext::required_match(expr).and_then(fulltext::as_match) {
+        return columns.iter().all(null);
+    }
     match (expr.function_name(), expr.args()) {
         (Some("and"), args) => args.iter().any(|arg| rejects_null(arg, ids)),
         (Some("or"), args) => args.iter().all(|arg| rejects_null(arg, ids)),

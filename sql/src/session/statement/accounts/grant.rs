@@ -179,9 +179,6 @@ impl PrivilegeList {
                 if !self.all && !grant.privileges.or(grant.on_columns()).has(self.privileges) {
                     return None;
                 }
-                grant.privileges = grant.privileges.without(self.privileges);
-                // Revoking a table privilege also revokes it on the table's columns.
-                grant.columns.values_mut().for_each(|current| *current = current.without(self.privileges));
                 for (column, privileges) in &self.columns {
                     let current = grant.column_mut(column);
                     if !current.has(*privileges) {
@@ -189,6 +186,9 @@ impl PrivilegeList {
                     }
                     *current = current.without(*privileges);
                 }
+                grant.privileges = grant.privileges.without(self.privileges);
+                // Revoking a table privilege also revokes it on the table's columns.
+                grant.columns.values_mut().for_each(|current| *current = current.without(self.privileges));
             }
         }
         grants.remove_empty();

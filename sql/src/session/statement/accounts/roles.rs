@@ -32,7 +32,6 @@ impl Session {
     pub(super) async fn create_roles(&self, if_not_exists: bool, roles: &[ast::AccountRef]) -> Result<()> {
         self.frame.state.access().check_global("CREATE USER, CREATE ROLE")?;
         let names = self.resolve_accounts(roles);
-        super::users::check_lengths(&names)?;
         self.check_new_definers("CREATE ROLE", &names)?;
         let mut existing = Vec::new();
         let change = |accounts: &mut AccountSet| {

@@ -22,29 +22,12 @@ pub(super) const EXISTS: &str = "User account already exists";
 const MISSING: &str = "User account does not exist";
 /// Keeping or discarding a second password needs one of these privileges.
 const SECOND_PASSWORD_PRIVILEGES: &str = "CREATE USER or APPLICATION_PASSWORD_ADMIN";
-const USER_CHARS_MAX: usize = 32;
-const HOST_CHARS_MAX: usize = 255;
 
 /// Returns the error `Operation … failed for 'a'@'%' (reason),'b'@'%' (reason)`.
 pub(super) fn operation_failed(operation: &'static str, names: &[AccountName], reason: &str) -> Error {
     let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
     let users: Vec<String> = names.iter().map(|name| format!("{name}{reason}")).collect();
     Error::UserOperationFailed { operation, users: users.join(",") }
-}
-
-/// Checks that user and host names do not exceed their maximum lengths.
-pub(super) fn check_lengths(names: &[AccountName]) -> Result<()> {
-    for name in names {
-        for (text, what, max) in
-            [(&name.user, "user name", USER_CHARS_MAX), (&name.host, "host name", HOST_CHARS_MAX)]
-        {
-            if text.chars().count() > max {
-                let text: String = text.chars().take(70).collect();
-                return Err(Error::WrongStringLength { text, what, max });
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Global password policy. It applies where an account has no setting of its own.
@@ -68,7 +51,6 @@ impl Session {
     pub(super) async fn create_users(&mut self, create: &CreateUser) -> Result<QueryResult> {
         self.frame.state.access().check_global("CREATE USER")?;
         let names: Vec<_> = create.users.iter().map(|(account, _)| self.resolve_account(account)).collect();
-        check_lengths(&names)?;
         let options = apply_account_options(AccountOptions::default(), create)?;
         let roles = match &create.default_roles {
             Some(ast::SetRole::Roles(roles)) => self.resolve_accounts(roles),
@@ -261,7 +243,6 @@ impl Session {
         let pairs: Vec<_> =
             pairs.iter().map(|(from, to)| (self.resolve_account(from), self.resolve_account(to))).collect();
         let (old_names, new_names): (Vec<_>, Vec<_>) = pairs.iter().cloned().unzip();
-        check_lengths(&new_names)?;
         self.check_system_users(&old_names)?;
         self.check_definers("RENAME USER", &old_names)?;
         self.check_new_definers("RENAME USER", &new_names)?;

@@ -5,6 +5,7 @@
 //! last column's intervals are appended.
 
 mod position;
+mod spatial;
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -19,6 +20,7 @@ use rutile_proto::codec;
 
 pub use self::position::point_value;
 use self::position::{ValuePosition, locate_value};
+pub(crate) use self::spatial::SpatialSearch;
 use super::partitions;
 use crate::operator::scan::io_counts;
 use rutile_catalog::model::{ColumnId, HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
@@ -77,18 +79,31 @@ pub fn for_index(
     conditions: &AccessConditions,
     eval: &EvalContext,
 ) -> Result<VecDeque<KeyRange>> {
+    Ok(search_index(access, index, conditions, eval)?.0)
+}
+
+/// Like [`for_index`], but also returns the search in a SPATIAL index, which can filter the entries.
+///
+/// # Errors
+///
+/// Fails as [`for_index`] does.
+pub(crate) fn search_index(
+    access: &TableAccess,
+    index: &IndexInfo,
+    conditions: &AccessConditions,
+    eval: &EvalContext,
+) -> Result<(VecDeque<KeyRange>, Option<SpatialSearch>)> {
     let table = &access.table;
     let (prefix, parts) = (index_prefix(table, index), entry_parts(table, index));
     let prefix_len = prefix.len();
-    let ranges = ranges(prefix, &parts, conditions, eval)?;
+    let spatial = SpatialSearch::new(access, index, conditions, eval)?;
+    let ranges = match &spatial {
+        Some(search) => search.ranges(&prefix, &table.columns[index.columns[0].offset]),
+        None => ranges(prefix, &parts, conditions, eval)?,
+    };
     io_counts::count_ranges(io_counts::target(table, Some(index)), conditions, ranges.len(), eval);
-    let first = index.columns.first().filter(|part| part.prefix.is_none() && !part.multi);
-    in_partitions(
-        access,
-        ranges,
-        (first.map(|part| part.offset).zip(parts.into_iter().next()), prefix_len),
-        eval,
-    )
+    let first = index.leading_columns().next().zip(parts.into_iter().next());
+    Ok((in_partitions(access, ranges, (first, prefix_len), eval)?, spatial))
 }
 
 /// Repeats the ranges for each partition to read. A range whose first column determines the partition is used
@@ -221,6 +236,7 @@ fn listed_values(condition: &RangeExpr, ty: &FieldType, eval: &EvalContext) -> R
         | RangeExpr::NotIn(_)
         | RangeExpr::IsNotNull
         | RangeExpr::Like { .. }
+        | RangeExpr::Near(_)
         | RangeExpr::Guard(_) => None,
     })
 }
@@ -556,6 +572,7 @@ impl RangeColumn<'_> {
                 Datum::Null | Datum::Int(0) | Datum::UInt(0) => Vec::new(),
                 _ => vec![Interval { low: Edge::START, high: Edge::END }],
             }),
+            RangeExpr::Near(_) => Err(Error::internal("an ordered key has a spatial condition")),
             RangeExpr::IsNull => self.null(),
             RangeExpr::IsNotNull => Ok(vec![Interval { low: self.not_null()?, high: Edge::END }]),
             RangeExpr::Like { pattern, escape } => self.like(pattern, *escape, eval),

@@ -10,15 +10,16 @@ use rutile_client::KvPair;
 use rutile_expr::{EvalContext, Expr};
 
 use crate::operator::filter;
+use crate::operator::scan::key_ranges::SpatialSearch;
 use crate::operator::scan::row_batch::BatchDecoder;
 use rutile_catalog::model::HandleKind;
 use rutile_error::Result;
 use rutile_planner::plan::physical::{IndexLookup, TableAccess};
 
 /// The conditions of an index lookup that its entries can decide.
-pub(super) struct EntryFilter {
-    decoder: BatchDecoder,
-    predicates: Vec<Expr>,
+pub(super) enum EntryFilter {
+    Columns { decoder: Box<BatchDecoder>, predicates: Vec<Expr> },
+    Spatial(SpatialSearch),
 }
 
 impl EntryFilter {
@@ -50,12 +51,19 @@ impl EntryFilter {
         let position_of = |column: usize| positions.binary_search(&column).unwrap_or(column);
         let predicates =
             on_entries.into_iter().map(|predicate| predicate.map_columns(&position_of)).collect();
-        Ok((Some(EntryFilter { decoder, predicates }), on_rows))
+        Ok((Some(EntryFilter::Columns { decoder: Box::new(decoder), predicates }), on_rows))
     }
 
     /// Returns the indexes of the entries that pass.
     pub fn passing(&mut self, entries: &[KvPair], eval: &EvalContext) -> Result<Vec<usize>> {
-        Ok(filter_with_indexes(self.decoder.decode(entries)?, &self.predicates, eval)?.1)
+        Ok(match self {
+            EntryFilter::Columns { decoder, predicates } => {
+                filter_with_indexes(decoder.decode(entries)?, predicates, eval)?.1
+            }
+            EntryFilter::Spatial(search) => {
+                (0..entries.len()).filter(|i| search.admits(&entries[*i])).collect()
+            }
+        })
     }
 }
 

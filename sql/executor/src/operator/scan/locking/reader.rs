@@ -18,11 +18,12 @@ use rutile_expr::{Expr, Reservation};
 use super::entry_filter::{EntryFilter, filter_with_indexes};
 use super::search::{self, Search, Target};
 use super::{key_options, lock_wait, semi_consistent};
+use crate::operator::scan::key_ranges::SpatialSearch;
 use crate::operator::scan::row_batch::{BatchDecoder, entries_spec, rows_spec};
 use crate::operator::scan::{gather, point_get};
 use crate::operator::{ExecContext, RowStream, filter, limit};
 use rutile_catalog::model::IndexInfo;
-use rutile_catalog::table::index::handle_of_entry;
+use rutile_catalog::table::index_kind::handle_of_entry;
 use rutile_catalog::table::row::{row_key, table_of_key};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::logical::{LimitClause, LockClause};
@@ -208,13 +209,17 @@ impl LockingReader {
                 (&scan.filter, scan.desc, scan.limit.as_ref())
             }
             PhysicalNode::IndexLookup(scan) => {
-                repeats_rows = scan.index.is_multi_valued() || !scan.merged_reads.is_empty();
+                repeats_rows = !scan.index.is_ordered() || !scan.merged_reads.is_empty();
                 (&scan.filter, scan.desc, scan.limit.as_ref())
             }
             _ => return Err(Error::internal("a locking read has no scan node")),
         };
         // MySQL does not push conditions down to the index of a table that is being changed.
         let (entry_filter, filter) = match &plan.node {
+            PhysicalNode::IndexLookup(scan) if !scan.index.kind.is_btree() => {
+                let search = SpatialSearch::new(access, &scan.index, &scan.conditions, &ctx.eval)?;
+                (search.map(EntryFilter::Spatial), filter.to_vec())
+            }
             PhysicalNode::IndexLookup(scan) if !repeats_rows && (clause.source || !ctx.properties.writes) => {
                 EntryFilter::split(scan, &schema, &ctx.eval)?
             }

@@ -8,6 +8,7 @@ use rutile_client::{KeyRange, LockScanner};
 use rutile_expr::index_key;
 
 use crate::operator::ExecContext;
+use crate::operator::scan::full_text::SearchResult;
 use crate::operator::scan::io_counts;
 use crate::operator::scan::{key_ranges, partitions, point_get};
 use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
@@ -85,6 +86,10 @@ pub(super) fn for_conditions(
     desc: bool,
     ctx: &ExecContext,
 ) -> Result<VecDeque<Search>> {
+    if let Some(slot) = conditions.search {
+        let keys = SearchResult::of(slot, ctx)?.row_keys(0);
+        return Ok(keys.map(|key| Search { index: None, target: Target::Key(key) }).collect());
+    }
     let mut ranges = match index {
         Some(index) => key_ranges::for_index(access, index, conditions, &ctx.eval)?,
         None => key_ranges::for_table(access, conditions, &ctx.eval)?,

@@ -11,8 +11,8 @@ use rutile_expr::types::json::{Json, JsonView};
 use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{EvalContext, OnBadValue};
 
-use super::row::Row;
-use crate::model::{ColumnInfo, IndexInfo, TableInfo};
+use super::EntrySink;
+use crate::model::ColumnInfo;
 use rutile_error::{Error, Result};
 
 /// Maximum number of distinct values per row, which bounds the work of writing one row. MySQL's limit depends on
@@ -111,50 +111,27 @@ fn convert_element(
     })
 }
 
-/// The rows from which an index's entries are built: the row itself, or one row per distinct array element,
-/// in which only the columns of the index are set.
-pub enum IndexRows<'r> {
-    Single(&'r [Datum]),
-    PerElement(Vec<Row>),
-}
-
-impl<'r> IndexRows<'r> {
-    /// Expands `row` for `index`.
-    pub fn new(table: &TableInfo, index: &IndexInfo, row: &'r [Datum]) -> IndexRows<'r> {
-        let Some(part) = index.columns.iter().find(|part| part.multi) else { return IndexRows::Single(row) };
-        let column = &table.columns[part.offset];
-        let (Some(array), Some(elements)) = (row[part.offset].as_bytes(), &column.elements) else {
-            return IndexRows::Single(row);
+/// Produces one entry for each distinct element of the row's array, or one for NULL.
+pub(super) fn entries(row: &[Datum], sink: &mut EntrySink<'_>) -> Result<()> {
+    let (table, index) = (sink.table, sink.index);
+    let array = index.columns.iter().find(|part| part.multi).and_then(|part| {
+        Some((part.offset, row[part.offset].as_bytes()?, table.columns[part.offset].elements.as_ref()?))
+    });
+    let Some((offset, array, elements)) = array else { return sink.push_columns(row) };
+    let Json::Array(items) = JsonView::new(array).to_tree() else { return Ok(()) };
+    let mut key_row = vec![Datum::Null; row.len()];
+    for other in index.columns.iter().filter(|other| !other.multi) {
+        key_row[other.offset] = match (&row[other.offset], other.prefix.map(|length| length as usize)) {
+            (Datum::String(text), Some(length)) => Datum::String(text.chars().take(length).collect()),
+            (Datum::Bytes(bytes), Some(length)) => Datum::Bytes(bytes[..length.min(bytes.len())].to_vec()),
+            (value, _) => value.clone(),
         };
-        let Json::Array(items) = JsonView::new(array).to_tree() else {
-            return IndexRows::PerElement(Vec::new());
-        };
-        let mut key_row = vec![Datum::Null; row.len()];
-        for other in index.columns.iter().filter(|other| !other.multi) {
-            key_row[other.offset] = match (&row[other.offset], other.prefix.map(|length| length as usize)) {
-                (Datum::String(text), Some(length)) => Datum::String(text.chars().take(length).collect()),
-                (Datum::Bytes(bytes), Some(length)) => {
-                    Datum::Bytes(bytes[..length.min(bytes.len())].to_vec())
-                }
-                (value, _) => value.clone(),
-            };
-        }
-        let row_with_element = |element: &Json| {
-            let mut row = key_row.clone();
-            row[part.offset] = stored_element(element, elements);
-            row
-        };
-        IndexRows::PerElement(distinct(&items).into_iter().map(row_with_element).collect())
     }
-
-    /// Iterates over the rows, one per index entry.
-    pub fn rows(&self) -> impl Iterator<Item = &[Datum]> {
-        let (single, per_element) = match self {
-            IndexRows::Single(row) => (Some(*row), &[][..]),
-            IndexRows::PerElement(rows) => (None, rows.as_slice()),
-        };
-        single.into_iter().chain(per_element.iter().map(Vec::as_slice))
+    for element in distinct(&items) {
+        key_row[offset] = stored_element(element, elements);
+        sink.push_columns(&key_row)?;
     }
+    Ok(())
 }
 
 /// Returns an already converted element as a datum of the key type.

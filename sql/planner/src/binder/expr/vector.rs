@@ -1,0 +1,37 @@
+//! Binding of the vector distance functions whose meaning depends on the catalog.
+
+use rutile_catalog::model::ProgramKind;
+use rutile_expr::Expr;
+use rutile_parser::ast;
+
+use crate::binder::{Binder, ExprScope};
+use crate::optimizer::distance_function;
+
+impl Binder<'_> {
+    /// Returns whether a call is `DISTANCE(a, b, metric)`. MySQL's community server does not reserve that name, so a
+    /// stored function takes precedence.
+    pub(super) fn is_vector_distance(&self, call: &ast::Function) -> bool {
+        if call.schema.is_some() || call.args.len() != 3 || !call.name.eq_ignore_ascii_case("distance") {
+            return false;
+        }
+        let statement = self.ctx.statement;
+        let db = self.uses.view_database().or(statement.database.as_deref());
+        db.is_none_or(|db| statement.schema.program(db, ProgramKind::Function, &call.name).is_none())
+    }
+
+    /// Returns the function that `VEC_DISTANCE` stands for: that of a vector index on one of its arguments.
+    pub(super) fn indexed_distance(&self, args: &[Expr], names: &ExprScope<'_>) -> Option<&'static str> {
+        let is_argument =
+            |id| args.iter().any(|arg| matches!(arg, Expr::Column { index, .. } if *index == id));
+        let scopes = std::iter::successors(Some(&**names.chain), |chain| chain.outer.as_deref());
+        let columns =
+            scopes.flat_map(|chain| &chain.scope.columns).filter(|column| is_argument(column.column.id));
+        columns.filter_map(|column| column.source.as_ref()).find_map(|source| {
+            let indexes = self.uses.table(source.column.reference).indexes.iter();
+            let mut indexes = indexes.filter(|index| index.state.is_public());
+            indexes.find_map(|index| {
+                distance_function(index).filter(|_| index.columns[0].offset == source.column.offset)
+            })
+        })
+    }
+}

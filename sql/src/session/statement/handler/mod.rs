@@ -1,0 +1,274 @@
+//! HANDLER: cursors over the indexes of a table (MySQL manual, "HANDLER Statement").
+//!
+//! A handler holds only a table name and a position. Each read is a SELECT that the statement runner plans,
+//! authorizes and executes, so a handler blocks no schema change and keeps no snapshot.
+
+mod cursor;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use rutile_expr::OnBadValue;
+use rutile_expr::array::datum_at;
+use rutile_expr::types::Datum;
+use tokio_util::sync::CancellationToken;
+
+use self::cursor::{Position, RowOrder, Scan};
+use crate::runner::{authorize, planning};
+use crate::session::{QueryResult, Session, StatementRequest};
+use rutile_catalog::model::{IndexInfo, TableInfo, TableKind};
+use rutile_catalog::table::constraint::{self, ColumnSlot};
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{
+    Expr, FlushTarget, HandlerRead, HandlerStart, IndexHint, IndexHintKind, IndexHintScope, Limit, Literal,
+    MaintenanceOp, ObjectName, Query, Select, SelectItem, SetExpr, Statement, TableFactor, TableHandler,
+    TableRef,
+};
+use rutile_planner::context::{Output, ResultRows, StatementContext};
+use rutile_planner::plan::schema::Schema;
+
+/// The open handlers of a session, by lower-case name.
+#[derive(Default)]
+pub struct OpenHandlers(HashMap<String, OpenHandler>);
+
+struct OpenHandler {
+    database: String,
+    table: String,
+    /// The end of the last read. It is disregarded when another order is read, also after a schema change.
+    cursor: Option<(RowOrder, Position)>,
+}
+
+impl OpenHandlers {
+    /// Closes the handlers of the tables that a statement of the session is about to redefine, and rewinds those
+    /// that it flushes.
+    pub fn release_for(&mut self, statement: &Statement, current_database: Option<&str>) {
+        if self.0.is_empty() {
+            return;
+        }
+        let is_on = |handler: &OpenHandler, name: &ObjectName| {
+            let database = name.schema.as_deref().or(current_database).unwrap_or_default();
+            handler.database == database.to_lowercase()
+                && handler.table.to_lowercase() == name.name.to_lowercase()
+        };
+        let redefined: Vec<&ObjectName> = match statement {
+            Statement::CreateTable(create) => vec![&create.name],
+            Statement::AlterTable(alter) => vec![&alter.table],
+            Statement::DropTable(drop) => drop.names.iter().collect(),
+            Statement::RenameTable(pairs) => pairs.iter().map(|(from, _)| from).collect(),
+            Statement::TruncateTable(name) => vec![name],
+            Statement::CreateIndex(create) => vec![&create.table],
+            Statement::DropIndex(drop) => vec![&drop.table],
+            Statement::CreateTrigger(create) => vec![&create.table],
+            Statement::Analyze(analyze) => analyze.tables.iter().collect(),
+            Statement::TableMaintenance { verb, tables } if *verb != MaintenanceOp::Checksum => {
+                tables.iter().collect()
+            }
+            Statement::DropDatabase(drop) => {
+                self.0.retain(|_, handler| handler.database != drop.name.to_lowercase());
+                return;
+            }
+            Statement::Flush { targets, .. } => {
+                for target in targets {
+                    let FlushTarget::Tables { names, .. } = target else { continue };
+                    for handler in self.0.values_mut() {
+                        if names.is_empty() || names.iter().any(|name| is_on(handler, name)) {
+                            handler.cursor = None;
+                        }
+                    }
+                }
+                return;
+            }
+            _ => return,
+        };
+        self.0.retain(|_, handler| !redefined.iter().any(|name| is_on(handler, name)));
+    }
+
+    fn get(&mut self, name: &str) -> Result<&mut OpenHandler> {
+        let unknown = || Error::UnknownTable { table: name.to_owned(), clause: "HANDLER".to_owned() };
+        self.0.get_mut(&name.to_lowercase()).ok_or_else(unknown)
+    }
+}
+
+impl Session {
+    /// Runs a HANDLER statement.
+    pub(crate) async fn table_handler(
+        &mut self,
+        handler: &TableHandler,
+        request: &StatementRequest,
+        cancel: CancellationToken,
+    ) -> Result<QueryResult> {
+        if self.has_named_tables_locked() {
+            return Err(Error::LockOrActiveTransaction);
+        }
+        let ctx = self.statement_context(request, false, cancel);
+        match handler {
+            TableHandler::Read(read) => return self.read_handler(read, ctx).await,
+            TableHandler::Open { table, alias } => {
+                let name = alias.as_ref().unwrap_or(&table.name);
+                if self.handlers.get(name).is_ok() {
+                    return Err(Error::NonUniqTable { table: name.clone() });
+                }
+                let database = table.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+                self.handler_table(database, &table.name, &ctx)?;
+                let handler = OpenHandler {
+                    database: database.to_lowercase(),
+                    table: table.name.clone(),
+                    cursor: None,
+                };
+                self.handlers.0.insert(name.to_lowercase(), handler);
+            }
+            TableHandler::Close(name) => {
+                self.handlers.get(name)?;
+                self.handlers.0.remove(&name.to_lowercase());
+            }
+        }
+        Ok(QueryResult::Ok(self.ok()))
+    }
+
+    /// Resolves the table of a handler. The privileges come first, so that no other error reveals its definition.
+    fn handler_table(&self, database: &str, name: &str, ctx: &StatementContext) -> Result<Arc<TableInfo>> {
+        let qualified = ObjectName { schema: Some(database.to_owned()), name: name.to_owned() };
+        let query = Statement::Query(Box::new(Query::plain(SetExpr::Table(qualified))));
+        authorize::check_privileges(&planning::plan(&query, 0, ctx)?, &self.frame)?;
+        let missing = || Error::NoSuchTable { db: database.to_owned(), table: name.to_owned() };
+        let table = ctx.schema.table(database, name).ok_or_else(missing)?;
+        if table.kind != TableKind::Base {
+            let name = format!("{database}.{}", table.name);
+            return Err(Error::WrongObject { name, expected: "BASE TABLE" });
+        }
+        match table.engine() {
+            "InnoDB" | "MyISAM" => Ok(Arc::clone(table)),
+            _ => Err(Error::NoSuchEngineOption { table: table.name.clone() }),
+        }
+    }
+
+    async fn read_handler(&mut self, read: &HandlerRead, ctx: Arc<StatementContext>) -> Result<QueryResult> {
+        let handler = self.handlers.get(&read.name)?;
+        let (database, name, cursor) =
+            (handler.database.clone(), handler.table.clone(), handler.cursor.clone());
+        let table = self.handler_table(&database, &name, &ctx)?;
+        let index =
+            read.index.as_deref().map(|index| ordered_index(&table, index, &read.name)).transpose()?;
+        let key = match (&read.start, index) {
+            (HandlerStart::Key(_, values), Some(index)) => {
+                self.search_key(values, &table, index, &ctx).await?
+            }
+            _ => Vec::new(),
+        };
+        let order = RowOrder::new(&table, index);
+        let position =
+            cursor.as_ref().filter(|(previous, _)| *previous == order).map(|(_, position)| position);
+        let scan = Scan::new(&read.start, key, position);
+
+        let name = ObjectName { schema: Some(database), name };
+        let query = scan_query(read, name, index, &order, &scan);
+        let wanted = match query.limit.as_ref().map(|limit| &limit.count) {
+            Some(Expr::Literal(Literal::Int(count), _)) => *count,
+            _ => 1,
+        };
+        let request = StatementRequest {
+            text: ctx.text.clone(),
+            params: scan.key.clone(),
+            variable_types: Some(order.columns.iter().take(scan.key.len()).map(|c| c.ty.clone()).collect()),
+            // The plan belongs to this read, not to the statement's text.
+            program_plan: Some(Arc::default()),
+            ..StatementRequest::default()
+        };
+        let statement = Statement::Query(Box::new(query));
+        let QueryResult::Rows(result) = self.run(&statement, &request, ctx.cancel.clone()).await? else {
+            return Err(Error::internal("a query returned no result set"));
+        };
+        let schema = Arc::clone(&result.schema);
+        let (batches, _reservation) = self.runner().collect(result).await?;
+
+        let width = schema.len() - order.columns.len();
+        let last_row = batches.iter().rfind(|batch| batch.num_rows() > 0).map(|batch| {
+            let columns = batch.columns().iter().zip(&schema.columns).skip(width);
+            columns.map(|(array, column)| datum_at(array, &column.ty, batch.num_rows() - 1)).collect()
+        });
+        if wanted > 0 {
+            let count: u64 = batches.iter().map(|batch| batch.num_rows() as u64).sum();
+            self.handlers.get(&read.name)?.cursor = Some((order, scan.end(last_row, count < wanted)));
+        }
+        let visible: Vec<usize> = (0..width).collect();
+        let batches = batches.iter().map(|batch| batch.project(&visible));
+        let batches =
+            batches.collect::<std::result::Result<_, _>>().map_err(|e| Error::internal(e.to_string()))?;
+        let schema = Schema::new(schema.columns[..width].to_vec());
+        Ok(self.output_to_result(Output::Rows { schema, rows: ResultRows::Batches(batches) }, ctx))
+    }
+
+    /// Evaluates the values of a search. As in MySQL, they are converted as if they were stored in their columns.
+    async fn search_key(
+        &mut self,
+        values: &[Expr],
+        table: &TableInfo,
+        index: &IndexInfo,
+        ctx: &StatementContext,
+    ) -> Result<Vec<Datum>> {
+        if values.len() > index.columns.len() {
+            return Err(Error::TooManyKeyParts { max: index.columns.len() });
+        }
+        let wrong_arguments = || Error::WrongArguments { to: "HANDLER ... READ".to_owned() };
+        if values.iter().flat_map(Expr::column_names).any(|column| table.column(&column.name).is_some()) {
+            return Err(wrong_arguments());
+        }
+        let mut eval = ctx.eval.for_folding();
+        let mut key = Vec::with_capacity(values.len());
+        for (value, part) in values.iter().zip(&index.columns) {
+            let column = &table.columns[part.offset];
+            let (value, ty) = self.evaluate_one(value, ctx).await?;
+            eval.on_bad_value = if column.ty.is_temporal() { OnBadValue::Fail } else { OnBadValue::Warn };
+            let slot = ColumnSlot { table: &table.name, column, row: 1 };
+            key.push(constraint::convert(&eval, value, &ty, slot).map_err(|_| wrong_arguments())?);
+        }
+        Ok(key)
+    }
+}
+
+/// Returns the index that a read follows. It must have one entry for each row.
+fn ordered_index<'t>(table: &'t TableInfo, name: &str, handler: &str) -> Result<&'t IndexInfo> {
+    match table.index(name).filter(|index| index.state.is_public()) {
+        Some(index) if index.is_ordered() => Ok(index),
+        Some(_) => Err(Error::NoSuchEngineOption { table: handler.to_owned() }),
+        None => Err(Error::KeyDoesNotExist { key: name.to_owned(), table: handler.to_owned() }),
+    }
+}
+
+/// Builds `SELECT *, order… FROM table FORCE INDEX (index) WHERE … ORDER BY order… LIMIT …`.
+fn scan_query(
+    read: &HandlerRead,
+    name: ObjectName,
+    index: Option<&IndexInfo>,
+    order: &RowOrder,
+    scan: &Scan,
+) -> Query {
+    let hint = index.filter(|index| !index.invisible).map(|index| IndexHint {
+        kind: IndexHintKind::Force,
+        scope: IndexHintScope::All,
+        indexes: vec![index.name.clone()],
+    });
+    let table = TableFactor {
+        alias: Some(read.name.clone()),
+        index_hints: hint.into_iter().collect(),
+        exposes_keys: true,
+        ..TableFactor::new(name)
+    };
+    let order_items = order.columns.iter().map(|column| SelectItem::Expr {
+        expr: column.expr(),
+        alias: None,
+        title: String::new(),
+    });
+    let select = Select {
+        items: std::iter::once(SelectItem::Wildcard).chain(order_items).collect(),
+        from: vec![TableRef::Table(table)],
+        where_: scan.condition(order, read.where_.clone()),
+        ..Select::default()
+    };
+    let one_row = || Limit { count: Expr::literal(Literal::Int(1)), offset: None };
+    Query {
+        order_by: scan.order_by(order),
+        limit: Some(read.limit.clone().unwrap_or_else(one_row)),
+        ..Query::plain(SetExpr::Select(Box::new(select)))
+    }
+}
