@@ -31,6 +31,8 @@ pub struct ServerProcess {
     pub host: u8,
     /// The arguments of its next start.
     pub args: Vec<String>,
+    /// The executable of its next start; by default [`binary`].
+    pub executable: Option<PathBuf>,
     /// A command prefix that execs the binary, such as `ip netns exec NAME`.
     pub launcher: Vec<String>,
     pub environment: Vec<(String, String)>,
@@ -53,6 +55,7 @@ impl ServerProcess {
             port: address.port(),
             host: 0,
             args,
+            executable: None,
             launcher: Vec::new(),
             environment: Vec::new(),
             stdout: log.clone(),
@@ -84,13 +87,14 @@ impl ServerProcess {
         if child.is_some() {
             return Ok(());
         }
+        let executable = self.executable.clone().map_or_else(binary, Ok)?;
         let mut command = match self.launcher.split_first() {
             Some((program, args)) => {
                 let mut command = Command::new(program);
-                command.args(args).arg(binary()?);
+                command.args(args).arg(executable);
                 command
             }
-            None => Command::new(binary()?),
+            None => Command::new(executable),
         };
         let append = |path: &Path| File::options().create(true).append(true).open(path);
         command.args(&self.args).envs(self.environment.iter().cloned());

@@ -158,12 +158,21 @@ pub struct TlsCluster {
 impl TlsCluster {
     /// Starts `count` machines with a GC life time of a few seconds. The backup directory is `backups`.
     pub fn start(count: usize) -> Result<TlsCluster> {
+        TlsCluster::start_release(count, None)
+    }
+
+    /// Starts a cluster from the executable of another release, if one is given. Such a cluster has no backup
+    /// directory, because release 0.2 does not know that setting.
+    pub fn start_release(count: usize, executable: Option<&Path>) -> Result<TlsCluster> {
         let permit = Permit::acquire(Weight::Cluster);
         let shell = Shell::new()?;
         shell.run("rutile cert ca; rutile cert node node 127.0.0.1; rutile cert admin admin; rutile cert client client")?;
         let store = "[gc]\npoll-interval = '500ms'\n[raft]\nstore-heartbeat-interval = '500ms'\nregion-heartbeat-interval = '1s'";
         std::fs::write(shell.path("kv.toml"), store)?;
-        let server = format!("gc_life_time_seconds = 8\nbackup_dir = '{}'", shell.path("backups"));
+        let mut server = "gc_life_time_seconds = 8\n".to_owned();
+        if executable.is_none() {
+            server += &format!("backup_dir = '{}'", shell.path("backups"));
+        }
         std::fs::write(shell.path("sql.toml"), server)?;
         let ports: Vec<[u16; 6]> = (0..count).map(|_| ports::free()).collect::<Result<_, _>>()?;
         let list = |each: &dyn Fn(usize) -> String| (0..count).map(each).collect::<Vec<_>>().join(",");
@@ -178,15 +187,14 @@ impl TlsCluster {
          -> Result<Vec<ServerProcess>> {
             (0..count)
                 .map(|n| {
-                    start(
-                        &shell,
-                        &format!("{role}{n}"),
-                        ports[n][port_index],
-                        &format!(
-                            "{role} --certs {dir}/node {}",
-                            flags(n, ports[n][port_index], ports[n][port_index + 3])
-                        ),
-                    )
+                    let port = ports[n][port_index];
+                    let line =
+                        format!("{role} --certs {dir}/node {}", flags(n, port, ports[n][port_index + 3]));
+                    let args = line.split_whitespace().map(str::to_owned).collect();
+                    let address = ([127, 0, 0, 1], port).into();
+                    let mut process = ServerProcess::new(shell.dir(), &format!("{role}{n}"), address, args);
+                    process.executable = executable.map(Path::to_owned);
+                    process.restart().map(|()| process)
                 })
                 .collect()
         };

@@ -11,5 +11,6 @@ mod maintenance;
 mod port_fuzz;
 mod releases;
 mod reserved_keys;
+mod rolling_upgrade;
 mod security;
 mod tikv_compat;
