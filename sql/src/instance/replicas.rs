@@ -21,7 +21,7 @@ pub struct ReplicaState {
     uuid: String,
     /// The `server_id` of the connection's dump command.
     dump_server_id: Option<u32>,
-    /// The same replica has started a dump on another connection.
+    /// Whether this replica has started a newer dump on another connection.
     is_replaced: bool,
 }
 

@@ -50,7 +50,7 @@ enum Failure {
     Store(StoreId, TransportError),
 }
 
-/// A span that is to be replaced by its parts in these regions.
+/// The result of a region lookup: the id of a span, its key range split by region, and its retry backoff.
 type Located = (u64, Vec<(Arc<Region>, KeyRange)>, Backoff);
 
 /// One `EventFeed` call.
