@@ -4,6 +4,7 @@
 //! crash are reapplied from the Raft log, which is truncated only below the flushed applied index.
 
 mod compaction_filter;
+mod compaction_space;
 mod crash_image;
 mod error;
 #[cfg(test)]

@@ -17,6 +17,7 @@ use rocksdb::{
 };
 
 use super::compaction_filter::GcFilterFactory;
+use super::compaction_space::CompactionSpace;
 use super::recent_versions::IngestedFiles;
 use super::{Cf, EngineSnapshot, Error, Result};
 use crate::config::EngineConfig;
@@ -36,6 +37,7 @@ pub(super) struct Inner {
     pub(super) db: DB,
     pub(super) gc_filter: GcFilterFactory,
     pub(super) ingested: IngestedFiles,
+    compaction_space: CompactionSpace,
     dir: PathBuf,
     /// Number of flushes started by [`Engine::flush_shared`], and the lock that serializes them.
     flushes: (AtomicU64, Mutex<()>),
@@ -96,12 +98,18 @@ impl Engine {
         let gc_filter = GcFilterFactory::default();
         let families = Cf::ALL
             .map(|cf| ColumnFamilyDescriptor::new(cf.name(), cf_options(cf, config, &cache, &gc_filter)));
-        let db =
-            DB::open_cf_descriptors(&db_options(config), dir, families).map_err(|e| open_error(dir, e))?;
+        let mut options = db_options(config);
+        let compaction_space = CompactionSpace::install(&mut options)?;
+        let free = fs2::available_space(dir).map_err(|e| Error::io(dir, &e))?;
+        // Opening starts the pending compactions, and adds the existing files to the space in use.
+        compaction_space.set_free_bytes(free);
+        let db = DB::open_cf_descriptors(&options, dir, families).map_err(|e| open_error(dir, e))?;
+        compaction_space.set_free_bytes(free);
         let inner = Inner {
             db,
             gc_filter,
             ingested: IngestedFiles::default(),
+            compaction_space,
             dir: dir.to_owned(),
             flushes: (AtomicU64::new(0), Mutex::new(())),
             failure: Mutex::new(None),
@@ -259,6 +267,12 @@ impl Engine {
     #[must_use]
     pub fn memtable_bytes(&self) -> u64 {
         self.property_sum(rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES)
+    }
+
+    /// Postpones the compactions that could fill a disk with `free_bytes` of free space. The limit applies until the
+    /// next call.
+    pub fn limit_compactions(&self, free_bytes: u64) {
+        self.inner.compaction_space.set_free_bytes(free_bytes);
     }
 
     /// Returns how close RocksDB is to delaying writes, from 0 (flushes and compactions keep up) to 1.

@@ -27,8 +27,10 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(30);
 /// The state of a store's disk.
 pub(crate) struct DiskState {
     reserve: u64,
-    /// Free space in bytes, less the memtables that are yet to be flushed.
+    /// Free space in bytes, less the memtables and the committed entries that are yet to reach the disk.
     available: AtomicU64,
+    /// Bytes that replication has been allowed to write since the last refresh.
+    admitted: AtomicU64,
     /// Bytes of entries that followers may still accept below the reserve.
     trickle: AtomicI64,
     /// The number and total duration of the syncs since the last refresh.
@@ -49,6 +51,7 @@ impl DiskState {
         DiskState {
             reserve,
             available: AtomicU64::new(u64::MAX),
+            admitted: AtomicU64::new(0),
             trickle: AtomicI64::new(0),
             syncs: Mutex::default(),
             latency: Mutex::default(),
@@ -68,10 +71,18 @@ impl DiskState {
         self.available.load(Ordering::Relaxed) >= needed
     }
 
+    /// Returns whether replication may write more data, and counts it. A peer that catches up could otherwise use up the
+    /// reserve between two refreshes.
+    pub(crate) fn admit(&self, bytes: usize) -> bool {
+        self.has_space(false)
+            && self.admitted.fetch_add(bytes as u64, Ordering::Relaxed) <= self.usable_bytes()
+    }
+
     /// Returns whether a follower may append entries of this size, and counts them if so.
     pub(crate) fn admit_entries(&self, bytes: impl FnOnce() -> usize) -> bool {
         if self.has_space(false) {
-            return true;
+            // An entry is written to the Raft log, and again to an SST file.
+            return self.admit(2 * bytes());
         }
         let is_admitted = self.has_space(true) && self.trickle.load(Ordering::Relaxed) > 0;
         if is_admitted {
@@ -94,6 +105,7 @@ impl DiskState {
     /// Sets the free space, and evaluates the syncs of the last `elapsed`.
     pub(crate) fn refresh(&self, available: u64, elapsed: Duration) {
         self.available.store(available, Ordering::Relaxed);
+        self.admitted.store(0, Ordering::Relaxed);
         let refill = (TRICKLE_BYTES_PER_SECOND * elapsed.as_secs_f64()) as i64;
         let refilled = |bytes: i64| Some((bytes + refill).min(TRICKLE_BYTES_PER_SECOND as i64));
         let _ = self.trickle.fetch_update(Ordering::Relaxed, Ordering::Relaxed, refilled);
@@ -119,6 +131,16 @@ mod tests {
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn burst_between_refreshes_stops_at_the_reserve() {
+        let disk = DiskState::new(1000);
+        disk.refresh(1500, SECOND);
+        assert!(disk.admit(300) && disk.admit_entries(|| 150));
+        assert!(!disk.admit(1) && !disk.admit_entries(|| 1));
+        disk.refresh(1200, SECOND);
+        assert!(disk.admit(1));
+    }
 
     #[test]
     fn follower_accepts_a_trickle_below_the_reserve() {

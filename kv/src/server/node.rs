@@ -463,7 +463,7 @@ impl RaftReceiver for RaftMessageReceiver {
             router.receive_snapshot(head, std::iter::from_fn(|| rx.blocking_recv()))
         });
         while let Some(chunk) = self.next(&mut chunks).await? {
-            if !self.raft.has_disk_space() {
+            if !self.raft.admit_snapshot_chunk(chunk.data.len()) {
                 // The writer sees the end of its input, and removes its files.
                 drop(tx);
                 tokio::time::sleep(SNAPSHOT_REFUSAL_DELAY).await;

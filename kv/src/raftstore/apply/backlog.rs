@@ -29,9 +29,14 @@ impl Backlog {
         BacklogGuard { backlog: self.clone(), bytes }
     }
 
+    /// Returns the size of the queued entries.
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
     /// Returns whether the backlog exceeds its limit.
     pub(crate) fn is_full(&self) -> bool {
-        self.0.load(Ordering::Relaxed) > BYTES_MAX
+        self.bytes() > BYTES_MAX
     }
 }
 

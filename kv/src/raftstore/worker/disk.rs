@@ -29,7 +29,9 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
 pub(in crate::raftstore) fn refresh(ctx: &StoreContext, elapsed: Duration) {
     let Ok(free) = fs2::available_space(ctx.engine.dir()) else { return };
     let (store_id, had_space, was_slow) = (ctx.store_id, ctx.disk.has_space(false), ctx.disk.is_slow());
-    ctx.disk.refresh(free.saturating_sub(ctx.engine.memtable_bytes()), elapsed);
+    let available = free.saturating_sub(ctx.engine.memtable_bytes() + ctx.backlog.bytes() as u64);
+    ctx.disk.refresh(available, elapsed);
+    ctx.engine.limit_compactions(available);
     match (had_space, ctx.disk.has_space(false)) {
         (true, false) => tracing::error!(%store_id, free, "disk space is low: rejecting writes"),
         (false, true) => tracing::info!(%store_id, free, "disk space has recovered: accepting writes"),

@@ -42,10 +42,11 @@ impl Drop for SmallDisk {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn store_with_a_full_disk_stays_up_and_catches_up() -> Result<()> {
-    let settings = "disk-reserve = '24MiB'\nlog-gc-interval = '1s'\nlog-gc-keep = 16\nlog-gc-lag-max = 64\n\
+    // The reserve must hold a compaction and a rewrite of the Raft log at the same time.
+    let settings = "disk-reserve = '64MiB'\nlog-gc-interval = '1s'\nlog-gc-keep = 16\nlog-gc-lag-max = 64\n\
         [raft-log]\nfile-size = '4MiB'\npurge-threshold = '16MiB'\n[engine]\nwrite-buffer-size = '4MiB'\n";
     let mut cluster = Cluster::start_configured(settings)?;
-    let Some(disk) = SmallDisk::mount(cluster.dir().join("kv-3"), "64m") else { return Ok(()) };
+    let Some(disk) = SmallDisk::mount(cluster.dir().join("kv-3"), "104m") else { return Ok(()) };
     cluster.add_stores(3)?;
     cluster.add_sql()?;
     let mut conn = cluster.connect("test").await?;
