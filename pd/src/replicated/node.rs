@@ -166,6 +166,10 @@ impl RaftNode {
             }
             if let Err(error) = self.drive() {
                 tracing::error!(%error, "PD Raft log failed; rejecting all further writes");
+                if stopping {
+                    // No second stop request will follow.
+                    requests.close();
+                }
                 self.fail_all(requests, &error);
                 return;
             }
