@@ -406,6 +406,11 @@ fn cf_options(cf: Cf, config: &EngineConfig, cache: &Cache, gc_filter: &GcFilter
         options.set_memtable_prefix_bloom_ratio(0.1);
         options.set_compaction_filter_factory(gc_filter.clone());
     }
+    if cf == Cf::Lock {
+        // Most lookups are for keys that have no lock, and the memtable is full of released ones.
+        options.set_memtable_prefix_bloom_ratio(0.02);
+        options.set_memtable_whole_key_filtering(true);
+    }
     options.set_write_buffer_size(config.write_buffer_size.bytes() as usize);
     // The simulation configures no background jobs, and compacts at times that its seed determines.
     options.set_disable_auto_compactions(cfg!(test) && config.background_jobs == 0);

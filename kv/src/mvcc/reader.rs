@@ -118,8 +118,8 @@ impl MvccReader {
     ///
     /// Fails if storage cannot be read or the lock record is corrupt.
     pub fn load_locks(&self, key: &Key) -> Result<KeyLocks> {
-        if self.cache.as_ref().is_some_and(|cache| cache.is_unlocked(key.encoded())) {
-            return Ok(KeyLocks::default());
+        if let Some(locks) = self.cache.as_ref().and_then(|cache| cache.locks(key.encoded())) {
+            return Ok(locks);
         }
         let stored = self.snapshot.get(Cf::Lock, key.encoded())?;
         Ok(stored.map(|bytes| parse_locks(&bytes)).transpose()?.unwrap_or_default())

@@ -240,7 +240,7 @@ pub trait RaftKv: Send + Sync + 'static {
     /// callback receives `server_is_busy` if the proposal queue is full.
     ///
     /// The write takes effect only if its `predecessors` do. They must have been queued earlier, for the same region,
-    /// term and epoch. If one is refused, so is this write, and otherwise they share the fate of the Raft log.
+    /// term and epoch. If one is refused, so is this write, and otherwise it commits only if they do.
     fn write_after(
         &self,
         ctx: &kvrpcpb::Context,
@@ -248,6 +248,11 @@ pub trait RaftKv: Send + Sync + 'static {
         predecessors: Vec<FailureFlag>,
         callback: WriteCallback,
     );
+
+    /// Returns whether [`RaftKv::write`] currently delays writes. [`RaftKv::write_after`] never does.
+    fn is_throttled(&self) -> bool {
+        false
+    }
 
     /// Splits a region at the given encoded keys, which must be valid region boundaries. Keys that are not
     /// strictly inside the region are ignored. Returns all resulting regions in key order.

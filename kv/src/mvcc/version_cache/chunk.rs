@@ -70,16 +70,15 @@ impl LoadedChunk {
         let mut locks = snapshot.iter(Cf::Lock, bounds(&to));
         let mut locked = locks.seek_to_first()?;
         while locked {
-            let key = locks.key();
+            let (key, lock) = (locks.key(), Some(Box::from(locks.value())));
             match entries.get_mut(key) {
-                Some(entry) => entry.locked = true,
+                Some(entry) => {
+                    bytes += locks.value().len();
+                    entry.lock = lock;
+                }
                 None => {
-                    let entry = Entry {
-                        cached: CachedValue::Absent,
-                        continuous: true,
-                        locked: true,
-                        ..Entry::default()
-                    };
+                    let entry =
+                        Entry { cached: CachedValue::Absent, continuous: true, lock, ..Entry::default() };
                     bytes += entry.bytes(key);
                     entries.insert(key, entry);
                 }

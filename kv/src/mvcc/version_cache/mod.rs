@@ -37,6 +37,7 @@ use self::row_loader::RecentChanges;
 pub use self::row_loader::RowLoader;
 use super::Result;
 use super::key::{Key, split_ts};
+use super::lock::{KeyLocks, parse_locks};
 use super::pair::PairKey;
 use super::point_getter::VersionedValue;
 use super::write::{Write, WriteRef, WriteType};
@@ -46,7 +47,7 @@ use crate::raftstore::{RecordObserver, RegionSnapshot};
 /// Maximum number of bytes loaded by one fill.
 const FILL_BYTES_MAX: usize = 512 << 10;
 /// Memory overhead of an entry, excluding its key and value.
-const ENTRY_OVERHEAD_BYTES: usize = 128;
+const ENTRY_OVERHEAD_BYTES: usize = 144;
 /// Maximum number of new keys admitted from one write batch.
 const NEW_KEYS_MAX: usize = if cfg!(test) { 2 } else { 256 };
 /// Number of misses in a region before its cache is filled.
@@ -87,7 +88,8 @@ struct Entry {
     cached: CachedValue,
     /// No key with versions lies between the previous entry and this one.
     continuous: bool,
-    locked: bool,
+    /// The key's record in the lock column family.
+    lock: Option<Box<[u8]>>,
     /// Number of changes that may be visible in the engine but are not yet applied to this entry.
     pending_changes: u32,
     /// The entry was read since eviction last passed it.
@@ -98,7 +100,7 @@ struct Entry {
 
 /// The effect of a write on a key's cache entry.
 enum CacheChange {
-    Locked(bool),
+    Lock(Option<Box<[u8]>>),
     Version {
         commit_ts: Timestamp,
         start_ts: Timestamp,
@@ -239,12 +241,12 @@ impl Entry {
             CachedValue::Value { raw, value } => raw.len() + value.len(),
             _ => 0,
         };
-        ENTRY_OVERHEAD_BYTES + key.len() + value
+        ENTRY_OVERHEAD_BYTES + key.len() + value + self.lock.as_ref().map_or(0, |record| record.len())
     }
 
     /// Returns the key-value pair visible at `ts`, if any.
     fn read(&self, key: &[u8], ts: Timestamp) -> std::result::Result<Option<(&Bytes, &Bytes)>, CacheMiss> {
-        if self.pending_changes > 0 || self.locked {
+        if self.pending_changes > 0 || self.lock.is_some() {
             return Err(CacheMiss::Other);
         }
         self.mark_referenced();
@@ -280,7 +282,7 @@ impl Entry {
             return;
         }
         match change {
-            CacheChange::Locked(locked) => self.locked = locked,
+            CacheChange::Lock(record) => self.lock = record,
             CacheChange::Version { commit_ts, start_ts, has_overlapped_rollback, cached }
                 if commit_ts >= self.commit_ts =>
             {
@@ -448,15 +450,15 @@ impl VersionCache {
         is_newest.then_some(Some((entry.commit_ts, write)))
     }
 
-    /// Returns whether the key is known to have no persisted lock. The caller must hold the key's latch.
+    /// Returns the persisted locks of an encoded key, or `None` on a cache miss. The caller must hold the key's latch.
     #[must_use]
-    pub fn is_unlocked(&self, key: &[u8]) -> bool {
-        let state = self.state.read();
-        match state.find(key) {
-            Ok(entry) => {
-                entry.pending_changes == 0 && !entry.locked && !matches!(entry.cached, CachedValue::Unknown)
-            }
-            Err(is_in_gap) => is_in_gap,
+    pub fn locks(&self, key: &[u8]) -> Option<KeyLocks> {
+        match self.state.read().find(key) {
+            Ok(entry) if entry.pending_changes > 0 || matches!(entry.cached, CachedValue::Unknown) => None,
+            // The engine read that follows a miss reports a corrupt record.
+            Ok(Entry { lock: Some(record), .. }) => parse_locks(record).ok(),
+            Ok(_) | Err(true) => Some(KeyLocks::default()),
+            Err(false) => None,
         }
     }
 
@@ -602,7 +604,7 @@ impl VersionCache {
             match state.entries.get_mut(&key) {
                 Some(entry) => {
                     state.bytes -= entry.bytes(&key);
-                    (entry.cached, entry.locked) = (CachedValue::Unknown, false);
+                    (entry.cached, entry.lock) = (CachedValue::Unknown, None);
                 }
                 None => state.entries.insert(&key, unknown),
             }
@@ -633,7 +635,7 @@ fn successor(key: &[u8]) -> Vec<u8> {
 /// Translates a put or delete in the engine into a cache change. `commit_ts` is `None` for a lock.
 fn to_cache_change(key: &[u8], commit_ts: Option<Timestamp>, value: Option<&[u8]>) -> Option<CacheChange> {
     match (commit_ts, value) {
-        (None, value) => Some(CacheChange::Locked(value.is_some())),
+        (None, value) => Some(CacheChange::Lock(value.map(Box::from))),
         (Some(commit_ts), None) => Some(CacheChange::Removed { commit_ts }),
         (Some(commit_ts), Some(record)) => {
             let write = WriteRef::parse(record).ok()?;

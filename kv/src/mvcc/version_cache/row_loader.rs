@@ -85,7 +85,7 @@ impl RowLoader {
                 true => newest_entry(cursor, snapshot, encoded, &mut arena)?,
                 false => Entry { cached: CachedValue::Absent, ..Entry::default() },
             };
-            entry.locked = snapshot.get(Cf::Lock, encoded)?.is_some();
+            entry.lock = snapshot.get(Cf::Lock, encoded)?.as_deref().map(Box::from);
             entry.leave_arena();
             self.insert(encoded, entry);
         }

@@ -278,6 +278,12 @@ impl RaftStore {
         self.ctx.disk.has_space(false)
     }
 
+    /// Returns whether the disk has space for a chunk of a snapshot, and counts the chunk as written.
+    #[must_use]
+    pub fn admit_snapshot_chunk(&self, bytes: usize) -> bool {
+        self.ctx.disk.admit(bytes)
+    }
+
     /// Returns the router for messages from other stores.
     #[must_use]
     pub fn router(&self) -> RaftRouter {
@@ -517,6 +523,10 @@ impl RaftKv for RaftStore {
             callback,
         });
         rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))
+    }
+
+    fn is_throttled(&self) -> bool {
+        self.ctx.throttle.is_active()
     }
 
     fn write_after(

@@ -48,6 +48,7 @@ impl Scheduler {
             self.split_range_locks(&ctx, Timestamp(req.start_version), &req.range_locks);
         let is_small = req.mutations.len() <= SMALL_TXN_KEYS_MAX;
         let mut is_pipelined = req.pipelined && req.try_one_pc && req.range_locks.is_empty() && is_small;
+        is_pipelined &= !self.raft().is_throttled();
         let (mut props, mutations) = parse_request(&ctx, req)?;
         // The record of a shared lock need not be the newest of its key.
         is_pipelined &= !mutations.iter().any(Mutation::is_shared);
