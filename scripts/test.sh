@@ -12,6 +12,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 export CARGO_BUILD_BUILD_DIR=${CARGO_TARGET_DIR:-$HOME/.cache/rutile/target}
 export CARGO_TARGET_DIR=$CARGO_BUILD_BUILD_DIR/test
+export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-1}
 export RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/test-rustc.sh
 options=(--release --locked)
 
