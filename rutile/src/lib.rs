@@ -4,6 +4,7 @@
 #[macro_use]
 mod output;
 
+pub mod allocator;
 pub mod backup;
 pub mod cert;
 pub mod cli;

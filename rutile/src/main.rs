@@ -3,11 +3,12 @@
 use std::process::ExitCode;
 
 use clap::Parser;
+use rutile::allocator::CachingAllocator;
 use rutile::cli::{Cli, Command};
 use rutile::{backup, cert, ctl, doctor, error, exit, import, memory, node, processes, recover, runtime};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: CachingAllocator = CachingAllocator;
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
