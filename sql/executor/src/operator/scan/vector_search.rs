@@ -52,6 +52,7 @@ pub(crate) fn open(search: &VectorSearch, plan: &PhysicalPlan, ctx: &ExecContext
         fetched: HashSet::new(),
         found: Vec::new(),
         upper_bounds: Vec::new(),
+        rank_max: 0,
         memory: ctx.statement.memory.reserve(),
         ctx: ctx.clone(),
     };
@@ -74,6 +75,8 @@ struct SearchState {
     wanted: usize,
     /// The keys of the rows that have been fetched.
     fetched: HashSet<Bytes>,
+    /// The highest rank of the partitions that they came from.
+    rank_max: usize,
     /// The rows that have passed the filter.
     found: Vec<RecordBatch>,
     /// The upper bounds of their distances, in ascending order.
@@ -95,13 +98,14 @@ impl SearchState {
         // partition that it lacks. Its rows are therefore always candidates.
         let written = view.written_keys(&row_range(self.table.id), fetched_max);
         let Some(written) = written.filter(|_| self.wanted <= fetched_max / 2) else { return Ok(None) };
-        let unbounded = |row_key| Candidate { row_key, lower: f32::NEG_INFINITY, upper: f32::INFINITY };
+        let unbounded =
+            |row_key| Candidate { row_key, lower: f32::NEG_INFINITY, upper: f32::INFINITY, rank: 0 };
         let mut candidates: Vec<Candidate> = written.into_iter().map(unbounded).collect();
         let (own_rows, mut candidate_memory) = (candidates.len(), statement.memory.reserve());
         let fetched_max = fetched_max + own_rows;
         let target = io_counts::target(&self.table, Some(&self.index));
         let farthest_first = |a: &Candidate, b: &Candidate| b.lower.total_cmp(&a.lower);
-        loop {
+        'read: loop {
             let accept = |page: Vec<Candidate>| {
                 statement.check_cancelled()?;
                 self.ctx.eval.stage.add_fetched(target, page.len() as u64);
@@ -115,17 +119,23 @@ impl SearchState {
                 let key_bytes = candidates.first().map_or(0, |candidate| candidate.row_key.len());
                 Ok(candidate_memory.resize(candidates.len() * (CANDIDATE_BYTES + key_bytes))?)
             };
-            search.widen(&view, accept).await?;
+            search.read(&view, accept).await?;
             candidates.sort_unstable_by(farthest_first);
-            let fetched_limit = match search.is_exhausted() {
+            let is_exhausted = search.probes.is_exhausted();
+            let fetched_limit = match is_exhausted {
                 true => usize::MAX,
                 false => own_rows + search.entries_read / ENTRIES_PER_ROW_MIN,
             };
             while self.fetched.len() <= fetched_limit {
-                let count = self.rows_to_fetch(&candidates);
+                let radius = self.radius(&candidates);
+                let within = &candidates[candidates.partition_point(|candidate| candidate.lower > radius)..];
+                let rank_max = within.iter().fold(self.rank_max, |rank, candidate| rank.max(candidate.rank));
+                if search.probes.extend(radius, rank_max) {
+                    continue 'read;
+                }
+                let count = self.rows_to_fetch(&candidates, within.len());
                 let passed = self.upper_bounds.len();
-                if count == 0 && passed >= self.wanted && (self.cutoff().is_finite() || search.is_exhausted())
-                {
+                if count == 0 && passed >= self.wanted && (self.cutoff().is_finite() || is_exhausted) {
                     return Ok(Some(self.found));
                 }
                 if count == 0 {
@@ -140,9 +150,10 @@ impl SearchState {
                 let count = count.min(fetched_max - self.fetched.len());
                 self.fetch(candidates.split_off(candidates.len() - count), &view).await?;
             }
-            if search.is_exhausted() {
+            if is_exhausted {
                 return Ok(None);
             }
+            search.probes.widen();
         }
     }
 
@@ -151,16 +162,30 @@ impl SearchState {
         self.upper_bounds.get(self.wanted - 1).copied().unwrap_or(f32::INFINITY)
     }
 
-    /// Returns the number of rows to fetch next from the end of `candidates`.
-    fn rows_to_fetch(&self, candidates: &[Candidate]) -> usize {
+    /// Returns a distance within which there are enough rows if all `candidates` pass the filter.
+    fn radius(&self, candidates: &[Candidate]) -> f32 {
+        let mut bounds = self.upper_bounds.clone();
+        bounds.extend(candidates.iter().map(|candidate| candidate.upper));
+        match bounds.len() < self.wanted {
+            true => f32::INFINITY,
+            false => *bounds.select_nth_unstable_by(self.wanted - 1, f32::total_cmp).1,
+        }
+    }
+
+    /// Returns the number of rows to fetch next from the end of `candidates`. The last `within` of them may lie within
+    /// the [radius](Self::radius), and are all that a search without a filter needs.
+    fn rows_to_fetch(&self, candidates: &[Candidate], within: usize) -> usize {
         let cutoff = self.cutoff();
         let contenders = candidates.iter().rev().take_while(|candidate| candidate.lower < cutoff);
-        contenders.take(self.fetched.len().max(2 * self.wanted)).count()
+        let expected =
+            if self.filter.is_empty() { within.clamp(1, 2 * self.wanted) } else { 2 * self.wanted };
+        contenders.take(self.fetched.len().max(expected)).count()
     }
 
     /// Fetches and filters the rows of candidates.
     async fn fetch(&mut self, mut candidates: Vec<Candidate>, view: &ReadView) -> Result<()> {
         candidates.retain(|candidate| self.fetched.insert(candidate.row_key.clone()));
+        self.rank_max = candidates.iter().fold(self.rank_max, |rank, candidate| rank.max(candidate.rank));
         candidates.sort_unstable_by(|a, b| a.row_key.cmp(&b.row_key));
         let mut rows = RowFetch::new(candidates.iter().map(|candidate| candidate.row_key.clone()).collect());
         while let Some(pairs) = rows.next(view).await? {

@@ -47,6 +47,17 @@ pub(in crate::func) const ENTRIES: &[FunctionEntry] = &[
 pub(in crate::func) static VECTOR_ARGUMENT: ScalarFunction =
     ScalarFunction::strict("vec_argument", from_string);
 
+/// Returns whether a lowercase name is that of a function of two vectors, or an alias of one.
+#[must_use]
+pub fn is_distance(name: &str) -> bool {
+    let is_binary = |entry: &FunctionEntry| {
+        let name = entry.function.name;
+        matches!(name, EUCLIDEAN | COSINE | MANHATTAN | INNER_PRODUCT | NEGATIVE_INNER_PRODUCT)
+            || matches!(name, "vec_distance" | "vector_distance")
+    };
+    name.starts_with("vec") && registry::lookup(name).is_some_and(is_binary)
+}
+
 /// Builds a call whose arguments are binary strings.
 fn resolve(_: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let convert = |arg: Expr| match arg.field_type() {

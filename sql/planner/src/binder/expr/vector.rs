@@ -10,13 +10,31 @@ use crate::optimizer::distance_function;
 impl Binder<'_> {
     /// Returns whether a call is `DISTANCE(a, b, metric)`. MySQL's community server does not reserve that name, so a
     /// stored function takes precedence.
-    pub(super) fn is_vector_distance(&self, call: &ast::Function) -> bool {
+    pub(in crate::binder) fn is_vector_distance(&self, call: &ast::Function) -> bool {
         if call.schema.is_some() || call.args.len() != 3 || !call.name.eq_ignore_ascii_case("distance") {
             return false;
         }
         let statement = self.ctx.statement;
         let db = self.uses.view_database().or(statement.database.as_deref());
         db.is_none_or(|db| statement.schema.program(db, ProgramKind::Function, &call.name).is_none())
+    }
+
+    /// If `expr` is a call of `VEC_DISTANCE` whose operands include an indexed column, returns the call that it stands
+    /// for, which can be bound without the scope.
+    pub(in crate::binder) fn with_indexed_distance(
+        &self,
+        expr: &ast::Expr,
+        operands: &[Expr],
+        names: &ExprScope<'_>,
+    ) -> Option<ast::Expr> {
+        match expr {
+            ast::Expr::Function(call) if call.name.eq_ignore_ascii_case("vec_distance") => {
+                let mut call = call.clone();
+                call.name = self.indexed_distance(operands, names)?.to_owned();
+                Some(ast::Expr::Function(call))
+            }
+            _ => None,
+        }
     }
 
     /// Returns the function that `VEC_DISTANCE` stands for: that of a vector index on one of its arguments.

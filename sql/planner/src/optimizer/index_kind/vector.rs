@@ -32,7 +32,10 @@ pub fn nearest<'s>(scan: &'s LogicalScan, key: &SortKey, rows: f64) -> Option<Ne
     if scan.lock.is_some() || scan.search.is_some() {
         return None;
     }
-    let (distance, _) = monotonic(&key.expr, scan).filter(|(_, increases)| *increases != key.desc)?;
+    // Some filters have been folded already, so expressions are compared in that form.
+    let folded = |expr: &Expr| expr.clone().fold(&scan.eval, false);
+    let sorted_by = folded(&key.expr);
+    let (distance, _) = monotonic(&sorted_by, scan).filter(|(_, increases)| *increases != key.desc)?;
     let (id, query) = match distance.args() {
         [Expr::Column { index, .. }, query] | [query, Expr::Column { index, .. }] if query.is_constant() => {
             (*index, query.clone())
@@ -50,7 +53,7 @@ pub fn nearest<'s>(scan: &'s LogicalScan, key: &SortKey, rows: f64) -> Option<Ne
         return None;
     }
     let (thresholds, filters) =
-        scan.filters.iter().cloned().partition(|filter| is_threshold(filter, distance, scan));
+        scan.filters.iter().cloned().partition(|filter| is_threshold(&folded(filter), distance, scan));
     Some(Nearest { index, query, thresholds, filters })
 }
 

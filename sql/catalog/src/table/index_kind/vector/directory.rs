@@ -15,11 +15,6 @@ const NEIGHBORS_MIN: usize = 24;
 /// this multiple of the entry's. The triangle inequality gives 4, but in many dimensions the two directions are
 /// almost orthogonal.
 const NEIGHBOR_RADIUS: f32 = 1.5;
-/// A search reads more than the minimum number of partitions if the squared distances of their centroids from the
-/// query are within this multiple of the nearest one's (Chen et al., "SPANN", NeurIPS 2021, section 3.2.3).
-const PROBE_RADIUS: f32 = 1.5;
-/// The least and the greatest number of partitions that a search reads at first, for each unit of effort.
-const PROBES_PER_EFFORT: (f32, f32) = (0.625, 2.5);
 
 /// The number of a partition. Partitions are numbered from 1 and are never removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -112,14 +107,6 @@ impl Directory {
         };
         points.iter().map(best).collect()
     }
-}
-
-/// Returns how many of the `ranked` partitions a search reads at first.
-pub fn first_probes(ranked: &[Ranked], effort: usize) -> usize {
-    let probes = |per_effort: f32| (effort as f32 * per_effort).ceil() as usize;
-    let nearest = ranked.first().map_or(0.0, |(distance, _)| *distance);
-    let within = ranked.partition_point(|(distance, _)| *distance <= PROBE_RADIUS * nearest);
-    within.clamp(probes(PROBES_PER_EFFORT.0), probes(PROBES_PER_EFFORT.1)).min(ranked.len())
 }
 
 #[cfg(test)]

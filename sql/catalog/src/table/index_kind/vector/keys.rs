@@ -38,7 +38,6 @@ pub struct Keys {
 
 /// A decoded entry.
 pub(super) struct Entry<'a> {
-    pub partition: PartitionId,
     pub handle: &'a [u8],
     pub code: Code<'a>,
 }
@@ -171,12 +170,12 @@ pub(super) fn decode_entry(pair: &KvPair) -> Result<Option<Entry<'_>>> {
     if pointer(&pair.value).is_some() {
         return Ok(None);
     }
-    let (number, handle) = match split_tag(&pair.key)? {
-        (LOCATOR, handle) => (PartitionId::UNASSIGNED.0, handle),
-        (_, rest) => split_number(rest)?,
+    let handle = match split_tag(&pair.key)? {
+        (LOCATOR, handle) => handle,
+        (_, rest) => split_number(rest)?.1,
     };
     let code = pair.value.strip_prefix(&[CODE_FLAG]).and_then(Code::new).ok_or_else(malformed)?;
-    Ok(Some(Entry { partition: PartitionId(number), handle, code }))
+    Ok(Some(Entry { handle, code }))
 }
 
 pub(super) fn decode_metadata(pair: &KvPair) -> Result<Metadata> {
@@ -199,7 +198,7 @@ mod tests {
 
     use super::*;
 
-    /// Decodes random records, for `VECTOR_FUZZ_SECONDS` if that is set. An entry must decode to its own key.
+    /// Decodes random records, for `VECTOR_FUZZ_SECONDS` if that is set. An entry must decode to its own handle.
     #[test]
     fn fuzz() {
         let seconds = std::env::var("VECTOR_FUZZ_SECONDS").map_or(0, |text| text.parse().expect("a number"));
@@ -217,10 +216,9 @@ mod tests {
             };
             let pair = KvPair { key: keys.key(tag, None, &random_bytes(12)), value: random_bytes(40).into() };
             let _ = decode_metadata(&pair);
-            if let Ok(Some(Entry { partition, handle, code })) = decode_entry(&pair) {
-                if tag == LOCATOR || (tag == ENTRY && partition != PartitionId::UNASSIGNED) {
-                    assert_eq!(keys.entry(partition, handle), pair.key, "seed {seed}");
-                }
+            if let Ok(Some(Entry { handle, code })) = decode_entry(&pair) {
+                let partition_len = if tag == LOCATOR { 0 } else { 4 };
+                assert_eq!(handle, &pair.key[INDEX_PREFIX_LEN + 1 + partition_len..], "seed {seed}");
                 let query: Vec<f32> = kernel::elements(&random_bytes(128)).collect();
                 let _ = (code.decode(), code.distance_bounds(&query));
             }

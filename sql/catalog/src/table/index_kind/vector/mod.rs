@@ -3,7 +3,8 @@
 //!
 //! - `keys`: the stored layout. `code`: quantization. `directory`: the centroids. `k_means`: clustering.
 //! - `shared`: a server's cached directories and its maintenance backlog.
-//! - `maintenance`: moves entries and splits partitions. `search`: finds candidates. `check`: CHECK TABLE.
+//! - `maintenance`: moves entries and splits partitions. `check`: CHECK TABLE.
+//! - `probes`: chooses the partitions that a search reads. `search`: finds candidates in them.
 //!
 //! These invariants hold in every snapshot:
 //!
@@ -24,6 +25,7 @@ mod directory;
 mod k_means;
 mod keys;
 mod maintenance;
+mod probes;
 mod search;
 mod shared;
 
@@ -35,6 +37,7 @@ use rutile_expr::vector::{check_shape, kernel};
 pub use self::check::check;
 pub use self::directory::{Directory, PartitionId};
 pub use self::keys::Keys;
+pub use self::probes::Probes;
 pub use self::search::{Candidate, Search};
 pub use self::shared::{VectorIndex, VectorIndexes};
 use super::EntrySink;

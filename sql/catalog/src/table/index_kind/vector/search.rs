@@ -3,16 +3,24 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use bytes::Bytes;
-use rutile_client::{ReadView, ScanOptions};
+use bytes::{Bytes, BytesMut};
+use futures::stream::select_all;
+use futures::{StreamExt, TryStreamExt};
+use rutile_client::{KvPair, ReadView, ScanOptions};
 use rutile_error::Result;
 
 use super::Point;
-use super::directory::{PartitionId, first_probes};
+use super::directory::PartitionId;
 use super::keys::decode_entry;
+use super::probes::{Probe, Probes};
 use super::shared::{Layout, VectorIndex};
 use crate::model::TableId;
 use crate::table::row::row_prefix;
+
+/// Number of entries in the first request for a partition. A store caches the keys of scans up to this length.
+const FIRST_PAGE_ENTRIES: usize = 512;
+/// Maximum number of partitions that are read at the same time.
+const CONCURRENT_PARTITIONS_MAX: usize = 16;
 
 /// A row whose entry a search has read.
 #[derive(Debug, Clone)]
@@ -21,6 +29,8 @@ pub struct Candidate {
     /// The bounds of the row's distance from the query, as [`Point`]s.
     pub lower: f32,
     pub upper: f32,
+    /// The rank of the entry's partition, for [`Probes::extend`].
+    pub rank: usize,
 }
 
 /// A search in one snapshot, which can be widened until it has read the whole index.
@@ -28,11 +38,7 @@ pub struct Search {
     index: Arc<VectorIndex>,
     row_prefix: Vec<u8>,
     query: Point,
-    /// The partitions that have not been read, nearest last.
-    unread: Vec<PartitionId>,
-    /// Number of partitions that the next round reads.
-    probes: usize,
-    partitions_read: usize,
+    pub probes: Probes,
     partition_entries_max: usize,
     /// Number of entries read so far.
     pub entries_read: usize,
@@ -41,7 +47,7 @@ pub struct Search {
 }
 
 impl Search {
-    /// Chooses the partitions to read. Their number grows with `effort`, whose default is 20.
+    /// Chooses the first partitions to read. Their number grows with `effort`, whose default is 20.
     ///
     /// # Errors
     ///
@@ -60,63 +66,67 @@ impl Search {
         if directory.partitions() == 0 {
             marked.insert(PartitionId::UNASSIGNED);
         }
-        let ranked = directory.ranked(&query.0);
-        let probes = first_probes(&ranked, effort) + marked.len();
-        let mut unread: Vec<PartitionId> =
-            ranked.into_iter().rev().map(|(_, id)| id).filter(|id| !marked.contains(id)).collect();
-        unread.extend(marked);
         let partition_entries_max = directory.entries_max();
         Ok(Search {
             index,
             row_prefix: row_prefix(table),
-            query,
-            unread,
-            probes,
-            partitions_read: 0,
             partition_entries_max,
             entries_read: 0,
             entries_estimate: directory.partitions() as usize * partition_entries_max * 2 / 3,
+            probes: Probes::new(directory, &marked, &query.0, effort),
+            query,
         })
     }
 
-    /// Returns whether every entry has been read.
-    pub fn is_exhausted(&self) -> bool {
-        self.unread.is_empty()
-    }
-
-    /// Reads the first partitions, or as many again as have been read. Passes the candidates of each page to `accept`.
+    /// Reads the partitions that have been chosen since the last call. Passes the candidates of each page to `accept`.
     ///
     /// # Errors
     ///
     /// Fails if the entries cannot be read, or with the error of `accept`.
-    pub async fn widen(
+    pub async fn read(
         &mut self,
         view: &ReadView,
         mut accept: impl FnMut(Vec<Candidate>) -> Result<()>,
     ) -> Result<()> {
-        let mut partitions = self.unread.split_off(self.unread.len().saturating_sub(self.probes));
-        partitions.sort_unstable();
-        self.partitions_read += partitions.len();
-        self.probes = self.partitions_read;
-        let ranges = partitions.iter().map(|partition| self.index.keys.entries(*partition)).collect();
-        let first_page = partitions.len() * self.partition_entries_max;
-        let mut pages = view.scan_ranges(ranges, ScanOptions::default()).with_first_page(first_page);
         let mut sizes: HashMap<PartitionId, usize> = HashMap::new();
-        while let Some(page) = pages.next_page().await? {
-            let mut candidates = Vec::with_capacity(page.len());
-            for pair in &page {
-                let Some(entry) = decode_entry(pair)? else { continue };
-                let (lower, upper) = entry.code.distance_bounds(&self.query.0);
-                let row_key = [&self.row_prefix[..], entry.handle].concat().into();
-                candidates.push(Candidate { row_key, lower, upper });
-                *sizes.entry(entry.partition).or_default() += 1;
+        for (position, probes) in self.probes.take().chunks(CONCURRENT_PARTITIONS_MAX).enumerate() {
+            if position > 0 {
+                // A store in the same process answers short scans without suspending the task.
+                tokio::task::yield_now().await;
             }
-            self.entries_read += candidates.len();
-            accept(candidates)?;
+            let mut pages = select_all(probes.iter().map(|&probe| {
+                let scanner = view.scan(self.index.keys.entries(probe.partition), ScanOptions::default());
+                scanner
+                    .with_first_page(FIRST_PAGE_ENTRIES)
+                    .into_pages()
+                    .map_ok(move |page| (probe, page))
+                    .boxed()
+            }));
+            while let Some((probe, page)) = pages.try_next().await? {
+                let candidates = self.candidates(probe, &page)?;
+                *sizes.entry(probe.partition).or_default() += candidates.len();
+                self.entries_read += candidates.len();
+                accept(candidates)?;
+            }
         }
         for (partition, _) in sizes.into_iter().filter(|(_, size)| *size > self.partition_entries_max) {
             self.index.request_visit(partition);
         }
         Ok(())
+    }
+
+    /// Returns the candidates in a page of entries. Their keys share one allocation.
+    fn candidates(&self, probe: Probe, page: &[KvPair]) -> Result<Vec<Candidate>> {
+        // An entry's key is longer than that of its row.
+        let mut keys = BytesMut::with_capacity(page.iter().map(|pair| pair.key.len()).sum());
+        let mut candidates = Vec::with_capacity(page.len());
+        for pair in page {
+            let Some(entry) = decode_entry(pair)? else { continue };
+            let (lower, upper) = entry.code.distance_bounds(&self.query.0);
+            keys.extend_from_slice(&self.row_prefix);
+            keys.extend_from_slice(entry.handle);
+            candidates.push(Candidate { row_key: keys.split().freeze(), lower, upper, rank: probe.rank });
+        }
+        Ok(candidates)
     }
 }
