@@ -141,8 +141,12 @@ fn decode_decimal(bytes: &[u8]) -> Result<Decimal> {
     Ok(Decimal::new(I256::from_le_bytes(extended), *scale))
 }
 
-/// Decodes one stored value.
-fn decode_value(bytes: &[u8], field_type: &FieldType) -> Result<Datum> {
+/// Decodes the stored value of one column.
+///
+/// # Errors
+///
+/// Returns `Corrupt` if the bytes are not a value of `field_type`.
+pub fn decode_value(bytes: &[u8], field_type: &FieldType) -> Result<Datum> {
     Ok(match field_type.family() {
         Family::Null => Datum::Null,
         Family::Int if !field_type.unsigned => Datum::Int(decode_int(bytes)?),

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use rutile_client::KeyRange;
 use rutile_expr::EvalContext;
-use rutile_expr::row::{Cell, RowView};
+use rutile_expr::row::{Cell, RowView, decode_value};
 pub use rutile_expr::store_plan::scan::{PREFIX_LEN, RECORD_PREFIX_SEP};
 use rutile_expr::types::Datum;
 use rutile_proto::codec;
@@ -182,21 +182,35 @@ pub fn decode_row(
     handle: &Handle,
     value: &[u8],
 ) -> Result<Vec<Datum>> {
-    let int_handle = int_handle(table);
     let stored = RowView::new(value)?;
     let mut row = Vec::with_capacity(table.columns.len());
-    for (offset, column) in table.columns.iter().enumerate() {
-        if int_handle == Some(offset) {
-            row.push(handle.to_datum(column.ty.unsigned).unwrap_or_default());
-            continue;
-        }
-        row.push(match stored.cell(column.id.0)? {
-            Cell::Missing => origin_default(eval, column)?,
-            Cell::Null => Datum::Null,
-            Cell::Value(_) => stored.datum(column.id.0, &column.ty, &Datum::Null)?,
-        });
+    for offset in 0..table.columns.len() {
+        row.push(decode_column(eval, table, handle, &stored, offset)?);
     }
     Ok(row)
+}
+
+/// Decodes the column at `offset` of a stored row, or returns its original default if it was added later.
+///
+/// # Errors
+///
+/// Fails if the row value is malformed.
+pub fn decode_column(
+    eval: &EvalContext,
+    table: &TableInfo,
+    handle: &Handle,
+    stored: &RowView<'_>,
+    offset: usize,
+) -> Result<Datum> {
+    let column = &table.columns[offset];
+    if int_handle(table) == Some(offset) {
+        return Ok(handle.to_datum(column.ty.unsigned).unwrap_or_default());
+    }
+    match stored.cell(column.id.0)? {
+        Cell::Missing => origin_default(eval, column),
+        Cell::Null => Ok(Datum::Null),
+        Cell::Value(bytes) => Ok(decode_value(bytes, &column.ty)?),
+    }
 }
 
 /// Returns the offset of the integer handle column, if there is one.

@@ -2,7 +2,7 @@
 //!
 //! InnoDB finishes each row before it locks the next, so a statement that waits or fails holds no later row. To
 //! behave the same with whole pages, a page of a single table is written tentatively, without waiting. If that
-//! fails, its writes are undone, the locks after its first row are given back, and the statement continues with
+//! fails, its writes are undone, the locks after its first row are released, and the statement continues with
 //! that row alone.
 
 use std::collections::VecDeque;
@@ -39,8 +39,8 @@ pub struct RowSource<'p> {
 }
 
 enum Input<'p> {
-    /// A point get with its schema, until it has run.
-    Point(Option<(&'p PointGet, &'p SchemaRef, &'p ExecContext)>),
+    /// A point get, until it has run.
+    Point(Option<(&'p PointGet, &'p ExecContext)>),
     Chunks(Box<RowChunks>),
     Pages(Box<TentativePages>),
 }
@@ -57,9 +57,9 @@ impl<'p> RowSource<'p> {
         if let PhysicalNode::PointGet(get) = &reader.node
             && point_get::is_direct(get, ctx)
         {
-            return Ok(RowSource { input: Input::Point(Some((get, &reader.schema, ctx))), lock_wait_ms });
+            return Ok(RowSource { input: Input::Point(Some((get, ctx))), lock_wait_ms });
         }
-        // The rows of a page that is given back are evaluated again.
+        // The rows of a page that is undone are evaluated again.
         let is_repeatable = !ctx.properties.assigns_variables && !ctx.properties.may_block;
         let pages = match !reads_ahead && is_repeatable && ctx.statement.txn.is_pessimistic() {
             true => TentativePages::open(reader, ctx)?,
@@ -80,9 +80,8 @@ impl<'p> RowSource<'p> {
     pub async fn next(&mut self) -> Result<Vec<Row>> {
         match &mut self.input {
             Input::Point(point) => {
-                let Some((get, schema, ctx)) = point.take() else { return Ok(Vec::new()) };
-                let row = point_get::run(get, schema, ctx, false).await?;
-                Ok(row.map_or_else(Vec::new, |row| to_rows(&row, schema)))
+                let Some((get, ctx)) = point.take() else { return Ok(Vec::new()) };
+                Ok(point_get::read(get, ctx, false).await?.into_iter().collect())
             }
             Input::Chunks(chunks) => Box::pin(chunks.next()).await,
             Input::Pages(pages) => Box::pin(pages.next()).await,
@@ -180,7 +179,7 @@ fn to_rows(batch: &RecordBatch, schema: &SchemaRef) -> Vec<Row> {
     (0..batch.num_rows()).map(|index| readers.iter().map(|reader| reader.get(index)).collect()).collect()
 }
 
-/// Reads the pages of a single table's locking scan, each of which may be given back after its first row.
+/// Reads the pages of a single table's locking scan, each of which may be released after its first row.
 struct TentativePages {
     reader: LockingReader,
     /// The projections above the scan, lowest first.
@@ -191,7 +190,7 @@ struct TentativePages {
     rows_max: usize,
     /// The state to return to if the current page is tentative and fails.
     undo: Option<PageUndo>,
-    /// The first row of a page that was given back.
+    /// The first row of a page that was undone.
     retried: Option<RecordBatch>,
 }
 

@@ -1,4 +1,6 @@
 //! Point get: reads or locks one row by primary or unique key, without an operator tree.
+//!
+//! The row is decoded, filtered and projected as datums, which costs far less than arrays of one element.
 
 use std::sync::Arc;
 
@@ -6,21 +8,25 @@ use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::StreamExt;
 use rutile_client::{AbsentKey, LockOptions, ReadView, Transaction};
+use rutile_expr::array::array_from_datums;
+use rutile_expr::convert::to_bool;
+use rutile_expr::row::RowView;
 use rutile_expr::types::Datum;
+use rutile_expr::{EvalContext, Expr};
 
-use super::row_batch::BatchDecoder;
-use super::{key_ranges, locking, partitions};
+use super::{io_counts, key_ranges, locking, partitions};
 use crate::operator::filter;
 use crate::operator::{ExecContext, RowStream};
 use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
 use rutile_catalog::table::index::{handle_of_values, unique_key};
 use rutile_catalog::table::index_kind::handle_of_entry;
-use rutile_catalog::table::row::{Handle, row_key};
+use rutile_catalog::table::row::{Handle, Row, decode_column, row_key};
 use rutile_error::Result;
 use rutile_planner::plan::SchemaRef;
+use rutile_planner::plan::logical::ROW_KEY_OFFSET;
 use rutile_planner::plan::physical::{PointGet, PointKey};
 
-/// Returns whether [`run`] can execute a point get. It keeps every lock that it takes, so a row that must be
+/// Returns whether [`read`] can execute a point get. It keeps every lock that it takes, so a row that must be
 /// released if it fails the filter needs the locking reader.
 pub(crate) fn is_direct(get: &PointGet, ctx: &ExecContext) -> bool {
     let txn = &ctx.statement.txn;
@@ -36,22 +42,36 @@ pub(crate) fn open(get: &PointGet, schema: &SchemaRef, ctx: &ExecContext) -> Row
         .boxed()
 }
 
-/// Returns the row, if it exists and passes the filter. If `is_whole_statement` is true, the get may read the
-/// latest version without a timestamp.
+/// Returns the result of [`read`] as a batch.
 ///
 /// # Errors
 ///
-/// Fails if the read or lock fails, or an expression cannot be evaluated.
+/// Fails as [`read`] does.
 pub async fn run(
     get: &PointGet,
     schema: &SchemaRef,
     ctx: &ExecContext,
     is_whole_statement: bool,
 ) -> Result<Option<RecordBatch>> {
+    let Some(row) = read(get, ctx, is_whole_statement).await? else { return Ok(None) };
+    let mut arrays = Vec::with_capacity(row.len());
+    for (value, column) in row.into_iter().zip(&schema.columns) {
+        arrays.push(array_from_datums(&column.ty, [&value])?);
+    }
+    filter::batch(&schema.arrow(), arrays, 1).map(Some)
+}
+
+/// Returns the row, if it exists and passes the filter. If `is_whole_statement` is true, the get may read the
+/// latest version without a timestamp.
+///
+/// # Errors
+///
+/// Fails if the read or lock fails, or an expression cannot be evaluated.
+pub async fn read(get: &PointGet, ctx: &ExecContext, is_whole_statement: bool) -> Result<Option<Row>> {
     let Some(values) = key_values(&get.access.table, &get.key, ctx)? else { return Ok(None) };
     let columns = key_columns(&get.access.table, &get.key);
     let Some(table) = partitions::physical_table(&get.access, columns, &values)? else { return Ok(None) };
-    super::io_counts::count_keys(&get.access.table, std::slice::from_ref(&get.key), &ctx.eval);
+    io_counts::count_keys(&get.access.table, std::slice::from_ref(&get.key), &ctx.eval);
     let txn = &ctx.statement.txn;
     let mode = match txn.effective_lock(get.access.lock) {
         Some(clause) => {
@@ -75,20 +95,34 @@ pub async fn run(
     let key = row_key(table.id, &handle);
     let value = mode.read(&key).await?;
     let Some(value) = value else { return Ok(None) };
-    let input = get.columns.arrow();
-    let mut decoder = BatchDecoder::for_rows(&get.access, input, &ctx.eval, 1)?
-        .found_through(&get.access.table, get.key.index.as_deref());
-    let mut row = decoder.decode_one(&key, &value)?;
-    if !get.filter.is_empty() {
-        row = filter::filter(row, &get.filter, &ctx.eval)?;
-        if row.num_rows() == 0 {
+    ctx.eval.stage.add_fetched(io_counts::target(&get.access.table, get.key.index.as_deref()), 1);
+    let (stored, mut row) = (RowView::new(&value)?, Vec::with_capacity(get.access.offsets.len()));
+    for &offset in &get.access.offsets {
+        row.push(match offset {
+            ROW_KEY_OFFSET => Datum::Bytes(key.to_vec()),
+            _ => decode_column(&ctx.eval, &get.access.table, &handle, &stored, offset)?,
+        });
+    }
+    filter_and_project(get, row, &ctx.eval)
+}
+
+/// Returns the output for a row of the stored columns, if it passes the filter.
+fn filter_and_project(get: &PointGet, row: Row, eval: &EvalContext) -> Result<Option<Row>> {
+    for predicate in &get.filter {
+        if to_bool(eval, &predicate.eval_row(eval, &row)?, predicate.field_type())? != Some(true) {
             return Ok(None);
         }
     }
-    match &get.project {
-        Some(exprs) => Ok(Some(filter::project(&row, exprs, &schema.arrow(), &ctx.eval)?)),
-        None => Ok(Some(row)),
+    let Some(exprs) = &get.project else { return Ok(Some(row)) };
+    let (mut output, mut reservation) = (Vec::with_capacity(exprs.len()), eval.memory.reserve());
+    for expr in exprs {
+        let value = expr.eval_row(eval, &row)?;
+        if let Some(bytes) = value.as_bytes().filter(|_| !matches!(expr, Expr::Column { .. })) {
+            reservation.grow(bytes.len())?;
+        }
+        output.push(value);
     }
+    Ok(Some(output))
 }
 
 /// The way a key is read.

@@ -175,16 +175,4 @@ impl BatchDecoder {
         let arrays = self.decoder.finish();
         filter::batch(&self.schema, arrays, pairs.len())
     }
-
-    /// Decodes one pair into a batch.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the pair is corrupt.
-    pub fn decode_one(&mut self, key: &[u8], value: &[u8]) -> Result<RecordBatch> {
-        self.stage.add_fetched(self.target, 1);
-        self.decoder.push(key, value)?;
-        let arrays = self.decoder.finish();
-        filter::batch(&self.schema, arrays, 1)
-    }
 }
