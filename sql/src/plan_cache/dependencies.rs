@@ -114,7 +114,7 @@ impl Dependencies {
         }
     }
 
-    /// Returns whether binding and optimization would read the same now.
+    /// Returns whether binding and optimization would have the same inputs now.
     pub(super) fn hold(&self, plan: &Plan, now: &Conditions<'_>) -> bool {
         self.locks_reads == now.locks_reads
             && self.database.as_deref() == now.database

@@ -9,7 +9,7 @@
 //! | The pinned literals are identical, and the others bind to the same types | `binder::generic` |
 //! | The row estimates for these values are similar | `plan::estimate` |
 //!
-//! Nothing is invalidated actively, so a change affects only the plans that depend on it. A plan is not cached if
+//! Plans are validated on use, so a change affects only the plans that depend on it. A plan is not cached if
 //! planning read any other value of the execution (`EvalState::mark_execution_dependent`) or raised a warning.
 //! Privileges are checked for each execution, as for any plan.
 
@@ -32,7 +32,7 @@ use rutile_executor::operator::scan::point_read::PointRead;
 use rutile_expr::context::Warning;
 use rutile_expr::types::Datum;
 use rutile_monitor::statements::Summary;
-use rutile_parser::ast::{Insert, InsertSource, SetVar, Statement};
+use rutile_parser::ast::{Insert, InsertSource, IntoClause, SetVar, Statement};
 use rutile_parser::text::shape::{ArgumentKind, Shape};
 use rutile_planner::binder::generic::ShapedText;
 use rutile_planner::context::StatementContext;
@@ -207,7 +207,7 @@ impl PlanCache {
     ///
     /// # Errors
     ///
-    /// Gives the shape back if there is no entry.
+    /// Returns `shape` as the error if there is no entry.
     pub fn get(&self, shape: Shape) -> std::result::Result<CachedStatement, Shape> {
         match self.entries.get(&shape.key) {
             Some((entry, _)) => Ok(CachedStatement { shape: Arc::new(shape), entry }),
@@ -240,7 +240,8 @@ impl PlanCache {
         warnings: &[Warning],
     ) {
         let template = match &**statement {
-            Statement::Query(query) if query.into.is_some() => return,
+            // The file and its format would be those of the first text.
+            Statement::Query(query) if !matches!(query.into, None | Some(IntoClause::Vars(_))) => return,
             Statement::Insert(insert) => {
                 with_first_row(insert).map_or_else(|| Arc::clone(statement), Arc::new)
             }
@@ -300,7 +301,8 @@ impl PlanCache {
             return Ok((None, plan));
         };
         let added = Arc::new(added);
-        entry.has_point_read.fetch_or(added.has_point_read(), Ordering::Relaxed);
+        let returns_rows = matches!(&*entry.statement, Statement::Query(query) if query.into.is_none());
+        entry.has_point_read.fetch_or(returns_rows && added.has_point_read(), Ordering::Relaxed);
         let mut plans = entry.plans.write();
         let (mut kept, mut bytes) = (vec![Arc::clone(&added)], added.bytes);
         for older in plans.iter().take(PLANS_MAX - 1) {

@@ -161,6 +161,14 @@ impl Shape {
         is_integer.then(|| text.iter().fold(0, |number, digit| number * 10 + i64::from(digit - b'0')))
     }
 
+    /// Returns the contents of one literal of an argument if it is in single quotes and has only ASCII characters, none
+    /// of them escaped.
+    pub fn ascii_string<'t>(&self, sql: &'t [u8], argument: usize, element: usize) -> Option<&'t str> {
+        let contents = self.literal_text(sql, argument, element).strip_prefix(b"'")?.strip_suffix(b"'")?;
+        let is_plain = contents.is_ascii() && memchr::memchr2(b'\'', b'\\', contents).is_none();
+        std::str::from_utf8(contents).ok().filter(|_| is_plain)
+    }
+
     /// Parses one literal of an argument, with its sign.
     pub fn literal(&self, sql: &[u8], argument: usize, element: usize) -> Option<Expr> {
         match self.integer(sql, argument, element) {

@@ -4,9 +4,10 @@
 //! generic plan therefore does not treat literals as parameters. It is bound with the literals, and afterwards the
 //! converted constants at certain *sites* are replaced by parameter slots:
 //!
-//! - comparisons, BETWEEN, IN, LIKE, FIELD and the functions of two geometries, except where they may have to match a
-//!   key of GROUP BY or DISTINCT,
-//! - assigned values, and the operands of arithmetic in them,
+//! - comparisons, BETWEEN, IN, LIKE, FIELD and the functions of two geometries or vectors, except where they may have
+//!   to match a key of GROUP BY or DISTINCT,
+//! - assigned values, and the operands of arithmetic, CASE and a few functions in them,
+//! - the literals that `INSERT … SELECT` selects,
 //! - the search string of `MATCH … AGAINST`,
 //! - a large OFFSET.
 //!
@@ -23,12 +24,15 @@ use std::sync::Arc;
 
 use rutile_expr::types::field_type::{Family, LENGTH_UNSPECIFIED};
 use rutile_expr::types::{Datum, FieldType, MysqlType};
+use rutile_expr::vector::distance::is_distance;
 use rutile_expr::{EvalContext, Expr, Volatility, registry};
 
+use super::plain_literals::PlainLiterals;
 use super::scope::{Clause, ScopeChain};
 use super::titles::{self, Title};
 use super::{BindContext, Binder, ExprScope, is_aggregate, params};
 use crate::optimizer;
+use crate::plan::exprs::same_expr;
 use crate::plan::logical::BoundStatement;
 use crate::plan::{InsertSource, InsertValue, Plan, PlanBody};
 use rutile_catalog::model::TableInfo;
@@ -44,6 +48,8 @@ const PINNED_OFFSET_MAX: u64 = 20;
 const OFFSET_FACTOR_MAX: u64 = 4;
 /// Precision up to which decimals have the same representation.
 const NARROW_DECIMAL_DIGITS: u32 = 38;
+/// The functions whose constant arguments get slots in an assigned value.
+const VALUE_FUNCTIONS: [&str; 7] = ["coalesce", "concat", "greatest", "if", "ifnull", "json_set", "least"];
 
 /// The text of one execution.
 #[derive(Clone, Copy)]
@@ -94,6 +100,15 @@ impl<'a> ShapedText<'a> {
             E::Binary { left, right, .. } => replace(left).and(replace(right)),
             E::Function(function) => function.args.iter_mut().try_for_each(replace),
             E::Row(items) => items.iter_mut().try_for_each(replace),
+            E::Case { operand, whens, else_ } => {
+                let whens = whens.iter_mut().flat_map(|(when, then)| [when, then]);
+                operand
+                    .as_deref_mut()
+                    .into_iter()
+                    .chain(whens)
+                    .chain(else_.as_deref_mut())
+                    .try_for_each(replace)
+            }
             E::Between { expr, low, high, .. } => replace(expr).and(replace(low)).and(replace(high)),
             E::Like { expr, pattern, escape, .. } => {
                 replace(expr).and(replace(pattern)).and(escape.as_deref_mut().map_or(Some(()), replace))
@@ -170,7 +185,20 @@ fn has_input(expr: &ast::Expr) -> bool {
 
 /// Returns whether a call of the function with this lowercase name can be a site.
 fn is_site_function(name: &str) -> bool {
-    name == "field" || rutile_expr::func::spatial::is_binary(name)
+    name == "field" || rutile_expr::func::spatial::is_binary(name) || is_distance(name)
+}
+
+/// Returns whether an expression in an assigned value can be a site because it chooses among literals or combines them.
+fn is_value_site(expr: &ast::Expr) -> bool {
+    let applies = match expr {
+        ast::Expr::Function(call) => {
+            let name = call.name.to_ascii_lowercase();
+            VALUE_FUNCTIONS.contains(&name.as_str()) && call.schema.is_none() && call.over.is_none()
+        }
+        _ => matches!(expr, ast::Expr::Case { .. }),
+    };
+    // The operands of a site are bound as if all were evaluated, which would change when a subquery runs.
+    applies && !positions(expr).is_empty() && !expr.any(&mut |part| part.is_subquery())
 }
 
 /// An expression that is bound again for each execution.
@@ -183,9 +211,8 @@ struct Site {
     assigned: Option<FieldType>,
     /// The expression in the plan.
     bound: Expr,
-    /// The arguments, if the site compares an integer column with plain literals. Integers need no conversion
-    /// there, so they go to the slots without being bound.
-    integer_arguments: Vec<usize>,
+    /// The arguments that go to the slots without being bound, in the executions in which they are plain.
+    plain: Option<PlainLiterals>,
     /// The execution that built the plan, if nothing but its literals decided the contents of the slots.
     first: Option<SiteValues>,
 }
@@ -198,7 +225,7 @@ struct SiteValues {
 
 impl Site {
     fn new(template: ast::Expr, operands: Vec<Expr>, assigned: Option<FieldType>) -> Site {
-        Site { template, operands, assigned, bound: Expr::null(), integer_arguments: Vec::new(), first: None }
+        Site { template, operands, assigned, bound: Expr::null(), plain: None, first: None }
     }
 
     /// Binds the site, and appends the contents of its slots to `values`, whose first element is that of the
@@ -219,19 +246,9 @@ impl Site {
         slots.replace(&mut bound, false).map(|()| bound)
     }
 
-    /// Appends the contents of the slots if the site has `integer_arguments` and they are all plain integers.
-    fn copy_integers(
-        &self,
-        ShapedText { shape, text }: ShapedText<'_>,
-        values: &mut Vec<Datum>,
-    ) -> Option<()> {
-        for &argument in &self.integer_arguments {
-            let count = shape.arguments[argument].literal_count();
-            for element in 0..list_capacity(count) {
-                values.push(Datum::Int(shape.integer(text, argument, element.min(count - 1))?));
-            }
-        }
-        (!self.integer_arguments.is_empty()).then_some(())
+    /// Appends the contents of the slots if all literals are plain.
+    fn copy_plain(&self, text: ShapedText<'_>, values: &mut Vec<Datum>) -> Option<()> {
+        self.plain.as_ref()?.copy(text.shape, text.text, values)
     }
 
     /// Appends the contents of the slots if the literals are those that the plan was built with, as they always are
@@ -240,22 +257,6 @@ impl Site {
         let first = self.first.as_ref()?;
         let is_same = first.arguments.iter().all(|(argument, first)| **first == *text.argument(*argument));
         is_same.then(|| values.extend_from_slice(&first.values))
-    }
-
-    fn find_integer_arguments(&self) -> Vec<usize> {
-        let is_integer =
-            |ty: &FieldType| ty.family() == Family::Int && !matches!(ty.tp, MysqlType::Year | MysqlType::Bit);
-        let is_comparison = match &self.template {
-            ast::Expr::Binary { op, .. } => op.is_comparison(),
-            template => matches!(template, ast::Expr::Between { .. } | ast::Expr::InList { .. }),
-        };
-        let operands = self.template.children();
-        let arguments: Vec<usize> =
-            operands.iter().filter_map(|operand| Some(position(operand)?.argument.into())).collect();
-        let applies = is_comparison
-            && arguments.len() + 1 == operands.len()
-            && matches!(&self.operands[..], [Expr::Column { field_type, .. }] if is_integer(field_type));
-        if applies { arguments } else { Vec::new() }
     }
 }
 
@@ -276,6 +277,14 @@ impl Slots<'_> {
             "and" | "or" | "not" => args.iter_mut().try_for_each(|arg| self.replace_operands(arg, is_padded)),
             "+" | "-" | "*" | "/" => args.iter_mut().try_for_each(|arg| self.replace(arg, true)),
             _ if is_site_function(name) => args.iter_mut().try_for_each(|arg| self.replace(arg, false)),
+            _ if name == "case" || VALUE_FUNCTIONS.contains(&name) => {
+                omit_length(&mut call.field_type, true);
+                args.iter_mut().try_for_each(|arg| match arg.function_name() {
+                    // `CASE operand WHEN value` is bound to equalities.
+                    Some("=") => self.replace_operands(arg, false),
+                    _ => self.replace(arg, true),
+                })
+            }
             "like" => args.iter_mut().take(2).try_for_each(|arg| self.replace(arg, false)),
             "=" | "<=>" | "<>" | "<" | "<=" | ">" | ">=" | "in" => {
                 if name == "in" && is_padded {
@@ -299,12 +308,7 @@ impl Slots<'_> {
             _ => return Some(()),
         };
         field_type.not_null = !value.is_null();
-        field_type.flen = match field_type.family() {
-            Family::Int if field_type.tp == MysqlType::LongLong => FieldType::bigint().flen,
-            Family::String => LENGTH_UNSPECIFIED,
-            Family::Decimal if !keeps_precision => field_type.flen.max(NARROW_DECIMAL_DIGITS),
-            _ => field_type.flen,
-        };
+        omit_length(&mut field_type, keeps_precision);
         *expr = Expr::Param { index: self.first + self.values.len(), field_type };
         self.values.push(value);
         Some(())
@@ -319,6 +323,16 @@ impl Slots<'_> {
         });
         is_known
     }
+}
+
+/// Removes the length of a value from its type, so that values of other lengths have the same type.
+fn omit_length(field_type: &mut FieldType, keeps_precision: bool) {
+    field_type.flen = match field_type.family() {
+        Family::Int if field_type.tp == MysqlType::LongLong => FieldType::bigint().flen,
+        Family::String => LENGTH_UNSPECIFIED,
+        Family::Decimal if !keeps_precision => field_type.flen.max(NARROW_DECIMAL_DIGITS),
+        _ => field_type.flen,
+    };
 }
 
 /// A number in a LIMIT clause, and the values for which the plan is used.
@@ -408,7 +422,7 @@ impl Substitution {
             match step {
                 Step::Site(site) => {
                     let start = values.len();
-                    if site.copy_integers(text, &mut values).is_none() {
+                    if site.copy_plain(text, &mut values).is_none() {
                         values.truncate(start);
                         site.copy_unchanged(text, &mut values).or_else(|| bind(site, &mut values))?;
                     }
@@ -504,6 +518,8 @@ pub(super) struct Recorder<'a> {
     lookups: RefCell<Vec<TableLookup>>,
     /// The column names that follow the text. Literals in other names are pinned.
     titles: Vec<Title>,
+    /// The arguments that `INSERT … SELECT` stores as they are.
+    inserted: Vec<usize>,
 }
 
 impl Recorder<'_> {
@@ -536,7 +552,10 @@ impl<'a> GenericStatement<'a> {
     ///
     /// Fails on invalid syntax.
     pub fn parse(text: ShapedText<'a>, params: usize) -> Result<GenericStatement<'a>> {
-        let (mut statement, is_in_title) = text.shape.parse(text.text)?;
+        let (mut statement, mut is_in_title) = text.shape.parse(text.text)?;
+        for argument in titles::inserted_literals(&statement) {
+            is_in_title[argument] = false;
+        }
         let rows = Self::take_rows(&mut statement, text);
         Ok(GenericStatement { text, statement, params, is_in_title, rows })
     }
@@ -604,6 +623,7 @@ impl<'a> GenericStatement<'a> {
             is_embedded: vec![false; self.is_in_title.len()],
             lookups: RefCell::default(),
             titles: Title::find_all(&self.statement, self.text.shape, self.text.text),
+            inserted: titles::inserted_literals(&self.statement),
         });
         let (body, found_rows_limit) = binder.bind_statement(&self.statement)?;
         let recorder =
@@ -615,6 +635,9 @@ impl<'a> GenericStatement<'a> {
             let is_renamed = recorder.titles.iter().any(|title| title.arguments.contains(&argument));
             *is_pinned &= (self.is_in_title[argument] && !is_renamed) || !(is_row || is_free);
         }
+        let reads_variables = recorder.steps.iter().any(|step| {
+            matches!(step, Step::Site(site) if site.template.any(&mut |part| matches!(part, ast::Expr::UserVar(_))))
+        });
         let recording = Recording {
             substitution: Substitution {
                 steps: recorder.steps,
@@ -625,7 +648,12 @@ impl<'a> GenericStatement<'a> {
             is_pinned,
             lookups: recorder.lookups.into_inner(),
         };
-        Ok((binder.finish(body, found_rows_limit), recording))
+        let bound = binder.finish(body, found_rows_limit);
+        // A slot is filled once, but a trigger or a stored function can assign the variable for each row.
+        if reads_variables && bound.properties.runs_programs {
+            ctx.statement.eval.state.mark_execution_dependent();
+        }
+        Ok((bound, recording))
     }
 }
 
@@ -661,16 +689,22 @@ impl Binder<'_> {
         if !self.records_sites() {
             return Ok(None);
         }
+        if let (Some(recorder), Some(literal)) = (&self.recorder, position(expr))
+            && recorder.inserted.contains(&usize::from(literal.argument))
+        {
+            // The column's type matters only for parameter markers.
+            return Ok(self.bind_assigned_site(expr, &FieldType::bigint()));
+        }
         let is_operator = match expr {
             E::Binary { op, .. } => op.is_comparison() || (names.in_assignment && params::is_arithmetic(*op)),
             E::Function(call) => {
-                is_site_function(&call.name.to_ascii_lowercase())
+                (is_site_function(&call.name.to_ascii_lowercase()) || self.is_vector_distance(call))
                     && call.schema.is_none()
                     && call.over.is_none()
             }
             _ => matches!(expr, E::Between { .. } | E::InList { .. } | E::Like { .. }),
         };
-        if !is_operator {
+        if !(is_operator || (names.in_assignment && is_value_site(expr))) {
             return Ok(None);
         }
         let children = expr.children();
@@ -707,20 +741,43 @@ impl Binder<'_> {
         for operand in others {
             operands.push(self.bind_expr(operand, names)?);
         }
+        let resolved = self.with_indexed_distance(expr, &operands, names);
+        let expr = resolved.as_ref().unwrap_or(expr);
         let template = site_template(expr, self.recorder.as_ref().map(|recorder| recorder.text));
-        let mut site = Site::new(template, operands, None);
-        site.integer_arguments = site.find_integer_arguments();
-        match self.record_site(site) {
-            Ok(bound) => Ok(Some(bound)),
+        // Later executions bind a site without the views, and so without the coercibility of their columns.
+        let needs_views = operands.iter().any(|operand| self.view_string(operand).is_some());
+        let site = Site::new(template, operands, None);
+        let recorded = if needs_views { Err(Box::new(site)) } else { self.record_site(site) };
+        match recorded {
+            Ok(bound) => Ok(Some(self.first_equal_distance(&bound).unwrap_or(bound))),
             // Binding an operand has effects, such as adding its subqueries, so it must not be bound twice.
             Err(site) => {
                 let mut binder = Binder::new(self.ctx, 0);
                 binder.site_operands = &site.operands;
+                binder.view_strings.clone_from(&self.view_strings);
                 let bound = binder.bind_expr(&site_template(expr, None), names)?;
                 positions(&site.template).into_iter().for_each(|position| self.pin(Some(position)));
                 Ok(Some(bound))
             }
         }
+    }
+
+    /// Returns the first site that computes the same vector distance as `bound`. The optimizer can tell that a
+    /// condition or a column is the sort key only if they have the same slot.
+    fn first_equal_distance(&mut self, bound: &Expr) -> Option<Expr> {
+        let name = bound.function_name().filter(|name| is_distance(name))?;
+        let calls = self.recorder.as_ref()?.steps.iter().filter_map(|step| match step {
+            Step::Site(site) if site.bound.function_name() == Some(name) => Some(site.bound.clone()),
+            _ => None,
+        });
+        let calls: Vec<Expr> = calls.collect();
+        calls.into_iter().find(|call| match (call.args(), bound.args()) {
+            ([a, b], [c, d]) => {
+                (same_expr(a, c) && (same_expr(b, d) || self.assume_equal(b, d)))
+                    || (same_expr(b, d) && self.assume_equal(a, c))
+            }
+            _ => false,
+        })
     }
 
     /// Binds an assigned constant as a site of a generic plan. Returns `None` if it is not one.
@@ -758,10 +815,11 @@ impl Binder<'_> {
             recorder.values.truncate(start);
             return Err(site);
         };
-        let mut integers = Vec::new();
-        if site.copy_integers(text, &mut integers).is_none() || integers != recorder.values[start..] {
-            site.integer_arguments.clear();
-        }
+        let argument_of = |literal: &ast::Expr| Some(usize::from(position(literal)?.argument));
+        site.plain = PlainLiterals::find(&site.template, &site.operands, eval, argument_of).filter(|plain| {
+            let mut copied = Vec::new();
+            plain.copy(text.shape, text.text, &mut copied).is_some() && copied == recorder.values[start..]
+        });
         if !is_dependent {
             let arguments = positions.iter().map(|position| usize::from(position.argument));
             let arguments = arguments.map(|argument| (argument, text.argument(argument).into())).collect();
@@ -869,6 +927,11 @@ fn site_template(expr: &ast::Expr, text: Option<ShapedText<'_>>) -> ast::Expr {
             template.args = call.args.iter().map(operand).collect();
             E::Function(template)
         }
+        E::Case { operand: value, whens, else_ } => E::Case {
+            operand: value.as_deref().map(|value| operand(value).into()),
+            whens: whens.iter().map(|(when, then)| (operand(when), operand(then))).collect(),
+            else_: else_.as_deref().map(|else_| operand(else_).into()),
+        },
         other => other.clone(),
     }
 }

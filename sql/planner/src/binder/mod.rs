@@ -17,6 +17,7 @@ mod json;
 mod metadata;
 mod params;
 mod partition;
+mod plain_literals;
 mod query;
 mod resolved_names;
 mod scope;
@@ -24,6 +25,7 @@ mod titles;
 mod types;
 mod uses;
 mod view;
+mod view_coercibility;
 
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
@@ -35,7 +37,7 @@ use rutile_expr::types::{Collation, Datum, FieldType};
 use crate::context::StatementContext;
 use crate::optimizer;
 use crate::plan::logical::{
-    BoundStatement, LimitClause, LockClause, LogicalCte, LogicalPlan, LogicalStatement, LogicalSubquery,
+    BoundStatement, LimitClause, LogicalCte, LogicalPlan, LogicalStatement, LogicalSubquery,
 };
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 use crate::plan::{ExplainPlan, Format, PhysicalPlan, Plan, PlanBody, PlanProperties};
@@ -241,10 +243,10 @@ pub(crate) struct Binder<'a> {
     is_dml: bool,
     /// Whether the ORDER BY of the next query block has no effect, so that its keys only need valid names.
     ignores_order: bool,
+    /// Whether the next query block is that of an EXISTS without HAVING, whose select list need not be grouped.
+    ignores_columns: bool,
     /// The columns inside ANY_VALUE, which SELECT DISTINCT may sort by.
     any_value_columns: HashSet<ColumnId>,
-    /// The lock on tables that the statement only reads and that no locking clause names.
-    implicit_lock: Option<LockClause>,
     /// The tables of the FROM clause being bound that a locking clause can name.
     lockable: Vec<query::locking::LockableTable>,
     /// The `lockable` tables of the query block that was completed last.
@@ -258,6 +260,8 @@ pub(crate) struct Binder<'a> {
     views: Vec<TableId>,
     /// A view that is being redefined; names do not resolve to it.
     redefined_view: Option<TableId>,
+    /// The definitions of view columns that do not have the coercibility of a table column.
+    view_strings: HashMap<ColumnId, view_coercibility::ViewString>,
     /// The collation of literals in a view's query.
     literal_collation: Option<Collation>,
     /// Records name resolution results, if the caller requested them.
@@ -318,8 +322,8 @@ impl<'a> Binder<'a> {
             target_privileges: &[],
             is_dml: false,
             ignores_order: false,
+            ignores_columns: false,
             any_value_columns: HashSet::new(),
-            implicit_lock: None,
             lockable: Vec::new(),
             block_tables: Vec::new(),
             depth: 0,
@@ -327,6 +331,7 @@ impl<'a> Binder<'a> {
             cte_heights: Vec::new(),
             views: Vec::new(),
             redefined_view: None,
+            view_strings: HashMap::new(),
             literal_collation: None,
             resolved_names: None,
             view_targets: view::ViewTargets::default(),
@@ -351,7 +356,7 @@ impl<'a> Binder<'a> {
                 | ast::Statement::LoadData(_)
         );
         self.properties.writes = self.is_dml;
-        self.implicit_lock = query::locking::implicit_lock(statement, &self.ctx.statement.txn);
+        self.properties.implicit_lock = query::locking::implicit_lock(statement, &self.ctx.statement.txn);
         statement.for_each_assigned_variable(&mut |name| {
             self.assigned_variables.insert(name.to_lowercase());
         });

@@ -73,6 +73,30 @@ fn is_named_by_text(expr: &ast::Expr) -> bool {
     }
 }
 
+/// Returns the arguments that are items of the select list of `INSERT … SELECT`, if nothing can refer to their names.
+pub(super) fn inserted_literals(statement: &ast::Statement) -> Vec<usize> {
+    let ast::Statement::Insert(insert) = statement else { return Vec::new() };
+    let ast::InsertSource::Query(query) = &insert.source else { return Vec::new() };
+    let ast::SetExpr::Select(select) = &query.body else { return Vec::new() };
+    let has_subquery = |item: &ast::SelectItem| match item {
+        ast::SelectItem::Expr { expr, .. } => expr.any(&mut |part| part.is_subquery()),
+        _ => false,
+    };
+    if select.distinct
+        || !(query.order_by.is_empty() && select.group_by.is_empty() && select.having.is_none())
+        || select.items.iter().any(has_subquery)
+    {
+        return Vec::new();
+    }
+    let arguments = select.items.iter().filter_map(|item| match item {
+        ast::SelectItem::Expr { expr: ast::Expr::Literal(_, Some(position)), .. } => {
+            Some(usize::from(position.argument))
+        }
+        _ => None,
+    });
+    arguments.collect()
+}
+
 /// Returns whether all `titles` are the same in `text`.
 pub(super) fn are_unchanged(titles: &[Title], shape: &Shape, text: &[u8]) -> bool {
     titles.iter().all(|title| title.name_in(shape, text) == Some(title.name.as_str()))

@@ -115,7 +115,7 @@ pub fn choose(scan: &LogicalScan, order: &[SortKey], wanted: Option<f64>) -> Acc
             None => path.rows.min(matching),
             Some(_) => path.rows,
         };
-        path.cost = read_cost(scan, path, read) + sorted * sorted.max(2.0).log2() * 0.1;
+        path.cost = read_cost(scan, path, read) + sort_cost(sorted);
     }
     let best = if scan.lock.is_some() {
         locking::path::choose(scan, &paths, order, wanted)
@@ -166,6 +166,11 @@ fn read_cost(scan: &LogicalScan, path: &AccessPath, rows: f64) -> f64 {
     let reads_all = rows >= path.rows && scan.lock.is_none();
     let uncached = if reads_all { (rows - CACHED_LOOKUPS_MAX).max(0.0) } else { 0.0 };
     1.0 + (rows + uncached * (UNCACHED_LOOKUP_FACTOR - 1.0)) * per_row
+}
+
+/// Returns the cost of sorting `rows` rows.
+pub fn sort_cost(rows: f64) -> f64 {
+    rows * rows.max(2.0).log2() * 0.1
 }
 
 /// Returns the factor by which a seek in a table costs more, relative to a scanned row, than in a small one.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use rutile_expr::Expr;
 use rutile_expr::types::field_type::Family;
 
-use super::access_path::{AccessPath, covers, ordering_columns, seek_penalty, usable_indexes};
+use super::access_path::{AccessPath, covers, ordering_columns, seek_penalty, sort_cost, usable_indexes};
 use super::ranges::{KeyColumn, KeyMatch, count_ranges, match_key};
 use crate::plan::exprs::column_id;
 use crate::plan::logical::{LogicalPlan, LogicalScan};
@@ -74,8 +74,14 @@ impl Groups {
     }
 }
 
-/// Returns the cheapest skip scan, or loose index scan for `groups`, if it costs less than `cost_max`.
-pub fn choose(scan: &LogicalScan, groups: Option<&Groups>, cost_max: f64) -> Option<AccessPath> {
+/// Returns the cheapest skip scan, or loose index scan for `groups`, if it costs less than `cost_max`. If
+/// `is_sorted`, the cost includes that of sorting the rows.
+pub fn choose(
+    scan: &LogicalScan,
+    groups: Option<&Groups>,
+    is_sorted: bool,
+    cost_max: f64,
+) -> Option<AccessPath> {
     if cost_max <= 2.0 * SEEK_COST || scan.lock.is_some() || scan.stats.is_pseudo() {
         return None;
     }
@@ -96,6 +102,9 @@ pub fn choose(scan: &LogicalScan, groups: Option<&Groups>, cost_max: f64) -> Opt
                 .filter_map(|length| candidate.skip_scan(length)),
         );
     }
+    for path in paths.iter_mut().filter(|_| is_sorted) {
+        path.cost += sort_cost(path.rows.min(scan.rows()));
+    }
     paths.into_iter().filter(|path| path.cost < cost_max).min_by(|a, b| a.cost.total_cmp(&b.cost))
 }
 
@@ -110,10 +119,13 @@ struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
-    /// Builds the skip scan over the first `prefix_len` columns, if the next one has a condition.
+    /// Builds the skip scan over the first `prefix_len` columns, if the next one has a condition that the key's
+    /// own ranges cannot use.
     fn skip_scan(&self, prefix_len: usize) -> Option<AccessPath> {
         let suffix = match_key(&self.columns[prefix_len..], &self.scan.filters);
-        if suffix.conditions.is_full() {
+        if suffix.conditions.is_full()
+            || match_key(&self.columns, &self.scan.filters).conditions.columns.len() > prefix_len
+        {
             return None;
         }
         let read = SkipRead { columns: suffix.conditions.columns, rows: SkipRows::All };

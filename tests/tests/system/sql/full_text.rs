@@ -231,6 +231,7 @@ async fn cached_plans_serve_other_search_strings() -> Result<()> {
         "INSERT INTO s.docs VALUES (1, 'apple pie'), (2, 'apple apple'), (3, 'pear'), (4, 'fig')",
     )
     .await?;
+    super::plan_cache::wait_for_row_count(&mut conn, "s.docs").await?;
     for is_prepared in [false, true] {
         for (filter, order, expected, must_hit) in [
             ("apple", "apple", 2, false),

@@ -5,6 +5,17 @@ use anyhow::{Result, ensure};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row, Value};
 use rutile_tests::process::Playground;
+use rutile_tests::wait::until_async;
+
+/// Waits until the optimizer knows that a newly filled table is small. It learns that within a second, and then
+/// replaces the plans that assumed a large one.
+pub(super) async fn wait_for_row_count(conn: &mut Conn, table: &str) -> Result<()> {
+    until_async(&format!("the rows of {table} are counted"), async || {
+        let plan: Option<Row> = conn.query_first(format!("EXPLAIN SELECT * FROM {table}")).await?;
+        Ok(plan.and_then(|row| row.get::<u64, _>("rows")).is_some_and(|rows| rows < 100))
+    })
+    .await
+}
 
 /// Returns the rows as text, and whether the plan came from the cache.
 async fn query_cached(conn: &mut Conn, sql: &str) -> Result<(Vec<String>, bool)> {
@@ -39,6 +50,7 @@ async fn statements_differing_in_literals_share_a_plan() -> Result<()> {
     ] {
         conn.query_drop(sql).await?;
     }
+    wait_for_row_count(&mut conn, "t").await?;
     let points = query_three(
         &mut conn,
         ["SELECT c, u FROM t WHERE id=1", "SELECT c, u FROM t WHERE id=3", "SELECT c, u FROM t WHERE id=9"],
@@ -61,6 +73,18 @@ async fn statements_differing_in_literals_share_a_plan() -> Result<()> {
     let sums: Vec<&str> = ranges.iter().map(|(rows, _)| rows[0].as_str()).collect();
     ensure!(sums == ["'30'", "'30'", "NULL"] && ranges[2].1, "{ranges:?}");
 
+    conn.query_drop("CREATE TABLE e (id INT PRIMARY KEY, v VECTOR(1) NOT NULL, VECTOR INDEX (v))").await?;
+    conn.query_drop("INSERT INTO e SELECT id, VEC_FromText(CONCAT('[', id, ']')) FROM t").await?;
+    wait_for_row_count(&mut conn, "e").await?;
+    for search in [
+        "SELECT id FROM e ORDER BY VEC_DISTANCE(v, VEC_FromText('[$]')) LIMIT 1",
+        "SELECT id FROM e IGNORE INDEX (v) ORDER BY DISTANCE(v, '[$]', 'EUCLIDEAN') LIMIT 1",
+        "SELECT id FROM e WHERE VEC_L2_DISTANCE(v, '[$]') < 0.5 ORDER BY VEC_L2_DISTANCE(v, '[$]') LIMIT 1",
+    ] {
+        let nearest = query_three(&mut conn, ["1", "2", "3"].map(|id| search.replace('$', id))).await?;
+        ensure!(nearest[1].0 == ["'2'"] && nearest[2].0 == ["'3'"] && nearest[2].1, "{search}: {nearest:?}");
+    }
+
     // The literal's type and the LIMIT are part of the cache key.
     ensure!(query_cached(&mut conn, "SELECT c FROM t WHERE id='2'").await?.0 == ["'two'"]);
     ensure!(query_cached(&mut conn, "SELECT c FROM t WHERE id='2'").await?.0 == ["'two'"]);
@@ -75,6 +99,7 @@ async fn statements_differing_in_literals_share_a_plan() -> Result<()> {
     conn.query_drop("CREATE TABLE place (id INT PRIMARY KEY, p POINT NOT NULL SRID 0, SPATIAL KEY (p))")
         .await?;
     conn.query_drop("INSERT INTO place VALUES (1, POINT(1, 0)), (2, POINT(2, 0)), (3, POINT(3, 0))").await?;
+    wait_for_row_count(&mut conn, "place").await?;
     let near =
         |x| format!("SELECT id FROM place WHERE ST_Distance(p, ST_GeomFromText('POINT({x} 0)')) < 0.5");
     let places = query_three(&mut conn, [1, 2, 3].map(near)).await?;
@@ -184,6 +209,7 @@ async fn cached_plans_keep_the_meaning_of_literals() -> Result<()> {
          (3, NULL, NULL, NULL, NULL, NULL)",
     ];
     run_all(&mut cached, &setup).await?;
+    wait_for_row_count(&mut cached, "t").await?;
     run_all(&mut fresh, &["USE d", "SET rutile_text_plan_cache = OFF"]).await?;
     let values = [
         "5",
@@ -204,6 +230,7 @@ async fn cached_plans_keep_the_meaning_of_literals() -> Result<()> {
         "SELECT id FROM t WHERE n <= $ ORDER BY id",
         "SELECT id FROM t WHERE p = $ OR y = $ ORDER BY id",
         "SELECT id FROM t WHERE d >= $ ORDER BY id",
+        "SELECT id FROM t WHERE s = $ OR s IN ('a', $, 'b') ORDER BY id",
         "SELECT id FROM t WHERE n NOT IN (7, $, -1) ORDER BY id",
         "SELECT a.id, $ FROM t a JOIN t b ON b.id = a.id AND b.s LIKE $ ORDER BY 1",
         "SELECT (SELECT COUNT(*) FROM t WHERE n > $), 1 + /* $ */ 1",
@@ -243,6 +270,55 @@ async fn cached_plans_keep_the_meaning_of_literals() -> Result<()> {
     }
     let inserted: Vec<Option<i32>> = cached.query("SELECT n FROM t WHERE id > 5 ORDER BY id").await?;
     ensure!(is_hit && inserted == [None, Some(3), Some(-4), Some(5), Some(1)], "{is_hit} {inserted:?}");
+    drop((cached, fresh));
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn assigned_literals_share_a_plan() -> Result<()> {
+    let mut db = Playground::start()?;
+    let (mut cached, mut fresh) = (db.connect("").await?, db.connect("").await?);
+    for (conn, name) in [(&mut cached, "cached"), (&mut fresh, "fresh")] {
+        conn.query_drop(format!("CREATE DATABASE {name}")).await?;
+        conn.query_drop(format!("USE {name}")).await?;
+        let table = "CREATE TABLE t (id INT PRIMARY KEY, s TEXT, j JSON)";
+        run_all(conn, &[table, "INSERT INTO t VALUES (1, 'a', '{}'), (2, NULL, '{}')"]).await?;
+    }
+    wait_for_row_count(&mut cached, "t").await?;
+    fresh.query_drop("SET rutile_text_plan_cache = OFF").await?;
+    let values = ["'a'", "'bb'", "'ccc'", "'it''s'", r"'a\tb'", "'é'", "''", "7", "700", "70000"];
+    for template in [
+        "UPDATE t SET s = $ WHERE id = 1",
+        "UPDATE t SET s = CASE WHEN id = 1 THEN $ WHEN id = 2 THEN 'x' END WHERE id IN (1, 2)",
+        "UPDATE t SET s = CASE id WHEN 2 THEN $ ELSE s END",
+        "UPDATE t SET s = CONCAT(IFNULL(s, ''), $), j = JSON_SET(j, '$.k', $)",
+        "REPLACE INTO t (id, s) SELECT id + 2, $ FROM t WHERE id = 1",
+    ] {
+        for (number, value) in values.into_iter().enumerate() {
+            let sql = template.replace(" $", &format!(" {value}"));
+            let is_hit = query_cached(&mut cached, &sql).await?.1;
+            ensure!(is_hit || number != 2, "{sql} is planned again");
+            fresh.query_drop(&sql).await?;
+            let all = "SELECT * FROM t ORDER BY id";
+            let (actual, expected) =
+                (query_cached(&mut cached, all).await?, query_cached(&mut fresh, all).await?);
+            ensure!(actual.0 == expected.0, "{sql}: {actual:?} instead of {expected:?}");
+        }
+    }
+    cached.query_drop("CREATE TRIGGER counter BEFORE UPDATE ON t FOR EACH ROW SET @n = @n + 1").await?;
+    for _ in 0..3 {
+        run_all(&mut cached, &["SET @n = 1", "UPDATE t SET s = CONCAT(id, ':', @n)"]).await?;
+        let (rows, _) = query_cached(&mut cached, "SELECT s FROM t ORDER BY id").await?;
+        ensure!(rows == ["'1:1'", "'2:2'", "'3:3'"], "{rows:?}");
+    }
+    // INTO must not take the point get fast path, which returns the row.
+    for (number, id) in [1, 2, 1, 2, 1].into_iter().enumerate() {
+        let text = query_cached(&mut cached, &format!("SELECT id INTO @a FROM t WHERE id = {id}")).await?;
+        ensure!(text == (Vec::new(), number > 1), "{text:?}");
+        cached.exec_drop("SELECT id INTO @b FROM t WHERE id = ?", (id,)).await?;
+        let assigned: Option<(i32, i32)> = cached.query_first("SELECT @a, @b").await?;
+        ensure!(assigned == Some((id, id)), "{assigned:?}");
+    }
     drop((cached, fresh));
     db.stop()
 }

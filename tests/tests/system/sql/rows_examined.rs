@@ -72,6 +72,10 @@ async fn selective_queries_do_not_scan_their_tables() -> Result<()> {
         let examined = total - before;
         ensure!((1..=EXAMINED_ROWS_MAX).contains(&examined), "{query} examined {examined} rows");
     }
+    // A skip scan would read the same rows, but not in the coprocessor.
+    let sorted = "EXPLAIN FORMAT=ROW SELECT at FROM r WHERE sensor IN (0, 1, 2) AND at > 5 ORDER BY val";
+    let plan = format!("{:?}", conn.query::<(String, String, String, String, String), _>(sorted).await?);
+    ensure!(!plan.contains("skip by"), "{plan}");
     drop(conn);
     db.stop()
 }

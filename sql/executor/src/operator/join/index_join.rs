@@ -130,7 +130,16 @@ fn inner_key(inner: &PhysicalPlan) -> Option<&Arc<IndexInfo>> {
 
 /// Returns whether each outer row has at most one inner row.
 fn has_unique_inner(node: &IndexJoin) -> bool {
-    inner_key(&node.inner).is_some_and(|key| key.unique && key.columns.len() == node.keys.len())
+    group_columns(&node.inner) == Some(node.keys.len())
+        || inner_key(&node.inner).is_some_and(|key| key.unique && key.columns.len() == node.keys.len())
+}
+
+/// Returns the number of grouping columns if the inner side aggregates. They include the lookup keys.
+fn group_columns(inner: &PhysicalPlan) -> Option<usize> {
+    match &inner.node {
+        PhysicalNode::Aggregate(aggregate) => Some(aggregate.group.len()),
+        _ => group_columns(inner.inputs().into_iter().next()?),
+    }
 }
 
 /// Returns whether every inner row that is found for an outer row joins with it.

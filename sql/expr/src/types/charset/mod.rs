@@ -172,7 +172,8 @@ impl Charset {
     }
 
     /// Returns true if ASCII characters are encoded as the same single bytes.
-    fn is_ascii_compatible(self) -> bool {
+    #[must_use]
+    pub fn is_ascii_compatible(self) -> bool {
         // Shift-JIS has a yen sign in place of the backslash.
         self.char_bytes_min() == 1 && !matches!(self, Charset::Swe7 | Charset::Sjis)
     }

@@ -491,7 +491,7 @@ fn plan_scan(scan: &LogicalScan, required: &RequiredProperties) -> Result<(Physi
     // A skip scan provides no order, but the few rows of a loose index scan are cheap to sort.
     let may_skip = (!path.ordered || required.groups.is_some()) && scan.search.is_none();
     let path = may_skip
-        .then(|| skip_scan::choose(scan, required.groups.as_ref(), path.cost))
+        .then(|| skip_scan::choose(scan, required.groups.as_ref(), !required.order.is_empty(), path.cost))
         .flatten()
         .unwrap_or(path);
     plan_reader(scan, access, path, required)
