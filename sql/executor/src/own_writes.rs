@@ -21,8 +21,9 @@ use rutile_planner::plan::Plan;
 
 /// Returns the transaction if a query needs [`reconcile_indexes`] before it reads.
 pub(crate) fn needing_reconciliation<'a>(plan: &Plan, ctx: &'a StatementContext) -> Option<&'a Transaction> {
-    // A statement that writes reads only the newest data.
-    let txn = ctx.txn.active_transaction().filter(|_| !plan.properties.writes)?;
+    // A statement that writes reads only the newest data, unless it belongs to a function that a query has called.
+    let reads_snapshot = !plan.properties.writes || plan.properties.implicit_lock.is_none();
+    let txn = ctx.txn.active_transaction().filter(|_| reads_snapshot)?;
     (txn.is_ahead_of_snapshot() && txn.is_dirty()).then_some(txn)
 }
 

@@ -22,6 +22,7 @@
 pub mod authorize;
 pub(crate) mod baseline;
 pub mod binlog;
+mod deferral;
 mod frame;
 mod plan_counters;
 pub mod planning;
@@ -61,6 +62,7 @@ use rutile_planner::binder::{bind_all_rules, is_aggregate};
 use rutile_planner::context::{
     IsolationLevel, LocalFiles, MetadataLockRequest, Output, ResultRows, StatementContext, StatementTxn,
 };
+use rutile_planner::plan::logical::LockClause;
 use rutile_planner::plan::{Plan, PlanBody, PlanProperties, SchemaRef};
 
 /// Maximum number of attempts for a statement that conflicts with other transactions.
@@ -261,7 +263,7 @@ impl Runner<'_> {
         Ok(rows)
     }
 
-    /// Runs the pipeline until an attempt succeeds or fails for good.
+    /// Runs the pipeline until an attempt succeeds or fails with an error that is not retried.
     async fn run_source(
         &mut self,
         source: Source<'_>,
@@ -298,6 +300,9 @@ impl Runner<'_> {
                 let plan = self.plan(source, request, &mut ctx);
                 let properties =
                     plan.as_ref().map_or_else(|_| PlanProperties::default(), |plan| plan.properties);
+                let may_defer_locks = self.txn.open.is_none()
+                    && attempts == 1
+                    && plan.as_ref().is_ok_and(|plan| deferral::is_allowed(plan, &ctx.schema));
                 if properties.runs_programs {
                     if self.txn.open.is_none() && !source.may_use_tables() && attempts == 1 {
                         self.txn.open_implicitly(&self.frame.settings());
@@ -306,10 +311,8 @@ impl Runner<'_> {
                     let open = self
                         .txn
                         .open
-                        .get_or_insert_with(|| OpenTransaction::for_statement(autocommit.0, autocommit.1));
+                        .get_or_insert_with(|| OpenTransaction::for_statement(autocommit, may_defer_locks));
                     open.pin(&self.frame.instance().catalog, &pin.schema, self.frame.state.connection.id);
-                    let nest = |plan| Arc::clone(&self.frame.programs).nest(self.frame, self.txn, plan, &ctx);
-                    ctx.programs = plan.as_ref().ok().map(nest);
                 }
                 let first_attempt = plan.as_ref().ok().filter(|_| self.txn.open.is_none() && attempts == 1);
                 let mut is_optimistic = first_attempt.is_some_and(|plan| starts_optimistic(plan, &ctx));
@@ -320,12 +323,19 @@ impl Runner<'_> {
                 {
                     (is_optimistic, is_contended) = (false, true);
                 }
-                let defers_locks =
-                    !is_contended && first_attempt.is_some_and(|plan| may_defer_write_locks(plan));
                 ctx.txn = self
                     .statement_txn(properties, is_optimistic, autocommit)
-                    .deferring_write_locks(defers_locks)
+                    .deferring_write_locks(may_defer_locks && !is_contended)
                     .pipelined(is_contended);
+                if properties.runs_programs {
+                    // A query without tables is planned before it opens the session's transaction.
+                    let locks_reads =
+                        ctx.txn.locks_reads() && self.txn.scope() == Some(TransactionScope::Session);
+                    ctx.txn
+                        .share_reads(properties.implicit_lock.or(locks_reads.then_some(LockClause::SHARED)));
+                    let nest = |plan| Arc::clone(&self.frame.programs).nest(self.frame, self.txn, plan, &ctx);
+                    ctx.programs = plan.as_ref().ok().map(nest);
+                }
                 if let Some((table, ids)) = reserved_ids.take() {
                     ctx.effects.reserve_ids(table, ids);
                 }
@@ -488,11 +498,17 @@ impl Runner<'_> {
         authorize::authorize(&plan, self.frame, self.txn)?;
         if let Some(open) = &mut self.txn.open {
             if plan.properties.writes || plan.properties.locks_rows || plan.properties.runs_programs {
-                self.frame.statement.savepoint =
-                    Some(Box::pin(open.begin_statement(&self.frame.client)).await?);
+                self.frame.statement.savepoint = Some(open.begin_statement(&self.frame.client).await?);
+            }
+            if self.frame.invocation.is_some() && !deferral::may_continue(&plan) {
+                open.take_deferred_locks().await?;
             }
             if matches!(plan.body, PlanBody::Query(_)) {
                 open.check_readable(plan.tables())?;
+            } else if plan.properties.writes
+                && ctx.txn.effective_lock(plan.properties.implicit_lock).is_none()
+            {
+                open.check_readable(plan.uses.iter().filter(|used| !used.writes).map(|used| &used.table))?;
             }
             open.activity.add(&plan);
         }
@@ -604,7 +620,7 @@ impl Runner<'_> {
             // The transaction stalled until its locks expired and others rolled them back. The client handles
             // this like a deadlock.
             Err(rutile_client::Error::WriteConflict { .. } | rutile_client::Error::Aborted { .. })
-                if open.is_pessimistic() =>
+                if open.is_pessimistic() && !open.defers_write_locks() =>
             {
                 Err(Error::Deadlock)
             }
@@ -809,17 +825,6 @@ fn starts_optimistic(plan: &Plan, ctx: &StatementContext) -> bool {
         && plan.changed_tables().any(|table| !ctx.schema.referrers(table.id).is_empty());
     let PlanProperties { addressed_by_key, locks_rows, may_block, .. } = plan.properties;
     addressed_by_key && !locks_rows && !may_block && !searches_children
-}
-
-/// Returns whether the first attempt of an autocommit statement may leave its writes unlocked until it commits or
-/// waits. Running it twice must not be noticeable.
-fn may_defer_write_locks(plan: &Plan) -> bool {
-    let is_repeatable = match &plan.body {
-        PlanBody::Insert(insert) => !matches!(insert.source, rutile_planner::plan::InsertSource::File(_)),
-        PlanBody::Update(_) | PlanBody::Delete(_) => true,
-        _ => false,
-    };
-    is_repeatable && !plan.properties.may_block
 }
 
 /// Returns whether a statement that failed with `error` is run again. The client has seen nothing of it.

@@ -22,8 +22,12 @@ use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_catalog::statistics::TableDelta;
 use rutile_error::{Error, Result};
 use rutile_executor::writer::duplicate_key_error;
-use rutile_planner::context::{IsolationLevel, StatementTxn};
+use rutile_planner::context::{IsolationLevel, SharedReads, StatementTxn};
 use rutile_planner::plan::Plan;
+
+/// Number of writes after which a statement with stored functions or triggers may defer its write locks. A smaller
+/// statement would gain little, and a second attempt leaves gaps in the AUTO_INCREMENT values of its programs.
+const WRITES_BEFORE_DEFERRAL: usize = 256;
 
 /// The transactional state of a session, which all of its frames share.
 #[derive(Default)]
@@ -37,6 +41,8 @@ pub struct TransactionState {
     pub xa: Option<XaBranch>,
     /// The locks of LOCK TABLES or FLUSH TABLES WITH READ LOCK.
     pub locked_tables: Option<LockedTables>,
+    /// The holder of the lock of LOCK INSTANCE FOR BACKUP.
+    pub backup_lock: Option<LockHolder>,
     /// The result of a commit is unknown. The connection must be closed, so that the client does not assume a
     /// rollback.
     pub is_undetermined: bool,
@@ -46,12 +52,13 @@ pub struct TransactionState {
 
 impl TransactionState {
     /// Returns the state for a stored function or trigger, which shares the open transaction. It may use tables that
-    /// LOCK TABLES has not named.
-    pub fn nested(&self) -> TransactionState {
+    /// LOCK TABLES has not named. `invoker` is the transaction of the invoking statement.
+    pub fn nested(&self, invoker: &StatementTxn) -> TransactionState {
         let open = self.open.as_ref().map(|outer| OpenTransaction {
             cell: Arc::clone(&outer.cell),
             options: outer.options.clone(),
             scope: TransactionScope::Nested,
+            shared_reads: invoker.shared_reads(),
             schema: outer.schema.clone(),
             historical_schema: outer.historical_schema.clone(),
             // No savepoint of a program may release the locks of the whole transaction.
@@ -156,6 +163,8 @@ pub struct OpenTransaction {
     /// True if the transaction was started with BEGIN, false if it was opened because autocommit is off.
     explicit: bool,
     scope: TransactionScope,
+    /// In a nested session, the snapshot and the implicit lock of the outermost statement.
+    shared_reads: Option<Arc<SharedReads>>,
     /// The transaction's view of the schema, set by its first statement. Nested sessions share it.
     schema: Option<Arc<TransactionSchema>>,
     /// Number of times this server's schema lease had lapsed when the first statement started.
@@ -192,6 +201,7 @@ impl OpenTransaction {
             read_only,
             explicit,
             scope: TransactionScope::Session,
+            shared_reads: None,
             schema: None,
             lease_lapses: 0,
             historical_schema: None,
@@ -205,11 +215,15 @@ impl OpenTransaction {
     }
 
     /// Creates the transaction of an autocommit statement that may run stored functions or triggers.
-    pub fn for_statement(isolation: IsolationLevel, read_only: bool) -> OpenTransaction {
-        OpenTransaction {
-            scope: TransactionScope::Statement,
-            ..OpenTransaction::new(false, isolation, read_only, false)
-        }
+    pub fn for_statement(
+        (isolation, read_only): (IsolationLevel, bool),
+        defers_write_locks: bool,
+    ) -> OpenTransaction {
+        let mut open = OpenTransaction::new(false, isolation, read_only, false);
+        open.scope = TransactionScope::Statement;
+        open.options.defers_write_locks = defers_write_locks;
+        open.options.writes_before_deferral = WRITES_BEFORE_DEFERRAL;
+        open
     }
 
     /// Returns to the invoking statement, which began at `statement_start`, and forgets the program's savepoints.
@@ -273,23 +287,25 @@ impl OpenTransaction {
     }
 
     /// Rejects tables that were created or rebuilt after the transaction's snapshot, in which they would
-    /// appear empty.
+    /// appear empty. Under READ COMMITTED, a stored function or trigger reads them from a new snapshot instead.
     ///
     /// # Errors
     ///
     /// Fails with `TableDefinitionChanged` for such a table.
     pub fn check_readable<'a>(&self, mut tables: impl Iterator<Item = &'a Arc<TableInfo>>) -> Result<()> {
-        if !self.has_snapshot() || self.historical_schema.is_some() {
+        let renewable =
+            self.shared_reads.as_deref().filter(|_| self.isolation == IsolationLevel::ReadCommitted);
+        if (renewable.is_none() && !self.has_snapshot()) || self.historical_schema.is_some() {
             return Ok(());
         }
         let Some(schema) = self.schema.as_deref().map(TransactionSchema::snapshot_schema) else {
             return Ok(());
         };
         let is_base_table = |table: &TableInfo| table.kind == TableKind::Base && !table.id.is_temporary();
-        match tables.any(|table| is_base_table(table) && schema.table_by_id(table.id).is_none()) {
-            true => Err(Error::TableDefinitionChanged),
-            false => Ok(()),
+        if tables.any(|table| is_base_table(table) && schema.table_by_id(table.id).is_none()) {
+            renewable.ok_or(Error::TableDefinitionChanged)?.discard_snapshot();
         }
+        Ok(())
     }
 
     /// Returns whether the transaction holds metadata locks.
@@ -365,6 +381,23 @@ impl OpenTransaction {
         self.options.mode == TxnMode::Pessimistic
     }
 
+    /// Returns whether [write locks are deferred](TxnOptions::defers_write_locks).
+    pub fn defers_write_locks(&self) -> bool {
+        self.started_transaction().is_some_and(Transaction::defers_write_locks)
+    }
+
+    /// Takes the write locks that were deferred, and defers no more.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `WriteConflict` if a written key is locked or a duplicate.
+    pub async fn take_deferred_locks(&self) -> Result<()> {
+        match self.started_transaction().filter(|_| self.options.defers_write_locks) {
+            Some(txn) => Ok(txn.take_deferred_locks().await?),
+            None => Ok(()),
+        }
+    }
+
     /// Returns the transaction that AND CHAIN starts, with the same characteristics.
     pub fn chained(&self) -> OpenTransaction {
         let optimistic = self.options.mode == TxnMode::Optimistic;
@@ -380,10 +413,14 @@ impl OpenTransaction {
     pub fn statement(&self, client: &Client, writes: bool) -> StatementTxn {
         let (cell, options) = (Arc::clone(&self.cell), self.options.clone());
         StatementTxn::explicit(client.clone(), cell, options, self.isolation, self.read_only, writes)
+            .with_shared_reads(self.shared_reads.clone())
     }
 
     async fn transaction(&self, client: &Client) -> Result<&Transaction> {
-        self.cell.get_or_try_init(|| async { Ok(client.begin(self.options.clone()).await?) }).await
+        if let Some(txn) = self.cell.get() {
+            return Ok(txn);
+        }
+        Box::pin(self.cell.get_or_try_init(|| async { Ok(client.begin(self.options.clone()).await?) })).await
     }
 
     /// Takes the snapshot immediately, for WITH CONSISTENT SNAPSHOT.

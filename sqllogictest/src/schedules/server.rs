@@ -147,6 +147,7 @@ impl Server {
         let is_free = |database: &Database| database.schema == schema && database.free_from <= self.schedules;
         if let Some(index) = self.databases.iter().position(is_free) {
             self.current = index;
+            self.databases[index].free_from = usize::MAX;
             return Ok(());
         }
         self.current = self.databases.len();

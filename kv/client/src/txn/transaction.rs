@@ -53,6 +53,8 @@ pub struct TxnOptions {
     /// If a written key then turns out to be locked or a duplicate, or does so at commit, the transaction fails
     /// with `WriteConflict` without having waited. The caller should run it again without this option.
     pub defers_write_locks: bool,
+    /// The number of writes that are locked as usual before [`TxnOptions::defers_write_locks`] takes effect.
+    pub writes_before_deferral: usize,
     /// Whether a pessimistic transaction may lock and read keys whose previous commit is not durable yet, and lets
     /// others do so with its own one-phase commit. Successive writers of a key then share an fsync.
     ///
@@ -91,6 +93,8 @@ struct Inner {
     /// Whether the cluster had range locks when the transaction first needed to know.
     uses_range_locks: OnceLock<bool>,
     /// Whether [`TxnOptions::defers_write_locks`] still applies.
+    may_defer_write_locks: AtomicBool,
+    /// Whether write locks are being deferred now.
     defers_write_locks: AtomicBool,
     state: Mutex<TxnState>,
     /// Protects the start timestamp from GC until the transaction ends.
@@ -112,11 +116,11 @@ impl Transaction {
         let start = OnceCell::new_with(options.start_ts.map(|ts| (ts, Instant::now())));
         let lazy = options.lazy;
         let gc_guard = Mutex::new(options.start_ts.and_then(|ts| core.active_ts.register(ts)));
+        let may_defer = options.defers_write_locks && options.mode == TxnMode::Pessimistic;
         let inner = Inner {
             core,
-            defers_write_locks: AtomicBool::new(
-                options.defers_write_locks && options.mode == TxnMode::Pessimistic,
-            ),
+            may_defer_write_locks: AtomicBool::new(may_defer),
+            defers_write_locks: AtomicBool::new(may_defer && options.writes_before_deferral == 0),
             options,
             start,
             read_ts: OnceCell::new(),
@@ -190,8 +194,21 @@ impl Transaction {
         self.inner.defers_write_locks.load(Ordering::Relaxed) && self.uses_range_locks()
     }
 
-    /// Stops deferring write locks, and returns whether they were deferred.
+    /// Returns whether write locks are deferred now, or will be after [`TxnOptions::writes_before_deferral`] writes.
+    pub(crate) fn may_defer_write_locks(&self) -> bool {
+        self.inner.may_defer_write_locks.load(Ordering::Relaxed) && self.uses_range_locks()
+    }
+
+    /// Starts deferring write locks if that is allowed after this number of writes.
+    pub(crate) fn start_deferring(&self, writes: usize) {
+        if writes >= self.options().writes_before_deferral && self.may_defer_write_locks() {
+            self.inner.defers_write_locks.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Stops deferring write locks for good, and returns whether they were deferred.
     pub(crate) fn stop_deferring(&self) -> bool {
+        self.inner.may_defer_write_locks.store(false, Ordering::Relaxed);
         self.inner.defers_write_locks.swap(false, Ordering::Relaxed) && self.uses_range_locks()
     }
 
@@ -518,7 +535,7 @@ impl Transaction {
         let reads = ReadValidator::new(&owner.core, owner.start_ts, state.locks.unlocked_ranges());
         if state.buffer.is_empty() {
             let valid = match reads {
-                // Nobody can have relied on an autocommit statement's locks after its last read.
+                // No client can have relied on an autocommit statement's locks after its last read.
                 Some(reads) if self.options().autocommit => {
                     Box::pin(reads.run(state.locks.newest_commit_ts)).await
                 }

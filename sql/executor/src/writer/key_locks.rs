@@ -2,7 +2,7 @@
 //!
 //! InnoDB locks keys one at a time, and never holds a later key while it waits for an earlier one. To get the same
 //! result with few requests, a writer first locks the keys of many rows speculatively, without waiting. It then
-//! asks for them one by one, and gives back those that it has not reached before it waits for any other.
+//! uses them one by one, and releases those that it has not reached before it waits for any other.
 //!
 //! Some written keys are not known in advance, such as the index entries of a replaced row. They are locked before
 //! the writer takes its next key, as long as that costs few requests, and otherwise at the end of the chunk.
@@ -36,7 +36,7 @@ struct LockedKey {
     value: Option<Bytes>,
     /// Whether the lock was newly taken, rather than already held by the transaction.
     acquired: bool,
-    /// Whether the writer has yet to ask for the key.
+    /// Whether the writer has not used the key yet.
     speculative: bool,
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct KeyLocks<'a> {
     absent_parent: AbsentKey,
     /// Whether the keys of the next rows have been locked speculatively.
     prefetched: bool,
-    /// Whether that stopped at a key that another transaction has locked.
+    /// Whether speculative locking stopped at a key that another transaction has locked.
     blocked: bool,
     /// The deleted keys that a check has met since the writes were last locked. InnoDB makes their locks explicit.
     rechecked: Vec<Bytes>,
@@ -130,15 +130,17 @@ impl<'a> KeyLocks<'a> {
         is_blind: impl Fn(&[u8]) -> bool,
     ) -> Result<()> {
         self.prefetched = true;
-        keys.retain(|key| {
-            self.keys.get(key).is_none_or(|locked| locked.mode < mode)
-                && self.txn.buffered_write(key).is_none()
-        });
+        if keys.len() > 1 {
+            keys.retain(|key| {
+                self.keys.get(key).is_none_or(|locked| locked.mode < mode)
+                    && self.txn.buffered_write(key).is_none()
+            });
+        }
         if keys.len() < 2 {
             return Ok(());
         }
         let blind: Vec<bool> = keys.iter().map(|key| is_blind(key)).collect();
-        // A missing parent gets a gap lock only in its turn.
+        // A missing parent gets its gap lock only when its row is written.
         let mut options = self.options(mode);
         let omits_gaps = options.absent == AbsentKey::Gap;
         if omits_gaps {
@@ -153,7 +155,7 @@ impl<'a> KeyLocks<'a> {
         Ok(())
     }
 
-    /// Locks all of `keys` speculatively and without waiting, or else gives back what is speculative and returns false.
+    /// Locks all of `keys` speculatively and without waiting, or else releases the speculative locks and returns false.
     pub async fn prefetch_all(&mut self, mut keys: Vec<Bytes>, mode: KeyMode) -> Result<bool> {
         keys.retain(|key| self.txn.buffered_write(key).is_none());
         let locked = self.txn.try_lock_keys(keys.clone(), self.options(mode)).await?;
@@ -193,11 +195,20 @@ impl<'a> KeyLocks<'a> {
 
     /// Prepares for writing a key that need not be unique.
     pub async fn prepare_to_put(&mut self, key: &Bytes) -> Result<()> {
-        // Once the key is written, a speculative lock on it can no longer be given back.
+        // Once the key is written, a speculative lock on it can no longer be released.
         if self.keeps_order()
             && self.keys.get(key).is_some_and(|locked| locked.speculative)
             && self.txn.has_unlocked_writes()
         {
+            Box::pin(self.lock_earlier_writes()).await?;
+        }
+        Ok(())
+    }
+
+    /// Prepares for rejecting a row as a duplicate. InnoDB has changed the row's earlier entries by then, so it waits
+    /// for their locks even if IGNORE then undoes the changes.
+    pub async fn prepare_to_reject(&mut self) -> Result<()> {
+        if self.keeps_order() && self.txn.has_unlocked_writes() {
             Box::pin(self.lock_earlier_writes()).await?;
         }
         Ok(())
@@ -210,7 +221,7 @@ impl<'a> KeyLocks<'a> {
             && !self.txn.defers_write_locks()
     }
 
-    /// Locks the writes so far. The speculative locks are given back only if that has to wait.
+    /// Locks the writes so far. The speculative locks are released only if that has to wait.
     async fn lock_earlier_writes(&mut self) -> Result<()> {
         match self.txn.lock_writes(LockWait::NoWait).await {
             Err(rutile_client::Error::LockNoWait { .. }) => self.prepare_to_wait().await,
@@ -221,6 +232,7 @@ impl<'a> KeyLocks<'a> {
         }
     }
 
+    /// Locks a key that the transaction has not written, and returns its committed value.
     async fn request(&mut self, key: &Bytes, mode: KeyMode) -> Result<Option<Bytes>> {
         let (options, mut locked) = (self.options(mode), None);
         if !self.blocked && !self.keys.is_empty() {
@@ -231,7 +243,7 @@ impl<'a> KeyLocks<'a> {
             locked = self.txn.lock_keys(vec![key.clone()], options).await?.pop();
         }
         self.record(key.clone(), mode, locked.unwrap_or_default(), false)?;
-        Ok(self.value(key))
+        Ok(self.keys.get(key).and_then(|locked| locked.value.clone()))
     }
 
     /// Treats the write intent on a key as speculative again, because its row is not inserted after all.
@@ -251,7 +263,7 @@ impl<'a> KeyLocks<'a> {
         self.txn.buffered_write(key).unwrap_or_else(|| self.keys.get(key)?.value.clone())
     }
 
-    /// Gives back the speculative locks, and locks everything that has been written so far.
+    /// Releases the speculative locks, and locks everything that has been written so far.
     pub async fn prepare_to_wait(&mut self) -> Result<()> {
         self.release(|locked| locked.speculative).await?;
         self.lock_writes().await
@@ -270,7 +282,7 @@ impl<'a> KeyLocks<'a> {
         Ok(())
     }
 
-    /// Gives back the locks that were not needed, including the write intents of rows that were not inserted,
+    /// Releases the locks that were not needed, including the write intents of rows that were not inserted,
     /// and forgets all values.
     pub async fn release_unused(&mut self) -> Result<()> {
         self.release(|locked| locked.speculative || locked.value.is_none()).await?;

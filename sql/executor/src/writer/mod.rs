@@ -229,8 +229,8 @@ impl<'a> TableWriter<'a> {
         if self.references.has_parents() {
             Box::pin(self.prefetch_parents(rows.iter().map(|(row, _)| (row.as_slice(), None)).collect()))
                 .await?;
-            // An upgrade to an exclusive lock cannot be given back, so first wait for the next row's parents. A
-            // missing parent is reported in the row's turn.
+            // An upgrade to an exclusive lock cannot be undone, so first wait for the next row's parents. A
+            // missing parent is reported when its row is written.
             if let Some((row, _)) = rows.first().filter(|_| mode == KeyMode::Overwrite)
                 && let Err(error) = Box::pin(self.check_parents(row, None)).await
             {
@@ -240,7 +240,7 @@ impl<'a> TableWriter<'a> {
         let mut keys = Vec::new();
         if !self.is_checked_at_commit() {
             let only_unique = self.txn.mode() == TxnMode::Optimistic || self.txn.defers_write_locks();
-            // A row without a partition fails when its turn comes.
+            // A row without a partition fails when it is written.
             for (row, handle) in rows.iter().filter(|(row, _)| self.physical(row).is_ok()) {
                 self.push_keys(row, handle, only_unique, &mut keys)?;
             }
@@ -493,6 +493,7 @@ impl<'a> TableWriter<'a> {
                 result => return Ok(result?),
             }
         }
+        self.locks.prepare_to_reject().await?;
         Err(index::duplicate_entry_error(self.eval, self.table, index, row))
     }
 

@@ -29,7 +29,7 @@ pub use self::effects::{Effects, RowCounts};
 pub use self::local_file::{LocalFileReader, LocalFileRequest, LocalFiles};
 pub use self::programs::Programs;
 pub use self::sessions::{MetadataLockRequest, SessionInfo, TransactionProperties};
-pub use self::txn::{IsolationLevel, StatementTxn};
+pub use self::txn::{IsolationLevel, SharedReads, StatementTxn};
 use crate::plan::{Plan, SchemaRef};
 use rutile_catalog::Catalog;
 use rutile_catalog::metadata_lock::TransactionSchema;
@@ -204,6 +204,8 @@ pub struct PlanSettings {
     pub select_limit_rows: u64,
     /// `sql_safe_updates`
     pub safe_updates: bool,
+    /// `updatable_views_with_limit`
+    pub updatable_views_with_limit: bool,
     /// `sql_auto_is_null`
     pub auto_is_null: bool,
 }
@@ -219,6 +221,7 @@ impl Default for PlanSettings {
             time_names: Locale::english(),
             select_limit_rows: u64::MAX,
             safe_updates: false,
+            updatable_views_with_limit: true,
             auto_is_null: false,
         }
     }

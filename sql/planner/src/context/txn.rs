@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rutile_client::{Client, KeyRange, ReadFrom, ReadView, Timestamp, Transaction, TxnMode, TxnOptions};
 use tokio::sync::OnceCell;
 
@@ -21,6 +22,21 @@ pub enum IsolationLevel {
     Serializable,
 }
 
+/// The state that a statement shares with its stored functions and triggers, which InnoDB treats as part of it.
+pub struct SharedReads {
+    /// The lock on the tables that the outermost statement only reads. Its programs take no stronger one implicitly.
+    implicit_lock: Option<LockClause>,
+    /// The snapshot under READ COMMITTED, once a plain read has taken it.
+    snapshot_ts: Mutex<Option<Timestamp>>,
+}
+
+impl SharedReads {
+    /// Makes the next plain read under READ COMMITTED take a new snapshot.
+    pub fn discard_snapshot(&self) {
+        *self.snapshot_ts.lock() = None;
+    }
+}
+
 /// The transaction of one statement. Timestamps and transactions are acquired lazily: a SELECT of constants
 /// needs neither, and an autocommit point get needs no timestamp.
 pub struct StatementTxn {
@@ -38,6 +54,8 @@ pub struct StatementTxn {
     /// Staleness allowed for an autocommit SELECT, in seconds.
     staleness_s: u64,
     view: OnceCell<ReadView>,
+    /// Set if the statement runs stored functions or triggers, or belongs to one.
+    shared: Option<Arc<SharedReads>>,
 }
 
 impl StatementTxn {
@@ -59,6 +77,7 @@ impl StatementTxn {
             read_only,
             staleness_s: 0,
             view: OnceCell::new(),
+            shared: None,
         }
     }
 
@@ -81,7 +100,32 @@ impl StatementTxn {
             read_only,
             staleness_s: 0,
             view: OnceCell::new(),
+            shared: None,
         }
+    }
+
+    /// Sets the state that a statement of a stored function or trigger inherits from the invoking statement.
+    #[must_use]
+    pub fn with_shared_reads(mut self, shared: Option<Arc<SharedReads>>) -> StatementTxn {
+        self.shared = shared;
+        self
+    }
+
+    /// Prepares for running stored functions and triggers. `implicit_lock` is the statement's lock on the tables that
+    /// it only reads, which has no effect if the statement itself belongs to such a program.
+    pub fn share_reads(&mut self, implicit_lock: Option<LockClause>) {
+        self.shared
+            .get_or_insert_with(|| Arc::new(SharedReads { implicit_lock, snapshot_ts: Mutex::new(None) }));
+    }
+
+    /// Returns the state that the statement's stored functions and triggers inherit.
+    pub fn shared_reads(&self) -> Option<Arc<SharedReads>> {
+        self.shared.clone()
+    }
+
+    /// Returns the strongest lock that the statement may take on a table without a locking clause.
+    pub fn implicit_lock_max(&self) -> Option<LockClause> {
+        self.shared.as_ref().map_or(Some(LockClause::SHARED), |shared| shared.implicit_lock)
     }
 
     /// Sets the isolation level of an autocommit statement.
@@ -225,7 +269,12 @@ impl StatementTxn {
     }
 
     async fn get_or_begin(&self) -> Result<&Transaction> {
-        self.txn.get_or_try_init(|| async { Ok(self.client.begin(self.options.clone()).await?) }).await
+        if let Some(txn) = self.txn.get() {
+            return Ok(txn);
+        }
+        // Boxed, because the future is large and would be part of every read and write.
+        let begin = || async { Ok(self.client.begin(self.options.clone()).await?) };
+        Box::pin(self.txn.get_or_try_init(begin)).await
     }
 
     /// Returns the transaction if it has begun.
@@ -253,11 +302,27 @@ impl StatementTxn {
             let txn = self.get_or_begin().await?;
             let ts = match self.isolation {
                 IsolationLevel::RepeatableRead | IsolationLevel::Serializable => txn.read_ts().await?,
-                IsolationLevel::ReadCommitted => self.client.timestamp().await?,
+                IsolationLevel::ReadCommitted => self.read_committed_ts(txn).await?,
             };
             Ok(self.view_at(txn, ts))
         });
         Ok(view.await?.clone())
+    }
+
+    /// Returns the timestamp of a plain read under READ COMMITTED. A statement and its programs share one, until the
+    /// transaction may have written on top of newer rows, whose index entries the older snapshot lacks.
+    async fn read_committed_ts(&self, txn: &Transaction) -> Result<Timestamp> {
+        let Some(shared) = &self.shared else { return Ok(self.client.timestamp().await?) };
+        let is_usable = |ts: &Timestamp| !txn.is_dirty() || txn.newest_commit_ts() <= *ts;
+        let taken = *shared.snapshot_ts.lock();
+        if let Some(ts) = taken.filter(is_usable) {
+            return Ok(ts);
+        }
+        let now = self.client.timestamp().await?;
+        let mut snapshot_ts = shared.snapshot_ts.lock();
+        let ts = (*snapshot_ts).filter(is_usable).unwrap_or(now);
+        *snapshot_ts = Some(ts);
+        Ok(ts)
     }
 
     /// Returns a view of the data that is committed now, overlaid with the transaction's writes. It shows which

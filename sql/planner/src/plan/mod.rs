@@ -83,6 +83,8 @@ pub struct PlanProperties {
     /// The plan has a locking clause, or is not DML and locks implicitly: under SERIALIZABLE, or in a subquery
     /// of SET or DO.
     pub locks_rows: bool,
+    /// The lock on tables that the statement only reads and that no locking clause names.
+    pub implicit_lock: Option<logical::LockClause>,
     /// The plan is DML that names all its rows by key, so that it may run optimistically: `INSERT … VALUES`
     /// that reads no table, or UPDATE or DELETE whose only read is a point get or a batch point get.
     pub addressed_by_key: bool,

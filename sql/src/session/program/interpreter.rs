@@ -166,6 +166,10 @@ impl Session {
         invoker: Option<&'a (String, String)>,
     ) -> BoxFuture<'a, Result<Option<Datum>>> {
         Box::pin(async move {
+            if let Some(open) = self.txn.open.as_ref().filter(|_| !activation.compiled.allows_deferred_locks)
+            {
+                open.take_deferred_locks().await?;
+            }
             let caller = self.enter_program(activation.compiled, invoker)?;
             let stacked = self.programs.diagnostics.depth();
             let result = self.interpret(activation).await;

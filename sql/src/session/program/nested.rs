@@ -40,7 +40,7 @@ impl ProgramHost for ProgramCache {
         let named_locks = Arc::clone(&self.named_locks);
         let session = Session::with_frame(
             frame.nested(plan, ctx),
-            txn.nested(),
+            txn.nested(&ctx.txn),
             named_locks,
             ProgramState::new(self),
             user,

@@ -92,6 +92,68 @@ async fn kill_query_ends_an_endless_loop() -> Result<()> {
     db.stop()
 }
 
+/// A statement that is large enough to defer its write locks still waits for the locks that its trigger needs, and
+/// has the effects of one execution.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_statement_waits_for_the_locks_of_its_trigger() -> Result<()> {
+    let mut db = Playground::start()?;
+    let (mut holder, mut writer) = (db.connect("").await?, db.connect("").await?);
+    let setup = [
+        "CREATE DATABASE p",
+        "CREATE TABLE p.source (id INT PRIMARY KEY)",
+        "CREATE TABLE p.audit (id INT PRIMARY KEY)",
+        "CREATE TRIGGER p.audited AFTER INSERT ON p.source FOR EACH ROW BEGIN
+           INSERT INTO p.audit VALUES (NEW.id); SET @fired = @fired + 1;
+         END",
+        "BEGIN",
+        "INSERT INTO p.audit VALUES (300)",
+    ];
+    run_all(&mut holder, &setup).await?;
+    let rows: Vec<String> = (1..=400).map(|id| format!("({id})")).collect();
+    let insert = format!("INSERT INTO p.source VALUES {}", rows.join(", "));
+    let running = tokio::spawn(async move {
+        run_all(&mut writer, &["SET @fired = 0", &insert]).await?;
+        value(&mut writer, "@fired").await
+    });
+    let waits = "COUNT(*) FROM performance_schema.data_lock_waits";
+    until_async("the statement waits", async || Ok(value(&mut holder, waits).await? > 0)).await?;
+    holder.query_drop("ROLLBACK").await?;
+    ensure!(running.await?? == 400);
+    ensure!(value(&mut holder, "COUNT(*) FROM p.source JOIN p.audit USING (id)").await? == 400);
+    db.stop()
+}
+
+/// Under READ COMMITTED, a function can read a table that was truncated after its statement took the snapshot.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn function_reads_a_table_truncated_during_its_statement() -> Result<()> {
+    let mut db = Playground::start()?;
+    let (mut holder, mut reader) = (db.connect("").await?, db.connect("").await?);
+    let mut admin = db.connect("").await?;
+    let setup = [
+        "CREATE DATABASE p",
+        "CREATE TABLE p.gate (id INT PRIMARY KEY)",
+        "INSERT INTO p.gate VALUES (1)",
+        "CREATE TABLE p.totals (n INT)",
+        "CREATE FUNCTION p.total() RETURNS INT READS SQL DATA BEGIN
+           DECLARE k INT;
+           SELECT id INTO k FROM p.gate;
+           SELECT id INTO k FROM p.gate FOR UPDATE;
+           RETURN (SELECT n FROM p.totals);
+         END",
+        "BEGIN",
+        "SELECT * FROM p.gate FOR UPDATE",
+    ];
+    run_all(&mut holder, &setup).await?;
+    reader.query_drop("SET transaction_isolation = 'READ-COMMITTED'").await?;
+    let running = tokio::spawn(async move { value(&mut reader, "COALESCE(p.total(), 0)").await });
+    let waits = "COUNT(*) FROM performance_schema.data_lock_waits";
+    until_async("the function waits", async || Ok(value(&mut admin, waits).await? > 0)).await?;
+    run_all(&mut admin, &["TRUNCATE p.totals", "INSERT INTO p.totals VALUES (5)"]).await?;
+    holder.query_drop("COMMIT").await?;
+    ensure!(running.await?? == 5);
+    db.stop()
+}
+
 /// Inserts rows into `p.source` until the server is lost.
 async fn write_until_failure(mut conn: Conn) {
     while conn.query_drop("INSERT INTO p.source VALUES (), ()").await.is_ok() {}

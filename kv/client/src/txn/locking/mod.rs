@@ -96,9 +96,9 @@ pub struct LockedValue {
     pub value: Option<Bytes>,
     /// Whether the key was left unlocked because of [`LockWait::SkipLocked`].
     pub skipped: bool,
-    /// Whether the call took a new key lock, which [`Transaction::unlock_keys`] can give back.
+    /// Whether the call took a new key lock, which [`Transaction::unlock_keys`] can release.
     pub acquired: bool,
-    /// The gap lock that the call took on an absent key, which [`Transaction::unlock_ranges`] can give back.
+    /// The gap lock that the call took on an absent key, which [`Transaction::unlock_ranges`] can release.
     pub gap: Option<RangeSlot>,
 }
 
@@ -246,6 +246,7 @@ impl Transaction {
                 state.locks.writes_locked_until = savepoint.min(state.buffer.savepoint())
             });
         }
+        self.start_deferring(savepoint);
         Ok(())
     }
 
@@ -371,7 +372,7 @@ impl Transaction {
     }
 
     /// Releases the locks that only protected writes that have since been rolled back: the write intents of
-    /// absent keys, and the locks of [`Transaction::lock_writes`]. InnoDB's implicit locks vanish likewise. A key
+    /// absent keys, and the locks of [`Transaction::lock_writes`]. InnoDB drops its implicit locks too. A key
     /// that was also read keeps a shared range lock, or its key lock if the cluster has no range locks.
     ///
     /// # Errors

@@ -23,7 +23,7 @@ use crate::txn::resolver::{ResolutionCount, flatten_shared_locks, is_surely_held
 /// Time for which a request that must not wait still retries async-commit locks. Their transaction may already
 /// have reported its commit, which other transactions cannot detect without aborting it.
 const ASYNC_COMMIT_GRACE_MS: u64 = 1000;
-/// Age from which an async-commit lock gets no such grace, because its commit is evidently stuck.
+/// Age from which an async-commit lock is no longer retried, because its commit is evidently stuck.
 const ASYNC_COMMIT_AGE_MS_MAX: u64 = 1500;
 
 /// The waiting state of one locking operation.
@@ -35,7 +35,7 @@ pub(super) struct Waiter {
     key: Option<Bytes>,
     /// The place in the queue of `key`, or 0.
     ticket: u64,
-    /// Whether a lock is inspected before waiting for it, because abandoned locks rarely come alone.
+    /// Whether a lock is inspected before waiting for it, because one abandoned lock usually means more.
     inspects_first: bool,
     grace: Backoff,
     /// Transactions that were found alive, whose locks are skipped without asking again.
@@ -69,7 +69,7 @@ impl Waiter {
 
     /// Sets the conflict handling of a request. `may_wait` allows it to wait for an obstacle that is not yet known.
     pub fn configure(&self, txn: &Transaction, request: &mut LockReadRequest, may_wait: bool) {
-        let may_wait = may_wait && !txn.defers_write_locks();
+        let may_wait = may_wait && !txn.may_defer_write_locks();
         let on_conflict = match self.wait {
             LockWait::SkipLocked => OnConflict::Skip,
             LockWait::TimeoutMs(ms) if self.key.is_some() || (may_wait && !self.inspects_first) => {
@@ -101,7 +101,7 @@ impl Waiter {
             let removed = self.remove_leftovers(owner, vec![lock]).await?;
             return if removed { Ok(()) } else { Err(Error::LockNoWait { key, lock_ts }) };
         };
-        if txn.defers_write_locks() {
+        if txn.may_defer_write_locks() {
             // A committed transaction may have left the lock, in which case there is no wait.
             let is_held = is_surely_held(&lock, owner.estimated_now());
             if !is_held && self.remove_leftovers(owner, vec![lock.clone()]).await? {

@@ -8,6 +8,9 @@
 //! | Any other table of a query | Shared under SERIALIZABLE, otherwise none |
 //!
 //! A locking clause does not reach into subqueries, derived tables, CTEs and materialized views.
+//!
+//! In a stored function or trigger, the last two rows yield no stronger lock than they do for the outermost
+//! statement. A function that a query calls therefore reads from the query's snapshot.
 
 use crate::binder::Binder;
 use crate::binder::scope::names_equal;
@@ -27,7 +30,7 @@ pub(crate) struct LockableTable {
 
 /// Returns the lock on the tables that a statement only reads.
 pub(crate) fn implicit_lock(statement: &ast::Statement, txn: &StatementTxn) -> Option<LockClause> {
-    match statement {
+    let own = match statement {
         ast::Statement::Query(_) => txn.locks_reads().then_some(LockClause::SHARED),
         ast::Statement::Insert(insert) if matches!(insert.source, ast::InsertSource::Query(_)) => {
             Some(LockClause::SOURCE)
@@ -36,14 +39,15 @@ pub(crate) fn implicit_lock(statement: &ast::Statement, txn: &StatementTxn) -> O
             Some(LockClause::SOURCE)
         }
         _ => Some(LockClause::SHARED),
-    }
+    };
+    own.zip(txn.implicit_lock_max()).map(|(own, max)| if max.source { max } else { own })
 }
 
 impl Binder<'_> {
     /// Returns the lock of a new scan of `table`. No other session can change temporary and system tables.
     pub(crate) fn implicit_lock_on(&mut self, table: &TableInfo) -> Option<LockClause> {
         let is_shared = table.kind != TableKind::System && !table.id.is_temporary();
-        let lock = self.implicit_lock.filter(|_| is_shared);
+        let lock = self.properties.implicit_lock.filter(|_| is_shared);
         self.properties.locks_rows |= lock.is_some() && !self.is_dml;
         lock
     }
