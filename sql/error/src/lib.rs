@@ -667,6 +667,7 @@ errors! {
     CannotConvertToUtf8mb3 { text: String } => 1300u16, "HY000", "Cannot convert string '{text}' from utf8mb4 to utf8mb3";
     SpFetchNoData => 1329u16, "02000", "No data - zero rows fetched, selected, or processed";
     ViewMerge => 1354u16, "HY000", "View merge algorithm can't be used here for now (assumed undefined algorithm)";
+    ViewWithoutKey => 1355u16, "HY000", "View being updated does not have complete key of underlying table in it";
     AmbiguousFieldTerm => 1475u16, "HY000", "First character of the FIELDS TERMINATED string is ambiguous; please use non-optional and non-empty FIELDS ENCLOSED BY";
     DeprecatedSysvarUpdate { name: String } => 1681u16, "HY000", "Updating '{name}' is deprecated. It will be made read-only in a future release.";
     NotCompleteRollbackWithCreatedTempTable => 1751u16, "HY000", "The creation of some temporary tables could not be rolled back.";

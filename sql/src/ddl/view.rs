@@ -14,8 +14,8 @@ use rutile_catalog::privilege::AccountName;
 use rutile_catalog::service::{Catalog, now_ms};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
-    CreateView, DropTable, Expr, Ident, ObjectName, Query, Select, SelectItem, SetExpr, TableFactor,
-    TableRef, ViewAction,
+    CreateView, DropTable, Expr, Ident, ObjectName, ObjectReference, Query, Select, SelectItem, SetExpr,
+    TableFactor, TableRef, ViewAction,
 };
 use rutile_planner::binder;
 use rutile_planner::binder::{BindContext, ViewQuery};
@@ -102,6 +102,45 @@ fn check_existing(
     }
 }
 
+/// Returns the view that ALTER VIEW changes. It keeps the options that the statement omits.
+fn altered_view<'a>(create: &CreateView, ctx: &'a StatementContext) -> Option<&'a ViewInfo> {
+    let database = database_name(&create.name, ctx).ok().filter(|_| create.action == ViewAction::Alter)?;
+    ctx.schema.permanent(&database, &create.name.name)?.view.as_deref()
+}
+
+/// Returns the user and host of the definer that the statement gives the view.
+pub fn definer(create: &CreateView, ctx: &StatementContext) -> (String, String) {
+    match (&create.options.definer, altered_view(create, ctx)) {
+        (Some(definer), _) if !definer.current => (definer.user.clone(), definer.host.clone()),
+        (None, Some(old)) => old.definer.clone(),
+        _ => {
+            let account = ctx.environment.access().account.clone();
+            (account.user, account.host)
+        }
+    }
+}
+
+/// Fails if the query, or a function that it calls, uses a temporary table.
+fn reject_temporary_tables(resolved: &ViewQuery, schema: &InfoSchema) -> Result<()> {
+    let mut tables = resolved.resolved_names.all_tables();
+    for called in &resolved.routines {
+        for reference in called.routine.parse()?.fragments.iter().flat_map(|part| part.statement.references())
+        {
+            if let ObjectReference::Table { name, .. } = reference {
+                tables.push((name.schema.unwrap_or_else(|| called.db.clone()), name.name));
+            }
+        }
+    }
+    match tables.into_iter().find(|(db, table)| schema.temporary(db, table).is_some()) {
+        Some((_, table)) => Err(Error::ViewSelectTmptable { table }),
+        None => Ok(()),
+    }
+}
+
+fn is_column_name(name: &str) -> bool {
+    !name.is_empty() && !name.ends_with(' ') && name.chars().count() <= NAME_LENGTH_MAX
+}
+
 /// Builds the view's catalog definition, without an ID.
 fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementContext) -> Result<TableInfo> {
     let mut query = create.query.clone();
@@ -116,10 +155,7 @@ fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementConte
     let collation = ctx.eval.connection_collation;
     let resolved =
         binder::resolve_view(&query, replaced_id, BindContext { statement: ctx, param_types: &[] })?;
-    let tables = resolved.resolved_names.all_tables();
-    if let Some((_, table)) = tables.iter().find(|(db, table)| ctx.schema.temporary(db, table).is_some()) {
-        return Err(Error::ViewSelectTmptable { table: table.to_string() });
-    }
+    reject_temporary_tables(&resolved, &ctx.schema)?;
     if resolved.columns.len() > COLUMNS_MAX {
         return Err(Error::TooManyFields);
     }
@@ -128,6 +164,9 @@ fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementConte
     if names.len() != resolved.columns.len() {
         return Err(Error::DifferentColumnCounts);
     }
+    if let Some(name) = names.iter().find(|name| !is_column_name(name)) {
+        return Err(Error::WrongColumnName { column: name.clone() });
+    }
     let mut seen = HashSet::new();
     if let Some(name) = names.iter().find(|name| !seen.insert(name.to_lowercase())) {
         return Err(Error::DupFieldName { column: name.clone() });
@@ -135,18 +174,13 @@ fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementConte
     let text = query
         .resolved_text(&resolved.resolved_names, &query_names, collation.charset().name())
         .ok_or_else(|| Error::not_supported("such an expression in a view"))?;
-    let definer = match create.options.definer.as_ref().filter(|definer| !definer.current) {
-        Some(definer) => (definer.user.clone(), definer.host.clone()),
-        None => {
-            let account = ctx.environment.access().account.clone();
-            (account.user, account.host)
-        }
-    };
+    let (definer, old) = (definer(create, ctx), altered_view(create, ctx));
     let definer_name = AccountName::new(&definer.0, &definer.1);
     if ctx.schema.accounts().resolve_definer(&definer_name).is_none() {
         note(ctx, &Error::NoSuchDefiner { user: definer.0.clone(), host: definer.1.clone() });
     }
-    let mut algorithm = create.options.algorithm.unwrap_or(ViewAlgorithm::Undefined);
+    let specified = create.options.algorithm.filter(|algorithm| *algorithm != ViewAlgorithm::Undefined);
+    let mut algorithm = specified.or(old.map(|old| old.algorithm)).unwrap_or(ViewAlgorithm::Undefined);
     if algorithm == ViewAlgorithm::Merge && !binder::is_mergeable(&query) {
         algorithm = ViewAlgorithm::Undefined;
         let warning = Error::ViewMerge;
@@ -159,11 +193,11 @@ fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementConte
     }
     let view = ViewInfo {
         query: text,
-        tables,
+        tables: resolved.resolved_names.all_tables(),
         has_column_list: !create.columns.is_empty(),
         algorithm,
         definer,
-        by_invoker: create.options.by_invoker.unwrap_or(false),
+        by_invoker: create.options.by_invoker.unwrap_or(old.is_some_and(|old| old.by_invoker)),
         check: create.check,
         updatable,
         client_charset: client_charset(ctx)?,
@@ -282,8 +316,7 @@ fn query_column_names(query: &Query, resolved: &ViewQuery, unique: bool) -> Resu
     };
     let mut column_names: Vec<Ident> = resolved.columns.iter().enumerate().map(title).collect();
     for (position, title) in column_names.iter_mut().enumerate() {
-        let is_name = !title.is_empty() && !title.ends_with(' ') && title.chars().count() <= NAME_LENGTH_MAX;
-        match (is_name, derived(position)) {
+        match (is_column_name(title), derived(position)) {
             (true, _) => {}
             (false, true) => *title = format!("Name_exp_{}", position + 1),
             (false, false) => return Err(Error::WrongColumnName { column: title.clone() }),
@@ -292,6 +325,7 @@ fn query_column_names(query: &Query, resolved: &ViewQuery, unique: bool) -> Resu
     if !unique {
         return Ok(column_names);
     }
+    let titles = column_names.clone();
     // By lowercase name: the position of the column, and the number of new names that were derived from it.
     let mut positions: HashMap<String, usize> = HashMap::new();
     let mut attempts: HashMap<String, usize> = HashMap::new();
@@ -304,12 +338,12 @@ fn query_column_names(query: &Query, resolved: &ViewQuery, unique: bool) -> Resu
             (false, true) => (other, position),
             (false, false) => return Err(Error::DupFieldName { column: column_names[position].clone() }),
         };
-        positions.insert(key.clone(), kept);
-        let attempt = attempts.entry(key).or_default();
+        positions.insert(key, kept);
+        let attempt = attempts.entry(titles[changed].to_lowercase()).or_default();
         column_names[changed] = loop {
             let name = match *attempt {
-                0 => format!("Name_exp_{}", column_names[changed]),
-                number => format!("Name_exp_{number}_{}", column_names[changed]),
+                0 => format!("Name_exp_{}", titles[changed]),
+                number => format!("Name_exp_{number}_{}", titles[changed]),
             };
             *attempt += 1;
             if *positions.entry(name.to_lowercase()).or_insert(changed) == changed {

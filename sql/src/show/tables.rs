@@ -208,7 +208,8 @@ pub fn create_view(name: &ObjectName, ctx: &StatementContext) -> Result<ShowResu
     if let Err(error) = binder::view_columns(database, table, bind_ctx) {
         ctx.eval.warnings.push(WarningLevel::Warning, error.code(), error.to_string());
     }
-    let text = show_create::view(database, table, view, ctx.database.as_deref())?;
+    let is_ansi = ctx.eval.sql_mode.contains(SqlMode::ANSI);
+    let text = show_create::view(database, table, view, ctx.database.as_deref(), is_ansi)?;
     let row = vec![
         string(&table.name),
         definition(&text, ctx)?,

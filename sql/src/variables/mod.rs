@@ -541,6 +541,7 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
         time_names: Locale::find(get("lc_time_names").as_str()).unwrap_or(Locale::english()),
         select_limit_rows: number("sql_select_limit"),
         safe_updates: get("sql_safe_updates").is_on(),
+        updatable_views_with_limit: get("updatable_views_with_limit").as_str() == "YES",
         auto_is_null: get("sql_auto_is_null").is_on(),
     };
     SessionSettings {

@@ -47,12 +47,18 @@ pub fn table(database: &str, table: &TableInfo, next_auto_id: u64, zone: &TimeZo
 }
 
 /// Returns the CREATE VIEW statement of a view. If the view is in the `current` database, names in that
-/// database are unqualified.
+/// database are unqualified. Standard SQL has no ALGORITHM, DEFINER and SQL SECURITY, so `is_ansi` omits them.
 ///
 /// # Errors
 ///
 /// Fails if the stored query cannot be parsed.
-pub fn view(database: &str, table: &TableInfo, view: &ViewInfo, current: Option<&str>) -> Result<String> {
+pub fn view(
+    database: &str,
+    table: &TableInfo,
+    view: &ViewInfo,
+    current: Option<&str>,
+    is_ansi: bool,
+) -> Result<String> {
     let is_current = current.is_some_and(|current| current.eq_ignore_ascii_case(database));
     let parsed = rutile_parser::parse_one(view.query.as_bytes(), rutile_parser::ParseOptions::default())?;
     let query = match &parsed.statement {
@@ -69,13 +75,14 @@ pub fn view(database: &str, table: &TableInfo, view: &ViewInfo, current: Option<
         let _ = write!(name, " ({})", columns.join(","));
     }
     let (user, host) = &view.definer;
-    let mut sql = format!(
-        "CREATE ALGORITHM={} DEFINER={}@{} SQL SECURITY {} VIEW {name} AS {query}",
+    let options = format!(
+        "ALGORITHM={} DEFINER={}@{} SQL SECURITY {} ",
         view.algorithm.name(),
         quote_name(user),
         quote_name(host),
         if view.by_invoker { "INVOKER" } else { "DEFINER" },
     );
+    let mut sql = format!("CREATE {}VIEW {name} AS {query}", if is_ansi { "" } else { &options });
     if let Some(check) = view.check {
         let _ = write!(sql, " WITH {} CHECK OPTION", check.name());
     }

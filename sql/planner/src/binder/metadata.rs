@@ -27,6 +27,7 @@ impl Binder<'_> {
         expr: &Expr,
         buffered: bool,
     ) -> OutputColumn {
+        self.record_coercibility(column.id, expr);
         let is_table_column =
             matches!(expr, Expr::Column { index, .. } if !self.metadata.is_computed(*index));
         if is_table_column && !column.org_name.is_empty() {

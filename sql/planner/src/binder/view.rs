@@ -8,13 +8,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rutile_expr::Expr;
+use rutile_expr::context::WarningLevel;
 use rutile_expr::types::Collation;
 
+use super::dml::update::{DmlSource, find_source_column};
 use super::dml::view_check::ViewCondition;
 use super::query::from::BoundFrom;
 use super::query::locking::{LockableTable, for_each_scan};
 use super::scope::{Clause, Scope, ScopeChain, ScopeColumn, names_equal};
 use super::{BindContext, Binder, ExprScope, ScanPurpose};
+use crate::plan::RoutineUse;
 use crate::plan::dml::{InsertTarget, InsertView, RowCheck, TargetColumn};
 use crate::plan::logical::{LogicalPlan, LogicalScan};
 use crate::plan::schema::{ColumnId, OutputColumn};
@@ -28,6 +31,8 @@ pub struct ViewQuery {
     /// The output columns, named as in the query.
     pub columns: Vec<OutputColumn>,
     pub resolved_names: ast::ResolvedNames,
+    /// The stored functions that the query calls.
+    pub routines: Vec<RoutineUse>,
 }
 
 /// Resolves the query of a view that is being created. `replaced` is the view it replaces, which the query
@@ -48,6 +53,7 @@ pub fn resolve_view(
     Ok(ViewQuery {
         columns: plan.schema().columns.clone(),
         resolved_names: binder.resolved_names.take().unwrap_or_default(),
+        routines: binder.routines,
     })
 }
 
@@ -97,12 +103,21 @@ pub(super) struct ViewTargets {
     pub views: Vec<TargetView>,
     /// View columns that are computed rather than base table columns.
     computed: Vec<ColumnId>,
+    /// View columns that only add a COLLATE clause to a column, each with that column.
+    collated: Vec<(ColumnId, ColumnId)>,
     /// The WHERE and ON conditions of the view being bound.
     pub conditions: Vec<ViewCondition>,
     /// The conditions that modified rows must satisfy.
     checks: Vec<ViewCondition>,
     /// Whether an enclosing view has WITH CASCADED CHECK OPTION.
     cascades: bool,
+}
+
+impl ViewTargets {
+    /// Returns the column that an assignment to `column` changes.
+    pub fn assigned_column(&self, column: ColumnId) -> ColumnId {
+        self.collated.iter().find(|(collated, _)| *collated == column).map_or(column, |(_, base)| *base)
+    }
 }
 
 /// A view among the tables of a DML statement.
@@ -296,7 +311,11 @@ impl Binder<'_> {
                 _ => {
                     let column = self.output(title, bound.field_type().clone());
                     let column = self.described_item(column, &bound, false);
-                    self.view_targets.computed.push(column.id);
+                    let base = collated_column(expr, &bound).map(|id| self.view_targets.assigned_column(id));
+                    match base.filter(|base| !self.view_targets.computed.contains(base)) {
+                        Some(base) => self.view_targets.collated.push((column.id, base)),
+                        None => self.view_targets.computed.push(column.id),
+                    }
                     computed.push((bound, column.clone()));
                     column
                 }
@@ -356,12 +375,47 @@ impl Binder<'_> {
             };
             return Ok(scans.iter().position(is_target));
         };
-        if view.is_join {
-            return Err(Error::DeleteFromJoinView { view: view.name.clone() });
+        match scans.iter().position(|scan| view.has_base_scan(scan)) {
+            None => Err(Error::NonUpdatableTable { table: view.alias.clone(), statement: "DELETE" }),
+            Some(_) if view.is_join => Err(Error::DeleteFromJoinView { view: view.name.clone() }),
+            position => Ok(position),
         }
-        let position = scans.iter().position(|scan| view.has_base_scan(scan));
-        let table = view.alias.clone();
-        position.map(Some).ok_or(Error::NonUpdatableTable { table, statement: "DELETE" })
+    }
+
+    /// Applies `updatable_views_with_limit` to an UPDATE or DELETE with LIMIT that changes the scan `target`. A view
+    /// identifies the rows only if it has all columns of the table, or of a unique key that cannot be NULL.
+    pub(super) fn check_view_key(
+        &self,
+        source: &DmlSource,
+        target: usize,
+        statement: &'static str,
+    ) -> Result<()> {
+        let Some(view) = self.view_targets.views.first() else { return Ok(()) };
+        let table = &source.scans[target].table;
+        let mut is_selected = vec![false; table.columns.len()];
+        for ScopeColumn { column, .. } in &source.chain.scope.columns {
+            let base = find_source_column(&source.scans, self.view_targets.assigned_column(column.id));
+            if let Some(flag) =
+                base.filter(|base| base.0 == target).and_then(|base| is_selected.get_mut(base.1))
+            {
+                *flag = true;
+            }
+        }
+        let has_key = table.indexes.iter().filter(|index| index.unique).any(|index| {
+            index
+                .columns
+                .iter()
+                .all(|part| is_selected[part.offset] && table.columns[part.offset].ty.not_null)
+        });
+        if has_key || table.visible_columns().all(|(offset, _)| is_selected[offset]) {
+            return Ok(());
+        }
+        if !self.ctx.statement.settings.plan.updatable_views_with_limit {
+            return Err(Error::NonUpdatableTable { table: view.alias.clone(), statement });
+        }
+        let note = Error::ViewWithoutKey;
+        self.ctx.statement.eval.warnings.push(WarningLevel::Note, note.code(), note.to_string());
+        Ok(())
     }
 
     /// Resolves the base table of an INSERT into a view. `listed` is the column list; `None` means all
@@ -394,8 +448,11 @@ impl Binder<'_> {
             return Err(Error::JoinViewWithoutColumns { view: view.name });
         }
         let not_insertable = || Error::NotInsertable { table: name.name.clone(), statement };
-        let computed = scope.columns.iter().find(|c| self.view_targets.computed.contains(&c.column.id));
-        if let (Some(computed), None) = (computed, column_list) {
+        let is_listed = |column: &str| {
+            column_list.is_none_or(|listed| listed.iter().any(|name| names_equal(name, column)))
+        };
+        let mut computed = scope.columns.iter().filter(|c| self.view_targets.computed.contains(&c.column.id));
+        if let Some(computed) = computed.find(|c| is_listed(&c.column.name)) {
             return Err(Error::ColumnNotUpdatable { column: computed.column.name.clone() });
         }
         if !self.view_targets.computed.is_empty() || scans.is_empty() || tables != scans.len() {
@@ -403,19 +460,16 @@ impl Binder<'_> {
         }
         let mut columns: Vec<(usize, TargetColumn)> = Vec::with_capacity(scope.columns.len());
         for ScopeColumn { column, .. } in &scope.columns {
-            let owner =
-                super::dml::update::find_source_column(&scans, column.id).ok_or_else(not_insertable)?;
+            let base = self.view_targets.assigned_column(column.id);
+            let owner = find_source_column(&scans, base).ok_or_else(not_insertable)?;
             if columns.iter().any(|(scan, other)| (*scan, other.offset) == owner) {
                 return Err(not_insertable());
             }
             let (name, offset) = (column.name.clone(), owner.1);
             columns.push((owner.0, TargetColumn { name, offset, in_default_list: true }));
         }
-        let in_column_list = |column: &TargetColumn| {
-            column_list.is_none_or(|listed| listed.iter().any(|name| names_equal(name, &column.name)))
-        };
         let mut target_scans: Vec<usize> =
-            columns.iter().filter(|(_, column)| in_column_list(column)).map(|(scan, _)| *scan).collect();
+            columns.iter().filter(|(_, column)| is_listed(&column.name)).map(|(scan, _)| *scan).collect();
         target_scans.dedup();
         let target = match target_scans[..] {
             [] => 0,
@@ -432,14 +486,16 @@ impl Binder<'_> {
             self.subqueries.truncate(subqueries);
         }
         self.uses.record_write(scan.reference, required);
-        let target_columns =
-            columns.into_iter().filter(|(scan, _)| *scan == target).map(|(_, column)| column);
+        let columns: Vec<TargetColumn> =
+            columns.into_iter().filter(|(scan, _)| *scan == target).map(|(_, column)| column).collect();
+        let has_auto_increment =
+            columns.iter().any(|column| scan.table.columns[column.offset].auto_increment);
         Ok(InsertTarget {
             db: scan.db.clone(),
             table: Arc::clone(&scan.table),
             name: name.name.clone(),
-            columns: target_columns.collect(),
-            view: Some(InsertView { name: view.name, checks }),
+            columns,
+            view: Some(InsertView { name: view.name, checks, has_auto_increment }),
             reference: view.reference,
         })
     }
@@ -449,6 +505,14 @@ impl TargetView {
     /// Returns whether `scan` reads one of the view's base tables.
     pub fn has_base_scan(&self, scan: &LogicalScan) -> bool {
         scan.schema.ids().any(|id| self.keys.contains(&id))
+    }
+}
+
+/// Returns the column of a select list item of the form `column COLLATE name`.
+fn collated_column(item: &ast::Expr, bound: &Expr) -> Option<ColumnId> {
+    match (item, bound.args()) {
+        (ast::Expr::Collate { .. }, [Expr::Column { index, .. }]) => Some(*index),
+        _ => None,
     }
 }
 

@@ -66,6 +66,11 @@ impl Effects {
         self.generated_id.load(Ordering::Relaxed)
     }
 
+    /// Forgets the generated AUTO_INCREMENT value, so that it does not become `LAST_INSERT_ID()`.
+    pub fn discard_generated_id(&self) {
+        self.generated_id.store(0, Ordering::Relaxed);
+    }
+
     /// Sets the insert ID of the OK packet.
     pub fn set_insert_id(&self, id: u64) {
         self.insert_id.store(id, Ordering::Relaxed);

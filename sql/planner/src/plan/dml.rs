@@ -44,6 +44,9 @@ pub struct InsertView<P = PhysicalPlan> {
     pub name: String,
     /// Conditions over the table's row that new rows must satisfy.
     pub checks: Vec<RowCheck<P>>,
+    /// Whether the view includes an AUTO_INCREMENT column. Otherwise the statement does not change
+    /// `LAST_INSERT_ID()`.
+    pub has_auto_increment: bool,
 }
 
 impl<P> InsertView<P> {
@@ -53,9 +56,9 @@ impl<P> InsertView<P> {
     ///
     /// Returns the first error from `plan`.
     pub fn map_plans<Q>(self, plan: &mut dyn FnMut(P) -> Result<Q>) -> Result<InsertView<Q>> {
-        let InsertView { name, checks } = self;
+        let InsertView { name, checks, has_auto_increment } = self;
         let checks = checks.into_iter().map(|check| check.map_plans(&|column| column, plan));
-        Ok(InsertView { name, checks: checks.collect::<Result<_>>()? })
+        Ok(InsertView { name, checks: checks.collect::<Result<_>>()?, has_auto_increment })
     }
 }
 

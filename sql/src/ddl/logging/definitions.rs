@@ -115,7 +115,7 @@ fn create_view(
     for source in view.tables.iter().filter_map(|(database, name)| schema.permanent(database, name)) {
         create_view(source.id, schema, pending, logged);
     }
-    match show_create::view(&database.name, table, view, None) {
+    match show_create::view(&database.name, table, view, None, false) {
         Ok(sql) => logged.push(generated(Some(&database.name), sql)),
         Err(error) => {
             tracing::error!(%error, view = table.name, "an invalid view is missing from the binary log")

@@ -20,6 +20,7 @@ use rutile_catalog::display::describe::quote_name;
 use rutile_catalog::model::{
     CatalogChange, IndexInfo, IndexKind, InfoSchema, LoggedStatement, TableInfo, TableKind,
 };
+use rutile_catalog::privilege::AccountName;
 use rutile_error::Result;
 use rutile_expr::types::{Charset, Collation};
 use rutile_parser::ParseOptions;
@@ -67,7 +68,13 @@ pub fn with_statement(
         }
         ("DROP", "TABLE" | "TABLES") => drop_tables(&changes, text.has_word("EXISTS"), schema, ctx),
         ("CREATE", "PROCEDURE" | "FUNCTION" | "TRIGGER") | ("CREATE" | "ALTER", "VIEW" | "EVENT") => {
-            text.set_definer(&ctx.environment.access().account);
+            // ALTER VIEW keeps the previous definer.
+            let view_definer = changes.iter().find_map(|change| match change {
+                CatalogChange::PutTable(_, table) => table.view.as_ref().map(|view| &view.definer),
+                _ => None,
+            });
+            let view_definer = view_definer.map(|(user, host)| AccountName::new(user, host));
+            text.set_definer(view_definer.as_ref().unwrap_or(&ctx.environment.access().account));
             text.finish()
         }
         _ => {

@@ -60,6 +60,9 @@ pub async fn execute(plan: &InsertPlan, ctx: &ExecContext) -> Result<()> {
         }
     }
     ctx.statement.effects.set_insert_id(inserter.insert_id());
+    if plan.view.as_ref().is_some_and(|view| !view.has_auto_increment) {
+        ctx.statement.effects.discard_generated_id();
+    }
     Ok(())
 }
 
@@ -99,7 +102,7 @@ pub(crate) struct Inserter<'a> {
     /// The values that expressions see for columns that are not assigned yet; empty if no expression reads a
     /// column.
     unassigned: Row,
-    /// The columns of the current row that have neither a value nor a default, and wait for a trigger.
+    /// The columns of the current row that have neither a value nor a default, but that a trigger may still assign.
     without_default: Vec<usize>,
     pub counts: InsertCounts,
     row_number: usize,
@@ -334,7 +337,7 @@ impl<'a> Inserter<'a> {
         Ok(implicit_default(&column.ty))
     }
 
-    /// Fires the BEFORE INSERT triggers, and then makes the checks that were left until they had run.
+    /// Fires the BEFORE INSERT triggers, and then applies the postponed default and NOT NULL checks.
     async fn before_insert(&mut self, row: &mut Row, single: bool) -> Result<()> {
         let table = self.table();
         // The triggers see a value that is yet to be generated as zero.
@@ -468,7 +471,7 @@ impl<'a> Inserter<'a> {
     pub(crate) async fn add(&mut self, new: NewRow) -> Result<()> {
         self.pending_bytes += dml::row_bytes(&new.row) + dml::row_bytes(&new.source);
         self.pending.push(new);
-        // Triggers and stored functions must see the rows before theirs.
+        // Triggers and stored functions must see all earlier rows of the statement.
         if self.ctx.programs.is_none() && self.pending.len() < CHUNK_ROWS && self.pending_bytes < CHUNK_BYTES
         {
             return Ok(());

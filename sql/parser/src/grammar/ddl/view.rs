@@ -55,7 +55,7 @@ impl Parser<'_> {
     /// Fails on a syntax error, or with `ViewSelectClause` if the query has an INTO clause.
     pub fn view(&mut self, action: ViewAction, options: ViewOptions) -> Result<Statement> {
         let name = self.object_name()?;
-        let columns = if self.is(Tok::LParen) { self.paren_list(Self::ident)? } else { Vec::new() };
+        let columns = if self.is(Tok::LParen) { self.paren_list(Self::alias)? } else { Vec::new() };
         self.expect_kw("AS")?;
         let query = self.query()?;
         if query.into.is_some() {

@@ -38,6 +38,9 @@ impl Binder<'_> {
             }
             targets.push(target);
         }
+        if let (Some(_), [target]) = (&delete.limit, &targets[..]) {
+            self.check_view_key(&source, *target, "DELETE")?;
+        }
         let required = self.target_privileges.iter().copied().fold(Privileges::NONE, Privileges::or);
         targets.iter().for_each(|target| self.uses.record_write(source.scans[*target].reference, required));
         self.sort_and_limit(&mut source, &delete.order_by, delete.limit.as_ref())?;

@@ -62,8 +62,9 @@ impl Binder<'_> {
             }
             let column = column
                 .ok_or_else(|| Error::bad_field(assignment.column.to_string(), Clause::FieldList.name()))?;
+            let assigned = self.view_targets.assigned_column(column.id);
             let (scan, offset) =
-                find_source_column(&source.scans, column.id).ok_or_else(|| self.not_updatable(column))?;
+                find_source_column(&source.scans, assigned).ok_or_else(|| self.not_updatable(column))?;
             let target = targets.iter().position(|existing| *existing == scan).unwrap_or_else(|| {
                 targets.push(scan);
                 targets.len() - 1
@@ -86,12 +87,15 @@ impl Binder<'_> {
                 (value, _) => self.bind_value(value, &info.table.columns[offset].ty, &mut names)?,
             };
             if source.scans.len() == 1 {
-                names.assigned_columns.push(column.id);
+                names.assigned_columns.push(assigned);
             }
             assignments.push(Assignment { target, column: offset, value });
         }
         check_updated_twice(&source.scans, &targets, &assignments)?;
         let checks = self.view_checks(&source.scans, &targets)?;
+        if let (Some(_), [target]) = (&update.limit, &targets[..]) {
+            self.check_view_key(&source, *target, "UPDATE")?;
+        }
         for apply in std::mem::take(&mut names.applies) {
             source.plan = self.apply(source.plan, apply)?;
         }

@@ -230,7 +230,7 @@ impl Binder<'_> {
             "and" | "or" | "xor" | "not" | "is_true" | "is_false" => {
                 args.into_iter().map(|arg| self.truth_value(arg)).collect::<Result<_>>()?
             }
-            _ => args,
+            _ => self.with_view_coercibility(name, args)?,
         };
         Ok(registry::resolve(&self.ctx.statement.eval, name, args)?)
     }
@@ -508,6 +508,7 @@ impl Binder<'_> {
         }
         self.properties.add(registry::side_effect(&name));
         self.param_deriver.call(&name, &args);
+        let args = self.with_view_coercibility(&name, args)?;
         match registry::resolve(&self.ctx.statement.eval, &name, args) {
             Err(rutile_expr::Error::FunctionDoesNotExist { .. }) => {
                 let db = self.ctx.statement.database.as_deref().unwrap_or_default();

@@ -3,6 +3,8 @@
 //!
 //! A left join none of whose right columns is read is removed too, if it cannot repeat a left row or repeated rows
 //! do not affect the result. ORMs generate such joins when they count the rows of a list.
+//!
+//! The ORDER BY of a view or derived table is removed, with the columns that it reads, if the result is sorted again.
 
 use std::collections::HashSet;
 
@@ -29,6 +31,24 @@ fn with_columns<'e>(needed: &ColumnSet, exprs: impl IntoIterator<Item = &'e Expr
     let mut columns = needed.clone();
     exprs.into_iter().for_each(|expr| columns.extend(expr.columns()));
     columns
+}
+
+/// Removes the sort of a query that MySQL would merge into its parent. Volatile expressions can observe the order.
+fn drop_order(plan: &mut LogicalPlan) {
+    match plan {
+        LogicalPlan::Project { input, exprs, .. } if !exprs.iter().any(varies) => drop_order(input),
+        LogicalPlan::Sort { input, .. } if is_scan_or_join(input) && !is_volatile(input) => {
+            *plan = std::mem::replace(&mut **input, LogicalPlan::dual());
+        }
+        _ => {}
+    }
+}
+
+fn is_scan_or_join(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Project { input, .. } | LogicalPlan::Filter { input, .. } => is_scan_or_join(input),
+        other => matches!(other, LogicalPlan::Scan(_) | LogicalPlan::Join(_)),
+    }
 }
 
 /// Prunes `plan` to the `needed` columns. If `is_set`, the parent ignores how often each row occurs.
@@ -94,7 +114,8 @@ fn prune_node(plan: LogicalPlan, needed: &ColumnSet, is_set: bool) -> LogicalPla
             let child_needed = input.schema().ids().collect();
             LogicalPlan::Distinct { input: Box::new(prune_node(*input, &child_needed, true)) }
         }
-        LogicalPlan::Sort { input, keys } => {
+        LogicalPlan::Sort { mut input, keys } => {
+            drop_order(&mut input);
             let child_needed = with_columns(needed, keys.iter().map(|key| &key.expr));
             LogicalPlan::Sort { input: Box::new(prune_node(*input, &child_needed, is_set)), keys }
         }
