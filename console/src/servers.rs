@@ -59,6 +59,9 @@ pub struct KillRequest {
     pub connection: u64,
     /// Kills the connection if true, and only its running statement otherwise.
     pub whole: bool,
+    /// Whether the requester has the SYSTEM_USER privilege.
+    #[serde(default)]
+    pub by_system_user: bool,
 }
 
 fn key(id: u64) -> Vec<u8> {
@@ -71,7 +74,7 @@ impl KillRequest {
     ///
     /// # Errors
     ///
-    /// Fails if the request cannot be written to the cluster.
+    /// Fails if the request cannot be written to the cluster, or SYSTEM_USER protects a connection on this server.
     pub async fn submit(self, instance: &Instance) -> Result<()> {
         if self.server != instance.catalog.server_id() {
             let enqueue = |entry: ServerEntry| ServerEntry {
@@ -81,6 +84,9 @@ impl KillRequest {
             return meta::update(&instance.client, &key(self.server), |entry| entry.map(enqueue)).await;
         }
         match instance.connection(self.connection) {
+            Some(connection) if connection.is_protected_from(self.by_system_user) => {
+                return Err(rutile_error::Error::KillDenied { id: self.connection });
+            }
             Some(connection) if self.whole => connection.kill(),
             Some(connection) => connection.kill_query(),
             None => {}
@@ -190,7 +196,9 @@ async fn publish(instance: &Instance, entry: ServerEntry) -> Result<()> {
     })
     .await?;
     for request in kill_requests {
-        request.submit(instance).await?;
+        if let Err(error) = request.submit(instance).await {
+            tracing::warn!(%error, "refused a kill request from the console");
+        }
     }
     Ok(())
 }

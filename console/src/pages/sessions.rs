@@ -79,7 +79,7 @@ pub async fn kill(request: PageRequest, Form(kill): Form<KillRequest>) -> Respon
     let (instance, user) = (&request.console.instance, &request.user);
     let result = async {
         user.access.check_global(KILL_PRIVILEGES)?;
-        kill.submit(instance).await
+        KillRequest { by_system_user: user.access.is_system_user(), ..kill }.submit(instance).await
     }
     .await;
     let (error, statement) =

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use rutile_catalog::model::{CatalogChange, InfoSchema};
+use rutile_catalog::model::{CatalogChange, InfoSchema, TableInfo};
 use rutile_catalog::service::Catalog;
 use rutile_client::Feature;
 use rutile_error::{Error, Result};
@@ -52,6 +52,18 @@ pub(super) async fn execute(
         ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
     }
     Ok(())
+}
+
+/// Checks that the systems of a new table's columns exist in the schema to which the table is added. They were
+/// resolved in the statement's snapshot, and may have been dropped since.
+///
+/// # Errors
+///
+/// Returns `SrsNotFound` otherwise.
+pub(super) fn check_references(table: &TableInfo, schema: &InfoSchema) -> Result<()> {
+    let mut srids = table.columns.iter().filter_map(|column| column.srid);
+    let missing = srids.find(|srid| schema.spatial_systems().get(*srid).is_none());
+    missing.map_or(Ok(()), |srid| Err(Error::SrsNotFound { srid }))
 }
 
 /// Returns the systems of `schema` after the statement.

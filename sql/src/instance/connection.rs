@@ -43,6 +43,9 @@ pub struct ConnectionHandle {
     pub status: Mutex<StatusCounters>,
     /// Name and level of the protocol compression algorithm, if the connection uses one.
     pub(crate) compression: OnceLock<(&'static str, u8)>,
+    /// The session had the SYSTEM_USER privilege at login or at its last SET ROLE. Only accounts that have it too
+    /// may kill the connection.
+    pub(crate) is_system_session: AtomicBool,
     /// The client disconnected or the server is shutting down.
     pub(crate) disconnected: AtomicBool,
     pub(crate) activity: Mutex<ConnectionActivity>,
@@ -146,6 +149,11 @@ impl ConnectionHandle {
     pub(super) fn account(&self) -> Option<(String, &str)> {
         let host = self.host.rsplit_once(':').map_or(self.host.as_str(), |(host, _)| host);
         Some((self.user(), host)).filter(|(user, _)| user != UNAUTHENTICATED)
+    }
+
+    /// Returns whether SYSTEM_USER protects the connection from being killed by an account.
+    pub fn is_protected_from(&self, by_system_user: bool) -> bool {
+        !by_system_user && self.is_system_session.load(Ordering::Relaxed)
     }
 
     /// Stops the running statement.

@@ -235,6 +235,7 @@ impl Instance {
             stage: Arc::default(),
             status: Mutex::default(),
             compression: OnceLock::new(),
+            is_system_session: AtomicBool::new(false),
             disconnected: AtomicBool::new(false),
             activity: Mutex::new(activity),
             replica: Mutex::default(),

@@ -37,7 +37,7 @@ pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<(
             && used.table.kind == TableKind::Base
             && !used.table.id.is_temporary()
         {
-            locked.check(&used.db, &used.table.name, used.writes)?;
+            locked.scope.check(&used.db, &used.table.name, used.writes)?;
         }
         match used.table.access(txn.lock_holder()) {
             TableAccess::All => {}

@@ -120,6 +120,7 @@ impl SessionState {
         if !self.instance.config.skip_grant_tables {
             self.reload_access();
         }
+        self.connection.is_system_session.store(self.access().is_system_user(), Ordering::Relaxed);
     }
 
     /// Sets the account at login and activates its initial roles.

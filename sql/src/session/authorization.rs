@@ -223,6 +223,7 @@ impl PrivilegeChecker<'_> {
                 BinlogStatement::Reset { .. } => "RELOAD",
                 _ => "SUPER or BINLOG_ADMIN",
             }),
+            Statement::LockInstance { lock: true } => self.access.check_global("BACKUP_ADMIN"),
             Statement::Shutdown => self.access.check_global("SHUTDOWN"),
             Statement::Describe { table, .. } => self.check_show_table(table),
             Statement::Bind(bind) if bind.global => {

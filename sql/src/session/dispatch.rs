@@ -258,6 +258,8 @@ impl Session {
             Statement::Signal(signal) => self.signal(signal, ctx).await?,
             Statement::GetDiagnostics(get) => self.get_diagnostics(get, ctx).await?,
             Statement::UnlockTables => self.unlock_tables().await?,
+            Statement::LockInstance { lock: true } => self.lock_instance(ctx).await?,
+            Statement::LockInstance { lock: false } => self.unlock_instance().await?,
             Statement::Flush { .. } => self.flush(statement, ctx).await?,
             Statement::LockTables(tables) => self.lock_tables(tables, ctx).await?,
             Statement::SetPassword(_)
@@ -335,7 +337,7 @@ impl Session {
         ctx: &Arc<StatementContext>,
     ) -> Result<QueryResult> {
         self.check_schema_change()?;
-        self.check_locks_for_ddl(statement, ctx)?;
+        self.check_locks_for_ddl(statement, ctx).await?;
         if let Statement::CreateView(create) = statement {
             self.check_view(create, ctx)?;
         }
@@ -361,9 +363,9 @@ impl Session {
     /// Checks that the creator of a view may run its query and may specify its definer.
     fn check_view(&self, create: &ast::CreateView, ctx: &StatementContext) -> Result<()> {
         let access = self.frame.state.access();
-        let named = create.options.definer.as_ref().filter(|definer| !definer.current);
-        let definer = named.map(|definer| AccountName::new(&definer.user, &definer.host));
-        if let Some(definer) = definer.filter(|definer| *definer != access.account) {
+        let (user, host) = crate::ddl::view_definer(create, ctx);
+        let definer = AccountName::new(&user, &host);
+        if definer != access.account {
             access.check_global("SUPER or SET_ANY_DEFINER")?;
             self.check_system_users(
                 ctx.schema.accounts().resolve_definer(&definer).map(|account| &account.name),
@@ -495,7 +497,6 @@ impl Session {
 /// Returns the statement's name for a "not supported" error.
 fn statement_name(statement: &Statement) -> &'static str {
     match statement {
-        Statement::LockInstance { .. } => "LOCK INSTANCE",
         Statement::Shutdown => "SHUTDOWN",
         _ => "this statement",
     }

@@ -535,6 +535,7 @@ impl Session {
         self.txn.xa = None;
         self.txn.rollback().await?;
         self.unlock_tables().await?;
+        self.unlock_instance().await?;
         self.frame.temporary.clear();
         self.named_locks.reset().await;
         let closed = self.prepared.clear() as u64;
@@ -577,7 +578,7 @@ impl Session {
         if let Err(error) = self.txn.rollback().await {
             tracing::debug!(connection = self.connection.id, %error, "rollback on disconnect failed");
         }
-        if let Err(error) = self.unlock_tables().await {
+        if let Err(error) = self.unlock_tables().await.and(self.unlock_instance().await) {
             tracing::warn!(connection = self.connection.id, %error, "failed to release table locks; they are held until this server stops");
         }
         self.frame.temporary.clear();

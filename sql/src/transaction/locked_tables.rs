@@ -22,10 +22,10 @@ pub(crate) struct LockedTable {
     pub(crate) writable: bool,
 }
 
-impl LockedTables {
+impl LockScope {
     /// Checks that the locks allow reading the table, or writing it if `is_write` is set.
     pub(crate) fn check(&self, database: &str, table: &str, is_write: bool) -> Result<()> {
-        let LockScope::Named(tables) = &self.scope else {
+        let LockScope::Named(tables) = self else {
             return if is_write { Err(Error::CantUpdateWithReadlock) } else { Ok(()) };
         };
         let (lower_database, lower_table) = (database.to_lowercase(), table.to_lowercase());

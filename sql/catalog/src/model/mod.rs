@@ -206,6 +206,9 @@ pub struct TableLockInfo {
     /// The access that remains for other sessions.
     #[serde(rename = "leaves")]
     pub allowed_access: TableAccess,
+    /// Whether the lock was taken on all tables, in which case it also blocks the creation of objects.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_global: bool,
 }
 
 /// A multi-step change of a table. A table has at most one, run by one server.

@@ -8,6 +8,9 @@ use super::pattern;
 use super::privileges::Privileges;
 use rutile_error::{Error, Result};
 
+/// The privilege that protects an account and its sessions from accounts without it.
+const SYSTEM_USER: &str = "SYSTEM_USER";
+
 /// The effective privileges of an account with its active roles.
 #[derive(Debug, Clone)]
 pub struct SecurityContext {
@@ -203,6 +206,11 @@ impl SecurityContext {
         }
     }
 
+    /// Returns whether the account has the SYSTEM_USER privilege.
+    pub fn is_system_user(&self) -> bool {
+        self.grants.dynamic.contains_key(SYSTEM_USER)
+    }
+
     /// Checks that this account may change or impersonate `other`. An account with SYSTEM_USER is protected from
     /// those without it.
     ///
@@ -210,7 +218,6 @@ impl SecurityContext {
     ///
     /// Returns `SpecificAccessDenied` (1227) otherwise.
     pub fn check_system_user(&self, other: &Account) -> Result<()> {
-        const SYSTEM_USER: &str = "SYSTEM_USER";
         match other.grants.dynamic.contains_key(SYSTEM_USER) {
             true => self.check_global(SYSTEM_USER),
             false => Ok(()),

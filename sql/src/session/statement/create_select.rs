@@ -26,7 +26,7 @@ impl Session {
         self.check_statement(&statement)?;
         self.check_schema_change()?;
         let ctx = self.statement_context(&request, false, cancel.clone());
-        self.check_locks_for_ddl(&statement, &ctx)?;
+        self.check_locks_for_ddl(&statement, &ctx).await?;
         if create_select::exists(create, &ctx)? {
             return Ok(QueryResult::Ok(self.ok()));
         }

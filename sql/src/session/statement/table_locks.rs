@@ -1,4 +1,5 @@
-//! LOCK TABLES and FLUSH TABLES WITH READ LOCK, and the restrictions on a session that holds these locks.
+//! LOCK TABLES, FLUSH TABLES WITH READ LOCK and LOCK INSTANCE FOR BACKUP, and the restrictions on a session that
+//! holds these locks.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -33,6 +34,9 @@ impl Session {
                 let (database, table) = (database.to_lowercase(), name.name.to_lowercase());
                 named.push(LockedTable { database, table, writable: *lock == TableLockType::Write });
             }
+        }
+        if self.txn.backup_lock.is_some() && named.iter().any(|table| table.writable) {
+            return Err(Error::CantUpdateWithReadlock);
         }
         add_dependencies(&mut named, &ctx.schema)?;
         let find = |schema: &InfoSchema| lock_requests_for_named(&named, schema, ctx);
@@ -84,13 +88,37 @@ impl Session {
             }
             self.unlock_tables().await?;
             let holder = self.instance.catalog.new_lock_holder();
-            table_locks::lock(holder, ctx, &self.instance.catalog, |schema| {
-                Ok(lock_requests_for_all(schema))
-            })
-            .await?;
+            table_locks::lock_globally(holder, TableAccess::Read, ctx, &self.instance.catalog).await?;
             self.txn.locked_tables = Some(LockedTables { holder, scope: LockScope::All });
         }
         Ok(())
+    }
+
+    /// Runs `LOCK INSTANCE FOR BACKUP`, which blocks schema changes but not reads and writes.
+    pub(crate) async fn lock_instance(&mut self, ctx: &StatementContext) -> Result<()> {
+        if self.frame.invocation.is_some() {
+            return Err(Error::not_supported("LOCK INSTANCE in a stored function or trigger"));
+        }
+        // The statement would wait for the session's own write lock.
+        if let Some(LockedTables { scope: LockScope::Named(tables), .. }) = &self.txn.locked_tables
+            && tables.iter().any(|table| table.writable)
+        {
+            return Err(Error::LockOrActiveTransaction);
+        }
+        if self.txn.backup_lock.is_none() {
+            let holder = self.instance.catalog.new_lock_holder();
+            table_locks::lock_globally(holder, TableAccess::All, ctx, &self.instance.catalog).await?;
+            self.txn.backup_lock = Some(holder);
+        }
+        Ok(())
+    }
+
+    /// Runs `UNLOCK INSTANCE`.
+    pub(crate) async fn unlock_instance(&mut self) -> Result<()> {
+        match self.txn.backup_lock.take() {
+            Some(holder) => table_locks::unlock(holder, &self.instance.catalog).await,
+            None => Ok(()),
+        }
     }
 
     /// Releases all table locks, for `UNLOCK TABLES` and statements that unlock implicitly.
@@ -153,54 +181,65 @@ impl Session {
         if self.has_named_tables_locked() { self.unlock_tables().await } else { Ok(()) }
     }
 
-    /// Checks that the table locks allow a DDL statement.
-    pub(crate) fn check_locks_for_ddl(&self, statement: &Statement, ctx: &StatementContext) -> Result<()> {
-        let Some(locked) = &self.txn.locked_tables else { return Ok(()) };
-        let names: Vec<&ObjectName> = match statement {
-            Statement::CreateTable(create) if create.temporary => return Ok(()),
-            Statement::DropTable(drop) if drop.temporary => return Ok(()),
-            Statement::CreateTable(create) => vec![&create.name],
-            Statement::DropTable(drop) => drop.names.iter().collect(),
-            Statement::AlterTable(alter) => vec![&alter.table],
-            Statement::TruncateTable(name) => vec![name],
-            // A name introduced by an earlier pair is locked under its old name.
-            Statement::RenameTable(pairs) => {
-                let is_new =
-                    |index: usize, name: &ObjectName| pairs[..index].iter().any(|(_, to)| to == name);
-                let old = pairs.iter().enumerate().filter(|(index, (from, _))| !is_new(*index, from));
-                old.map(|(_, (from, _))| from).collect()
-            }
-            Statement::CreateIndex(create) => vec![&create.table],
-            Statement::DropIndex(drop) => vec![&drop.table],
-            Statement::CreateTrigger(create) => {
-                let database = create.table.schema.as_deref().or(create.name.schema.as_deref());
-                locked.check(
-                    database.map_or_else(|| ctx.current_database(), Ok)?,
-                    &create.table.name,
-                    true,
-                )?;
-                return Ok(());
-            }
-            Statement::DropProgram { kind: rutile_catalog::model::ProgramKind::Trigger, name, .. } => {
-                let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
-                if let Some(table) = crate::ddl::trigger::table_of(&ctx.schema, database, &name.name) {
-                    locked.check(database, &table.name, true)?;
-                }
-                return Ok(());
-            }
-            _ if matches!(locked.scope, LockScope::All) => return Err(Error::CantUpdateWithReadlock),
-            _ => {
-                return Err(Error::LockOrActiveTransaction);
-            }
-        };
-        for name in names {
-            let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
-            if ctx.schema.temporary(database, &name.name).is_none() {
-                locked.check(database, &name.name, true)?;
-            }
+    /// Checks that the session's own locks allow a DDL statement, and waits for the global locks of others.
+    pub(crate) async fn check_locks_for_ddl(
+        &mut self,
+        statement: &Statement,
+        ctx: &StatementContext,
+    ) -> Result<()> {
+        if let Some(locked) = &self.txn.locked_tables {
+            check_ddl(&locked.scope, statement, ctx)?;
         }
-        Ok(())
+        // A global lock allows only changes to temporary tables.
+        match check_ddl(&LockScope::All, statement, ctx) {
+            Ok(()) => Ok(()),
+            Err(conflict) if self.txn.backup_lock.is_some() => Err(conflict),
+            Err(_) => table_locks::wait_for_global_locks(ctx, &self.instance.catalog).await,
+        }
     }
+}
+
+/// Checks that a session that holds the `locked` tables may run a DDL statement.
+fn check_ddl(locked: &LockScope, statement: &Statement, ctx: &StatementContext) -> Result<()> {
+    let names: Vec<&ObjectName> = match statement {
+        Statement::CreateTable(create) if create.temporary => return Ok(()),
+        Statement::DropTable(drop) if drop.temporary => return Ok(()),
+        Statement::CreateTable(create) => vec![&create.name],
+        Statement::DropTable(drop) => drop.names.iter().collect(),
+        Statement::AlterTable(alter) => vec![&alter.table],
+        Statement::TruncateTable(name) => vec![name],
+        // A name introduced by an earlier pair is locked under its old name.
+        Statement::RenameTable(pairs) => {
+            let is_new = |index: usize, name: &ObjectName| pairs[..index].iter().any(|(_, to)| to == name);
+            let old = pairs.iter().enumerate().filter(|(index, (from, _))| !is_new(*index, from));
+            old.map(|(_, (from, _))| from).collect()
+        }
+        Statement::CreateIndex(create) => vec![&create.table],
+        Statement::DropIndex(drop) => vec![&drop.table],
+        Statement::CreateTrigger(create) => {
+            let database = create.table.schema.as_deref().or(create.name.schema.as_deref());
+            locked.check(database.map_or_else(|| ctx.current_database(), Ok)?, &create.table.name, true)?;
+            return Ok(());
+        }
+        Statement::DropProgram { kind: rutile_catalog::model::ProgramKind::Trigger, name, .. } => {
+            let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+            if let Some(table) = crate::ddl::trigger::table_of(&ctx.schema, database, &name.name) {
+                locked.check(database, &table.name, true)?;
+            }
+            return Ok(());
+        }
+        _ if matches!(locked, LockScope::All) => return Err(Error::CantUpdateWithReadlock),
+        _ => {
+            return Err(Error::LockOrActiveTransaction);
+        }
+    };
+    for name in names {
+        let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+        if ctx.schema.temporary(database, &name.name).is_none() {
+            locked.check(database, &name.name, true)?;
+        }
+    }
+    Ok(())
 }
 
 /// Adds the tables that are locked implicitly: those of locked views, and those that the triggers of write-locked
@@ -275,9 +314,4 @@ fn lock_requests_for_named(
         }
     }
     Ok(requests)
-}
-
-fn lock_requests_for_all(schema: &InfoSchema) -> Vec<LockRequest> {
-    let base_tables = schema.all_tables().filter(|(_, table)| table.kind == TableKind::Base);
-    base_tables.map(|(database, table)| (database.id, Arc::clone(table), TableAccess::Read)).collect()
 }

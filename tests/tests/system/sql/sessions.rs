@@ -118,6 +118,58 @@ async fn locked_tables_are_locked_on_every_server() -> Result<()> {
     db.stop()
 }
 
+/// Global locks block all schema changes on every server. The backup lock does not block or wait for transactions.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn global_locks_block_schema_changes() -> Result<()> {
+    const CONFLICTING_READ_LOCK: u16 = 1223;
+    let mut db = Playground::start()?;
+    let second = SqlServer::start(&db)?;
+    let (mut owner, mut observer) = (db.connect("").await?, connect(second.port, "").await?);
+    owner.query_drop("CREATE DATABASE l").await?;
+    owner.query_drop("CREATE TABLE l.t (id INT PRIMARY KEY)").await?;
+    let mut other = connect(second.port, "l").await?;
+    other.query_drop("BEGIN").await?;
+    other.query_drop("INSERT INTO t VALUES (1)").await?;
+    owner.query_drop("LOCK INSTANCE FOR BACKUP").await?;
+    other.query_drop("COMMIT").await?;
+    other.query_drop("INSERT INTO t VALUES (2)").await?;
+    other.query_drop("CREATE TEMPORARY TABLE scratch (a INT)").await?;
+    ensure!(error_code(&mut owner, "DROP TABLE l.t").await? == CONFLICTING_READ_LOCK);
+    for (lock, change, unlock) in [
+        ("LOCK INSTANCE FOR BACKUP", "ALTER TABLE t ADD b INT", "UNLOCK INSTANCE"),
+        ("LOCK INSTANCE FOR BACKUP", "CREATE DATABASE created", "UNLOCK INSTANCE"),
+        ("FLUSH TABLES WITH READ LOCK", "CREATE TABLE created (a INT)", "UNLOCK TABLES"),
+    ] {
+        owner.query_drop(lock).await?;
+        let waiting = tokio::spawn(async move { other.query_drop(change).await.map(|()| other) });
+        wait_for_state(&mut observer, "Waiting for table metadata lock", 1).await?;
+        owner.query_drop(unlock).await?;
+        other = waiting.await??;
+    }
+    // Closing the connection releases the lock.
+    owner.query_drop("LOCK INSTANCE FOR BACKUP").await?;
+    owner.disconnect().await?;
+    other.query_drop("DROP TABLE t").await?;
+    db.stop()
+}
+
+/// Only an account with SYSTEM_USER may kill the sessions of such an account.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn kill_respects_system_user() -> Result<()> {
+    const KILL_DENIED: u16 = 1095;
+    let mut db = Playground::start()?;
+    let mut root = db.connect("").await?;
+    root.query_drop("CREATE USER operator").await?;
+    root.query_drop("GRANT CONNECTION_ADMIN ON *.* TO operator").await?;
+    let url = db.url().replacen("root", "operator", 1);
+    let mut operator = Conn::from_url(url).await?;
+    let kill = format!("KILL QUERY {}", root.id());
+    ensure!(error_code(&mut operator, &kill).await? == KILL_DENIED);
+    root.query_drop("GRANT SYSTEM_USER ON *.* TO operator").await?;
+    ensure!(error_code(&mut operator, &kill).await? == 0);
+    db.stop()
+}
+
 /// Temporary tables are held in memory. One that exhausts the quota reports that it is full, without
 /// affecting other sessions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

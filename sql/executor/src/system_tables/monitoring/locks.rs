@@ -333,7 +333,7 @@ pub fn metadata_locks(ctx: &StatementContext) -> Vec<NamedRow> {
         push(&database.name, &table.name, lock_type, "GRANTED", Some(connection));
     }
     for (database, table) in schema.all_tables() {
-        for lock in &table.locks {
+        for lock in table.locks.iter().filter(|lock| lock.allowed_access != TableAccess::All) {
             let owner = sessions.iter().find(|session| session.lock_holder == Some(lock.holder));
             let is_write = lock.allowed_access == TableAccess::None;
             let lock_type = if is_write { "SHARED_NO_READ_WRITE" } else { "SHARED_READ_ONLY" };

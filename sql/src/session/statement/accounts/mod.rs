@@ -124,7 +124,9 @@ impl Session {
     pub fn kill_connection(&mut self, id: u64, query_only: bool) -> Result<()> {
         let target = self.instance.connection(id).ok_or(Error::NoSuchThread { id })?;
         let access = self.frame.state.access();
-        if target.user() != access.account.user && access.check_global("SUPER or CONNECTION_ADMIN").is_err() {
+        let is_allowed =
+            target.user() == access.account.user || access.check_global("SUPER or CONNECTION_ADMIN").is_ok();
+        if !is_allowed || target.is_protected_from(access.is_system_user()) {
             return Err(Error::KillDenied { id });
         }
         if target.id == self.connection.id {
