@@ -6,7 +6,7 @@
 macro_rules! package {
     ($(#[$doc:meta])* $name:ident, $file:literal) => {
         $(#[$doc])*
-        #[allow(clippy::all, missing_docs)]
+        #[allow(clippy::all, clippy::missing_errors_doc, missing_docs)]
         pub mod $name {
             tonic::include_proto!($file);
         }

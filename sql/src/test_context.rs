@@ -97,7 +97,7 @@ impl Environment for NoServer {
         Vec::new()
     }
 
-    fn access(&self) -> Arc<SecurityContext> {
+    fn security_context(&self) -> Arc<SecurityContext> {
         Arc::new(SecurityContext::unrestricted())
     }
 

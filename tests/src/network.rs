@@ -96,6 +96,10 @@ impl Network {
     }
 
     /// Adds a host.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an `ip` or `nft` command does.
     pub fn add_host(&self, host: u8) -> Result<(), String> {
         let (hub, name) = (self.hub(), self.namespace(host));
         ip(&format!("netns add {name}"))?;

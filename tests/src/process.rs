@@ -82,6 +82,10 @@ impl ServerProcess {
     }
 
     /// Starts the process unless it is running. Does not wait until it is ready.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the executable cannot be found or started, or if a log file cannot be opened.
     pub fn spawn(&self) -> Result<()> {
         let mut child = self.child();
         if child.is_some() {

@@ -131,7 +131,7 @@ async fn scan_merges_buffered_writes_and_locks_only_what_it_returned() {
         let keys = six_rows(&client, name).await;
         for round in 0..24 {
             let txn = begin(&client).await;
-            // Without range locks, the primary cannot be given back.
+            // Without range locks, the primary cannot be released early.
             txn.lock_keys(vec![key("primary", 0)], no_wait()).await.unwrap();
             let mut model: BTreeMap<Bytes, Bytes> =
                 keys.iter().map(|key| (key.clone(), "old".into())).collect();

@@ -194,6 +194,9 @@ errors! {
     TableUsedByInvoker { table: String } => 1442u16, "HY000", "Can't update table '{table}' in stored function/trigger because it is already used by statement which invoked this stored function/trigger.";
     RecursivePreparedStatement => 1444u16, "HY000", "The prepared statement contains a stored routine call that refers to that same statement. It's not allowed to execute a prepared statement in such a recursive manner";
     RecursionLimit { limit: u64, name: String } => 1456u16, "HY000", "Recursive limit {limit} (as set by the max_sp_recursion_depth variable) was exceeded for routine {name}";
+    SignalWarning => 1642u16, "01000", "Unhandled user-defined warning condition";
+    SignalNotFound => 1643u16, "02000", "Unhandled user-defined not found condition";
+    SignalException => 1644u16, "HY000", "Unhandled user-defined exception condition";
     ResignalWithoutHandler => 1645u16, "0K000", "RESIGNAL when handler not active";
     ConditionItemTruncated { item: &'static str } => 1647u16, "HY000", "Data truncated for condition item '{item}'";
     ConditionItemTooLong { item: &'static str } => 1648u16, "HY000", "Data too long for condition item '{item}'";
@@ -661,6 +664,16 @@ errors! {
     UsingOtherHandler { engine: String, table: String } => 1266u16, "HY000", "Using storage engine {engine} for table '{table}'";
     DeprecatedMaxLengthForSortData => 1287u16, "HY000", "'@@max_length_for_sort_data' is deprecated and will be removed in a future release.";
     DeprecatedSqlCalcFoundRows => 1287u16, "HY000", "SQL_CALC_FOUND_ROWS is deprecated and will be removed in a future release. Consider using two separate queries instead.";
+    DeprecatedUtf8Alias => 3719u16, "HY000", "'utf8' is currently an alias for the character set UTF8MB3, but will be an alias for UTF8MB4 in a future release. Please consider using UTF8MB4 in order to be unambiguous.";
+    DeprecatedNational => 3720u16, "HY000", "NATIONAL/NCHAR/NVARCHAR implies the character set UTF8MB3, which will be replaced by UTF8MB4 in a future release. Please consider using CHAR(x) CHARACTER SET UTF8MB4 in order to be unambiguous.";
+    DeprecatedZerofill => 1681u16, "HY000", "The ZEROFILL attribute is deprecated and will be removed in a future release. Use the LPAD function to zero-pad numbers, or store the formatted numbers in a CHAR column.";
+    DeprecatedDisplayWidth => 1681u16, "HY000", "Integer display width is deprecated and will be removed in a future release.";
+    DeprecatedFloatDigits => 1681u16, "HY000", "Specifying number of digits for floating point data types is deprecated and will be removed in a future release.";
+    DeprecatedUnsigned => 1681u16, "HY000", "UNSIGNED for decimal and floating point data types is deprecated and support for it will be removed in a future release.";
+    DeprecatedSyntax { syntax: String } => 1681u16, "HY000", "'{syntax}' is deprecated and will be removed in a future release.";
+    DeprecatedFoundRows => 1287u16, "HY000", "FOUND_ROWS() is deprecated and will be removed in a future release. Consider using COUNT(*) instead.";
+    DeprecatedWithReplacement { syntax: String, replacement: String } => 1287u16, "HY000", "'{syntax}' is deprecated and will be removed in a future release. Please use {replacement} instead";
+    DeprecatedUtf8mb3Collation { suffix: String } => 3778u16, "HY000", "'utf8mb3_{suffix}' is a collation of the deprecated character set UTF8MB3. Please consider using UTF8MB4 with an appropriate collation instead.";
     DeprecatedSuperPrivilege => 1287u16, "HY000", "The SUPER privilege identifier is deprecated";
     DeprecatedUserSetExpr => 1287u16, "HY000", "Setting user variables within expressions is deprecated and will be removed in a future release. Consider alternatives: 'SET variable=expression, ...', or 'SELECT expression(s) INTO variables(s)'.";
     DeprecatedVariable { name: String } => 1287u16, "HY000", "'{name}' is deprecated and will be removed in a future release.";

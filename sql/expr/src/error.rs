@@ -140,9 +140,18 @@ pub enum Error {
     /// The scale exceeds the maximum for the type.
     #[error("Too big scale {scale} specified for column '{column}'. Maximum is {max}.")]
     TooBigScale { scale: u64, column: String, max: u64 },
-    /// A regular expression that does not parse.
+    /// A regular expression cannot be compiled or matched. Only the conversion from `RegexError` creates it.
     #[error("{message}")]
     Regexp { code: u16, message: String },
+    /// The result of REGEXP_REPLACE exceeds `max_allowed_packet`.
+    #[error("The result string is larger than the result buffer.")]
+    RegexpResultTooLarge,
+    /// A position or group number of a regular expression search is out of range.
+    #[error("Index out of bounds in regular expression search.")]
+    RegexpIndexOutOfBounds,
+    /// A replacement string refers to a capture group that is not valid.
+    #[error("A capture group has an invalid name.")]
+    RegexpInvalidGroupName,
     /// A string is not valid JSON.
     #[error(
         "Invalid JSON text in argument {argument} to function {function}: \"{message}\" at position {position}."
@@ -158,9 +167,50 @@ pub enum Error {
     NoJsonScalar { column: String },
     #[error("Value is out of range for JSON_TABLE's column '{column}'")]
     OutOfRangeOfTable { column: String },
-    /// A JSON function error, with its MySQL error number.
-    #[error("{message}")]
-    Json { code: u16, message: String },
+    /// A binary string was used as JSON text.
+    #[error("Cannot create a JSON value from a string with CHARACTER SET 'binary'.")]
+    BinaryJsonString,
+    /// A value assigned to a JSON column is not valid JSON.
+    #[error("Invalid JSON text: \"{reason}\" at position {position} in value for column '{column}'.")]
+    InvalidJsonInColumn { reason: &'static str, position: usize, column: String },
+    /// A document argument is neither JSON nor a string.
+    #[error(
+        "Invalid data type for JSON data in argument {argument} to function {function}; a JSON string or JSON type is required."
+    )]
+    InvalidJsonType { argument: usize, function: &'static str },
+    /// A JSON schema is not an object.
+    #[error("Invalid JSON type in argument 1 to function {function}; an object is required.")]
+    JsonObjectRequired { function: &'static str },
+    /// The argument of JSON_QUOTE or JSON_UNQUOTE is not a string.
+    #[error("Incorrect type for argument 1 in function {function}.")]
+    JsonStringRequired { function: &'static str },
+    /// The name of a JSON object member is NULL.
+    #[error("JSON documents may not contain NULL member names.")]
+    NullJsonMemberName,
+    /// A JSON document is nested too deeply.
+    #[error("The JSON document exceeds the maximum depth.")]
+    JsonTooDeep,
+    /// A JSON path does not parse.
+    #[error("Invalid JSON path expression. The error is around character position {position}.")]
+    InvalidJsonPath { position: usize },
+    /// A JSON path that must select one value can select several.
+    #[error("In this situation, path expressions may not contain the * and ** tokens or an array range.")]
+    JsonPathWildcard,
+    /// The path of JSON_REMOVE selects the whole document.
+    #[error("The path expression '$' is not allowed in this context.")]
+    JsonPathIsRoot,
+    /// The path of JSON_ARRAY_INSERT does not end in an array index.
+    #[error("A path expression is not a path to a cell in an array.")]
+    JsonPathNotArrayCell,
+    /// The `one_or_all` argument of a JSON function is not valid.
+    #[error("The oneOrAll argument to {function} may take these values: 'one' or 'all'.")]
+    JsonOneOrAll { function: String },
+    /// The path of JSON_VALUE selects nothing.
+    #[error("No value was found by 'json_value' on the specified path.")]
+    JsonValueMissing,
+    /// The path of JSON_VALUE selects several values.
+    #[error("More than one value was found by 'json_value' on the specified path.")]
+    JsonValueAmbiguous,
     /// The search string of `MATCH … AGAINST` is not valid.
     #[error("syntax error, unexpected {detail}")]
     FullTextSyntax { detail: String },
@@ -170,9 +220,123 @@ pub enum Error {
     /// A phrase in a search string is too long.
     #[error("Too many words in a FTS phrase or proximity search")]
     FullTextPhraseTooLong,
-    /// A function-specific error, with its MySQL error number.
+    /// An error of `rutile-spatial`. Only [`sql_error`](crate::types::geometry::sql_error) creates it.
     #[error("{message}")]
-    Function { code: u16, message: String },
+    Spatial { code: u16, message: String },
+    /// A value assigned to a spatial column is not a geometry of its type.
+    #[error("Cannot get geometry object from data you send to the GEOMETRY field")]
+    CantCreateGeometryObject,
+    /// An argument of a geometry constructor is not a geometry.
+    #[error("Illegal non geometric '{value}' value found during parsing")]
+    NonGeometricValue { value: String },
+    /// An argument of a spatial function has the wrong type.
+    #[error("Incorrect type for argument {argument} in function {function}.")]
+    IncorrectArgumentType { argument: String, function: String },
+    /// The argument of BIT_AND, BIT_OR or BIT_XOR is too long.
+    #[error(
+        "Aggregate bitwise functions cannot accept arguments longer than 511 bytes; consider using the SUBSTRING() function"
+    )]
+    BitwiseAggregateTooLong,
+    /// A spatial algorithm panicked.
+    #[error("Unknown exception caught in GIS function {function}.")]
+    SpatialException { function: &'static str },
+    /// The result of ST_Distance_Sphere is infinite.
+    #[error("Overflow error: INFINITY in function st_distance_sphere.")]
+    SphereDistanceOverflow,
+    /// A buffer strategy exceeds `max_points_in_geometry`.
+    #[error(
+        "Parameter points_per_circle exceeds the maximum number of points in a geometry ({limit}) in function st_buffer_strategy."
+    )]
+    TooManyPointsPerCircle { limit: u64 },
+    /// ST_SRID met an SRID that is not defined (a warning).
+    #[error("There's no spatial reference system with SRID {srid}.")]
+    UnknownSrid { srid: u32 },
+    /// A geometry whose SRID is not defined was formatted (a warning).
+    #[error("There's no spatial reference system with SRID {srid}. The axis order is unknown.")]
+    UnknownAxisOrder { srid: u32 },
+    /// ST_GeoHash does not support the SRID of its argument.
+    #[error("Function st_geohash is only defined for SRID 0 and SRID 4326.")]
+    GeohashSrid,
+    /// The geometries of an aggregate differ in their SRID.
+    #[error(
+        "Arguments to function {function} contains geometries with different SRIDs: {first} and {other}. All geometries must have the same SRID."
+    )]
+    AggregatedSridsDiffer { function: &'static str, first: u32, other: u32 },
+    /// A value cannot be cast to a spatial type.
+    #[error("Invalid cast from {from} to {to}.")]
+    InvalidGeometryCast { from: String, to: String },
+    /// A value assigned to a VECTOR column is not a vector; `size` is in bytes.
+    #[error("Value of type '{kind}, size: {size}' cannot be converted to 'vector' type.")]
+    NotConvertibleToVector { kind: &'static str, size: usize },
+    /// An argument is not a valid vector.
+    #[error("Data cannot be converted to a valid vector: '{input:.512}'")]
+    InvalidVector { input: String },
+    /// No argument of VEC_DISTANCE is a column with a vector index.
+    #[error("Cannot determine distance type for VEC_DISTANCE, index is not found")]
+    VectorIndexNotFound,
+    /// No such key derivation function (KDF).
+    #[error("KDF method name is not valid. Please use hkdf or pbkdf2_hmac method name")]
+    InvalidKdfName,
+    /// The iteration count of PBKDF2 is out of range.
+    #[error(
+        "For KDF method pbkdf2_hmac iterations value less than 1000 or more than 65535 is not allowed due to security reasons. Please provide iterations >= 1000 and iterations < 65535"
+    )]
+    InvalidKdfIterations,
+    /// An option of a key derivation function is NULL or too long.
+    #[error("KDF option size is invalid, please provide valid size < 256 bytes and not NULL")]
+    InvalidKdfOptionSize,
+    /// An AES key was folded to `length` bytes (a warning).
+    #[error(
+        "AES key size should be {length} bytes length or secure KDF methods hkdf or pbkdf2_hmac should be used, please provide exact AES key size or use KDF methods for better security."
+    )]
+    AesKeyTooLong { length: usize },
+    /// An initialization vector was passed in ECB mode (a warning).
+    #[error("<IV> option ignored")]
+    InitVectorIgnored,
+    /// An initialization vector is shorter than a cipher block.
+    #[error(
+        "The initialization vector supplied to {function} is too short. Must be at least {bytes_min} bytes long"
+    )]
+    InitVectorTooShort { function: &'static str, bytes_min: usize },
+    /// The argument of RANDOM_BYTES is out of range.
+    #[error("length value is out of range in 'random_bytes'")]
+    RandomBytesLength,
+    /// The result of UNCOMPRESS would exceed `max_allowed_packet` (a warning).
+    #[error(
+        "Uncompressed data size too large; the maximum size is {limit} (probably, length of uncompressed data was corrupted)"
+    )]
+    UncompressedTooLarge { limit: u64 },
+    /// A compressed string cannot be decoded (a warning).
+    #[error("ZLIB: Input data corrupted")]
+    CorruptCompressedData,
+    /// No such locale.
+    #[error("Unknown locale: '{name}'")]
+    UnknownLocale { name: String },
+    /// A function that is reserved for MySQL's system views was called.
+    #[error("Access to native function '{name}' is rejected.")]
+    NativeFunctionRejected { name: String },
+    /// The argument of FROM_DAYS is out of range (a warning).
+    #[error("DATE value is out of range in 'from_days({number})'")]
+    DayNumberOutOfRange { number: i64 },
+    /// A GTID set does not parse.
+    #[error("Malformed GTID set specification '{detail}'.")]
+    MalformedGtidSet { detail: String },
+    /// An XPath argument is not constant.
+    #[error("Only constant XPATH queries are supported")]
+    XPathNotConstant,
+    /// An XPath expression does not parse.
+    #[error("{0}")]
+    InvalidXPath(String),
+    /// A date string has a nonstandard delimiter (a warning).
+    #[error(
+        "Delimiter '{sign}' in position {position} in datetime value '{value}' at row {row} is deprecated. Prefer the standard '{standard}'."
+    )]
+    DeprecatedDelimiter { sign: char, position: usize, value: String, row: u64, standard: char },
+    /// A date string has a superfluous delimiter (a warning).
+    #[error(
+        "Delimiter '{sign}' in position {position} in datetime value '{value}' at row {row} is superfluous and is deprecated. Please remove."
+    )]
+    SuperfluousDelimiter { sign: char, position: usize, value: String, row: u64 },
     /// A MySQL feature that Rutile does not implement.
     #[error("This version of Rutile doesn't yet support '{what}'")]
     NotSupported { what: String },
@@ -187,7 +351,7 @@ pub enum Error {
     /// An expression exceeds the depth limit.
     #[error("Thread stack overrun: the statement is nested too deeply")]
     TooDeep,
-    /// An error that was raised elsewhere: by a store's coprocessor, or by a subquery that ran ahead.
+    /// An error that was raised elsewhere: by a store's coprocessor, the parser, or a subquery that ran ahead.
     #[error("{message}")]
     Relayed { code: u16, sqlstate: String, message: String },
     /// Stored data cannot be decoded.
@@ -199,12 +363,6 @@ pub enum Error {
 }
 
 impl Error {
-    /// Creates an [`Error::Function`].
-    #[must_use]
-    pub fn function(code: u16, message: impl Into<String>) -> Error {
-        Error::Function { code, message: message.into() }
-    }
-
     /// Returns the MySQL error number.
     #[must_use]
     pub fn code(&self) -> u16 {
@@ -264,19 +422,64 @@ impl Error {
             E::TooBigPrecision { .. } => (1426, "42000"),
             E::TooBigScale { .. } => (1425, "42000"),
             E::Regexp { code, .. } => (*code, "HY000"),
+            E::RegexpResultTooLarge => (3684, "HY000"),
+            E::RegexpIndexOutOfBounds => (3686, "HY000"),
+            E::RegexpInvalidGroupName => (3887, "HY000"),
             E::InvalidJson { .. } => (3141, "22032"),
             E::InvalidJsonCast { .. } => (3156, "22018"),
             E::MissingJsonValue { .. } => (3665, "22035"),
             E::NoJsonScalar { .. } => (3666, "2203F"),
             E::OutOfRangeOfTable { .. } => (3669, "22003"),
-            E::Json { code: code @ (3140 | 3144 | 3146 | 3157 | 3158 | 3853), .. } => (*code, "22032"),
-            E::Json { code: 3966, .. } => (3966, "22035"),
-            E::Json { code: 3967, .. } => (3967, "22034"),
-            E::Json { code, .. } => (*code, "42000"),
+            E::BinaryJsonString => (3144, "22032"),
+            E::InvalidJsonInColumn { .. } => (3140, "22032"),
+            E::InvalidJsonType { .. } => (3146, "22032"),
+            E::JsonObjectRequired { .. } => (3853, "22032"),
+            E::JsonStringRequired { .. } => (3064, "42000"),
+            E::NullJsonMemberName => (3158, "22032"),
+            E::JsonTooDeep => (3157, "22032"),
+            E::InvalidJsonPath { .. } => (3143, "42000"),
+            E::JsonPathWildcard => (3149, "42000"),
+            E::JsonPathIsRoot => (3153, "42000"),
+            E::JsonPathNotArrayCell => (3165, "42000"),
+            E::JsonOneOrAll { .. } => (3154, "42000"),
+            E::JsonValueMissing => (3966, "22035"),
+            E::JsonValueAmbiguous => (3967, "22034"),
             E::FullTextSyntax { .. } => (1064, "42000"),
             E::FullTextTooDeep => (209, "HY000"),
             E::FullTextPhraseTooLong => (191, "HY000"),
-            E::Function { code, .. } => (*code, function_sqlstate(*code)),
+            E::Spatial { code, .. } => (*code, spatial_sqlstate(*code)),
+            E::CantCreateGeometryObject => (1416, "22003"),
+            E::NonGeometricValue { .. } => (1367, "22007"),
+            E::IncorrectArgumentType { .. } => (3064, "HY000"),
+            E::BitwiseAggregateTooLong => (3514, "HY000"),
+            E::SpatialException { .. } => (3036, "HY000"),
+            E::SphereDistanceOverflow => (3049, "HY000"),
+            E::TooManyPointsPerCircle { .. } => (3134, "HY000"),
+            E::UnknownSrid { .. } => (3519, "HY000"),
+            E::UnknownAxisOrder { .. } => (3565, "HY000"),
+            E::GeohashSrid => (3682, "22S00"),
+            E::AggregatedSridsDiffer { .. } => (4034, "22S05"),
+            E::InvalidGeometryCast { .. } => (4032, "22S01"),
+            E::NotConvertibleToVector { .. } => (6136, "HY000"),
+            E::InvalidVector { .. } => (6138, "HY000"),
+            E::VectorIndexNotFound => (4206, "HY000"),
+            E::InvalidKdfName => (3235, "HY000"),
+            E::InvalidKdfIterations => (3236, "HY000"),
+            E::InvalidKdfOptionSize => (3238, "HY000"),
+            E::AesKeyTooLong { .. } => (3237, "HY000"),
+            E::InitVectorIgnored => (1618, "HY000"),
+            E::InitVectorTooShort { .. } => (1882, "HY000"),
+            E::RandomBytesLength => (1690, "HY000"),
+            E::UncompressedTooLarge { .. } => (1256, "HY000"),
+            E::CorruptCompressedData => (1259, "HY000"),
+            E::UnknownLocale { .. } => (1649, "HY000"),
+            E::NativeFunctionRejected { .. } => (3566, "HY000"),
+            E::DayNumberOutOfRange { .. } => (6527, "HY000"),
+            E::MalformedGtidSet { .. } => (1772, "HY000"),
+            E::XPathNotConstant => (1105, "HY000"),
+            E::InvalidXPath(_) => (1105, "HY000"),
+            E::DeprecatedDelimiter { .. } => (4095, "HY000"),
+            E::SuperfluousDelimiter { .. } => (4096, "HY000"),
             E::NotSupported { .. } => (1235, "42000"),
             E::Relayed { code, sqlstate, .. } => (*code, intern_sqlstate(sqlstate)),
             E::TooDeep => (1436, "HY000"),
@@ -287,35 +490,32 @@ impl Error {
     }
 }
 
-/// The numbers of [`Error::Function`] whose SQLSTATE is not `HY000`.
-const FUNCTION_STATES: [(&str, &[u16]); 13] = [
-    ("22003", &[1416, 3706]),
-    ("22007", &[1367]),
+/// The numbers of [`Error::Spatial`] whose SQLSTATE is not `HY000`.
+const SPATIAL_STATES: [(&str, &[u16]); 11] = [
+    ("22003", &[3706]),
     ("22023", &[3037, 3558, 3559, 3560, 3561, 3562, 3563, 3564]),
-    ("22S00", &[3618, 3682, 3704, 3705, 3726, 3741, 3742, 3743, 3744]),
-    ("22S01", &[3516, 4032]),
+    ("22S00", &[3618, 3704, 3705, 3726, 3741, 3742, 3743, 3744]),
+    ("22S01", &[3516]),
     ("22S02", &[3616, 3731]),
     ("22S03", &[3617, 3732]),
     ("22S04", &[4033]),
-    ("22S05", &[4034]),
     ("SR001", &[3548]),
     ("SR002", &[3517, 3736, 3737, 3738, 3739, 3740, 4105, 4106, 4107, 4124, 4125, 4126, 4127]),
     ("SR003", &[3518]),
     ("SU001", &[3882, 3902]),
 ];
 
-fn function_sqlstate(code: u16) -> &'static str {
-    FUNCTION_STATES.iter().find(|(_, codes)| codes.contains(&code)).map_or("HY000", |(state, _)| state)
+fn spatial_sqlstate(code: u16) -> &'static str {
+    SPATIAL_STATES.iter().find(|(_, codes)| codes.contains(&code)).map_or("HY000", |(state, _)| state)
 }
 
 /// Maps a SQLSTATE that evaluation can produce to a static string, or to `HY000` if it is unknown.
 fn intern_sqlstate(text: &str) -> &'static str {
-    const STATES: [&str; 13] = [
+    const STATES: [&str; 16] = [
         "01000", "21000", "22001", "22003", "22007", "22008", "22012", "22018", "22032", "22035", "2203F",
-        "2201E", "23000",
+        "2201E", "22S05", "23000", "42000", "70100",
     ];
-    let mut states =
-        STATES.into_iter().chain(["42000", "70100"]).chain(FUNCTION_STATES.map(|(state, _)| state));
+    let mut states = STATES.into_iter().chain(SPATIAL_STATES.map(|(state, _)| state));
     states.find(|state| *state == text).unwrap_or("HY000")
 }
 

@@ -111,6 +111,10 @@ impl TransactionRows {
     }
 
     /// Moves events to temporary files if they take too much memory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a temporary file cannot be written.
     pub async fn spill_if_large(&mut self) -> Result<()> {
         for spool in &mut self.spools {
             if spool.events.buffered_bytes() >= SPOOL_MEMORY_BYTES_MAX {
@@ -131,6 +135,10 @@ impl TransactionRows {
     }
 
     /// Removes the next whole events, in the order of the log. Call [`TransactionRows::finish`] first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a temporary file cannot be read.
     pub async fn next_events(&mut self) -> Result<Option<Vec<u8>>> {
         for spool in &mut self.spools {
             let events = spool.read().await.map_err(spill_error)?;

@@ -106,6 +106,11 @@ impl FileRecord {
         address - self.start + FIRST_OFFSET
     }
 
+    /// Encodes the record.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record cannot be encoded.
     pub fn to_write(self) -> Result<Write> {
         Ok((key(FILE, self.start), Some(meta::encode(&self)?.into())))
     }
@@ -160,6 +165,11 @@ impl Head {
         self.enabled && !self.is_restarting
     }
 
+    /// Checks that the binary log is enabled.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `NoBinaryLogging` if it is not.
     pub fn check_enabled(&self) -> Result<()> {
         if self.enabled { Ok(()) } else { Err(Error::NoBinaryLogging) }
     }
@@ -197,6 +207,10 @@ impl Chunk {
     }
 
     /// Encodes the chunk: the data length, the number of marks, the marks, and the data compressed with zstd.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the data cannot be compressed.
     pub fn to_write(&self) -> Result<Write> {
         let mut value = Vec::new();
         value.put_u32(self.data.len() as u32);
@@ -259,12 +273,22 @@ pub async fn split_regions(client: &Client) {
     }
 }
 
+/// Reads the head.
+///
+/// # Errors
+///
+/// Fails if the head cannot be read or decoded.
 pub async fn head(snapshot: &Snapshot) -> Result<Head> {
     decode_head(snapshot.get(&head_key()).await?)
 }
 
 /// Changes the head and applies `writes` in one transaction, and returns the new head. Such transactions
 /// conflict with each other, so `change` can check the epoch.
+///
+/// # Errors
+///
+/// Fails if `change` does, if the head cannot be read, or if the commit fails. Conflicts are retried a limited
+/// number of times.
 pub async fn update(
     client: &Client,
     writes: &[Write],
@@ -297,6 +321,10 @@ pub async fn update(
 }
 
 /// Reads the retained files, oldest first.
+///
+/// # Errors
+///
+/// Fails if the records cannot be read or decoded.
 pub async fn files(snapshot: &Snapshot, head: &Head) -> Result<Vec<FileRecord>> {
     if head.first == head.current {
         return Ok(head.current.into_iter().collect());
@@ -306,6 +334,10 @@ pub async fn files(snapshot: &Snapshot, head: &Head) -> Result<Vec<FileRecord>> 
 }
 
 /// Reads the file that contains a retained address.
+///
+/// # Errors
+///
+/// Fails as [`files`] does, or if no file contains the address.
 pub async fn file_at(snapshot: &Snapshot, head: &Head, address: u64) -> Result<FileRecord> {
     if let Some(current) = head.current.filter(|current| current.start <= address) {
         return Ok(current);
@@ -315,6 +347,10 @@ pub async fn file_at(snapshot: &Snapshot, head: &Head, address: u64) -> Result<F
 }
 
 /// Reads at least one and at most `limit` consecutive chunks. The first contains `address`, which must be valid.
+///
+/// # Errors
+///
+/// Fails if the chunks cannot be read, or if one is missing or corrupt.
 pub async fn chunks(snapshot: &Snapshot, head: &Head, address: u64, limit: usize) -> Result<Vec<Chunk>> {
     let end = head.end.min(address + 4 * CHUNK_BYTES_MAX as u64);
     let options = ScanOptions { limit: Some(limit), ..ScanOptions::default() };
@@ -329,6 +365,10 @@ pub async fn chunks(snapshot: &Snapshot, head: &Head, address: u64, limit: usize
 
 /// Finds the first transaction that meets a condition which all later ones meet too, by binary search. If the
 /// result starts before the retained log, an earlier one may meet it as well.
+///
+/// # Errors
+///
+/// Fails as [`chunks`] does.
 pub async fn first_transaction(
     snapshot: &Snapshot,
     head: &Head,
@@ -363,6 +403,10 @@ pub fn purged(head: &Head) -> [KeyRange; 2] {
 }
 
 /// Deletes all records in `ranges`. Each transaction calls `fence` on the head.
+///
+/// # Errors
+///
+/// Fails if the records cannot be read, or as [`update`] does.
 pub async fn delete(
     client: &Client,
     ranges: [KeyRange; 2],

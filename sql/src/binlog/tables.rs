@@ -34,6 +34,11 @@ pub struct LoggedTables {
 }
 
 impl LoggedTables {
+    /// Reads all database and table definitions.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the catalog cannot be read or decoded.
     pub async fn load(snapshot: &Snapshot) -> Result<LoggedTables> {
         let mut loaded = LoggedTables::default();
         for (database, tables) in meta::load(snapshot).await?.databases {

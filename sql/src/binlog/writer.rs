@@ -72,6 +72,10 @@ pub struct LogWriter<'a> {
 
 impl<'a> LogWriter<'a> {
     /// Continues the log in the epoch of `head`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a new epoch has begun, or if the log cannot be read or written.
     pub async fn open(
         binlog: &'a Binlog,
         server_version: &'static str,
@@ -115,6 +119,10 @@ impl<'a> LogWriter<'a> {
     }
 
     /// Reads the head for new settings and requests.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the head cannot be read, or if a new epoch has begun.
     pub async fn refresh(&mut self) -> Result<()> {
         let head = self.binlog.poll().await?;
         fence(&head, self.head.epoch)?;
@@ -150,6 +158,10 @@ impl<'a> LogWriter<'a> {
     }
 
     /// Appends a transaction, unless it has no rows.
+    ///
+    /// # Errors
+    ///
+    /// Fails if spilled rows cannot be read, or as [`LogWriter::publish`] does.
     pub async fn transaction(&mut self, commit_ts: Timestamp, mut rows: TransactionRows) -> Result<()> {
         if !rows.is_complete() {
             self.incident(commit_ts, "a transaction is missing because a row could not be logged");
@@ -183,6 +195,10 @@ impl<'a> LogWriter<'a> {
     }
 
     /// Makes everything appended visible. It must be exactly the transactions up to `checkpoint`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a new epoch has begun, or if the log cannot be written.
     pub async fn publish(&mut self, checkpoint: Timestamp) -> Result<()> {
         self.store(Some(checkpoint)).await
     }

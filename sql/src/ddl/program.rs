@@ -73,7 +73,7 @@ pub(super) fn resolve_definer(
     definer: Option<&AccountRef>,
     ctx: &StatementContext,
 ) -> Result<(String, String)> {
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     let named = definer.filter(|definer| !definer.current);
     let name =
         named.map_or_else(|| access.account.clone(), |named| AccountName::new(&named.user, &named.host));
@@ -97,7 +97,7 @@ pub(super) fn resolve_definer(
 /// Fails if the definer has the SYSTEM_USER privilege and the session does not.
 pub(super) fn check_may_change(program: &StoredProgram, ctx: &StatementContext) -> Result<()> {
     let definer = ctx.schema.accounts().get(&AccountName::new(&program.definer.0, &program.definer.1));
-    definer.map_or(Ok(()), |definer| ctx.environment.access().check_system_user(definer))
+    definer.map_or(Ok(()), |definer| ctx.environment.security_context().check_system_user(definer))
 }
 
 /// Checks the name of a stored program.
@@ -144,7 +144,7 @@ pub(super) async fn create(create: &CreateRoutine, ctx: &StatementContext, catal
     check_name(name)?;
     let routine = Arc::new(build(create, &writable_database(&ctx.schema, &database, ctx)?.info, ctx)?);
     check_supported(ctx, catalog).await?;
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     let lacks = |privilege: Privileges| access.check_routine(privilege, kind, &database, name).is_err();
     let grants =
         has_automatic_privileges(ctx) && (lacks(Privileges::EXECUTE) || lacks(Privileges::ALTER_ROUTINE));

@@ -142,7 +142,7 @@ pub(super) async fn drop(
     let plan = |schema: &InfoSchema| -> Result<TriggerChange> {
         let id = database_id(schema, &database)?;
         let table = table_of(schema, &database, name).ok_or(Error::TrgDoesNotExist)?;
-        ctx.environment.access().check_table(Privileges::TRIGGER, &database, &table.name)?;
+        ctx.environment.security_context().check_table(Privileges::TRIGGER, &database, &table.name)?;
         let mut triggers = table.triggers.clone();
         for dropped in triggers.extract_if(.., |trigger| has_name(trigger, name)) {
             program::check_may_change(&dropped, ctx)?;

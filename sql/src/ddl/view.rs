@@ -114,7 +114,7 @@ pub fn definer(create: &CreateView, ctx: &StatementContext) -> (String, String) 
         (Some(definer), _) if !definer.current => (definer.user.clone(), definer.host.clone()),
         (None, Some(old)) => old.definer.clone(),
         _ => {
-            let account = ctx.environment.access().account.clone();
+            let account = ctx.environment.security_context().account.clone();
             (account.user, account.host)
         }
     }

@@ -174,7 +174,7 @@ impl Dependencies {
 
     /// Repeats the privilege checks of the binder, so that an account that would fail them gets its error.
     fn may_resolve_tables(&self, environment: &dyn Environment) -> bool {
-        let access = environment.access();
+        let access = environment.security_context();
         self.lookups.iter().all(|TableLookup { db, name, privileges, .. }| {
             privileges.is_empty()
                 || privileges.iter().any(|required| access.check_table(*required, db, name).is_ok())

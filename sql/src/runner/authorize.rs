@@ -55,7 +55,7 @@ pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<(
 /// Fails with error 1142 or 1143 for an object that the statement names, 1356 for one inside a view, 1345 if
 /// EXPLAIN would reveal the inside of a view, and 1045 without the FILE privilege.
 pub fn check_privileges(plan: &Plan, frame: &Frame) -> Result<()> {
-    let access = frame.state.access();
+    let access = frame.state.security_context();
     if plan.properties.accesses_files && !access.has_global(Privileges::FILE) {
         return Err(frame.state.access_denied_error());
     }

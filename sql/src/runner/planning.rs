@@ -117,7 +117,7 @@ impl Runner<'_> {
         if plan.tables().any(|table| table.name == OPTIMIZER_TRACE_TABLE) {
             return;
         }
-        if check_explain(&self.frame.state.access(), plan).is_err() {
+        if check_explain(&self.frame.state.security_context(), plan).is_err() {
             *self.frame.state.optimizer_trace.lock() = Some(Default::default());
             return;
         }

@@ -69,7 +69,7 @@ pub struct SessionState {
 
 impl SessionState {
     /// Returns the session's current privileges.
-    pub fn access(&self) -> Arc<SecurityContext> {
+    pub fn security_context(&self) -> Arc<SecurityContext> {
         let cached = Arc::clone(&self.security_context.read());
         if cached.version == self.instance.catalog.accounts_version()
             || self.instance.config.skip_grant_tables
@@ -120,7 +120,7 @@ impl SessionState {
         if !self.instance.config.skip_grant_tables {
             self.reload_access();
         }
-        self.connection.is_system_session.store(self.access().is_system_user(), Ordering::Relaxed);
+        self.connection.is_system_session.store(self.security_context().is_system_user(), Ordering::Relaxed);
     }
 
     /// Sets the account at login and activates its initial roles.
@@ -269,7 +269,7 @@ impl Environment for SessionState {
 
     fn processes(&self) -> Vec<ProcessInfo> {
         let mut processes = self.instance.processes();
-        let access = SessionState::access(self);
+        let access = SessionState::security_context(self);
         if !access.has_global(Privileges::PROCESS) {
             processes.retain(|process| process.user == access.account.user);
         }
@@ -284,13 +284,13 @@ impl Environment for SessionState {
         self.previous_warnings.lock().clone()
     }
 
-    fn access(&self) -> Arc<SecurityContext> {
-        SessionState::access(self)
+    fn security_context(&self) -> Arc<SecurityContext> {
+        SessionState::security_context(self)
     }
 
     fn connection_plan(&self, connection: u64) -> Result<(String, Arc<Plan>)> {
         let target = self.instance.connection(connection).ok_or(Error::NoSuchThread { id: connection })?;
-        let access = SessionState::access(self);
+        let access = SessionState::security_context(self);
         if target.user() != access.account.user {
             access.check_global("PROCESS")?;
         }
@@ -350,7 +350,7 @@ const GRAPHML_HEADER: &str = r#"<?xml version="1.0" encoding="UTF-8"?>
 impl ServerContext for SessionState {
     fn read_file(&self, path: &str, max_bytes: u64) -> Option<Vec<u8>> {
         let path = into_file::secure_path(path, self.instance.config.secure_file_priv.as_deref())?;
-        if !self.access().has_global(Privileges::FILE) {
+        if !self.security_context().has_global(Privileges::FILE) {
             return None;
         }
         let file = std::fs::File::open(path).ok()?;
@@ -366,8 +366,11 @@ impl ServerContext for SessionState {
 
     fn digest(&self, statement: &str) -> rutile_expr::Result<([u8; 32], String)> {
         let options = self.variables.read().derived.parse;
-        rutile_parser::digest(statement.as_bytes(), options)
-            .map_err(|error| rutile_expr::Error::function(error.code(), error.to_string()))
+        rutile_parser::digest(statement.as_bytes(), options).map_err(|error| rutile_expr::Error::Relayed {
+            code: error.code(),
+            sqlstate: "HY000".to_owned(),
+            message: error.to_string(),
+        })
     }
 
     fn executed_gtids(&self) -> String {
@@ -375,7 +378,7 @@ impl ServerContext for SessionState {
     }
 
     fn roles_graph(&self) -> String {
-        if self.access().check_global("ROLE_ADMIN, SUPER").is_err() {
+        if self.security_context().check_global("ROLE_ADMIN, SUPER").is_err() {
             return "<?xml version=\"1.0\" encoding=\"UTF-8\"?><graphml />".to_owned();
         }
         let snapshot = self.instance.catalog.snapshot();

@@ -39,7 +39,7 @@ impl Session {
             true => self
                 .frame
                 .state
-                .access()
+                .security_context()
                 .check_global("SUPER, SYSTEM_VARIABLES_ADMIN or SESSION_VARIABLES_ADMIN"),
             false => Ok(()),
         }
@@ -50,12 +50,12 @@ impl Session {
         if self.password_expired {
             return Err(Error::MustChangePassword);
         }
-        self.frame.state.access().check_global("REPLICATION SLAVE")
+        self.frame.state.security_context().check_global("REPLICATION SLAVE")
     }
 
     /// Checks the privileges for a statement that has no plan.
     pub(super) fn check_statement(&self, statement: &Statement) -> Result<()> {
-        let access = self.frame.state.access();
+        let access = self.frame.state.security_context();
         let schema = self.frame.temporary.overlay(self.instance.catalog.snapshot());
         PrivilegeChecker { access: &access, database: self.database(), schema: &schema }.statement(statement)
     }

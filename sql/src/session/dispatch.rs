@@ -362,7 +362,7 @@ impl Session {
 
     /// Checks that the creator of a view may run its query and may specify its definer.
     fn check_view(&self, create: &ast::CreateView, ctx: &StatementContext) -> Result<()> {
-        let access = self.frame.state.access();
+        let access = self.frame.state.security_context();
         let (user, host) = crate::ddl::view_definer(create, ctx);
         let definer = AccountName::new(&user, &host);
         if definer != access.account {

@@ -368,7 +368,7 @@ impl Session {
 
     /// Counts the statement against the account's resource limits.
     fn check_resource_limits(&self, statement: &Statement) -> Result<()> {
-        let access = self.frame.state.access();
+        let access = self.frame.state.security_context();
         let schema = self.instance.catalog.snapshot();
         let Some(account) = schema.accounts().get(&access.account) else { return Ok(()) };
         let is_update = matches!(
@@ -498,7 +498,7 @@ impl Session {
     /// Fails with `DbAccessDenied` if the account has no access to the database, or with `BadDb` if it does
     /// not exist.
     pub async fn use_database(&mut self, name: &str) -> Result<()> {
-        let access = self.frame.state.access();
+        let access = self.frame.state.security_context();
         if !access.can_use_database(name) {
             return Err(access.denied_database(name));
         }

@@ -21,7 +21,7 @@ pub fn columns(name: &ObjectName, full: bool, ctx: &StatementContext) -> Result<
     let (database, table) = resolve_table(name, ctx)?;
     let bind_ctx = BindContext { statement: ctx, param_types: &[] };
     binder::view_columns(&database.info.name, table, bind_ctx)?;
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     let mut rows = Vec::new();
     for (offset, column) in table.public_columns() {
         let Some(privileges) = column_privileges(&access, &database.info.name, table, column) else {

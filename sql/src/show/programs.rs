@@ -106,7 +106,7 @@ fn create_routine(
     name: &str,
     ctx: &StatementContext,
 ) -> Result<ShowResult> {
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     let (_, routine) = ctx
         .schema
         .program(database, kind, name)
@@ -128,7 +128,7 @@ fn create_trigger(database: &str, name: &str, ctx: &StatementContext) -> Result<
         .flat_map(|table| table.triggers.iter().map(move |trigger| (table, trigger)))
         .find(|(_, trigger)| trigger.name.to_lowercase() == name)
         .ok_or(Error::TrgDoesNotExist)?;
-    if !ctx.environment.access().on_table(&entry.info.name, &table.name).has(Privileges::TRIGGER) {
+    if !ctx.environment.security_context().on_table(&entry.info.name, &table.name).has(Privileges::TRIGGER) {
         return Err(Error::SpecificAccessDenied { privilege: "TRIGGER".into() });
     }
     let text = create(trigger, &table.name, ctx.eval.sql_mode);
@@ -139,7 +139,7 @@ fn create_trigger(database: &str, name: &str, ctx: &StatementContext) -> Result<
 }
 
 fn create_event(database: &str, name: &str, ctx: &StatementContext) -> Result<ShowResult> {
-    ctx.environment.access().check_database(Privileges::EVENT, database)?;
+    ctx.environment.security_context().check_database(Privileges::EVENT, database)?;
     let (_, program) = ctx
         .schema
         .program(database, ProgramKind::Event, name)

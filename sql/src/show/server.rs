@@ -79,7 +79,7 @@ pub fn process_list(full: bool, ctx: &StatementContext) -> ShowResult {
 ///
 /// Fails if access is denied, the account does not exist (1141) or a USING role is not granted to it (3530).
 pub fn grants(user: Option<&AccountRef>, using: &[AccountRef], ctx: &StatementContext) -> Result<ShowResult> {
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     let name = resolve_account(user, &access);
     let is_current_user = name == access.account;
     if !is_current_user && !access.on_table("mysql", "user").has(Privileges::SELECT) {
@@ -109,7 +109,7 @@ pub fn grants(user: Option<&AccountRef>, using: &[AccountRef], ctx: &StatementCo
 ///
 /// Fails if access is denied or the account does not exist.
 pub fn create_user(user: Option<&AccountRef>, ctx: &StatementContext) -> Result<ShowResult> {
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     let name = resolve_account(user, &access);
     if name != access.account && !access.on_table("mysql", "user").has(Privileges::SELECT) {
         return Err(access.denied_database("mysql"));

@@ -12,7 +12,7 @@ use rutile_planner::context::StatementContext;
 
 /// Returns the base tables that are visible to the account, with their statistics.
 fn tables(ctx: &StatementContext) -> Vec<(String, Arc<TableInfo>, Arc<TableStats>)> {
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     let mut tables = Vec::new();
     for entry in ctx.schema.databases() {
         let base_tables = entry.tables.values().filter(|table| table.kind == TableKind::Base);

@@ -31,7 +31,7 @@ fn title(base: String, pattern: Option<String>) -> String {
 /// Lists the databases that are visible to the account.
 pub fn databases(pattern: Option<String>, ctx: &StatementContext) -> ShowResult {
     let columns = vec![(title("Database".into(), pattern), text(64))];
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     let visible = ctx.schema.databases().filter(|entry| access.can_see_database(&entry.info.name));
     ShowResult { columns, rows: visible.map(|entry| vec![string(&entry.info.name)]).collect() }
 }
@@ -52,7 +52,7 @@ pub fn tables(
     if full {
         columns.push(("Table_type".into(), text(11)));
     }
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     let visible = entry.tables.values().filter(|table| access.can_see_table(database, &table.name));
     let rows = visible.map(|table| {
         let mut row = vec![string(&table.name)];
@@ -72,7 +72,7 @@ pub fn tables(
 pub async fn table_status(database: &str, ctx: &StatementContext) -> Result<ShowResult> {
     let entry = ctx.schema.database(database).ok_or_else(|| Error::BadDb { db: database.into() })?;
     let mut rows = Vec::new();
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     for table in entry.tables.values().filter(|table| access.can_see_table(database, &table.name)) {
         if table.kind == TableKind::View {
             rows.push(view_status(database, table, ctx));

@@ -98,6 +98,10 @@ impl Cluster {
     }
 
     /// Starts a PD group of `count` members, without stores, and waits until all accept connections.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a member cannot be started or does not become ready.
     pub fn with_pds(count: usize) -> Result<Cluster> {
         let mut cluster = Cluster::empty(Weight::Cluster, KV_SETTINGS.to_owned())?;
         cluster.define_pds(count)?;
@@ -286,6 +290,10 @@ impl Cluster {
     }
 
     /// Adds a store without starting it. `advertise` maps its port to the one that it advertises.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no address is available, or if the configuration file cannot be written.
     pub fn define_store(&mut self, advertise: impl FnOnce(u16) -> u16) -> Result<NodeId> {
         let number = u8::try_from(self.stores.len() + 1)?;
         let (name, host) = (format!("kv-{number}"), 10 + number);
@@ -353,6 +361,10 @@ impl Cluster {
     }
 
     /// Runs `rutile ctl` and returns its output, whether it succeeds or not.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the binary cannot be found or started.
     pub fn ctl_output(&self, args: &[&str]) -> Result<Output> {
         Ok(Command::new(binary()?)
             .args(["ctl", "--pd", &self.pd_endpoints().join(",")])

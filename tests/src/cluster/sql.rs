@@ -7,6 +7,10 @@ pub use crate::session::{FailoverClient, StatementFailure};
 pub const PASSWORD: &str = "fault";
 
 /// Opens a connection and selects `database` unless it is empty.
+///
+/// # Errors
+///
+/// Fails if the server cannot be reached, or if it rejects the login or the database.
 pub async fn connect(address: SocketAddr, database: &str) -> Result<mysql_async::Conn, String> {
     crate::session::connect(address, Some(PASSWORD), database).await
 }

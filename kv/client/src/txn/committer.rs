@@ -205,7 +205,7 @@ impl Committer {
         };
         unreleased.ranges.append(&mut range_locks);
         if !unreleased.is_empty() {
-            // Nobody can resolve a range lock, so the session's next statement must not meet it.
+            // Range locks cannot be resolved, so the session's next statement must not meet it.
             let release = owner.release_in_background(unreleased);
             drop(Box::pin(tokio::time::timeout(RELEASE_WAIT_MAX, release)).await);
         }

@@ -610,6 +610,10 @@ impl Drop for Inner {
 }
 
 impl TxnState {
+    /// Checks that the transaction has not ended.
+    ///
+    /// # Errors
+    ///
     /// Fails with `TransactionEnded` after commit or rollback.
     pub fn check_running(&self) -> Result<()> {
         if self.ended { Err(Error::TransactionEnded) } else { Ok(()) }

@@ -194,6 +194,11 @@ mod names {
 
     use super::AccountName;
 
+    /// Writes the map as a sequence of pairs.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the serializer does.
     pub fn serialize<S: Serializer>(
         map: &BTreeMap<AccountName, bool>,
         serializer: S,
@@ -201,6 +206,11 @@ mod names {
         serializer.collect_seq(map)
     }
 
+    /// Reads the map from a sequence of pairs.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the input is not a sequence of pairs.
     pub fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<BTreeMap<AccountName, bool>, D::Error> {
@@ -211,10 +221,20 @@ mod names {
 pub(super) mod hex_bytes {
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
+    /// Writes the bytes as a hexadecimal string.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the serializer does.
     pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&hex::encode(bytes))
     }
 
+    /// Reads the bytes from a hexadecimal string.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the input is not a hexadecimal string.
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
         hex::decode(String::deserialize(deserializer)?).map_err(D::Error::custom)
     }

@@ -35,7 +35,7 @@ use rutile_planner::context::StatementContext;
 
 /// Number of rows encoded per batch.
 const BATCH_ROWS: usize = 4096;
-/// Number of key spaces that are ingested concurrently. Alone, one of a single file would use only one CPU.
+/// Number of key spaces that are ingested concurrently. A key space with a single file uses only one CPU.
 const PARALLEL_KEY_SPACES: usize = 2;
 /// Minimum time to wait for the table's metadata lock holders. Other statements queue behind the load during
 /// this wait.
@@ -86,7 +86,7 @@ pub(super) struct KeySpace {
 pub enum LoadOutcome {
     /// All rows were loaded except `skipped` duplicates.
     Done { skipped: u64 },
-    /// The table came into use concurrently. The staged rows must be inserted transactionally instead.
+    /// Another session has used the table meanwhile. The staged rows must be inserted transactionally instead.
     Fallback(StagedRows),
 }
 

@@ -144,8 +144,8 @@ async fn replace_blocked(
     Ok(true)
 }
 
-/// Validates and releases the statement's locks on the source of its rows and on their parents. Nobody can use the
-/// loaded table at this point, so the release is not noticeable before the rows are visible.
+/// Validates and releases the statement's locks on the source of its rows and on their parents. No session can use
+/// the loaded table at this point, so the release is not noticeable before the rows are visible.
 ///
 /// # Errors
 ///

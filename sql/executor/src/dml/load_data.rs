@@ -64,7 +64,7 @@ pub(super) async fn load(
             break;
         }
     }
-    loader.inserter.end().await?;
+    loader.inserter.finish().await?;
     for (name, value) in file.variables.iter().zip(&loader.variables).filter(|_| loader.row_number > 0) {
         ctx.eval.user_vars.set(name, value.clone(), loader.ty.clone());
     }

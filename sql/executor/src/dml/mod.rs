@@ -25,8 +25,8 @@ use rutile_planner::context::{Output, StatementContext};
 use rutile_planner::plan::DmlTarget;
 use rutile_planner::plan::dml::RowCheck;
 
-/// Returns the outcome of a statement that had this result. A row's error stands only if the rows before it need not
-/// have waited for their deferred locks.
+/// Returns the outcome of a statement with this result. Before it reports a row's error, it takes the deferred locks
+/// of the earlier rows, because InnoDB would have waited for those first.
 pub(crate) async fn finish(result: Result<()>, ctx: &StatementContext) -> Result<Output> {
     if result.as_ref().is_err_and(is_row_error)
         && let Some(txn) = ctx.txn.active_transaction()

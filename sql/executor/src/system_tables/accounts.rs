@@ -16,7 +16,7 @@ fn y_n(yes: bool) -> Datum {
 
 /// Returns the accounts visible to the session: all of them with SELECT on `mysql`, otherwise only its own.
 fn visible_accounts(ctx: &StatementContext) -> impl Iterator<Item = &Arc<Account>> {
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     let sees_all = access.on_database("mysql").has(Privileges::SELECT);
     ctx.schema.accounts().iter().filter(move |account| sees_all || account.name == access.account)
 }
@@ -285,7 +285,7 @@ pub fn user_attributes(ctx: &StatementContext) -> Vec<Row> {
 
 /// Returns the rows of `ENABLED_ROLES`: the session's active roles.
 pub fn enabled_roles(ctx: &StatementContext) -> Vec<Row> {
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     let account = ctx.schema.accounts().get(&access.account);
     let mandatory = ctx.environment.mandatory_roles();
     let row = |role: &AccountName| {
@@ -298,7 +298,7 @@ pub fn enabled_roles(ctx: &StatementContext) -> Vec<Row> {
 /// Returns the rows of `APPLICABLE_ROLES`: the roles that the account can activate and the roles granted to
 /// them. With `only_grantable`, returns only roles granted WITH ADMIN OPTION.
 pub fn applicable_roles(only_grantable: bool, ctx: &StatementContext) -> Vec<Row> {
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     let accounts = ctx.schema.accounts();
     let mandatory = ctx.environment.mandatory_roles();
     let current = &access.account;
@@ -332,7 +332,7 @@ pub fn applicable_roles(only_grantable: bool, ctx: &StatementContext) -> Vec<Row
 
 /// Returns the rows of `ROLE_ROUTINE_GRANTS`: the privileges of the active roles on routines.
 pub fn role_routine_grants(ctx: &StatementContext) -> Vec<Row> {
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     let mut rows = Vec::new();
     for role in ctx.schema.accounts().with_roles(&access.roles) {
         for grant in &role.grants.routines {
@@ -350,7 +350,7 @@ pub fn role_routine_grants(ctx: &StatementContext) -> Vec<Row> {
 /// Returns the rows of `ROLE_TABLE_GRANTS` or, with `column_level`, `ROLE_COLUMN_GRANTS`: the privileges of
 /// the active roles.
 pub fn role_grants(column_level: bool, ctx: &StatementContext) -> Vec<Row> {
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     let mut rows = Vec::new();
     for role in ctx.schema.accounts().with_roles(&access.roles) {
         let Grants { tables, .. } = &role.grants;

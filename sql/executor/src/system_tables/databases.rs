@@ -6,7 +6,7 @@ use super::{CATALOG, Row, string};
 use rutile_planner::context::StatementContext;
 
 pub fn schemata(ctx: &StatementContext) -> Vec<Row> {
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     ctx.schema
         .databases()
         .filter(|entry| access.can_see_database(&entry.info.name))
@@ -26,7 +26,7 @@ pub fn schemata(ctx: &StatementContext) -> Vec<Row> {
 
 /// Returns the rows of `SCHEMATA_EXTENSIONS`. Databases have no options.
 pub fn extensions(ctx: &StatementContext) -> Vec<Row> {
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     let visible = ctx.schema.databases().filter(|entry| access.can_see_database(&entry.info.name));
     visible.map(|entry| vec![string(CATALOG), string(&entry.info.name), string("")]).collect()
 }

@@ -61,7 +61,7 @@ fn all_programs(ctx: &StatementContext) -> impl Iterator<Item = (&DatabaseInfo, 
 
 /// Returns the routines visible to the session, with the names of their databases.
 fn visible_routines(ctx: &StatementContext) -> impl Iterator<Item = (&str, &StoredProgram, &RoutineInfo)> {
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     all_programs(ctx)
         .filter_map(|(database, program)| Some((database.name.as_str(), &**program, program.routine()?)))
         .filter(move |(database, program, _)| can_see_routine(&access, database, program))
@@ -89,7 +89,7 @@ fn type_columns(ty: &FieldType) -> [Datum; 9] {
 
 /// Returns the rows of `ROUTINES`.
 pub fn routines(ctx: &StatementContext) -> Vec<Row> {
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     let mut rows = Vec::new();
     for (database, program, routine) in visible_routines(ctx) {
         let name = program.name.as_str();
@@ -148,7 +148,7 @@ pub fn parameters(ctx: &StatementContext) -> Vec<Row> {
 
 /// Returns the rows of `TRIGGERS`, ordered by table, event, timing and order of firing.
 pub fn triggers(ctx: &StatementContext) -> Vec<Row> {
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     let mut rows = Vec::new();
     let tables =
         ctx.schema.databases().flat_map(|entry| entry.tables.values().map(move |table| (&entry.info, table)));
@@ -199,7 +199,7 @@ pub fn triggers(ctx: &StatementContext) -> Vec<Row> {
 pub async fn events(ctx: &StatementContext) -> Result<Vec<Row>> {
     let last_runs = event_runs::last_runs(&ctx.client).await?;
     let (server_id, _) = ctx.environment.variable(None, "server_id")?;
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     let mut rows = Vec::new();
     for (database, program) in all_programs(ctx) {
         let Some(event) = program.event() else { continue };

@@ -113,7 +113,7 @@ pub async fn next_auto_id(table: &TableInfo, ctx: &StatementContext) -> Result<u
 
 pub fn columns(request: &TableRequest<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
-    let access = request.ctx.environment.access();
+    let access = request.ctx.environment.security_context();
     for (database, table) in request.tables() {
         for (position, (offset, column)) in table.public_columns().enumerate() {
             let Some(privileges) = super::column_privileges(&access, &database.name, table, column) else {

@@ -5,7 +5,7 @@ use super::{CATALOG, Row, string, yes_no};
 use rutile_catalog::privilege::Privileges;
 
 pub fn views(request: &TableRequest<'_>) -> Vec<Row> {
-    let access = request.ctx.environment.access();
+    let access = request.ctx.environment.security_context();
     let mut rows = Vec::new();
     for (database, table) in request.tables() {
         let Some(view) = &table.view else { continue };
@@ -27,7 +27,7 @@ pub fn views(request: &TableRequest<'_>) -> Vec<Row> {
 }
 
 pub fn table_usage(request: &TableRequest<'_>) -> Vec<Row> {
-    let access = request.ctx.environment.access();
+    let access = request.ctx.environment.security_context();
     let mut rows = Vec::new();
     for (database, table) in request.tables() {
         let used = table.view.iter().flat_map(|view| &view.tables);

@@ -2,7 +2,7 @@
 //! (RESTRICT, CASCADE, SET NULL) to child rows.
 //!
 //! Both directions are locking reads, as in InnoDB. A child takes a shared lock on its parent's key. A parent
-//! locks the keys that it gives up and then scans its children's range, with a shared lock for RESTRICT and an
+//! locks the keys that it removes and then scans its children's range, with a shared lock for RESTRICT and an
 //! exclusive one otherwise.
 //!
 //! MySQL visits the children of a row before it touches the row's index entries. A writer does so too where the
@@ -10,7 +10,7 @@
 //! READ COMMITTED locks no gaps, and instead looks for children once more afterwards.
 //!
 //! The children of several parents are first locked together, without waiting. If that is not possible, those locks
-//! are given back and the parents are handled one by one. Several updated parents are likewise written tentatively
+//! are released and the parents are handled one by one. Several updated parents are likewise written tentatively
 //! before their children, and undone if anything fails or would have to wait.
 
 use std::collections::HashSet;
@@ -341,7 +341,7 @@ impl<'a> TableWriter<'a> {
 
     async fn apply_queued_actions(&mut self) -> Result<()> {
         let changes = std::mem::take(&mut self.references.parent_changes);
-        // Children lock the keys that their parents give up, so these must be locked before the search.
+        // Children lock the keys that their parents remove, so these must be locked before the search.
         if self.references.children.iter().any(|child| self.relies_on_entry_lock(child)) {
             self.txn.take_deferred_locks().await?;
         }
@@ -418,7 +418,7 @@ impl<'a> TableWriter<'a> {
         let (mut parents, mut targets) = (Vec::<ChildRange<'_>>::with_capacity(changes.len()), Vec::new());
         for &change in changes {
             let Some(range) = child.range(self.eval, &change.old)? else { continue };
-            // In a non-unique key, this parent would also take along the children that an earlier one has moved.
+            // With a non-unique key, this parent's action would also apply to the children that an earlier one moved.
             if targets.contains(&range) {
                 return Ok(false);
             }
@@ -517,7 +517,7 @@ impl<'a> TableWriter<'a> {
         let mut handles = page.iter().map(|pair| child_handle(key, pair)).collect::<Result<Vec<_>>>()?;
         let keys: Vec<Bytes> = handles.iter().map(|handle| row::row_key(table.id, handle)).collect();
         self.locks.prefetch(keys.clone(), KeyMode::Overwrite).await?;
-        let available = keys.iter().take_while(|key| self.locks.is_known(key)).count().max(1);
+        let available = keys.iter().take_while(|key| self.locks.is_locked_or_written(key)).count().max(1);
         if available < handles.len() {
             handles.truncate(available);
             scanner.rewind_to(&page[available - 1].key).await?;

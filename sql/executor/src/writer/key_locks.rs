@@ -118,11 +118,19 @@ impl<'a> KeyLocks<'a> {
     }
 
     /// Locks keys speculatively, in order, up to the first that another transaction has locked.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a lock request fails, or if the values exceed the memory quota.
     pub async fn prefetch(&mut self, keys: Vec<Bytes>, mode: KeyMode) -> Result<()> {
         self.prefetch_new(keys, mode, |_| false).await
     }
 
     /// Like [`KeyLocks::prefetch`], but need not read the keys that pass `is_blind`, whose values are never used.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`KeyLocks::prefetch`] does.
     pub async fn prefetch_new(
         &mut self,
         mut keys: Vec<Bytes>,
@@ -156,6 +164,10 @@ impl<'a> KeyLocks<'a> {
     }
 
     /// Locks all of `keys` speculatively and without waiting, or else releases the speculative locks and returns false.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`KeyLocks::prefetch`] does.
     pub async fn prefetch_all(&mut self, mut keys: Vec<Bytes>, mode: KeyMode) -> Result<bool> {
         keys.retain(|key| self.txn.buffered_write(key).is_none());
         let locked = self.txn.try_lock_keys(keys.clone(), self.options(mode)).await?;
@@ -170,10 +182,15 @@ impl<'a> KeyLocks<'a> {
     }
 
     /// Locks a key and returns its current value, which is the transaction's own write if there is one.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Transaction::lock_keys`] and [`KeyLocks::prepare_to_wait`] do, or if the value exceeds the memory
+    /// quota.
     pub async fn lock(&mut self, key: &Bytes, mode: KeyMode) -> Result<Option<Bytes>> {
         let written = self.txn.buffered_write(key);
         if written.is_none()
-            && self.keeps_order()
+            && self.locks_in_write_order()
             && self.keys.get(key).is_none_or(|locked| locked.speculative || locked.mode < mode)
             && self.txn.has_unlocked_writes()
         {
@@ -194,9 +211,13 @@ impl<'a> KeyLocks<'a> {
     }
 
     /// Prepares for writing a key that need not be unique.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`KeyLocks::prepare_to_wait`] does.
     pub async fn prepare_to_put(&mut self, key: &Bytes) -> Result<()> {
         // Once the key is written, a speculative lock on it can no longer be released.
-        if self.keeps_order()
+        if self.locks_in_write_order()
             && self.keys.get(key).is_some_and(|locked| locked.speculative)
             && self.txn.has_unlocked_writes()
         {
@@ -206,16 +227,20 @@ impl<'a> KeyLocks<'a> {
     }
 
     /// Prepares for rejecting a row as a duplicate. InnoDB has changed the row's earlier entries by then, so it waits
-    /// for their locks even if IGNORE then undoes the changes.
+    /// for their locks even if IGNORE then undoes the changes. A writer that must not wait fails instead.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`KeyLocks::prepare_to_wait`] does.
     pub async fn prepare_to_reject(&mut self) -> Result<()> {
-        if self.keeps_order() && self.txn.has_unlocked_writes() {
+        if self.ordering_requests < ORDERING_REQUESTS_MAX && self.txn.has_unlocked_writes() {
             Box::pin(self.lock_earlier_writes()).await?;
         }
         Ok(())
     }
 
     /// Returns whether the writes so far are locked before the next key is taken.
-    fn keeps_order(&self) -> bool {
+    fn locks_in_write_order(&self) -> bool {
         self.ordering_requests < ORDERING_REQUESTS_MAX
             && self.wait != LockWait::NoWait
             && !self.txn.defers_write_locks()
@@ -254,7 +279,7 @@ impl<'a> KeyLocks<'a> {
     }
 
     /// Returns whether a key has been locked or written.
-    pub fn is_known(&self, key: &Bytes) -> bool {
+    pub fn is_locked_or_written(&self, key: &Bytes) -> bool {
         self.keys.contains_key(key) || self.txn.buffered_write(key).is_some()
     }
 
@@ -264,12 +289,20 @@ impl<'a> KeyLocks<'a> {
     }
 
     /// Releases the speculative locks, and locks everything that has been written so far.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`KeyLocks::release_unused`] and [`KeyLocks::lock_writes`] do.
     pub async fn prepare_to_wait(&mut self) -> Result<()> {
         self.release(|locked| locked.speculative).await?;
         self.lock_writes().await
     }
 
     /// Locks the written keys that are not locked yet.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Transaction::lock_writes`] does.
     pub async fn lock_writes(&mut self) -> Result<()> {
         let rechecked = std::mem::take(&mut self.rechecked);
         if self.txn.mode() == TxnMode::Pessimistic {
@@ -284,6 +317,10 @@ impl<'a> KeyLocks<'a> {
 
     /// Releases the locks that were not needed, including the write intents of rows that were not inserted,
     /// and forgets all values.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Transaction::unlock_keys`] does.
     pub async fn release_unused(&mut self) -> Result<()> {
         self.release(|locked| locked.speculative || locked.value.is_none()).await?;
         self.keys.clear();

@@ -16,20 +16,16 @@ pub(super) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::custom(ScalarFunction::strict("updatexml", update), 3, 3, resolve),
 ];
 
-fn xpath_error(message: String) -> Error {
-    Error::function(1105, message)
-}
-
 /// The XPath must be constant, and its syntax errors are reported at plan time.
 fn resolve(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Sql>) -> Result<Sql> {
     if !args[1].is_constant() {
-        return Err(xpath_error("Only constant XPATH queries are supported".to_owned()));
+        return Err(Error::XPathNotConstant);
     }
     let (args, collation) = super::string::unify_strings(ctx, args, entry.function.name)?;
     if let Sql::Literal { value, .. } = &args[1]
         && !value.is_null()
     {
-        parse(text(value)).map_err(xpath_error)?;
+        parse(text(value)).map_err(Error::InvalidXPath)?;
     }
     let field_type = FieldType::varchar(crate::types::field_type::LENGTH_UNSPECIFIED, collation);
     Ok(entry.call(args, field_type, collation))
@@ -65,7 +61,7 @@ fn document<'a>(scope: &CallContext<'_>, source: &'a str) -> Option<Document<'a>
 }
 
 fn extract(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let expr = parse(text(&args[1])).map_err(xpath_error)?;
+    let expr = parse(text(&args[1])).map_err(Error::InvalidXPath)?;
     let Some(document) = document(scope, text(&args[0])) else { return Ok(Datum::Null) };
     let evaluator = XPathEvaluator { scope, document: &document };
     let value = evaluator.value(&expr, None);
@@ -77,7 +73,7 @@ fn extract(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 
 /// UPDATEXML: replaces the matched node. The input is returned unchanged unless exactly one node matches.
 fn update(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let expr = parse(text(&args[1])).map_err(xpath_error)?;
+    let expr = parse(text(&args[1])).map_err(Error::InvalidXPath)?;
     let (source, new) = (text(&args[0]), text(&args[2]));
     let Some(document) = document(scope, source) else { return Ok(Datum::Null) };
     let XPathExpr::Nodes(nodes) = &expr else { return Ok(Datum::Null) };

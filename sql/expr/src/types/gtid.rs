@@ -194,7 +194,7 @@ impl fmt::Display for GtidSet {
 
 /// Returns error 1772, for malformed text.
 pub(crate) fn malformed(detail: &str) -> Error {
-    Error::function(1772, format!("Malformed GTID set specification '{detail}'."))
+    Error::MalformedGtidSet { detail: detail.to_owned() }
 }
 
 struct GtidParser<'a> {

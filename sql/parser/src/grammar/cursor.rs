@@ -546,8 +546,7 @@ impl<'a> Parser<'a> {
             return Ok(text);
         }
         let escaped = printable(text.as_bytes());
-        let warning = Error::CannotConvertToUtf8mb3 { text: escaped.to_string() };
-        self.warn(warning.code(), warning.to_string());
+        self.warn(&Error::CannotConvertToUtf8mb3 { text: escaped.to_string() });
         Ok(text.chars().map(|c| if is_encodable(c) { c } else { '?' }).collect())
     }
 

@@ -23,8 +23,7 @@ impl Parser<'_> {
             Some("HIGH_PRIORITY") => Priority::High,
             Some(_) => {
                 let verb = if replace { "REPLACE" } else { "INSERT" };
-                let warning = Error::LegacySyntaxConverted { verb };
-                self.warn(warning.code(), warning.to_string());
+                self.warn(&Error::LegacySyntaxConverted { verb });
                 Priority::Delayed
             }
             None => Priority::Normal,

@@ -1,8 +1,6 @@
 //! Parses optimizer hints: the `/*+ … */` comment after the first keyword of a statement or query block. An
 //! invalid hint raises a warning and ends the list.
 
-use rutile_expr::context::{Warning, WarningLevel};
-
 use super::cursor::Parser;
 use crate::ast::{Hint, HintTable, Ident, Literal, SetVar};
 use crate::lexer::{Lexer, Tok, Token, unescape};
@@ -119,8 +117,7 @@ impl Parser<'_> {
                     };
                     let near: String = near.chars().take(NEAR_LENGTH_MAX).collect();
                     let line = 1 + memchr::memchr_iter(b'\n', &self.src[..offset]).count();
-                    let warning = Error::OptimizerHintSyntax { near, line };
-                    self.warn(warning.code(), warning.to_string());
+                    self.warn(&Error::OptimizerHintSyntax { near, line });
                     return hints;
                 }
             }
@@ -131,8 +128,7 @@ impl Parser<'_> {
     }
 
     fn warn_hint_ignored(&mut self, hint: &str) {
-        let warning = Error::ConflictingHint { hint: hint.to_owned() };
-        self.warn(warning.code(), warning.to_string());
+        self.warn(&Error::ConflictingHint { hint: hint.to_owned() });
     }
 
     /// Adds a hint. Among conflicting or duplicate hints, the first one wins.
@@ -172,8 +168,7 @@ impl Parser<'_> {
                 return self.warn_hint_ignored(&format!("{}( {})", hint.name, tables.join(",")));
             }
             Some(HintSyntax::Number) if hint.select != 1 || !self.is_kw("SELECT") || self.depth > 0 => {
-                let warning = Error::UnsupportedMaxExecutionTime;
-                return self.warn(warning.code(), warning.to_string());
+                return self.warn(&Error::UnsupportedMaxExecutionTime);
             }
             Some(HintSyntax::Number | HintSyntax::Name)
                 if hints.iter().any(|other| other.name == hint.name) =>
@@ -188,8 +183,7 @@ impl Parser<'_> {
             Some(HintSyntax::Name) if hint.name == "RESOURCE_GROUP" => {
                 let name = hint.tables.first().map_or("", |group| &group.name);
                 if !["USR_default", "SYS_default"].contains(&name) {
-                    let warning = Error::ResourceGroupNotExists { name: name.to_owned() };
-                    self.warn(warning.code(), warning.to_string());
+                    self.warn(&Error::ResourceGroupNotExists { name: name.to_owned() });
                 }
             }
             _ => {}
@@ -209,11 +203,6 @@ impl Parser<'_> {
             return self.warn_hint_ignored(&format!("SET_VAR({}={value}) ", set.name));
         }
         self.set_vars.push(set);
-    }
-
-    /// Adds a parse warning.
-    pub fn warn(&mut self, code: u16, message: impl Into<String>) {
-        self.warnings.push(Warning { level: WarningLevel::Warning, code, message: message.into() });
     }
 }
 

@@ -284,8 +284,7 @@ impl Parser<'_> {
                 Some("STRAIGHT_JOIN") => select.straight_join = true,
                 Some("SQL_CALC_FOUND_ROWS") => {
                     select.calc_found_rows = true;
-                    let warning = Error::DeprecatedSqlCalcFoundRows;
-                    self.warn(warning.code(), warning.to_string());
+                    self.warn(&Error::DeprecatedSqlCalcFoundRows);
                 }
                 Some("SQL_NO_CACHE") => self.deprecated_without_replacement("SQL_NO_CACHE"),
                 Some(_) => {}

@@ -1,37 +1,36 @@
-//! Deprecation warnings raised during parsing. The messages match MySQL's verbatim.
+//! Deprecation warnings raised during parsing.
 
+use rutile_error::Error;
 use rutile_expr::context::{Warning, WarningLevel};
 
 use super::cursor::Parser;
 use crate::ast::{DataType, TypeName};
 
-const UTF8: &str = "'utf8' is currently an alias for the character set UTF8MB3, but will be an alias for UTF8MB4 in a future release. Please consider using UTF8MB4 in order to be unambiguous.";
-const NATIONAL: &str = "NATIONAL/NCHAR/NVARCHAR implies the character set UTF8MB3, which will be replaced by UTF8MB4 in a future release. Please consider using CHAR(x) CHARACTER SET UTF8MB4 in order to be unambiguous.";
-const ZEROFILL: &str = "The ZEROFILL attribute is deprecated and will be removed in a future release. Use the LPAD function to zero-pad numbers, or store the formatted numbers in a CHAR column.";
-const WIDTH: &str = "Integer display width is deprecated and will be removed in a future release.";
-const DIGITS: &str = "Specifying number of digits for floating point data types is deprecated and will be removed in a future release.";
-const UNSIGNED: &str = "UNSIGNED for decimal and floating point data types is deprecated and support for it will be removed in a future release.";
-
 impl Parser<'_> {
+    /// Raises `error` as a warning.
+    pub fn warn(&mut self, error: &Error) {
+        self.warnings.push(warning(error));
+    }
+
     /// Raises warning 1681 for deprecated syntax that has no replacement.
     pub fn deprecated_without_replacement(&mut self, syntax: &str) {
-        self.warn(1681, format!("'{syntax}' is deprecated and will be removed in a future release."));
+        self.warn(&Error::DeprecatedSyntax { syntax: syntax.to_owned() });
     }
 
     /// Raises warning 1287 for deprecated syntax that has a replacement.
     pub fn deprecated(&mut self, syntax: &str, replacement: &str) {
-        self.warn(1287, deprecation_message(syntax, replacement));
+        self.warn(&replaced_by(syntax, replacement));
     }
 
     /// Raises a warning if `name` is a deprecated function.
     pub fn warn_deprecated_function(&mut self, name: &str) {
-        let message = match name.to_ascii_lowercase().as_str() {
-            "found_rows" => "FOUND_ROWS() is deprecated and will be removed in a future release. Consider using COUNT(*) instead.".to_owned(),
-            "json_merge" => deprecation_message("JSON_MERGE", "JSON_MERGE_PRESERVE/JSON_MERGE_PATCH"),
-            "master_pos_wait" => deprecation_message("MASTER_POS_WAIT", "SOURCE_POS_WAIT"),
+        let deprecation = match name.to_ascii_lowercase().as_str() {
+            "found_rows" => Error::DeprecatedFoundRows,
+            "json_merge" => replaced_by("JSON_MERGE", "JSON_MERGE_PRESERVE/JSON_MERGE_PATCH"),
+            "master_pos_wait" => replaced_by("MASTER_POS_WAIT", "SOURCE_POS_WAIT"),
             _ => return,
         };
-        self.call_warnings.push(Warning { level: WarningLevel::Warning, code: 1287, message });
+        self.call_warnings.push(warning(&deprecation));
     }
 
     /// Raises a warning if `name` is a deprecated character set.
@@ -46,7 +45,7 @@ impl Parser<'_> {
 
     /// Raises the warning for NCHAR, NVARCHAR, NATIONAL types and `N'…'` literals.
     pub fn warn_national_charset(&mut self) {
-        self.warn(3720, NATIONAL);
+        self.warn(&Error::DeprecatedNational);
     }
 
     /// Raises warnings for deprecated attributes of a numeric type. `unsigned` is true if UNSIGNED was
@@ -54,18 +53,18 @@ impl Parser<'_> {
     pub fn warn_deprecated_numeric_type(&mut self, ty: &DataType, unsigned: bool) {
         use TypeName as T;
         if ty.zerofill {
-            self.warn(1681, ZEROFILL);
+            self.warn(&Error::DeprecatedZerofill);
         }
         match ty.name {
             T::TinyInt | T::SmallInt | T::MediumInt | T::Int | T::BigInt if ty.length.is_some() => {
-                self.warn(1681, WIDTH);
+                self.warn(&Error::DeprecatedDisplayWidth);
             }
             T::Float | T::Double | T::Decimal => {
                 if ty.name != T::Decimal && ty.decimals.is_some() {
-                    self.warn(1681, DIGITS);
+                    self.warn(&Error::DeprecatedFloatDigits);
                 }
                 if unsigned {
-                    self.warn(1681, UNSIGNED);
+                    self.warn(&Error::DeprecatedUnsigned);
                 }
             }
             T::Year if ty.length == Some(4) => self.deprecated("YEAR(4)", "YEAR"),
@@ -74,22 +73,20 @@ impl Parser<'_> {
     }
 }
 
-fn deprecation_message(syntax: &str, replacement: &str) -> String {
-    format!(
-        "'{syntax}' is deprecated and will be removed in a future release. Please use {replacement} instead"
-    )
+fn replaced_by(syntax: &str, replacement: &str) -> Error {
+    Error::DeprecatedWithReplacement { syntax: syntax.to_owned(), replacement: replacement.to_owned() }
 }
 
-fn warning(code: u16, message: String) -> Warning {
-    Warning { level: WarningLevel::Warning, code, message }
+fn warning(error: &Error) -> Warning {
+    Warning { level: WarningLevel::Warning, code: error.code(), message: error.to_string() }
 }
 
 /// Returns the deprecation warning for a character set name, if any.
 pub fn charset_warning(name: &str) -> Option<Warning> {
     match name {
-        "utf8" => Some(warning(3719, UTF8.to_owned())),
+        "utf8" => Some(warning(&Error::DeprecatedUtf8Alias)),
         "utf8mb3" | "ucs2" | "macroman" | "macce" | "dec8" | "hp8" => {
-            Some(warning(1287, deprecation_message(name, "utf8mb4")))
+            Some(warning(&replaced_by(name, "utf8mb4")))
         }
         _ => None,
     }
@@ -98,8 +95,5 @@ pub fn charset_warning(name: &str) -> Option<Warning> {
 /// Returns the deprecation warning for a collation name, if any.
 pub fn collation_warning(name: &str) -> Option<Warning> {
     let rest = name.strip_prefix("utf8mb3_").or_else(|| name.strip_prefix("utf8_"))?;
-    let message = format!(
-        "'utf8mb3_{rest}' is a collation of the deprecated character set UTF8MB3. Please consider using UTF8MB4 with an appropriate collation instead."
-    );
-    Some(warning(3778, message))
+    Some(warning(&Error::DeprecatedUtf8mb3Collation { suffix: rest.to_owned() }))
 }

@@ -132,9 +132,8 @@ impl Binder<'_> {
         let ty = match &value.returning {
             None => FieldType::varchar(VALUE_LENGTH, Collation::Utf8mb4_0900Bin),
             Some(ast::DataType { name: ast::TypeName::Geometry(Some(target)), .. }) => {
-                let target = geometry::cast_name(*target).to_uppercase();
-                let message = format!("Invalid cast from JSON to {target}.");
-                return Err(rutile_expr::Error::function(4032, message).into());
+                let to = geometry::cast_name(*target).to_uppercase();
+                return Err(rutile_expr::Error::InvalidGeometryCast { from: "JSON".to_owned(), to }.into());
             }
             Some(returning) => match self.cast_type(returning)? {
                 ty if ty.has_charset() && !ty.is_binary_string() && returning.charset.is_none() => {

@@ -340,7 +340,7 @@ pub trait Environment: Send + Sync {
     /// Returns the warnings of the previous statement.
     fn previous_warnings(&self) -> Vec<Warning>;
     /// Returns the current account and its privileges.
-    fn access(&self) -> Arc<SecurityContext>;
+    fn security_context(&self) -> Arc<SecurityContext>;
     /// Returns the roles granted to every account (`mandatory_roles`).
     fn mandatory_roles(&self) -> Vec<AccountName>;
     /// Returns whether the statement was interrupted because the client disconnected.

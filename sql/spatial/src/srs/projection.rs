@@ -94,6 +94,10 @@ pub(super) enum Method {
 
 impl Method {
     /// Validates the parameters if the method is known. Angles are in units of `unit_degrees`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a parameter is missing, unused or out of range.
     pub fn new(
         srid: u32,
         name: &str,

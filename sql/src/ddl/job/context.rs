@@ -124,7 +124,7 @@ impl Environment for NoSession {
         Vec::new()
     }
 
-    fn access(&self) -> Arc<SecurityContext> {
+    fn security_context(&self) -> Arc<SecurityContext> {
         Arc::new(SecurityContext::unrestricted())
     }
 

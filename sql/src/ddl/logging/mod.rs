@@ -74,7 +74,7 @@ pub fn with_statement(
                 _ => None,
             });
             let view_definer = view_definer.map(|(user, host)| AccountName::new(user, host));
-            text.set_definer(view_definer.as_ref().unwrap_or(&ctx.environment.access().account));
+            text.set_definer(view_definer.as_ref().unwrap_or(&ctx.environment.security_context().account));
             text.finish()
         }
         _ => {
@@ -118,7 +118,7 @@ pub fn with_account_statement(
     }
     let changed = schema.with_changes(schema.version(), &changes);
     let text = statement_text(schema, ctx);
-    let sql = text.without_passwords(changed.accounts(), &ctx.environment.access().account)?;
+    let sql = text.without_passwords(changed.accounts(), &ctx.environment.security_context().account)?;
     Ok(append(changes, vec![in_session(sql, schema, ctx)]))
 }
 
@@ -181,7 +181,7 @@ fn drop_tables(
 fn in_session(sql: String, schema: &InfoSchema, ctx: &StatementContext) -> LoggedStatement {
     let variable = |name| ctx.environment.variable(Some(VariableScope::Session), name).ok();
     let server = variable("collation_server").and_then(|(name, _)| Collation::from_name(name.as_str()?).ok());
-    let account = ctx.environment.access().account.clone();
+    let account = ctx.environment.security_context().account.clone();
     LoggedStatement {
         database: ctx.database.as_ref().and_then(|name| Some(schema.database(name)?.info.name.clone())),
         sql,

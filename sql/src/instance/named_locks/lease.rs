@@ -43,6 +43,10 @@ impl LeaseId {
     }
 
     /// Returns whether the lease has expired at the snapshot's timestamp `ts`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the lease cannot be read or decoded.
     pub async fn is_expired(self, snapshot: &Snapshot, ts: Timestamp) -> Result<bool> {
         let key = self.key();
         match snapshot.get(&key).await? {
@@ -76,6 +80,10 @@ struct Member {
 
 impl Lease {
     /// Takes a new lease and keeps renewing it while it is in use.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the lease cannot be written.
     pub async fn start(catalog: &Arc<Catalog>) -> Result<Arc<Lease>> {
         let now = Instant::now();
         let state =

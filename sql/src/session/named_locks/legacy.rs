@@ -43,6 +43,10 @@ async fn begin(client: &Client) -> Result<Transaction> {
 
 impl LegacyLocks {
     /// Acquires a lock. Unless the session goes on to hold it, [`LegacyLocks::release`] must follow.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD or a region stays unavailable. A timeout, a deadlock or a KILL is not an error.
     pub async fn acquire(&mut self, client: &Client, request: &LockRequest<'_>) -> Result<Acquisition<()>> {
         let txn = match self.txn.clone() {
             Some(txn) => txn,

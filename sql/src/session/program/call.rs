@@ -49,7 +49,7 @@ impl Session {
     pub(in crate::session) fn resolve_procedure(&self, call: &Call) -> Result<(String, Arc<StoredProgram>)> {
         let (kind, name) = (ProgramKind::Procedure, &call.name.name);
         let database = call.name.schema.as_deref().or(self.database()).ok_or(Error::NoDatabase)?;
-        self.frame.state.access().check_routine(Privileges::EXECUTE, kind, database, name)?;
+        self.frame.state.security_context().check_routine(Privileges::EXECUTE, kind, database, name)?;
         let (schema, qualified) = (self.instance.catalog.snapshot(), || format!("{database}.{name}"));
         let (database, procedure) = schema
             .program(database, kind, name)

@@ -177,16 +177,16 @@ impl Session {
         let mut condition = match (&signal.sql_state, base) {
             (None, base) => base.ok_or(Error::ResignalWithoutHandler)?,
             (Some(state), base) => {
-                let (level, code, kind) = match &state[..2] {
-                    "01" => (WarningLevel::Warning, 1642, "warning"),
-                    "02" => (WarningLevel::Error, 1643, "not found"),
-                    _ => (WarningLevel::Error, 1644, "exception"),
+                let (level, unhandled) = match &state[..2] {
+                    "01" => (WarningLevel::Warning, Error::SignalWarning),
+                    "02" => (WarningLevel::Error, Error::SignalNotFound),
+                    _ => (WarningLevel::Error, Error::SignalException),
                 };
-                let default = || (format!("Unhandled user-defined {kind} condition"), None);
+                let default = || (unhandled.to_string(), None);
                 let (message, items) = base.map_or_else(default, |base| (base.message, base.items));
                 Condition {
                     level,
-                    code,
+                    code: unhandled.code(),
                     state: state.clone(),
                     message,
                     items: Some(items.unwrap_or_default()),

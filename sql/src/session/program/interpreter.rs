@@ -93,6 +93,10 @@ impl<'a> Activation<'a> {
     }
 
     /// Converts a value to the type of a variable and stores it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the value cannot be converted, or if it exceeds the memory quota.
     pub fn store(&mut self, eval: &EvalContext, slot: usize, value: Datum, from: &FieldType) -> Result<()> {
         let compiled = self.compiled;
         let target = AssignTarget {

@@ -147,7 +147,7 @@ impl Session {
             _ => {}
         }
         if global {
-            self.frame.state.access().check_global("SUPER or SYSTEM_VARIABLES_ADMIN")?;
+            self.frame.state.security_context().check_global("SUPER or SYSTEM_VARIABLES_ADMIN")?;
         } else {
             self.check_session_variable(variable.name)?;
         }
@@ -281,7 +281,7 @@ impl Session {
             }
             Some(VarScope::Session) => self.frame.state.variables.write().set(values),
             Some(VarScope::Global) => {
-                self.frame.state.access().check_global("SUPER or SYSTEM_VARIABLES_ADMIN")?;
+                self.frame.state.security_context().check_global("SUPER or SYSTEM_VARIABLES_ADMIN")?;
                 values.into_iter().for_each(|(name, value)| self.instance.set_global(name, value));
             }
             Some(VarScope::Persist | VarScope::PersistOnly) => {
@@ -299,7 +299,7 @@ fn check_stopword_table(variable: &str, value: Option<&Datum>, ctx: &StatementCo
     let (Some(variable), Some(name)) = (variable, value.and_then(Datum::as_bytes)) else { return Ok(()) };
     let name = String::from_utf8_lossy(name);
     if let Some((database, table)) = name.split_once('/') {
-        ctx.environment.access().check_table(
+        ctx.environment.security_context().check_table(
             rutile_catalog::privilege::Privileges::SELECT,
             database,
             table,

@@ -305,7 +305,7 @@ fn lock_requests_for_named(
             continue;
         }
         if info.kind == TableKind::System {
-            return Err(ctx.environment.access().denied_database(database));
+            return Err(ctx.environment.security_context().denied_database(database));
         }
         let access_for_others = if *writable { TableAccess::None } else { TableAccess::Read };
         match requests.iter_mut().find(|(_, other, _)| other.id == info.id) {

@@ -177,7 +177,7 @@ impl Session {
     }
 
     async fn xa_recover(&mut self, convert_xid: bool, ctx: &Arc<StatementContext>) -> Result<QueryResult> {
-        if let Err(denied) = self.frame.state.access().check_global("XA_RECOVER_ADMIN") {
+        if let Err(denied) = self.frame.state.security_context().check_global("XA_RECOVER_ADMIN") {
             self.frame.warnings.push(WarningLevel::Error, denied.code(), denied.to_string());
             return Err(Error::XaBranchError);
         }

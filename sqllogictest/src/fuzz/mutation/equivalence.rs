@@ -28,6 +28,10 @@ const GROUPING_WORDS: &str = "GROUP DISTINCT UNION INTERSECT EXCEPT MIN MAX";
 const TRANSIENT_ERRORS: [u16; 3] = [1317, 3024, 8175];
 
 /// Switches the session to a random time zone, and returns the statement that did so.
+///
+/// # Errors
+///
+/// Fails as [`Watchdog::send`] does.
 pub async fn change_time_zone(rng: &mut StdRng, watchdog: &mut Watchdog<'_>) -> Result<String> {
     let statement = format!("SET time_zone = '{}'", TIME_ZONES[rng.random_range(0..TIME_ZONES.len())]);
     watchdog.run(&statement).await?;
@@ -36,6 +40,10 @@ pub async fn change_time_zone(rng: &mut StdRng, watchdog: &mut Watchdog<'_>) -> 
 
 /// Runs a query with and without the plan cache, the binary protocol, pushdown and indexes, and records any
 /// difference in its result.
+///
+/// # Errors
+///
+/// Fails as [`Watchdog::send`] does.
 pub async fn check_query(rng: &mut StdRng, watchdog: &mut Watchdog<'_>, sql: &str) -> Result<()> {
     let tokens = Tokens::new(sql);
     if !tokens.is_query() || is_volatile(sql) {
@@ -220,6 +228,10 @@ async fn has_year_column(watchdog: &mut Watchdog<'_>) -> Result<bool> {
 }
 
 /// Runs ADMIN CHECK TABLE on every table, and records any inconsistency.
+///
+/// # Errors
+///
+/// Fails as [`Watchdog::send`] does.
 pub async fn check_tables(watchdog: &mut Watchdog<'_>) -> Result<()> {
     const INCONSISTENT: u16 = 8223;
     let query = "SELECT table_name FROM information_schema.tables \

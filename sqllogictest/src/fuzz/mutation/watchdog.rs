@@ -65,6 +65,10 @@ pub struct Watchdog<'a> {
 
 impl<'a> Watchdog<'a> {
     /// Opens a session in an empty database. It has an account of its own, so that it cannot lock root out.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server cannot be reached, or if a setup statement fails.
     pub async fn start(server: &'a mut Playground, limits: Limits) -> Result<Watchdog<'a>> {
         let mut observer = server.connect("").await?;
         let databases: Vec<String> = observer.query("SHOW DATABASES").await?;
@@ -110,11 +114,19 @@ impl<'a> Watchdog<'a> {
     }
 
     /// Runs a statement through the text protocol.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Watchdog::send`] does.
     pub async fn run(&mut self, sql: &str) -> Result<Outcome> {
         self.send(sql, Request::Text).await
     }
 
-    /// Runs a statement and records any harm that it does. Fails if a lost server cannot be restarted.
+    /// Runs a statement and records any harm that it does.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server has exited between statements, or if a lost server cannot be restarted.
     pub async fn send(&mut self, sql: &str, request: Request<'_>) -> Result<Outcome> {
         if self.is_stopped || is_excluded(sql) {
             return Ok(Outcome::Other);

@@ -38,7 +38,7 @@ pub(crate) struct HeldLock {
     pub implicit: bool,
     /// Whether a shared range lock replaces this implicit lock if its write is rolled back. That is the case if the
     /// write has upgraded a shared lock, or if a read that locks gaps has returned the write.
-    pub leaves_range: bool,
+    pub becomes_range_on_undo: bool,
     /// A timestamp after which the key has not been committed. With `PessimisticLock`, it is the lock's
     /// `for_update_ts`.
     pub locked_at: Timestamp,
@@ -47,7 +47,7 @@ pub(crate) struct HeldLock {
     pub forced: bool,
 }
 
-/// The means by which a scanned range is kept unchanged.
+/// The mechanism that protects a scanned range from changes.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Protection {
     /// The range lock with this id.
@@ -172,10 +172,10 @@ impl HeldLocks {
         }
     }
 
-    /// Makes the lock on `key` an implicit one that [leaves a range lock](HeldLock::leaves_range).
-    pub(super) fn leave_range(&mut self, key: &[u8]) {
+    /// Makes the lock on `key` an implicit one that [becomes a range lock on undo](HeldLock::becomes_range_on_undo).
+    pub(super) fn keep_range_on_undo(&mut self, key: &[u8]) {
         if let Some(lock) = self.keys.get_mut(key) {
-            (lock.implicit, lock.leaves_range) = (true, true);
+            (lock.implicit, lock.becomes_range_on_undo) = (true, true);
         }
     }
 
@@ -208,7 +208,7 @@ impl HeldLocks {
             names_primary |= is_primary;
             !is_primary && self.remove(key)
         });
-        // Locks are usually given back soon after they were taken.
+        // Locks are usually released soon after they were taken.
         while self.implicit.last().is_some_and(|(_, key)| !self.keys.contains_key(key)) {
             self.implicit.pop();
         }

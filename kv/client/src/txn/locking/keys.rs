@@ -1,8 +1,8 @@
 //! Key locks in a given order, without one round trip per key.
 //!
 //! The keys of all regions are requested in parallel, without waiting. After a conflict, the locks on later keys
-//! are given back and the conflicting key is awaited alone. The rest follows in rounds of growing size, so that
-//! little is given back under contention. To other transactions, a waiter thus looks as if it had locked one key
+//! are released and the conflicting key is awaited alone. The rest follows in rounds of growing size, so that
+//! few locks are taken in vain under contention. To other transactions, a waiter thus looks as if it had locked one key
 //! at a time, and two that lock in the same order cannot deadlock.
 
 use std::collections::{BTreeMap, HashMap};
@@ -33,8 +33,8 @@ const WINDOW_MAX: usize = 4 * batch::KEYS_MAX;
 const WINDOW_GROWTH: usize = 8;
 /// Number of keys up to which a list is handled without hashing or grouping.
 const FEW_KEYS_MAX: usize = 8;
-/// Number of shared locks up to which they are upgraded one at a time, and never ahead of need.
-const CAUTIOUS_UPGRADES_MAX: usize = 8;
+/// Number of shared locks up to which they are upgraded one at a time, and never speculatively.
+const SERIAL_UPGRADES_MAX: usize = 8;
 
 /// The progress of one key.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -111,10 +111,14 @@ impl<'a> KeyLocker<'a> {
     }
 
     /// Locks the keys. The first `required` follow the wait policy, and a conflict at a later one ends the result.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Transaction::lock_keys`] does.
     pub async fn run(mut self, required: usize) -> Result<Vec<LockedValue>> {
         let upgrades = self.use_held_locks()?;
-        // An upgrade cannot be given back, so a key that may not be needed ends the result instead.
-        if upgrades.len() <= CAUTIOUS_UPGRADES_MAX
+        // An upgrade cannot be undone, so a key that may not be needed ends the result instead.
+        if upgrades.len() <= SERIAL_UPGRADES_MAX
             && let Some(&end) = upgrades.iter().find(|position| **position >= required.max(1))
         {
             self.keys = &self.keys[..end];
@@ -178,7 +182,7 @@ impl<'a> KeyLocker<'a> {
                     if lock.implicit && !self.for_writes && (options.absent == AbsentKey::Gap || is_stored())
                     {
                         match state.buffer.visible(key, options.before_statement) {
-                            Some(Some(_)) if !is_stored() => state.locks.leave_range(key),
+                            Some(Some(_)) if !is_stored() => state.locks.keep_range_on_undo(key),
                             _ => state.locks.make_explicit(key),
                         }
                     }
@@ -287,7 +291,7 @@ impl<'a> KeyLocker<'a> {
         let primary_len = self.txn.with_state(|state| state.locks.primary().map(Bytes::len));
         if primary_len.is_none() && groups.len() > 1 {
             // The primary must be locked before other regions refer to it, and must precede their keys, so that it
-            // is not given back without them.
+            // is not released without them.
             let first_elsewhere = groups[1].1[0];
             groups.truncate(1);
             groups[0].1.retain(|position| *position < first_elsewhere);
@@ -532,7 +536,7 @@ impl<'a> KeyLocker<'a> {
                     let upgrades = self.for_writes && locks.get(key).is_some_and(|held| held.shared);
                     acquired = locks.hold(key, lock);
                     if upgrades {
-                        locks.leave_range(key);
+                        locks.keep_range_on_undo(key);
                     }
                     if upgrades || (acquired && implicit) {
                         locks.add_implicit(key.clone(), savepoint);
@@ -585,7 +589,7 @@ pub(super) async fn replace_primary(txn: &Transaction) -> Result<()> {
         keys
     });
     let primary = txn.with_state(|state| state.locks.primary().cloned());
-    // The primary comes first. A lock that leads to a key with another primary is taken for a stale one.
+    // The primary comes first. A lock that leads to a key with another primary is treated as stale.
     let (first, others) = keys.into_iter().partition(|key| Some(key) == primary.as_ref());
     point_at_primary(txn, &owner, first).await?;
     point_at_primary(txn, &owner, others).await

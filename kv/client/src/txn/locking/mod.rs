@@ -381,7 +381,7 @@ impl Transaction {
     pub async fn release_undone_locks(&self) -> Result<()> {
         let (mut keys, read) = self.with_state(|state| {
             let keys = state.locks.take_undone();
-            let is_unread = |key: &Bytes| state.locks.get(key).is_none_or(|lock| !lock.leaves_range);
+            let is_unread = |key: &Bytes| state.locks.get(key).is_none_or(|lock| !lock.becomes_range_on_undo);
             keys.into_iter().partition::<Vec<Bytes>, _>(is_unread)
         });
         if !read.is_empty() {

@@ -103,7 +103,7 @@ struct Fetched {
     read: Option<KeyRange>,
     /// Whether a lock has kept the scan from going further.
     is_blocked: bool,
-    /// That lock, if waiting for it is left to the caller.
+    /// The lock that stopped the scan, if the caller must wait for it.
     obstacle: Option<Obstacle>,
 }
 
@@ -536,7 +536,7 @@ pub struct LockedRanges {
 }
 
 impl LockedRanges {
-    /// Gives back the locks on the ranges.
+    /// Releases the locks on the ranges.
     ///
     /// # Errors
     ///

@@ -42,6 +42,10 @@ impl<'a> Tentative<'a> {
 
     /// Sends a request that may acquire the locks. If its response is lost, the transaction remembers them as
     /// uncertain.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the region stays unavailable until `backoff` is exhausted.
     pub async fn send<R: StoreRpc + 'static>(
         &mut self,
         region: &Arc<Region>,
@@ -76,6 +80,10 @@ impl<'a> Tentative<'a> {
     }
 
     /// Releases the locks now.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable.
     pub async fn release(self) -> Result<()> {
         self.owner.release(self.locks.clone()).await?;
         self.disarm();
@@ -83,6 +91,10 @@ impl<'a> Tentative<'a> {
     }
 
     /// Checks that the locks were not lost, and releases them.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockLost`, or if a region stays unavailable.
     pub async fn validate_and_release(self) -> Result<()> {
         self.owner.validate_and_release(self.locks.clone()).await?;
         self.disarm();

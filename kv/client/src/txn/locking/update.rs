@@ -48,7 +48,7 @@ enum RegionLock {
     Range(RangeLock),
 }
 
-/// The identity of a transaction towards the stores. It may outlive the transaction.
+/// Identifies a transaction in its lock requests. It may outlive the transaction.
 #[derive(Clone)]
 pub(crate) struct LockOwner {
     pub core: Arc<TxnCore>,
@@ -71,6 +71,10 @@ impl LockOwner {
     }
 
     /// Releases locks. Those that are not held are ignored.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable.
     pub async fn release(&self, locks: LockSet) -> Result<()> {
         self.update(Action::Release, Timestamp::ZERO, locks).await
     }
@@ -85,16 +89,28 @@ impl LockOwner {
     }
 
     /// Checks that range locks have protected their ranges, and makes later writes there commit after `commit_ts`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockLost`, or if a region stays unavailable.
     pub async fn validate(&self, ranges: Vec<RangeLock>, commit_ts: Timestamp) -> Result<()> {
         self.update(Action::Validate, commit_ts, LockSet { keys: Vec::new(), ranges }).await
     }
 
     /// Checks that locks have protected their keys, and releases them in any case. Needs range locks.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockLost`, or if a region stays unavailable.
     pub async fn validate_and_release(&self, locks: LockSet) -> Result<()> {
         self.update(Action::ValidateAndRelease, Timestamp::ZERO, locks).await
     }
 
     /// Validates and releases all locks of a transaction that has written nothing.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockLost`, or if a region stays unavailable.
     pub async fn finish_without_writes(&self, mut held: HeldLocks) -> Result<()> {
         if !self.uses_range_locks {
             let valid = Box::pin(fallback::validate_keys(self, &held)).await;
@@ -104,7 +120,11 @@ impl LockOwner {
         valid.and(self.release(std::mem::take(&mut held.uncertain)).await)
     }
 
-    /// Waits until pending versions are durable. Fails with `LockLost` if the commit of one has failed.
+    /// Waits until pending versions are durable.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockLost` if the commit of a version has failed, or if a region stays unavailable.
     pub async fn confirm(self, versions: &[PendingVersion]) -> Result<()> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         for version in versions {
@@ -126,6 +146,10 @@ impl LockOwner {
     }
 
     /// Extends the TTL of range locks to `ttl_ms`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable.
     pub async fn renew(&self, ranges: Vec<RangeLock>, ttl_ms: u64) -> Result<()> {
         self.apply(Action::Renew, Timestamp::ZERO, ttl_ms, LockSet { keys: Vec::new(), ranges }).await
     }

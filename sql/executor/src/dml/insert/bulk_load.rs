@@ -62,11 +62,13 @@ impl Inserter<'_> {
             }
             let Some(new) = rows.next() else { break };
             self.counts.records += 1;
-            if !self.passes(self.writer.check_partition(&new.row))? || !self.check_view(&new.row).await? {
+            if !self.passed_check(self.writer.check_partition(&new.row))?
+                || !self.check_view(&new.row).await?
+            {
                 continue;
             }
             let checked = self.writer.check_new_row(&new.row).await;
-            if !self.passes(checked)? {
+            if !self.passed_check(checked)? {
                 continue;
             }
             self.track_row_id(&new.row);
@@ -80,7 +82,7 @@ impl Inserter<'_> {
     }
 
     /// Returns whether a row passed a check. Under IGNORE, a failing row is skipped with a warning.
-    pub(super) fn passes(&self, checked: Result<()>) -> Result<bool> {
+    pub(super) fn passed_check(&self, checked: Result<()>) -> Result<bool> {
         match self.plan.ignore {
             true => dml::ignore_violation(self.eval, checked),
             false => checked.map(|()| true),

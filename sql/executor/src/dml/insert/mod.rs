@@ -48,14 +48,14 @@ pub async fn execute(plan: &InsertPlan, ctx: &ExecContext) -> Result<()> {
                 let new = inserter.row_from_values(values, rows.len() == 1).await?;
                 inserter.add(new).await?;
             }
-            inserter.end().await?;
+            inserter.finish().await?;
             if rows.len() > 1 {
                 inserter.set_info();
             }
         }
         InsertSource::Query(query) => {
             Box::pin(inserter.add_query(query)).await?;
-            inserter.end().await?;
+            inserter.finish().await?;
             inserter.set_info();
         }
     }
@@ -222,7 +222,7 @@ impl<'a> Inserter<'a> {
             row[*offset] = self.convert_value(value, expr.field_type(), slot, single)?;
         }
         self.compute_defaults(&mut row, &deferred, single)?;
-        self.finish(row, single, Vec::new()).await
+        self.complete_row(row, single, Vec::new()).await
     }
 
     /// Returns whether the column's default is an expression.
@@ -265,7 +265,7 @@ impl<'a> Inserter<'a> {
             row[*offset] = value;
         }
         self.compute_defaults(&mut row, &[], false)?;
-        self.finish(row, false, Vec::new()).await
+        self.complete_row(row, false, Vec::new()).await
     }
 
     /// Builds the row for one row of the source query.
@@ -282,7 +282,7 @@ impl<'a> Inserter<'a> {
         }
         self.compute_defaults(&mut row, &[], false)?;
         let source = if self.plan.on_duplicate.is_empty() { Vec::new() } else { source };
-        self.finish(row, false, source).await
+        self.complete_row(row, false, source).await
     }
 
     /// Converts a value for its column. NULL for the AUTO_INCREMENT column requests a generated value, and a
@@ -406,7 +406,7 @@ impl<'a> Inserter<'a> {
     }
 
     /// Computes the row's AUTO_INCREMENT value, generated columns and handle.
-    async fn finish(&mut self, mut row: Row, single: bool, source: Row) -> Result<NewRow> {
+    async fn complete_row(&mut self, mut row: Row, single: bool, source: Row) -> Result<NewRow> {
         let table = self.table();
         if triggers::exist_before(table, TriggerEvent::Insert) {
             Box::pin(self.before_insert(&mut row, single)).await?;
@@ -481,7 +481,7 @@ impl<'a> Inserter<'a> {
     }
 
     /// Writes the remaining rows. It must be called after the last [`Inserter::add`].
-    pub(crate) async fn end(&mut self) -> Result<()> {
+    pub(crate) async fn finish(&mut self) -> Result<()> {
         self.write_pending().await?;
         self.finish_load().await
     }
@@ -589,7 +589,7 @@ impl<'a> Inserter<'a> {
         // MySQL checks the parents of a row even if it turns out to be a duplicate.
         if self.writer.references.has_parents() {
             let checked = self.writer.check_new_row(&new.row).await;
-            if !self.passes(checked)? {
+            if !self.passed_check(checked)? {
                 return Ok(None);
             }
         }
@@ -599,7 +599,7 @@ impl<'a> Inserter<'a> {
         let Some(conflict) = self.writer.conflict(&new.row, &new.handle, mode).await? else {
             let savepoint = self.writer.txn.savepoint();
             let inserted = self.insert(new).await;
-            if !self.passes(inserted)? {
+            if !self.passed_check(inserted)? {
                 self.writer.undo_row(savepoint);
             }
             return Ok(None);

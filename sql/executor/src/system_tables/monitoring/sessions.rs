@@ -137,7 +137,7 @@ pub fn users(ctx: &StatementContext) -> Vec<NamedRow> {
 ///
 /// Fails if the account may not read `performance_schema.users`.
 pub fn user_summary(ctx: &StatementContext) -> Result<Vec<NamedRow>> {
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     if !access.on_table("performance_schema", "users").has(Privileges::SELECT) {
         return Err(access.denied(Privileges::SELECT, "users"));
     }

@@ -106,12 +106,7 @@ impl Collector {
             srs.check_argument(&shape).map_err(error)?;
             let first = *first_srid.get_or_insert(srid);
             if srid != first {
-                return Err(Error::function(
-                    4034,
-                    format!(
-                        "Arguments to function {NAME} contains geometries with different SRIDs: {first} and {srid}. All geometries must have the same SRID."
-                    ),
-                ));
+                return Err(Error::AggregatedSridsDiffer { function: NAME, first, other: srid });
             }
             shapes.push(shape);
         }

@@ -56,8 +56,7 @@ fn kdf_option(scope: &CallContext<'_>, args: &[Datum], index: usize) -> Result<V
     let Some(value) = args.get(index) else { return Ok(Vec::new()) };
     let option = encoded_arg(scope, args, index);
     if value.is_null() || option.len() > OPTION_BYTES_MAX {
-        let message = "KDF option size is invalid, please provide valid size < 256 bytes and not NULL";
-        return Err(Error::function(3238, message));
+        return Err(Error::InvalidKdfOptionSize);
     }
     Ok(option)
 }
@@ -67,10 +66,7 @@ fn derive_key(scope: &CallContext<'_>, args: &[Datum], length: usize) -> Result<
     let key = encoded_arg(scope, args, 1);
     if args.len() < 4 {
         if key.len() > length {
-            let message = format!(
-                "AES key size should be {length} bytes length or secure KDF methods hkdf or pbkdf2_hmac should be used, please provide exact AES key size or use KDF methods for better security."
-            );
-            scope.ctx.warn(&Error::function(3237, message));
+            scope.ctx.warn(&Error::AesKeyTooLong { length });
         }
         return Ok(cipher::folded_key(&key, length));
     }
@@ -84,16 +80,12 @@ fn derive_key(scope: &CallContext<'_>, args: &[Datum], length: usize) -> Result<
                 Some(value) => text(value).trim().parse().ok().filter(|count| (1000..=65535).contains(count)),
             };
             let Some(iterations) = iterations else {
-                let message = "For KDF method pbkdf2_hmac iterations value less than 1000 or more than 65535 is not allowed due to security reasons. Please provide iterations >= 1000 and iterations < 65535";
-                return Err(Error::function(3236, message));
+                return Err(Error::InvalidKdfIterations);
             };
             checkpoint(iterations as usize);
             Ok(cipher::pbkdf2(&key, &salt, iterations, length))
         }
-        _ => {
-            let message = "KDF method name is not valid. Please use hkdf or pbkdf2_hmac method name";
-            Err(Error::function(3235, message))
-        }
+        _ => Err(Error::InvalidKdfName),
     }
 }
 
@@ -102,7 +94,7 @@ fn init_vector(scope: &CallContext<'_>, args: &[Datum], mode: CipherMode) -> Res
     let function = scope.call.func.name;
     if mode.chaining == Chaining::Ecb {
         if args.len() == 3 {
-            scope.ctx.warn(&Error::function(1618, "<IV> option ignored"));
+            scope.ctx.warn(&Error::InitVectorIgnored);
         }
         return Ok([0; BLOCK_BYTES]);
     }
@@ -111,12 +103,7 @@ fn init_vector(scope: &CallContext<'_>, args: &[Datum], mode: CipherMode) -> Res
     }
     let iv_arg = encoded_arg(scope, args, 2);
     let iv = iv_arg.get(..BLOCK_BYTES).and_then(|vector| vector.try_into().ok());
-    iv.ok_or_else(|| {
-        let message = format!(
-            "The initialization vector supplied to {function} is too short. Must be at least {BLOCK_BYTES} bytes long"
-        );
-        Error::function(1882, message)
-    })
+    iv.ok_or(Error::InitVectorTooShort { function, bytes_min: BLOCK_BYTES })
 }
 
 fn encrypt(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {

@@ -53,10 +53,7 @@ fn uncompress(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let Some(length) = header_length(&compressed) else { return Ok(corrupted(scope)) };
     let limit = scope.ctx.max_allowed_packet;
     if u64::from(length) > limit {
-        let message = format!(
-            "Uncompressed data size too large; the maximum size is {limit} (probably, length of uncompressed data was corrupted)"
-        );
-        scope.ctx.warn(&Error::function(1256, message));
+        scope.ctx.warn(&Error::UncompressedTooLarge { limit });
         return Ok(Datum::Null);
     }
     let mut text = Vec::new();
@@ -83,6 +80,6 @@ fn header_length(compressed: &[u8]) -> Option<u32> {
 }
 
 fn corrupted(scope: &CallContext<'_>) -> Datum {
-    scope.ctx.warn(&Error::function(1259, "ZLIB: Input data corrupted"));
+    scope.ctx.warn(&Error::CorruptCompressedData);
     Datum::Null
 }

@@ -125,7 +125,7 @@ fn crc32(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 fn random_bytes(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let len = int(&args[0]);
     if !(1..=1024).contains(&len) {
-        return Err(Error::function(1690, "length value is out of range in 'random_bytes'"));
+        return Err(Error::RandomBytesLength);
     }
     Ok(Datum::Bytes((0..len).map(|_| rand::random()).collect()))
 }

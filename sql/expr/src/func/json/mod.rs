@@ -106,10 +106,6 @@ fn call(name: &str, arg: Expr, ty: FieldType) -> Expr {
     }
 }
 
-pub(super) fn json_error(code: u16, message: impl Into<String>) -> Error {
-    Error::Json { code, message: message.into() }
-}
-
 /// Returns a document argument in the binary JSON format, parsing it if it is a string.
 pub(super) fn document<'a>(
     scope: &CallContext<'_>,
@@ -127,16 +123,8 @@ pub(super) fn document<'a>(
             let parsed = json::parse(text).map_err(|error| invalid_json_error(error, index + 1, function))?;
             Ok(Cow::Owned(parsed.to_bytes()))
         }
-        Datum::Bytes(_) if !ty.is_geometry() => {
-            Err(json_error(3144, "Cannot create a JSON value from a string with CHARACTER SET 'binary'."))
-        }
-        _ => Err(json_error(
-            3146,
-            format!(
-                "Invalid data type for JSON data in argument {} to function {function}; a JSON string or JSON type is required.",
-                index + 1
-            ),
-        )),
+        Datum::Bytes(_) if !ty.is_geometry() => Err(Error::BinaryJsonString),
+        _ => Err(Error::InvalidJsonType { argument: index + 1, function }),
     }
 }
 
@@ -152,10 +140,7 @@ pub(super) fn path(value: &Datum) -> Result<JsonPath> {
 pub(super) fn single_value_path(value: &Datum) -> Result<JsonPath> {
     let path = path(value)?;
     match path.has_wildcard() {
-        true => Err(json_error(
-            3149,
-            "In this situation, path expressions may not contain the * and ** tokens or an array range.",
-        )),
+        true => Err(Error::JsonPathWildcard),
         false => Ok(path),
     }
 }
@@ -173,7 +158,7 @@ fn valid(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::bool(match &args[0] {
         Datum::String(text) => match json::parse(text) {
             Err(json::JsonParseError::TooDeep) => {
-                return Err(crate::types::json::too_deep_error());
+                return Err(Error::JsonTooDeep);
             }
             parsed => parsed.is_ok(),
         },
@@ -248,7 +233,7 @@ fn unquote(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         ));
     }
     let Datum::String(quoted) = &args[0] else {
-        return Err(json_error(3064, "Incorrect type for argument 1 in function json_unquote."));
+        return Err(Error::JsonStringRequired { function: "json_unquote" });
     };
     if quoted.len() < 2 || !quoted.starts_with('"') || !quoted.ends_with('"') {
         return Ok(Datum::String(quoted.clone()));
@@ -262,7 +247,7 @@ fn unquote(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 fn quote(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let ty = scope.arg_type(0);
     if !ty.has_charset() {
-        return Err(json_error(3064, "Incorrect type for argument 1 in function json_quote."));
+        return Err(Error::JsonStringRequired { function: "json_quote" });
     }
     if ty.is_binary_string() {
         return document(scope, args, 0).map(|_| Datum::Null);
@@ -297,10 +282,8 @@ fn object(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 /// Returns error 3158 for NULL and error 3144 for a binary string.
 pub fn member_name(value: &Datum, ty: &FieldType) -> Result<String> {
     match value.is_null() {
-        true => Err(json_error(3158, "JSON documents may not contain NULL member names.")),
-        false if ty.is_binary_string() => {
-            Err(json_error(3144, "Cannot create a JSON value from a string with CHARACTER SET 'binary'."))
-        }
+        true => Err(Error::NullJsonMemberName),
+        false if ty.is_binary_string() => Err(Error::BinaryJsonString),
         false => Ok(crate::types::format::to_text(value, ty)),
     }
 }
@@ -357,10 +340,7 @@ fn one_or_all(value: &Datum, function: &str) -> Result<bool> {
     match text(value) {
         word if word.eq_ignore_ascii_case("one") => Ok(true),
         word if word.eq_ignore_ascii_case("all") => Ok(false),
-        _ => Err(json_error(
-            3154,
-            format!("The oneOrAll argument to {function} may take these values: 'one' or 'all'."),
-        )),
+        _ => Err(Error::JsonOneOrAll { function: function.to_owned() }),
     }
 }
 

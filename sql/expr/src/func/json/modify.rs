@@ -1,9 +1,7 @@
 //! JSON functions that modify documents. Paths are applied from left to right, each to the result of the
 //! previous one.
 
-use super::{
-    arg_to_json, document_tree, json_error, ret_json, single_value_path, to_datum, validate_then_null,
-};
+use super::{arg_to_json, document_tree, ret_json, single_value_path, to_datum, validate_then_null};
 use crate::checkpoint::checkpoint;
 use crate::error::{Error, Result};
 use crate::expr::{CallContext, ScalarFn, ScalarFunction};
@@ -136,7 +134,7 @@ fn append(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 fn insert_cell(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     apply_pairs(scope, args, |document, legs, value| {
         let Some((Leg::Cell(index), parents)) = legs.split_last() else {
-            return Err(json_error(3165, "A path expression is not a path to a cell in an array."));
+            return Err(Error::JsonPathNotArrayCell);
         };
         if let Some(Json::Array(elements)) = find(document, parents) {
             let position = index.resolve(elements.len()).unwrap_or(0).min(elements.len());
@@ -154,7 +152,7 @@ fn remove(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     for value in &args[1..] {
         let path = single_value_path(value)?;
         let Some((last, parents)) = path.0.split_last() else {
-            return Err(json_error(3153, "The path expression '$' is not allowed in this context."));
+            return Err(Error::JsonPathIsRoot);
         };
         match (last, find(&mut document, parents)) {
             (Leg::Member(name), Some(Json::Object(members))) => members.retain(|(key, _)| key != name),

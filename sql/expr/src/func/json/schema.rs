@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use super::{document, json_error, ret_json, to_datum};
+use super::{document, ret_json, to_datum};
 use crate::error::{Error, Result};
 use crate::expr::{CallContext, ScalarFunction};
 use crate::func::registry::{Arg, FunctionEntry, ret};
@@ -46,15 +46,13 @@ fn schema(scope: &CallContext<'_>, args: &[Datum]) -> Result<Arc<JsonSchema>> {
         let document = parse_arg(scope, args, 0)?;
         if !matches!(document, Json::Object(_)) {
             let function = scope.call.func.name;
-            let message =
-                format!("Invalid JSON type in argument 1 to function {function}; an object is required.");
-            return Err(json_error(3853, message));
+            return Err(Error::JsonObjectRequired { function });
         }
         let schema = Arc::new(JsonSchema::new(document).map_err(|error| match error {
             JsonSchemaError::RemoteReference => {
                 Error::NotSupported { what: "references in JSON Schema".to_owned() }
             }
-            JsonSchemaError::TooDeep => crate::types::json::too_deep_error(),
+            JsonSchemaError::TooDeep => Error::JsonTooDeep,
         })?);
         *last = Some((args[0].clone(), schema.clone()));
         Ok(schema)

@@ -68,13 +68,11 @@ fn value(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let matches = json::path(&args[1])?.find(JsonView::new(&document));
     let value = match matches.as_slice() {
         [] => {
-            let message = "No value was found by 'json_value' on the specified path.".to_owned();
-            return fallback(2, Error::Json { code: 3966, message });
+            return fallback(2, Error::JsonValueMissing);
         }
         [single] => single.to_tree(),
         _ => {
-            let message = "More than one value was found by 'json_value' on the specified path.".to_owned();
-            return fallback(4, Error::Json { code: 3967, message });
+            return fallback(4, Error::JsonValueAmbiguous);
         }
     };
     if value == Json::Null {

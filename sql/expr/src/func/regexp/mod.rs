@@ -131,14 +131,9 @@ fn like(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 /// Converts a 1-based character position to a byte offset. The end of the string is a valid position.
 fn offset(subject: &str, position: Option<&Datum>) -> Result<usize> {
     let position = position.map_or(1, int);
-    let skip = usize::try_from(position - 1).map_err(|_| out_of_bounds())?;
+    let skip = usize::try_from(position - 1).map_err(|_| Error::RegexpIndexOutOfBounds)?;
     let mut starts = subject.char_indices().map(|(i, _)| i).chain([subject.len()]);
-    starts.nth(skip).ok_or_else(out_of_bounds)
-}
-
-fn out_of_bounds() -> Error {
-    let message = "Index out of bounds in regular expression search.".to_string();
-    Error::Regexp { code: 3686, message }
+    starts.nth(skip).ok_or(Error::RegexpIndexOutOfBounds)
 }
 
 fn occurrence(value: Option<&Datum>) -> usize {
@@ -150,7 +145,7 @@ fn instr(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let subject = text(&args[0]);
     let from = offset(subject, args.get(2))?;
     if from == subject.len() && from > 0 {
-        return Err(out_of_bounds());
+        return Err(Error::RegexpIndexOutOfBounds);
     }
     let after = match args.get(4).map_or(0, int) {
         0 => false,
@@ -200,8 +195,7 @@ fn replace(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         expand(replacement, &regex, subject, &matched, &mut out)?;
         last = matched.span.1;
         if out.len() as u64 > scope.ctx.max_allowed_packet {
-            let message = "The result string is larger than the result buffer.".to_string();
-            return Err(Error::Regexp { code: 3684, message });
+            return Err(Error::RegexpResultTooLarge);
         }
     }
     out.push_str(&subject[last..]);
@@ -219,8 +213,6 @@ fn expand(
 ) -> Result<()> {
     checkpoint(replacement.len());
     let count = regex.captures_len();
-    let bad_name =
-        || Error::Regexp { code: 3887, message: "A capture group has an invalid name.".to_string() };
     let mut chars = replacement.chars().peekable();
     while let Some(c) = chars.next() {
         match c {
@@ -231,12 +223,12 @@ fn expand(
                         let name: String = chars.by_ref().take_while(|c| *c != '}').collect();
                         let names = regex.capture_names();
                         let index = names.iter().position(|group_name| group_name.as_deref() == Some(&name));
-                        index.or_else(|| name.parse().ok()).ok_or_else(bad_name)?
+                        index.or_else(|| name.parse().ok()).ok_or(Error::RegexpInvalidGroupName)?
                     }
                     Some(digit @ '0'..='9') => {
                         let mut number = digit as usize - '0' as usize;
                         if number >= count {
-                            return Err(out_of_bounds());
+                            return Err(Error::RegexpIndexOutOfBounds);
                         }
                         let append_digit = |number: usize, c: &char| {
                             Some(number * 10 + c.to_digit(10)? as usize).filter(|n| *n < count)
@@ -247,7 +239,7 @@ fn expand(
                         }
                         number
                     }
-                    _ => return Err(bad_name()),
+                    _ => return Err(Error::RegexpInvalidGroupName),
                 };
                 out.push_str(matched.group(subject, group));
             }

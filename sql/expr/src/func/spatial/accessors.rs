@@ -90,8 +90,7 @@ fn srid(a: &Args<'_>) -> Outcome {
     if let Ok(srs) = a.find_srs(geometry.srid) {
         srs.check_argument(&geometry.shape)?;
     } else {
-        let message = format!("There's no spatial reference system with SRID {}.", geometry.srid);
-        a.scope.ctx.warn(&Error::function(3519, message));
+        a.scope.ctx.warn(&Error::UnknownSrid { srid: geometry.srid });
     }
     Ok(Datum::Int(geometry.srid.into()))
 }

@@ -110,7 +110,7 @@ fn in_unit(a: &Args<'_>, index: usize, length: Option<f64>) -> Outcome {
 fn distance_sphere(a: &Args<'_>) -> Outcome {
     let distance = algorithm::distance_sphere(a.shape, a.other, a.srs, a.optional_real(2))?;
     if distance.is_infinite() {
-        return Err(Error::function(3049, "Overflow error: INFINITY in function st_distance_sphere.").into());
+        return Err(Error::SphereDistanceOverflow.into());
     }
     Ok(distance.into())
 }
@@ -121,9 +121,7 @@ fn buffer_strategy(a: &Args<'_>) -> Outcome {
     let limit = a.scope.ctx.max_points_in_geometry;
     // The number of a miter join is a ratio, not a number of points.
     if points.is_some_and(|points| points > limit.into()) && !name.eq_ignore_ascii_case(b"join_miter") {
-        return Err(Error::function(3134, format!(
-            "Parameter points_per_circle exceeds the maximum number of points in a geometry ({limit}) in function st_buffer_strategy."
-        )).into());
+        return Err(Error::TooManyPointsPerCircle { limit: limit.into() }.into());
     }
     Ok(strategy.to_vec().into())
 }

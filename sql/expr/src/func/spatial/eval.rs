@@ -214,10 +214,7 @@ impl<'a> Evaluator<'a> {
             // A checkpoint has stopped the statement.
             Err(payload) if payload.is::<Error>() => resume_unwind(payload),
             Err(_) => {
-                return Err(Error::function(
-                    3036,
-                    format!("Unknown exception caught in GIS function {function}."),
-                ));
+                return Err(Error::SpatialException { function });
             }
         };
         if size(&value) as u64 > ctx.max_allowed_packet {

@@ -107,9 +107,7 @@ fn write<T: Into<Datum>>(a: &Args<'_>, print: fn(Shape, &Srs, AxisOrder) -> T) -
     let Geometry { srid, shape } = decode_legacy(a.bytes(0))?;
     let order = axis_order(a, 1)?;
     let srs = a.find_srs(srid).unwrap_or_else(|_| {
-        let message =
-            format!("There's no spatial reference system with SRID {srid}. The axis order is unknown.");
-        a.scope.ctx.warn(&Error::function(3565, message));
+        a.scope.ctx.warn(&Error::UnknownAxisOrder { srid });
         Srs::UNITLESS
     });
     Ok(print(shape, srs, order).into())
@@ -155,9 +153,7 @@ fn hash_point(a: &Args<'_>) -> Outcome {
     let Geometry { srid, shape } = decode_legacy(a.bytes(0))?;
     let Shape::Point(point) = shape else { return Err(incorrect_type("point", "st_geohash").into()) };
     if ![0, srs::WGS84].contains(&a.find_srs(srid)?.id()) {
-        return Err(
-            Error::function(3682, "Function st_geohash is only defined for SRID 0 and SRID 4326.").into()
-        );
+        return Err(Error::GeohashSrid.into());
     }
     Ok(geohash::encode(point.0, a.int(1))?.into())
 }

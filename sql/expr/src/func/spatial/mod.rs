@@ -108,10 +108,7 @@ impl Param {
             Param::Strict(_, param) if param.accepts(&arg) => param.convert(ctx, function, arg)?,
             Param::Strict(name, _) => return Err(incorrect_type(name, function)),
             Param::Members if !self.accepts(&arg) => {
-                return Err(Error::function(
-                    1367,
-                    format!("Illegal non geometric '{arg}' value found during parsing"),
-                ));
+                return Err(Error::NonGeometricValue { value: arg.to_string() });
             }
             Param::Geometry | Param::LegacyGeometry | Param::Members | Param::Bytes => {
                 registry::to_string(ctx, arg, Some(Collation::Binary))
@@ -191,7 +188,7 @@ fn resolve(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) ->
 }
 
 fn incorrect_type(argument: &str, function: &str) -> Error {
-    Error::function(3064, format!("Incorrect type for argument {argument} in function {function}."))
+    Error::IncorrectArgumentType { argument: argument.to_owned(), function: function.to_owned() }
 }
 
 /// Returns whether an expression calls a spatial function, which requires `Feature::SpatialData` of a store.
@@ -226,10 +223,7 @@ pub(super) fn check_args(function: &str, args: &[Expr]) -> Result<()> {
     }
     let function = match function {
         "bit_and" | "bit_or" | "bit_xor" => {
-            return Err(Error::function(
-                3514,
-                "Aggregate bitwise functions cannot accept arguments longer than 511 bytes; consider using the SUBSTRING() function",
-            ));
+            return Err(Error::BitwiseAggregateTooLong);
         }
         "neg" => "-",
         "div" => "DIV",

@@ -218,7 +218,7 @@ fn format(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
             let locale = name.as_str().and_then(Locale::find);
             if locale.is_none() {
                 let name = name.as_str().unwrap_or("NULL");
-                scope.ctx.warn(&Error::function(1649, format!("Unknown locale: '{name}'")));
+                scope.ctx.warn(&Error::UnknownLocale { name: name.to_owned() });
             }
             locale.unwrap_or(Locale::english())
         }

@@ -69,7 +69,7 @@ pub(crate) const ENTRIES: &[FunctionEntry] = &[
 
 fn reject_internal(_: &EvalContext, entry: &'static FunctionEntry, _: Vec<Expr>) -> Result<Expr> {
     let name = entry.function.name.to_ascii_uppercase();
-    Err(Error::function(3566, format!("Access to native function '{name}' is rejected.")))
+    Err(Error::NativeFunctionRejected { name })
 }
 
 fn server<'a>(scope: &CallContext<'a>) -> Result<&'a dyn ServerContext> {

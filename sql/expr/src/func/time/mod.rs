@@ -379,8 +379,7 @@ const DAY_NUMBER_MAX: i64 = 3_652_424;
 fn from_days(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let number = int(&args[0]);
     if !(1..=DAY_NUMBER_MAX).contains(&number) {
-        let message = format!("DATE value is out of range in 'from_days({number})'");
-        scope.ctx.warn(&Error::function(6527, message));
+        scope.ctx.warn(&Error::DayNumberOutOfRange { number });
         return Ok(Datum::Null);
     }
     // Year 0 is treated as having 365 days.

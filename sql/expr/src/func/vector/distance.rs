@@ -75,7 +75,7 @@ fn resolve(_: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> R
 
 /// Rejects a call of VEC_DISTANCE. The binder replaces those that have an indexed column as an argument.
 fn resolve_without_index(_: &EvalContext, _: &'static FunctionEntry, _: Vec<Expr>) -> Result<Expr> {
-    Err(Error::function(4206, "Cannot determine distance type for VEC_DISTANCE, index is not found"))
+    Err(Error::VectorIndexNotFound)
 }
 
 /// Resolves `VECTOR_DISTANCE(a, b, metric)`, whose metric must be a constant.

@@ -103,7 +103,7 @@ pub fn has_extension(expr: &Expr) -> bool {
 }
 
 fn invalid(input: &str) -> Error {
-    Error::function(6138, format!("Data cannot be converted to a valid vector: '{input:.512}'"))
+    Error::InvalidVector { input: input.to_owned() }
 }
 
 /// Returns `bytes` if they have the length of a vector.

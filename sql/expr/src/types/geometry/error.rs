@@ -150,7 +150,9 @@ pub fn sql_error(error: rutile_spatial::Error, function: &str) -> Error {
             ),
         ),
         E::UnitNotFound(unit) => (3902, format!("There's no unit of measure named '{unit}'.")),
-        E::InvalidCast { from, to } => (4032, format!("Invalid cast from {from} to {to}.")),
+        E::InvalidCast { from, to } => {
+            return Error::InvalidGeometryCast { from: from.to_string(), to: to.to_string() };
+        }
         E::InvalidCastRingDirection { from, to } => {
             (4033, format!("Invalid cast from {from} to {to}. A polygon ring is in the wrong direction."))
         }
@@ -173,5 +175,5 @@ pub fn sql_error(error: rutile_spatial::Error, function: &str) -> Error {
             ),
         ),
     };
-    Error::Function { code, message }
+    Error::Spatial { code, message }
 }

@@ -83,10 +83,20 @@ pub(super) mod wkb_code {
 
     use super::GeometryType;
 
+    /// Writes the subtype as its WKB code.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the serializer does.
     pub fn serialize<S: Serializer>(subtype: &Option<GeometryType>, out: S) -> Result<S::Ok, S::Error> {
         subtype.map(|subtype| subtype as u32).serialize(out)
     }
 
+    /// Reads the subtype from its WKB code.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the input is not an optional number.
     pub fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Option<GeometryType>, D::Error> {
         Ok(Option::<u32>::deserialize(input)?.and_then(GeometryType::from_wkb_code))
     }

@@ -136,7 +136,7 @@ impl Json {
     /// Returns error 3157 if it is nested more deeply than a parsed document may be.
     pub fn to_bytes_checked(&self) -> Result<Vec<u8>> {
         // The depth counts the innermost scalar, and the limit does not.
-        if self.depth() > parse::DEPTH_MAX + 1 { Err(too_deep_error()) } else { Ok(self.to_bytes()) }
+        if self.depth() > parse::DEPTH_MAX + 1 { Err(Error::JsonTooDeep) } else { Ok(self.to_bytes()) }
     }
 
     /// Encodes the value in the binary storage format.
@@ -148,11 +148,6 @@ impl Json {
     }
 }
 
-/// Returns error 3157, for a document that is nested too deeply.
-pub(crate) fn too_deep_error() -> Error {
-    Error::Json { code: 3157, message: "The JSON document exceeds the maximum depth.".to_owned() }
-}
-
 /// Converts a JSON parse error to a MySQL error.
 #[must_use]
 pub fn invalid_json_error(error: JsonParseError, argument: usize, function: &'static str) -> Error {
@@ -160,15 +155,14 @@ pub fn invalid_json_error(error: JsonParseError, argument: usize, function: &'st
         JsonParseError::Syntax(message, position) => {
             Error::InvalidJson { argument, function, message: message.to_owned(), position }
         }
-        JsonParseError::TooDeep => too_deep_error(),
+        JsonParseError::TooDeep => Error::JsonTooDeep,
     }
 }
 
 /// Returns the error for an invalid path expression at the given position.
 #[must_use]
 pub fn invalid_path_error(position: usize) -> Error {
-    let message = "Invalid JSON path expression. The error is around character position";
-    Error::Json { code: 3143, message: format!("{message} {position}.") }
+    Error::InvalidJsonPath { position }
 }
 
 /// CAST(… AS JSON): parses a string as a document, and converts any other value to a JSON value.

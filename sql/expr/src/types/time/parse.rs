@@ -2,6 +2,7 @@
 
 use super::duration::{DURATION_MICROS_MAX, Duration};
 use super::{Parts, Time, days_in_month};
+use crate::error::Error;
 use crate::sql_mode::SqlMode;
 
 /// Rules for accepting zero dates, zero date parts and invalid days.
@@ -55,15 +56,14 @@ pub struct DeprecatedDelimiter {
 }
 
 impl DeprecatedDelimiter {
-    /// Returns the code and message of MySQL's deprecation warning.
+    /// Returns MySQL's deprecation warning.
     #[must_use]
-    pub fn warning(self, value: &str, row: u64) -> (u16, String) {
+    pub fn warning(self, value: &str, row: u64) -> Error {
         let DeprecatedDelimiter { sign, position, standard } = self;
-        let context =
-            format!("Delimiter '{sign}' in position {position} in datetime value '{value}' at row {row}");
+        let value = value.to_owned();
         match standard {
-            Some(standard) => (4095, format!("{context} is deprecated. Prefer the standard '{standard}'.")),
-            None => (4096, format!("{context} is superfluous and is deprecated. Please remove.")),
+            Some(standard) => Error::DeprecatedDelimiter { sign, position, value, row, standard },
+            None => Error::SuperfluousDelimiter { sign, position, value, row },
         }
     }
 }

@@ -35,8 +35,7 @@ impl Parser<'_> {
         let name = self.user_var_name(token)?;
         if self.eat(Tok::Assign) {
             let value = Box::new(self.expr()?);
-            let warning = Error::DeprecatedUserSetExpr;
-            self.warn(warning.code(), warning.to_string());
+            self.warn(&Error::DeprecatedUserSetExpr);
             return Ok(Expr::Assign { var: name, value });
         }
         Ok(Expr::UserVar(name))

@@ -82,7 +82,7 @@ impl Binder<'_> {
     ) -> Result<InsertTarget<LogicalPlan>> {
         let (db, table) = self.resolve_table(name, &[required])?;
         if table.kind == TableKind::System {
-            return Err(self.ctx.statement.environment.access().denied_database(&db));
+            return Err(self.ctx.statement.environment.security_context().denied_database(&db));
         }
         let target = if table.kind == TableKind::View {
             self.next_id = ROW_IDS_MAX;

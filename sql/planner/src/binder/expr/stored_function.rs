@@ -57,7 +57,7 @@ impl Binder<'_> {
         let db = call.schema.as_deref().map_or_else(default_database, Ok)?.to_owned();
         if view.is_none() && self.definition_columns.is_empty() {
             // An account without the privilege must not learn whether the function exists.
-            statement.environment.access().check_routine(
+            statement.environment.security_context().check_routine(
                 Privileges::EXECUTE,
                 ProgramKind::Function,
                 &db,

@@ -207,7 +207,7 @@ impl Binder<'_> {
         let is_checked = !in_view && table.is_none_or(|table| needs_privileges(db, table));
         let one_of = if is_checked { one_of } else { &[] };
         if let Some(first) = one_of.first() {
-            let access = self.ctx.statement.environment.access();
+            let access = self.ctx.statement.environment.security_context();
             let check = |required: &Privileges| access.check_table(*required, db, &name.name);
             if !one_of.iter().any(|required| check(required).is_ok()) {
                 check(first)?;

@@ -224,7 +224,7 @@ impl Session {
 
     /// Checks that the current account holds the privileges and GRANT OPTION.
     fn check_grantor(&self, privileges: &PrivilegeList, scope: &GrantScope) -> Result<()> {
-        let access = self.frame.state.access();
+        let access = self.frame.state.security_context();
         let required = privileges.total().or(Privileges::GRANT);
         match scope {
             GrantScope::Server => {
@@ -270,7 +270,7 @@ impl Session {
             self.check_grant_as(user, roles.as_ref(), &scope)?;
         }
         let scope = resolve_object(scope, &privileges, &self.instance.catalog.snapshot())?;
-        let (to, grantor) = (self.resolve_accounts(&grant.to), self.frame.state.access());
+        let (to, grantor) = (self.resolve_accounts(&grant.to), self.frame.state.security_context());
         self.check_system_users(&to)?;
         let change = |accounts: &mut AccountSet| {
             for name in &to {
@@ -314,7 +314,7 @@ impl Session {
         let mut warnings = Vec::new();
         let target = match &revoke.level {
             None => {
-                self.frame.state.access().check_global("CREATE USER")?;
+                self.frame.state.security_context().check_global("CREATE USER")?;
                 None
             }
             Some(level) => {

@@ -65,7 +65,7 @@ impl Session {
         if self.frame.schema(&self.txn).temporary("mysql", "user").is_none() {
             return Ok(());
         }
-        let access = self.frame.state.access();
+        let access = self.frame.state.security_context();
         access.check_global("SUPER")?;
         access.check_global("CREATE USER")?;
         let mut imported: BTreeMap<AccountName, Account> = BTreeMap::new();

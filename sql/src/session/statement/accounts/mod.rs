@@ -48,7 +48,7 @@ impl Session {
         &self,
         names: impl IntoIterator<Item = &'n AccountName>,
     ) -> Result<()> {
-        let (access, schema) = (self.frame.state.access(), self.instance.catalog.snapshot());
+        let (access, schema) = (self.frame.state.security_context(), self.instance.catalog.snapshot());
         let others = names.into_iter().filter(|name| **name != access.account);
         schema.accounts().with_roles(others).into_iter().try_for_each(|other| access.check_system_user(other))
     }
@@ -123,7 +123,7 @@ impl Session {
     /// `QueryInterrupted` if the session kills itself.
     pub fn kill_connection(&mut self, id: u64, query_only: bool) -> Result<()> {
         let target = self.instance.connection(id).ok_or(Error::NoSuchThread { id })?;
-        let access = self.frame.state.access();
+        let access = self.frame.state.security_context();
         let is_allowed =
             target.user() == access.account.user || access.check_global("SUPER or CONNECTION_ADMIN").is_ok();
         if !is_allowed || target.is_protected_from(access.is_system_user()) {

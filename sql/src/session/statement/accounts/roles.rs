@@ -30,7 +30,7 @@ fn not_granted(role: &AccountName, to: &AccountName) -> Error {
 impl Session {
     /// `CREATE ROLE`
     pub(super) async fn create_roles(&self, if_not_exists: bool, roles: &[ast::AccountRef]) -> Result<()> {
-        self.frame.state.access().check_global("CREATE USER, CREATE ROLE")?;
+        self.frame.state.security_context().check_global("CREATE USER, CREATE ROLE")?;
         let names = self.resolve_accounts(roles);
         self.check_new_definers("CREATE ROLE", &names)?;
         let mut existing = Vec::new();
@@ -57,7 +57,7 @@ impl Session {
 
     /// `DROP ROLE`
     pub(super) async fn drop_roles(&self, if_exists: bool, roles: &[ast::AccountRef]) -> Result<()> {
-        let (access, names) = (self.frame.state.access(), self.resolve_accounts(roles));
+        let (access, names) = (self.frame.state.security_context(), self.resolve_accounts(roles));
         access.check_global("CREATE USER, DROP ROLE")?;
         // An account that can log in is a user, not a role.
         let schema = self.instance.catalog.snapshot();
@@ -75,7 +75,7 @@ impl Session {
         let has_admin_option =
             |role: &AccountName| account.is_some_and(|account| account.roles.get(role) == Some(&true));
         if !roles.iter().all(has_admin_option) {
-            self.frame.state.access().check_global("WITH ADMIN, ROLE_ADMIN, SUPER")?;
+            self.frame.state.security_context().check_global("WITH ADMIN, ROLE_ADMIN, SUPER")?;
         }
         self.check_system_users(roles)
     }
@@ -206,7 +206,7 @@ impl Session {
     pub(super) async fn change_default_roles(&self, roles: &SetRole, users: Vec<AccountName>) -> Result<()> {
         let current_user = self.frame.state.account.read().clone();
         if users.iter().any(|user| *user != current_user) {
-            self.frame.state.access().check_global("CREATE USER")?;
+            self.frame.state.security_context().check_global("CREATE USER")?;
         }
         self.check_system_users(&users)?;
         let change = |accounts: &mut AccountSet| {

@@ -49,7 +49,7 @@ struct GeneratedPassword {
 impl Session {
     /// `CREATE USER`
     pub(super) async fn create_users(&mut self, create: &CreateUser) -> Result<QueryResult> {
-        self.frame.state.access().check_global("CREATE USER")?;
+        self.frame.state.security_context().check_global("CREATE USER")?;
         let names: Vec<_> = create.users.iter().map(|(account, _)| self.resolve_account(account)).collect();
         let options = apply_account_options(AccountOptions::default(), create)?;
         let roles = match &create.default_roles {
@@ -114,10 +114,10 @@ impl Session {
             || names.iter().any(|name| *name != current_user)
             || !alter.users.iter().all(sets_password)
         {
-            self.frame.state.access().check_global("CREATE USER")?;
+            self.frame.state.security_context().check_global("CREATE USER")?;
         }
         if alter.users.iter().any(|(_, option)| option.retain_current || option.discard_old) {
-            self.frame.state.access().check_global(SECOND_PASSWORD_PRIVILEGES)?;
+            self.frame.state.security_context().check_global(SECOND_PASSWORD_PRIVILEGES)?;
         }
         self.check_system_users(&names)?;
         let (mut missing, mut generated) = (Vec::new(), Vec::new());
@@ -154,7 +154,7 @@ impl Session {
 
     /// `DROP USER`
     pub(super) async fn drop_users(&mut self, if_exists: bool, users: &[ast::AccountRef]) -> Result<()> {
-        self.frame.state.access().check_global("CREATE USER")?;
+        self.frame.state.security_context().check_global("CREATE USER")?;
         self.drop_accounts("DROP USER", if_exists, self.resolve_accounts(users)).await
     }
 
@@ -220,7 +220,7 @@ impl Session {
         }
         for (name, object) in definers {
             let user = name.to_string();
-            if self.frame.state.access().check_global("ALLOW_NONEXISTENT_DEFINER").is_err() {
+            if self.frame.state.security_context().check_global("ALLOW_NONEXISTENT_DEFINER").is_err() {
                 return Err(Error::CannotUserReferencedAsDefiner { operation, user, object });
             }
             let warning = Error::UserReferencedAsDefiner { user, object };
@@ -239,7 +239,7 @@ impl Session {
 
     /// `RENAME USER`
     pub(super) async fn rename_users(&mut self, pairs: &[(ast::AccountRef, ast::AccountRef)]) -> Result<()> {
-        self.frame.state.access().check_global("CREATE USER")?;
+        self.frame.state.security_context().check_global("CREATE USER")?;
         let pairs: Vec<_> =
             pairs.iter().map(|(from, to)| (self.resolve_account(from), self.resolve_account(to))).collect();
         let (old_names, new_names): (Vec<_>, Vec<_>) = pairs.iter().cloned().unzip();
@@ -266,7 +266,7 @@ impl Session {
 
     /// `SET PASSWORD`
     pub(super) async fn set_password(&mut self, set: &SetPassword) -> Result<QueryResult> {
-        let access = self.frame.state.access();
+        let access = self.frame.state.security_context();
         let name =
             set.user.as_ref().map_or_else(|| access.account.clone(), |user| self.resolve_account(user));
         let is_current_user = name == access.account;

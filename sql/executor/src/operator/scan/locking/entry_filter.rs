@@ -24,6 +24,10 @@ pub(super) enum EntryFilter {
 
 impl EntryFilter {
     /// Splits the filter of a lookup with this output schema into the conditions on entries, if any, and the rest.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `schema` lacks a column of the lookup.
     pub fn split(
         lookup: &IndexLookup,
         schema: &SchemaRef,
@@ -55,6 +59,10 @@ impl EntryFilter {
     }
 
     /// Returns the indexes of the entries that pass.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an entry cannot be decoded or a condition cannot be evaluated.
     pub fn passing(&mut self, entries: &[KvPair], eval: &EvalContext) -> Result<Vec<usize>> {
         Ok(match self {
             EntryFilter::Columns { decoder, predicates } => {

@@ -1,4 +1,4 @@
-//! The locking reader: locks and reads a page of keys, filters its rows, and gives back what was not needed.
+//! The locking reader: locks and reads a page of keys, filters its rows, and releases the locks it did not need.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan, TableAccess};
 /// Maximum number of keys in a page.
 const PAGE_ROWS_MAX: usize = 1024;
 /// A page grows by one key for this many that SKIP LOCKED has skipped. It grows slowly, because other
-/// transactions skip the keys that are locked in excess until they are given back.
+/// transactions skip the surplus keys until their locks are released.
 const SKIPPED_ROWS_PER_READ_AHEAD: usize = 8;
 /// Estimated overhead per key in the set of seen rows.
 const SEEN_BYTES: usize = 48;
@@ -79,7 +79,7 @@ enum Retention {
     Matches,
 }
 
-/// The fates of the keys that a reader has examined.
+/// The numbers of keys that a reader has examined, by outcome.
 #[derive(Default)]
 struct Counts {
     returned: usize,
@@ -274,7 +274,7 @@ impl LockingReader {
         self.page.matches.iter().map(|position| self.page.entries[*position].key.clone()).collect()
     }
 
-    /// Returns whether the last page may hold locks beyond its first row that can be given back.
+    /// Returns whether the last page may hold locks beyond its first row that can be released.
     pub(crate) fn is_ahead(&self) -> bool {
         self.page.is_scanned || self.page.entries.len() > 1
     }
@@ -367,7 +367,7 @@ impl LockingReader {
         Ok(())
     }
 
-    /// Gives back everything that the last [`LockingReader::read`] locked after its first row, and keeps that
+    /// Releases everything that the last [`LockingReader::read`] locked after its first row, and keeps that
     /// row. The next read continues after it.
     ///
     /// # Errors
@@ -408,7 +408,7 @@ impl LockingReader {
     }
 
     /// Locks the leading keys that are available at once. Returns nothing if the caller should wait for the first,
-    /// which it may do straight away unless the page `is_ahead` or may release the key again.
+    /// which it may do at once unless the page `is_ahead` or may release the key again.
     async fn lock_without_waiting(
         &self,
         txn: &Transaction,
