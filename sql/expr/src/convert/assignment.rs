@@ -7,6 +7,7 @@ use crate::context::{EvalContext, OnBadValue};
 use crate::convert;
 use crate::error::{Error, Result};
 use crate::sql_mode::SqlMode;
+use crate::types::Collation;
 use crate::types::charset::printable;
 use crate::types::datum::Datum;
 use crate::types::decimal::Decimal;
@@ -14,7 +15,7 @@ use crate::types::field_type::{Family, FieldType, LENGTH_UNSPECIFIED, MysqlType,
 use crate::types::format::{to_bytes, to_text};
 use crate::types::geometry::Stored;
 use crate::types::json;
-use crate::types::json::JsonParseError;
+use crate::types::json::{Json, JsonParseError, JsonView, scalar};
 use crate::types::number;
 use crate::types::number::Consumed;
 use crate::types::time::Time;
@@ -83,6 +84,12 @@ pub fn assign(ctx: &EvalContext, value: Datum, from: &FieldType, target: &Assign
             let local = Datum::Time(ctx.time_zone.utc_to_local(*utc));
             assign(ctx, local, &FieldType::datetime(from.fsp()), target)
         }
+        (Datum::Bytes(document), family) if from.family() == Family::Json && family != Family::Json => {
+            assign_from_json(ctx, &JsonView::new(document).to_tree(), target)
+        }
+        (_, Family::Time | Family::Duration | Family::Json) if from.family() == Family::Enum => {
+            assign_text(ctx, to_text(&value, from), target)
+        }
         (_, Family::Int) if to.tp == MysqlType::Year => assign_year(ctx, &value, from, target),
         (_, Family::Int) if to.tp == MysqlType::Bit => assign_bit(ctx, &value, from, target),
         (_, Family::Int) => assign_int(ctx, &value, from, target),
@@ -91,11 +98,52 @@ pub fn assign(ctx: &EvalContext, value: Datum, from: &FieldType, target: &Assign
         (_, Family::Time) => assign_time(ctx, &value, from, target),
         (_, Family::Duration) => assign_duration(ctx, &value, from, target),
         (_, Family::String) if to.is_geometry() => assign_geometry(value, from, to),
+        // CHAR and VARCHAR get the plain number, whatever the display format of BIT, FLOAT or ZEROFILL.
+        (Datum::Int(_) | Datum::UInt(_) | Datum::Double(_), Family::String)
+            if from.is_numeric() && !to.is_blob() =>
+        {
+            assign_string(ctx, value, &FieldType::double(), target)
+        }
         (_, Family::String) => assign_string(ctx, value, from, target),
         (_, Family::Enum) => assign_enum(ctx, &value, from, target),
         (_, Family::Json) => assign_json(&value, from, target),
         (_, Family::Null) => Ok(Datum::Null),
     }
+}
+
+fn assign_text(ctx: &EvalContext, text: String, target: &AssignTarget<'_>) -> Result<Datum> {
+    assign(ctx, Datum::String(text), &FieldType::varchar(LENGTH_UNSPECIFIED, Collation::Utf8mb4Bin), target)
+}
+
+/// Assigns a JSON value to a column of another type. Numeric and temporal columns get the value of a scalar,
+/// and all others the text of the document, including the quotes of a string.
+fn assign_from_json(ctx: &EvalContext, value: &Json, target: &AssignTarget<'_>) -> Result<Datum> {
+    let to = target.field_type;
+    let invalid = |kind| ctx.bad_value(Error::InvalidJsonCast { kind, column: target.column.to_owned() });
+    let (kind, exact) = match (to.family(), value) {
+        (Family::Int, _) if to.tp != MysqlType::Bit => ("INTEGER", scalar::to_integer(value)),
+        (Family::Decimal, _) => ("DECIMAL", scalar::to_decimal(value).map(Datum::Decimal)),
+        (Family::Double, _) => ("DOUBLE", scalar::to_double(value).map(Datum::Double)),
+        (Family::Time, Json::String(_) | Json::Date(_) | Json::DateTime(_))
+        | (Family::Duration, Json::String(_) | Json::Time(_)) => {
+            return assign_text(ctx, value.to_unquoted(), target);
+        }
+        (Family::Time | Family::Duration, _) => {
+            invalid("DATE/TIME/DATETIME/TIMESTAMP")?;
+            return Ok(implicit_default(to));
+        }
+        _ => return assign_text(ctx, value.to_string(), target),
+    };
+    let number = match exact {
+        Some(number) => number,
+        None => {
+            invalid(kind)?;
+            let text = if matches!(value, Json::String(_)) { value.to_unquoted() } else { String::new() };
+            let prefix = number::parse_decimal(&text).0;
+            Datum::Decimal(if to.is_integer() { prefix.truncate(0) } else { prefix })
+        }
+    };
+    assign(ctx, number, &FieldType::double(), target)
 }
 
 /// Checks the NOT NULL constraint. The caller applies defaults first.
@@ -366,8 +414,7 @@ fn assign_time(
             Some(parsed) => {
                 is_instant = parsed.offset.is_some() && to.is_timestamp();
                 if let Some(delimiter) = parsed.deprecated_delimiter {
-                    let (code, message) = delimiter.warning(&to_text(value, from), target.row);
-                    ctx.warn(&Error::function(code, message));
+                    ctx.warn(&delimiter.warning(&to_text(value, from), target.row));
                 }
                 if parsed.truncated {
                     target.report(ctx, incorrect(), target.truncated())?;
@@ -387,7 +434,8 @@ fn assign_time(
     if is_instant {
         lenient_ctx.time_zone = TimeZone::utc();
     }
-    let fsp = if to.tp == MysqlType::Date { 6 } else { to.fsp() };
+    // A DATE is rounded to seconds before it loses the time of day: 23:59:59.5 is the next day.
+    let fsp = if to.tp == MysqlType::Date { 0 } else { to.fsp() };
     let Some(time) = convert::to_time(&lenient_ctx, value, from, fsp, rules)? else {
         return reject(target.truncated());
     };
@@ -430,6 +478,9 @@ fn assign_duration(
     let fsp = target.field_type.fsp();
     if is_text(value, from) {
         let text = to_text(value, from);
+        if text.trim_start().is_empty() {
+            return Ok(Datum::Duration(Duration::default()));
+        }
         let Some(parsed) = parse::parse_duration(&text) else {
             let starts_with_digit = text.trim_start().starts_with(|c: char| c.is_ascii_digit());
             target.report(
@@ -469,8 +520,7 @@ fn assign_string(
             Some(bytes) => ("string", bytes.len()),
             None => ("numeric", 8),
         };
-        let message = format!("Value of type '{kind}, size: {size}' cannot be converted to 'vector' type.");
-        return Err(Error::function(6136, message));
+        return Err(Error::NotConvertibleToVector { kind, size });
     }
     if to.is_binary_string() {
         let mut bytes = match value {
@@ -528,26 +578,20 @@ fn assign_geometry(value: Datum, from: &FieldType, to: &FieldType) -> Result<Dat
     };
     let fits = |stored: Stored| to.geometry.is_none_or(|subtype| stored.geometry_type.is_a(subtype));
     if !Stored::scan(&bytes).is_ok_and(fits) {
-        return Err(Error::function(
-            1416,
-            "Cannot get geometry object from data you send to the GEOMETRY field",
-        ));
+        return Err(Error::CantCreateGeometryObject);
     }
     Ok(Datum::Bytes(bytes))
 }
 
-/// Formats a double to fit in `length` characters, using an exponent and fewer digits if necessary.
+/// Formats a double to fit in `length` characters with as many significant digits as possible. An exponent is
+/// used only if it leaves room for more of them.
 fn fit_double_text(number: f64, full_text: String, length: usize) -> String {
     if full_text.len() <= length {
         return full_text;
     }
-    let candidates = (0..17).rev().map(|digits| {
-        let text = format!("{number:.digits$e}");
-        let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
-        match mantissa.contains('.') {
-            true => format!("{}e{exponent}", mantissa.trim_end_matches('0').trim_end_matches('.')),
-            false => format!("{mantissa}e{exponent}"),
-        }
+    let candidates = (0..17).rev().flat_map(|digits| {
+        let rounded = format!("{number:.digits$e}").parse::<f64>().ok().filter(|v| v.is_finite());
+        rounded.into_iter().flat_map(|v| [format!("{v}"), format!("{v:e}")])
     });
     candidates.into_iter().find(|text| text.len() <= length).unwrap_or(full_text)
 }
@@ -654,8 +698,7 @@ fn assign_json(value: &Datum, from: &FieldType, target: &AssignTarget<'_>) -> Re
     let text = match value {
         Datum::String(text) if from.is_string() => text,
         Datum::Bytes(_) if from.is_string() => {
-            let message = "Cannot create a JSON value from a string with CHARACTER SET 'binary'.";
-            return Err(Error::Json { code: 3144, message: message.to_owned() });
+            return Err(Error::BinaryJsonString);
         }
         other if from.family() == Family::Json => return Ok(other.clone()),
         _ => "",
@@ -666,13 +709,9 @@ fn assign_json(value: &Datum, from: &FieldType, target: &AssignTarget<'_>) -> Re
     };
     match parsed {
         Ok(document) => Ok(Datum::Bytes(document.to_bytes())),
-        Err(JsonParseError::Syntax(reason, position)) => Err(Error::Json {
-            code: 3140,
-            message: format!(
-                "Invalid JSON text: \"{reason}\" at position {position} in value for column '{}'.",
-                target.column
-            ),
-        }),
+        Err(JsonParseError::Syntax(reason, position)) => {
+            Err(Error::InvalidJsonInColumn { reason, position, column: target.column.to_owned() })
+        }
         Err(error) => Err(json::invalid_json_error(error, 1, "cast_as_json")),
     }
 }

@@ -45,8 +45,8 @@ fn json_to_number(value: &Datum, from: &FieldType) -> Option<Datum> {
     }
 }
 
-/// Returns the text to parse as a number. A JSON string is unquoted.
-fn number_text(value: &Datum, from: &FieldType) -> String {
+/// Returns the text to parse as a number, date or time. A JSON string is unquoted.
+fn unquoted_text(value: &Datum, from: &FieldType) -> String {
     match value {
         Datum::Bytes(stored) if from.tp == MysqlType::Json => JsonView::new(stored).to_tree().to_unquoted(),
         other => to_text(other, from),
@@ -55,6 +55,15 @@ fn number_text(value: &Datum, from: &FieldType) -> String {
 
 fn is_number_literal(value: &Datum, from: &FieldType) -> bool {
     matches!(value, Datum::Bytes(_)) && from.unsigned
+}
+
+/// Returns whether the value is converted to a date or time by parsing its text rather than as a number.
+fn is_temporal_text(value: &Datum, from: &FieldType) -> bool {
+    match value {
+        Datum::String(_) | Datum::Bytes(_) => !is_number_literal(value, from),
+        Datum::UInt(_) => from.family() == Family::Enum,
+        _ => false,
+    }
 }
 
 fn time_to_decimal(value: Time, from: &FieldType) -> Decimal {
@@ -87,7 +96,7 @@ pub fn to_f64(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<f64>
         Datum::Duration(v) => duration_to_decimal(*v, from).to_f64(),
         Datum::Bytes(b) if is_number_literal(value, from) => bytes_to_u64(b) as f64,
         Datum::String(_) | Datum::Bytes(_) => {
-            let text = number_text(value, from);
+            let text = unquoted_text(value, from);
             let (number, consumed) = number::parse_f64(&text);
             // An empty string is zero, without a warning.
             if consumed != Consumed::All && !text.trim_start().is_empty() {
@@ -118,7 +127,7 @@ pub fn to_decimal(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<
         Datum::Duration(v) => duration_to_decimal(*v, from),
         Datum::Bytes(b) if is_number_literal(value, from) => Decimal::from(bytes_to_u64(b)),
         Datum::String(_) | Datum::Bytes(_) => {
-            let text = number_text(value, from);
+            let text = unquoted_text(value, from);
             let (number, consumed) = number::parse_decimal(&text);
             if consumed != Consumed::All {
                 truncated(ctx, "DECIMAL", text)?;
@@ -170,7 +179,7 @@ pub fn to_i64(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<i64>
         }
         Datum::Bytes(b) if is_number_literal(value, from) => bytes_to_u64(b) as i64,
         Datum::String(_) | Datum::Bytes(_) => {
-            let text = number_text(value, from);
+            let text = unquoted_text(value, from);
             let parsed = number::parse_int(&text);
             let limit = if parsed.negative { 1u64 << 63 } else { u64::MAX };
             if parsed.consumed != Consumed::All || parsed.overflow || parsed.magnitude > limit {
@@ -241,8 +250,7 @@ fn finish_time(ctx: &EvalContext, parsed: &ParsedTime, fsp: u8) -> Option<Time> 
 /// Raises a warning if a date string uses deprecated delimiters.
 pub fn warn_deprecated_delimiter(ctx: &EvalContext, text: &str, parsed: Option<&ParsedTime>) {
     if let Some(deprecated) = parsed.and_then(|parsed| parsed.deprecated_delimiter) {
-        let (code, message) = deprecated.warning(text, 1);
-        ctx.warn(&Error::function(code, message));
+        ctx.warn(&deprecated.warning(text, 1));
     }
 }
 
@@ -252,8 +260,8 @@ pub fn warn_deprecated_delimiter(ctx: &EvalContext, text: &str, parsed: Option<&
 ///
 /// In strict DML, fails if the value is not a valid date.
 pub fn to_date(ctx: &EvalContext, value: &Datum, from: &FieldType, rules: DateRules) -> Result<Option<Time>> {
-    if matches!(value, Datum::String(_) | Datum::Bytes(_)) && !is_number_literal(value, from) {
-        let text = to_text(value, from);
+    if is_temporal_text(value, from) {
+        let text = unquoted_text(value, from);
         let parsed = parse::parse_datetime(&text, rules);
         warn_deprecated_delimiter(ctx, &text, parsed.as_ref());
         let time = parsed.and_then(|parsed| finish_time(ctx, &parsed, 6));
@@ -300,8 +308,8 @@ pub fn to_time(
             let today = today(ctx);
             Ok(today.add_micros(v.0).and_then(|t| t.round(fsp)))
         }
-        Datum::String(_) | Datum::Bytes(_) if !is_number_literal(value, from) => {
-            let text = to_text(value, from);
+        _ if is_temporal_text(value, from) => {
+            let text = unquoted_text(value, from);
             let Some(parsed) = parse::parse_datetime(&text, rules) else { return invalid() };
             warn_deprecated_delimiter(ctx, &text, Some(&parsed));
             if parsed.truncated {
@@ -356,9 +364,7 @@ pub fn to_duration(ctx: &EvalContext, value: &Datum, from: &FieldType, fsp: u8) 
             let v = v.time_of_day();
             return Ok(Some(if truncates { v.truncate(fsp) } else { v.round(fsp) }));
         }
-        Datum::String(_) | Datum::Bytes(_) if !is_number_literal(value, from) => {
-            parse::parse_duration(&to_text(value, from))
-        }
+        _ if is_temporal_text(value, from) => parse::parse_duration(&unquoted_text(value, from)),
         _ => {
             let number = to_decimal(ctx, value, from)?;
             let mut parsed =
@@ -458,6 +464,7 @@ fn cast_time(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldType)
 
 fn cast_year(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<Datum> {
     let number = match value {
+        Datum::Bytes(_) if from.tp == MysqlType::Json => to_i64(ctx, value, from)?,
         Datum::Time(v) => i64::from(v.year()),
         Datum::Duration(_) => i64::from(today(ctx).year()),
         text @ (Datum::String(_) | Datum::Bytes(_)) if !is_number_literal(text, from) => {
@@ -470,7 +477,7 @@ fn cast_year(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<Datum
         }
         other => to_i64(ctx, other, from)?,
     };
-    let is_text = value.as_bytes().is_some();
+    let is_text = value.as_bytes().is_some() && from.tp != MysqlType::Json;
     if is_text && number == 0 && !to_text(value, from).trim_start().starts_with(|c: char| c.is_ascii_digit())
     {
         let value = to_text(value, from);

@@ -5,13 +5,15 @@
 
 pub(crate) mod online;
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rutile_client::{Client, KeyRange, ScanOptions, Snapshot, Transaction, TxnOptions};
+use rutile_expr::convert;
 use rutile_expr::convert::assignment;
-use rutile_expr::types::Datum;
+use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, format};
 use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, SqlMode, Volatility};
 
 use rutile_catalog::model::{ColumnDefault, ColumnInfo, HandleKind, TableInfo};
@@ -306,10 +308,20 @@ impl Copier {
             };
         }
         const DATA_TOO_LONG: u16 = 1406;
+        // Unlike an assignment, ALTER TABLE reads a string as a number for BIT, and keeps the display format of
+        // a number that becomes a string.
+        let (value, from) = if old.ty.is_string() && column.ty.tp == MysqlType::Bit {
+            (Datum::Int(convert::to_i64(&self.eval, &value, &old.ty)?), Cow::Owned(FieldType::bigint()))
+        } else if old.ty.is_numeric() && old.ty.tp != MysqlType::Bit && column.ty.is_string() {
+            let text_type = format::text_type(&old.ty, Collation::DEFAULT);
+            (Datum::String(format::to_text(&value, &old.ty)), Cow::Owned(text_type))
+        } else {
+            (value, Cow::Borrowed(&old.ty))
+        };
         match constraint::convert(
             &self.eval,
             value,
-            &old.ty,
+            &from,
             ColumnSlot { table: &self.new.name, column, row: self.row },
         ) {
             Err(Error::Mysql { code: DATA_TOO_LONG, .. }) => {

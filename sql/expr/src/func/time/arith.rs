@@ -109,6 +109,7 @@ fn resolve_date_add(ctx: &EvalContext, entry: &'static FunctionEntry, mut args: 
             registry::cast(base, FieldType::datetime(fsp))
         }
         Family::Time | Family::Duration => base,
+        Family::Json => registry::resolve(ctx, "json_unquote", vec![base])?,
         _ => registry::to_string(ctx, base, None),
     };
     Ok(entry.call(vec![base, amount, unit], field_type, Collation::Binary))
