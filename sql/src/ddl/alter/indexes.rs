@@ -71,7 +71,8 @@ pub fn edit_index(altered: &mut AlteredTable, name: &str, edit: impl FnOnce(&mut
 ///
 /// Returns `KeyDoesNotExist` if the index does not exist, or `WrongNameForIndex` if either name is PRIMARY.
 pub fn rename_index(altered: &mut AlteredTable, old: &str, new: &str) -> Result<()> {
-    edit_index(altered, old, |info| info.name = new.into())?;
+    // As in MySQL, renaming makes the implicit index of a foreign key explicit.
+    edit_index(altered, old, |info| (info.name, info.generated) = (new.into(), false))?;
     match [old, new].iter().any(|name| name.eq_ignore_ascii_case(index::PRIMARY)) {
         true => Err(Error::WrongNameForIndex { key: index::PRIMARY.into() }),
         false => Ok(()),

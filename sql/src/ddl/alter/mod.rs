@@ -326,7 +326,13 @@ pub fn alter_table(
     check_index_names(&altered.table)?;
     add_key_exprs(&mut altered, ctx)?;
     references::check_dependencies(&mut altered)?;
-    for def in std::mem::take(&mut altered.added_indexes) {
+    let indexes = altered.table.indexes.clone();
+    index::adapt_to_types(&mut altered.table, table, ctx)?;
+    if altered.table.indexes != indexes {
+        altered.require_rebuild(DdlAlgorithm::Inplace);
+    }
+    for mut def in std::mem::take(&mut altered.added_indexes) {
+        index::shorten_parts(&mut def, &altered.table.columns, ctx);
         push_index(&mut altered.table, &def)?;
     }
     for definition in std::mem::take(&mut altered.key_definitions) {
@@ -335,6 +341,7 @@ pub fn alter_table(
         if let Some(index) = index {
             push_index(&mut altered.table, &index)?;
         }
+        foreign_key::rename_implicit_index(&definition, &mut altered.table);
         if let Some(key) = key {
             foreign_key::push(&mut altered.table, ForeignKeyInfo { state: SchemaState::WriteOnly, ..key });
         }

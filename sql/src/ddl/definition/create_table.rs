@@ -90,7 +90,8 @@ pub fn build_with(
         return Err(Error::TableMustHaveVisibleColumn);
     }
     let with_columns = |def: &IndexDef| key_expr::with_columns(def, &mut columns, &mut next_column_id, ctx);
-    let defs = defs.iter().map(with_columns).collect::<Result<Vec<_>>>()?;
+    let mut defs = defs.iter().map(with_columns).collect::<Result<Vec<_>>>()?;
+    defs.iter_mut().for_each(|def| index::shorten_parts(def, &columns, ctx));
     let indexes = build_indexes(&defs, &columns)?;
     let mut table = TableInfo {
         id: TableId(0),
@@ -172,6 +173,7 @@ pub fn add_foreign_keys(
         if let Some(index) = index {
             crate::ddl::alter::indexes::push_index(table, &index)?;
         }
+        foreign_key::rename_implicit_index(definition, table);
         key.into_iter().for_each(|key| foreign_key::push(table, key));
     }
     Ok(())

@@ -8,6 +8,7 @@ use rutile_expr::checkpoint::checkpoint;
 use rutile_expr::context::WarningLevel;
 use rutile_expr::types::FieldType;
 
+use super::index;
 use rutile_catalog::model::{
     CatalogChange, ColumnId, ForeignKeyInfo, IndexInfo, InfoSchema, ReferentialAction, SchemaState, TableId,
     TableInfo,
@@ -181,7 +182,7 @@ pub fn build(
     check_nullable(table, &key)?;
     check_generated(table, &key)?;
     if let Some(parent) = parent {
-        check_parent(table, &key, parent, context.needs_unique_key)?;
+        check_parent(table, &key, parent, context.needs_unique_key, true)?;
         if !has_unique_key(&key, parent) {
             warn_non_standard(&key, context);
         }
@@ -305,6 +306,7 @@ fn check_parent(
     key: &ForeignKeyInfo,
     parent: &TableInfo,
     needs_unique_key: bool,
+    needs_same_collation: bool,
 ) -> Result<()> {
     let mut referenced = Vec::with_capacity(key.columns.len());
     for (child_id, name) in key.columns.iter().zip(&key.parent_columns) {
@@ -319,7 +321,7 @@ fn check_parent(
         }
         let child_column = table.columns.iter().find(|column| column.id == *child_id);
         if let Some(incompatible) =
-            child_column.filter(|child_column| !is_compatible(&child_column.ty, &parent_column.ty))
+            child_column.filter(|child| !is_compatible(&child.ty, &parent_column.ty, needs_same_collation))
         {
             let (column, referenced) = (incompatible.name.clone(), parent_column.name.clone());
             return Err(Error::IncompatibleReference { column, referenced, name: key.name.clone() });
@@ -336,9 +338,10 @@ fn check_parent(
     }
 }
 
-fn is_compatible(child: &FieldType, parent: &FieldType) -> bool {
+fn is_compatible(child: &FieldType, parent: &FieldType, needs_same_collation: bool) -> bool {
     if child.is_string() && parent.is_string() && child.elems.is_none() && parent.elems.is_none() {
-        return child.collation == parent.collation;
+        return child.collation == parent.collation
+            || !(needs_same_collation || child.is_binary_string() || parent.is_binary_string());
     }
     child.tp == parent.tp && child.unsigned == parent.unsigned
 }
@@ -357,6 +360,24 @@ fn index_for(def: &ForeignKeyDef, table: &TableInfo) -> IndexDef {
         columns: def.columns.iter().map(column).collect(),
         options: IndexOptions { generated: true, ..IndexOptions::default() },
     }
+}
+
+/// Names the implicit index on the columns of a new key after that key, even if it was created for an earlier one.
+/// MySQL drops such an index and creates another, so migrations refer to it by the new name.
+pub fn rename_implicit_index(def: &ForeignKeyDef, table: &mut TableInfo) {
+    let offsets: Vec<usize> = def.columns.iter().filter_map(|name| table.column_offset(name)).collect();
+    let is_implicit = |index: &Arc<IndexInfo>| {
+        index.generated && index.columns.iter().map(|part| &part.offset).eq(&offsets)
+    };
+    let Some(position) = table.indexes.iter().position(is_implicit) else { return };
+    let mut implicit = table.indexes.remove(position);
+    let in_use = |name: &str| table.index(name).is_some();
+    let requested = def.name.as_deref().or(def.index.as_deref());
+    Arc::make_mut(&mut implicit).name = requested
+        .and_then(|name| index::checked_name(name, in_use).ok())
+        .unwrap_or_else(|| index::generated_name(&table.columns[offsets[0]].name, in_use));
+    table.indexes.push(implicit);
+    index::sort(&mut table.indexes, &table.columns);
 }
 
 /// Adds a foreign key to a table definition.
@@ -423,7 +444,10 @@ pub fn propagate(
         }
         key.parent_database = to.to_owned();
         key.parent = new.name.clone();
-        check_parent(child, &key, new, needs_unique_key).map_err(|error| match (old, error) {
+        // Without checks, related tables can be converted to another character set one at a time.
+        let needs_same_collation = context.checks || old.is_none();
+        let checked = check_parent(child, &key, new, needs_unique_key, needs_same_collation);
+        checked.map_err(|error| match (old, error) {
             (Some(old), Error::NoReferencedKey { .. } | Error::NoReferencedIndex { .. }) => {
                 needed_index(old, new)
             }

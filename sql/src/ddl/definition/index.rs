@@ -7,10 +7,11 @@ use rutile_expr::types::MysqlType;
 
 use super::index_kind;
 use rutile_catalog::model::{
-    ColumnInfo, HandleKind, IndexColumnInfo, IndexId, IndexInfo, IndexKind, SchemaState,
+    ColumnInfo, HandleKind, IndexColumnInfo, IndexId, IndexInfo, IndexKind, SchemaState, TableInfo,
 };
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{IndexDef, IndexKeyPart, KeyKind};
+use rutile_planner::context::StatementContext;
 
 pub const KEYS_MAX: usize = 64;
 const KEY_PARTS_MAX: usize = 16;
@@ -102,7 +103,7 @@ fn find<'a>(columns: &'a [ColumnInfo], name: &str) -> Option<(usize, &'a ColumnI
     columns.iter().enumerate().find(|(_, column)| column.name.to_lowercase() == name.to_lowercase())
 }
 
-fn checked_name(name: &str, name_in_use: impl Fn(&str) -> bool) -> Result<String> {
+pub(super) fn checked_name(name: &str, name_in_use: impl Fn(&str) -> bool) -> Result<String> {
     if name.eq_ignore_ascii_case(PRIMARY) || name.is_empty() || name.ends_with(' ') {
         return Err(Error::WrongNameForIndex { key: name.into() });
     }
@@ -113,11 +114,71 @@ fn checked_name(name: &str, name_in_use: impl Fn(&str) -> bool) -> Result<String
 }
 
 /// Generates an index name as MySQL does: the first column's name, with a numeric suffix if that is taken.
-fn generated_name(column: &str, name_in_use: impl Fn(&str) -> bool) -> String {
+pub(super) fn generated_name(column: &str, name_in_use: impl Fn(&str) -> bool) -> String {
     if !name_in_use(column) && !column.eq_ignore_ascii_case(PRIMARY) {
         return column.into();
     }
     (2..).map(|number| format!("{column}_{number}")).find(|name| !name_in_use(name)).unwrap_or_default()
+}
+
+/// Without strict mode, shortens the overlong key parts of a non-unique index, with a warning.
+pub fn shorten_parts(def: &mut IndexDef, columns: &[ColumnInfo], ctx: &StatementContext) {
+    if def.kind != KeyKind::Plain {
+        return;
+    }
+    for part in &mut def.columns {
+        if let IndexKeyPart::Column { name, length } = &mut part.part
+            && let Some((_, column)) = find(columns, name)
+        {
+            *length = shortened(column, *length, ctx);
+        }
+    }
+}
+
+/// Returns the prefix length for a part of a non-unique index: `length`, unless it is too long and the SQL mode is
+/// not strict.
+fn shortened(column: &ColumnInfo, length: Option<u64>, ctx: &StatementContext) -> Option<u64> {
+    let ty = &column.ty;
+    if ctx.eval.sql_mode.is_strict() || column.hidden || !ty.is_string() || ty.is_geometry() {
+        return length;
+    }
+    let chars_max = KEY_BYTES_MAX as u64 / u64::from(ty.collation.charset().char_bytes_max());
+    let requested = length.or((!ty.is_blob()).then_some(u64::from(ty.flen)));
+    if requested.is_none_or(|chars| chars <= chars_max) {
+        return length;
+    }
+    index_kind::warn_once(&Error::TooLongKey { max_bytes: KEY_BYTES_MAX }, ctx);
+    Some(chars_max)
+}
+
+/// Adapts the indexes of an altered table to the columns whose type differs from that in `old`. A prefix
+/// is removed if the column is no longer a string, or no longer than the prefix.
+///
+/// # Errors
+///
+/// Fails if a key has become too long, or a column cannot be indexed in its new type.
+pub fn adapt_to_types(table: &mut TableInfo, old: &TableInfo, ctx: &StatementContext) -> Result<()> {
+    let columns = &table.columns;
+    let has_new_type = |part: &IndexColumnInfo| {
+        let column = &columns[part.offset];
+        !column.hidden && old.columns.iter().any(|before| before.id == column.id && before.ty != column.ty)
+    };
+    for index in &mut table.indexes {
+        if !index.kind.is_btree() || !index.columns.iter().any(has_new_type) {
+            continue;
+        }
+        let index = Arc::make_mut(index);
+        for part in index.columns.iter_mut().filter(|part| has_new_type(part)) {
+            let column = &columns[part.offset];
+            let ty = &column.ty;
+            let kept = part.prefix.filter(|prefix| ty.is_blob() || ty.is_string() && *prefix < ty.flen);
+            let kept = kept.map(u64::from);
+            let length = if index.unique { kept } else { shortened(column, kept, ctx) };
+            part.prefix = prefix_length(column, length)?;
+        }
+        check_length(&index.columns, columns)?;
+    }
+    Ok(())
 }
 
 /// Validates the prefix length of a key part and returns the length to store.

@@ -167,7 +167,7 @@ pub fn warn_of_duplicates(
 }
 
 /// Adds a warning unless it exists, since a statement may build its definition several times.
-fn warn_once(warning: &Error, ctx: &StatementContext) {
+pub(super) fn warn_once(warning: &Error, ctx: &StatementContext) {
     let message = warning.to_string();
     if ctx.eval.warnings.list().iter().all(|other| other.message != message) {
         ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), message);
