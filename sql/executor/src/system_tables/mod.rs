@@ -93,6 +93,8 @@ pub async fn read(
         "ST_SPATIAL_REFERENCE_SYSTEMS" => spatial::reference_systems(ctx),
         "ST_UNITS_OF_MEASURE" => spatial::units(),
         "KEYWORDS" => server::keywords(),
+        "time_zone" => server::time_zones(),
+        "time_zone_name" => server::time_zone_names(),
         "PROCESSLIST" => processes::process_list(ctx),
         "events_statements_summary_by_digest" => statements::by_digest(ctx),
         "events_statements_histogram_by_digest" => statements::histograms(ctx),
@@ -191,7 +193,7 @@ pub fn truncate(database: &str, table: &str, ctx: &StatementContext) -> bool {
 
 /// Returns the tables visible to the session, with their databases.
 fn all_tables(ctx: &StatementContext) -> impl Iterator<Item = (&DatabaseInfo, &TableInfo)> {
-    let access = ctx.environment.access();
+    let access = ctx.environment.security_context();
     let tables =
         ctx.schema.databases().flat_map(|entry| entry.tables.values().map(|table| (&*entry.info, &**table)));
     tables.filter(move |(database, table)| access.can_see_table(&database.name, &table.name))

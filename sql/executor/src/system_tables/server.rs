@@ -1,5 +1,6 @@
 //! System tables for server capabilities: character sets, collations, engines, plugins and keywords.
 
+use rutile_expr::TimeZone;
 use rutile_expr::types::{Charset, Collation, Datum};
 
 use super::{Row, string, uint};
@@ -94,4 +95,14 @@ pub fn keywords() -> Vec<Row> {
     let row =
         |word: &str| vec![string(word.trim_end_matches('!')), Datum::Int(i64::from(word.ends_with('!')))];
     KEYWORDS.split_ascii_whitespace().map(row).collect()
+}
+
+/// Returns the rows of `mysql.time_zone`.
+pub fn time_zones() -> Vec<Row> {
+    TimeZone::names().zip(1..).map(|(_, id)| vec![uint(id), string("N")]).collect()
+}
+
+/// Returns the rows of `mysql.time_zone_name`, in which applications check that named time zones are available.
+pub fn time_zone_names() -> Vec<Row> {
+    TimeZone::names().zip(1..).map(|(name, id)| vec![string(name), uint(id)]).collect()
 }

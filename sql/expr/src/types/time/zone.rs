@@ -82,6 +82,11 @@ impl TimeZone {
         Ok(TimeZone { name: tz.name().to_string(), kind: ZoneKind::Named(*tz) })
     }
 
+    /// Returns the names in the tz database.
+    pub fn names() -> impl Iterator<Item = &'static str> {
+        chrono_tz::TZ_VARIANTS.iter().map(|tz| tz.name())
+    }
+
     /// Returns the name shown by `@@time_zone`.
     #[must_use]
     pub fn name(&self) -> &str {

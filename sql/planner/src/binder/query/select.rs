@@ -51,6 +51,7 @@ impl Binder<'_> {
         outer: Option<&Rc<ScopeChain>>,
     ) -> Result<LogicalPlan> {
         let ignores_order = std::mem::take(&mut self.ignores_order);
+        let ignores_columns = std::mem::take(&mut self.ignores_columns);
         if select.calc_found_rows && self.depth > 1 {
             return Err(Error::WrongPlacement { option: "SQL_CALC_FOUND_ROWS" });
         }
@@ -76,6 +77,9 @@ impl Binder<'_> {
         let mut block = self.bind_block(select, order_by, &chain)?;
         if ignores_order {
             block.order.clear();
+        }
+        if ignores_columns {
+            block.aggregates.any_value.extend(block.items.iter().flat_map(|item| item.expr.columns()));
         }
         self.block_tables = tables;
         self.finish_block(plan, block, select.distinct, limit)
@@ -244,9 +248,7 @@ impl Binder<'_> {
                     }
                     _ => None,
                 };
-                // The tables of information_schema are views in MySQL, so titles use the view's column names.
-                let view =
-                    column.as_ref().filter(|c| alias.is_none() && names_equal(&c.db, "information_schema"));
+                let view = column.as_ref().filter(|c| alias.is_none() && is_of_dictionary_view(c));
                 let title = view.map_or(title, |column| &column.name).clone();
                 let mut entries = names.chain.items.borrow_mut();
                 let position = entries.partition_point(|(_, bound)| bound.is_some());
@@ -712,4 +714,14 @@ fn with_sort_and_limit(plan: LogicalPlan, mut keys: Vec<SortKey>, limit: LimitCl
         false => LogicalPlan::Sort { input: Box::new(plan), keys },
     };
     with_limit(plan, limit)
+}
+
+/// Returns whether MySQL implements the column's table as a view in `information_schema`. The title of such a column
+/// has the letter case of its definition, not that of the query.
+fn is_of_dictionary_view(column: &OutputColumn) -> bool {
+    let table = column.org_table.as_str();
+    names_equal(&column.db, "information_schema")
+        && !table.starts_with("INNODB_")
+        && !table.ends_with("_PRIVILEGES")
+        && !matches!(table, "ENGINES" | "OPTIMIZER_TRACE" | "PLUGINS" | "PROCESSLIST" | "PROFILING")
 }

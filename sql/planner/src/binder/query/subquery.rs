@@ -75,6 +75,7 @@ impl Binder<'_> {
 
     /// `EXISTS (…)` as a value.
     pub(crate) fn bind_exists(&mut self, query: &ast::Query, names: &mut ExprScope<'_>) -> Result<Expr> {
+        self.ignores_columns = matches!(&query.body, ast::SetExpr::Select(select) if select.having.is_none());
         let plan = self.bind_unordered(query, names)?;
         Ok(self.subquery_value(plan, SubqueryKind::Exists, names))
     }
