@@ -13,7 +13,7 @@ use rutile_catalog::model::{
     TableId, TableInfo,
 };
 use rutile_catalog::service::active_changes::ChangeGuard;
-use rutile_catalog::service::{Catalog, unblocking_changes};
+use rutile_catalog::service::{Catalog, publishing_changes};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{ColumnDef, ColumnOption, CreateTable, TableConstraint};
 use rutile_planner::context::StatementContext;
@@ -98,6 +98,7 @@ pub async fn begin(
             let mut table = create_table::build_with(create, &selected, entry.info.collation, ctx)?;
             super::definition::index::cover_primary_key(&mut table.indexes, &[], &ctx.client);
             partition::check(&table, ctx)?;
+            super::spatial_system::check_references(&table, schema)?;
             id = ids.allocate_for(&table);
             table.renumber(id);
             table.change = Some(TableChange { creates: true, ..*guard });
@@ -123,7 +124,7 @@ fn check_foreign_keys(create: &CreateTable) -> Result<()> {
 ///
 /// # Errors
 ///
-/// Fails if the catalog change cannot be committed.
+/// Fails if the catalog change cannot be committed, or with `SchemaOutOfDate` if the table has been rolled back.
 pub async fn end(
     pending: PendingTable,
     filled: bool,
@@ -143,7 +144,7 @@ pub async fn end(
     ctx.temporary.hide(id);
     if filled {
         let publish = catalog.change(|schema, _| {
-            Ok(logging::with_definitions(unblocking_changes(schema, *guard), schema, ctx))
+            Ok(logging::with_definitions(publishing_changes(schema, *guard)?, schema, ctx))
         });
         return publish.await.map(|_| ());
     }

@@ -30,7 +30,7 @@ pub(crate) mod trigger;
 mod view;
 pub use self::alter::columns::public_definition;
 pub use rutile_catalog::types;
-pub use view::refresh as refresh_views;
+pub use view::{definer as view_definer, refresh as refresh_views};
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,10 +47,13 @@ use self::definition::table_options;
 use rutile_catalog::model::{
     CatalogChange, DatabaseEntry, InfoSchema, TableAccess, TableChange, TableId, TableInfo, TableKind,
 };
-use rutile_catalog::service::{Catalog, unblocking_changes};
+use rutile_catalog::service::{Catalog, publishing_changes};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{CreateTable, ObjectName, ProgramKind, Statement};
 use rutile_planner::context::StatementContext;
+
+/// Maximum time for which CREATE TABLE waits for an expired schema lease before it starts over.
+const LEASE_RENEWAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Executes a DDL statement.
 ///
@@ -105,7 +108,19 @@ pub async fn execute(statement: &Statement, ctx: &StatementContext, catalog: &Ar
     }
 }
 
+/// Creates a table, and starts over if another server has rolled back the first step while this one had no lease.
 async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
+    loop {
+        match try_create_table(create, ctx, catalog).await {
+            Err(Error::SchemaOutOfDate) => {
+                catalog.await_lease(rutile_client::Timestamp::ZERO, LEASE_RENEWAL_TIMEOUT).await?;
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn try_create_table(create: &CreateTable, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     if mysql_tables::is_mysql_table(&create.name, ctx) {
         return temporary::create(&mysql_tables::without_tablespace(create), &[], ctx).map(drop);
     }
@@ -142,6 +157,7 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
                     table
                 }
             };
+            spatial_system::check_references(&table, schema)?;
             table.renumber(ids.allocate_for(&table));
             table_id = table.id;
             let mut changes = foreign_key::propagate(None, &mut table, &database, fk_context)?;
@@ -176,7 +192,7 @@ async fn publish_child_table(
     match catalog.wait_for_metadata_locks(parents, timeout, &ctx.eval.stage).await {
         Ok(()) => {
             let publish = catalog.change(|schema, _| {
-                Ok(logging::with_statement(unblocking_changes(schema, table_change), schema, ctx))
+                Ok(logging::with_statement(publishing_changes(schema, table_change)?, schema, ctx))
             });
             publish.await.map(drop)
         }
@@ -246,7 +262,7 @@ fn writable_database<'a>(
 
 /// Returns the error for an attempt to change a system database.
 fn access_denied(database: &str, ctx: &StatementContext) -> Error {
-    ctx.environment.access().denied_database(database)
+    ctx.environment.security_context().denied_database(database)
 }
 
 /// Looks up a table that must exist.

@@ -712,8 +712,18 @@ pub fn account_changes(
     Ok(put.chain(dropped.into_iter().map(CatalogChange::DropAccount)).collect())
 }
 
+/// Returns the catalog changes that make the table that `table_change` has created visible.
+///
+/// # Errors
+///
+/// Returns `SchemaOutOfDate` if another server has dropped the table, because this server's lease had expired.
+pub fn publishing_changes(schema: &InfoSchema, table_change: TableChange) -> Result<Vec<CatalogChange>> {
+    let changes = unblocking_changes(schema, table_change);
+    if changes.is_empty() { Err(Error::SchemaOutOfDate) } else { Ok(changes) }
+}
+
 /// Returns the catalog changes that make the tables blocked by `table_change` accessible.
-pub fn unblocking_changes(schema: &InfoSchema, table_change: TableChange) -> Vec<CatalogChange> {
+fn unblocking_changes(schema: &InfoSchema, table_change: TableChange) -> Vec<CatalogChange> {
     let is_blocked =
         |table: &TableInfo| table.change.is_some_and(|change| change.is_same_change(table_change));
     let blocked = schema.all_tables().filter(|(_, table)| is_blocked(table));

@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::machines::{
-    BackgroundCommand, Shell, TlsCluster, expect_contains, expect_failure, numbers, source, sql,
+    BackgroundCommand, Shell, TlsCluster, expect_contains, expect_failure, load_shop, numbers, sql,
 };
 
 /// An S3 server behind a proxy that can be stopped.
@@ -75,7 +75,7 @@ fn backup_restores_into_another_cluster() -> Result<()> {
         Playground::start()?,
     );
     let (from, to, url) = (from.ports.sql, to.ports.sql, format!("file://{}", shell.path("all")));
-    sql(from, &format!("source {}", source("tests/releases/shop.sql").display()))?;
+    load_shop(from)?;
     shell.run("echo secret >key; echo wrong >other")?;
     let rutile = |command: &str, port: u16| {
         shell.run(&format!("rutile {command} {url} --server 127.0.0.1:{port} --encryption-password-file key"))

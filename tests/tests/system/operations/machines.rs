@@ -80,6 +80,11 @@ pub fn sql(port: u16, statements: &str) -> Result<String> {
     Ok(tools::run(Command::new("mysql").args(options).args(["-e", statements]))?.trim_end().to_owned())
 }
 
+/// Creates the database `shop`. The script is not run with `source`, which would ignore errors.
+pub fn load_shop(port: u16) -> Result<()> {
+    sql(port, &std::fs::read_to_string(source("tests/releases/shop.sql"))?).map(drop)
+}
+
 /// A MariaDB server with its data in a shell's directory. It is killed on drop.
 pub struct MariaDb {
     pub port: u16,

@@ -11,7 +11,7 @@ use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::ports;
 use rutile_tests::wait::wait_until;
 
-use super::machines::{Shell, TlsCluster, expect_contains, expect_failure, source, sql, start};
+use super::machines::{Shell, TlsCluster, expect_contains, expect_failure, load_shop, source, sql, start};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rolling_restart_causes_no_errors_and_loses_no_locks() -> Result<()> {
@@ -81,7 +81,7 @@ fn one_machine_of_three_is_enough_to_recover() -> Result<()> {
     let port = cluster.sql[0].port;
     // With only two stores up, the survivor takes part in every write.
     cluster.kv[2].kill();
-    sql(port, &format!("source {}", source("tests/releases/shop.sql").display()))?;
+    load_shop(port)?;
     let recover = "rutile recover --pd-dir pd0 --kv-dir kv0";
     expect_failure(cluster.shell.run(recover), "stop it first")?;
     cluster.pd.iter_mut().chain(&mut cluster.kv).chain(&mut cluster.sql).for_each(|process| process.kill());

@@ -13,7 +13,7 @@ use rutile_tests::process;
 use rutile_tests::tikv::{Options, TikvStandIn};
 use rutile_tests::wait::wait_until;
 
-use super::machines::{Shell, expect_contains, expect_failure, numbers, source, sql};
+use super::machines::{Shell, expect_contains, expect_failure, load_shop, numbers, sql};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sql_layer_runs_on_tikv() -> Result<()> {
@@ -22,7 +22,7 @@ async fn sql_layer_runs_on_tikv() -> Result<()> {
     let (shell, dir, port, backend_pd) =
         (Shell::new()?, tikv.dir().display(), tikv.sql_port, tikv.backend_pd_port);
     let shop = |statements: &str| sql(port, &format!("USE shop; {statements}"));
-    sql(port, &format!("source {}", source("tests/releases/shop.sql").display()))?;
+    load_shop(port)?;
     shop(&format!(
         "CREATE TABLE big (id INT PRIMARY KEY, v BIGINT); INSERT INTO big SELECT id, id FROM {}",
         numbers(20_000)

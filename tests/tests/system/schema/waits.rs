@@ -1,5 +1,8 @@
 //! Metadata lock waits of DDL jobs, and cancellation and timeouts while they wait.
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
 use super::jobs::wait_for_running_job;
 use super::unique::begin;
 use super::*;
@@ -106,5 +109,34 @@ async fn waiting_ddl_respects_lock_wait_timeout() -> Result<()> {
     }
     drop(holder);
     wait_until(&mut conn, "SELECT v FROM s.t", 5).await?;
+    db.stop()
+}
+
+/// A table with a foreign key stays hidden until the users of its parent are done. Other servers drop it if its
+/// creator loses its lease meanwhile.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn child_table_is_created_although_its_server_stalls() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = create_two_tables(&db).await?;
+    let second = SqlServer::start(&db)?;
+    let pid = Pid::from_raw(second.pid() as i32);
+    let mut holder = begin(&db, USE).await?;
+    let mut creator = rutile_tests::process::connect(second.port, "").await?;
+    let create = "CREATE TABLE s.child (parent INT, FOREIGN KEY (parent) REFERENCES t (id))";
+    let creation = tokio::spawn(async move { creator.query_drop(create).await });
+    let waiting =
+        "SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE '%of another SQL server'";
+    wait_until(&mut rutile_tests::process::connect(second.port, "").await?, waiting, 1).await?;
+
+    kill(pid, Signal::SIGSTOP)?;
+    let is_name_free = async || Ok(conn.query_drop("CREATE TABLE s.child (id INT)").await.is_ok());
+    until_async("the hidden table is dropped", is_name_free).await?;
+    holder.query_drop("COMMIT").await?;
+    conn.query_drop("DROP TABLE s.child").await?;
+    kill(pid, Signal::SIGCONT)?;
+
+    creation.await??;
+    conn.query_drop("INSERT INTO s.child (parent) VALUES (1)").await?;
+    drop(second);
     db.stop()
 }
