@@ -57,3 +57,32 @@ CREATE VIEW v1 AS SELECT id, CONCAT(first,' ',last) AS name, price*qty AS `to``t
 CREATE VIEW a_view_on_v1 AS SELECT v.name, COUNT(*) AS n FROM v1 v LEFT JOIN parent p ON p.id=v.id GROUP BY v.name HAVING n>0 ORDER BY n DESC LIMIT 5;
 CREATE ALGORITHM=MERGE SQL SECURITY INVOKER VIEW v_check AS SELECT * FROM checks WHERE a>0 WITH LOCAL CHECK OPTION;
 CREATE VIEW `v ü` (`x ``1`, y) AS SELECT code, CASE WHEN tenant=1 THEN 'ü''s' ELSE _latin1'x' END FROM parent UNION ALL SELECT 'z', NULL;
+CREATE TABLE stock (id INT PRIMARY KEY, qty INT NOT NULL);
+CREATE TABLE stock_log (id INT AUTO_INCREMENT PRIMARY KEY, entry VARCHAR(40));
+CREATE FUNCTION `dou``ble ü`(n INT) RETURNS DECIMAL(10,1) DETERMINISTIC NO SQL COMMENT 'it''s twice' RETURN n * 2;
+CREATE VIEW calls_function AS SELECT id, `dou``ble ü`(qty) AS twice FROM stock;
+DELIMITER $$
+CREATE PROCEDURE restock(IN amount INT, INOUT added INT, OUT note VARCHAR(20) CHARACTER SET latin1) MODIFIES SQL DATA SQL SECURITY INVOKER
+BEGIN
+  DECLARE item INT;
+  DECLARE items CURSOR FOR SELECT id FROM stock ORDER BY id;
+  DECLARE EXIT HANDLER FOR NOT FOUND SET note = 'fertig; grün';
+  OPEN items;
+  each_item: LOOP
+    FETCH items INTO item;
+    UPDATE stock SET qty = qty + amount WHERE id = item;
+    SET added = added + amount;
+  END LOOP each_item;
+END$$
+CREATE TRIGGER not_negative BEFORE INSERT ON stock FOR EACH ROW BEGIN IF NEW.qty < 0 THEN SET NEW.qty = 0; END IF; END$$
+DELIMITER ;
+CREATE TRIGGER logged AFTER INSERT ON stock FOR EACH ROW INSERT INTO stock_log (entry) VALUES (CONCAT('new ', NEW.id));
+SET sql_mode='PIPES_AS_CONCAT,ANSI_QUOTES';
+CREATE TRIGGER a_second AFTER UPDATE ON stock FOR EACH ROW INSERT INTO "stock_log" (entry) VALUES ('to ' || NEW.qty);
+CREATE TRIGGER z_first AFTER UPDATE ON stock FOR EACH ROW PRECEDES a_second INSERT INTO stock_log (entry) VALUES ('from ' || OLD.qty);
+SET sql_mode=DEFAULT;
+INSERT INTO stock VALUES (1,5);
+SET time_zone='+02:00';
+CREATE EVENT nightly ON SCHEDULE EVERY '1:30' HOUR_MINUTE STARTS '2037-01-01 03:00:00' ENDS '2037-12-31 00:00:00' COMMENT 'it''s later' DO DELETE FROM stock_log;
+CREATE EVENT once ON SCHEDULE AT '2037-01-01 00:00:00' ON COMPLETION PRESERVE DISABLE DO CALL restock(1, @added, @note);
+SET time_zone=DEFAULT;

@@ -43,6 +43,22 @@ fn dump(program: &str, db: &Playground, args: &[&str], to: &Path) -> Result<Vec<
     std::fs::read(to).context("read the dump")
 }
 
+/// Runs the routines and triggers of `all_there_is.sql` in a copy of its database, and checks that it has the events.
+fn check_programs(db: &Playground, database: &str) -> Result<()> {
+    let statements = "INSERT INTO stock VALUES (2, -1); SET @added = 1; CALL restock(3, @added, @note);
+        SELECT @added, @note;
+        SELECT * FROM calls_function ORDER BY id;
+        SELECT GROUP_CONCAT(entry ORDER BY id) FROM stock_log;
+        SELECT event_name, status FROM information_schema.events WHERE event_schema = DATABASE() ORDER BY 1";
+    let output =
+        run(client("mysql", db).args(["--default-character-set=utf8mb4", "-N", "-e", statements, database]))?;
+    let expected = "7\tfertig; grün\n1\t16.0\n2\t6.0\nnew 1,new 2,from 5,to 8,from 0,to 3\n\
+                    nightly\tENABLED\nonce\tDISABLED\n";
+    ensure!(output == expected, "{output}");
+    Ok(())
+}
+
+/// A dump loads with the client and with `rutile import`. The copies dump to the same bytes, and their programs run.
 #[test]
 fn dumps_round_trip() -> Result<()> {
     if !have("mysqldump") || !have("mysql") {
@@ -55,10 +71,11 @@ fn dumps_round_trip() -> Result<()> {
     let mut copies = 0;
     for program in programs() {
         for options in [
-            &["--single-transaction", "--routines", "--events", "--triggers"][..],
+            &["--single-transaction"][..],
             &["--lock-all-tables", "--hex-blob", "--no-tablespaces"],
             &["--skip-extended-insert", "--complete-insert", "--order-by-primary"],
         ] {
+            let options = &[options, &["--routines", "--events", "--triggers"]].concat()[..];
             copies += 1;
             let (copy, imported) = (format!("copy_{copies}"), format!("imported_{copies}"));
             let dumped = dump(&program, &db, &[options, &["all_there_is"]].concat(), &first)?;
@@ -75,6 +92,7 @@ fn dumps_round_trip() -> Result<()> {
                 let (a, b) = (String::from_utf8_lossy(&dumped), String::from_utf8_lossy(&again));
                 let differs = a.lines().zip(b.lines()).find(|(a, b)| a != b);
                 ensure!(dumped == again, "{program} {options:?} {copy}: {differs:?}");
+                check_programs(&db, &copy).with_context(|| format!("{program} {options:?} {copy}"))?;
             }
         }
     }
