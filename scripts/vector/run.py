@@ -10,8 +10,8 @@ import pymysql
 
 DIMENSIONS = 384
 CLUSTERS = 100
-QUERIES = 200
-EXACT_QUERIES = 30
+QUERIES = 400
+EXACT_QUERIES = 60
 K = 10
 RECALL_MIN = 0.95
 ROWS_PER_INSERT = 100
@@ -32,14 +32,17 @@ class Data:
         self.neighbors = [set(np.argpartition(row, K)[:K].tolist()) for row in distances]
 
     def measure(self, cursor, statements):
-        """Returns the recall and the mean time in milliseconds of the statements, which follow the queries' order."""
+        """Runs the statements, which follow the queries' order. Returns the recall, and the mean times in milliseconds
+        of their first half, during which the caches fill, and of their second half."""
         for statement in statements[:5]:
             cursor.execute(statement)
-        found, start = 0, time.perf_counter()
+        found, times = 0, []
         for statement, neighbors in zip(statements, self.neighbors):
+            start = time.perf_counter()
             cursor.execute(statement)
             found += len(neighbors & {row[0] for row in cursor.fetchall()})
-        return found / (K * len(statements)), (time.perf_counter() - start) * 1000 / len(statements)
+            times.append((time.perf_counter() - start) * 1000)
+        return found / (K * len(statements)), [half.mean() for half in np.array_split(times, 2)]
 
 
 def seconds(cursor, statements):
@@ -109,9 +112,11 @@ def main():
         # The last fraction of a percent would cost a graph index a multiple of its time.
         results.append(measure_pgvector(arguments.postgres, data, min(lowest_recall, 0.99)))
     exact_ms = results[0][3]
-    print("| case | load or build (s) | recall@10 | search (ms) | speedup over exact |\n|---|---|---|---|---|")
-    for name, preparation, recall, ms in results:
-        print(f"| {name} | {preparation:.1f} | {recall:.3f} | {ms:.2f} | {exact_ms / ms:.1f} |")
+    print("| case | load or build (s) | recall@10 | cold (ms) | speedup over exact | warm (ms) | speedup over exact |")
+    print("|---|---|---|---|---|---|---|")
+    for name, preparation, recall, times in results:
+        cells = " | ".join(f"{ms:.2f} | {exact / ms:.1f}" for ms, exact in zip(times, exact_ms))
+        print(f"| {name} | {preparation:.1f} | {recall:.3f} | {cells} |")
     if lowest_recall < RECALL_MIN:
         sys.exit(f"recall is below {RECALL_MIN}")
 
