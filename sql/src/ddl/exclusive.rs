@@ -25,7 +25,8 @@ pub type ResolvedTable = (DatabaseId, Arc<TableInfo>);
 ///
 /// # Errors
 ///
-/// Returns the error of `find` or `decide`, or fails on a metadata lock timeout or cancellation.
+/// Returns the error of `find` or `decide`, or fails on a metadata lock timeout or cancellation. Returns
+/// `SchemaOutOfDate` if another server has unblocked the tables, because this server's lease had expired.
 pub async fn exclusively(
     ctx: &StatementContext,
     catalog: &Catalog,
@@ -40,14 +41,14 @@ pub async fn exclusively(
 ///
 /// # Errors
 ///
-/// Returns the error of `find`, `prepare` or `decide`, or fails on a metadata lock timeout or cancellation.
+/// Returns the error of `prepare`, or fails as [`exclusively`] does.
 pub async fn exclusively_after(
     table_change: TableChange,
     ctx: &StatementContext,
     catalog: &Catalog,
     find: impl Fn(&InfoSchema) -> Result<Vec<ResolvedTable>>,
     prepare: impl Future<Output = Result<()>>,
-    decide: impl FnMut(&InfoSchema, &mut IdAllocator) -> Result<Vec<CatalogChange>>,
+    mut decide: impl FnMut(&InfoSchema, &mut IdAllocator) -> Result<Vec<CatalogChange>>,
 ) -> Result<()> {
     let timeout = Duration::from_millis(ctx.settings.table_wait_timeout_ms);
     let blocked = block_access(table_change, ctx, catalog, find).await?;
@@ -59,7 +60,17 @@ pub async fn exclusively_after(
             }
         }
         prepare.await?;
-        catalog.change(decide).await
+        let commit = catalog.change(|schema, ids| {
+            let change_of = |id: &TableId| schema.table_by_id(*id)?.1.change;
+            match blocked
+                .iter()
+                .all(|id| change_of(id).is_some_and(|change| change.is_same_change(table_change)))
+            {
+                true => decide(schema, ids),
+                false => Err(Error::SchemaOutOfDate),
+            }
+        });
+        commit.await
     };
     match changed.await {
         Ok(_) => Ok(()),

@@ -171,9 +171,6 @@ async fn change(
     let mut replaced = None;
     exclusively_after(*guard, ctx, catalog, find, async { Ok(()) }, |schema, _| {
         let TriggerChange { database: id, table, triggers } = plan(schema)?;
-        if !table.change.is_some_and(|change| change.is_same_change(*guard)) {
-            return Err(Error::SchemaChanged);
-        }
         let changes =
             vec![CatalogChange::PutTable(id, Arc::new(TableInfo { triggers, ..TableInfo::clone(&table) }))];
         let changes = job::with_history(changes, kind, (database, &table.name), schema, ctx, catalog);

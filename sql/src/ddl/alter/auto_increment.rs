@@ -102,9 +102,6 @@ pub async fn lower(
     let guard = catalog.new_change(TableAccess::Read);
     exclusively_after(*guard, ctx, catalog, find, read_largest, |schema, _| {
         let (database_id, current) = lookup_table(schema, database, &table.name, ctx)?;
-        if !current.change.is_some_and(|change| change.is_same_change(*guard)) {
-            return Err(Error::SchemaChanged);
-        }
         let mut lowered = TableInfo { change: None, ..TableInfo::clone(&current) };
         if can_restart {
             restart(&mut lowered, requested);

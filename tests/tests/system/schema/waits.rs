@@ -140,3 +140,30 @@ async fn child_table_is_created_although_its_server_stalls() -> Result<()> {
     drop(second);
     db.stop()
 }
+
+/// Other servers unblock a table if the server that has blocked it loses its lease. New transactions may then use it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn truncate_fails_if_its_server_stalls() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = create_two_tables(&db).await?;
+    let second = SqlServer::start(&db)?;
+    let pid = Pid::from_raw(second.pid() as i32);
+    let mut holder = begin(&db, USE).await?;
+    let mut truncator = rutile_tests::process::connect(second.port, "").await?;
+    let truncation = tokio::spawn(async move { truncator.query_drop("TRUNCATE s.t").await });
+    let waiting =
+        "SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE '%of another SQL server'";
+    wait_until(&mut rutile_tests::process::connect(second.port, "").await?, waiting, 1).await?;
+
+    kill(pid, Signal::SIGSTOP)?;
+    holder.query_drop("COMMIT").await?;
+    let mut writer = begin(&db, "INSERT INTO s.t (id) VALUES (77)").await?;
+    kill(pid, Signal::SIGCONT)?;
+
+    let error = truncation.await?.expect_err("the table is in use again");
+    ensure!(error.to_string().contains("8027"), "{error}");
+    writer.query_drop("COMMIT").await?;
+    wait_until(&mut conn, "SELECT COUNT(*) FROM s.t WHERE id = 77", 1).await?;
+    drop(second);
+    db.stop()
+}
