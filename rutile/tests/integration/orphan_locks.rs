@@ -214,21 +214,20 @@ async fn two_phase_crash_after_primary_commit_rolls_forward() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_reader_of_many_locks_resolves_a_whole_region() {
+async fn reader_cleans_up_after_an_abandoned_large_transaction() {
     let playground = playground(|_| ()).await;
     let client = playground.client();
     let keys: Vec<Bytes> = (0..40).map(|i| key("large", i)).collect();
     let crashed = CrashingClient { txn_size: 1000, ..CrashingClient::begin(&playground, &keys, false).await };
     crashed.prewrite_all(&keys).await;
     assert_eq!(crashed.commit(&keys[0], client.timestamp().await.unwrap()).await, None);
-    assert_eq!(read(&client, &keys[1]).await.as_deref(), Some("new"));
     write(&client, optimistic(), &keys[2..3], "next").await.unwrap();
-    assert_eq!(crashed.lock_count().await, keys.len() - 3);
-    let snapshot = client.snapshot(client.timestamp().await.unwrap());
-    for k in &keys[3..30] {
-        assert_eq!(snapshot.get(k).await.unwrap().as_deref(), Some(&b"new"[..]));
-    }
-    assert_eq!(crashed.lock_count().await, 0);
+    assert_eq!(crashed.lock_count().await, keys.len() - 2);
+    let expiry_ms = crashed.start_ts.physical_ms() + TTL_MS;
+    until("the locks expire", || async { client.timestamp().await.unwrap().physical_ms() > expiry_ms }).await;
+    assert_eq!(read(&client, &keys[1]).await.as_deref(), Some("new"));
+    until("the locks are resolved", || async { crashed.lock_count().await == 0 }).await;
+    expect_all(&client, &keys[3..], "new", "after the cleanup").await;
     playground.shutdown().await;
 }
 

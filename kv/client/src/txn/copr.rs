@@ -18,6 +18,7 @@ use crate::backoff::Backoff;
 use crate::error::{Error, Result};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
+use crate::txn::snapshot::ReadThrough;
 use crate::txn::{KeyRange, Snapshot, copr_cache};
 
 /// Maximum number of buffered pages per region.
@@ -93,7 +94,7 @@ impl CoprStream {
         let unordered =
             (!request.keep_order).then(|| mpsc::channel(PAGES_AHEAD * request.concurrency.max(1)));
         CoprStream {
-            snapshot: snapshot.resolving_locks(),
+            snapshot: snapshot.with_read_through(ReadThrough::LargeTransactions),
             request: Arc::new(request),
             stats: Arc::default(),
             ranges: Some(ranges),

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dashmap::DashMap;
+use dashmap::{DashMap, DashSet};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::{
     Action, CheckSecondaryLocksRequest, CheckTxnStatusRequest, CheckTxnStatusResponse, LockInfo, Op,
-    PessimisticRollbackRequest, ResolveLockRequest,
+    PessimisticRollbackRequest, ResolveLockRequest, ScanLockRequest,
 };
 
 use crate::backoff::{Backoff, BackoffKind};
@@ -23,30 +23,48 @@ use crate::sender::{ClusterHandle, SendOutcome};
 
 /// Maximum number of cached transaction statuses.
 const CACHE_MAX: usize = 4096;
-/// Transaction size from which all of its locks in a region may be resolved at once.
-const LITE_TXN_SIZE_MAX: u64 = 256;
+/// Number of keys in a prewrite request from which its transaction counts as large.
+const LARGE_TXN_SIZE_MIN: u64 = 256;
 /// Number of times that an operation resolves only the locks that it has met.
-const LITE_RESOLUTIONS_MAX: u32 = 16;
+const KEY_RESOLUTIONS_MAX: u32 = 2;
+/// Number of resolutions after which an operation resolves whole regions.
+const PARTIAL_RESOLUTIONS_MAX: u32 = 32;
+/// Number of locks in the first and in the largest [`ResolveScope::Following`].
+const FOLLOWING_MIN: u32 = 64;
+const FOLLOWING_MAX: u32 = 4096;
 
 /// The locks of a large finished transaction that a resolution covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ResolveScope {
     /// Only the given locks.
     Keys,
+    /// The given locks, and up to this many from the first of them on.
+    Following(u32),
     /// All of its locks in the regions of the given ones.
     Regions,
 }
 
-/// Counts the resolutions of one operation. A region can hold millions of locks, so only an operation that keeps
-/// meeting locks waits for all of them.
+/// Counts the resolutions of one operation. A region can hold millions of locks, so the scope grows with the number of
+/// times that the operation has met one.
 #[derive(Default)]
 pub(crate) struct ResolutionCount(u32);
 
 impl ResolutionCount {
-    /// Counts a resolution and returns its scope.
-    pub fn next_scope(&mut self) -> ResolveScope {
-        self.0 = self.0.saturating_add(1);
-        if self.0 <= LITE_RESOLUTIONS_MAX { ResolveScope::Keys } else { ResolveScope::Regions }
+    /// Returns the scope of the next resolution.
+    pub fn scope(&self) -> ResolveScope {
+        match self.0 {
+            ..KEY_RESOLUTIONS_MAX => ResolveScope::Keys,
+            PARTIAL_RESOLUTIONS_MAX.. => ResolveScope::Regions,
+            count => {
+                let growth = 1 << (count - KEY_RESOLUTIONS_MAX);
+                ResolveScope::Following(FOLLOWING_MIN.saturating_mul(growth).min(FOLLOWING_MAX))
+            }
+        }
+    }
+
+    /// Counts a resolution, unless it has found a live transaction to wait for.
+    pub fn record(&mut self, resolution: &Resolution) {
+        self.0 = self.0.saturating_add(u32::from(!resolution.wait));
     }
 }
 
@@ -98,11 +116,13 @@ pub(crate) struct Resolution {
 pub(crate) struct LockResolver {
     cluster: Arc<ClusterHandle>,
     status_cache: DashMap<u64, TxnStatus>,
+    /// Start timestamps of the transactions for which a background task is resolving whole regions.
+    region_cleanups: DashSet<u64>,
 }
 
 impl LockResolver {
     pub fn new(cluster: Arc<ClusterHandle>) -> Self {
-        LockResolver { cluster, status_cache: DashMap::new() }
+        LockResolver { cluster, status_cache: DashMap::new(), region_cleanups: DashSet::new() }
     }
 
     /// Records the commit of one of this client's transactions, which an async commit leaves no other trace of until
@@ -111,8 +131,8 @@ impl LockResolver {
         self.cache_status(start_ts.0, TxnStatus::Committed(commit_ts));
     }
 
-    /// Like [`LockResolver::resolve`] for a reader that can read through locks. It need not wait until those of small
-    /// transactions are resolved.
+    /// Like [`LockResolver::resolve`] for a reader that can read through locks, and so need not wait until they are
+    /// resolved.
     ///
     /// # Errors
     ///
@@ -121,15 +141,10 @@ impl LockResolver {
         self: &Arc<Self>,
         locks: Vec<LockInfo>,
         reader_ts: Timestamp,
-        scope: ResolveScope,
         backoff: &mut Backoff,
     ) -> Result<Resolution> {
         let (mut resolution, finished) = self.check(locks, reader_ts, backoff).await?;
         for (lock_ts, (status, locks)) in finished {
-            if locks.iter().any(|lock| lock.txn_size >= LITE_TXN_SIZE_MAX) {
-                self.finish(status, locks, scope, backoff).await?;
-                continue;
-            }
             match status {
                 TxnStatus::Committed(commit_ts) if commit_ts <= reader_ts => {
                     resolution.committed.push(lock_ts)
@@ -138,13 +153,28 @@ impl LockResolver {
             }
             let resolver = Arc::clone(self);
             tokio::spawn(async move {
-                let mut backoff = Backoff::new(Backoff::WRITE_MS);
-                if let Err(error) = resolver.finish(status, locks, ResolveScope::Keys, &mut backoff).await {
+                if let Err(error) = resolver.clean_up(status, locks).await {
                     tracing::debug!(%error, lock_ts, "locks of a finished transaction are left to later readers");
                 }
             });
         }
         Ok(resolution)
+    }
+
+    /// Resolves the locks that a reader has passed. The other locks of a large transaction are left to its own
+    /// client, unless they have expired, which suggests that the client is gone.
+    async fn clean_up(&self, status: TxnStatus, locks: Vec<LockInfo>) -> Result<()> {
+        let (first, mut backoff) = (&locks[0], Backoff::new(Backoff::WRITE_MS));
+        let lock_ts = first.lock_version;
+        let cleans_regions = locks.iter().any(is_of_large_txn)
+            && ttl_ms_left(lock_ts, first.lock_ttl, self.cluster.timestamp().await?) == 0
+            && self.region_cleanups.insert(lock_ts);
+        if !cleans_regions {
+            return self.finish(status, locks, ResolveScope::Keys, &mut backoff).await;
+        }
+        let finished = self.finish(status, locks, ResolveScope::Regions, &mut backoff).await;
+        self.region_cleanups.remove(&lock_ts);
+        finished
     }
 
     /// Resolves the locks of finished or expired transactions. A reader passes its timestamp as `reader_ts`,
@@ -354,11 +384,46 @@ impl LockResolver {
         for lock in &pessimistic {
             self.release_pessimistic(lock, backoff).await?;
         }
-        if scope == ResolveScope::Regions && prewritten.iter().any(|l| l.txn_size >= LITE_TXN_SIZE_MAX) {
-            return self.resolve_regions(lock_ts, status, prewritten, backoff).await;
-        }
-        let keys = prewritten.into_iter().map(|l| l.key).collect();
+        let mut keys = match (scope, prewritten.iter().find(|lock| is_of_large_txn(lock))) {
+            (ResolveScope::Regions, Some(_)) => {
+                return self.resolve_regions(lock_ts, status, prewritten, backoff).await;
+            }
+            // The scan only saves requests, and a client may lack the permission for it.
+            (ResolveScope::Following(limit), Some(first)) => {
+                self.following_keys(first, limit, &mut backoff.clone()).await.unwrap_or_default()
+            }
+            _ => Vec::new(),
+        };
+        keys.extend(prewritten.into_iter().map(|l| l.key));
+        keys.sort_unstable();
+        keys.dedup();
         self.resolve_keys(lock_ts, status, keys, backoff).await
+    }
+
+    /// Scans up to `limit` locks in the region of `first`, from that lock on, and returns the keys that its transaction
+    /// has prewritten.
+    async fn following_keys(
+        &self,
+        first: &LockInfo,
+        limit: u32,
+        backoff: &mut Backoff,
+    ) -> Result<Vec<Bytes>> {
+        let region = self.cluster.locate(&txn_pd_key(&first.key), backoff).await?;
+        let request = ScanLockRequest {
+            max_version: first.lock_version + 1,
+            start_key: first.key.clone(),
+            end_key: region.txn_bounds()?.1,
+            limit,
+            ..Default::default()
+        };
+        let locks = match self.cluster.send(&region, request, |_| (), backoff).await? {
+            SendOutcome::Response(response) => flatten_shared_locks(response.locks),
+            SendOutcome::Relocate => Vec::new(),
+        };
+        let is_prewritten = |lock: &LockInfo| {
+            lock.lock_version == first.lock_version && lock.lock_type() != Op::PessimisticLock
+        };
+        Ok(locks.into_iter().filter(is_prewritten).map(|lock| lock.key).collect())
     }
 
     async fn resolve_keys(
@@ -439,6 +504,11 @@ pub(crate) fn flatten_shared_locks(locks: Vec<LockInfo>) -> Vec<LockInfo> {
 pub(crate) fn is_surely_held(lock: &LockInfo, now: Timestamp) -> bool {
     lock.unresolvable
         || (lock.lock_type() == Op::PessimisticLock && ttl_ms_left(lock.lock_version, lock.lock_ttl, now) > 0)
+}
+
+/// Returns whether many other locks of the same transaction are likely to be near this one.
+pub(crate) fn is_of_large_txn(lock: &LockInfo) -> bool {
+    lock.txn_size >= LARGE_TXN_SIZE_MIN
 }
 
 /// Builds the error returned when the wait for a lock is abandoned.

@@ -15,7 +15,7 @@ use crate::error::Result;
 use crate::read_from::ReadFrom;
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
-use crate::txn::snapshot::extract_lock;
+use crate::txn::snapshot::{ReadThrough, extract_lock};
 use crate::txn::{KeyRange, KvPair, RESPONSE_BYTES_MAX, ScanOptions, Snapshot, Transaction};
 
 /// Number of pairs in the first page, unless the limit is smaller. Later pages grow.
@@ -67,7 +67,11 @@ impl TxnScanner {
         }
         TxnScanner {
             page_size: if ranges.len() > 1 { FIRST_MULTI_RANGE_PAGE_SIZE } else { FIRST_PAGE_SIZE },
-            snapshot: if options.changed_since.is_some() { snapshot.resolving_locks() } else { snapshot },
+            snapshot: if options.changed_since.is_some() {
+                snapshot.with_read_through(ReadThrough::Never)
+            } else {
+                snapshot
+            },
             ranges,
             reverse: options.reverse,
             key_only: options.key_only,

@@ -1,6 +1,6 @@
 //! Snapshot reads at a fixed timestamp.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use crate::read_from::ReadFrom;
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
 use crate::txn::active_ts::ActiveTsGuard;
-use crate::txn::resolver::{ResolutionCount, key_is_locked};
+use crate::txn::resolver::{ResolutionCount, is_of_large_txn, key_is_locked};
 use crate::txn::{KeyRange, RESPONSE_BYTES_MAX, ScanOptions, TxnCore, TxnScanner};
 
 /// Maximum number of keys per `BatchGet` request.
@@ -39,7 +39,30 @@ struct MetLocks {
     ignored: Vec<u64>,
     /// Start timestamps of transactions that have committed before the snapshot.
     committed: Vec<u64>,
+    /// The keys at which a lock of a transaction in `committed` was reported again.
+    repeated_keys: HashSet<Bytes>,
+    /// Whether a read with [`ReadThrough::LargeTransactions`] has met such a transaction.
+    has_large_txn: bool,
     resolutions: ResolutionCount,
+}
+
+impl MetLocks {
+    fn reads_through(&self, mode: ReadThrough) -> bool {
+        match mode {
+            ReadThrough::Always => true,
+            ReadThrough::LargeTransactions => self.has_large_txn,
+            ReadThrough::Never => false,
+        }
+    }
+}
+
+/// When reads take values from the locks of committed transactions, instead of resolving those first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReadThrough {
+    Always,
+    /// Only after meeting a large transaction, because such reads bypass the stores' column caches.
+    LargeTransactions,
+    Never,
 }
 
 /// The committed data as of a timestamp. Cheap to clone.
@@ -54,8 +77,7 @@ pub struct Snapshot {
     locks: Arc<Mutex<MetLocks>>,
     /// Whether point reads fail with `WriteConflict` if a locking read of the key would have to wait.
     reports_locks: bool,
-    /// Whether reads take values from the locks of committed transactions, instead of resolving those first.
-    reads_through_locks: bool,
+    read_through: ReadThrough,
     /// Whether requests are sent at low priority.
     background: bool,
     /// Protects `ts` from GC while any clone is alive, for snapshots outside a transaction.
@@ -71,7 +93,7 @@ impl Snapshot {
             from,
             locks,
             reports_locks: false,
-            reads_through_locks: true,
+            read_through: ReadThrough::Always,
             background: false,
             _gc_guard: None,
         }
@@ -82,9 +104,9 @@ impl Snapshot {
         Snapshot { reports_locks: true, ..self }
     }
 
-    /// Returns a snapshot for requests that cannot read through locks, or would lose the stores' column caches.
-    pub(crate) fn resolving_locks(self) -> Self {
-        Snapshot { reads_through_locks: false, ..self }
+    /// Returns a snapshot that reads through locks only as `read_through` allows.
+    pub(crate) fn with_read_through(self, read_through: ReadThrough) -> Self {
+        Snapshot { read_through, ..self }
     }
 
     /// Returns a snapshot whose requests have low priority and yield to foreground work.
@@ -299,7 +321,7 @@ impl Snapshot {
     pub async fn export(&self, request: ExportRequest) -> Result<ExportResponse> {
         let request = ExportRequest { version: self.ts.0, ..request };
         let (pd_key, mut backoff) = (txn_pd_key(&request.start_key), Backoff::new(Backoff::WRITE_MS));
-        let snapshot = self.clone().resolving_locks();
+        let snapshot = self.clone().with_read_through(ReadThrough::Never);
         loop {
             let mut response =
                 self.core.cluster.call(&pd_key, &request, |c| snapshot.fill_context(c), &mut backoff).await?;
@@ -318,13 +340,23 @@ impl Snapshot {
             return Err(Error::would_wait(first.key.clone(), self.ts, Timestamp(first.lock_version)));
         }
         let failure = key_is_locked(first);
-        let scope = self.locks.lock().resolutions.next_scope();
+        let (reads_through, scope) = {
+            let mut met = self.locks.lock();
+            met.has_large_txn |=
+                self.read_through == ReadThrough::LargeTransactions && locks.iter().any(is_of_large_txn);
+            // Concurrent requests may meet the same transaction once each. A key that keeps coming back was not read
+            // through, for example because the store does not support that.
+            let is_stuck =
+                met.committed.contains(&first.lock_version) && !met.repeated_keys.insert(first.key.clone());
+            (met.reads_through(self.read_through) && !is_stuck, met.resolutions.scope())
+        };
         let resolver = &self.core.resolver;
-        // A lock that comes back was not read through, for example because the store does not support that.
-        let is_repeated = |lock: &LockInfo| self.locks.lock().committed.contains(&lock.lock_version);
-        let resolution = match self.reads_through_locks && !locks.iter().any(is_repeated) {
-            true => Box::pin(resolver.resolve_in_background(locks, self.ts, scope, backoff)).await?,
-            false => Box::pin(resolver.resolve(locks, self.ts, scope, backoff)).await?,
+        let resolution = if reads_through {
+            Box::pin(resolver.resolve_in_background(locks, self.ts, backoff)).await?
+        } else {
+            let resolution = Box::pin(resolver.resolve(locks, self.ts, scope, backoff)).await?;
+            self.locks.lock().resolutions.record(&resolution);
+            resolution
         };
         self.locks.lock().ignored.extend(resolution.ignore);
         self.locks.lock().committed.extend(resolution.committed);
@@ -343,7 +375,7 @@ impl Snapshot {
         if !locks.ignored.is_empty() {
             context.resolved_locks.clone_from(&locks.ignored);
         }
-        if self.reads_through_locks && !locks.committed.is_empty() {
+        if locks.reads_through(self.read_through) && !locks.committed.is_empty() {
             context.committed_locks.clone_from(&locks.committed);
         }
     }

@@ -4,6 +4,7 @@ mod crash;
 mod foreign_keys;
 mod gc;
 mod hot_rows;
+mod large_commit;
 mod locking;
 mod lost_locks;
 mod named_locks;

@@ -116,8 +116,10 @@ impl Waiter {
         let (locks, now) = (flatten_shared_locks(vec![lock]), owner.estimated_now());
         let is_expired = |lock: &LockInfo| ttl_ms_left(lock.lock_version, lock.lock_ttl, now) == 0;
         if waited || self.inspects_first || locks.iter().any(is_expired) {
-            let (scope, mut backoff) = (self.resolutions.next_scope(), Backoff::new(Backoff::WRITE_MS));
-            if !owner.core.resolver.resolve(locks, Timestamp::ZERO, scope, &mut backoff).await?.wait {
+            let (scope, mut backoff) = (self.resolutions.scope(), Backoff::new(Backoff::WRITE_MS));
+            let resolution = owner.core.resolver.resolve(locks, Timestamp::ZERO, scope, &mut backoff).await?;
+            self.resolutions.record(&resolution);
+            if !resolution.wait {
                 self.inspects_first = true;
                 if ticket == 0 {
                     self.key = None;
@@ -159,8 +161,10 @@ impl Waiter {
             let others = locks.split_off(1);
             let async_locks = locks.iter().chain(&others).filter(|lock| lock.use_async_commit);
             let prewritten_ms = async_locks.map(|lock| Timestamp(lock.min_commit_ts).physical_ms()).max();
-            let scope = self.resolutions.next_scope();
-            if !resolver.resolve(locks, Timestamp::ZERO, scope, &mut backoff).await?.wait {
+            let scope = self.resolutions.scope();
+            let resolution = resolver.resolve(locks, Timestamp::ZERO, scope, &mut backoff).await?;
+            self.resolutions.record(&resolution);
+            if !resolution.wait {
                 resolver.resolve(others, Timestamp::ZERO, scope, &mut backoff).await?;
                 removed = true;
             } else if let Some(prewritten_ms) = prewritten_ms
