@@ -149,11 +149,7 @@ impl<'a> Lexer<'a> {
     /// Skips the comment at `/*`, or only its opening if it is a `/*!` comment with a supported version.
     fn skip_comment(&mut self) -> bool {
         if self.byte_at(2) == b'!' && !self.in_version_comment {
-            let digits = (0..6).take_while(|&i| self.byte_at(3 + i).is_ascii_digit()).count();
-            let version = self.src[self.pos + 3..self.pos + 3 + digits]
-                .iter()
-                .fold(0u64, |number, digit| number * 10 + u64::from(digit - b'0'));
-            let (digits, version) = if digits < 5 { (0, 0) } else { (digits, version) };
+            let (digits, version) = comment_version(&self.src[self.pos + 3..]);
             if version <= VERSION_NUMBER {
                 self.pos += 3 + digits;
                 self.in_version_comment = true;
@@ -434,6 +430,17 @@ pub fn unescape(text: &[u8], quote: u8, backslash_escapes: bool) -> Vec<u8> {
     out
 }
 
+/// Returns the length and the value of the version number that follows `/*!`, or zeros if there is none. It has five
+/// digits, or six if whitespace follows them (MySQL manual, "Comments").
+fn comment_version(text: &[u8]) -> (usize, u64) {
+    let digits = match text.iter().take(6).take_while(|byte| byte.is_ascii_digit()).count() {
+        0..=4 => 0,
+        6 if text.get(6).is_some_and(u8::is_ascii_whitespace) => 6,
+        _ => 5,
+    };
+    (digits, text[..digits].iter().fold(0, |number, digit| number * 10 + u64::from(digit - b'0')))
+}
+
 /// Returns `text`, which may start or end inside a version comment, without the markers of such comments. Comments
 /// for later versions are removed entirely. Everything else is kept, so the result has the same tokens.
 pub fn without_version_markers(text: &[u8], options: crate::ParseOptions) -> Vec<u8> {
@@ -443,16 +450,10 @@ pub fn without_version_markers(text: &[u8], options: crate::ParseOptions) -> Vec
     };
     while !rest.is_empty() {
         let (len, is_kept) = match rest {
-            [b'/', b'*', b'!', after @ ..] => {
-                let digits = after.iter().take(6).take_while(|byte| byte.is_ascii_digit()).count();
-                let version =
-                    after[..digits].iter().fold(0, |number, digit| number * 10 + u64::from(digit - b'0'));
-                match digits {
-                    ..5 => (3, false),
-                    _ if version <= VERSION_NUMBER => (3 + digits, false),
-                    _ => (through(rest, 3, b"*/"), false),
-                }
-            }
+            [b'/', b'*', b'!', after @ ..] => match comment_version(after) {
+                (digits, ..=VERSION_NUMBER) => (3 + digits, false),
+                _ => (through(rest, 3, b"*/"), false),
+            },
             [b'/', b'*', ..] => (through(rest, 2, b"*/"), true),
             // In `2*/* comment */3`, the slash belongs to the comment.
             [b'*', b'/', after @ ..] if after.first() != Some(&b'*') => (2, false),
