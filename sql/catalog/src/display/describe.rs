@@ -129,7 +129,11 @@ pub fn display_default(column: &ColumnInfo, zone: &TimeZone) -> Option<String> {
         ColumnDefault::Value(bytes) if column.ty.is_binary_string() => {
             // MySQL stops at the first zero byte here.
             let end = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
-            Some(if end == 0 { String::new() } else { format!("0x{}", hex::encode_upper(&bytes[..end])) })
+            Some(if bytes.is_empty() {
+                String::new()
+            } else {
+                format!("0x{}", hex::encode_upper(&bytes[..end]))
+            })
         }
         ColumnDefault::Value(bytes) => Some(String::from_utf8_lossy(bytes).into_owned()),
     }
