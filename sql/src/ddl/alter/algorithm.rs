@@ -42,7 +42,9 @@ pub fn check(actions: &[AlterAction], altered: &AlteredTable) -> Result<()> {
     };
     if let Some(reason) = altered.copy_reason {
         match requested {
-            Some(DdlAlgorithm::Instant) => return unsupported("ALGORITHM=INSTANT", reason, "ALGORITHM=COPY"),
+            Some(DdlAlgorithm::Instant) => {
+                return unsupported("ALGORITHM=INSTANT", reason, "ALGORITHM=COPY/INPLACE");
+            }
             Some(DdlAlgorithm::Inplace) => return unsupported("ALGORITHM=INPLACE", reason, "ALGORITHM=COPY"),
             _ if lock == "NONE" => return unsupported("LOCK=NONE", reason, "LOCK=SHARED"),
             _ => {}

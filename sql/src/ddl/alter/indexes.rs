@@ -9,6 +9,7 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast::{IndexDef, KeyKind};
 
 use super::AlteredTable;
+use super::algorithm::DdlAlgorithm;
 use crate::ddl::definition::index;
 
 /// Returns the current position of the index that had this name before the statement, unless it has been
@@ -33,9 +34,24 @@ pub fn remove_index(altered: &mut AlteredTable, name: &str) -> Result<()> {
     let dropped = altered.table.indexes.remove(position);
     if altered.old.is_clustered(&dropped) {
         altered.table.handle = HandleKind::Hidden;
-        altered.require_copy("Dropping a primary key is not allowed without also adding a new primary key");
+        altered.require_rebuild(DdlAlgorithm::Inplace);
     }
     Ok(())
+}
+
+/// Requires `ALGORITHM=COPY`, as MySQL does, if the clustered index is dropped and no added index replaces it.
+pub fn check_clustered_index(altered: &mut AlteredTable) {
+    let (old, new) = (&altered.old, &altered.table);
+    let contains =
+        |table: &TableInfo, index: &IndexInfo| table.indexes.iter().any(|other| other.id == index.id);
+    let is_dropped = old.indexes.iter().any(|index| old.is_clustered(index) && !contains(new, index));
+    let is_replaced = new.indexes.first().is_some_and(|index| {
+        let is_not_null = index.columns.iter().all(|part| new.columns[part.offset].ty.not_null);
+        index.unique && is_not_null && !contains(old, index)
+    });
+    if is_dropped && !is_replaced {
+        altered.require_copy("Dropping a primary key is not allowed without also adding a new primary key");
+    }
 }
 
 /// Returns whether the statement has dropped all columns of this index.

@@ -336,16 +336,13 @@ pub fn alter_table(
         push_index(&mut altered.table, &def)?;
     }
     for definition in std::mem::take(&mut altered.key_definitions) {
-        let (key, index) =
-            ctx.eval.interruptible(|| foreign_key::build(&definition, &altered.table, fk_context))?;
-        if let Some(index) = index {
-            push_index(&mut altered.table, &index)?;
-        }
-        foreign_key::rename_implicit_index(&definition, &mut altered.table);
+        let key = ctx.eval.interruptible(|| foreign_key::build(&definition, &altered.table, fk_context))?;
+        foreign_key::update_implicit_indexes(&definition, &mut altered.table)?;
         if let Some(key) = key {
             foreign_key::push(&mut altered.table, ForeignKeyInfo { state: SchemaState::WriteOnly, ..key });
         }
     }
+    indexes::check_clustered_index(&mut altered);
     if altered.adds_indexes() {
         drop_superseded(&mut altered.table);
         index::cover_primary_key(&mut altered.table.indexes, &table.indexes, &ctx.client);

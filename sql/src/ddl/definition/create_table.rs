@@ -169,11 +169,8 @@ pub fn add_foreign_keys(
         }
     }
     for definition in &definitions {
-        let (key, index) = foreign_key::build(definition, table, fk_context)?;
-        if let Some(index) = index {
-            crate::ddl::alter::indexes::push_index(table, &index)?;
-        }
-        foreign_key::rename_implicit_index(definition, table);
+        let key = foreign_key::build(definition, table, fk_context)?;
+        foreign_key::update_implicit_indexes(definition, table)?;
         key.into_iter().for_each(|key| foreign_key::push(table, key));
     }
     Ok(())

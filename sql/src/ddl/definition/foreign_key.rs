@@ -113,8 +113,7 @@ impl<'a> ForeignKeyContext<'a> {
     }
 }
 
-/// Builds a foreign key. Returns the key if the table's engine supports foreign keys, and the index to create
-/// if no existing index supports it.
+/// Builds a foreign key. Returns `None` if the table's engine does not support foreign keys.
 ///
 /// # Errors
 ///
@@ -124,7 +123,7 @@ pub fn build(
     def: &ForeignKeyDef,
     table: &TableInfo,
     context: ForeignKeyContext<'_>,
-) -> Result<(Option<ForeignKeyInfo>, Option<IndexDef>)> {
+) -> Result<Option<ForeignKeyInfo>> {
     checkpoint(table.foreign_keys.len());
     let name = match &def.name {
         Some(name) => name.clone(),
@@ -137,10 +136,8 @@ pub fn build(
         let offset = offset.ok_or_else(|| Error::KeyColumnMissing { column: column.clone() })?;
         columns.push(table.columns[offset].id);
     }
-    let supports_key = |index: &Arc<IndexInfo>| index.supports_foreign_key(&columns);
-    let index = (!table.indexes.iter().any(supports_key)).then(|| index_for(def, table));
     if !table.supports_foreign_keys() {
-        return Ok((None, index));
+        return Ok(None);
     }
     let reference = &def.reference;
     let parent_database = reference.table.schema.clone().unwrap_or_else(|| context.database.to_owned());
@@ -188,7 +185,7 @@ pub fn build(
         }
         normalize_parent_names(&mut key, parent, context);
     }
-    Ok((Some(key), index))
+    Ok(Some(key))
 }
 
 /// Returns whether the referenced columns are a unique key of the parent.
@@ -362,13 +359,32 @@ fn index_for(def: &ForeignKeyDef, table: &TableInfo) -> IndexDef {
     }
 }
 
+/// Adds an implicit index for a key that [`build`] has accepted, unless an existing index supports it. As in MySQL, the
+/// new index replaces the implicit indexes on a prefix of its columns.
+///
+/// # Errors
+///
+/// Fails if the table has too many indexes, or the index is invalid.
+pub fn update_implicit_indexes(def: &ForeignKeyDef, table: &mut TableInfo) -> Result<()> {
+    let offsets: Vec<usize> = def.columns.iter().filter_map(|name| table.column_offset(name)).collect();
+    let columns: Vec<ColumnId> = offsets.iter().map(|offset| table.columns[*offset].id).collect();
+    if !table.indexes.iter().any(|index| index.supports_foreign_key(&columns)) {
+        let is_prefix = |index: &IndexInfo| {
+            index.columns.iter().map(|part| &part.offset).eq(offsets.iter().take(index.columns.len()))
+        };
+        table.indexes.retain(|index| !index.generated || !is_prefix(index));
+        let index = index_for(def, table);
+        crate::ddl::alter::indexes::push_index(table, &index)?;
+    }
+    rename_implicit_index(def, &offsets, table);
+    Ok(())
+}
+
 /// Names the implicit index on the columns of a new key after that key, even if it was created for an earlier one.
 /// MySQL drops such an index and creates another, so migrations refer to it by the new name.
-pub fn rename_implicit_index(def: &ForeignKeyDef, table: &mut TableInfo) {
-    let offsets: Vec<usize> = def.columns.iter().filter_map(|name| table.column_offset(name)).collect();
-    let is_implicit = |index: &Arc<IndexInfo>| {
-        index.generated && index.columns.iter().map(|part| &part.offset).eq(&offsets)
-    };
+fn rename_implicit_index(def: &ForeignKeyDef, offsets: &[usize], table: &mut TableInfo) {
+    let is_implicit =
+        |index: &Arc<IndexInfo>| index.generated && index.columns.iter().map(|part| &part.offset).eq(offsets);
     let Some(position) = table.indexes.iter().position(is_implicit) else { return };
     let mut implicit = table.indexes.remove(position);
     let in_use = |name: &str| table.index(name).is_some();
