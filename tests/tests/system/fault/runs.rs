@@ -130,11 +130,10 @@ async fn checkers_detect_lost_synced_writes() {
     workload.wait_for_progress().await;
     kill_stores();
     victims.iter().for_each(|node| copy(&stash(*node), &cluster.data_dir(*node)));
-    // Keep the intact store down; otherwise it would become leader and repair the other two.
-    let third = cluster.with_role(Role::Kv).nth(2).expect("three stores");
+    // The intact store stays down. It would either repair the other two or, once their committed logs differ from
+    // its own, stall a region for good.
     victims.iter().for_each(|node| cluster[*node].spawn().unwrap());
     workload.wait_for_progress().await;
-    cluster[third].spawn().unwrap();
     let violations = workload.check().await;
     assert_found(&violations, "acknowledged");
 }
