@@ -172,9 +172,17 @@ impl Frame {
         self.instance().statements.summary(text, self.settings().parse, self.database.as_deref())
     }
 
-    /// Reloads the schema if `error` reports a missing database, table or column, and returns whether a newer
-    /// schema was found. This makes a table created through one server usable through any other immediately.
-    pub async fn reload_schema_if_missing(&self, error: &Error) -> bool {
+    /// Returns the version of this server's cached schema.
+    pub fn schema_version(&self) -> i64 {
+        self.instance().catalog.snapshot().version()
+    }
+
+    /// Reloads the schema if `error` reports a missing database, table or column, and returns whether it is newer
+    /// than `version`. This makes a table created through one server usable through any other immediately.
+    ///
+    /// `version` must have been read before the failed attempt, because the lease thread may load the new schema
+    /// at any time.
+    pub async fn reload_schema_if_missing(&self, error: &Error, version: i64) -> bool {
         let missing = matches!(
             error,
             Error::BadDb { .. }
@@ -185,7 +193,7 @@ impl Frame {
                 | Error::TrgDoesNotExist
                 | Error::EventDoesNotExist { .. }
         );
-        missing && Box::pin(self.instance().catalog.refresh_if_stale()).await.unwrap_or(false)
+        missing && Box::pin(self.instance().catalog.has_changed_since(version)).await.unwrap_or(false)
     }
 
     /// Creates the context for one execution of a statement.

@@ -398,7 +398,10 @@ impl Runner<'_> {
                     Err(Error::Deadlock) => return Err(Box::pin(self.abort_on_deadlock()).await),
                     result => result?,
                 }
-            } else if !schema_reloaded && self.frame.reload_schema_if_missing(&error).await {
+            } else if !schema_reloaded
+                && properties.may_retry()
+                && self.frame.reload_schema_if_missing(&error, version).await
+            {
                 schema_reloaded = true;
             } else if is_retryable && attempts < ATTEMPTS_MAX {
                 Counters::increment(&self.frame.instance().counters.retries);

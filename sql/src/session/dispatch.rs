@@ -125,10 +125,11 @@ impl Session {
                 Box::pin(self.create_table_select(create, request, cancel)).await
             }
             _ => {
+                let version = self.frame.schema_version();
                 let ctx = self.statement_context(&request, false, cancel);
                 let result = Box::pin(self.execute_unplanned(&statement, &ctx)).await;
                 match &result {
-                    Err(error) if self.frame.reload_schema_if_missing(error).await => {
+                    Err(error) if self.frame.reload_schema_if_missing(error, version).await => {
                         let ctx = self.statement_context(&request, false, ctx.cancel.clone());
                         Box::pin(self.execute_unplanned(&statement, &ctx)).await
                     }
@@ -188,10 +189,11 @@ impl Session {
         cancel: CancellationToken,
     ) -> Result<QueryResult> {
         self.check_statement(statement)?;
+        let version = self.frame.schema_version();
         let mut ctx = self.statement_context(request, false, cancel.clone());
         let mut result = crate::show::execute(statement, &ctx).await;
         if let Err(error) = &result
-            && self.frame.reload_schema_if_missing(error).await
+            && self.frame.reload_schema_if_missing(error, version).await
         {
             self.check_statement(statement)?;
             ctx = self.statement_context(request, false, cancel.clone());

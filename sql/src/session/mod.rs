@@ -504,7 +504,9 @@ impl Session {
         }
         let mut schema = self.instance.catalog.snapshot();
         let missing = Error::BadDb { db: name.to_owned() };
-        if schema.database(name).is_none() && self.frame.reload_schema_if_missing(&missing).await {
+        if schema.database(name).is_none()
+            && self.frame.reload_schema_if_missing(&missing, schema.version()).await
+        {
             schema = self.instance.catalog.snapshot();
         }
         let Some(entry) = schema.database(name) else {

@@ -189,15 +189,15 @@ impl Catalog {
         if latest != self.snapshot().version() { self.reload(client).await } else { Ok(()) }
     }
 
-    /// Calls [`Catalog::refresh`] and returns whether it loaded a newer schema.
+    /// Calls [`Catalog::refresh`] and returns whether the schema is then newer than `version`, whichever task
+    /// loaded it.
     ///
     /// # Errors
     ///
     /// Fails if the catalog cannot be read or decoded.
-    pub async fn refresh_if_stale(&self) -> Result<bool> {
-        let cached_version = self.snapshot().version();
+    pub async fn has_changed_since(&self, version: i64) -> Result<bool> {
         self.refresh().await?;
-        Ok(self.snapshot().version() > cached_version)
+        Ok(self.snapshot().version() > version)
     }
 
     /// Returns the schema as of `ts`, limited to tables that still exist, because the data of other tables is

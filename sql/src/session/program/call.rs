@@ -69,9 +69,10 @@ impl Session {
         request: &StatementRequest,
         cancel: CancellationToken,
     ) -> Result<QueryResult> {
+        let version = self.frame.schema_version();
         let mut resolved = self.resolve_procedure(call);
         if let Err(error) = &resolved
-            && self.frame.reload_schema_if_missing(error).await
+            && self.frame.reload_schema_if_missing(error, version).await
         {
             resolved = self.resolve_procedure(call);
         }
