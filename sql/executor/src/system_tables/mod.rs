@@ -1,9 +1,8 @@
 //! In-memory system tables, computed on read: `information_schema` and the parts of `performance_schema` and
 //! `mysql` that clients use.
 //!
-//! Column names and types come from MySQL and are listed in `definitions.txt`. Each table has a line
-//! `database.table`, followed by its columns as `name:type` (prefixed with `!` if NOT NULL) and, for a view,
-//! `AS` and its query. Tables without an implementation here are empty, because Rutile has no such objects.
+//! [`rutile_catalog::system_schema`] defines their columns. Tables without an implementation here are empty, because
+//! Rutile has no such objects.
 
 mod accounts;
 mod databases;
