@@ -23,7 +23,7 @@ pub use error::{Error, Result};
 pub use raft_log::{RaftLog, RaftLogBatch};
 pub use recent_versions::FileSet;
 pub use rocks::{Engine, WeakEngine, WriteBatch};
-pub use snapshot::{EngineIterator, EngineSnapshot, IterOptions};
+pub use snapshot::{EngineIterator, EngineSnapshot, FirstKey, IterOptions};
 pub use sst::{SstOptions, SstWriter};
 
 /// A column family.

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rocksdb::{DB, DBRawIteratorWithThreadMode, ReadOptions, SnapshotWithThreadMode};
+use rocksdb::{DB, DBRawIteratorWithThreadMode, ErrorKind, ReadOptions, SnapshotWithThreadMode};
 
 use super::rocks::Inner;
 use super::{Cf, Engine, Error, Result};
@@ -23,6 +23,16 @@ pub struct IterOptions {
     pub prefix_seek: bool,
     /// Whether to avoid filling the block cache, for long scans.
     pub skip_cache: bool,
+}
+
+/// The result of [`EngineSnapshot::first_key`].
+#[derive(Debug, PartialEq, Eq)]
+pub enum FirstKey {
+    Found(Vec<u8>),
+    /// The range is empty.
+    Absent,
+    /// The range starts with too many tombstones.
+    Unknown,
 }
 
 /// A consistent view of all column families. Keys are data keys.
@@ -50,6 +60,25 @@ impl EngineSnapshot {
         let handle = self.inner.handle(cf);
         match self.snapshot.get_pinned_cf(handle, key) {
             Ok(value) => Ok(value.map(|v| Bytes::copy_from_slice(&v))),
+            Err(e) => Err(self.inner.read_failed(e)),
+        }
+    }
+
+    /// Returns the first key in `[lower, upper)`, unless about `tombstones_max` or more deleted entries precede it.
+    ///
+    /// # Errors
+    ///
+    /// Fails on corruption or an I/O error, which also marks the engine as failed.
+    pub fn first_key(&self, cf: Cf, lower: &[u8], upper: Vec<u8>, tombstones_max: u64) -> Result<FirstKey> {
+        let mut options = ReadOptions::default();
+        options.set_iterate_upper_bound(upper);
+        options.set_total_order_seek(true);
+        options.set_max_skippable_internal_keys(tombstones_max);
+        let mut cursor = self.snapshot.raw_iterator_cf_opt(self.inner.handle(cf), options);
+        cursor.seek(lower);
+        match cursor.status() {
+            Ok(()) => Ok(cursor.key().map_or(FirstKey::Absent, |key| FirstKey::Found(key.to_vec()))),
+            Err(e) if e.kind() == ErrorKind::Incomplete => Ok(FirstKey::Unknown),
             Err(e) => Err(self.inner.read_failed(e)),
         }
     }

@@ -8,6 +8,7 @@
 //!
 //! `mce` is the memcomparable encoding. Source: Percolator (OSDI '10) §2.2; the record layouts follow TiKV.
 
+mod absent_range;
 pub mod changes;
 pub mod deleted_keys;
 pub mod export;

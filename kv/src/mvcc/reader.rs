@@ -4,8 +4,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rutile_proto::ids::Timestamp;
 
+use super::absent_range::AbsentRange;
 use super::key::{Key, split_ts};
 use super::lock::{KeyLocks, Lock, parse_locks};
 use super::version_cache::VersionCache;
@@ -58,6 +60,8 @@ pub struct MvccReader {
     misses: Vec<Vec<u8>>,
     pending: Vec<PendingRecord>,
     position: Position,
+    absent_locks: Mutex<AbsentRange>,
+    absent_writes: AbsentRange,
 }
 
 impl MvccReader {
@@ -71,6 +75,8 @@ impl MvccReader {
             misses: Vec::new(),
             pending: Vec::new(),
             position: Position::Cursor,
+            absent_locks: Mutex::new(AbsentRange::new(Cf::Lock)),
+            absent_writes: AbsentRange::new(Cf::Write),
         }
     }
 
@@ -121,7 +127,14 @@ impl MvccReader {
         if let Some(locks) = self.cache.as_ref().and_then(|cache| cache.locks(key.encoded())) {
             return Ok(locks);
         }
+        let mut absent = self.absent_locks.lock();
+        if absent.contains(key.encoded()) {
+            return Ok(KeyLocks::new());
+        }
         let stored = self.snapshot.get(Cf::Lock, key.encoded())?;
+        if stored.is_none() {
+            absent.record_miss(&self.snapshot, key.encoded())?;
+        }
         Ok(stored.map(|bytes| parse_locks(&bytes)).transpose()?.unwrap_or_default())
     }
 
@@ -156,7 +169,14 @@ impl MvccReader {
         if ts == Timestamp::MAX && self.misses.len() < MISSES_MAX {
             self.misses.push(key.encoded().to_vec());
         }
-        self.seek_stored(key, ts)
+        if self.absent_writes.contains(key.encoded()) {
+            return Ok(None);
+        }
+        let record = self.seek_stored(key, ts)?;
+        if record.is_none() {
+            self.absent_writes.record_miss(&self.snapshot, key.encoded())?;
+        }
+        Ok(record)
     }
 
     fn seek_stored(&mut self, key: &Key, ts: Timestamp) -> Result<Option<(Timestamp, Write)>> {

@@ -86,6 +86,12 @@ impl MvccTxn {
         MvccTxn::default()
     }
 
+    /// Creates an empty buffer with room for `modifies` writes to replicate.
+    #[must_use]
+    pub fn with_capacity(modifies: usize) -> Self {
+        MvccTxn { changes: TxnChanges { modifies: Vec::with_capacity(modifies), ..TxnChanges::default() } }
+    }
+
     /// Returns whether there are no changes, either persisted or in memory.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -12,7 +12,7 @@ use rutile_proto::{key, metapb};
 
 use super::dirty_keys::RegionChanges;
 use super::empty_ranges::{Probe, SkippedRanges};
-use crate::engine::{Cf, EngineIterator, EngineSnapshot, IterOptions, Result};
+use crate::engine::{Cf, EngineIterator, EngineSnapshot, FirstKey, IterOptions, Result};
 use crate::raftstore::keys;
 
 /// Counts the bytes and keys read from or written to a region.
@@ -161,6 +161,21 @@ impl RegionSnapshot {
     pub fn get(&self, cf: Cf, pd_key: &[u8]) -> Result<Option<Bytes>> {
         assert!(self.contains(pd_key), "read of a key outside region {}", self.region.id());
         with_data_key(pd_key, |data_key| self.snapshot.get(cf, data_key))
+    }
+
+    /// Calls [`EngineSnapshot::first_key`] for the keys of the region from `lower` on. Keys are encoded.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the engine cannot be read.
+    pub fn first_key(&self, cf: Cf, lower: &[u8], tombstones_max: u64) -> Result<FirstKey> {
+        let (lower, upper) = self.clamp(lower, &[]);
+        let mut first =
+            self.snapshot.first_key(cf, &key::data_key(lower), key::data_end_key(upper), tombstones_max)?;
+        if let FirstKey::Found(data_key) = &mut first {
+            data_key.remove(0);
+        }
+        Ok(first)
     }
 
     /// Returns the part of a range of encoded keys that lies in the region. An empty `upper` is unbounded.

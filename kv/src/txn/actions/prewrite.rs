@@ -89,8 +89,8 @@ impl Mutation {
 pub struct OnePhaseLock {
     pub key: Key,
     pub lock: Lock,
-    /// The transaction's pessimistic lock that it replaces.
-    pub replaced: Option<FoundLock>,
+    /// The transaction's persisted pessimistic lock that it replaces.
+    pub replaced: Option<Box<Lock>>,
 }
 
 /// The buffers that receive the results of a prewrite.
@@ -388,6 +388,13 @@ fn write_lock(
         }
     }
     if props.kind == CommitKind::OnePhase {
+        let replaced = match replaced {
+            Some(FoundLock { lock, in_memory: true }) => {
+                out.txn.unlock(key, &lock, true);
+                None
+            }
+            persisted => persisted.map(|found| Box::new(found.lock)),
+        };
         out.one_phase.push(OnePhaseLock { key: key.clone(), lock, replaced });
         return Ok(min_commit_ts);
     }
@@ -412,8 +419,8 @@ pub fn commit_one_phase(
     for OnePhaseLock { key, lock, replaced } in locks {
         // A shared lock needs no record of its own here, because this write completes the transaction.
         put_commit_record(txn, reader, &key, &lock, commit_ts)?;
-        if let Some(found) = replaced {
-            txn.unlock(&key, &found.lock, found.in_memory);
+        if let Some(replaced) = replaced {
+            txn.unlock(&key, &replaced, false);
         }
     }
     Ok(())

@@ -176,15 +176,16 @@ impl Scheduler {
         props: &PrewriteProps,
         mutations: &[Mutation],
     ) -> Result<PrewriteOutcome> {
-        let mut txn = MvccTxn::new();
+        let mut txn = MvccTxn::with_capacity(mutations.len());
         let mut in_flight = self.concurrency().in_flight();
-        let mut one_phase: Vec<OnePhaseLock> = Vec::new();
+        let mut one_phase: Vec<OnePhaseLock> =
+            Vec::with_capacity(if props.kind == CommitKind::OnePhase { mutations.len() } else { 0 });
         let mut min_commit_ts = Timestamp::ZERO;
         let (mut locked, mut duplicate) = (Vec::new(), None);
         // Handle shared locks last, because only the other keys reveal whether a retried request has
         // committed.
-        let (shared, exclusive): (Vec<_>, Vec<_>) = mutations.iter().partition(|m| m.is_shared());
-        for mutation in exclusive.into_iter().chain(shared) {
+        let exclusive = mutations.iter().filter(|m| !m.is_shared());
+        for mutation in exclusive.chain(mutations.iter().filter(|m| m.is_shared())) {
             let mut out =
                 PrewriteOutput { txn: &mut txn, in_flight: &mut in_flight, one_phase: &mut one_phase };
             let error = match prewrite(&mut out, reader, props, mutation) {
@@ -241,7 +242,7 @@ fn may_be_committed(error: &Error) -> bool {
     }
 }
 
-fn parse_request(ctx: &Context, req: PrewriteRequest) -> Result<(PrewriteProps, Vec<Mutation>)> {
+fn parse_request(ctx: &Context, mut req: PrewriteRequest) -> Result<(PrewriteProps, Vec<Mutation>)> {
     let kind = match (req.try_one_pc, req.use_async_commit) {
         (true, _) => CommitKind::OnePhase,
         (false, _) if !req.range_locks.is_empty() => {
@@ -255,12 +256,12 @@ fn parse_request(ctx: &Context, req: PrewriteRequest) -> Result<(PrewriteProps, 
         PessimisticAction::try_from(action).map_err(|e| Error::InvalidRequest(e.to_string()))
     };
     let mut mutations = Vec::with_capacity(req.mutations.len());
-    for (i, m) in req.mutations.iter().enumerate() {
+    for (i, m) in std::mem::take(&mut req.mutations).into_iter().enumerate() {
         mutations.push(Mutation {
             key: Key::from_raw(&m.key),
             op: m.op(),
             assertion: m.assertion(),
-            value: m.value.clone(),
+            value: m.value,
             action: action(i)?,
             expected_for_update_ts: None,
             is_dependent: req.dependent.get(i) == Some(&true),

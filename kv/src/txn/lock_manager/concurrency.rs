@@ -11,18 +11,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::LockInfo;
 use smallvec::SmallVec;
 use tokio::sync::Notify;
 
+use super::in_flight_batch::InFlightBatch;
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::Lock;
 
 const SHARD_COUNT: usize = 64;
 /// Capacity that an empty shard retains.
 const SHARD_IDLE_CAPACITY: usize = 14;
+/// Number of locks that a request puts in the shards before it starts a batch, which every read has to search.
+const SHARDED_LOCKS_MAX: usize = 128;
+
+type SharedBatch = Arc<Mutex<InFlightBatch>>;
 
 struct InFlightEntry {
     raw_key: Bytes,
@@ -46,9 +51,12 @@ struct Shard {
 struct Inner {
     max_ts: AtomicU64,
     /// Number of locks in all shards. Incremented before a lock is inserted and decremented after it is
-    /// removed.
+    /// removed. It is not zero while a batch exists.
     lock_count: AtomicUsize,
     shards: Vec<Shard>,
+    /// The length of `batches`, which lets readers skip its lock.
+    batch_count: AtomicUsize,
+    batches: RwLock<Vec<SharedBatch>>,
     hasher: ahash::RandomState,
 }
 
@@ -61,6 +69,7 @@ pub struct ConcurrencyManager(Arc<Inner>);
 pub struct InFlightLocks {
     manager: ConcurrencyManager,
     locks: Vec<(Arc<[u8]>, Arc<Lock>)>,
+    batch: Option<SharedBatch>,
 }
 
 impl Default for ConcurrencyManager {
@@ -69,6 +78,8 @@ impl Default for ConcurrencyManager {
             max_ts: AtomicU64::new(0),
             lock_count: AtomicUsize::new(0),
             shards: (0..SHARD_COUNT).map(|_| Shard::default()).collect(),
+            batch_count: AtomicUsize::new(0),
+            batches: RwLock::default(),
             hasher: ahash::RandomState::new(),
         }))
     }
@@ -88,13 +99,33 @@ impl ConcurrencyManager {
         }
     }
 
+    /// Must be called with the mutex under which `lock` is published, so that no reader can come between the two.
+    fn raise_min_commit_ts(&self, lock: &mut Lock) {
+        let lower_bound = self.max_ts().max(lock.start_ts).max(lock.for_update_ts).next();
+        lock.min_commit_ts = lock.min_commit_ts.max(lower_bound);
+    }
+
     fn shard(&self, encoded: &[u8]) -> &Shard {
         &self.0.shards[self.0.hasher.hash_one(encoded) as usize % SHARD_COUNT]
     }
 
     /// Creates an empty set of in-flight locks.
     pub fn in_flight(&self) -> InFlightLocks {
-        InFlightLocks { manager: self.clone(), locks: Vec::new() }
+        InFlightLocks { manager: self.clone(), locks: Vec::new(), batch: None }
+    }
+
+    /// Returns the values that `find` returns for the batches.
+    fn search_batches<T>(&self, find: impl Fn(&InFlightBatch) -> Option<T>) -> Vec<T> {
+        if self.0.batch_count.load(Ordering::SeqCst) == 0 {
+            return Vec::new();
+        }
+        self.0.batches.read().iter().filter_map(|batch| find(&batch.lock())).collect()
+    }
+
+    fn change_batches(&self, change: impl FnOnce(&mut Vec<SharedBatch>)) {
+        let mut batches = self.0.batches.write();
+        change(&mut batches);
+        self.0.batch_count.store(batches.len(), Ordering::SeqCst);
     }
 
     /// Returns the in-flight lock that blocks a read of `key` at `read_ts`, if any.
@@ -102,6 +133,12 @@ impl ConcurrencyManager {
     pub fn blocking_lock(&self, key: &Key, read_ts: Timestamp, bypass: &[u64]) -> Option<LockInfo> {
         if self.0.lock_count.load(Ordering::SeqCst) == 0 {
             return None;
+        }
+        let is_read = |encoded: &[u8]| encoded == key.encoded();
+        if let Some((_, info)) =
+            self.search_batches(|batch| batch.blocking(key.encoded(), is_read, read_ts, bypass)).pop()
+        {
+            return Some(info);
         }
         let locks = self.shard(key.encoded()).locks.lock();
         Some(locks.get(key.encoded())?.blocking(read_ts, bypass)?.to_info(key.raw().clone()))
@@ -128,7 +165,14 @@ impl ConcurrencyManager {
             let (raw_key, lock) = blocking.min_by_key(|(raw_key, _)| *raw_key)?;
             Some((Key::from_raw(raw_key), lock.to_info(raw_key.clone())))
         };
-        self.0.shards.iter().filter_map(first_in).min_by(|a, b| a.0.encoded().cmp(b.0.encoded()))
+        let is_read = |encoded: &[u8]| end.is_empty() || encoded < end;
+        let batched = self.search_batches(|batch| batch.blocking(start, is_read, read_ts, bypass));
+        self.0
+            .shards
+            .iter()
+            .filter_map(first_in)
+            .chain(batched)
+            .min_by(|a, b| a.0.encoded().cmp(b.0.encoded()))
     }
 
     /// Returns the minimum of `bound` over all in-flight locks. Locks added later derive their
@@ -141,7 +185,8 @@ impl ConcurrencyManager {
         let smallest = |shard: &Shard| {
             shard.locks.lock().values().flat_map(|entry| &entry.locks).map(|lock| bound(lock)).min()
         };
-        self.0.shards.iter().filter_map(smallest).min()
+        let batched = self.search_batches(|batch| batch.locks().iter().map(&bound).min());
+        self.0.shards.iter().filter_map(smallest).chain(batched).min()
     }
 
     /// Waits until `key` has no in-flight lock that blocks a read at `read_ts`. Cancel-safe.
@@ -162,15 +207,36 @@ impl ConcurrencyManager {
 impl InFlightLocks {
     /// Publishes `lock` to readers and raises its `min_commit_ts` above every read served so far.
     pub fn add(&mut self, key: &Key, lock: &mut Lock) {
-        let inner = &self.manager.0;
-        inner.lock_count.fetch_add(1, Ordering::SeqCst);
-        let mut locks = self.manager.shard(key.encoded()).locks.lock();
-        let lower_bound = self.manager.max_ts().max(lock.start_ts).max(lock.for_update_ts).next();
-        lock.min_commit_ts = lock.min_commit_ts.max(lower_bound);
         let value = lock.short_value.take();
+        if self.locks.len() < SHARDED_LOCKS_MAX || !self.add_to_batch(key, lock) {
+            self.add_to_shard(key, lock);
+        }
+        lock.short_value = value;
+    }
+
+    /// Returns false if the key is out of order.
+    fn add_to_batch(&mut self, key: &Key, lock: &mut Lock) -> bool {
+        let manager = &self.manager;
+        let batch = self.batch.get_or_insert_with(|| {
+            let batch = SharedBatch::default();
+            manager.change_batches(|batches| batches.push(Arc::clone(&batch)));
+            batch
+        });
+        let mut batch = batch.lock();
+        if !batch.accepts(key) {
+            return false;
+        }
+        manager.raise_min_commit_ts(lock);
+        batch.push(key, lock);
+        true
+    }
+
+    fn add_to_shard(&mut self, key: &Key, lock: &mut Lock) {
+        self.manager.0.lock_count.fetch_add(1, Ordering::SeqCst);
+        let mut locks = self.manager.shard(key.encoded()).locks.lock();
+        self.manager.raise_min_commit_ts(lock);
         let same = self.locks.last().map(|(_, last)| last).filter(|last| ***last == *lock);
         let visible = same.map_or_else(|| Arc::new(lock.clone()), Arc::clone);
-        lock.short_value = value;
         let encoded: Arc<[u8]> = key.encoded().into();
         let new_entry = || InFlightEntry { raw_key: key.raw().clone(), locks: SmallVec::new() };
         locks.entry(Arc::clone(&encoded)).or_insert_with(new_entry).locks.push(Arc::clone(&visible));
@@ -186,6 +252,10 @@ impl InFlightLocks {
 
     /// Removes all locks of this set and wakes waiting readers.
     pub fn clear(&mut self) {
+        if let Some(batch) = self.batch.take() {
+            self.manager.change_batches(|batches| batches.retain(|other| !Arc::ptr_eq(other, &batch)));
+            self.manager.0.shards.iter().for_each(|shard| shard.released.notify_waiters());
+        }
         for (key, lock) in self.locks.drain(..) {
             let shard = self.manager.shard(&key);
             let mut locks = shard.locks.lock();
@@ -244,6 +314,40 @@ mod tests {
         assert!(manager.blocking_lock_in_range(b"", b"a", Timestamp(51), &[]).is_none());
         drop(in_flight);
         assert!(manager.blocking_lock(&key, Timestamp(51), &[]).is_none());
+    }
+
+    #[tokio::test]
+    async fn every_lock_of_a_large_request_blocks_readers() {
+        let manager = ConcurrencyManager::default();
+        let key = |number: u32| Key::from_raw(&Bytes::from(format!("{number:04}")));
+        let mut in_flight = manager.in_flight();
+        // The last key is out of order.
+        for number in (1..=400).map(|half| half * 2).chain([501]) {
+            manager.update_max_ts(Timestamp(u64::from(number / 100 * 100)));
+            in_flight.add(&key(number), &mut lock(if number == 600 { 5 } else { 10 }));
+        }
+        for number in 0..810 {
+            let is_locked = number == 501 || (number % 2 == 0 && (2..=800).contains(&number));
+            let blocking = manager.blocking_lock(&key(number), Timestamp(1000), &[]);
+            assert_eq!(blocking.map(|info| info.key), is_locked.then(|| key(number).raw().clone()));
+        }
+        let first = |start, end, read_ts| {
+            let found =
+                manager.blocking_lock_in_range(key(start).encoded(), key(end).encoded(), read_ts, &[]);
+            found.map(|(key, _)| key)
+        };
+        assert_eq!(first(499, 900, Timestamp(1000)), Some(key(500)));
+        assert_eq!(first(501, 900, Timestamp(1000)), Some(key(501)));
+        assert_eq!(first(503, 504, Timestamp(1000)), None);
+        assert_eq!(first(700, 900, Timestamp(700)), None, "these keys commit after the read");
+        assert_eq!(manager.smallest_in_flight(|lock| lock.start_ts), Some(Timestamp(5)));
+
+        let batched = key(700);
+        let mut waiting = Box::pin(manager.wait_released(&batched, Timestamp(1000), &[]));
+        assert!((&mut waiting).now_or_never().is_none());
+        in_flight.clear();
+        waiting.now_or_never().unwrap();
+        assert_eq!(first(0, 900, Timestamp(1000)), None);
     }
 
     #[tokio::test]

@@ -3,6 +3,7 @@
 
 pub mod concurrency;
 pub mod deadlock;
+mod in_flight_batch;
 pub mod latch;
 pub mod lock_wait;
 pub mod memory_locks;

@@ -286,3 +286,29 @@ async fn dependent_keys_are_checked_unless_the_first_attempt_commits_in_one_phas
         assert_eq!(result.is_err_and(|error| error.conflict.is_some()), conflicts, "{written}");
     }
 }
+
+/// A large request skips the lookups in empty ranges, but must meet each lock and version between its keys.
+#[tokio::test]
+async fn large_prewrite_finds_every_conflict() {
+    let key = |number: usize| format!("key {number:04}");
+    let inserts = |ts| prewrite_request(ts, (0..300).map(|n| mutation(Op::Insert, &key(n), "new")).collect());
+    for (position, tombstones) in
+        [0, 15, 16, 17, 48, 200, 299].into_iter().flat_map(|at| [(at, 0), (at, 200)])
+    {
+        let s = TxnHarness::new();
+        if tombstones > 0 {
+            // These keys leave more deleted locks than a seek may step through.
+            s.write(1, 2, (0..tombstones).map(|n| put(&format!("{}+{n}", key(20)), "old")).collect()).await;
+        }
+        s.prewrite(prewrite_request(10, vec![put(&key(position), "old")])).await.unwrap();
+        let locked = s.prewrite(inserts(20)).await.unwrap_err().locked;
+        assert_eq!(locked.map(|lock| lock.key), Some(b(&key(position))));
+        s.commit(10, 30, &[&key(position)]).await.unwrap();
+        let conflict = s.prewrite(inserts(25)).await.unwrap_err().conflict;
+        assert_eq!(conflict.map(|conflict| conflict.key), Some(b(&key(position))));
+        let duplicate = s.prewrite(inserts(40)).await.unwrap_err().already_exist;
+        assert_eq!(duplicate.map(|duplicate| duplicate.key), Some(b(&key(position))));
+        s.write(50, 60, vec![mutation(Op::Del, &key(position), "")]).await;
+        s.prewrite(inserts(70)).await.unwrap();
+    }
+}
