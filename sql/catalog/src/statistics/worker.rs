@@ -13,7 +13,7 @@ use super::build::{self, HistogramRequests};
 use super::cache::Statistics;
 use super::sample;
 use super::store::{self, StoredStats, TableCounts};
-use crate::model::{ColumnId, TableId, TableInfo, TableKind};
+use crate::model::{ColumnId, TableAccess, TableId, TableInfo, TableKind};
 use crate::service::Catalog;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
@@ -234,7 +234,8 @@ impl StatsWorker {
     fn is_due(&self, table: &TableInfo, counts: TableCounts, settings: AutoAnalyze) -> bool {
         let stats = self.statistics.table_stats(table);
         let rows = stats.analyzed_rows.max(counts.rows as f64);
-        if rows < settings.rows_min as f64 {
+        // A dump is loaded under LOCK TABLES … WRITE, and statistics of a part of it would soon be outdated.
+        if rows < settings.rows_min as f64 || table.access(None) == TableAccess::None {
             return false;
         }
         let has_new_index = table
