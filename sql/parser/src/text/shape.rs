@@ -161,12 +161,19 @@ impl Shape {
         is_integer.then(|| text.iter().fold(0, |number, digit| number * 10 + i64::from(digit - b'0')))
     }
 
+    /// Returns one literal of an argument if it consists of digits and a decimal point.
+    pub fn decimal<'t>(&self, sql: &'t [u8], argument: usize, element: usize) -> Option<&'t str> {
+        let text = self.literal_text(sql, argument, element);
+        let is_decimal = text.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'.')) && text.contains(&b'.');
+        is_decimal.then(|| std::str::from_utf8(text).ok())?
+    }
+
     /// Returns the contents of one literal of an argument if it is in single quotes and has only ASCII characters, none
     /// of them escaped.
     pub fn ascii_string<'t>(&self, sql: &'t [u8], argument: usize, element: usize) -> Option<&'t str> {
         let contents = self.literal_text(sql, argument, element).strip_prefix(b"'")?.strip_suffix(b"'")?;
         let is_plain = contents.is_ascii() && memchr::memchr2(b'\'', b'\\', contents).is_none();
-        std::str::from_utf8(contents).ok().filter(|_| is_plain)
+        is_plain.then(|| std::str::from_utf8(contents).ok())?
     }
 
     /// Parses one literal of an argument, with its sign.

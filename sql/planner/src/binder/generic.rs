@@ -27,7 +27,7 @@ use rutile_expr::types::{Datum, FieldType, MysqlType};
 use rutile_expr::vector::distance::is_distance;
 use rutile_expr::{EvalContext, Expr, Volatility, registry};
 
-use super::plain_literals::PlainLiterals;
+use super::plain_literals::{self, PlainLiterals};
 use super::scope::{Clause, ScopeChain};
 use super::titles::{self, Title};
 use super::{BindContext, Binder, ExprScope, is_aggregate, params};
@@ -469,7 +469,16 @@ impl Substitution {
                         values.push(value.clone());
                         continue;
                     }
-                    let expr = text.instantiate(&template.values[index], row * template.literal_count);
+                    let (value, skipped) = (&template.values[index], row * template.literal_count);
+                    let plain = position(value).and_then(|LiteralPosition { element, .. }| {
+                        let element = skipped + usize::from(element);
+                        plain_literals::bind(text, template.argument, element, &ctx.statement.eval)
+                    });
+                    if let Some(literal) = plain {
+                        values.push(InsertValue::Expr(literal));
+                        continue;
+                    }
+                    let expr = text.instantiate(value, skipped);
                     let expr = expr.ok_or_else(|| Error::internal("a row does not match its template"))?;
                     values.push(InsertValue::Expr(binder.bind_expr(&expr, &mut names)?));
                 }

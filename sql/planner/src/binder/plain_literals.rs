@@ -3,10 +3,12 @@
 //!
 //! An integer or an ASCII string needs no conversion if it is assigned, or compared with a column of its own kind.
 
+use rutile_expr::checkpoint::checkpoint;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Collation, Datum, MysqlType};
 use rutile_expr::{EvalContext, Expr};
 
+use super::generic::ShapedText;
 use rutile_parser::ast;
 use rutile_parser::text::shape::{Shape, list_capacity};
 
@@ -59,6 +61,24 @@ impl PlainLiterals {
             }
         }
         Some(())
+    }
+}
+
+/// Binds one literal of an argument without parsing it, if it is an unsigned number or an ASCII string.
+pub(super) fn bind(
+    text: ShapedText<'_>,
+    argument: usize,
+    element: usize,
+    eval: &EvalContext,
+) -> Option<Expr> {
+    checkpoint(1);
+    let ShapedText { shape, text } = text;
+    if let Some(string) = shape.ascii_string(text, argument, element) {
+        return Some(Expr::string(string, eval.connection_collation));
+    }
+    match shape.integer(text, argument, element) {
+        Some(number) => Some(Expr::int(number)),
+        None => Expr::number(shape.decimal(text, argument, element)?).ok(),
     }
 }
 

@@ -218,7 +218,10 @@ impl<'a> Inserter<'a> {
                 row[*offset] = self.initial_value(*offset)?;
                 continue;
             };
-            let value = self.exec.eval_row(self.eval, expr, &row).await?;
+            let value = match expr {
+                Expr::Literal { value, .. } => value.clone(),
+                _ => self.exec.eval_row(self.eval, expr, &row).await?,
+            };
             row[*offset] = self.convert_value(value, expr.field_type(), slot, single)?;
         }
         self.compute_defaults(&mut row, &deferred, single)?;
