@@ -43,6 +43,9 @@ pub(super) struct Inner {
     flushes: (AtomicU64, Mutex<()>),
     failure: Mutex<Option<Error>>,
     on_failure: Mutex<Option<Box<dyn Fn(&Error) + Send>>>,
+    /// See [`Engine::stall_disk_reads`].
+    #[cfg(test)]
+    pub(super) disk_gate: Mutex<()>,
     /// Token that is dropped after the database has closed, because fields drop in declaration order.
     pub(super) open: Arc<()>,
 }
@@ -114,9 +117,17 @@ impl Engine {
             flushes: (AtomicU64::new(0), Mutex::new(())),
             failure: Mutex::new(None),
             on_failure: Mutex::new(None),
+            #[cfg(test)]
+            disk_gate: Mutex::new(()),
             open: Arc::new(()),
         };
         Ok(Self { inner: Arc::new(inner) })
+    }
+
+    /// Simulates a slow disk: the reads that were detected to miss the block cache wait until the guard is dropped.
+    #[cfg(test)]
+    pub(crate) fn stall_disk_reads(&self) -> parking_lot::MutexGuard<'_, ()> {
+        self.inner.disk_gate.lock()
     }
 
     /// Returns a weak handle that does not keep the files open.

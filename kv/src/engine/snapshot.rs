@@ -5,10 +5,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rocksdb::{DB, DBRawIteratorWithThreadMode, ErrorKind, ReadOptions, SnapshotWithThreadMode};
+use rocksdb::{DB, DBRawIteratorWithThreadMode, ErrorKind, ReadOptions, ReadTier, SnapshotWithThreadMode};
 
 use super::rocks::Inner;
-use super::{Cf, Engine, Error, Result};
+use super::{Cf, Engine, Error, Result, blocking_reads};
+
+type RawIterator = DBRawIteratorWithThreadMode<'static, DB>;
 
 /// Options of an iterator.
 #[derive(Clone, Debug, Default)]
@@ -58,7 +60,12 @@ impl EngineSnapshot {
     /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {
         let handle = self.inner.handle(cf);
-        match self.snapshot.get_pinned_cf(handle, key) {
+        let read = |is_cache_only| self.snapshot.get_pinned_cf_opt(handle, key, read_options(is_cache_only));
+        let value = match read(blocking_reads::is_detecting()) {
+            Err(e) if e.kind() == ErrorKind::Incomplete => self.inner.read_from_disk(|| read(false)),
+            value => value,
+        };
+        match value {
             Ok(value) => Ok(value.map(|v| Bytes::copy_from_slice(&v))),
             Err(e) => Err(self.inner.read_failed(e)),
         }
@@ -85,7 +92,15 @@ impl EngineSnapshot {
 
     /// Creates an iterator, which keeps this snapshot alive.
     pub fn iter(self: &Arc<Self>, cf: Cf, options: IterOptions) -> EngineIterator {
-        let mut read_options = ReadOptions::default();
+        let cache_only = blocking_reads::is_detecting()
+            .then(|| Box::new(CacheOnly { cf, options: options.clone(), previous_key: Vec::new() }));
+        let raw = self.raw_iter(cf, options, cache_only.is_some());
+        EngineIterator { pair: None, raw, cache_only, snapshot: Arc::clone(self) }
+    }
+
+    /// Creates the iterator of an [`EngineIterator`] that holds this snapshot.
+    fn raw_iter(&self, cf: Cf, options: IterOptions, is_cache_only: bool) -> RawIterator {
+        let mut read_options = read_options(is_cache_only);
         if !options.lower.is_empty() {
             read_options.set_iterate_lower_bound(options.lower);
         }
@@ -98,13 +113,25 @@ impl EngineSnapshot {
         let raw = self.snapshot.raw_iterator_cf_opt(self.inner.handle(cf), read_options);
         // SAFETY: the iterator borrows from the database behind `self.inner`; `EngineIterator` holds this
         // snapshot (and with it the database) and drops the raw iterator first.
-        let raw = unsafe {
-            std::mem::transmute::<DBRawIteratorWithThreadMode<'_, DB>, DBRawIteratorWithThreadMode<'static, DB>>(
-                raw,
-            )
-        };
-        EngineIterator { pair: None, raw, snapshot: Arc::clone(self) }
+        unsafe { std::mem::transmute::<DBRawIteratorWithThreadMode<'_, DB>, RawIterator>(raw) }
     }
+}
+
+/// Returns the options of a read. One that `is_cache_only` fails as incomplete instead of reading from the disk.
+fn read_options(is_cache_only: bool) -> ReadOptions {
+    let mut options = ReadOptions::default();
+    if is_cache_only {
+        options.set_read_tier(ReadTier::BlockCache);
+    }
+    options
+}
+
+/// What is needed to replace an iterator that cannot read from the disk by one that can.
+struct CacheOnly {
+    cf: Cf,
+    options: IterOptions,
+    /// The key before the last step.
+    previous_key: Vec<u8>,
 }
 
 /// A cursor over one column family of an [`EngineSnapshot`]. It is invalid until the first seek.
@@ -113,7 +140,9 @@ pub struct EngineIterator {
     /// RocksDB.
     pair: Option<(&'static [u8], &'static [u8])>,
     // Fields drop in order, so the iterator is dropped before the snapshot it reads.
-    raw: DBRawIteratorWithThreadMode<'static, DB>,
+    raw: RawIterator,
+    /// Set until the first cache miss if the iterator was created within [`blocking_reads::detect`].
+    cache_only: Option<Box<CacheOnly>>,
     snapshot: Arc<EngineSnapshot>,
 }
 
@@ -124,8 +153,7 @@ impl EngineIterator {
     ///
     /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn seek(&mut self, key: &[u8]) -> Result<bool> {
-        self.raw.seek(key);
-        self.load_current()
+        self.seek_with(|raw| raw.seek(key))
     }
 
     /// Seeks to the last key at or before `key`. Returns whether there is one.
@@ -134,8 +162,7 @@ impl EngineIterator {
     ///
     /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn seek_for_prev(&mut self, key: &[u8]) -> Result<bool> {
-        self.raw.seek_for_prev(key);
-        self.load_current()
+        self.seek_with(|raw| raw.seek_for_prev(key))
     }
 
     /// Seeks to the first key within the bounds. Returns whether there is one.
@@ -144,8 +171,7 @@ impl EngineIterator {
     ///
     /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn seek_to_first(&mut self) -> Result<bool> {
-        self.raw.seek_to_first();
-        self.load_current()
+        self.seek_with(RawIterator::seek_to_first)
     }
 
     /// Seeks to the last key within the bounds. Returns whether there is one.
@@ -154,8 +180,7 @@ impl EngineIterator {
     ///
     /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn seek_to_last(&mut self) -> Result<bool> {
-        self.raw.seek_to_last();
-        self.load_current()
+        self.seek_with(RawIterator::seek_to_last)
     }
 
     /// Moves to the next key and returns whether there is one. The cursor must be valid.
@@ -164,8 +189,7 @@ impl EngineIterator {
     ///
     /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn next(&mut self) -> Result<bool> {
-        self.raw.next();
-        self.load_current()
+        self.step_with(RawIterator::next, |raw, key| raw.seek(key))
     }
 
     /// Moves to the previous key and returns whether there is one. The cursor must be valid.
@@ -174,8 +198,7 @@ impl EngineIterator {
     ///
     /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn prev(&mut self) -> Result<bool> {
-        self.raw.prev();
-        self.load_current()
+        self.step_with(RawIterator::prev, |raw, key| raw.seek_for_prev(key))
     }
 
     /// Returns whether the cursor is on a key.
@@ -196,19 +219,55 @@ impl EngineIterator {
         self.pair.unwrap_or_default().1
     }
 
-    fn load_current(&mut self) -> Result<bool> {
+    fn seek_with(&mut self, seek: impl Fn(&mut RawIterator)) -> Result<bool> {
+        seek(&mut self.raw);
+        Ok(self.load_current() || self.recover(&|raw, _| seek(raw))?)
+    }
+
+    /// Moves by one key. `seek` finds the first key from a given one in the direction of `step`.
+    fn step_with(
+        &mut self,
+        step: impl Fn(&mut RawIterator),
+        seek: impl Fn(&mut RawIterator, &[u8]),
+    ) -> Result<bool> {
+        if let (Some(cache_only), Some((key, _))) = (&mut self.cache_only, self.pair) {
+            key.clone_into(&mut cache_only.previous_key);
+        }
+        step(&mut self.raw);
+        let repeat = |raw: &mut RawIterator, previous_key: &[u8]| {
+            seek(raw, previous_key);
+            // Garbage collection may have removed the key in the meantime.
+            if raw.key() == Some(previous_key) {
+                step(raw);
+            }
+        };
+        Ok(self.load_current() || self.recover(&repeat)?)
+    }
+
+    /// Handles a move that found no key. After a cache miss, `repeat` makes the move again on a new iterator, given the
+    /// key before the last step. Returns whether the cursor is on a key.
+    fn recover(&mut self, repeat: &dyn Fn(&mut RawIterator, &[u8])) -> Result<bool> {
+        let Err(error) = self.raw.status() else { return Ok(false) };
+        let Some(cache_only) = self.cache_only.take().filter(|_| error.kind() == ErrorKind::Incomplete)
+        else {
+            return Err(self.snapshot.inner.read_failed(error));
+        };
+        let CacheOnly { cf, options, previous_key } = *cache_only;
+        self.snapshot.inner.read_from_disk(|| {
+            self.raw = self.snapshot.raw_iter(cf, options, false);
+            repeat(&mut self.raw, &previous_key);
+        });
+        Ok(self.load_current() || self.recover(repeat)?)
+    }
+
+    /// Caches the current key and value, and returns whether there are any.
+    fn load_current(&mut self) -> bool {
         // SAFETY: the slices belong to RocksDB and stay valid until `raw` moves. Every method that moves it
         // borrows `self` mutably and calls this function before the slices are read again, and they are only
         // lent out for the lifetime of a borrow of `self`.
         let extend_lifetime = |bytes: &[u8]| unsafe { &*std::ptr::from_ref(bytes) };
         self.pair = self.raw.item().map(|(key, value)| (extend_lifetime(key), extend_lifetime(value)));
-        if self.pair.is_some() {
-            return Ok(true);
-        }
-        match self.raw.status() {
-            Ok(()) => Ok(false),
-            Err(e) => Err(self.snapshot.inner.read_failed(e)),
-        }
+        self.pair.is_some()
     }
 }
 
@@ -218,8 +277,17 @@ impl std::fmt::Debug for EngineSnapshot {
     }
 }
 
-// A RocksDB error poisons the engine, which records its first failure and stops the store.
 impl Inner {
+    /// Repeats a read that missed the block cache.
+    fn read_from_disk<T>(&self, read: impl FnOnce() -> T) -> T {
+        blocking_reads::block(|| {
+            #[cfg(test)]
+            drop(self.disk_gate.lock());
+            read()
+        })
+    }
+
+    /// Poisons the engine, which records its first failure and stops the store.
     pub(super) fn read_failed(&self, e: rocksdb::Error) -> Error {
         let error = Error::from(e);
         self.poison(&error);

@@ -2,15 +2,20 @@
 //! completes.
 //!
 //! Each request is first polled inline, so lease reads complete without a task. A request that must wait (for
-//! replication, locks or an election) continues in its own task and does not delay the others. So does a large
-//! request, and every request for a while after an inline poll has blocked, as a read from a cold disk does.
+//! replication, locks or an election) continues in its own task and does not delay the others. If a request is
+//! large, or is about to [read from the disk](blocking_reads), it keeps the thread, and a new task takes over the stream.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::future::poll_fn;
+use std::iter::Zip;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use std::vec::IntoIter;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
+use parking_lot::Mutex;
 use prost::Message as _;
+use rutile_proto::tikvpb::batch_commands_request::Request;
 use rutile_proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
 use rutile_proto::tikvpb::batch_commands_response::Response;
 use rutile_proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
@@ -21,18 +26,14 @@ use tonic::{Status, Streaming};
 use super::client_service::ClientService;
 use super::grpc::check_cluster;
 use super::service::Service;
+use crate::engine::blocking_reads::{self, BlockHook};
 
 /// Maximum number of responses per message.
 const RESPONSES_PER_MESSAGE_MAX: usize = 128;
 /// Maximum number of in-flight requests per stream. Reading pauses at this limit.
 const IN_PROGRESS_MAX: usize = 4096;
-/// Larger requests are never polled inline.
-const INLINE_BYTES_MAX: usize = 16 << 10;
-/// Time after which an inline poll counts as having blocked.
-const INLINE_TIME_MAX: Duration = Duration::from_micros(500);
-/// No request is polled inline for this many times as long as one has blocked. That bounds the share of the time in
-/// which the stream is blocked.
-const INLINE_PAUSE_FACTOR: u32 = 10;
+/// Larger requests take so much CPU time that they count as blocking.
+const SMALL_REQUEST_BYTES_MAX: usize = 16 << 10;
 
 type CompletedRequest = Result<(u64, Response), Status>;
 
@@ -43,7 +44,9 @@ pub fn serve(
     requests: Streaming<BatchCommandsRequest>,
 ) -> impl Stream<Item = Result<BatchCommandsResponse, Status>> + Send {
     let (responses, mut finished) = mpsc::channel(1024);
-    tokio::spawn(read_requests(service, is_client, requests, responses));
+    let received = Vec::new().into_iter().zip(Vec::new());
+    let in_progress = Arc::new(Semaphore::new(IN_PROGRESS_MAX));
+    Box::new(Reader { service, is_client, requests, received, responses, in_progress }).spawn();
     async_stream::stream! {
         let mut batch: Vec<CompletedRequest> = Vec::with_capacity(RESPONSES_PER_MESSAGE_MAX);
         while finished.recv_many(&mut batch, RESPONSES_PER_MESSAGE_MAX).await > 0 {
@@ -69,45 +72,87 @@ pub fn serve(
     }
 }
 
-async fn read_requests(
+/// The receiving side of a stream.
+struct Reader {
     service: Service,
     is_client: bool,
-    mut requests: Streaming<BatchCommandsRequest>,
+    requests: Streaming<BatchCommandsRequest>,
+    /// The remaining requests of the last message, with their IDs.
+    received: Zip<IntoIter<u64>, IntoIter<Request>>,
     responses: mpsc::Sender<CompletedRequest>,
-) {
-    let in_progress = Arc::new(Semaphore::new(IN_PROGRESS_MAX));
-    let mut inline_from = Instant::now();
-    while let Ok(Some(batch)) = requests.message().await {
-        for (id, request) in batch.request_ids.into_iter().zip(batch.requests) {
-            let started = Instant::now();
-            let is_inline = started >= inline_from && request.encoded_len() <= INLINE_BYTES_MAX;
-            let mut work = match start(&service, is_client, request.cmd) {
+    in_progress: Arc<Semaphore>,
+}
+
+impl Reader {
+    /// Serves the remaining requests in a new task.
+    fn spawn(self: Box<Self>) {
+        tokio::spawn(self.run());
+    }
+
+    async fn next_request(&mut self) -> Option<(u64, Request)> {
+        loop {
+            if let Some(request) = self.received.next() {
+                return Some(request);
+            }
+            let message = self.requests.message().await.ok()??;
+            self.received = message.request_ids.into_iter().zip(message.requests);
+        }
+    }
+
+    /// Serves requests until the stream ends, or until one of them blocks and another task has taken over.
+    async fn run(mut self: Box<Self>) {
+        let (responses, in_progress) = (self.responses.clone(), Arc::clone(&self.in_progress));
+        // Holds the reader during an inline poll.
+        let idle = Arc::new(Mutex::new(None::<Box<Reader>>));
+        let hand_over: BlockHook = Arc::new({
+            let idle = Arc::clone(&idle);
+            move || idle.lock().take().into_iter().for_each(Reader::spawn)
+        });
+        while let Some((id, request)) = self.next_request().await {
+            let Ok(permit) = Arc::clone(&in_progress).acquire_owned().await else { return };
+            let is_large = request.encoded_len() > SMALL_REQUEST_BYTES_MAX;
+            let mut work = match start(&self.service, self.is_client, request.cmd) {
                 Ok(work) => work,
                 Err(status) => {
                     let _ = responses.send(Err(status)).await;
                     return;
                 }
             };
-            let response = is_inline.then(|| (&mut work).now_or_never()).flatten();
-            let elapsed = started.elapsed();
-            if is_inline && elapsed > INLINE_TIME_MAX {
-                inline_from = started + elapsed * INLINE_PAUSE_FACTOR;
-            }
-            if let Some(cmd) = response {
-                if responses.send(Ok((id, Response { cmd }))).await.is_err() {
-                    return;
-                }
-                continue;
-            }
-            let Ok(permit) = in_progress.clone().acquire_owned().await else { return };
-            let responses = responses.clone();
-            tokio::spawn(async move {
-                let cmd = work.await;
-                drop(permit);
-                let _ = responses.send(Ok((id, Response { cmd }))).await;
+            *idle.lock() = Some(self);
+            let response = blocking_reads::detect(&hand_over, || {
+                let mut poll = || (&mut work).now_or_never();
+                if is_large { blocking_reads::block(poll) } else { poll() }
             });
+            let reader = idle.lock().take();
+            match response {
+                Some(cmd) => {
+                    if responses.send(Ok((id, Response { cmd }))).await.is_err() {
+                        return;
+                    }
+                }
+                None => {
+                    let responses = responses.clone();
+                    tokio::spawn(async move {
+                        let cmd = finish(work, is_large).await;
+                        drop(permit);
+                        let _ = responses.send(Ok((id, Response { cmd }))).await;
+                    });
+                }
+            }
+            let Some(reader) = reader else { return };
+            self = reader;
         }
     }
+}
+
+/// Completes a request that had to wait, without blocking the other tasks of its worker thread.
+async fn finish(mut work: ResponseFuture, is_large: bool) -> Option<ResponseCmd> {
+    static NO_HAND_OVER: LazyLock<BlockHook> = LazyLock::new(|| Arc::new(|| ()));
+    poll_fn(|cx| {
+        let mut poll = || work.poll_unpin(cx);
+        blocking_reads::detect(&NO_HAND_OVER, || if is_large { blocking_reads::block(poll) } else { poll() })
+    })
+    .await
 }
 
 type ResponseFuture = BoxFuture<'static, Option<ResponseCmd>>;

@@ -22,6 +22,7 @@ use tonic::{Code, Status, Streaming};
 use super::grpc::{GrpcService, RaftReceiver};
 use super::health::HealthService;
 use super::service::Service;
+use crate::engine::Cf;
 use crate::txn::test_kv::{TestClock, TestKv};
 
 const CLUSTER_ID: u64 = 7;
@@ -44,7 +45,11 @@ impl RaftReceiver for NoRaft {
 }
 
 async fn serve() -> (Channel, HealthService) {
-    let service = Service::with_timestamps(TestKv::new(), Arc::new(TestClock::default()), CLUSTER_ID);
+    serve_region(TestKv::new()).await
+}
+
+async fn serve_region(kv: Arc<TestKv>) -> (Channel, HealthService) {
+    let service = Service::with_timestamps(kv, Arc::new(TestClock::default()), CLUSTER_ID);
     let health = HealthService::default();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
@@ -165,4 +170,71 @@ async fn batch_responses_are_sent_as_requests_complete() {
     assert_eq!(raw_get.value, b("v"));
     let Some(ResponseCmd::Empty(empty)) = &seen[&7].cmd else { panic!("unexpected response type") };
     assert_eq!(empty.test_id, 1);
+}
+
+/// Sends `slow` on a stream to a store with one worker thread, while `gate` keeps it from completing. Checks that the
+/// requests after it are answered, and returns its response.
+fn answer_others_first<Gate>(kv: &Arc<TestKv>, slow: RequestCmd, gate: impl FnOnce() -> Gate) -> ResponseCmd {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let (requests, stream) = tokio::sync::mpsc::channel(4);
+    let (answered, answers) = std::sync::mpsc::sync_channel(4);
+    let kv = Arc::clone(kv);
+    runtime.spawn(async move {
+        let mut store = TikvClient::new(serve_region(kv).await.0);
+        let mut responses = store.batch_commands(ReceiverStream::new(stream)).await.unwrap().into_inner();
+        while let Ok(Some(message)) = responses.message().await {
+            message
+                .request_ids
+                .into_iter()
+                .zip(message.responses)
+                .for_each(|answer| _ = answered.send(answer));
+        }
+    });
+    let send = |request_ids: Vec<u64>, cmds: Vec<RequestCmd>| {
+        let cmds = cmds.into_iter().map(|cmd| BatchRequest { cmd: Some(cmd) }).collect();
+        requests
+            .try_send(BatchCommandsRequest { requests: cmds, request_ids, ..Default::default() })
+            .unwrap();
+    };
+    let answer = || answers.recv_timeout(Duration::from_secs(60)).expect("the stream is blocked");
+    let fast = || RequestCmd::Empty(Box::default());
+    let gate = gate();
+    send(vec![1, 2], vec![slow, fast()]);
+    assert_eq!(answer().0, 2);
+    send(vec![3], vec![fast()]);
+    assert_eq!(answer().0, 3);
+    drop(gate);
+    let (id, response) = answer();
+    assert_eq!(id, 1);
+    response.cmd.unwrap()
+}
+
+#[test]
+fn cold_read_does_not_delay_its_stream() {
+    let kv = TestKv::new();
+    let service = Service::with_timestamps(kv.clone(), Arc::new(TestClock::default()), CLUSTER_ID);
+    let put = RawPutRequest { key: b("k"), value: b("v"), ..Default::default() };
+    tokio::runtime::Runtime::new().unwrap().block_on(service.raw_put(put));
+    kv.engine.flush().unwrap();
+    let get = RequestCmd::RawGet(Box::new(RawGetRequest { key: b("k"), ..Default::default() }));
+    let response = answer_others_first(&kv, get, || kv.engine.stall_disk_reads());
+    assert!(matches!(&response, ResponseCmd::RawGet(found) if found.value == b("v")), "{response:?}");
+}
+
+#[test]
+fn large_prewrite_does_not_delay_its_stream() {
+    let kv = TestKv::new();
+    let put =
+        |n: u32| Mutation { key: b(&format!("k{n}")), value: b(&"v".repeat(100)), ..Default::default() };
+    let prewrite = PrewriteRequest {
+        mutations: (0..1000).map(put).collect(),
+        primary_lock: b("k0"),
+        start_version: 10,
+        lock_ttl: 1000,
+        ..Default::default()
+    };
+    let response =
+        answer_others_first(&kv, RequestCmd::Prewrite(Box::new(prewrite)), || kv.snapshot_gate.lock());
+    assert!(matches!(&response, ResponseCmd::Prewrite(done) if done.errors.is_empty()), "{response:?}");
+    assert_eq!(kv.count(Cf::Lock), 1000);
 }

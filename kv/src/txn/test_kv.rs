@@ -41,6 +41,8 @@ pub struct TestKv {
     pub drops_notifications: AtomicBool,
     /// A cache to fill between a write's announcement and its visibility.
     pub cache_to_fill: Mutex<Option<Arc<VersionCache>>>,
+    /// While this is locked, taking a snapshot blocks the thread, which simulates a request that computes for long.
+    pub snapshot_gate: Mutex<()>,
     /// The writes of `write_after`, which wait for [`TestKv::finish_next`].
     queued: Mutex<VecDeque<(WriteData, Vec<FailureFlag>, WriteCallback)>>,
     _dir: tempfile::TempDir,
@@ -81,6 +83,7 @@ impl TestKv {
             cache_to_fill: Mutex::default(),
             changes: Arc::default(),
             skip_change_tracking: AtomicBool::new(false),
+            snapshot_gate: Mutex::default(),
             queued: Mutex::default(),
             _dir: dir,
         })
@@ -226,6 +229,7 @@ pub fn test_scheduler() -> (Scheduler, Arc<TestKv>) {
 #[async_trait]
 impl RaftKv for TestKv {
     fn try_snapshot(&self, _: &kvrpcpb::Context) -> Option<RegionResult<RegionSnapshot>> {
+        drop(self.snapshot_gate.lock());
         let region = self.region.lock().clone();
         let term = self.term.load(Ordering::SeqCst);
         let snapshot = RegionSnapshot::new(Arc::new(self.engine.snapshot()), region, term);
