@@ -215,3 +215,43 @@ fn clear_data(engine: &Engine, region: &metapb::Region) -> Result<()> {
     let (start, end) = data_range(region);
     engine.clear_range(&start, &end)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use rutile_proto::ids::RegionId;
+
+    use super::*;
+    use crate::config::EngineConfig;
+    use crate::engine::GcRule;
+
+    #[test]
+    fn consistency_checks_do_not_delay_snapshots() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(dir.path(), &EngineConfig::default()).unwrap();
+        // The check of region 2 cannot finish until its result is received, which simulates a long scan.
+        let ((to_checked, checked), (to_restored, restored)) = (bounded(0), bounded(1));
+        let (tasks, rx) = bounded(11 * QUEUED_CHECKSUMS_MAX);
+        let region = Arc::new(metapb::Region { id: 2, ..Default::default() });
+        for index in 0..10 * QUEUED_CHECKSUMS_MAX as u64 {
+            let (region, snapshot) = (Arc::clone(&region), Arc::new(engine.snapshot()));
+            tasks
+                .send(RegionTask::Hash(HashTask { region, index, snapshot, gc_rule: GcRule::default() }))
+                .unwrap();
+        }
+        let (region_id, from) = (RegionId(1), metapb::Peer::default());
+        tasks.send(RegionTask::FlushForSnapshot { region_id, from, message: Box::default() }).unwrap();
+        let worker =
+            RegionWorker { engine, rx, stores: vec![to_checked, to_restored], rewrites_snapshots: false };
+        let worker = std::thread::spawn(|| worker.run());
+
+        let timeout = Duration::from_secs(60);
+        assert!(matches!(restored.recv_timeout(timeout), Ok(StoreMsg::FlushedForSnapshot { .. })));
+        assert!(matches!(checked.recv_timeout(timeout), Ok(StoreMsg::HashComputed { index: 0, .. })));
+        drop(tasks);
+        assert!(checked.iter().count() <= QUEUED_CHECKSUMS_MAX, "a backlog of checks is skipped");
+        worker.join().unwrap();
+    }
+}
