@@ -278,6 +278,10 @@ fn assign_year(
     let text = is_text(value, from).then(|| to_text(value, from));
     let number = match value {
         Datum::Time(v) => i64::from(v.year()),
+        // These are out of range before they lose their fraction.
+        Datum::Double(v) if !(0.0..=2155.0).contains(v) => -1,
+        Datum::Decimal(v) if v.is_negative() => -1,
+        Datum::Double(v) => *v as i64,
         other => exact_number(ctx, other, from, target, "integer")?.to_i64().0,
     };
     let is_number = |t: &str| t.starts_with(|c: char| c.is_ascii_digit());
@@ -303,6 +307,10 @@ fn assign_bit(
         Datum::Bytes(b) => bits_from_bytes(b),
         Datum::Int(v) => (*v as u64, true),
         Datum::UInt(v) => (*v, true),
+        Datum::Double(v) if v.abs() < i64::MAX as f64 => (*v as i64 as u64, true),
+        Datum::Decimal(v) if v.is_negative() => {
+            return ctx.bad_value(target.out_of_range()).map(|()| Datum::UInt(0));
+        }
         other => (convert::to_u64(ctx, other, from)?, true),
     };
     if !fits || number > max {
@@ -476,7 +484,8 @@ fn assign_duration(
 ) -> Result<Datum> {
     let incorrect = || target.incorrect_temporal("time", to_text(value, from));
     let fsp = target.field_type.fsp();
-    if is_text(value, from) {
+    // A hexadecimal literal is text here.
+    if value.as_bytes().is_some() {
         let text = to_text(value, from);
         if text.trim_start().is_empty() {
             return Ok(Datum::Duration(Duration::default()));
@@ -673,17 +682,27 @@ fn assign_enum(
     from: &FieldType,
     target: &AssignTarget<'_>,
 ) -> Result<Datum> {
-    // Copying an ENUM's error value is no new error.
-    let is_error_value = from.tp == MysqlType::Enum && matches!(value, Datum::UInt(0));
-    match if is_error_value { Some(0) } else { to_enum(value, from, target.field_type) } {
+    let to = target.field_type;
+    let value = match value {
+        Datum::Double(v) => &Datum::Int(*v as i64),
+        Datum::Decimal(v) if v.is_negative() => &Datum::Int(v.truncate(0).to_i64().0),
+        Datum::Decimal(v) => &Datum::UInt(v.truncate(0).to_u64().0),
+        other => other,
+    };
+    // Copying an ENUM's error value is no new error, and neither is naming its number in a string.
+    let is_copied_error = from.tp == MysqlType::Enum && matches!(value, Datum::UInt(0));
+    let named_error = || (to.tp == MysqlType::Enum && value.as_str() == Some("0")).then_some(0);
+    match if is_copied_error { Some(0) } else { to_enum(value, from, to).or_else(named_error) } {
         Some(number) => Ok(Datum::UInt(number)),
         None => {
             ctx.bad_value(target.truncated())?;
-            let member_bits = |word: &str| {
-                to_enum(&Datum::from(word), &FieldType::varchar(0, from.collation), target.field_type)
-            };
-            let valid_bits = match target.field_type.tp {
-                MysqlType::Set => {
+            let member_bits =
+                |word: &str| to_enum(&Datum::from(word), &FieldType::varchar(0, from.collation), to);
+            let all_bits = u64::MAX >> 64usize.saturating_sub(to.elems.as_deref().map_or(1, <[_]>::len));
+            let valid_bits = match (to.tp, value) {
+                (MysqlType::Set, Datum::Int(bits)) => *bits as u64 & all_bits,
+                (MysqlType::Set, Datum::UInt(bits)) if from.family() != Family::Enum => bits & all_bits,
+                (MysqlType::Set, _) => {
                     to_text(value, from).split(',').filter_map(member_bits).fold(0, |bits, b| bits | b)
                 }
                 _ => 0,
