@@ -8,6 +8,7 @@ mod vector;
 use rutile_expr::expr::resumable::is_conditional;
 use rutile_expr::func::single_use::with_operands;
 use rutile_expr::func::{control, spatial};
+use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, Time, geometry};
 use rutile_expr::{Call, Expr, SqlMode, Volatility, registry};
 
@@ -352,7 +353,15 @@ impl Binder<'_> {
     ) -> Result<Expr> {
         let value = self.bind_expr(expr, names)?;
         let (low, high) = (self.bind_expr(low, names)?, self.bind_expr(high, names)?);
-        let test = self.call("between", vec![value, low, high])?;
+        // An index of an ENUM or SET is not in the order of its text, so only an equality can use it.
+        let is_one_member = value.field_type().family() == Family::Enum
+            && matches!(low, Expr::Literal { .. })
+            && low.field_type().is_string()
+            && low == high;
+        let test = match is_one_member {
+            true => self.call("=", vec![value, low])?,
+            false => self.call("between", vec![value, low, high])?,
+        };
         self.negate_if(negated, test)
     }
 
