@@ -32,6 +32,8 @@ pub struct CachedPlan {
     substitution: Substitution,
     /// The arguments that the plan embeds, with their text.
     pinned: Vec<(usize, Box<[u8]>)>,
+    /// The arguments that had differed between executions when the plan was built.
+    varying: Vec<usize>,
     dependencies: Dependencies,
     /// The rules of the tables that the plan may modify, unless they depend on the execution.
     rules: Option<TableRules>,
@@ -42,11 +44,12 @@ pub struct CachedPlan {
 impl CachedPlan {
     /// Builds the plan to cache for the statement in `ctx`, which has `params` markers and was just planned as
     /// `specific`. That plan itself is cached, with all literals pinned, unless a generic plan is as good. May raise
-    /// warnings, which the caller must discard.
+    /// warnings, which the caller must discard. `older` are the cached plans of the same shape.
     pub(super) fn build(
         specific: &Arc<Plan>,
         shape: &Shape,
         params: usize,
+        older: &[Arc<CachedPlan>],
         settings: &Arc<SessionSettings>,
         ctx: &mut StatementContext,
     ) -> Option<CachedPlan> {
@@ -70,20 +73,16 @@ impl CachedPlan {
                 return None;
             }
         }
-        let statement = ctx.eval.interruptible(|| GenericStatement::parse(text, params)).ok()?;
-        let types = ctx.param_types();
-        let first = statement.record(BindContext { statement: ctx, param_types: &types }).ok()?;
-        let mut generic = None;
-        if !first.substitution.is_empty() {
-            ctx.params_mut().extend_from_slice(&first.values);
-            ctx.eval.state.replace_execution_dependent(false);
-            let warnings = ctx.eval.warnings.count();
-            let planned = statement.plan(BindContext { statement: ctx, param_types: &types }).ok();
-            let is_valid = is_reusable(ctx) && ctx.eval.warnings.count() == warnings;
-            ctx.params_mut().truncate(types.len());
-            generic = planned.filter(|(plan, second)| {
-                is_valid && second.values == first.values && is_equivalent(plan, specific)
-            });
+        let mut varying: Vec<usize> =
+            older.iter().flat_map(|plan| plan.varying_arguments(original)).collect();
+        varying.sort_unstable();
+        varying.dedup();
+        let mut statement = ctx.eval.interruptible(|| GenericStatement::parse(text, params)).ok()?;
+        statement.generalize(Some(&varying));
+        let (mut first, mut generic) = plan_generic(&statement, specific, ctx)?;
+        if generic.is_none() && first.is_generalized {
+            statement.generalize(None);
+            (first, generic) = plan_generic(&statement, specific, ctx)?;
         }
         let (plan, recording) = match generic {
             Some((plan, recording)) => {
@@ -95,7 +94,7 @@ impl CachedPlan {
             }
             None => return None,
         };
-        let Recording { substitution, values, is_pinned, lookups } = recording;
+        let Recording { substitution, values, is_pinned, lookups, .. } = recording;
         let pinned = (0..is_pinned.len()).filter(|argument| is_pinned[*argument]);
         let pinned: Vec<(usize, Box<[u8]>)> =
             pinned.map(|argument| (argument, original.argument(argument).into())).collect();
@@ -120,12 +119,20 @@ impl CachedPlan {
             bytes,
             substitution,
             pinned,
+            varying,
             dependencies,
             rules,
             point: PointRead::from_plan(&plan).map(Arc::new),
             is_used: AtomicBool::new(false),
             plan,
         })
+    }
+
+    /// Returns the arguments that are known to vary, including the pinned ones that differ in `text`.
+    fn varying_arguments<'a>(&'a self, text: ShapedText<'a>) -> impl Iterator<Item = usize> + 'a {
+        let changed =
+            self.pinned.iter().filter(move |(argument, pinned)| **pinned != *text.argument(*argument));
+        changed.map(|(argument, _)| *argument).chain(self.varying.iter().copied())
     }
 
     /// Checks everything but the values of the slots.
@@ -192,6 +199,29 @@ impl CachedPlan {
     pub(super) fn mark_used(&self) -> bool {
         !self.is_used.load(Ordering::Relaxed) && !self.is_used.swap(true, Ordering::Relaxed)
     }
+}
+
+/// Binds `statement` to find its slots, and returns that recording. Also returns the generic plan and its recording, if
+/// it is as good as the `specific` plan.
+fn plan_generic(
+    statement: &GenericStatement<'_>,
+    specific: &Plan,
+    ctx: &mut StatementContext,
+) -> Option<(Recording, Option<(Plan, Recording)>)> {
+    let types = ctx.param_types();
+    let first = statement.record(BindContext { statement: ctx, param_types: &types }).ok()?;
+    if first.substitution.is_empty() {
+        return Some((first, None));
+    }
+    ctx.params_mut().extend_from_slice(&first.values);
+    ctx.eval.state.replace_execution_dependent(false);
+    let warnings = ctx.eval.warnings.count();
+    let planned = statement.plan(BindContext { statement: ctx, param_types: &types }).ok();
+    let is_valid = is_reusable(ctx) && ctx.eval.warnings.count() == warnings;
+    ctx.params_mut().truncate(types.len());
+    let generic = planned
+        .filter(|(plan, second)| is_valid && second.values == first.values && is_equivalent(plan, specific));
+    Some((first, generic))
 }
 
 /// Returns whether the plan that was just built in `ctx` neither embeds a value of this execution nor holds on to

@@ -291,7 +291,8 @@ impl PlanCache {
             entry.change_credit(|credit| Some(credit + 1));
             return Ok((None, plan));
         }
-        let added = CachedPlan::build(&plan, shape, entry.params, settings, ctx);
+        let older = Arc::clone(&entry.plans.read());
+        let added = CachedPlan::build(&plan, shape, entry.params, &older, settings, ctx);
         ctx.eval.warnings.truncate(warnings);
         let added =
             added.filter(|added| added.bytes <= ENTRY_BYTES_MAX && ctx.statistics.generation() == generation);

@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | Literal | `'a'` | The kind of token |
 //! | IN list of literals | `1, -2, NULL` | The [capacity](list_capacity) |
+//! | IN list of rows of literals | `(1, 'a'), (2, 'b')` | The capacity, and the length of a row |
 //! | Rows of VALUES that differ only in literals | `(1, MD5('a')), (NULL, MD5('b'))` | One row, and whether there are more |
 //! | Comment | `/* trace=7 */` | Its position, unless it starts or ends the text |
 //!
@@ -25,7 +26,7 @@ use crate::options::ParseOptions;
 
 /// Maximum length of a key. It keeps the numbers of arguments and of literals in a row within 16 bits.
 const KEY_BYTES_MAX: usize = 32 << 10;
-/// Maximum length of an IN list.
+/// Maximum number of literals in an IN list.
 const LIST_LENGTH_MAX: usize = 8192;
 /// Starts the description of an argument in a key. It does not occur in UTF-8.
 const MARKER: u8 = 0xff;
@@ -62,6 +63,7 @@ pub struct Argument {
 pub enum ArgumentKind {
     Literal,
     List,
+    RowList { width: usize },
     Rows { count: usize },
     Comment,
 }
@@ -228,7 +230,10 @@ impl<'a> Scanner<'a> {
                 Tok::Param => return None,
                 _ if self.is("IN") => {
                     self.bump();
-                    self.try_argument(Self::list);
+                    self.try_argument(|scanner| match { scanner.lexer }.next_token().kind {
+                        Tok::LParen => scanner.row_list(),
+                        _ => scanner.list(),
+                    });
                 }
                 _ if expects_rows && (self.is("VALUES") || self.is("VALUE")) => {
                     // VALUE is not reserved, so it may be the name of a column.
@@ -398,16 +403,37 @@ impl<'a> Scanner<'a> {
 
     /// `(element, …)`
     fn list(&mut self) -> Option<ArgumentKind> {
+        let start = self.token.start;
+        let length = self.elements()?;
+        self.replace(start..self.previous_end, b'I', list_capacity(length).ilog2() as u8)?;
+        Some(ArgumentKind::List)
+    }
+
+    /// `((element, element, …), …)`, where all rows have the same length.
+    fn row_list(&mut self) -> Option<ArgumentKind> {
         let (start, mut length) = (self.token.start, 1);
+        self.eat(Tok::LParen)?;
+        let width = self.elements().filter(|width| *width > 1)?;
+        while self.eat(Tok::Comma).is_some() {
+            length += 1;
+            self.elements().filter(|count| *count == width && length * width < LIST_LENGTH_MAX)?;
+        }
+        self.eat(Tok::RParen)?;
+        self.replace(start..self.previous_end, b'T', list_capacity(length).ilog2() as u8)?;
+        self.shape.key.push(u8::try_from(width).ok()?);
+        Some(ArgumentKind::RowList { width })
+    }
+
+    /// Consumes `(element, …)` and returns the number of elements.
+    fn elements(&mut self) -> Option<usize> {
+        let mut length = 1;
         self.eat(Tok::LParen)?;
         self.element()?;
         while self.eat(Tok::Comma).is_some() && length < LIST_LENGTH_MAX {
             self.element()?;
             length += 1;
         }
-        self.eat(Tok::RParen).filter(|()| length < LIST_LENGTH_MAX)?;
-        self.replace(start..self.previous_end, b'I', list_capacity(length).ilog2() as u8)?;
-        Some(ArgumentKind::List)
+        self.eat(Tok::RParen).filter(|()| length < LIST_LENGTH_MAX).map(|()| length)
     }
 
     /// `(…), (…), …`, where all rows have the key of the first.
@@ -471,6 +497,7 @@ mod tests {
             ("SELECT a FROM t WHERE b = 1", "/* x */ SELECT a FROM t WHERE b = 22 -- y\n;"),
             ("SELECT /* x */ a FROM t WHERE b = 'x'", "SELECT # y\na FROM t WHERE b = \"it's\\n\""),
             ("DELETE FROM t WHERE b IN (1, 2)", "DELETE FROM t WHERE b IN ('a',-2.5,NULL)"),
+            ("SELECT (a, b) IN ((1, 2), (3, 4))", "SELECT (a, b) IN ((-1,'x'),(NULL,4),(5,6))"),
             (
                 "INSERT t VALUES (1,MD5('a')),(2,MD5('b'))",
                 "INSERT t VALUES (NULL,MD5('')), (-1,MD5('c')), (_binary'x',MD5('d'))",
@@ -485,6 +512,8 @@ mod tests {
         for (a, b) in [
             ("SELECT a FROM t WHERE b = 1", "SELECT a FROM t WHERE b = '1'"),
             ("SELECT a FROM t WHERE b IN (1)", "SELECT a FROM t WHERE b IN (1, 2)"),
+            ("SELECT (a, b) IN ((1, 2), (3, 4))", "SELECT (a, b) IN ((1, 2), (3, 4, 5))"),
+            ("SELECT (a, b) IN ((1, 2), (3, 4))", "SELECT (a, b) IN ((1, 2, 3), (4, 5, 6))"),
             ("SELECT /*+ NO_INDEX(t a) */ a FROM t", "SELECT /*+ NO_INDEX(t b) */ a FROM t"),
             ("SELECT a FROM t /*!99999 WHERE b */", "SELECT a FROM t /*!50000 WHERE b */"),
             ("SELECT a /*! , b */ FROM t", "SELECT a /*! , c */ FROM t"),

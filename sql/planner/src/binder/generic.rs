@@ -8,8 +8,11 @@
 //!   to match a key of GROUP BY or DISTINCT,
 //! - assigned values, and the operands of arithmetic, CASE and a few functions in them,
 //! - the literals that `INSERT … SELECT` selects,
-//! - the search string of `MATCH … AGAINST`,
-//! - a large OFFSET.
+//! - the search string of `MATCH … AGAINST`.
+//!
+//! Some literals are nearly always the same, and the optimizer can do more with their values. They become sites only
+//! after they were seen to *vary* ([`GenericStatement::generalize`]): the numbers of LIMIT, constant items of the
+//! outermost select list, and the operands of arithmetic, CASE and those few functions outside assigned values.
 //!
 //! Each execution binds the sites again with its own values ([`Substitution::values`]). The plan applies only if
 //! that yields the same expressions apart from the contents of the slots. The optimizer sees only the slots. All
@@ -18,10 +21,11 @@
 //! The rows of `INSERT … VALUES` have no slots. They are bound for each execution, so their number may vary.
 
 use std::cell::RefCell;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rutile_expr::result_metadata::{Metadata, MetadataScope};
 use rutile_expr::types::field_type::{Family, LENGTH_UNSPECIFIED};
 use rutile_expr::types::{Datum, FieldType, MysqlType};
 use rutile_expr::vector::distance::is_distance;
@@ -42,13 +46,13 @@ use rutile_parser::ast;
 use rutile_parser::ast::LiteralPosition;
 use rutile_parser::text::shape::{ArgumentKind, Shape, list_capacity};
 
-/// Largest OFFSET that gets a plan of its own.
-const PINNED_OFFSET_MAX: u64 = 20;
-/// Factor by which a larger OFFSET may differ from the one that the plan was built for.
-const OFFSET_FACTOR_MAX: u64 = 4;
+/// Factor by which a number in a LIMIT clause may differ from the one that the plan was built for.
+const LIMIT_FACTOR_MAX: u64 = 4;
+/// Numbers in a LIMIT clause up to this one count as equal.
+const LIMIT_SMALL_MAX: u64 = 10;
 /// Precision up to which decimals have the same representation.
 const NARROW_DECIMAL_DIGITS: u32 = 38;
-/// The functions whose constant arguments get slots in an assigned value.
+/// The functions whose constant arguments get slots in an assigned value, or if they vary.
 const VALUE_FUNCTIONS: [&str; 7] = ["coalesce", "concat", "greatest", "if", "ifnull", "json_set", "least"];
 
 /// The text of one execution.
@@ -118,10 +122,7 @@ impl<'a> ShapedText<'a> {
                 let Some(argument) = self.list_argument(list) else {
                     return list.iter_mut().try_for_each(replace);
                 };
-                let elements = 0..self.shape.arguments[argument].literal_count();
-                *list = elements
-                    .map(|element| self.shape.literal(self.text, argument, element))
-                    .collect::<Option<_>>()?;
+                *list = self.list(argument)?;
                 Some(())
             }
             _ => None,
@@ -130,8 +131,25 @@ impl<'a> ShapedText<'a> {
 
     /// Returns the argument that holds all elements of an IN list, if one does.
     fn list_argument(self, list: &[ast::Expr]) -> Option<usize> {
-        let first = position(list.first()?)?;
-        (self.kind(first) == ArgumentKind::List).then_some(first.argument.into())
+        let first = match list.first()? {
+            ast::Expr::Row(items) => position(items.first()?)?,
+            scalar => position(scalar)?,
+        };
+        let is_list = matches!(self.kind(first), ArgumentKind::List | ArgumentKind::RowList { .. });
+        is_list.then_some(first.argument.into())
+    }
+
+    /// Parses the elements of an IN list that is one argument. A list of rows is padded with its last row.
+    fn list(self, argument: usize) -> Option<Vec<ast::Expr>> {
+        let literals = |elements: Range<usize>| -> Option<Vec<ast::Expr>> {
+            elements.map(|element| self.shape.literal(self.text, argument, element)).collect()
+        };
+        let count = self.shape.arguments[argument].literal_count();
+        let ArgumentKind::RowList { width } = self.shape.arguments[argument].kind else {
+            return literals(0..count);
+        };
+        let starts = (0..list_capacity(count / width)).map(|row| (row * width).min(count - width));
+        starts.map(|start| literals(start..start + width).map(ast::Expr::Row)).collect()
     }
 }
 
@@ -188,9 +206,10 @@ fn is_site_function(name: &str) -> bool {
     name == "field" || rutile_expr::func::spatial::is_binary(name) || is_distance(name)
 }
 
-/// Returns whether an expression in an assigned value can be a site because it chooses among literals or combines them.
+/// Returns whether an expression can be a site because it chooses among values or combines them.
 fn is_value_site(expr: &ast::Expr) -> bool {
     let applies = match expr {
+        ast::Expr::Binary { op, .. } => return params::is_arithmetic(*op),
         ast::Expr::Function(call) => {
             let name = call.name.to_ascii_lowercase();
             VALUE_FUNCTIONS.contains(&name.as_str()) && call.schema.is_none() && call.over.is_none()
@@ -209,12 +228,22 @@ struct Site {
     operands: Vec<Expr>,
     /// The type of the column to which the value is assigned, if the whole site is one constant.
     assigned: Option<FieldType>,
-    /// The expression in the plan.
-    bound: Expr,
+    /// Whether the length in the site's type must be exact, because the client may see it.
+    keeps_length: bool,
+    bound: BoundSite,
     /// The arguments that go to the slots without being bound, in the executions in which they are plain.
     plain: Option<PlainLiterals>,
     /// The execution that built the plan, if nothing but its literals decided the contents of the slots.
     first: Option<SiteValues>,
+}
+
+/// What must be the same in all executions of a site.
+#[derive(PartialEq)]
+struct BoundSite {
+    /// The expression in the plan.
+    expr: Expr,
+    /// The result metadata of the constant in each slot, if the site keeps its length.
+    constants: Vec<Metadata>,
 }
 
 /// The text of a site's arguments, and the contents of its slots for them.
@@ -225,25 +254,46 @@ struct SiteValues {
 
 impl Site {
     fn new(template: ast::Expr, operands: Vec<Expr>, assigned: Option<FieldType>) -> Site {
-        Site { template, operands, assigned, bound: Expr::null(), plain: None, first: None }
+        let (bound, keeps_length) = (BoundSite { expr: Expr::null(), constants: Vec::new() }, false);
+        Site { template, operands, assigned, keeps_length, bound, plain: None, first: None }
     }
 
     /// Binds the site, and appends the contents of its slots to `values`, whose first element is that of the
     /// slot after the client's parameters.
-    fn bind(&self, text: ShapedText<'_>, ctx: BindContext<'_>, values: &mut Vec<Datum>) -> Option<Expr> {
+    fn bind(&self, text: ShapedText<'_>, ctx: BindContext<'_>, values: &mut Vec<Datum>) -> Option<BoundSite> {
         let expr = text.instantiate(&self.template, 0)?;
         let mut binder = Binder::new(ctx, 0);
         binder.site_operands = &self.operands;
         let chain = Rc::new(ScopeChain::default());
         let mut names = ExprScope::new(&chain, Clause::Values);
-        let mut slots = Slots { eval: &ctx.statement.eval, first: ctx.param_types.len(), values };
-        let Some(column) = &self.assigned else {
-            let mut bound = binder.bind_expr(&expr, &mut names).ok()?;
-            let is_padded = matches!(&self.template, ast::Expr::InList { list, .. } if text.list_argument(list).is_some());
-            return slots.replace_operands(&mut bound, is_padded).map(|()| bound);
+        let mut expr = match &self.assigned {
+            Some(column) => binder.bind_assigned(&expr, column, &mut names).ok()?,
+            None => binder.bind_expr(&expr, &mut names).ok()?,
         };
-        let mut bound = binder.bind_assigned(&expr, column, &mut names).ok()?;
-        slots.replace(&mut bound, false).map(|()| bound)
+        let (eval, first) = (&ctx.statement.eval, ctx.param_types.len());
+        let metadata = self.keeps_length.then_some(&binder.metadata);
+        let mut slots = Slots { eval, first, values, metadata, constants: Vec::new() };
+        if self.assigned.is_some() {
+            let exact_type = self.keeps_length.then(|| expr.field_type().clone());
+            slots.replace(&mut expr, false)?;
+            if let (Expr::Param { field_type, .. }, Some(exact_type)) = (&mut expr, exact_type) {
+                *field_type = exact_type;
+            }
+        } else {
+            let list = self.list_argument(text).map(|argument| text.shape.arguments[argument].kind);
+            // The rows that pad a list would repeat the warnings of the last one.
+            if matches!(list, Some(ArgumentKind::RowList { .. })) && expr.may_raise() {
+                return None;
+            }
+            slots.replace_operands(&mut expr, list == Some(ArgumentKind::List))?;
+        }
+        Some(BoundSite { expr, constants: slots.constants })
+    }
+
+    /// Returns the argument that holds all elements of the site's IN list, if there is one.
+    fn list_argument(&self, text: ShapedText<'_>) -> Option<usize> {
+        let ast::Expr::InList { list, .. } = &self.template else { return None };
+        text.list_argument(list)
     }
 
     /// Appends the contents of the slots if all literals are plain.
@@ -266,6 +316,9 @@ struct Slots<'a> {
     /// The number of the client's parameters, which precede the slots.
     first: usize,
     values: &'a mut Vec<Datum>,
+    /// Describes the `constants`. Present if the site [keeps its length](Site::keeps_length).
+    metadata: Option<&'a MetadataScope>,
+    constants: Vec<Metadata>,
 }
 
 impl Slots<'_> {
@@ -278,7 +331,9 @@ impl Slots<'_> {
             "+" | "-" | "*" | "/" => args.iter_mut().try_for_each(|arg| self.replace(arg, true)),
             _ if is_site_function(name) => args.iter_mut().try_for_each(|arg| self.replace(arg, false)),
             _ if name == "case" || VALUE_FUNCTIONS.contains(&name) => {
-                omit_length(&mut call.field_type, true);
+                if self.metadata.is_none() {
+                    omit_length(&mut call.field_type, true);
+                }
                 args.iter_mut().try_for_each(|arg| match arg.function_name() {
                     // `CASE operand WHEN value` is bound to equalities.
                     Some("=") => self.replace_operands(arg, false),
@@ -301,6 +356,7 @@ impl Slots<'_> {
     /// length of the value, which has had its effect on the types of the calls above.
     fn replace(&mut self, expr: &mut Expr, keeps_precision: bool) -> Option<()> {
         let mut field_type = expr.field_type().clone();
+        let described = self.metadata.filter(|_| expr.is_constant()).map(|metadata| metadata.describe(expr));
         let value = match expr {
             _ if field_type.family() == Family::Null => return Some(()),
             Expr::Literal { value, .. } => std::mem::take(value),
@@ -311,6 +367,7 @@ impl Slots<'_> {
         omit_length(&mut field_type, keeps_precision);
         *expr = Expr::Param { index: self.first + self.values.len(), field_type };
         self.values.push(value);
+        self.constants.extend(described);
         Some(())
     }
 
@@ -511,6 +568,8 @@ pub struct Recording {
     pub values: Vec<Datum>,
     /// For each argument, whether it must be identical in all executions.
     pub is_pinned: Vec<bool>,
+    /// Whether there are sites that exist only because of [`GenericStatement::generalize`].
+    pub is_generalized: bool,
     pub lookups: Vec<TableLookup>,
 }
 
@@ -519,6 +578,9 @@ pub(super) struct Recorder<'a> {
     text: ShapedText<'a>,
     /// False while a statement is prepared, because its parameters have no values yet.
     has_values: bool,
+    /// See [`GenericStatement::generalize`].
+    varying: Option<&'a [usize]>,
+    is_generalized: bool,
     steps: Vec<Step>,
     values: Vec<Datum>,
     /// For each argument, whether a step reads it, and whether it was bound outside of steps.
@@ -532,6 +594,19 @@ pub(super) struct Recorder<'a> {
 }
 
 impl Recorder<'_> {
+    /// Returns whether any literal of the statement is known to vary.
+    fn has_varying_literals(&self) -> bool {
+        self.varying.is_some_and(|varying| !varying.is_empty())
+    }
+
+    /// Returns whether an expression is a constant with a literal that is known to vary.
+    fn is_varying_constant(&self, expr: &ast::Expr) -> bool {
+        let varying = self.varying.unwrap_or_default();
+        self.has_varying_literals()
+            && is_standalone(expr, Volatility::Stable)
+            && positions(expr).iter().any(|position| varying.contains(&position.argument.into()))
+    }
+
     fn add(&mut self, step: Step) {
         let template = match &step {
             Step::Site(site) => &site.template,
@@ -552,6 +627,7 @@ pub struct GenericStatement<'a> {
     params: usize,
     is_in_title: Vec<bool>,
     rows: Option<RowTemplate>,
+    varying: Option<&'a [usize]>,
 }
 
 impl<'a> GenericStatement<'a> {
@@ -566,7 +642,13 @@ impl<'a> GenericStatement<'a> {
             is_in_title[argument] = false;
         }
         let rows = Self::take_rows(&mut statement, text);
-        Ok(GenericStatement { text, statement, params, is_in_title, rows })
+        Ok(GenericStatement { text, statement, params, is_in_title, rows, varying: None })
+    }
+
+    /// Sets the arguments that have differed between executions. They get slots wherever that is possible, and so
+    /// do the parameters of LIMIT clauses. `None` undoes this.
+    pub fn generalize(&mut self, varying: Option<&'a [usize]>) {
+        self.varying = varying;
     }
 
     /// Reduces an INSERT to its first row if all rows can be derived from it.
@@ -626,6 +708,8 @@ impl<'a> GenericStatement<'a> {
         binder.recorder = Some(Recorder {
             text: self.text,
             has_values: ctx.param_types.len() == self.params,
+            varying: self.varying,
+            is_generalized: false,
             steps: Vec::new(),
             values: Vec::new(),
             is_substituted: vec![false; self.is_in_title.len()],
@@ -655,6 +739,7 @@ impl<'a> GenericStatement<'a> {
             },
             values: recorder.values,
             is_pinned,
+            is_generalized: recorder.is_generalized,
             lookups: recorder.lookups.into_inner(),
         };
         let bound = binder.finish(body, found_rows_limit);
@@ -705,7 +790,7 @@ impl Binder<'_> {
             return Ok(self.bind_assigned_site(expr, &FieldType::bigint()));
         }
         let is_operator = match expr {
-            E::Binary { op, .. } => op.is_comparison() || (names.in_assignment && params::is_arithmetic(*op)),
+            E::Binary { op, .. } => op.is_comparison(),
             E::Function(call) => {
                 (is_site_function(&call.name.to_ascii_lowercase()) || self.is_vector_distance(call))
                     && call.schema.is_none()
@@ -713,7 +798,8 @@ impl Binder<'_> {
             }
             _ => matches!(expr, E::Between { .. } | E::InList { .. } | E::Like { .. }),
         };
-        if !(is_operator || (names.in_assignment && is_value_site(expr))) {
+        let is_generalized = !is_operator && !names.in_assignment && self.has_varying_operand(expr);
+        if !(is_operator || ((names.in_assignment || is_generalized) && is_value_site(expr))) {
             return Ok(None);
         }
         let children = expr.children();
@@ -755,7 +841,7 @@ impl Binder<'_> {
         let template = site_template(expr, self.recorder.as_ref().map(|recorder| recorder.text));
         // Later executions bind a site without the views, and so without the coercibility of their columns.
         let needs_views = operands.iter().any(|operand| self.view_string(operand).is_some());
-        let site = Site::new(template, operands, None);
+        let site = Site { keeps_length: is_generalized, ..Site::new(template, operands, None) };
         let recorded = if needs_views { Err(Box::new(site)) } else { self.record_site(site) };
         match recorded {
             Ok(bound) => Ok(Some(self.first_equal_distance(&bound).unwrap_or(bound))),
@@ -771,12 +857,40 @@ impl Binder<'_> {
         }
     }
 
+    fn has_varying_operand(&self, expr: &ast::Expr) -> bool {
+        self.recorder.as_ref().is_some_and(|recorder| {
+            recorder.has_varying_literals()
+                && expr.children().into_iter().any(|operand| recorder.is_varying_constant(operand))
+        })
+    }
+
+    /// Returns whether the constant items of a select list can be sites: no other expression is bound with them as
+    /// operands, and they need not match a key of GROUP BY or DISTINCT.
+    pub(super) fn has_item_sites(&self, select: &ast::Select, order_by: &[ast::OrderItem]) -> bool {
+        self.recorder.as_ref().is_some_and(Recorder::has_varying_literals)
+            && self.records_sites()
+            && self.depth == 1
+            && !self.is_dml
+            && titles::has_unreferenced_items(select)
+            && order_by.iter().all(|key| matches!(key.expr, ast::Expr::Column(_) | ast::Expr::Literal(..)))
+    }
+
+    /// Binds a constant item of a select list as a site. Returns `None` if it is not one.
+    pub(super) fn bind_item_site(&mut self, item: &ast::Expr) -> Option<Expr> {
+        self.recorder.as_ref().filter(|recorder| recorder.is_varying_constant(item))?;
+        // The assigned type matters only for parameter markers.
+        let site = Site::new(item.clone(), Vec::new(), Some(FieldType::bigint()));
+        self.record_site(Site { keeps_length: true, ..site }).ok()
+    }
+
     /// Returns the first site that computes the same vector distance as `bound`. The optimizer can tell that a
     /// condition or a column is the sort key only if they have the same slot.
     fn first_equal_distance(&mut self, bound: &Expr) -> Option<Expr> {
         let name = bound.function_name().filter(|name| is_distance(name))?;
         let calls = self.recorder.as_ref()?.steps.iter().filter_map(|step| match step {
-            Step::Site(site) if site.bound.function_name() == Some(name) => Some(site.bound.clone()),
+            Step::Site(site) if site.bound.expr.function_name() == Some(name) => {
+                Some(site.bound.expr.clone())
+            }
             _ => None,
         });
         let calls: Vec<Expr> = calls.collect();
@@ -803,10 +917,7 @@ impl Binder<'_> {
         let (ctx, mut site) = (self.ctx, Box::new(site));
         let Some(recorder) = &mut self.recorder else { return Err(site) };
         let (text, eval, start) = (recorder.text, &ctx.statement.eval, recorder.values.len());
-        let list = match &site.template {
-            ast::Expr::InList { list, .. } => text.list_argument(list),
-            _ => None,
-        };
+        let list = site.list_argument(text);
         let positions = positions(&site.template);
         let is_whole = |position: &LiteralPosition| {
             text.kind(*position) == ArgumentKind::Literal || list == Some(position.argument.into())
@@ -827,21 +938,29 @@ impl Binder<'_> {
         let argument_of = |literal: &ast::Expr| Some(usize::from(position(literal)?.argument));
         site.plain = PlainLiterals::find(&site.template, &site.operands, eval, argument_of).filter(|plain| {
             let mut copied = Vec::new();
-            plain.copy(text.shape, text.text, &mut copied).is_some() && copied == recorder.values[start..]
+            !site.keeps_length
+                && plain.copy(text.shape, text.text, &mut copied).is_some()
+                && copied == recorder.values[start..]
         });
         if !is_dependent {
             let arguments = positions.iter().map(|position| usize::from(position.argument));
             let arguments = arguments.map(|argument| (argument, text.argument(argument).into())).collect();
             site.first = Some(SiteValues { arguments, values: recorder.values[start..].to_vec() });
         }
+        for (index, metadata) in (ctx.param_types.len() + start..).zip(&bound.constants) {
+            self.metadata.record(&Expr::Param { index, field_type: metadata.ty.clone() }, metadata.clone());
+        }
+        let expr = bound.expr.clone();
         if is_dependent || !positions.is_empty() || recorder.values.len() > start {
-            site.bound = bound.clone();
+            site.bound = bound;
+            recorder.is_generalized |= site.keeps_length;
             recorder.add(Step::Site(site));
         }
-        Ok(bound)
+        Ok(expr)
     }
 
-    /// Binds the count or the offset of a LIMIT clause. The optimizer gets a parameter's value as a literal.
+    /// Binds the count or the offset of a LIMIT clause. Unless the number gets a slot, the optimizer gets its value as a
+    /// literal.
     pub(super) fn bind_limit_number(&mut self, number: &ast::Expr, is_offset: bool) -> Result<Expr> {
         self.param_deriver.assign(number, &FieldType::bigint_unsigned());
         let eval = &self.ctx.statement.eval;
@@ -856,12 +975,21 @@ impl Binder<'_> {
             }
             return Ok(literal);
         };
-        if !is_offset || value <= PINNED_OFFSET_MAX || value > u64::from(u32::MAX) {
-            recorder.add(Step::Limit(LimitNumber { template: number.clone(), range: value..=value }));
+        let is_parameter = matches!(number, ast::Expr::Param(_));
+        let varies = (is_parameter && recorder.varying.is_some()) || recorder.is_varying_constant(number);
+        // The optimizer has rules for OFFSET 0, LIMIT 0 and LIMIT 1.
+        let smallest = if is_offset { 1 } else { 2 };
+        if !varies || !(smallest..=u64::from(u32::MAX)).contains(&value) {
+            if is_parameter {
+                recorder.add(Step::Limit(LimitNumber { template: number.clone(), range: value..=value }));
+            }
             return Ok(literal);
         }
-        let range = value / OFFSET_FACTOR_MAX..=value * OFFSET_FACTOR_MAX;
+        let low =
+            if value > LIMIT_SMALL_MAX * LIMIT_FACTOR_MAX { value / LIMIT_FACTOR_MAX } else { smallest };
+        let range = low..=value.max(LIMIT_SMALL_MAX) * LIMIT_FACTOR_MAX;
         recorder.add(Step::Limit(LimitNumber { template: number.clone(), range }));
+        recorder.is_generalized = true;
         let index = self.ctx.param_types.len() + recorder.values.len();
         recorder.values.push(Datum::Int(value as i64));
         Ok(Expr::Param { index, field_type: FieldType::bigint().with_not_null(true) })

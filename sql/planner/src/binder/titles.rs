@@ -20,6 +20,8 @@ pub(super) struct Title {
     /// The lengths of the text before the first argument and after the last.
     prefix_bytes: usize,
     suffix_bytes: usize,
+    /// Whether the item is a string literal, which is named by its contents.
+    is_string: bool,
 }
 
 impl Title {
@@ -27,17 +29,36 @@ impl Title {
     pub fn find_all(statement: &ast::Statement, shape: &Shape, text: &[u8]) -> Vec<Title> {
         let ast::Statement::Query(query) = statement else { return Vec::new() };
         let ast::SetExpr::Select(select) = &query.body else { return Vec::new() };
-        let is_word = |name: &str| name.chars().all(|c| c.is_alphanumeric() || c == '_');
+        let is_word = |name: &str| {
+            name.chars().all(|c| c.is_alphanumeric() || c == '_')
+                && !name.starts_with(|c: char| c.is_numeric())
+        };
         if query.any_expr(&mut |expr| matches!(expr, ast::Expr::Column(column) if !is_word(&column.name))) {
             return Vec::new();
         }
+        // The contents of a string can be any name.
+        let allows_strings = query.order_by.is_empty() && has_unreferenced_items(select);
         let titles = select.items.iter().filter_map(|item| match item {
+            ast::SelectItem::Expr {
+                expr: ast::Expr::Literal(literal, Some(position)),
+                alias: None,
+                title,
+            } => {
+                let is_string = matches!(literal, ast::Literal::Str { .. });
+                let found = Title::of_literal(title, position.argument.into(), is_string);
+                (found.name_in(shape, text) == Some(title) && (allows_strings || !is_string)).then_some(found)
+            }
             ast::SelectItem::Expr { expr, alias: None, title } if is_named_by_text(expr) => {
                 Title::locate(title, shape, text)
             }
             _ => None,
         });
         titles.collect()
+    }
+
+    fn of_literal(name: &str, argument: usize, is_string: bool) -> Title {
+        let arguments = argument..argument + 1;
+        Title { name: name.to_owned(), arguments, prefix_bytes: 0, suffix_bytes: 0, is_string }
     }
 
     /// Finds a name that occurs once in the text.
@@ -53,11 +74,18 @@ impl Title {
         let inside = all.get(arguments.clone())?;
         let (prefix_bytes, suffix_bytes) =
             (inside.first()?.span.start - start, end - inside.last()?.span.end);
-        Some(Title { name: name.to_owned(), arguments, prefix_bytes, suffix_bytes })
+        Some(Title { name: name.to_owned(), arguments, prefix_bytes, suffix_bytes, is_string: false })
     }
 
-    /// Returns the name in another text of the same shape, unless it is too long or not UTF-8.
+    /// Returns the name in another text of the same shape, unless the parser might not take it verbatim.
     fn name_in<'t>(&self, shape: &Shape, text: &'t [u8]) -> Option<&'t str> {
+        if self.is_string {
+            let contents = shape.ascii_string(text, self.arguments.start, 0)?;
+            let is_verbatim = contents.len() <= NAME_BYTES_MAX
+                && contents.starts_with(|c: char| c.is_ascii_graphic())
+                && !contents.contains(|c: char| c.is_ascii_control());
+            return is_verbatim.then_some(contents);
+        }
         let inside = shape.arguments.get(self.arguments.clone())?;
         let start = inside.first()?.span.start.checked_sub(self.prefix_bytes)?;
         let name = text.get(start..inside.last()?.span.end + self.suffix_bytes)?;
@@ -73,19 +101,24 @@ fn is_named_by_text(expr: &ast::Expr) -> bool {
     }
 }
 
+/// Returns whether nothing in a query block, apart from its ORDER BY clause, can refer to an item of the select list.
+pub(super) fn has_unreferenced_items(select: &ast::Select) -> bool {
+    let has_subquery = |item: &ast::SelectItem| match item {
+        ast::SelectItem::Expr { expr, .. } => expr.any(&mut |part| part.is_subquery()),
+        _ => false,
+    };
+    !select.distinct
+        && select.group_by.is_empty()
+        && select.having.is_none()
+        && !select.items.iter().any(has_subquery)
+}
+
 /// Returns the arguments that are items of the select list of `INSERT … SELECT`, if nothing can refer to their names.
 pub(super) fn inserted_literals(statement: &ast::Statement) -> Vec<usize> {
     let ast::Statement::Insert(insert) = statement else { return Vec::new() };
     let ast::InsertSource::Query(query) = &insert.source else { return Vec::new() };
     let ast::SetExpr::Select(select) = &query.body else { return Vec::new() };
-    let has_subquery = |item: &ast::SelectItem| match item {
-        ast::SelectItem::Expr { expr, .. } => expr.any(&mut |part| part.is_subquery()),
-        _ => false,
-    };
-    if select.distinct
-        || !(query.order_by.is_empty() && select.group_by.is_empty() && select.having.is_none())
-        || select.items.iter().any(has_subquery)
-    {
+    if !query.order_by.is_empty() || !has_unreferenced_items(select) {
         return Vec::new();
     }
     let arguments = select.items.iter().filter_map(|item| match item {
@@ -102,13 +135,18 @@ pub(super) fn are_unchanged(titles: &[Title], shape: &Shape, text: &[u8]) -> boo
     titles.iter().all(|title| title.name_in(shape, text) == Some(title.name.as_str()))
 }
 
-/// Returns `schema` with the names that `titles` have in `text`.
+/// Returns `schema` with the names that `titles` have in `text`, or `None` if a title is not that of exactly one column.
 pub(super) fn renamed(schema: &Schema, titles: &[Title], shape: &Shape, text: &[u8]) -> Option<SchemaRef> {
     let mut columns = schema.columns.clone();
-    for column in &mut columns {
-        if let Some(title) = titles.iter().find(|title| title.name == column.name) {
-            column.name = title.name_in(shape, text)?.to_owned();
+    for title in titles {
+        let name = title.name_in(shape, text)?;
+        if name == title.name {
+            continue;
         }
+        let mut positions =
+            (0..columns.len()).filter(|position| schema.columns[*position].name == title.name);
+        let (Some(position), None) = (positions.next(), positions.next()) else { return None };
+        columns[position].name = name.to_owned();
     }
     Some(Schema::new(columns))
 }

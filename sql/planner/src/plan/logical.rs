@@ -418,6 +418,15 @@ impl LimitClause {
         LimitClause { count: Some(count), ..LimitClause::default() }
     }
 
+    /// Returns whether the first input row is known to pass.
+    pub fn keeps_first_row(&self) -> bool {
+        let is_positive = |count: &Expr| match count {
+            Expr::Literal { value, .. } => value.as_u64().is_some_and(|count| count > 0),
+            _ => is_limit_slot(count),
+        };
+        self.offset.is_none() && self.count.as_ref().is_some_and(is_positive)
+    }
+
     /// Estimates the count, or returns `None` if there is none or it is unknown.
     pub fn count_estimate(&self) -> Option<f64> {
         limit_estimate(self.count.as_ref()?, self.peeked.1)
@@ -440,10 +449,12 @@ impl LimitClause {
         };
         let total = match &self.offset {
             None => count.clone(),
-            // Only the slot of a generic plan cannot be NULL. Its value is small and not negative.
-            Some(offset @ Expr::Param { field_type, .. }) if field_type.not_null => {
-                let count = Expr::int(number(count).filter(|count| *count <= i64::from(u32::MAX))?);
-                registry::resolve(&EvalContext::default(), "+", vec![offset.clone(), count]).ok()?
+            Some(offset) if is_limit_slot(offset) || is_limit_slot(count) => {
+                let term = |expr: &Expr| match is_limit_slot(expr) {
+                    true => Some(expr.clone()),
+                    false => number(expr).filter(|number| *number <= i64::from(u32::MAX)).map(Expr::int),
+                };
+                registry::resolve(&EvalContext::default(), "+", vec![term(offset)?, term(count)?]).ok()?
             }
             Some(offset) => Expr::int(number(offset)?.checked_add(number(count)?)?),
         };
@@ -451,6 +462,12 @@ impl LimitClause {
         let peeked = (None, self.rows_consumed().filter(|_| is_known).map(|rows| rows as u64));
         Some(LimitClause { peeked, ..LimitClause::first(total) })
     }
+}
+
+/// Returns whether a number in a LIMIT clause is a slot of a generic plan, whose value is positive and far from
+/// overflowing. Unlike a parameter, it cannot be NULL.
+fn is_limit_slot(number: &Expr) -> bool {
+    matches!(number, Expr::Param { field_type, .. } if field_type.not_null)
 }
 
 fn limit_estimate(number: &Expr, peeked: Option<u64>) -> Option<f64> {

@@ -3,7 +3,7 @@
 
 use anyhow::{Result, ensure};
 use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, Row, Value};
+use mysql_async::{Column, Conn, Row, Value};
 use rutile_tests::process::Playground;
 use rutile_tests::wait::until_async;
 
@@ -85,7 +85,7 @@ async fn statements_differing_in_literals_share_a_plan() -> Result<()> {
         ensure!(nearest[1].0 == ["'2'"] && nearest[2].0 == ["'3'"] && nearest[2].1, "{search}: {nearest:?}");
     }
 
-    // The literal's type and the LIMIT are part of the cache key.
+    // A plan is not reused for another type of literal, or for a LIMIT that it embeds.
     ensure!(query_cached(&mut conn, "SELECT c FROM t WHERE id='2'").await?.0 == ["'two'"]);
     ensure!(query_cached(&mut conn, "SELECT c FROM t WHERE id='2'").await?.0 == ["'two'"]);
     ensure!(query_cached(&mut conn, "SELECT id FROM t WHERE id>0 LIMIT 1").await?.0.len() == 1);
@@ -178,16 +178,19 @@ async fn parameters_may_change_their_types() -> Result<()> {
     db.stop()
 }
 
-/// Returns the column names, rows and warnings of a statement, or its error.
+/// Returns the columns, rows and warnings of a statement, or its error.
 async fn outcome(conn: &mut Conn, sql: &str) -> Result<String> {
     let rows: Vec<Row> = match conn.query(sql).await {
         Ok(rows) => rows,
         Err(error) => return Ok(error.to_string()),
     };
-    let names: Vec<String> =
-        rows.iter().take(1).flat_map(Row::columns_ref).map(|column| column.name_str().into_owned()).collect();
+    let describe = |column: &Column| {
+        let shape = (column.column_type(), column.column_length(), column.decimals(), column.flags());
+        format!("{} {shape:?}", column.name_str())
+    };
+    let columns: Vec<String> = rows.iter().take(1).flat_map(Row::columns_ref).map(describe).collect();
     let warnings: Vec<(String, u16, String)> = conn.query("SHOW WARNINGS").await?;
-    Ok(format!("{names:?} {rows:?} {warnings:?}"))
+    Ok(format!("{columns:?} {rows:?} {warnings:?}"))
 }
 
 async fn run_all(conn: &mut Conn, statements: &[&str]) -> Result<()> {
@@ -238,6 +241,16 @@ async fn cached_plans_keep_the_meaning_of_literals() -> Result<()> {
         "SELECT SUM(s LIKE $), MAX(n) > $ FROM t",
         "SELECT n > $ AS k, COUNT(*) FROM t GROUP BY n > $ WITH ROLLUP",
         "SELECT id, n > $ FROM t ORDER BY `n > 5`, id",
+        "SELECT $, id, n + $, CONCAT(s, $), IF(n > 5, p, $) FROM t WHERE id < 3",
+        "SELECT $ * $ AS square, n + $ * $ FROM t WHERE id = 1",
+        "SELECT $, $, -$, UPPER($) AS u FROM t WHERE id = 1",
+        "SELECT $ FROM t ORDER BY `5` DESC",
+        "SELECT $ AS k, n FROM t HAVING n = k",
+        "SELECT $ AS k UNION ALL SELECT n FROM t WHERE id = 2",
+        "SELECT id FROM t WHERE n * $ > 28 ORDER BY id",
+        "SELECT id FROM t WHERE (n, s) IN (($, '5'), (6, $), (NULL, -1)) ORDER BY id",
+        "SELECT id FROM t WHERE (id, n) IN ((1, $), (2, $), (3, NULL)) ORDER BY id",
+        "SELECT id, (id, d) NOT IN ((1, $), (2, NULL)) FROM t ORDER BY id",
     ] {
         for value in values {
             let sql = template.replace('$', value);
@@ -270,6 +283,77 @@ async fn cached_plans_keep_the_meaning_of_literals() -> Result<()> {
     }
     let inserted: Vec<Option<i32>> = cached.query("SELECT n FROM t WHERE id > 5 ORDER BY id").await?;
     ensure!(is_hit && inserted == [None, Some(3), Some(-4), Some(5), Some(1)], "{is_hit} {inserted:?}");
+    drop((cached, fresh));
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn varying_limits_items_and_row_lists_share_a_plan() -> Result<()> {
+    let mut db = Playground::start()?;
+    let (mut cached, mut fresh) = (db.connect("").await?, db.connect("").await?);
+    let setup = [
+        "SET GLOBAL rutile_auto_analyze = OFF",
+        "CREATE DATABASE d",
+        "USE d",
+        "CREATE TABLE t (id INT PRIMARY KEY, a INT, b INT, s VARCHAR(9), KEY (a, b))",
+        "INSERT INTO t WITH RECURSIVE r AS (SELECT 1 i UNION ALL SELECT i + 1 FROM r WHERE i < 900) \
+         SELECT i, i % 3, i, i FROM r",
+        "ANALYZE TABLE t",
+    ];
+    run_all(&mut cached, &setup).await?;
+    run_all(&mut fresh, &["USE d", "SET rutile_text_plan_cache = OFF"]).await?;
+    for template in [
+        "SELECT id FROM t ORDER BY id LIMIT $",
+        "SELECT s FROM t WHERE a = 1 ORDER BY b DESC LIMIT $, $",
+        "SELECT t.id, u.s FROM t LEFT JOIN t u ON u.id = t.b ORDER BY t.s LIMIT $ OFFSET 3",
+        "SELECT s FROM t WHERE id = $ LIMIT $",
+        "SELECT $, 'x$', id + $, CONCAT(s, '$') AS c FROM t WHERE id = 1",
+        "SELECT id FROM t WHERE (a, b) IN (#) ORDER BY id",
+    ] {
+        // The first execution adds the shape, the second pins the literals, and the third finds that they vary.
+        for (run, number) in (17..=26).enumerate() {
+            let rows: Vec<String> = (1..=number).map(|b| format!("({}, {b})", b % 2)).collect();
+            let sql = template.replace('$', &number.to_string()).replace('#', &rows.join(", "));
+            let is_hit = query_cached(&mut cached, &sql).await?.1;
+            ensure!(is_hit || run < 3, "{sql} is planned again");
+            if is_hit {
+                let (actual, expected) =
+                    (outcome(&mut cached, &sql).await?, outcome(&mut fresh, &sql).await?);
+                ensure!(actual == expected, "{sql}: {actual} instead of {expected}");
+            }
+        }
+    }
+    for (offset, count, is_hit) in [(3, 5, false), (9, 30, true), (0, 5, false), (3, 0, false), (1, 2, true)]
+    {
+        let ids: Vec<u64> = cached.exec("SELECT id FROM t ORDER BY id LIMIT ?, ?", (offset, count)).await?;
+        let from_cache: Option<bool> = cached.query_first("SELECT @@last_plan_from_cache").await?;
+        ensure!(ids == Vec::from_iter(offset + 1..=offset + count), "LIMIT {offset}, {count}: {ids:?}");
+        ensure!(from_cache == Some(is_hit), "LIMIT {offset}, {count}: {from_cache:?}");
+    }
+    drop((cached, fresh));
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn inserted_rows_store_the_same_values_with_a_cached_plan() -> Result<()> {
+    let mut db = Playground::start()?;
+    let (mut cached, mut fresh) = (db.connect("").await?, db.connect("").await?);
+    let table = "CREATE TEMPORARY TABLE t (id SERIAL, n TINYINT, p DECIMAL(4,1), f DOUBLE, d DATE, s VARCHAR(4), \
+                 b BINARY(3), e ENUM('a', '7'), j JSON)";
+    run_all(&mut cached, &["CREATE DATABASE d", "USE d", table]).await?;
+    run_all(&mut fresh, &["USE d", table, "SET rutile_text_plan_cache = OFF"]).await?;
+    let values = "1 2 007 300 20200102 999999999999999999 9223372036854775808 1. .55 01.50 -1 'a' '7' '' 'abcde' \
+                  '2020-01-02' 'it''s' 'é' NULL";
+    for column in ["n", "p", "f", "d", "s", "b", "e", "j"] {
+        for value in values.split(' ') {
+            let sql = format!("INSERT IGNORE INTO t ({column}) VALUES (NULL), ({value})");
+            let (actual, expected) = (outcome(&mut cached, &sql).await?, outcome(&mut fresh, &sql).await?);
+            ensure!(actual == expected, "{sql}: {actual} instead of {expected}");
+        }
+    }
+    let all = "SELECT n, p, f, d, s, b, e, j FROM t ORDER BY id";
+    ensure!(outcome(&mut cached, all).await? == outcome(&mut fresh, all).await?);
+    ensure!(query_cached(&mut cached, "INSERT IGNORE INTO t (n) VALUES (5), (6)").await?.1);
     drop((cached, fresh));
     db.stop()
 }

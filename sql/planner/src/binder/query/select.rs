@@ -148,9 +148,10 @@ impl Binder<'_> {
         {
             let mut names = ExprScope::new(chain, Clause::FieldList).with_aggregates(&mut aggregates);
             names.is_ungrouped = is_ungrouped;
+            let has_sites = self.has_item_sites(select, order_by);
             for item in &select.items {
                 let position = self.uses.position();
-                self.bind_item(item, &mut names, &mut items)?;
+                self.bind_item(item, has_sites, &mut names, &mut items)?;
                 self.uses.end_select_item(select, position);
             }
             self.bind_unused_windows(&select.windows, &mut names)?;
@@ -198,6 +199,7 @@ impl Binder<'_> {
     fn bind_item(
         &mut self,
         item: &ast::SelectItem,
+        may_be_site: bool,
         names: &mut ExprScope<'_>,
         items: &mut Vec<BoundItem>,
     ) -> Result<()> {
@@ -241,7 +243,8 @@ impl Binder<'_> {
                 items.extend(table_columns.into_iter().map(|c| column_item(&c.column)));
             }
             ast::SelectItem::Expr { expr, alias, title } => {
-                let bound = self.bind_expr(expr, names)?;
+                let site = if may_be_site { self.bind_item_site(expr) } else { None };
+                let bound = site.map_or_else(|| self.bind_expr(expr, names), Ok)?;
                 let column = match (&bound, expr) {
                     (Expr::Column { .. }, ast::Expr::Column(name)) => {
                         names.chain.resolve(name, names.clause).ok().cloned()

@@ -288,15 +288,10 @@ fn plan_limit<'p>(
         return Ok((plan_sort(input, keys, limited, estimates)?, ordered));
     }
     let input = node(input, &limited, estimates)?.0;
-    if matches!(input.node, PhysicalNode::PointGet(_)) && limit.offset.is_none() && keeps_first_row(limit) {
+    if matches!(input.node, PhysicalNode::PointGet(_)) && limit.keeps_first_row() {
         return Ok((input, true));
     }
     Ok((limit_node(input, limit.clone()), false))
-}
-
-/// Returns whether a limit is known to let at least one row through.
-fn keeps_first_row(limit: &LimitClause) -> bool {
-    matches!(&limit.count, Some(Expr::Literal { value, .. }) if value.as_u64().is_some_and(|n| n > 0))
 }
 
 fn limit_node(input: PhysicalPlan, limit: LimitClause) -> PhysicalPlan {

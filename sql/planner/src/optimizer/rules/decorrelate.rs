@@ -31,7 +31,7 @@ use crate::plan::exprs::{
     replace,
 };
 use crate::plan::logical::{
-    JoinKind, LimitClause, LogicalAggregate, LogicalApply, LogicalJoin, LogicalJsonTable, LogicalPlan,
+    JoinKind, LogicalAggregate, LogicalApply, LogicalJoin, LogicalJsonTable, LogicalPlan,
 };
 use crate::plan::schema::{ColumnId, OutputColumn, Schema, SchemaRef};
 use crate::plan::{ApplyKind, SubqueryKind};
@@ -304,15 +304,10 @@ fn is_uncorrelated(plan: &LogicalPlan, outer: &SchemaRef) -> bool {
     !free_columns(plan).iter().any(|column| column.columns().iter().any(|id| outer.contains(*id)))
 }
 
-fn keeps_first_row(limit: &LimitClause) -> bool {
-    limit.offset.is_none()
-        && matches!(&limit.count, Some(Expr::Literal { value, .. }) if value.as_u64().is_some_and(|n| n > 0))
-}
-
 /// Removes a LIMIT from a subquery of which at most one row is used.
 fn without_limit(plan: LogicalPlan) -> LogicalPlan {
     match plan {
-        LogicalPlan::Limit { input, limit } if keeps_first_row(&limit) => *input,
+        LogicalPlan::Limit { input, limit } if limit.keeps_first_row() => *input,
         other => other,
     }
 }
@@ -450,7 +445,7 @@ fn match_scalar_aggregate(mut plan: LogicalPlan) -> Option<ScalarAggregate> {
                 *input
             }
             LogicalPlan::Sort { input, .. } => *input,
-            LogicalPlan::Limit { input, limit } if keeps_first_row(&limit) => *input,
+            LogicalPlan::Limit { input, limit } if limit.keeps_first_row() => *input,
             LogicalPlan::Aggregate(aggregate) if aggregate.group.is_empty() => {
                 return Some(ScalarAggregate { value, having, aggregate });
             }
