@@ -1,4 +1,4 @@
-//! Plain literals: those that go from a statement's text to the slots of a [generic plan](super::generic) without
+//! Plain literals: those that go from a statement's text to the slots of a [generic plan](super) without
 //! being bound.
 //!
 //! An integer or an ASCII string needs no conversion if it is assigned, or compared with a column of its own kind.
@@ -8,7 +8,7 @@ use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Collation, Datum, MysqlType};
 use rutile_expr::{EvalContext, Expr};
 
-use super::generic::ShapedText;
+use super::ShapedText;
 use rutile_parser::ast;
 use rutile_parser::text::shape::{Shape, list_capacity};
 

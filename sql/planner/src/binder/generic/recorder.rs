@@ -1,0 +1,358 @@
+//! Finds the sites, the pinned literals and the tables of a statement while it is bound.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use rutile_error::Result;
+use rutile_expr::types::{Datum, FieldType};
+use rutile_expr::vector::distance::is_distance;
+use rutile_expr::{Expr, Volatility};
+use rutile_parser::ast;
+use rutile_parser::ast::LiteralPosition;
+use rutile_parser::text::shape::ArgumentKind;
+
+use super::TableLookup;
+use super::plain_literals::PlainLiterals;
+use super::site::{Site, SiteValues, is_site_function, is_value_site, site_template};
+use super::substitution::{LimitNumber, Step, are_equal, limit_value};
+use super::text::{ShapedText, has_input, is_standalone, position, positions};
+use super::titles::{self, Title};
+use crate::binder::scope::{Clause, ScopeChain};
+use crate::binder::{Binder, ExprScope, is_aggregate};
+use crate::plan::exprs::same_expr;
+
+/// Factor by which a number in a LIMIT clause may differ from the one that the plan was built for.
+const LIMIT_FACTOR_MAX: u64 = 4;
+/// Numbers in a LIMIT clause up to this one count as equal.
+const LIMIT_SMALL_MAX: u64 = 10;
+
+/// The binder's state while it builds a generic plan.
+pub(in crate::binder) struct Recorder<'a> {
+    pub(super) text: ShapedText<'a>,
+    /// False while a statement is prepared, because its parameters have no values yet.
+    pub(super) has_values: bool,
+    /// See [`GenericStatement::generalize`].
+    pub(super) varying: Option<&'a [usize]>,
+    pub(super) is_generalized: bool,
+    pub(super) steps: Vec<Step>,
+    pub(super) values: Vec<Datum>,
+    /// For each argument, whether a step reads it, and whether it was bound outside of steps.
+    pub(super) is_substituted: Vec<bool>,
+    pub(super) is_embedded: Vec<bool>,
+    pub(super) lookups: RefCell<Vec<TableLookup>>,
+    /// The column names that follow the text. Literals in other names are pinned.
+    pub(super) titles: Vec<Title>,
+    /// The arguments that `INSERT … SELECT` stores as they are.
+    pub(super) inserted: Vec<usize>,
+}
+
+impl Recorder<'_> {
+    /// Returns whether any literal of the statement is known to vary.
+    fn has_varying_literals(&self) -> bool {
+        self.varying.is_some_and(|varying| !varying.is_empty())
+    }
+
+    /// Returns whether an expression is a constant with a literal that is known to vary.
+    fn is_varying_constant(&self, expr: &ast::Expr) -> bool {
+        let varying = self.varying.unwrap_or_default();
+        self.has_varying_literals()
+            && is_standalone(expr, Volatility::Stable)
+            && positions(expr).iter().any(|position| varying.contains(&position.argument.into()))
+    }
+
+    fn add(&mut self, step: Step) {
+        let template = match &step {
+            Step::Site(site) => &site.template,
+            Step::Limit(number) => &number.template,
+            Step::Equal(_) => return self.steps.push(step),
+        };
+        positions(template)
+            .iter()
+            .for_each(|position| self.is_substituted[usize::from(position.argument)] = true);
+        self.steps.push(step);
+    }
+}
+
+impl Binder<'_> {
+    /// Records that a literal becomes part of the plan.
+    pub(in crate::binder) fn pin(&mut self, position: Option<LiteralPosition>) {
+        if let (Some(recorder), Some(position)) = (&mut self.recorder, position) {
+            recorder.is_embedded[usize::from(position.argument)] = true;
+        }
+    }
+
+    /// Records that the statement has a derived table, whose column names can affect more than the result's.
+    pub(in crate::binder) fn pin_titles(&mut self) {
+        if let Some(recorder) = self.recorder.as_mut().filter(|_| self.views.is_empty()) {
+            recorder.titles.clear();
+        }
+    }
+
+    /// Records that the plan depends on what a table name refers to.
+    pub(in crate::binder) fn record_lookup(&self, lookup: impl FnOnce() -> TableLookup) {
+        if let Some(recorder) = &self.recorder {
+            recorder.lookups.borrow_mut().push(lookup());
+        }
+    }
+
+    fn records_sites(&self) -> bool {
+        self.recorder.as_ref().is_some_and(|recorder| recorder.has_values) && self.views.is_empty()
+    }
+
+    /// Binds `expr` as a site of a generic plan. Returns `None` if it is not one.
+    pub(in crate::binder) fn bind_site(
+        &mut self,
+        expr: &ast::Expr,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Option<Expr>> {
+        use ast::Expr as E;
+        if !self.records_sites() {
+            return Ok(None);
+        }
+        if let (Some(recorder), Some(literal)) = (&self.recorder, position(expr))
+            && recorder.inserted.contains(&usize::from(literal.argument))
+        {
+            // The column's type matters only for parameter markers.
+            return Ok(self.bind_assigned_site(expr, &FieldType::bigint()));
+        }
+        let is_operator = match expr {
+            E::Binary { op, .. } => op.is_comparison(),
+            E::Function(call) => {
+                (is_site_function(&call.name.to_ascii_lowercase()) || self.is_vector_distance(call))
+                    && call.schema.is_none()
+                    && call.over.is_none()
+            }
+            _ => matches!(expr, E::Between { .. } | E::InList { .. } | E::Like { .. }),
+        };
+        let is_generalized = !is_operator && !names.in_assignment && self.has_varying_operand(expr);
+        if !(is_operator || ((names.in_assignment || is_generalized) && is_value_site(expr))) {
+            return Ok(None);
+        }
+        let children = expr.children();
+        // Other expressions are matched with the keys of GROUP BY or DISTINCT, and slots would keep them apart.
+        let is_aggregate_call =
+            |operand: &&E| matches!(operand, E::Function(call) if is_aggregate(&call.name));
+        let is_allowed = names.in_assignment
+            || names.in_aggregate
+            || names.is_ungrouped
+            || matches!(names.clause, Clause::Where | Clause::On)
+            || (names.clause == Clause::Having && children.iter().any(is_aggregate_call));
+        let has_rows = children.iter().any(|operand| matches!(operand, E::Row(_)));
+        let parts = children.iter().flat_map(|operand| match operand {
+            E::Row(items) => items.iter().collect(),
+            scalar => vec![*scalar],
+        });
+        let (constants, others): (Vec<&E>, Vec<&E>) =
+            parts.partition(|part| is_standalone(part, Volatility::Stable));
+        let is_scalar = |operand: &&E| match operand {
+            E::Column(_) => true,
+            E::Interval { .. } => false,
+            _ => !has_rows,
+        };
+        // The bound on a relevance decides whether the FULLTEXT index can be used.
+        if !is_allowed
+            || others.iter().any(|operand| matches!(operand, E::Match { .. }))
+            || others.is_empty()
+            || !others.iter().all(is_scalar)
+            || !constants.into_iter().any(has_input)
+        {
+            return Ok(None);
+        }
+        let mut operands = Vec::with_capacity(others.len());
+        for operand in others {
+            operands.push(self.bind_expr(operand, names)?);
+        }
+        let resolved = self.with_indexed_distance(expr, &operands, names);
+        let expr = resolved.as_ref().unwrap_or(expr);
+        let template = site_template(expr, self.recorder.as_ref().map(|recorder| recorder.text));
+        // Later executions bind a site without the views, and so without the coercibility of their columns.
+        let needs_views = operands.iter().any(|operand| self.view_string(operand).is_some());
+        let site = Site { keeps_length: is_generalized, ..Site::new(template, operands, None) };
+        let recorded = if needs_views { Err(Box::new(site)) } else { self.record_site(site) };
+        match recorded {
+            Ok(bound) => Ok(Some(self.first_equal_distance(&bound).unwrap_or(bound))),
+            // Binding an operand has effects, such as adding its subqueries, so it must not be bound twice.
+            Err(site) => {
+                let mut binder = Binder::new(self.ctx, 0);
+                binder.site_operands = &site.operands;
+                binder.view_strings.clone_from(&self.view_strings);
+                let bound = binder.bind_expr(&site_template(expr, None), names)?;
+                positions(&site.template).into_iter().for_each(|position| self.pin(Some(position)));
+                Ok(Some(bound))
+            }
+        }
+    }
+
+    fn has_varying_operand(&self, expr: &ast::Expr) -> bool {
+        self.recorder.as_ref().is_some_and(|recorder| {
+            recorder.has_varying_literals()
+                && expr.children().into_iter().any(|operand| recorder.is_varying_constant(operand))
+        })
+    }
+
+    /// Returns whether the constant items of a select list can be sites: no other expression is bound with them as
+    /// operands, and they need not match a key of GROUP BY or DISTINCT.
+    pub(in crate::binder) fn has_item_sites(
+        &self,
+        select: &ast::Select,
+        order_by: &[ast::OrderItem],
+    ) -> bool {
+        self.recorder.as_ref().is_some_and(Recorder::has_varying_literals)
+            && self.records_sites()
+            && self.depth == 1
+            && !self.is_dml
+            && titles::has_unreferenced_items(select)
+            && order_by.iter().all(|key| matches!(key.expr, ast::Expr::Column(_) | ast::Expr::Literal(..)))
+    }
+
+    /// Binds a constant item of a select list as a site. Returns `None` if it is not one.
+    pub(in crate::binder) fn bind_item_site(&mut self, item: &ast::Expr) -> Option<Expr> {
+        self.recorder.as_ref().filter(|recorder| recorder.is_varying_constant(item))?;
+        // The assigned type matters only for parameter markers.
+        let site = Site::new(item.clone(), Vec::new(), Some(FieldType::bigint()));
+        self.record_site(Site { keeps_length: true, ..site }).ok()
+    }
+
+    /// Returns the first site that computes the same vector distance as `bound`. The optimizer can tell that a
+    /// condition or a column is the sort key only if they have the same slot.
+    fn first_equal_distance(&mut self, bound: &Expr) -> Option<Expr> {
+        let name = bound.function_name().filter(|name| is_distance(name))?;
+        let calls = self.recorder.as_ref()?.steps.iter().filter_map(|step| match step {
+            Step::Site(site) if site.bound.expr.function_name() == Some(name) => {
+                Some(site.bound.expr.clone())
+            }
+            _ => None,
+        });
+        let calls: Vec<Expr> = calls.collect();
+        calls.into_iter().find(|call| match (call.args(), bound.args()) {
+            ([a, b], [c, d]) => {
+                (same_expr(a, c) && (same_expr(b, d) || self.assume_equal(b, d)))
+                    || (same_expr(b, d) && self.assume_equal(a, c))
+            }
+            _ => false,
+        })
+    }
+
+    /// Binds an assigned constant as a site of a generic plan. Returns `None` if it is not one.
+    pub(in crate::binder) fn bind_assigned_site(
+        &mut self,
+        value: &ast::Expr,
+        column: &FieldType,
+    ) -> Option<Expr> {
+        if !self.records_sites() || !is_standalone(value, Volatility::Stable) || !has_input(value) {
+            return None;
+        }
+        self.record_site(Site::new(value.clone(), Vec::new(), Some(column.clone()))).ok()
+    }
+
+    /// Binds a site and adds it to the recording. Gives it back if its constants cannot be evaluated in advance
+    /// without an error or a warning.
+    fn record_site(&mut self, site: Site) -> std::result::Result<Expr, Box<Site>> {
+        let (ctx, mut site) = (self.ctx, Box::new(site));
+        let Some(recorder) = &mut self.recorder else { return Err(site) };
+        let (text, eval, start) = (recorder.text, &ctx.statement.eval, recorder.values.len());
+        let list = site.list_argument(text);
+        let positions = positions(&site.template);
+        let is_whole = |position: &LiteralPosition| {
+            text.kind(*position) == ArgumentKind::Literal || list == Some(position.argument.into())
+        };
+        if !positions.iter().all(is_whole) {
+            return Err(site);
+        }
+        // What the site reads of the execution is read again by the next one, so it does not affect the plan.
+        let (warnings, was_dependent) =
+            (eval.warnings.count(), eval.state.replace_execution_dependent(false));
+        let bound = site.bind(text, ctx, &mut recorder.values);
+        let is_dependent = eval.state.replace_execution_dependent(was_dependent);
+        let has_warnings = eval.warnings.truncate(warnings);
+        let Some(bound) = bound.filter(|_| !has_warnings) else {
+            recorder.values.truncate(start);
+            return Err(site);
+        };
+        let argument_of = |literal: &ast::Expr| Some(usize::from(position(literal)?.argument));
+        site.plain = PlainLiterals::find(&site.template, &site.operands, eval, argument_of).filter(|plain| {
+            let mut copied = Vec::new();
+            !site.keeps_length
+                && plain.copy(text.shape, text.text, &mut copied).is_some()
+                && copied == recorder.values[start..]
+        });
+        if !is_dependent {
+            let arguments = positions.iter().map(|position| usize::from(position.argument));
+            let arguments = arguments.map(|argument| (argument, text.argument(argument).into())).collect();
+            site.first = Some(SiteValues { arguments, values: recorder.values[start..].to_vec() });
+        }
+        for (index, metadata) in (ctx.param_types.len() + start..).zip(&bound.constants) {
+            self.metadata.record(&Expr::Param { index, field_type: metadata.ty.clone() }, metadata.clone());
+        }
+        let expr = bound.expr.clone();
+        if is_dependent || !positions.is_empty() || recorder.values.len() > start {
+            site.bound = bound;
+            recorder.is_generalized |= site.keeps_length;
+            recorder.add(Step::Site(site));
+        }
+        Ok(expr)
+    }
+
+    /// Binds the count or the offset of a LIMIT clause. Unless the number gets a slot, the optimizer gets its value as a
+    /// literal.
+    pub(in crate::binder) fn bind_limit_number(
+        &mut self,
+        number: &ast::Expr,
+        is_offset: bool,
+    ) -> Result<Expr> {
+        self.param_deriver.assign(number, &FieldType::bigint_unsigned());
+        let eval = &self.ctx.statement.eval;
+        let Some(value) = limit_value(number, &eval.params) else {
+            let chain = Rc::new(ScopeChain::default());
+            return self.bind_expr(number, &mut ExprScope::new(&chain, Clause::Values));
+        };
+        let literal = self.bind_literal(&ast::Literal::Int(value))?;
+        let Some(recorder) = self.recorder.as_mut().filter(|_| has_input(number)) else {
+            if matches!(number, ast::Expr::Param(_)) {
+                eval.state.mark_execution_dependent();
+            }
+            return Ok(literal);
+        };
+        let is_parameter = matches!(number, ast::Expr::Param(_));
+        let varies = (is_parameter && recorder.varying.is_some()) || recorder.is_varying_constant(number);
+        // The optimizer has rules for OFFSET 0, LIMIT 0 and LIMIT 1.
+        let smallest = if is_offset { 1 } else { 2 };
+        if !varies || !(smallest..=u64::from(u32::MAX)).contains(&value) {
+            if is_parameter {
+                recorder.add(Step::Limit(LimitNumber { template: number.clone(), range: value..=value }));
+            }
+            return Ok(literal);
+        }
+        let low =
+            if value > LIMIT_SMALL_MAX * LIMIT_FACTOR_MAX { value / LIMIT_FACTOR_MAX } else { smallest };
+        let range = low..=value.max(LIMIT_SMALL_MAX) * LIMIT_FACTOR_MAX;
+        recorder.add(Step::Limit(LimitNumber { template: number.clone(), range }));
+        recorder.is_generalized = true;
+        let index = self.ctx.param_types.len() + recorder.values.len();
+        recorder.values.push(Datum::Int(value as i64));
+        Ok(Expr::Param { index, field_type: FieldType::bigint().with_not_null(true) })
+    }
+
+    /// Returns whether two expressions are parameters with equal values. If so, the plan is restricted to the
+    /// executions in which they are.
+    pub(in crate::binder) fn assume_equal(&mut self, a: &Expr, b: &Expr) -> bool {
+        let (Expr::Param { index: a, .. }, Expr::Param { index: b, .. }) = (a, b) else { return false };
+        let (eval, slots) = (&self.ctx.statement.eval, [*a, *b]);
+        let Some(params) = eval.params.get(..self.ctx.param_types.len()) else { return false };
+        let values = self.recorder.as_ref().map_or(&[][..], |recorder| &recorder.values);
+        if !are_equal(slots, params, values) {
+            return false;
+        }
+        match &mut self.recorder {
+            Some(recorder) => recorder.add(Step::Equal(slots)),
+            None => eval.state.mark_execution_dependent(),
+        }
+        true
+    }
+
+    /// Returns the operand that a column of a site's template stands for.
+    pub(in crate::binder) fn site_operand(&self, name: &ast::ColumnName) -> Option<Expr> {
+        self.site_operands.first()?;
+        self.site_operands.get(name.name.parse::<usize>().ok()?).cloned()
+    }
+}
