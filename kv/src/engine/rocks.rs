@@ -19,7 +19,7 @@ use rocksdb::{
 use super::compaction_filter::GcFilterFactory;
 use super::compaction_space::CompactionSpace;
 use super::recent_versions::IngestedFiles;
-use super::{Cf, EngineSnapshot, Error, Result};
+use super::{Cf, EngineSnapshot, Error, Result, blocking_reads};
 use crate::config::EngineConfig;
 
 /// Length of the timestamp suffix of keys in the write and default column families.
@@ -97,6 +97,7 @@ impl Engine {
     /// Fails if the directory is locked, corrupt or inaccessible.
     pub fn open(dir: &Path, config: &EngineConfig) -> Result<Self> {
         std::fs::create_dir_all(dir).map_err(|e| Error::io(dir, &e))?;
+        blocking_reads::expect_device_reads();
         let cache = Cache::new_lru_cache(config.block_cache_size.bytes() as usize);
         let gc_filter = GcFilterFactory::default();
         let families = Cf::ALL
