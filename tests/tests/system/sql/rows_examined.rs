@@ -22,7 +22,7 @@ const SETUP: [&str; 11] = [
 ];
 
 /// Queries over tables of 10,000 rows, each with the number of rows in its result.
-const QUERIES: [(&str, usize); 23] = [
+const QUERIES: [(&str, usize); 24] = [
     ("SELECT DISTINCT shop FROM p", 3),
     ("SELECT DISTINCT val FROM r LIMIT 3", 3),
     ("SELECT sensor, MAX(at) FROM r GROUP BY sensor", 3),
@@ -47,6 +47,7 @@ const QUERIES: [(&str, usize); 23] = [
     ("SELECT o.id FROM job j JOIN job o ON o.flags = j.flags WHERE j.id IN (3, 128)", 157),
     ("SELECT o.id FROM job j JOIN job o ON o.flags = CONCAT(j.flags) WHERE j.id IN (3, 128)", 157),
     ("SELECT id FROM job WHERE flags BETWEEN 'a' AND 'a'", 79),
+    ("SELECT id FROM job WHERE flags BETWEEN 2 AND 2", 79),
     ("SELECT job.id FROM digit JOIN job ON job.flags = d WHERE d IN (0, 3)", 157),
     ("SELECT o.id FROM job j JOIN job o ON o.state = j.state AND o.flags = j.flags WHERE j.id IN (1, 2)", 54),
 ];

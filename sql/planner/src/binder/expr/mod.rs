@@ -354,10 +354,8 @@ impl Binder<'_> {
         let value = self.bind_expr(expr, names)?;
         let (low, high) = (self.bind_expr(low, names)?, self.bind_expr(high, names)?);
         // An index of an ENUM or SET is not in the order of its text, so only an equality can use it.
-        let is_one_member = value.field_type().family() == Family::Enum
-            && matches!(low, Expr::Literal { .. })
-            && low.field_type().is_string()
-            && low == high;
+        let is_one_member =
+            value.field_type().family() == Family::Enum && matches!(low, Expr::Literal { .. }) && low == high;
         let test = match is_one_member {
             true => self.call("=", vec![value, low])?,
             false => self.call("between", vec![value, low, high])?,
