@@ -307,7 +307,7 @@ fn assign_bit(
         Datum::Bytes(b) => bits_from_bytes(b),
         Datum::Int(v) => (*v as u64, true),
         Datum::UInt(v) => (*v, true),
-        Datum::Double(v) if v.abs() < i64::MAX as f64 => (*v as i64 as u64, true),
+        Datum::Double(v) => (*v as i64 as u64, true),
         Datum::Decimal(v) if v.is_negative() => {
             return ctx.bad_value(target.out_of_range()).map(|()| Datum::UInt(0));
         }
@@ -691,7 +691,9 @@ fn assign_enum(
     };
     // Copying an ENUM's error value is no new error, and neither is naming its number in a string.
     let is_copied_error = from.tp == MysqlType::Enum && matches!(value, Datum::UInt(0));
-    let named_error = || (to.tp == MysqlType::Enum && value.as_str() == Some("0")).then_some(0);
+    let named_error = || {
+        (to.tp == MysqlType::Enum && value.as_str().is_some_and(|text| text.parse() == Ok(0u64))).then_some(0)
+    };
     match if is_copied_error { Some(0) } else { to_enum(value, from, to).or_else(named_error) } {
         Some(number) => Ok(Datum::UInt(number)),
         None => {
