@@ -613,14 +613,19 @@ impl EvalContext {
             Expr::Param { index, .. } => self.params.get(*index).cloned(),
             _ if !expr.is_constant() => None,
             _ => {
-                let known = expr.clone().transform(&mut |part| match part {
-                    Expr::Param { index, field_type } if index < self.params.len() => {
-                        Expr::literal(self.params[index].clone(), field_type)
-                    }
-                    other => other,
-                });
+                let known = self.with_param_values(expr.clone());
                 known.eval_scalar(&EvalContext { state: Arc::default(), ..self.for_folding() }).ok()
             }
         }
+    }
+
+    /// Returns `expr` with literals in place of the parameters that have a value in this execution.
+    pub(crate) fn with_param_values(&self, expr: Expr) -> Expr {
+        expr.transform(&mut |part| match part {
+            Expr::Param { index, field_type } if index < self.params.len() => {
+                Expr::literal(self.params[index].clone(), field_type)
+            }
+            other => other,
+        })
     }
 }

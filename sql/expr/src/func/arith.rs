@@ -147,7 +147,8 @@ fn out_of_range(scope: &CallContext<'_>) -> Error {
         _ if scope.return_type().unsigned => "BIGINT UNSIGNED",
         _ => "BIGINT",
     };
-    Error::DataOutOfRange { kind, expr: Expr::Call(Box::new(scope.call.clone())).to_string() }
+    let expr = scope.ctx.with_param_values(Expr::Call(Box::new(scope.call.clone())));
+    Error::DataOutOfRange { kind, expr: expr.to_string() }
 }
 
 fn as_i128(value: &Datum) -> i128 {
