@@ -247,6 +247,8 @@ async fn cached_plans_keep_the_meaning_of_literals() -> Result<()> {
         "SELECT $ FROM t ORDER BY `5` DESC",
         "SELECT $ AS k, n FROM t HAVING n = k",
         "SELECT $ AS k UNION ALL SELECT n FROM t WHERE id = 2",
+        "SELECT id, n % $, n DIV $ FROM t WHERE n > 0",
+        "SELECT CAST(n AS UNSIGNED) - $ FROM t WHERE n > 0",
         "SELECT id FROM t WHERE n * $ > 28 ORDER BY id",
         "SELECT id FROM t WHERE (n, s) IN (($, '5'), (6, $), (NULL, -1)) ORDER BY id",
         "SELECT id FROM t WHERE (id, n) IN ((1, $), (2, $), (3, NULL)) ORDER BY id",
@@ -309,6 +311,7 @@ async fn varying_limits_items_and_row_lists_share_a_plan() -> Result<()> {
         "SELECT s FROM t WHERE id = $ LIMIT $",
         "SELECT $, 'x$', id + $, CONCAT(s, '$') AS c FROM t WHERE id = 1",
         "SELECT id FROM t WHERE (a, b) IN (#) ORDER BY id",
+        "SELECT id FROM t WHERE (s, b) IN (($, $), (2, 2), (4, 4)) ORDER BY id",
     ] {
         // The first execution adds the shape, the second pins the literals, and the third finds that they vary.
         for (run, number) in (17..=26).enumerate() {

@@ -262,7 +262,14 @@ impl Binder<'_> {
         // What the site reads of the execution is read again by the next one, so it does not affect the plan.
         let (warnings, was_dependent) =
             (eval.warnings.count(), eval.state.replace_execution_dependent(false));
-        let bound = site.bind(text, ctx, &mut recorder.values);
+        let mut bound = site.bind(text, ctx, &mut recorder.values);
+        let has_rows = list.is_some_and(|list| text.shape.arguments[list].kind != ArgumentKind::List);
+        // The rows that pad a list would repeat any warnings of the last one.
+        if has_rows && bound.as_ref().is_some_and(|bound| !bound.expr.may_raise()) {
+            site.pads_rows = true;
+            recorder.values.truncate(start);
+            bound = site.bind(text, ctx, &mut recorder.values);
+        }
         let is_dependent = eval.state.replace_execution_dependent(was_dependent);
         let has_warnings = eval.warnings.truncate(warnings);
         let Some(bound) = bound.filter(|_| !has_warnings) else {

@@ -49,6 +49,8 @@ pub(super) struct Site {
     pub(super) assigned: Option<FieldType>,
     /// Whether the length in the site's type must be exact, because the client may see it.
     pub(super) keeps_length: bool,
+    /// Whether the site is an IN list of rows that is padded with its last row.
+    pub(super) pads_rows: bool,
     pub(super) bound: BoundSite,
     /// The arguments that go to the slots without being bound, in the executions in which they are plain.
     pub(super) plain: Option<PlainLiterals>,
@@ -74,7 +76,7 @@ pub(super) struct SiteValues {
 impl Site {
     pub(super) fn new(template: ast::Expr, operands: Vec<Expr>, assigned: Option<FieldType>) -> Site {
         let (bound, keeps_length) = (BoundSite { expr: Expr::null(), constants: Vec::new() }, false);
-        Site { template, operands, assigned, keeps_length, bound, plain: None, first: None }
+        Site { template, operands, assigned, keeps_length, pads_rows: false, bound, plain: None, first: None }
     }
 
     /// Binds the site, and appends the contents of its slots to `values`, whose first element is that of the
@@ -85,7 +87,10 @@ impl Site {
         ctx: BindContext<'_>,
         values: &mut Vec<Datum>,
     ) -> Option<BoundSite> {
-        let expr = text.instantiate(&self.template, 0)?;
+        let mut expr = text.instantiate(&self.template, 0)?;
+        if let (true, ast::Expr::InList { list, .. }) = (self.pads_rows, &mut expr) {
+            list.resize(list_capacity(list.len()), list.last()?.clone());
+        }
         let mut binder = Binder::new(ctx, 0);
         binder.site_operands = &self.operands;
         let chain = Rc::new(ScopeChain::default());
@@ -105,10 +110,6 @@ impl Site {
             }
         } else {
             let list = self.list_argument(text).map(|argument| text.shape.arguments[argument].kind);
-            // The rows that pad a list would repeat the warnings of the last one.
-            if matches!(list, Some(ArgumentKind::RowList { .. })) && expr.may_raise() {
-                return None;
-            }
             slots.replace_operands(&mut expr, list == Some(ArgumentKind::List))?;
         }
         Some(BoundSite { expr, constants: slots.constants })
@@ -152,7 +153,9 @@ impl Slots<'_> {
         let (name, args) = (call.func.name, &mut call.args);
         match name {
             "and" | "or" | "not" => args.iter_mut().try_for_each(|arg| self.replace_operands(arg, is_padded)),
-            "+" | "-" | "*" | "/" => args.iter_mut().try_for_each(|arg| self.replace(arg, true)),
+            "+" | "-" | "*" | "/" | "%" | "div" => {
+                args.iter_mut().try_for_each(|arg| self.replace(arg, true))
+            }
             _ if is_site_function(name) => args.iter_mut().try_for_each(|arg| self.replace(arg, false)),
             _ if name == "case" || VALUE_FUNCTIONS.contains(&name) => {
                 if self.metadata.is_none() {

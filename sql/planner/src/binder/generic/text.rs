@@ -5,7 +5,7 @@ use std::ops::Range;
 use rutile_expr::{Volatility, registry};
 use rutile_parser::ast;
 use rutile_parser::ast::LiteralPosition;
-use rutile_parser::text::shape::{ArgumentKind, Shape, list_capacity};
+use rutile_parser::text::shape::{ArgumentKind, Shape};
 
 use crate::binder::is_aggregate;
 
@@ -93,7 +93,7 @@ impl<'a> ShapedText<'a> {
         is_list.then_some(first.argument.into())
     }
 
-    /// Parses the elements of an IN list that is one argument. A list of rows is padded with its last row.
+    /// Parses the elements of an IN list that is one argument.
     fn list(self, argument: usize) -> Option<Vec<ast::Expr>> {
         let literals = |elements: Range<usize>| -> Option<Vec<ast::Expr>> {
             elements.map(|element| self.shape.literal(self.text, argument, element)).collect()
@@ -102,8 +102,7 @@ impl<'a> ShapedText<'a> {
         let ArgumentKind::RowList { width } = self.shape.arguments[argument].kind else {
             return literals(0..count);
         };
-        let starts = (0..list_capacity(count / width)).map(|row| (row * width).min(count - width));
-        starts.map(|start| literals(start..start + width).map(ast::Expr::Row)).collect()
+        (0..count).step_by(width).map(|start| literals(start..start + width).map(ast::Expr::Row)).collect()
     }
 }
 
