@@ -5,9 +5,9 @@
 //! the thread hand its other work over, and then read from the disk.
 //!
 //! That would cost a quarter of the throughput if the operating system's page cache serves all of these misses. So it is
-//! done only while the process has recently read from a storage device. The first such read after a pause blocks.
+//! done only while requests have recently read from a storage device. The first such read after a pause blocks.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -17,63 +17,56 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// Work that takes longer than this may have waited for a slow device.
 const FAST_WORK_MAX: Duration = Duration::from_micros(500);
-/// Minimum interval between checks for device reads, once they have been seen.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time without device reads after which none are expected.
 const IDLE_DEVICE_TIME: Duration = Duration::from_secs(60);
 
-/// The device reads of this process.
+/// The device reads of all requests in this process.
 static DEVICE: DeviceActivity = DeviceActivity::new();
 
 /// Tracks whether reads from a storage device are expected.
 struct DeviceActivity {
     is_active: AtomicBool,
-    /// The number of blocks read, and when it last changed.
-    last_change: Mutex<Option<(u64, Instant)>>,
+    last_read: Mutex<Option<Instant>>,
 }
 
 impl DeviceActivity {
     const fn new() -> DeviceActivity {
-        DeviceActivity { is_active: AtomicBool::new(false), last_change: Mutex::new(None) }
+        DeviceActivity { is_active: AtomicBool::new(false), last_read: Mutex::new(None) }
     }
 
-    fn activate(&self, now: Instant, blocks: u64) {
-        let mut last_change = self.last_change.lock();
+    /// Records whether work that ended at `now` has read from a device.
+    fn record(&self, now: Instant, has_read: bool) {
+        let mut last_read = self.last_read.lock();
         // Threads can report out of order.
-        *last_change = Some((blocks, last_change.map_or(now, |(_, changed)| changed.max(now))));
-        self.is_active.store(true, Ordering::Relaxed);
-    }
-
-    /// Updates the state after slow work. `blocks_read` returns the number of blocks read so far.
-    fn check(&self, now: Instant, blocks_read: impl FnOnce() -> u64) {
-        let Some((last_blocks, changed)) = *self.last_change.lock() else { return };
-        let idle_time = now.saturating_duration_since(changed);
-        if idle_time < CHECK_INTERVAL {
-            return;
-        }
-        let blocks = blocks_read();
-        if blocks != last_blocks {
-            self.activate(now, blocks);
-        } else if idle_time > IDLE_DEVICE_TIME {
-            self.is_active.store(false, Ordering::Relaxed);
-        }
+        *last_read = (*last_read).max(has_read.then_some(now));
+        let is_active = last_read.is_some_and(|last| now.saturating_duration_since(last) <= IDLE_DEVICE_TIME);
+        self.is_active.store(is_active, Ordering::Relaxed);
     }
 }
 
-/// Returns the number of blocks that this process has read from storage devices (`ru_inblock` of `getrusage(2)`).
+/// Returns whether this thread has read from a storage device since its last call (`ru_inblock` of `getrusage(2)`).
 #[allow(unsafe_code)]
-fn blocks_read() -> u64 {
-    // SAFETY: `rusage` consists of integers, and the call writes only to it.
-    unsafe {
-        let mut usage: libc::rusage = std::mem::zeroed();
-        libc::getrusage(libc::RUSAGE_SELF, &raw mut usage);
-        usage.ru_inblock as u64
+fn has_read_device() -> bool {
+    #[cfg(not(target_os = "linux"))]
+    use libc::RUSAGE_SELF as SCOPE;
+    #[cfg(target_os = "linux")]
+    use libc::RUSAGE_THREAD as SCOPE;
+
+    thread_local! {
+        static BLOCKS_READ: Cell<libc::c_long> = const { Cell::new(0) };
     }
+    // SAFETY: `rusage` consists of integers, and the call writes only to it.
+    let blocks = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(SCOPE, &raw mut usage);
+        usage.ru_inblock
+    };
+    BLOCKS_READ.replace(blocks) != blocks
 }
 
 /// Declares that reads from a storage device are likely, as they are when an engine has just been opened.
 pub(super) fn expect_device_reads() {
-    DEVICE.activate(Instant::now(), blocks_read());
+    DEVICE.record(Instant::now(), true);
 }
 
 /// A function that is called before a thread blocks, to move the caller's other work to a new task.
@@ -97,7 +90,7 @@ pub fn detect<T>(hook: &BlockHook, work: impl FnOnce() -> T) -> T {
     let _guard = HookGuard(HOOK.replace(Some(Arc::clone(hook))));
     let (start, result, end) = (Instant::now(), work(), Instant::now());
     if end - start > FAST_WORK_MAX {
-        DEVICE.check(end, blocks_read);
+        DEVICE.record(end, has_read_device());
     }
     result
 }
@@ -166,9 +159,10 @@ mod tests {
     #[test]
     fn device_reads_are_expected_until_a_minute_after_the_last() {
         let (device, start) = (DeviceActivity::new(), Instant::now());
-        device.activate(start, 5);
-        for (seconds, blocks, is_active) in [(50, 6, true), (100, 6, true), (111, 6, false), (112, 7, true)] {
-            device.check(start + Duration::from_secs(seconds), || blocks);
+        for (seconds, has_read, is_active) in
+            [(50, true, true), (100, false, true), (111, false, false), (112, true, true)]
+        {
+            device.record(start + Duration::from_secs(seconds), has_read);
             assert_eq!(device.is_active.load(Ordering::Relaxed), is_active, "after {seconds} s");
         }
     }
