@@ -126,7 +126,7 @@ fn read_options(is_cache_only: bool) -> ReadOptions {
     options
 }
 
-/// What is needed to replace an iterator that cannot read from the disk by one that can.
+/// The state for reopening a cache-only iterator with disk access after a block cache miss.
 struct CacheOnly {
     cf: Cf,
     options: IterOptions,

@@ -58,7 +58,7 @@ pub(super) struct Site {
     pub(super) first: Option<SiteValues>,
 }
 
-/// What must be the same in all executions of a site.
+/// The result of binding a site. A cached plan applies only if an execution produces an equal result.
 #[derive(PartialEq)]
 pub(super) struct BoundSite {
     /// The expression in the plan.
