@@ -13,6 +13,7 @@ mod check;
 mod clients;
 mod clock;
 mod disk;
+mod elections;
 mod faults;
 mod net;
 mod pd;

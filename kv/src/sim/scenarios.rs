@@ -23,7 +23,7 @@ fn middle() -> Bytes {
 
 impl World {
     /// Creates a simulation whose first region has a leader.
-    fn with_leader(seed: u64) -> Self {
+    pub(super) fn with_leader(seed: u64) -> Self {
         let mut world = World::new(seed, 4, None);
         world.run_until("the first region has a leader", |w| w.leader(b"").is_some());
         world.run_for(60);
@@ -47,7 +47,7 @@ impl World {
     }
 
     /// Makes node `to` the leader of a key's region.
-    fn must_transfer_leader(&mut self, key: &Bytes, to: usize) {
+    pub(super) fn must_transfer_leader(&mut self, key: &Bytes, to: usize) {
         let deadline = self.now + 20_000 * MS;
         while self.leader(key).is_none_or(|(i, _)| i != to) {
             assert!(self.now < deadline, "store {to} did not become leader");

@@ -22,7 +22,7 @@ use super::disk::{BlockCacheEvictor, temporary_dir};
 use super::net::{SimNetwork, SimOutbox, SimTransport, endpoints};
 use super::pd::SimPd;
 use super::process::Process;
-use crate::config::{ByteSize, Config, ReadableDuration};
+use crate::config::{ByteSize, Config, RaftConfig, ReadableDuration};
 use crate::engine::lossy_fs::LossyFs;
 use crate::engine::{Engine, RaftLog};
 use crate::raftstore::clock::MonotonicClock;
@@ -52,6 +52,8 @@ pub(super) struct RunningStore {
 pub(super) struct SimNode {
     pub(super) id: StoreId,
     dir: tempfile::TempDir,
+    /// The Raft settings with which the store starts next.
+    pub(super) raft_config: RaftConfig,
     clock: Arc<AtomicU64>,
     /// Clock speed, in parts per million of true time.
     pub(super) rate: u64,
@@ -200,6 +202,7 @@ impl World {
         self.nodes.push(SimNode {
             id,
             dir,
+            raft_config: self.config.raft.clone(),
             clock: Arc::new(AtomicU64::new(self.rng.random_range(0..1_000_000 * MS))),
             rate: self.rng.random_range(960_000..1_040_000),
             paused_until: 0,
@@ -235,7 +238,7 @@ impl World {
         let engine = engine.unwrap_or_else(|e| panic!("store {id} does not open: {e}"));
         let options = StoreOptions {
             store_id: id,
-            config: self.config.raft.clone(),
+            config: node.raft_config.clone(),
             engine: engine.clone(),
             raft_log: log.clone(),
             pd: Arc::new(self.pd.clone()),

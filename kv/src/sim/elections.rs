@@ -1,0 +1,177 @@
+//! Election scenarios: no peer votes during the leader's lease, and a leader that is merely slow is not replaced.
+
+use raft::eraftpb::{Message, MessageType};
+use rutile_proto::raft_serverpb::RaftMessage;
+
+use super::clients::register_key;
+use super::tests::{replayable, seeds};
+use super::world::{MS, World};
+use crate::config::ReadableDuration;
+use crate::raftstore::RaftKv;
+
+/// The node that leads the only region at the start of a scenario.
+const LEADER: usize = 0;
+const FOLLOWERS: [usize; 2] = [1, 2];
+
+impl World {
+    /// Makes [`LEADER`] the leader, and runs until the messages of that election have arrived.
+    fn elect_leader(&mut self) {
+        self.must_transfer_leader(&register_key(0), LEADER);
+        self.run_for(100);
+        self.run_until("the leader holds a lease", World::leader_holds_lease);
+    }
+
+    fn leader_holds_lease(&self) -> bool {
+        let store = self.store(LEADER).expect("the store is running");
+        let region = store.region_by_key(b"").expect("the store has the region");
+        let handle = store.ctx.registry.get(region.id()).expect("a member");
+        store.ctx.registry.has_valid_lease(&handle, &handle.delegate())
+    }
+
+    /// Returns the node that leads the region, and its term.
+    fn leadership(&self) -> Option<(usize, u64)> {
+        let (i, region) = self.leader(b"")?;
+        let handle = self.store(i)?.ctx.registry.get(region.id())?;
+        Some((i, handle.delegate().term))
+    }
+
+    /// Returns whether a vote or pre-vote, or a request for one, is in flight. No message arrives in the step that
+    /// sends it, so a check after every step misses none.
+    fn has_election_message(&self) -> bool {
+        self.net.packets.iter().any(|packet| {
+            let message: Message =
+                protobuf::Message::parse_from_bytes(&packet.message.message).unwrap_or_default();
+            match message.get_msg_type() {
+                MessageType::MsgRequestPreVote | MessageType::MsgRequestVote => true,
+                MessageType::MsgRequestPreVoteResponse | MessageType::MsgRequestVoteResponse => {
+                    !message.reject
+                }
+                _ => false,
+            }
+        })
+    }
+
+    /// Asks `voter` for a pre-vote on behalf of `candidate`, which claims to have the longest log.
+    fn request_pre_vote(&self, candidate: usize, voter: usize, term: u64) {
+        let Some(live) = &self.nodes[voter].live else { return };
+        let region = live.store.region_by_key(b"").expect("the store has the region");
+        let peer =
+            |i: usize| *region.peers.iter().find(|p| p.store_id() == self.nodes[i].id).expect("a member");
+        let (from, to) = (peer(candidate), peer(voter));
+        let mut message = Message::default();
+        message.set_msg_type(MessageType::MsgRequestPreVote);
+        (message.from, message.to, message.term) = (from.id, to.id, term + 1);
+        (message.log_term, message.index) = (term, 1_000_000);
+        live.router.step(RaftMessage {
+            region_id: region.id,
+            from_peer: Some(from),
+            to_peer: Some(to),
+            region_epoch: region.region_epoch,
+            message: protobuf::Message::write_to_bytes(&message).expect("a message can be encoded").into(),
+            ..Default::default()
+        });
+    }
+
+    /// Tells a follower that its connection to the leader's store has failed.
+    fn reset_connection(&self, follower: usize) {
+        let live = self.nodes[follower].live.as_ref().expect("the store is running");
+        live.router.store_unreachable(self.nodes[LEADER].id);
+    }
+}
+
+/// Isolates a leader whose lease of 400 ms is four times its followers' election timeout, and applies `disturb` to
+/// each follower. Checks that no follower votes or campaigns until the lease has expired, and that one is elected
+/// afterwards.
+fn check_lease_is_respected(disturb: fn(&mut World, usize)) {
+    for seed in seeds("1-2") {
+        replayable(seed, || {
+            let mut world = World::with_leader(seed);
+            let config = &mut world.nodes[LEADER].raft_config;
+            config.tick = ReadableDuration::ms(20);
+            config.heartbeat_ticks = 1;
+            config.election_ticks = 42;
+            world.crash(LEADER, MS);
+            world.elect_leader();
+            let (_, term) = world.leadership().expect("there is a leader");
+
+            world.isolate(LEADER, true, true);
+            for follower in FOLLOWERS {
+                disturb(&mut world, follower);
+            }
+            while world.leader_holds_lease() {
+                assert!(!world.has_election_message(), "a follower votes or campaigns during the lease");
+                world.request_pre_vote(FOLLOWERS[0], FOLLOWERS[1], term);
+                world.step();
+            }
+            world.run_until("a follower is elected", |w| w.leader(b"").is_some_and(|(i, _)| i != LEADER));
+            world.finish_and_check();
+        });
+    }
+}
+
+#[test]
+fn lease_is_respected_with_shorter_election_timeouts() {
+    check_lease_is_respected(|_, _| ());
+}
+
+#[test]
+fn lease_is_respected_after_a_connection_reset() {
+    check_lease_is_respected(|world, follower| world.reset_connection(follower));
+}
+
+#[test]
+fn lease_is_respected_after_a_restart() {
+    check_lease_is_respected(|world, follower| world.crash(follower, MS));
+}
+
+/// Checks that `disturb` changes neither the leader nor the term. The election timeout is 1 s, and a follower that
+/// has lost its connection campaigns after about 600 ms.
+fn check_leader_is_kept(disturb: fn(&mut World)) {
+    for seed in seeds("1-2") {
+        replayable(seed, || {
+            let mut world = World::with_leader(seed);
+            for i in 0..3 {
+                world.nodes[i].raft_config.election_ticks = 100;
+                world.crash(i, MS);
+            }
+            world.elect_leader();
+            let before = world.leadership();
+            disturb(&mut world);
+            world.run_for(100);
+            assert_eq!(world.leadership(), before);
+            world.finish_and_check();
+        });
+    }
+}
+
+#[test]
+fn leader_is_kept_when_it_stalls_for_longer_than_its_lease() {
+    check_leader_is_kept(|world| {
+        world.nodes[LEADER].paused_until = world.now + 800 * MS;
+        world.run_for(800);
+    });
+}
+
+/// The followers resume first, and must not count the time for which they were stalled themselves.
+#[test]
+fn leader_is_kept_when_all_stores_stall() {
+    check_leader_is_kept(|world| {
+        for follower in FOLLOWERS {
+            world.nodes[follower].paused_until = world.now + 2_500 * MS;
+        }
+        world.nodes[LEADER].paused_until = world.now + 3_000 * MS;
+        world.run_for(3_000);
+    });
+}
+
+#[test]
+fn leader_is_kept_when_one_follower_loses_its_connection() {
+    check_leader_is_kept(|world| {
+        let follower = FOLLOWERS[0];
+        world.net.blocked_links.push((world.nodes[LEADER].id, world.nodes[follower].id));
+        world.reset_connection(follower);
+        world.run_until("the follower campaigns", World::has_election_message);
+        world.run_for(100);
+        world.heal_network();
+    });
+}
