@@ -3,6 +3,7 @@
 mod config_reference;
 mod faults;
 mod gc;
+mod inline_values;
 mod locking;
 mod orphan_locks;
 mod reads;

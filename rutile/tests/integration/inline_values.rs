@@ -1,0 +1,61 @@
+//! The `LongInlineValues` feature gate: a value above 255 bytes is stored in its write record only if every store can
+//! decode that record.
+
+use std::cell::Cell;
+
+use bytes::Bytes;
+use rutile_client::grpc::GrpcTransport;
+use rutile_client::{Client, Feature, KeyRange, KvPair, StoreRequest, StoreResponse, Transport};
+use rutile_proto::kvrpcpb::{CommandPri, MvccGetByKeyRequest};
+use rutile_proto::release::Release;
+
+use crate::support::*;
+
+/// Returns whether the only version of a key is stored in its write record rather than in the `default` family.
+async fn is_inline(transport: &GrpcTransport, client: &Client, key: &Bytes) -> bool {
+    let is_inline = Cell::new(None);
+    until("the key has a write record", || async {
+        // The read refreshes the client's region cache.
+        read(client, key).await;
+        let (region, _) = client.regions(&KeyRange::point(key)).await.unwrap().remove(0);
+        let request = MvccGetByKeyRequest { context: Some(region.context()), key: key.clone() };
+        let response =
+            transport.store(region.leader_store().unwrap(), StoreRequest::MvccGetByKey(request)).await;
+        let Ok(StoreResponse::MvccGetByKey(response)) = response else { panic!("{response:?}") };
+        let info = response.info.unwrap_or_default();
+        is_inline.set((!info.writes.is_empty()).then_some(info.values.is_empty()));
+        is_inline.get().is_some()
+    })
+    .await;
+    is_inline.get().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_values_are_inline_only_once_the_cluster_supports_it() {
+    assert!(!Release(0, 3, 0).supports(Feature::LongInlineValues));
+    let playground = playground(|_| ()).await;
+    let transport = GrpcTransport::connect(&[playground.addresses().pd.to_string()]).await.unwrap();
+    // A client assumes the first release until it has asked the cluster.
+    let (before, after) = (grpc_client(&playground).await, grpc_client(&playground).await);
+    assert!(!before.supports(Feature::LongInlineValues));
+    assert!(after.refresh_release().await.unwrap().supports(Feature::LongInlineValues));
+
+    for (name, client, inline_len_max) in [("before", &before, 255), ("after", &after, 4096)] {
+        for len in [255, 256, 4096, 4097] {
+            let value = "v".repeat(len);
+            let committed = key(&format!("{name}-committed"), len);
+            write(client, optimistic(), std::slice::from_ref(&committed), &value).await.unwrap();
+            let ingested = key(&format!("{name}-ingested"), len);
+            let pairs = vec![KvPair { key: ingested.clone(), value: value.clone().into() }];
+            client.ingest(client.ingest_timestamp().await.unwrap(), pairs, CommandPri::Normal).await.unwrap();
+
+            for key in [&committed, &ingested] {
+                assert_eq!(is_inline(&transport, client, key).await, len <= inline_len_max, "{key:?}");
+                for reader in [&before, &after] {
+                    assert_eq!(read(reader, key).await.as_ref(), Some(&value), "{key:?}");
+                }
+            }
+        }
+    }
+    playground.shutdown().await;
+}
