@@ -24,6 +24,8 @@ pub use faults::{ClusterSpec, RegionStatus};
 
 /// Short heartbeat intervals, so that tests run quickly.
 const KV_SETTINGS: &str = "[raft]\nstore-heartbeat-interval = '500ms'\nregion-heartbeat-interval = '1s'\n";
+/// A node's default ports: PD, store, SQL and status.
+const NODE_PORTS: [u16; 4] = [2379, 20160, 4000, 10080];
 
 /// The kind of server that a process runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -268,25 +270,42 @@ impl Cluster {
 
     fn define_nodes(&mut self, count: usize) -> Result<()> {
         let hosts = 1..=u8::try_from(count)?;
-        let addresses = hosts.map(|host| self.allocate_addresses(host, [2379, 20160, 4000, 10080]));
+        let addresses = hosts.map(|host| self.allocate_addresses(host, NODE_PORTS));
         let addresses: Vec<[SocketAddr; 4]> = addresses.collect::<Result<_>>()?;
         let join: Vec<String> = addresses.iter().take(3).map(|[pd, ..]| pd.to_string()).collect();
-        let config = self.dir().join("node.toml");
-        std::fs::write(&config, self.kv_settings.replace('[', "[kv."))?;
-        for (host, [pd, store, sql, status]) in (1..).zip(addresses) {
-            let name = format!("node-{host}");
-            let data = self.dir().join(&name).display().to_string();
-            let mut args = words(&["start", "--config", &config.display().to_string(), "--data-dir", &data]);
-            for (flag, address) in
-                [("--pd-port", pd), ("--kv-port", store), ("--sql-port", sql), ("--status-port", status)]
-            {
-                args.extend(words(&[flag, &address.port().to_string()]));
-            }
-            args.extend(words(&["--join", &join.join(",")]));
-            self.nodes.push(self.new_process(&name, host, pd, args));
-            self.node_addresses.push([store, sql]);
+        std::fs::write(self.dir().join("node.toml"), self.kv_settings.replace('[', "[kv."))?;
+        for (host, addresses) in (1..).zip(addresses) {
+            self.push_node(host, addresses, &join);
         }
         Ok(())
+    }
+
+    /// Adds a node to a cluster of nodes without starting it. The returned id refers to the node's store.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no address is available.
+    pub fn define_node(&mut self) -> Result<NodeId> {
+        let host = u8::try_from(self.nodes.len() + 1)?;
+        let addresses = self.allocate_addresses(host, NODE_PORTS)?;
+        let join: Vec<String> = self.nodes.iter().take(3).map(|node| node.address.to_string()).collect();
+        self.push_node(host, addresses, &join);
+        Ok(NodeId(Role::Kv, self.nodes.len() - 1))
+    }
+
+    fn push_node(&mut self, host: u8, [pd, store, sql, status]: [SocketAddr; 4], join: &[String]) {
+        let name = format!("node-{host}");
+        let config = self.dir().join("node.toml").display().to_string();
+        let data = self.dir().join(&name).display().to_string();
+        let mut args = words(&["start", "--config", &config, "--data-dir", &data]);
+        for (flag, address) in
+            [("--pd-port", pd), ("--kv-port", store), ("--sql-port", sql), ("--status-port", status)]
+        {
+            args.extend(words(&[flag, &address.port().to_string()]));
+        }
+        args.extend(words(&["--join", &join.join(",")]));
+        self.nodes.push(self.new_process(&name, host, pd, args));
+        self.node_addresses.push([store, sql]);
     }
 
     /// Adds a store without starting it. `advertise` maps its port to the one that it advertises.

@@ -1,4 +1,4 @@
-//! Adds and then decommissions a store under write load. Clients see no errors and no region is ever
+//! Adds and then removes a store or a node under write load. Clients see no errors and no region is ever
 //! under-replicated.
 
 use std::collections::BTreeMap;
@@ -83,6 +83,51 @@ async fn scale_out_and_in_keeps_regions_fully_replicated() {
     let first = *cluster.stores().await.keys().next().expect("three stores");
     let rejected = cluster.ctl_output(&["store", "decommission", &first.to_string()]).unwrap();
     assert!(String::from_utf8_lossy(&rejected.stderr).contains("cannot leave"), "{rejected:?}");
+    load.check(&cluster).await;
+    cluster.assert_no_crashes();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_is_replaced_under_load() {
+    let spec = ClusterSpec { nodes: 3, raft_config: SMALL_REGIONS_CONFIG, ..ClusterSpec::default() };
+    let mut cluster = Cluster::launch(spec).await;
+    // No writer is connected to the third node, which is removed.
+    let load = WriteLoad::start(&cluster, &cluster.sql_addresses()[..2], ROW_BYTES).await;
+    eventually("there are several regions", || async { cluster.region_infos().await.len() >= 12 }).await;
+    load.throttle();
+    cluster.wait_for_recovery(3).await;
+
+    let added = cluster.define_node().unwrap();
+    cluster[added].spawn().unwrap();
+    eventually("every one of four nodes has replicas", || async {
+        assert_fully_replicated(&cluster).await;
+        let counts = cluster.stores().await;
+        counts.len() == 4 && counts.values().all(|(_, regions)| *regions > 0)
+    })
+    .await;
+
+    let removed = &cluster.nodes[2];
+    cluster.ctl(&["node", "remove", &removed.address.to_string()]).unwrap();
+    eventually("the removed node exits", || async {
+        assert_fully_replicated(&cluster).await;
+        removed.unexpected_exit().is_some()
+    })
+    .await;
+    removed.kill();
+    eventually("the three remaining nodes vote", || async {
+        let nodes = cluster.ctl_table(&["nodes"]);
+        nodes.len() == 3 && nodes.iter().all(|columns| columns[4] != "learner")
+    })
+    .await;
+    cluster.wait_for_recovery(3).await;
+    let stores = cluster.stores().await;
+    for region in cluster.region_infos().await {
+        assert!(region.voting.iter().all(|store| stores.contains_key(store)), "{region:?} of {stores:?}");
+    }
+    load.wait_for_progress(Instant::now()).await;
+
+    let failures = load.take_failures();
+    assert!(failures.is_empty(), "clients saw errors: {failures:?}");
     load.check(&cluster).await;
     cluster.assert_no_crashes();
 }
