@@ -7,5 +7,6 @@ mod kill;
 mod load;
 mod nemesis;
 mod runs;
+mod saturation;
 mod scale_out;
 mod workload;
