@@ -53,15 +53,20 @@ impl World {
 
     /// Asks `voter` for a pre-vote on behalf of `candidate`, which claims to have the longest log.
     fn request_pre_vote(&self, candidate: usize, voter: usize, term: u64) {
-        let Some(live) = &self.nodes[voter].live else { return };
+        let mut message = Message::default();
+        message.set_msg_type(MessageType::MsgRequestPreVote);
+        (message.term, message.log_term, message.index) = (term + 2, term, 1_000_000);
+        self.inject(candidate, voter, message);
+    }
+
+    /// Delivers a Raft message to `receiver` as if `sender` had sent it.
+    fn inject(&self, sender: usize, receiver: usize, mut message: Message) {
+        let Some(live) = &self.nodes[receiver].live else { return };
         let region = live.store.region_by_key(b"").expect("the store has the region");
         let peer =
             |i: usize| *region.peers.iter().find(|p| p.store_id() == self.nodes[i].id).expect("a member");
-        let (from, to) = (peer(candidate), peer(voter));
-        let mut message = Message::default();
-        message.set_msg_type(MessageType::MsgRequestPreVote);
-        (message.from, message.to, message.term) = (from.id, to.id, term + 1);
-        (message.log_term, message.index) = (term, 1_000_000);
+        let (from, to) = (peer(sender), peer(receiver));
+        (message.from, message.to) = (from.id, to.id);
         live.router.step(RaftMessage {
             region_id: region.id,
             from_peer: Some(from),
@@ -117,6 +122,17 @@ fn lease_is_respected_with_shorter_election_timeouts() {
 #[test]
 fn lease_is_respected_after_a_connection_reset() {
     check_lease_is_respected(|world, follower| world.reset_connection(follower));
+}
+
+/// A late rejection from a later term makes Raft forget the leader.
+#[test]
+fn lease_is_respected_after_a_message_from_a_later_term() {
+    check_lease_is_respected(|world, follower| {
+        let mut rejection = Message::default();
+        rejection.set_msg_type(MessageType::MsgRequestPreVoteResponse);
+        (rejection.term, rejection.reject) = (world.leadership().expect("there is a leader").1 + 1, true);
+        world.inject(FOLLOWERS[0] + FOLLOWERS[1] - follower, follower, rejection);
+    });
 }
 
 #[test]

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use raft::StateRole;
+use raft::eraftpb::Message;
 use rutile_proto::metapb;
 
 use super::Peer;
@@ -22,6 +23,8 @@ const EARLY_CAMPAIGNS_MAX: u8 = 5;
 pub(super) struct LeaderWatch {
     /// Number of ticks after a message for which the leader may hold its lease.
     pub(super) promised_ticks: usize,
+    /// Whether a leader's message has been acknowledged. The peers of a new region may vote at once.
+    has_promised: bool,
     /// Number of ticks since the leader's last message.
     silent_ticks: usize,
     /// The term whose leader is unreachable, and the number of early campaigns that are left.
@@ -30,7 +33,12 @@ pub(super) struct LeaderWatch {
 
 impl LeaderWatch {
     pub(super) fn new(config: &RaftConfig) -> Self {
-        LeaderWatch { promised_ticks: config.election_ticks, silent_ticks: 0, lost: None }
+        LeaderWatch { has_promised: false, ..LeaderWatch::promising(config.election_ticks) }
+    }
+
+    /// Returns the state after a message whose sender may hold its lease for `promised_ticks`.
+    pub(super) fn promising(promised_ticks: usize) -> Self {
+        LeaderWatch { promised_ticks, has_promised: true, silent_ticks: 0, lost: None }
     }
 }
 
@@ -74,7 +82,19 @@ impl Peer {
             0 => ctx.config.election_ticks,
             ms => ticks_to_outlast(Duration::from_millis(ms.into()), &ctx.config),
         };
-        self.leader_watch = LeaderWatch { promised_ticks, silent_ticks: 0, lost: None };
+        self.leader_watch = LeaderWatch::promising(promised_ticks);
+    }
+
+    /// Returns whether a request for a vote or pre-vote must be ignored, because a leader may hold a lease. Raft ensures
+    /// this only while it knows the leader, which it forgets on any response from a later term.
+    pub(super) fn withholds_vote(&self, request: &Message) -> bool {
+        let watch = &self.leader_watch;
+        let has_forgotten_leader = self.raft.raft.leader_id == raft::INVALID_ID
+            && watch.has_promised
+            && watch.silent_ticks < watch.promised_ticks;
+        // A leader gives up its lease before it transfers the leadership.
+        self.vote_suppression_ticks > 0
+            || (has_forgotten_leader && request.context != raft::CAMPAIGN_TRANSFER)
     }
 
     /// Records that the connection to the leader has failed.
@@ -95,7 +115,7 @@ impl Peer {
             return;
         }
         if watch.silent_ticks < watch.promised_ticks || self.vote_suppression_ticks > 0 {
-            if raft.leader_id != raft::INVALID_ID || self.vote_suppression_ticks > 0 {
+            if raft.leader_id != raft::INVALID_ID || watch.has_promised || self.vote_suppression_ticks > 0 {
                 // Raft neither votes nor campaigns until its timer reaches the election timeout.
                 raft.election_elapsed = raft.election_elapsed.min(timeout - 2);
             }

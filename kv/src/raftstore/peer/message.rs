@@ -53,7 +53,7 @@ impl Peer {
     pub(crate) fn step(&mut self, ctx: &StoreContext, from: &metapb::Peer, message: Message) {
         let is_vote =
             matches!(message.get_msg_type(), MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
-        if is_vote && self.vote_suppression_ticks > 0 {
+        if is_vote && self.withholds_vote(&message) {
             // The peer must keep ticking until it may vote.
             self.wake();
             return;

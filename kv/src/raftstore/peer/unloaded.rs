@@ -111,7 +111,7 @@ impl Peer {
         let mut reloaded = Self::build(ctx, region, peer, storage, *last_index, Some(Arc::clone(handle)))?;
         reloaded.restore_role(unloaded);
         reloaded.reads.resume_at(unloaded.last_read_id);
-        reloaded.leader_watch.promised_ticks = unloaded.promised_ticks;
+        reloaded.leader_watch = super::election::LeaderWatch::promising(unloaded.promised_ticks);
         reloaded.hibernation.resume(unloaded.hibernating);
         Ok(reloaded)
     }
