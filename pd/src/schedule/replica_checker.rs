@@ -126,7 +126,8 @@ fn remove_extra(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal>
         .filter(|store| voters.contains(&store.id))
         .min_by_key(|store| {
             let score = isolation(labels, store, view.stores_of(region));
-            (store.health == StoreHealth::Up, score, Some(store.id) == leader, -store.peers, store.id)
+            let is_up = store.health == StoreHealth::Up;
+            (is_up, score, !store.is_nearly_full, Some(store.id) == leader, -store.weight, store.id)
         })?
         .id;
     voters.remove(&worst);
@@ -140,7 +141,7 @@ fn improve_location(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Propo
     let labels = &view.config.location_labels;
     let nearest = view
         .stores_of(region)
-        .min_by_key(|store| (isolation(labels, store, view.stores_of(region)), -store.peers, store.id))?;
+        .min_by_key(|store| (isolation(labels, store, view.stores_of(region)), -store.weight, store.id))?;
     let score = isolation(labels, nearest, view.stores_of(region));
     let mut voters = voters(region);
     voters.remove(&nearest.id);
