@@ -86,9 +86,11 @@ pub(super) struct RaftNode {
     /// Send times of the outstanding heartbeats that renew the lease when acknowledged.
     heartbeats: HashMap<u64, Instant>,
     next_heartbeat: u64,
-    /// Vote requests are ignored until this time, because a leader lease may rely on a promise made before
-    /// the restart.
+    /// Vote requests are ignored until this time, because a leader may hold a lease that this member has
+    /// acknowledged. Raft ensures this only while it knows the leader, which it forgets on a restart and on any
+    /// response from a later term.
     no_vote_until: Option<Instant>,
+    election_timeout: Duration,
     /// The id and term of a leader whose connection has failed, until it is heard from again.
     lost_leader: Option<(u64, u64)>,
     /// Replacement members that should become voters.
@@ -129,6 +131,7 @@ impl RaftNode {
             heartbeats: HashMap::new(),
             next_heartbeat: 1,
             no_vote_until: (!is_new).then(|| Instant::now() + options.election_timeout),
+            election_timeout: options.election_timeout,
             lost_leader: None,
             successors: Vec::new(),
             leadership: Leadership::default(),
@@ -238,11 +241,20 @@ impl RaftNode {
         self.lost_leader.take_if(|(id, _)| *id == message.from);
         let is_vote_request =
             matches!(message.get_msg_type(), MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
-        if is_vote_request && self.no_vote_until.is_some_and(|until| Instant::now() < until) {
+        // A leader gives up its lease before it transfers the leadership.
+        let is_transfer = message.context == raft::CAMPAIGN_TRANSFER;
+        if is_vote_request && !is_transfer && self.no_vote_until.is_some_and(|until| Instant::now() < until) {
             return;
         }
+        let knew_leader =
+            self.raft.raft.state == StateRole::Follower && self.raft.raft.leader_id != INVALID_ID;
+        let silent_ticks = self.raft.raft.election_elapsed as u32;
         if let Err(error) = self.raft.step(message) {
             tracing::debug!(%error, "Raft message rejected");
+        }
+        if knew_leader && !is_transfer && self.raft.raft.leader_id == INVALID_ID {
+            let silence = self.election_timeout / ELECTION_TICKS as u32 * silent_ticks;
+            self.no_vote_until = Some(Instant::now() + self.election_timeout.saturating_sub(silence));
         }
     }
 
