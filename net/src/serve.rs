@@ -32,7 +32,8 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(300);
 /// First byte of a TLS handshake record.
 const TLS_HANDSHAKE_BYTE: u8 = 22;
-const NOT_TLS_RESPONSE: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nThis port speaks TLS: ask for https://\n";
+const NOT_TLS_RESPONSE: &[u8] =
+    b"HTTP/1.0 400 Bad Request\r\n\r\nthis port requires TLS: pass --certs to rutile, or use https://\n";
 
 /// Access policy of a port. It applies only if TLS is enabled.
 #[derive(Clone, Copy)]

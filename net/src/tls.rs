@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig, crypto::ring};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
@@ -94,6 +95,7 @@ pub struct Identity {
     /// HTTP server configurations, indexed by [`ClientAuth`].
     pub(crate) http_servers: [Arc<ServerConfig>; 3],
     pub(crate) client: Arc<ClientConfig>,
+    certificate: CertificateDer<'static>,
 }
 
 struct CertDir {
@@ -121,6 +123,17 @@ fn expires_s(certificate: &CertificateDer<'_>) -> u64 {
 }
 
 impl Identity {
+    /// Returns whether clients that connect to `host`, a DNS name or an IP address, accept the certificate's names.
+    #[must_use]
+    pub fn covers(&self, host: &str) -> bool {
+        let (Ok(certificate), Ok(name)) =
+            (ParsedCertificate::try_from(&self.certificate), ServerName::try_from(host))
+        else {
+            return false;
+        };
+        verify_server_name(&certificate, &name).is_ok()
+    }
+
     fn from_files([authorities, chain, key]: &Files) -> Result<Identity, Box<dyn std::error::Error>> {
         let (authorities, chain) =
             (certificates(AUTHORITY_FILE, authorities)?, certificates(CERTIFICATE_FILE, chain)?);
@@ -154,6 +167,7 @@ impl Identity {
         Ok(Identity {
             role: CertRole::from_certificate(&chain[0]),
             expires_s: expires_s(&chain[0]).min(trusted_until_s),
+            certificate: chain[0].clone(),
             server: server(WebPkiClientVerifier::no_client_auth(), &[])?,
             http_servers: [
                 http_server(required)?,

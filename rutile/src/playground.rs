@@ -16,7 +16,7 @@ use crate::config::PlaygroundConfig;
 use crate::error::{Error, Result};
 use crate::local_pd::LocalPd;
 use crate::local_transport::LocalTransport;
-use crate::ports::Port;
+use crate::ports::{self, Port};
 
 /// A running playground.
 pub struct Playground {
@@ -92,6 +92,7 @@ struct Ports {
 
 impl Ports {
     fn claim(config: &PlaygroundConfig, stores: usize) -> Result<Self> {
+        ports::check_host(&config.host)?;
         let claim =
             |port: u16, service, flag| Port::claim(&join_host_port(&config.host, port), service, flag);
         let kv_port = |i: usize| if config.kv_port == 0 { 0 } else { config.kv_port + i as u16 };

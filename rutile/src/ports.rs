@@ -70,6 +70,20 @@ impl Port {
     }
 }
 
+/// Checks that the value of `--host` is an address of this machine, so that no port's flag is blamed for it.
+///
+/// # Errors
+///
+/// Fails with `Config` if the host cannot be resolved or bound.
+pub fn check_host(host: &str) -> Result<()> {
+    match std::net::TcpListener::bind((host.trim_matches(['[', ']']), 0)) {
+        Ok(_) => Ok(()),
+        Err(error) => Err(Error::Config(format!(
+            "cannot listen on {host}: {error}; pass an address of this machine with --host"
+        ))),
+    }
+}
+
 /// Registers a listener from [`Port::listen_std`] with the current runtime.
 ///
 /// # Errors

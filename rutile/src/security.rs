@@ -48,6 +48,21 @@ pub fn init_server_tls(args: &CommonArgs, addresses: &[&str]) -> Result<()> {
     }
 }
 
+/// Checks that other processes will accept the installed certificate, if any, when they connect to `host`.
+///
+/// # Errors
+///
+/// Fails with `Config` if the certificate does not name the host.
+pub fn check_advertised_host(host: &str) -> Result<()> {
+    if tls::identity().is_none_or(|identity| identity.covers(host.trim_matches(['[', ']']))) {
+        return Ok(());
+    }
+    Err(Error::Config(format!(
+        "the certificate in --certs is not valid for this node's address {host}; create one with `rutile cert node \
+         DIR {host}`, or correct --advertise-host"
+    )))
+}
+
 /// Installs the certificate for an administrative command.
 ///
 /// # Errors

@@ -4,7 +4,7 @@
 //! only if all of them are new nodes with the same list, and its own address sorts first in it. Two nodes with a
 //! common address therefore never both create one, and a node that has lost its data waits for the others.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -131,7 +131,8 @@ type Probe = (String, std::result::Result<NodeDescription, ProbeFailure>);
 
 /// Decides for the node at `own`, which is one of `listed`.
 fn decide(own: &str, listed: &BTreeSet<String>, has_store: bool, probes: &[Probe]) -> Decision {
-    let (mut obstacles, mut clusters, mut leader) = (Vec::new(), BTreeSet::new(), None);
+    let (mut clusters, mut leader) = (BTreeSet::new(), None);
+    let mut addresses_by_obstacle: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (address, probe) in probes {
         let obstacle = match probe {
             Ok(NodeDescription::Member { cluster_id, leader: known, .. }) => {
@@ -145,8 +146,12 @@ fn decide(own: &str, listed: &BTreeSet<String>, has_store: bool, probes: &[Probe
             Ok(NodeDescription::New { .. }) => "it is new too, and has another --join list",
             Err(failure) => &failure.reason,
         };
-        obstacles.push(format!("{address}: {obstacle}"));
+        addresses_by_obstacle.entry(obstacle).or_default().push(address);
     }
+    let obstacles: Vec<String> = addresses_by_obstacle
+        .iter()
+        .map(|(obstacle, addresses)| format!("{}: {obstacle}", addresses.join(", ")))
+        .collect();
     let is_incompatible = |(_, probe): &Probe| probe.as_ref().is_err_and(|failure| failure.is_incompatible);
     match (leader, listed.first()) {
         _ if clusters.len() > 1 => {
@@ -236,8 +241,8 @@ async fn request_admission(
 ///
 /// # Errors
 ///
-/// Returns `Error::Config` if the data directory is a copy of a running node's, or if it knows no other nodes and
-/// addresses answer only for other clusters. Returns `Error::Rejected` if this node has been removed.
+/// Returns `Error::Config` if the data directory is a copy of a running node's, or if `--join` lists a node of
+/// another cluster and none of its own. Returns `Error::Rejected` if this node has been removed.
 pub(super) async fn check_cluster(service: &PdService, options: &JoinOptions) -> Result<()> {
     // A copy must stop before its introductions divert the original's Raft messages.
     let id = service.members.raft_id();
@@ -252,17 +257,21 @@ pub(super) async fn check_cluster(service: &PdService, options: &JoinOptions) ->
         match probe {
             Ok(NodeDescription::Member { cluster_id, .. }) if cluster_id == own_id => same.push(address),
             Ok(NodeDescription::Member { cluster_id, .. }) if cluster_id != 0 => {
-                conflicts.push(format!("{address} to cluster {cluster_id}"));
+                conflicts.push((address, cluster_id));
             }
             Ok(_) | Err(_) => {}
         }
     }
     if !conflicts.is_empty() {
+        let others: Vec<String> =
+            conflicts.iter().map(|(address, id)| format!("{address} to cluster {id}")).collect();
         let conflict =
-            format!("this data directory belongs to cluster {own_id}, but {}", conflicts.join(" and "));
-        // The node's own peers may be down, and need it for a majority.
-        let has_peers = service.nodes().iter().any(|node| !node.is_removed && node.id != id);
-        if same.is_empty() && !has_peers {
+            format!("this data directory belongs to cluster {own_id}, but {}", others.join(" and "));
+        // If the list is right, a peer has created a cluster by mistake, and the others may need this node's vote.
+        let peers = service.node_addresses();
+        let is_peer = |address: &String| same.contains(address) || peers.contains(address);
+        let is_foreign = |address: &String| conflicts.iter().any(|(foreign, _)| foreign == address);
+        if options.addresses.iter().any(is_foreign) && !options.addresses.iter().any(is_peer) {
             return Err(Error::Config(format!("{conflict}; correct --join or --data-dir")));
         }
         tracing::warn!("{conflict}; correct --join, or stop that node if it created a cluster by mistake");
@@ -319,6 +328,6 @@ mod tests {
             decide(&[member("b", 7, Some("b")), member("c", 8, Some("c"))]),
             Decision::GiveUp(_)
         ));
-        assert!(matches!(decide(&[failed("b", true), failed("c", true)]), Decision::GiveUp(_)));
+        assert_eq!(decide(&[failed("b", true), failed("c", true)]), Decision::GiveUp("b, c: failed".into()));
     }
 }

@@ -124,6 +124,12 @@ impl PdService {
         NodeRecord::all(&self.store.read())
     }
 
+    /// Returns the PD addresses of the nodes that have not been removed, as far as this member knows them.
+    #[must_use]
+    pub fn node_addresses(&self) -> Vec<String> {
+        self.nodes().into_iter().filter(|node| !node.is_removed).map(|node| node.address).collect()
+    }
+
     fn node(&self, id: u64) -> Option<NodeRecord> {
         NodeRecord::get(&self.store.read(), id)
     }

@@ -48,6 +48,7 @@ pub async fn run(args: &StartArgs) -> Result<()> {
     logging::init(&config.log_level)?;
     let addresses = NodeAddresses::resolve(&config)?;
     security::init_server_tls(&args.common, &[&join_host_port(&addresses.host, config.pd_port)])?;
+    security::check_advertised_host(&addresses.advertised_host)?;
     let mut signals = StopSignals::install()?;
     let Some(node) = Node::start(&config, &addresses, &mut signals).await? else { return Ok(()) };
     node.serve(signals).await
@@ -69,6 +70,7 @@ impl Node {
         addresses: &NodeAddresses,
         signals: &mut StopSignals,
     ) -> Result<Option<Node>> {
+        ports::check_host(&addresses.host)?;
         prepare_data_dir(config)?;
         let claim = |port, service, flag| Port::claim(&join_host_port(&addresses.host, port), service, flag);
         let sql_port = claim(config.sql_port, "MySQL protocol", "--sql-port")?;
@@ -128,7 +130,7 @@ impl Node {
         };
         let (sql_port, status) = (sql_port.listen()?, ports::register(status)?);
         let sql = SqlServer::start(sql_config, client, sql_port, status, rutile_kv::metrics::render).await?;
-        print_banner(config, addresses, &sql);
+        print_banner(config, addresses, &pd.service(), &sql);
         Ok(Some(Node { pd, store, sql, heartbeats }))
     }
 
@@ -230,11 +232,14 @@ async fn start_store(
     .await
 }
 
-fn print_banner(config: &NodeConfig, addresses: &NodeAddresses, sql: &SqlServer) {
+fn print_banner(config: &NodeConfig, addresses: &NodeAddresses, pd: &PdService, sql: &SqlServer) {
     let password = sql.sql.root_password().map(|password| format!(" -p\n{}", root_password_notice(password)));
-    let mut nodes = addresses.others.clone();
+    // A node that has just joined may not have received the records of the others yet.
+    let mut nodes =
+        Some(pd.node_addresses()).filter(|nodes| !nodes.is_empty()).unwrap_or(addresses.others.clone());
     nodes.push(addresses.advertised(config.pd_port));
     nodes.sort();
+    nodes.dedup();
     println!(
         "Rutile {} is ready.\n  SQL      mysql -h {} -P {} -u root{}\n  Console  {}/\n  Join     rutile start --join {}\n  Data     {}",
         env!("CARGO_PKG_VERSION"),

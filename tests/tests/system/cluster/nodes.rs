@@ -262,7 +262,14 @@ async fn playground_grows_into_a_cluster() -> Result<()> {
     other.spawn()?;
     query(&cluster, 3, "SELECT 1").await?;
     other.stop()?;
-    expect_refusal(&cluster.nodes[3].args, "correct --join or --data-dir")
+    expect_refusal(&cluster.nodes[3].args, "correct --join or --data-dir")?;
+
+    // A member is refused too if it lists only that cluster, although its own is running.
+    let node = &cluster.nodes[3];
+    let foreign = ServerProcess::new(cluster.dir(), "foreign", node.address, joining(node, ""));
+    foreign.spawn()?;
+    query(&cluster, 3, "SELECT 1").await?;
+    expect_refusal(&joining(&cluster.nodes[0], &node.address.to_string()), "correct --join or --data-dir")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

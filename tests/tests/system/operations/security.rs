@@ -1,6 +1,7 @@
 //! TLS, certificate roles and the audit log.
 
 use anyhow::{Result, ensure};
+use rutile_tests::ports;
 
 use super::machines::{Shell, TlsCluster, expect_contains, expect_failure, sql};
 
@@ -100,6 +101,20 @@ fn invalid_certificates_are_rejected_and_renewed_ones_reloaded() -> Result<()> {
     )?;
     let by_name = format!("rutile ctl --certs admin --pd localhost:{} tso", cluster.pd[0].port);
     expect_failure(shell.run(&by_name), "not valid for name")?;
+
+    let [pd, store, sql, status] = ports::free()?;
+    let start = format!(
+        "timeout 20 rutile start --pd-port {pd} --kv-port {store} --sql-port {sql} --status-port {status}"
+    );
+    expect_failure(
+        shell.run(&format!("{start} --certs node --host 127.0.0.2")),
+        "rutile cert node DIR 127.0.0.2",
+    )?;
+    expect_failure(shell.run(&format!("{start} --insecure --host 192.0.2.1")), "this machine with --host")?;
+    expect_failure(
+        shell.run(&format!("{start} --join {}", cluster.pd_endpoints)),
+        "requires TLS: pass --certs",
+    )?;
 
     shell.run("cp foreign/tls.key node/")?;
     cluster.admin("ctl tso")?;
