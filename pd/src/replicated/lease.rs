@@ -2,10 +2,12 @@
 //!
 //! A follower does not vote for one election timeout after hearing from the leader. A heartbeat acknowledged
 //! by a quorum therefore guarantees leadership for slightly less than that timeout, measured from when it was
-//! sent.
+//! sent. Members may have different timeouts, so each reports its own, and the leader uses the shortest.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+
+use super::ELECTION_TICKS;
 
 /// Lease expiry of a sole voter, whose leadership cannot change.
 const FOREVER: u64 = u64::MAX;
@@ -13,7 +15,6 @@ const FOREVER: u64 = u64::MAX;
 /// The leader lease, renewed by the Raft thread and checked by request handlers.
 #[derive(Debug)]
 pub struct LeaderLease {
-    duration: Duration,
     base: Instant,
     term: AtomicU64,
     /// Expiry in microseconds after `base`, or 0 if no lease is held. Written after `term` and read before
@@ -23,14 +24,17 @@ pub struct LeaderLease {
 
 impl LeaderLease {
     /// Creates a lease that is not yet held.
-    pub fn new(duration: Duration) -> Self {
+    pub fn new() -> Self {
         let (term, until_us) = (AtomicU64::new(0), AtomicU64::new(0));
-        LeaderLease { duration, base: Instant::now(), term, until_us }
+        LeaderLease { base: Instant::now(), term, until_us }
     }
 
-    /// Renews the lease after a quorum acknowledged, in `term`, a heartbeat sent at `sent`.
-    pub fn renew(&self, term: u64, sent: Instant) {
-        self.set(term, (sent + self.duration).saturating_duration_since(self.base).as_micros() as u64);
+    /// Renews the lease after a quorum acknowledged, in `term`, a heartbeat sent at `sent`. `election_timeout` is
+    /// the shortest among the members.
+    pub fn renew(&self, term: u64, sent: Instant, election_timeout: Duration) {
+        // Subtract two ticks because followers count ticks rather than time, and 10% for clock drift.
+        let duration = election_timeout / ELECTION_TICKS as u32 * (ELECTION_TICKS as u32 - 2) * 9 / 10;
+        self.set(term, (sent + duration).saturating_duration_since(self.base).as_micros() as u64);
     }
 
     /// Holds the lease in `term` until it is renewed or expired. Only the sole voter may do this.
@@ -67,18 +71,18 @@ mod tests {
 
     #[test]
     fn lease_is_bound_to_its_term_and_expires() {
-        let lease = LeaderLease::new(Duration::from_secs(60));
+        let (lease, timeout) = (LeaderLease::new(), Duration::from_secs(60));
         assert!(!lease.holds(0) && !lease.holds(2));
-        lease.renew(2, Instant::now());
+        lease.renew(2, Instant::now(), timeout);
         assert!(lease.holds(2) && !lease.holds(1) && !lease.holds(3));
         lease.expire();
         assert!(!lease.holds(2));
-        lease.renew(3, Instant::now().checked_sub(Duration::from_secs(61)).unwrap());
+        lease.renew(3, Instant::now().checked_sub(Duration::from_secs(61)).unwrap(), timeout);
         assert!(!lease.holds(3), "sent too long ago");
-        let sole_voter = LeaderLease::new(Duration::ZERO);
+        let sole_voter = LeaderLease::new();
         sole_voter.hold(4);
         assert!(sole_voter.holds(4));
-        sole_voter.renew(4, Instant::now());
+        sole_voter.renew(4, Instant::now(), Duration::ZERO);
         assert!(!sole_voter.holds(4), "the lease is limited once there are other voters");
     }
 }

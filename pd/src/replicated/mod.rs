@@ -17,7 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
@@ -233,12 +233,13 @@ impl ReplicatedStore {
             state: RwLock::new(state),
             leadership: watch::channel(Leadership::default()).0,
             membership: RwLock::default(),
-            // Subtract two ticks because followers count ticks rather than time, and 10% for clock drift.
-            lease: LeaderLease::new(tick * (ELECTION_TICKS as u32 - 2) * 9 / 10),
+            lease: LeaderLease::new(),
             revision,
             stats: GroupStats::default(),
         });
-        let mut node = RaftNode::new(options, log, shared.clone(), is_new)?;
+        let longest_timeout = raft_log::record_election_timeout(dir, options.election_timeout)?;
+        let no_vote_until = (!is_new).then(|| Instant::now() + longest_timeout);
+        let mut node = RaftNode::new(options, log, shared.clone(), no_vote_until)?;
         node.recover()?;
         if needs_ticks {
             spawn_ticker(tick, requests.clone())?;

@@ -91,6 +91,8 @@ pub(super) struct RaftNode {
     /// response from a later term.
     no_vote_until: Option<Instant>,
     election_timeout: Duration,
+    /// The election timeouts that other members have reported in their heartbeat responses.
+    reported_timeouts: HashMap<u64, Duration>,
     /// The id and term of a leader whose connection has failed, until it is heard from again.
     lost_leader: Option<(u64, u64)>,
     /// Replacement members that should become voters.
@@ -102,7 +104,12 @@ impl RaftNode {
     /// # Errors
     ///
     /// Returns `Error::Raft` if the Raft configuration is invalid.
-    pub fn new(options: GroupOptions, log: RaftStorage, shared: Arc<Shared>, is_new: bool) -> Result<Self> {
+    pub fn new(
+        options: GroupOptions,
+        log: RaftStorage,
+        shared: Arc<Shared>,
+        no_vote_until: Option<Instant>,
+    ) -> Result<Self> {
         let applied = log.snapshot_index();
         let config = raft::Config {
             id: options.raft_id,
@@ -130,8 +137,9 @@ impl RaftNode {
             heard_at: HashMap::new(),
             heartbeats: HashMap::new(),
             next_heartbeat: 1,
-            no_vote_until: (!is_new).then(|| Instant::now() + options.election_timeout),
+            no_vote_until,
             election_timeout: options.election_timeout,
+            reported_timeouts: HashMap::new(),
             lost_leader: None,
             successors: Vec::new(),
             leadership: Leadership::default(),
@@ -239,11 +247,14 @@ impl RaftNode {
         }
         self.heard_at.insert(message.from, self.ticks);
         self.lost_leader.take_if(|(id, _)| *id == message.from);
+        if message.get_msg_type() == MessageType::MsgHeartbeatResponse && message.reject_hint != 0 {
+            self.reported_timeouts.insert(message.from, Duration::from_millis(message.reject_hint));
+        }
         let is_vote_request =
             matches!(message.get_msg_type(), MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
         // A leader gives up its lease before it transfers the leadership.
         let is_transfer = message.context == raft::CAMPAIGN_TRANSFER;
-        if is_vote_request && !is_transfer && self.no_vote_until.is_some_and(|until| Instant::now() < until) {
+        if is_vote_request && !is_transfer && self.withholds_votes() {
             return;
         }
         let knew_leader =
@@ -254,11 +265,27 @@ impl RaftNode {
         }
         if knew_leader && !is_transfer && self.raft.raft.leader_id == INVALID_ID {
             let silence = self.election_timeout / ELECTION_TICKS as u32 * silent_ticks;
-            self.no_vote_until = Some(Instant::now() + self.election_timeout.saturating_sub(silence));
+            let until = Instant::now() + self.election_timeout.saturating_sub(silence);
+            self.no_vote_until = self.no_vote_until.max(Some(until));
         }
     }
 
+    fn withholds_votes(&self) -> bool {
+        self.no_vote_until.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Returns the shortest election timeout among the members, which limits the lease.
+    fn shortest_election_timeout(&self) -> Duration {
+        let members = self.raft.raft.prs().iter().filter_map(|(id, _)| self.reported_timeouts.get(id));
+        members.copied().fold(self.election_timeout, Duration::min)
+    }
+
     fn tick(&mut self) {
+        if self.withholds_votes() && self.raft.raft.state == StateRole::Follower {
+            // A campaign would include this member's own vote.
+            self.raft.raft.election_elapsed =
+                self.raft.raft.election_elapsed.min(ELECTION_TICKS as usize - 2);
+        }
         // If the leader is known to be gone, campaign as soon as the others may vote. This leaves the lease intact.
         let (raft, earliest) = (&mut self.raft.raft, ELECTION_TICKS as usize + 1);
         if self.lost_leader.is_some_and(|(_, term)| term == raft.term)
@@ -332,7 +359,7 @@ impl RaftNode {
         self.raft.mut_store().set_members(members, entry.index, image)?;
         if was_sole_voter && !self.is_sole_voter() && self.leadership.is_leader {
             // No election is possible without this member until the others have heard from it again.
-            self.shared.lease.renew(self.leadership.term, Instant::now());
+            self.shared.lease.renew(self.leadership.term, Instant::now(), self.shortest_election_timeout());
         }
         Ok(())
     }
@@ -425,7 +452,11 @@ impl RaftNode {
 
     fn send(&mut self, messages: Vec<Message>) {
         self.shared.stats.messages_sent.fetch_add(messages.len() as u64, Ordering::Relaxed);
-        for message in messages {
+        for mut message in messages {
+            if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
+                // Raft does not use this field in heartbeat responses, and earlier releases leave it 0.
+                message.reject_hint = self.election_timeout.as_millis() as u64;
+            }
             self.transport.send(message);
         }
     }
@@ -443,7 +474,7 @@ impl RaftNode {
         {
             match self.is_sole_voter() {
                 true => self.shared.lease.hold(raft.term),
-                false => self.shared.lease.renew(raft.term, sent),
+                false => self.shared.lease.renew(raft.term, sent, self.shortest_election_timeout()),
             }
         }
     }

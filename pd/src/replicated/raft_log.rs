@@ -11,6 +11,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use prost::Message as _;
 use protobuf::Message as _;
@@ -485,6 +486,34 @@ fn read_snapshot(path: &Path) -> Result<SnapshotFile> {
         return Err(corrupt("the checksum does not match"));
     }
     SnapshotFile::decode(payload.1).map_err(|e| corrupt(&e.to_string()))
+}
+
+/// Records that the member in `dir` runs with `timeout`, and returns the longest election timeout that it has ever
+/// had. A leader's lease may still rely on that timeout after a restart with a shorter one.
+///
+/// # Errors
+///
+/// Fails if the record cannot be read, parsed or written.
+pub(super) fn record_election_timeout(dir: &Path, timeout: Duration) -> Result<Duration> {
+    let path = dir.join("election-timeout-ms");
+    let longest = match fs::read_to_string(&path) {
+        Ok(text) => Duration::from_millis(text.trim().parse().map_err(|_| Error::Corrupt {
+            path: path.clone(),
+            offset: 0,
+            reason: "not a number of milliseconds".into(),
+        })?),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Duration::ZERO,
+        Err(error) => return Err(Error::io(&path)(error)),
+    };
+    if timeout > longest {
+        let temporary = path.with_extension("tmp");
+        fs::write(&temporary, timeout.as_millis().to_string())
+            .and_then(|()| File::open(&temporary)?.sync_all())
+            .and_then(|()| fs::rename(&temporary, &path))
+            .map_err(Error::io(&path))?;
+        sync_dir(dir)?;
+    }
+    Ok(longest.max(timeout))
 }
 
 fn sync_dir(dir: &Path) -> Result<()> {

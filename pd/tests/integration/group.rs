@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -51,15 +52,27 @@ struct Group {
     dir: tempfile::TempDir,
     size: u64,
     log_size_bytes_max: u64,
+    /// The election timeout of the members that are started next.
+    election_timeout: Duration,
     network: Arc<Mutex<Network>>,
     members: BTreeMap<u64, Member>,
 }
 
 impl Group {
     fn start(size: u64, log_size_bytes_max: u64) -> Self {
+        Group::start_with_timeout(size, log_size_bytes_max, Duration::from_millis(400))
+    }
+
+    fn start_with_timeout(size: u64, log_size_bytes_max: u64, election_timeout: Duration) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let mut group =
-            Group { dir, size, log_size_bytes_max, network: Arc::default(), members: BTreeMap::new() };
+        let mut group = Group {
+            dir,
+            size,
+            log_size_bytes_max,
+            election_timeout,
+            network: Arc::default(),
+            members: BTreeMap::new(),
+        };
         for id in 1..=size {
             group.start_member(id);
         }
@@ -78,7 +91,7 @@ impl Group {
             voters: (1..=self.size).filter(|_| id <= self.size).collect(),
             is_elastic: true,
             log_size_bytes_max: self.log_size_bytes_max,
-            election_timeout: Duration::from_millis(400),
+            election_timeout: self.election_timeout,
             transport: Box::new(TestTransport { network: self.network.clone(), local_id: id }),
         };
         let store =
@@ -205,6 +218,65 @@ async fn isolated_leader_loses_lease_before_new_election() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leases_do_not_overlap_when_the_election_timeout_is_lowered() {
+    // The leader is isolated either before it learns of the followers' new timeout, or long afterwards.
+    for delay in [None, Some(Duration::from_secs(3))] {
+        let mut group = Group::start_with_timeout(3, 1 << 20, Duration::from_secs(2));
+        let old = group.leader().await;
+        let term = group.store(old).leadership().term;
+        if delay.is_none() {
+            group.isolate(old);
+        }
+        group.election_timeout = Duration::from_millis(500);
+        for id in (1..=3).filter(|id| *id != old) {
+            group.stop_member(id);
+            group.start_member(id);
+        }
+        if let Some(delay) = delay {
+            tokio::time::sleep(delay).await;
+            group.isolate(old);
+        }
+        group.leader_other_than(old).await;
+        assert!(!group.store(old).holds_lease(term), "two members hold the lease; delay {delay:?}");
+    }
+}
+
+/// A late rejection from a later term makes Raft forget the leader, whose lease still relies on the follower.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_does_not_vote_during_the_lease_after_a_message_from_a_later_term() {
+    let group = Group::start(3, 1 << 20);
+    let leader = group.leader().await;
+    let (voter, candidate) = (1 + leader % 3, 1 + (leader + 1) % 3);
+    let store = group.store(leader).clone();
+    let term = store.leadership().term;
+    group.isolate(leader);
+    let voted_during_lease = Arc::new(AtomicBool::new(false));
+    group.add_filter({
+        let (store, voted) = (Arc::downgrade(&store), voted_during_lease.clone());
+        move |message| {
+            let is_grant = message.get_msg_type() == MessageType::MsgRequestPreVoteResponse
+                && !message.reject
+                && message.from == voter;
+            if is_grant && store.upgrade().is_some_and(|store| store.holds_lease(term)) {
+                voted.store(true, Ordering::SeqCst);
+            }
+            true
+        }
+    });
+
+    let inbox = group.network.lock().inboxes[&voter].clone();
+    let mut message =
+        Message { from: candidate, to: voter, term: term + 1, reject: true, ..Message::default() };
+    message.set_msg_type(MessageType::MsgRequestPreVoteResponse);
+    inbox.step(message.clone());
+    message.set_msg_type(MessageType::MsgRequestPreVote);
+    inbox.step(Message { term: term + 2, reject: false, log_term: term, index: 1_000_000, ..message });
+
+    group.leader_other_than(leader).await;
+    assert!(!voted_during_lease.load(Ordering::SeqCst));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lagging_member_catches_up_by_snapshot() {
     let mut group = Group::start(3, 16 << 10);
     let leader = group.leader().await;
@@ -216,10 +288,7 @@ async fn lagging_member_catches_up_by_snapshot() {
     group.start_member(lagging);
     wait_until("the member caught up", || group.get(lagging, "k49") == group.get(leader, "k49")).await;
     let installed = &group.store(lagging).stats().snapshots_installed;
-    assert!(
-        installed.load(std::sync::atomic::Ordering::Relaxed) > 0,
-        "the member caught up without a snapshot"
-    );
+    assert!(installed.load(Ordering::Relaxed) > 0, "the member caught up without a snapshot");
     // The installed snapshot survives a restart, and the member counts toward the quorum again.
     group.stop_member(lagging);
     group.stop_member(1 + lagging % 3);
