@@ -312,7 +312,11 @@ pub(crate) fn store_dir(data_dir: &Path, i: usize) -> PathBuf {
 /// Formats `host:port`, with brackets around an IPv6 host.
 #[must_use]
 pub fn join_host_port(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    if host.contains(':') && !host.starts_with('[') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
 }
 
 /// Returns the address to dial for a listening address, replacing a wildcard with loopback.

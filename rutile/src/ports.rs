@@ -79,7 +79,7 @@ pub fn check_host(host: &str) -> Result<()> {
     match std::net::TcpListener::bind((host.trim_matches(['[', ']']), 0)) {
         Ok(_) => Ok(()),
         Err(error) => Err(Error::Config(format!(
-            "cannot listen on {host}: {error}; pass an address of this machine with --host"
+            "cannot listen on {host}: {error}; pass an address of this machine with --host, or 0.0.0.0 for all"
         ))),
     }
 }

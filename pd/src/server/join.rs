@@ -196,7 +196,7 @@ pub(super) async fn join_or_create(
     loop {
         let addresses: BTreeSet<String> =
             options.addresses.iter().chain(&*contacts.lock()).cloned().collect();
-        let probes = join_all(addresses.into_iter().map(async |address| {
+        let probes = join_all(addresses.into_iter().map(|address| async move {
             let probe = describe(&address).await;
             (address, probe)
         }));

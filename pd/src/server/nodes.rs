@@ -341,6 +341,9 @@ impl PdService {
             }
             tried.push(address);
         }
+        if failures.is_empty() {
+            failures.push("no other node is known yet".into());
+        }
         Err(Error::NoLeader(failures.join("; ")))
     }
 
