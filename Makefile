@@ -66,6 +66,7 @@ bench: setup-bench ## Run the benchmarks beside MariaDB, Galera, etcd and, if se
 	BENCH_NODES=3 scripts/bench-sysbench.sh
 	scripts/bench-tpcc.sh
 	scripts/bench-hot-row.sh
+	TPCH_DUMP=1 TPCH_QUERIES=6 scripts/bench-tpch.sh
 	scripts/bench-everyday.sh
 	scripts/bench-features.sh
 	scripts/bench-rows.sh

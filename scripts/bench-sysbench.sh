@@ -9,7 +9,7 @@ set -euo pipefail
 source "$(dirname "$0")/bench-lib.sh"
 seconds=${BENCH_SECONDS:-10}
 threads=${BENCH_THREADS:-1 16 64}
-cases=${BENCH_CASES:-point_select read_only read_write write_only update_index update_non_index insert}
+cases=${BENCH_CASES:-point_select read_only read_write write_only update_index update_non_index insert delete}
 tables=${BENCH_TABLES:-4}
 rows=${BENCH_ROWS:-100000}
 nodes=${BENCH_NODES:-1}
