@@ -133,6 +133,10 @@ pub fn default_value(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
 pub fn origin_default(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
     match (&column.origin_default, column.utc_origin_default) {
         (ColumnDefault::Value(_), Some(utc)) => Ok(Datum::Time(Time(utc))),
+        // The implicit default of a VECTOR is empty, which an assignment would reject.
+        (ColumnDefault::Value(bytes), None) if column.ty.tp == MysqlType::Vector => {
+            Ok(Datum::Bytes(bytes.clone()))
+        }
         (ColumnDefault::Value(bytes), None) => constant(&stored_value_context(eval), bytes, column),
         _ => Ok(Datum::Null),
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rutile_expr::types::Collation;
+use rutile_expr::types::{Collation, MysqlType};
 
 use rutile_catalog::model::{
     ColumnId, ColumnInfo, HandleKind, IndexId, IndexInfo, SchemaState, TableId, TableInfo, TableKind,
@@ -283,7 +283,9 @@ pub fn check_table(table: &TableInfo) -> Result<()> {
     let bytes: usize = table
         .columns
         .iter()
-        .filter(|column| !column.ty.is_blob() && !column.ty.is_geometry())
+        .filter(|column| {
+            !column.ty.is_blob() && !column.ty.is_geometry() && column.ty.tp != MysqlType::Vector
+        })
         .map(|column| {
             let bytes = index::part_bytes(column, None);
             bytes + if column.ty.is_string() { if bytes > 255 { 2 } else { 1 } } else { 0 }

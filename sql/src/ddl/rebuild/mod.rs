@@ -307,6 +307,10 @@ impl Copier {
                 false => Ok(value),
             };
         }
+        // The implicit default of a VECTOR is empty, which an assignment would reject.
+        if [old, column].iter().all(|c| c.ty.tp == MysqlType::Vector) && value.as_bytes() == Some(&[]) {
+            return Ok(value);
+        }
         const DATA_TOO_LONG: u16 = 1406;
         // Unlike an assignment, ALTER TABLE reads a string as a number for BIT, and keeps the display format of
         // a number that becomes a string.
