@@ -39,10 +39,30 @@ pub struct Term {
     /// The term's key, or the start of the keys if `is_prefix`.
     pub key: Vec<u8>,
     pub is_prefix: bool,
+    /// The complete key of a prefix, if the collation has more levels than the primary weights in `key`.
+    all_levels: Option<(Collation, Vec<u8>)>,
     /// Index into `Search::words`.
     word: usize,
     /// Whether query expansion searches for the term.
     is_expansion: bool,
+}
+
+impl Term {
+    /// Returns whether the keys that start with [`Term::key`] must be checked with [`Term::matches`].
+    #[must_use]
+    pub fn needs_recheck(&self) -> bool {
+        self.all_levels.is_some()
+    }
+
+    /// Returns whether the search looks up the term with this key.
+    #[must_use]
+    pub fn matches(&self, key: &[u8]) -> bool {
+        match &self.all_levels {
+            Some((collation, prefix)) => collation.word_key_starts_with(key, prefix),
+            None if self.is_prefix => key.starts_with(&self.key),
+            None => key == self.key,
+        }
+    }
 }
 
 /// The unit that contributes to the relevance: a term and the prefix with the same text.
@@ -282,7 +302,15 @@ impl Search {
         let term = if is_prefix { &mut self.words[word].prefix } else { &mut self.words[word].exact };
         *term.get_or_insert_with(|| {
             self.prefixes.extend(is_prefix.then_some(self.terms.len()));
-            self.terms.push(Term { key: prefix.unwrap_or(key), is_prefix, word, is_expansion: false });
+            let all_levels =
+                prefix.as_ref().filter(|prefix| **prefix != key).map(|_| (self.collation, key.clone()));
+            self.terms.push(Term {
+                key: prefix.unwrap_or(key),
+                is_prefix,
+                all_levels,
+                word,
+                is_expansion: false,
+            });
             self.terms.len() - 1
         })
     }
@@ -330,7 +358,7 @@ impl Search {
         let Ok(()) = self.analyzer().for_each_term(columns.iter().copied(), |key, _| {
             let mut prefixes = self.prefixes.iter().map(|term| &self.terms[*term]);
             let is_known = self.words_by_key.get(key).is_some_and(|word| has_matched(*word))
-                || prefixes.any(|prefix| has_matched(prefix.word) && key.starts_with(&prefix.key));
+                || prefixes.any(|prefix| has_matched(prefix.word) && prefix.matches(key));
             keys.extend((!is_known).then(|| key.to_vec()));
             Ok::<(), std::convert::Infallible>(())
         });
@@ -390,7 +418,7 @@ impl Search {
                 analyzer.write_key(token, &mut key);
                 checkpoint(self.prefixes.len());
                 let exact = self.words_by_key.get(&key).and_then(|word| self.words[*word].exact);
-                let prefixes = self.prefixes.iter().filter(|term| key.starts_with(&self.terms[**term].key));
+                let prefixes = self.prefixes.iter().filter(|term| self.terms[**term].matches(&key));
                 let terms = exact.iter().chain(prefixes).filter(|_| analyzer.is_indexed(token));
                 hits.extend(terms.map(|term| (*term as u32, key.clone())));
                 sequence.extend(needs_text.then_some(exact));

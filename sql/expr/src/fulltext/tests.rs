@@ -38,9 +38,9 @@ fn search(
     index.sort();
     let read = |search: &Search, first: usize| {
         let mut postings = Vec::new();
-        for (term, Term { key: wanted, is_prefix, .. }) in search.terms().iter().enumerate().skip(first) {
+        for (term, wanted) in search.terms().iter().enumerate().skip(first) {
             for (key, frequency, document) in &index {
-                if key == wanted || (*is_prefix && key.starts_with(wanted)) {
+                if wanted.matches(key) {
                     postings.push(Posting { document: *document, term: term as u32, frequency: *frequency });
                 }
             }

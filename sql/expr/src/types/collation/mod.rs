@@ -156,6 +156,21 @@ impl Collation {
         }
     }
 
+    /// Returns whether a word starts with `prefix`, given the complete keys of both from
+    /// [`Collation::word_key_into`]. The weights must agree on every level, so accents count if they are significant.
+    #[must_use]
+    pub fn word_key_starts_with(self, key: &[u8], prefix: &[u8]) -> bool {
+        fn levels(key: &[u8]) -> impl Iterator<Item = &[[u8; 2]]> {
+            key.as_chunks().0.split(|weight| *weight == [0, 0])
+        }
+        match self.algorithm() {
+            Algorithm::Weights(table) if table.levels() > 1 => {
+                levels(key).zip(levels(prefix)).all(|(weights, leading)| weights.starts_with(leading))
+            }
+            _ => key.starts_with(prefix),
+        }
+    }
+
     /// Returns a prefix shared by the sort keys of all strings that start with `text`.
     #[must_use]
     pub fn sort_key_prefix(self, text: &[u8]) -> Vec<u8> {

@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use arrow::array::AsArray;
+use arrow::array::{AsArray, BooleanArray};
+use arrow::compute::filter_record_batch;
 use arrow::datatypes::Int64Type;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
@@ -199,9 +200,21 @@ impl IndexSearch<'_> {
             true => ScanColumn { field_type: FieldType::bigint(), from: ScanColumnSource::Handle },
             false => ScanColumn { field_type: row_key_type(), from: ScanColumnSource::RowKey },
         };
-        let spec = ScanSpec { source: ScanSource::Entries(scan_parts()), columns: vec![frequency, handle] };
+        let (wanted, parts, mut columns) = (&search.terms()[term], scan_parts(), vec![frequency, handle]);
+        if wanted.needs_recheck() {
+            columns.push(ScanColumn {
+                field_type: parts[0].field_type.clone(),
+                from: ScanColumnSource::Part(0),
+            });
+        }
+        let spec = ScanSpec { source: ScanSource::Entries(parts), columns };
         let (mut postings, mut memory) = (Vec::new(), self.ctx.statement.memory.reserve());
-        self.for_each_batch(term_range(self.table, self.index, &search.terms()[term]), spec, |batch| {
+        self.for_each_batch(term_range(self.table, self.index, wanted), spec, |mut batch| {
+            if wanted.needs_recheck() {
+                let matches =
+                    BooleanArray::from_unary(batch.column(2).as_binary::<i32>(), |key| wanted.matches(key));
+                batch = filter_record_batch(&batch, &matches)?;
+            }
             let posting = |(document, frequency): (Handle, &i64)| Posting {
                 document,
                 term: term as u32,
