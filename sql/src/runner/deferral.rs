@@ -19,7 +19,7 @@ pub(super) fn is_allowed(plan: &Plan, schema: &InfoSchema) -> bool {
     is_repeatable && !plan.properties.may_block && !(plan.properties.runs_programs && may_cascade())
 }
 
-/// Returns whether locks may stay deferred while a stored function or trigger runs this plan. It must not lock or
+/// Returns whether locks may stay deferred while a stored program runs this plan. It must not lock or
 /// change rows whose duplicate checks are outstanding, nor have effects that a rollback does not undo.
 pub(super) fn may_continue(plan: &Plan) -> bool {
     let PlanProperties { writes, locks_rows, addressed_by_key, accesses_files, may_block, .. } =

@@ -503,7 +503,9 @@ impl Runner<'_> {
             if plan.properties.writes || plan.properties.locks_rows || plan.properties.runs_programs {
                 self.frame.statement.savepoint = Some(open.begin_statement(&self.frame.client).await?);
             }
-            if self.frame.invocation.is_some() && !deferral::may_continue(&plan) {
+            // The plan of an autocommit statement itself was checked before it began to defer.
+            let is_inner = self.frame.invocation.is_some() || open.scope() == TransactionScope::Session;
+            if is_inner && !deferral::may_continue(&plan) {
                 open.take_deferred_locks().await?;
             }
             if matches!(plan.body, PlanBody::Query(_)) {

@@ -27,7 +27,7 @@ use rutile_planner::plan::Plan;
 
 /// Number of writes after which a statement with stored functions or triggers may defer its write locks. A smaller
 /// statement would gain little, and a second attempt leaves gaps in the AUTO_INCREMENT values of its programs.
-const WRITES_BEFORE_DEFERRAL: usize = 256;
+pub(crate) const WRITES_BEFORE_DEFERRAL: usize = 256;
 
 /// The transactional state of a session, which all of its frames share.
 #[derive(Default)]
@@ -392,10 +392,23 @@ impl OpenTransaction {
     ///
     /// Fails with `WriteConflict` if a written key is locked or a duplicate.
     pub async fn take_deferred_locks(&self) -> Result<()> {
-        match self.started_transaction().filter(|_| self.options.defers_write_locks) {
+        match self.started_transaction().filter(|txn| txn.has_deferred_locks()) {
             Some(txn) => Ok(txn.take_deferred_locks().await?),
             None => Ok(()),
         }
+    }
+
+    /// Rolls back to the savepoint of [`Transaction::defer_write_locks`] after the deferred locks could not be taken.
+    pub async fn undo_deferred_writes(&self, savepoint: Savepoint) {
+        self.undo_statement(savepoint).await;
+        if let Some(txn) = self.cell.get() {
+            txn.abandon_deferred_locks();
+        }
+    }
+
+    /// Returns the owner that ends the transaction.
+    pub fn scope(&self) -> TransactionScope {
+        self.scope
     }
 
     /// Returns the transaction that AND CHAIN starts, with the same characteristics.

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rutile_proto::ids::Timestamp;
 use tokio::sync::OnceCell;
@@ -16,7 +17,7 @@ use crate::read_from::ReadFrom;
 use crate::txn::active_ts::ActiveTsGuard;
 use crate::txn::committer::Committer;
 use crate::txn::gate::CommitGate;
-use crate::txn::locking::{HeldLocks, LastRequest, LockOwner};
+use crate::txn::locking::{HeldLocks, LastRequest, LockOwner, LockWait};
 use crate::txn::membuffer::MemBuffer;
 use crate::txn::read_set::ReadValidator;
 use crate::txn::{KeyRange, ReadView, ScanOptions, Snapshot, TxnCore, TxnScanner};
@@ -96,6 +97,8 @@ struct Inner {
     may_defer_write_locks: AtomicBool,
     /// Whether write locks are being deferred now.
     defers_write_locks: AtomicBool,
+    /// Whether an attempt to take the deferred locks has begun and not succeeded.
+    lacks_deferred_locks: AtomicBool,
     state: Mutex<TxnState>,
     /// Protects the start timestamp from GC until the transaction ends.
     gc_guard: Mutex<Option<ActiveTsGuard>>,
@@ -121,6 +124,7 @@ impl Transaction {
             core,
             may_defer_write_locks: AtomicBool::new(may_defer),
             defers_write_locks: AtomicBool::new(may_defer && options.writes_before_deferral == 0),
+            lacks_deferred_locks: AtomicBool::new(false),
             options,
             start,
             read_ts: OnceCell::new(),
@@ -206,10 +210,60 @@ impl Transaction {
         }
     }
 
-    /// Stops deferring write locks for good, and returns whether they were deferred.
-    pub(crate) fn stop_deferring(&self) -> bool {
-        self.inner.may_defer_write_locks.store(false, Ordering::Relaxed);
-        self.inner.defers_write_locks.swap(false, Ordering::Relaxed) && self.uses_range_locks()
+    /// Defers the locks of the following writes as [`TxnOptions::defers_write_locks`] does, until
+    /// [`Transaction::take_deferred_locks`]. Returns the savepoint to roll back to if that fails, or `None` if the
+    /// transaction cannot defer locks.
+    #[must_use]
+    pub fn defer_write_locks(&self) -> Option<Savepoint> {
+        let is_possible = self.mode() == TxnMode::Pessimistic && self.uses_range_locks();
+        if !is_possible || self.has_deferred_locks() || self.has_unlocked_writes() {
+            return None;
+        }
+        self.inner.may_defer_write_locks.store(true, Ordering::Relaxed);
+        self.inner.defers_write_locks.store(true, Ordering::Relaxed);
+        Some(self.savepoint())
+    }
+
+    /// Returns whether [`Transaction::take_deferred_locks`] has anything to do or to report.
+    #[must_use]
+    pub fn has_deferred_locks(&self) -> bool {
+        self.may_defer_write_locks() || self.inner.lacks_deferred_locks.load(Ordering::Relaxed)
+    }
+
+    /// Forgets that [`Transaction::take_deferred_locks`] has failed. The deferred writes must have been rolled back.
+    pub fn abandon_deferred_locks(&self) {
+        self.inner.lacks_deferred_locks.store(false, Ordering::Relaxed);
+    }
+
+    /// Takes the write locks that were deferred, without waiting, and defers no more.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `WriteConflict` if a written key is locked or a duplicate, and otherwise as
+    /// [`Transaction::lock_keys`] does. After a failure or cancellation, it keeps failing with `WriteConflict` until
+    /// [`Transaction::abandon_deferred_locks`].
+    pub fn take_deferred_locks(&self) -> BoxFuture<'_, Result<()>> {
+        let conflict = |key| Error::would_wait(key, self.try_start_ts().unwrap_or_default(), Timestamp::ZERO);
+        Box::pin(async move {
+            let inner = &self.inner;
+            if inner.lacks_deferred_locks.load(Ordering::Relaxed) {
+                return Err(conflict(Bytes::new()));
+            }
+            inner.may_defer_write_locks.store(false, Ordering::Relaxed);
+            if !(inner.defers_write_locks.swap(false, Ordering::Relaxed) && self.uses_range_locks()) {
+                return Ok(());
+            }
+            inner.lacks_deferred_locks.store(true, Ordering::Relaxed);
+            if let Some(key) = self.with_state(|state| state.unchecked_insert()) {
+                return Err(conflict(key));
+            }
+            self.lock_writes(LockWait::NoWait).await.map_err(|error| match error {
+                Error::LockNoWait { key, .. } | Error::AlreadyExists { key } => conflict(key),
+                error => error,
+            })?;
+            inner.lacks_deferred_locks.store(false, Ordering::Relaxed);
+            Ok(())
+        })
     }
 
     /// Returns the owner of the transaction's locks, allocating the start timestamp if necessary.
@@ -610,6 +664,17 @@ impl Drop for Inner {
 }
 
 impl TxnState {
+    /// Returns a deferred insert whose key already has a blind lock, so that locking it would not find a duplicate.
+    fn unchecked_insert(&self) -> Option<Bytes> {
+        if !self.locks.has_blind_locks {
+            return None;
+        }
+        let is_unchecked = |key: &&Bytes| {
+            self.locks.get(key).is_some_and(|lock| lock.blind) && self.buffer.must_not_exist(key)
+        };
+        self.buffer.written_since(self.locks.writes_locked_until).find(is_unchecked).cloned()
+    }
+
     /// Checks that the transaction has not ended.
     ///
     /// # Errors

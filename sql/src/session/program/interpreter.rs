@@ -11,7 +11,7 @@ use rutile_expr::context::WarningLevel;
 use rutile_expr::convert::assignment::{AssignTarget, assign};
 use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{EvalContext, Expr, Reservation, Volatility, convert};
-use rutile_parser::ast::{BodyKind, ConditionValue, Handler, Operation, Statement};
+use rutile_parser::ast::{BodyKind, ConditionValue, Handler, Operation, Program, Statement};
 use rutile_planner::binder::bind_scalar;
 use rutile_planner::context::{ResultRows, StatementContext};
 use rutile_planner::plan::SchemaRef;
@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::compiled::{BoundScalar, Compiled};
 use super::diagnostics::Condition;
+use super::insert_batch::InsertBatcher;
 use super::{ProcedureResult, ResultSink};
 use crate::runner::{Outcome, ResultSet, StatementState};
 use crate::session::{QueryResult, Session, StatementRequest, is_diagnostic};
@@ -40,11 +41,17 @@ pub(super) struct ScalarContexts {
 /// An open cursor with its materialized rows.
 struct Cursor {
     schema: SchemaRef,
-    /// The batches that have rows left, in reverse order.
+    /// The rows, in batches that are not empty.
     batches: Vec<RecordBatch>,
-    /// The next row of the last batch.
-    row: usize,
+    next: CursorPosition,
     _reservation: Reservation,
+}
+
+/// A row of a cursor.
+#[derive(Clone, Copy, Default)]
+pub(super) struct CursorPosition {
+    batch: usize,
+    row: usize,
 }
 
 /// A handler whose body is running.
@@ -90,6 +97,23 @@ impl<'a> Activation<'a> {
 
     pub fn body_kind(&self) -> BodyKind {
         self.compiled.definition.body_kind()
+    }
+
+    pub fn program(&self) -> &'a Program {
+        &self.compiled.program
+    }
+
+    /// Returns the next row of each cursor that is open.
+    pub fn cursor_positions(&self) -> Vec<Option<CursorPosition>> {
+        self.cursors.iter().map(|cursor| Some(cursor.as_ref()?.next)).collect()
+    }
+
+    /// Returns the variables and cursors to an earlier state. No cursor may have been opened or closed since.
+    pub fn restore(&mut self, values: Vec<Datum>, positions: &[Option<CursorPosition>]) {
+        self.values = values;
+        for (cursor, position) in self.cursors.iter_mut().flatten().zip(positions.iter().flatten()) {
+            cursor.next = *position;
+        }
     }
 
     /// Converts a value to the type of a variable and stores it.
@@ -184,16 +208,21 @@ impl Session {
     }
 
     async fn interpret(&mut self, activation: &mut Activation<'_>) -> Result<Option<Datum>> {
-        let (mut position, mut executed) = (0, 0_u32);
-        while let Some(instruction) = activation.compiled.program.instructions.get(position) {
-            if self.connection.killed.load(Ordering::Relaxed) {
+        let (mut position, mut executed, mut batcher) = (0, 0_u32, InsertBatcher::default());
+        loop {
+            if !batcher.admit(self, activation, position) {
+                position = Box::pin(batcher.finish(self, activation)).await.unwrap_or(position);
+                continue;
+            }
+            let Some(instruction) = activation.program().instructions.get(position) else { return Ok(None) };
+            executed = executed.wrapping_add(1);
+            let yields = executed.is_multiple_of(INSTRUCTIONS_PER_YIELD);
+            if self.connection.killed.load(Ordering::Relaxed) || (yields && activation.cancel.is_cancelled())
+            {
+                Box::pin(batcher.finish(self, activation)).await;
                 return Err(Error::QueryInterrupted);
             }
-            executed = executed.wrapping_add(1);
-            if executed.is_multiple_of(INSTRUCTIONS_PER_YIELD) {
-                if activation.cancel.is_cancelled() {
-                    return Err(Error::QueryInterrupted);
-                }
+            if yields {
                 tokio::task::yield_now().await;
             }
             let mut inherited = None;
@@ -207,6 +236,10 @@ impl Session {
             };
             let raises =
                 result.is_err() || inherited.is_some_and(|count| self.frame.warnings.count() > count);
+            if raises && let Some(start) = Box::pin(batcher.interrupt(self, activation)).await {
+                position = start;
+                continue;
+            }
             if raises
                 && let Some((handler, block_end)) =
                     self.activate_handler(activation, instruction.scope, &result, inherited)
@@ -228,7 +261,6 @@ impl Session {
                 Flow::Return(value) => return Ok(Some(value)),
             };
         }
-        Ok(None)
     }
 
     /// Clears the diagnostics area, unless the operation reads it. Returns the number of conditions that remain.
@@ -514,8 +546,8 @@ impl Session {
         let rows = batches.iter().map(RecordBatch::num_rows).sum::<usize>() as u64;
         self.frame.found_rows = context.effects.found_rows().unwrap_or(rows);
         batches.retain(|batch| batch.num_rows() > 0);
-        batches.reverse();
-        activation.cursors[cursor] = Some(Cursor { schema, batches, row: 0, _reservation: reservation });
+        let next = CursorPosition::default();
+        activation.cursors[cursor] = Some(Cursor { schema, batches, next, _reservation: reservation });
         Ok(())
     }
 }
@@ -526,13 +558,13 @@ impl Cursor {
         if slots.len() != self.schema.len() {
             return Err(Error::WrongFetchVariableCount);
         }
-        if self.batches.pop_if(|batch| self.row == batch.num_rows()).is_some() {
-            self.row = 0;
+        let (batch, row) = (self.batches.get(self.next.batch).ok_or(Error::SpFetchNoData)?, self.next.row);
+        self.next.row += 1;
+        if self.next.row == batch.num_rows() {
+            self.next = CursorPosition { batch: self.next.batch + 1, row: 0 };
         }
-        let batch = self.batches.last().ok_or(Error::SpFetchNoData)?;
-        self.row += 1;
         for ((slot, column), array) in slots.iter().zip(&self.schema.columns).zip(batch.columns()) {
-            activation.store(eval, *slot, datum_at(array, &column.ty, self.row - 1), &column.ty)?;
+            activation.store(eval, *slot, datum_at(array, &column.ty, row), &column.ty)?;
         }
         Ok(())
     }

@@ -123,6 +123,42 @@ async fn large_statement_waits_for_the_locks_of_its_trigger() -> Result<()> {
     db.stop()
 }
 
+/// A loop whose lock requests are batched waits at the row that is locked. It holds the locks of the earlier rows and
+/// none of the later ones, and has the effects of one execution.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn insert_loop_waits_at_the_locked_row() -> Result<()> {
+    let mut db = Playground::start()?;
+    let (mut holder, mut writer) = (db.connect("").await?, db.connect("").await?);
+    let setup = [
+        "CREATE DATABASE p",
+        "CREATE TABLE p.t (id INT PRIMARY KEY)",
+        "CREATE PROCEDURE p.fill(n INT) BEGIN
+           DECLARE i INT DEFAULT 0;
+           WHILE i < n DO SET i = i + 1; INSERT INTO p.t VALUES (i); SET @rows = @rows + 1; END WHILE;
+         END",
+        "BEGIN",
+        "INSERT INTO p.t VALUES (400)",
+    ];
+    run_all(&mut holder, &setup).await?;
+    let running = tokio::spawn(async move {
+        run_all(&mut writer, &["SET @rows = 0", "BEGIN", "CALL p.fill(600)"]).await?;
+        anyhow::Ok(writer)
+    });
+    let waits = "COUNT(*) FROM performance_schema.data_lock_waits";
+    until_async("the procedure waits", async || Ok(value(&mut holder, waits).await? > 0)).await?;
+    let is_locked = async |conn: &mut Conn, id: u32| {
+        conn.query_drop(format!("SELECT * FROM p.t WHERE id = {id} FOR UPDATE NOWAIT")).await.is_err()
+    };
+    ensure!(is_locked(&mut holder, 399).await && !is_locked(&mut holder, 401).await);
+    holder.query_drop("ROLLBACK").await?;
+    let mut writer = running.await??;
+    ensure!(is_locked(&mut holder, 600).await, "the last batch is locked when CALL returns");
+    ensure!(value(&mut writer, "@rows").await? == 600);
+    writer.query_drop("COMMIT").await?;
+    ensure!(value(&mut holder, "COUNT(*) FROM p.t").await? == 600);
+    db.stop()
+}
+
 /// Under READ COMMITTED, a function can read a table that was truncated after its statement took the snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn function_reads_a_table_truncated_during_its_statement() -> Result<()> {

@@ -275,26 +275,6 @@ impl Transaction {
         })
     }
 
-    /// Takes the write locks that were deferred, without waiting, and defers no more.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `WriteConflict` if a written key is locked or a duplicate, and otherwise as
-    /// [`Transaction::lock_keys`] does.
-    pub fn take_deferred_locks(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            if !self.stop_deferring() {
-                return Ok(());
-            }
-            match self.lock_writes(LockWait::NoWait).await {
-                Err(Error::LockNoWait { key, .. } | Error::AlreadyExists { key }) => {
-                    Err(Error::would_wait(key, self.try_start_ts().unwrap_or_default(), Timestamp::ZERO))
-                }
-                result => result,
-            }
-        })
-    }
-
     fn lock_written_keys<'a>(&'a self, keys: &'a [Bytes], wait: LockWait) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let wait = if wait == LockWait::SkipLocked { LockWait::NoWait } else { wait };
