@@ -216,13 +216,19 @@ pub struct TransactionSchema {
     view: Mutex<Option<(i64, Arc<InfoSchema>)>>,
 }
 
+/// Returns whether a table is shared between sessions, and not among those that are locked.
+fn needs_lock(table: &TableInfo, locked: &[Arc<TableInfo>]) -> bool {
+    table.kind == TableKind::Base
+        && !table.id.is_temporary()
+        && !locked.iter().any(|other| other.id == table.id)
+}
+
 impl TransactionSchema {
     /// Holds these definitions until the transaction ends.
     pub fn touch<'a>(&self, tables: impl IntoIterator<Item = &'a Arc<TableInfo>>) {
         let mut touched = self.touched.tables.lock();
         for table in tables {
-            let is_shared = table.kind == TableKind::Base && !table.id.is_temporary();
-            if is_shared && !touched.iter().any(|other| other.id == table.id) {
+            if needs_lock(table, &touched) {
                 touched.push(Arc::clone(table));
                 // The cached view follows the latest definition of this table, so invalidate it.
                 if touched.len() > 1 || table.version > self.start_version {
@@ -230,6 +236,12 @@ impl TransactionSchema {
                 }
             }
         }
+    }
+
+    /// Returns whether [`TransactionSchema::touch`] would take no new metadata lock for these tables.
+    pub fn holds<'a>(&self, tables: impl IntoIterator<Item = &'a Arc<TableInfo>>) -> bool {
+        let touched = self.touched.tables.lock();
+        !tables.into_iter().any(|table| needs_lock(table, &touched))
     }
 
     /// Releases the metadata lock on a table.

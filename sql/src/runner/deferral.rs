@@ -1,4 +1,5 @@
-//! Decides which autocommit statements may leave their writes unlocked until they commit or wait.
+//! Decides which autocommit statements may leave their writes unlocked until they commit or wait, and which
+//! statements of a procedure may join a batch of lock requests.
 //!
 //! Such a statement runs again if a deferred lock turns out to conflict, so running it twice must not be noticeable.
 //! See "Deferred write locks" in `docs/architecture/transactions.md`.
@@ -19,12 +20,18 @@ pub(super) fn is_allowed(plan: &Plan, schema: &InfoSchema) -> bool {
     is_repeatable && !plan.properties.may_block && !(plan.properties.runs_programs && may_cascade())
 }
 
-/// Returns whether locks may stay deferred while a stored program runs this plan. It must not lock or
+/// Returns whether locks may stay deferred while a stored function or trigger runs this plan. It must not lock or
 /// change rows whose duplicate checks are outstanding, nor have effects that a rollback does not undo.
 pub(super) fn may_continue(plan: &Plan) -> bool {
     let PlanProperties { writes, locks_rows, addressed_by_key, accesses_files, may_block, .. } =
         plan.properties;
     (!writes || (addressed_by_key && only_inserts(plan))) && !locks_rows && !accesses_files && !may_block
+}
+
+/// Returns whether a procedure may run this plan within a batch of inserts. Unlike a statement that runs again, the
+/// batch keeps its transaction, so it must not read a table before the inserts have waited for their locks.
+pub(super) fn may_join_batch(plan: &Plan) -> bool {
+    may_continue(plan) && plan.uses.iter().all(|used| used.writes)
 }
 
 /// Returns whether a plan is an INSERT that leaves existing rows unchanged.

@@ -499,13 +499,17 @@ impl Runner<'_> {
         self.frame.statement.savepoint = None;
         let plan = plan?;
         authorize::authorize(&plan, self.frame, self.txn)?;
+        let related: Vec<_> =
+            plan.changed_tables().flat_map(|table| ctx.schema.related_tables(table)).collect();
         if let Some(open) = &mut self.txn.open {
             if plan.properties.writes || plan.properties.locks_rows || plan.properties.runs_programs {
                 self.frame.statement.savepoint = Some(open.begin_statement(&self.frame.client).await?);
             }
-            // The plan of an autocommit statement itself was checked before it began to defer.
-            let is_inner = self.frame.invocation.is_some() || open.scope() == TransactionScope::Session;
-            if is_inner && !deferral::may_continue(&plan) {
+            let may_defer = match open.is_batching_write_locks() {
+                true => deferral::may_join_batch(&plan) && open.has_touched(plan.tables().chain(&related)),
+                false => self.frame.invocation.is_none() || deferral::may_continue(&plan),
+            };
+            if !may_defer {
                 open.take_deferred_locks().await?;
             }
             if matches!(plan.body, PlanBody::Query(_)) {
@@ -517,8 +521,6 @@ impl Runner<'_> {
             }
             open.activity.add(&plan);
         }
-        let related: Vec<_> =
-            plan.changed_tables().flat_map(|table| ctx.schema.related_tables(table)).collect();
         self.acquire_metadata_locks(plan.tables().chain(&related), ctx, pin)?;
         // A cached plan brings its rules along.
         if plan.properties.writes && ctx.rules.get().is_none() {

@@ -398,7 +398,7 @@ impl OpenTransaction {
         }
     }
 
-    /// Rolls back to the savepoint of [`Transaction::defer_write_locks`] after the deferred locks could not be taken.
+    /// Rolls back to the savepoint of [`Transaction::batch_write_locks`] after the deferred locks could not be taken.
     pub async fn undo_deferred_writes(&self, savepoint: Savepoint) {
         self.undo_statement(savepoint).await;
         if let Some(txn) = self.cell.get() {
@@ -406,9 +406,14 @@ impl OpenTransaction {
         }
     }
 
-    /// Returns the owner that ends the transaction.
-    pub fn scope(&self) -> TransactionScope {
-        self.scope
+    /// Returns whether a procedure is [batching its write locks](Transaction::batch_write_locks).
+    pub fn is_batching_write_locks(&self) -> bool {
+        self.started_transaction().is_some_and(Transaction::is_batching_write_locks)
+    }
+
+    /// Returns whether the transaction already has the metadata locks of these tables.
+    pub fn has_touched<'a>(&self, tables: impl IntoIterator<Item = &'a Arc<TableInfo>>) -> bool {
+        self.schema.as_ref().is_some_and(|schema| schema.holds(tables))
     }
 
     /// Returns the transaction that AND CHAIN starts, with the same characteristics.

@@ -210,11 +210,11 @@ impl Transaction {
         }
     }
 
-    /// Defers the locks of the following writes as [`TxnOptions::defers_write_locks`] does, until
-    /// [`Transaction::take_deferred_locks`]. Returns the savepoint to roll back to if that fails, or `None` if the
-    /// transaction cannot defer locks.
+    /// Defers the locks of the following writes until [`Transaction::take_deferred_locks`]. Any other lock request
+    /// calls that first, because a rollback would not release its lock. Returns the savepoint to roll back to if
+    /// the locks cannot be taken, or `None` if the transaction cannot defer them.
     #[must_use]
-    pub fn defer_write_locks(&self) -> Option<Savepoint> {
+    pub fn batch_write_locks(&self) -> Option<Savepoint> {
         let is_possible = self.mode() == TxnMode::Pessimistic && self.uses_range_locks();
         if !is_possible || self.has_deferred_locks() || self.has_unlocked_writes() {
             return None;
@@ -222,6 +222,12 @@ impl Transaction {
         self.inner.may_defer_write_locks.store(true, Ordering::Relaxed);
         self.inner.defers_write_locks.store(true, Ordering::Relaxed);
         Some(self.savepoint())
+    }
+
+    /// Returns whether the locks of writes are deferred because of [`Transaction::batch_write_locks`].
+    #[must_use]
+    pub fn is_batching_write_locks(&self) -> bool {
+        self.defers_write_locks() && !self.options().defers_write_locks
     }
 
     /// Returns whether [`Transaction::take_deferred_locks`] has anything to do or to report.

@@ -48,7 +48,7 @@ struct Batch {
 #[derive(PartialEq, Eq)]
 enum Role {
     Insert,
-    /// A [`Batch`] can undo its effects. The runner ends the deferral if a plan has others.
+    /// A [`Batch`] can undo its effects. The runner ends the batch before a plan that has others, or reads a table.
     Repeatable,
     Barrier,
 }
@@ -134,7 +134,7 @@ impl Batch {
         let (frame, txn) = (&session.frame, &session.txn);
         let open = txn.open.as_ref().filter(|_| frame.invocation.is_none() && txn.xa.is_none())?;
         Some(Box::new(Batch {
-            savepoint: open.started_transaction()?.defer_write_locks()?,
+            savepoint: open.started_transaction()?.batch_write_locks()?,
             inserts: 1,
             instructions: 1,
             position,

@@ -72,9 +72,15 @@ async fn kill_query_ends_an_endless_loop() -> Result<()> {
            LOOP SET i = 1 - i; END LOOP;
          END",
         "CREATE FUNCTION p.spin() RETURNS INT NO SQL BEGIN CALL p.spin(); RETURN 1; END",
+        "CREATE TABLE p.t (id INT PRIMARY KEY)",
+        "CREATE PROCEDURE p.collide() BEGIN
+           DECLARE CONTINUE HANDLER FOR 1062 BEGIN END;
+           DO GET_LOCK(CONNECTION_ID(), 0);
+           LOOP INSERT INTO p.t VALUES (1), (1); END LOOP;
+         END",
     ];
     run_all(&mut other, &setup).await?;
-    for statement in ["CALL p.spin()", "SELECT p.spin()"] {
+    for statement in ["CALL p.spin()", "SELECT p.spin()", "CALL p.collide()"] {
         let mut conn = db.connect("").await?;
         let id = conn.id();
         let running = tokio::spawn(async move { (error_code(&mut conn, statement).await, conn) });
@@ -156,6 +162,52 @@ async fn insert_loop_waits_at_the_locked_row() -> Result<()> {
     ensure!(value(&mut writer, "@rows").await? == 600);
     writer.query_drop("COMMIT").await?;
     ensure!(value(&mut holder, "COUNT(*) FROM p.t").await? == 600);
+    db.stop()
+}
+
+/// While a loop of inserts waits, its later statements have taken no snapshot, row lock or metadata lock.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn insert_loop_does_not_run_ahead_of_a_lock_wait() -> Result<()> {
+    let mut db = Playground::start()?;
+    let cases = [
+        ("SELECT v INTO @v FROM parent", "UPDATE parent SET v = 1"),
+        ("INSERT INTO t VALUES (-i, 1)", "UPDATE parent SET v = 1"),
+        ("INSERT INTO other (id) VALUES (i)", "ALTER TABLE other ADD c INT"),
+    ];
+    for (later_statement, concurrent_statement) in cases {
+        let mut admin = db.connect("").await?;
+        run_all(&mut admin, &["DROP DATABASE IF EXISTS p", "CREATE DATABASE p", "USE p"]).await?;
+        let (mut holder, mut writer) = (db.connect("p").await?, db.connect("p").await?);
+        let procedure = format!(
+            "CREATE PROCEDURE fill(i INT) WHILE i < 310 DO
+               SET i = i + 1;
+               INSERT INTO t VALUES (i, NULL);
+               IF i >= 300 THEN {later_statement}; END IF;
+             END WHILE"
+        );
+        let setup = [
+            "CREATE TABLE parent (id INT PRIMARY KEY, v INT)",
+            "INSERT INTO parent VALUES (1, 0)",
+            "CREATE TABLE t (id INT PRIMARY KEY, parent INT, FOREIGN KEY (parent) REFERENCES parent (id))",
+            "CREATE TABLE other (id INT)",
+            &procedure,
+            "BEGIN",
+            "INSERT INTO t VALUES (300, NULL)",
+        ];
+        run_all(&mut holder, &setup).await?;
+        let running = tokio::spawn(async move {
+            run_all(&mut writer, &["BEGIN", "CALL fill(0)"]).await?;
+            let seen = value(&mut writer, "v FROM parent").await?;
+            writer.query_drop("COMMIT").await?;
+            anyhow::Ok(seen)
+        });
+        let waits = "COUNT(*) FROM performance_schema.data_lock_waits";
+        until_async("the procedure waits", async || Ok(value(&mut admin, waits).await? > 0)).await?;
+        let timeouts = "SET innodb_lock_wait_timeout = 20, lock_wait_timeout = 20";
+        run_all(&mut admin, &[timeouts, concurrent_statement]).await?;
+        holder.query_drop("ROLLBACK").await?;
+        ensure!(running.await?? == value(&mut admin, "v FROM parent").await?, "{later_statement}");
+    }
     db.stop()
 }
 

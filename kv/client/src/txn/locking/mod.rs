@@ -447,6 +447,9 @@ impl Transaction {
     /// Prepares for lock requests. It waits for the cleanup of cancelled ones, which could otherwise release a
     /// lock that the new requests take.
     async fn begin_locking(&self) -> Result<LockOwner> {
+        if self.is_batching_write_locks() {
+            self.take_deferred_locks().await?;
+        }
         while let Some(cleanup) = self.with_state(|state| state.locks.running_cleanup()) {
             cleanup.await;
         }
