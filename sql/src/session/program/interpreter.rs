@@ -116,7 +116,7 @@ impl<'a> Activation<'a> {
         }
     }
 
-    /// Converts a value to the type of a variable and stores it.
+    /// Converts a value to the type of a variable and stores it. As in MySQL, a failure sets the variable to NULL.
     ///
     /// # Errors
     ///
@@ -128,7 +128,10 @@ impl<'a> Activation<'a> {
             row: 1,
             field_type: &compiled.types[slot],
         };
-        let value = assign(eval, value, from, &target)?;
+        let (value, converted) = match assign(eval, value, from, &target) {
+            Ok(value) => (value, Ok(())),
+            Err(error) => (Datum::Null, Err(error.into())),
+        };
         let charged =
             |value: &Datum| value.as_bytes().map(<[u8]>::len).filter(|len| *len >= CHARGED_VALUE_BYTES_MIN);
         let is_large = charged(&value).or(charged(&self.values[slot])).is_some();
@@ -141,7 +144,7 @@ impl<'a> Activation<'a> {
         {
             self.assigned_columns.push(slot);
         }
-        Ok(())
+        converted
     }
 
     /// Returns the request that runs a fragment with the current values of its variables.
@@ -255,6 +258,14 @@ impl Session {
                 position = handler.body.start;
                 continue;
             }
+            // After KILL no handler runs, but the client must not see an error that one would have caught.
+            if let Err(error) = &result
+                && activation.cancel.is_cancelled()
+                && !self.txn.is_undetermined
+                && activation.find_handler(instruction.scope, &Condition::of_error(error)).is_some()
+            {
+                return Err(Error::QueryInterrupted);
+            }
             position = match result? {
                 Flow::Next => position + 1,
                 Flow::Jump(target) => target,
@@ -331,7 +342,14 @@ impl Session {
                 let store = |activation: &mut Activation<'_>, eval: &EvalContext, value, ty: &FieldType| {
                     activation.store(eval, *slot, value, ty)
                 };
-                self.with_value(activation, *fragment, true, store).await?;
+                if let Err(error) = self.with_value(activation, *fragment, true, store).await {
+                    // MySQL sets the variable to NULL, unless it failed to open the expression's tables.
+                    if !matches!(error.code(), 1142 | 1146) {
+                        let ty = &activation.compiled.types[*slot];
+                        activation.store(self.assignment_context(), *slot, Datum::Null, ty)?;
+                    }
+                    return Err(error);
+                }
             }
             Operation::JumpUnless { fragment, target, .. } => {
                 let truth = self.with_value(activation, *fragment, false, |_, eval, value, ty| {
