@@ -4,7 +4,7 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/rutile/target
 export RUTILE_VENV := $(HOME)/.cache/rutile/venv
 RUN_ARGS ?=
 
-.PHONY: setup setup-bench rocksdb build run lint doc fmt test-build test slt slt-peer fuzz-sql fuzz-plans fuzz-schedules bench bench-tpch soak dist
+.PHONY: setup setup-bench rocksdb build build-pgo run lint doc fmt test-build test slt slt-peer fuzz-sql fuzz-plans fuzz-schedules bench bench-tpch soak dist
 
 setup: ## Install the packages that building and testing need.
 	@scripts/setup.sh
@@ -17,6 +17,9 @@ rocksdb: ## Use a prebuilt RocksDB if one is available.
 
 build: rocksdb ## Build release/rutile and the test tools in the target directory.
 	cargo build --release --locked --workspace --bins
+
+build-pgo: setup-bench ## Build the faster pgo/release/rutile with profile-guided optimization.
+	scripts/pgo-build.sh
 
 run: ## Build and start a database, and print how to connect.
 	@scripts/setup.sh run
@@ -60,6 +63,9 @@ fuzz-schedules: ## Compare concurrent schedules with MYSQL_PEER=host:port. Optio
 	$(MAKE) build
 	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile $(CARGO_TARGET_DIR)/release/rutile-schedules fuzz
 
+# The benchmarks measure the executable of build-pgo, unless RUTILE_BIN names another.
+bench: $(if $(RUTILE_BIN),,build-pgo)
+bench: export RUTILE_BIN ?= $(CARGO_TARGET_DIR)/pgo/release/rutile
 bench: setup-bench ## Run the benchmarks beside MariaDB, Galera, etcd and, if set, MYSQL_PEER=host:port.
 	cargo build --release --locked --workspace --bins --examples
 	scripts/bench-sysbench.sh

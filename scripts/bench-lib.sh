@@ -1,5 +1,6 @@
 # Helpers sourced by the benchmark scripts: a work directory, servers that stop on exit, and free ports.
 #   RUTILE_BIN=… overrides the binary; the default is the latest release build.
+#   BENCH_MARIADB=0 skips MariaDB and Galera.
 target=${CARGO_TARGET_DIR:-$HOME/.cache/rutile/target}/release
 bin=${RUTILE_BIN:-$target/rutile}
 work=$(mktemp -d)
@@ -121,6 +122,7 @@ make_mariadb() { # directory
 }
 
 start_mariadb() { # options…
+  [ "${BENCH_MARIADB:-1}" = 1 ] || return 0
   command -v mariadbd >/dev/null || { echo "SKIPPED: MariaDB is not installed" >&2; return; }
   local port; port=$(free_port)
   make_mariadb mariadb

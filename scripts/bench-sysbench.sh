@@ -19,6 +19,7 @@ galera_size() { [ "$(query "$1" "SHOW STATUS LIKE 'wsrep_cluster_size'" | cut -f
 # Starts three nodes. The workload uses only the first.
 start_galera() {
   local library=/usr/lib/galera/libgalera_smm.so n port first group list="" groups=()
+  [ "${BENCH_MARIADB:-1}" = 1 ] || return 0
   [ -e "$library" ] || { echo "SKIPPED: Galera is not installed" >&2; return; }
   for n in 1 2 3; do groups[n]=$(free_port); list+=${list:+,}127.0.0.1:${groups[n]}; done
   for n in 1 2 3; do

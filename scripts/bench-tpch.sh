@@ -4,7 +4,6 @@
 # wrong.
 #   SERVER=host:port   use a running Rutile server; with TPCH_WRITES=0 its loaded data can be reused
 #   TPCH_DUMP=1        also time restoring a mysqldump, with mysql on each server and with rutile import
-#   TPCH_MARIADB=0     skip MariaDB
 #   TPCH_SCALE=0.1  TPCH_QUERIES=1,2,3  TPCH_RUNS=1  TPCH_WRITES=500  TPCH_TIMEOUT=300  RUTILE_BIN=…
 set -euo pipefail
 # shellcheck source=scripts/bench-lib.sh
@@ -27,7 +26,7 @@ else
   start_rutile
   pid=${pids[0]}
 fi
-if [ "${TPCH_MARIADB:-1}" = 1 ]; then start_mariadb --local-infile=1; fi
+start_mariadb --local-infile=1
 for n in "${!names[@]}"; do servers+=("${names[n]}=127.0.0.1:${ports[n]}"); done
 if [ -n "${MYSQL_PEER:-}" ]; then servers+=("mysql=$MYSQL_PEER"); fi
 

@@ -31,6 +31,10 @@ if ! command -v cargo >/dev/null; then
   exit 1
 fi
 
+if [ "${1:-}" = bench ] && [ ! -x "$(rustc --print target-libdir)/../bin/llvm-profdata" ]; then
+  rustup component add llvm-tools || echo "Without llvm-tools, set RUTILE_BIN to benchmark an ordinary build." >&2
+fi
+
 "$(dirname "$0")/rocksdb.sh"
 
 requirements="$(dirname "$0")/../tests/clients/python/requirements.txt"

@@ -1,4 +1,6 @@
 //! `rutile`: see `rutile --help`.
+// scripts/pgo-rustc.sh sets `instrumented`.
+#![allow(unexpected_cfgs)]
 
 use std::process::ExitCode;
 
@@ -46,5 +48,18 @@ fn main() -> ExitCode {
     if let Err(failure) = &result {
         eprintln!("rutile: {}", error::one_line(failure));
     }
+    #[cfg(instrumented)]
+    write_profile();
     exit::now(u8::from(result.is_err()))
+}
+
+/// Writes the execution counts for profile-guided optimization. [`exit::now`] skips the handler that would do so.
+#[cfg(instrumented)]
+#[allow(unsafe_code)]
+fn write_profile() {
+    // SAFETY: The profiler runtime defines this function, which takes no arguments and can be called at any time.
+    unsafe extern "C" {
+        safe fn __llvm_profile_write_file() -> std::ffi::c_int;
+    }
+    __llvm_profile_write_file();
 }
