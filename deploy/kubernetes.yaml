@@ -62,7 +62,7 @@ spec:
         - { name: certs, secret: { secretName: node, defaultMode: 288 } }
       containers:
         - name: node
-          image: rutile:0.4.0
+          image: rutile:0.5.0
           args:
             - start
             - --host=0.0.0.0
