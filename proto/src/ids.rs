@@ -96,6 +96,7 @@ macro_rules! entity_id {
 entity_id!(/** Id of a region: one Raft group over a key range. */ RegionId);
 entity_id!(/** Id of a peer: one replica of a region. */ PeerId);
 entity_id!(/** Id of a store: a process that hosts peers. */ StoreId);
+entity_id!(/** Id of a [liveness lease](crate::liveness): a timestamp from the start of its process. */ LeaseId);
 id!(/** Id of a cluster. Requests that carry a different id are rejected. */ ClusterId);
 
 /// Adds to protobuf messages a typed getter named after each raw id field.
@@ -129,6 +130,8 @@ id_getters! {
     pdpb::ScatterRegionRequest.region_id: RegionId,
     pdpb::GetOperatorRequest.region_id: RegionId,
     pdpb::ReportMinResolvedTsRequest.store_id: StoreId,
+    pdpb::RenewLeaseRequest.lease_id: LeaseId,
+    pdpb::RenewLeaseRequest.predecessor_id: LeaseId,
 }
 
 /// Number of bits in the logical part of a timestamp.

@@ -35,5 +35,6 @@ pub mod codec;
 pub mod export;
 pub mod ids;
 pub mod key;
+pub mod liveness;
 pub mod release;
 pub mod reserved;

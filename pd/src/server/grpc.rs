@@ -102,6 +102,7 @@ impl Pd for Api {
         report_min_resolved_ts, report_min_resolved_ts, ReportMinResolvedTsRequest, ReportMinResolvedTsResponse;
         get_gc_state, get_gc_state, GetGcStateRequest, GetGcStateResponse;
         advance_txn_safe_point, advance_txn_safe_point, AdvanceTxnSafePointRequest, AdvanceTxnSafePointResponse;
+        renew_lease, renew_lease, RenewLeaseRequest, RenewLeaseResponse;
     }
 
     type TsoStream = ResponseStream<TsoResponse>;

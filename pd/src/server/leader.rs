@@ -1,8 +1,10 @@
 //! Leader-only state, loaded from the replicated store when a term begins and discarded when it ends.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use parking_lot::Mutex;
+use rutile_proto::liveness::Keeper;
 use tokio::task::JoinHandle;
 
 use super::PdService;
@@ -30,6 +32,10 @@ pub struct LeaderState {
     pub safe_points: SafePoints,
     /// Lease deadlines of the etcd service.
     pub leases: Arc<Leases>,
+    /// The liveness leases of the SQL servers.
+    pub liveness: Mutex<Keeper>,
+    /// The start of the term.
+    pub since: Instant,
     /// Scheduling configuration and operators.
     pub scheduling: Coordinator,
     /// Prevents stores from joining while the cluster release is being raised.
@@ -85,6 +91,8 @@ impl PdService {
             scheduling: Coordinator::open(&self.store, self.initial_schedule_config(), affinity),
             cluster,
             leases,
+            liveness: Mutex::default(),
+            since: Instant::now(),
             release_lock: Default::default(),
             nodes_lock: Default::default(),
             tasks: Mutex::new(tasks),

@@ -63,7 +63,7 @@ fn required_role(path: &str) -> CertRole {
         ("/pdpeerpb.Peer", _) | ("/pd/api/v1", "node") | ("/pd/api/v1/nodes", "join" | "heartbeat") => {
             CertRole::Node
         }
-        ("/pdpb.PD", "Bootstrap" | "PutStore" | "StoreHeartbeat" | "RegionHeartbeat")
+        ("/pdpb.PD", "Bootstrap" | "PutStore" | "StoreHeartbeat" | "RegionHeartbeat" | "RenewLease")
         | ("/pdpb.PD", "AskBatchSplit" | "ReportBatchSplit" | "ReportMinResolvedTS") => CertRole::Node,
         ("/pdpb.PD", "Tso" | "GetMembers" | "GetClusterInfo" | "IsBootstrapped")
         | ("/pdpb.PD", "GetStore" | "GetAllStores" | "GetOperator" | "GetGCSafePoint" | "GetGCState")

@@ -235,7 +235,23 @@ impl PdService {
             etcd_leader: leader,
             tso_allocator_leaders: Default::default(),
             cluster_release: self.release().map(|release| release.to_string()).unwrap_or_default(),
+            keeps_leases: true,
         })
+    }
+
+    /// Starts or renews the liveness lease of a SQL server, and reports which leases have ended.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
+    pub async fn renew_lease(
+        &self,
+        request: pdpb::RenewLeaseRequest,
+    ) -> Result<pdpb::RenewLeaseResponse, Status> {
+        let leader_state = self.validate_request(request.header.as_ref())?;
+        let now = self.tso.allocate(1).await?;
+        let response = leader_state.liveness.lock().renew(&request, leader_state.since.elapsed(), now);
+        Ok(pdpb::RenewLeaseResponse { header: self.ok_header(), ..response })
     }
 
     /// Reports the service mode: PD itself serves timestamps.
