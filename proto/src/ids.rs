@@ -97,6 +97,7 @@ entity_id!(/** Id of a region: one Raft group over a key range. */ RegionId);
 entity_id!(/** Id of a peer: one replica of a region. */ PeerId);
 entity_id!(/** Id of a store: a process that hosts peers. */ StoreId);
 entity_id!(/** Id of a [liveness lease](crate::liveness): a timestamp from the start of its process. */ LeaseId);
+entity_id!(/** Id of one execution of a lock request. A lock that is lost and taken again has another. */ GrantId);
 id!(/** Id of a cluster. Requests that carry a different id are rejected. */ ClusterId);
 
 /// Adds to protobuf messages a typed getter named after each raw id field.
@@ -118,6 +119,9 @@ id_getters! {
     metapb::Peer.store_id: StoreId,
     metapb::Store.id: StoreId,
     kvrpcpb::Context.region_id: RegionId,
+    kvrpcpb::Context.lease_id: LeaseId,
+    kvrpcpb::LockInfo.lease_id: LeaseId,
+    kvrpcpb::RangeLock.grant: GrantId,
     kvrpcpb::LeaderInfo.region_id: RegionId,
     kvrpcpb::LeaderInfo.peer_id: PeerId,
     raft_serverpb::RaftMessage.region_id: RegionId,

@@ -86,6 +86,12 @@ impl Backoff {
         self.maybe_executed
     }
 
+    /// Returns whether a store has told this operation where to go.
+    #[must_use]
+    pub fn was_redirected(&self) -> bool {
+        self.attempts[BackoffKind::UpdateLeader as usize] > 0
+    }
+
     /// Sets the remaining budget to the time left until `deadline`, so that time spent in attempts also
     /// counts.
     pub fn set_deadline(&mut self, deadline: std::time::Instant) {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rutile_proto::coprocessor;
-use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
+use rutile_proto::ids::{ClusterId, LeaseId, StoreId, Timestamp};
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::{
     KeySample, MvccGetByKeyRequest, MvccInfo, MvccWrite, Op, SplitRegionRequest, UnsafeDestroyRangeRequest,
@@ -15,6 +15,7 @@ use rutile_proto::release::{Feature, Release};
 use crate::backoff::Backoff;
 use crate::error::{Error, Result};
 use crate::grpc::GrpcTransport;
+use crate::liveness::Lease;
 use crate::pd_client::PdClient;
 use crate::raw::{RawClient, RawOptions};
 use crate::region_cache::Region;
@@ -111,6 +112,42 @@ impl Client {
     #[must_use]
     pub fn supports(&self, feature: Feature) -> bool {
         self.core.supports(feature)
+    }
+
+    /// Takes a liveness lease, which the caller must [keep alive](Lease::keep_alive). Other clients with a lease then
+    /// remove this client's locks soon after it fails, without waiting for their TTL. `predecessor` is the lease of a
+    /// process that is known to be dead, and ends at once.
+    ///
+    /// Returns `None` on TiKV, which has no leases. It must follow [`Client::refresh_release`].
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the client already has a lease.
+    pub async fn take_lease(&self, predecessor: Option<LeaseId>) -> Result<Option<Lease>> {
+        let is_foreign = *self.core.release.read() == Release::FOREIGN;
+        if is_foreign || !self.pd().members().await?.keeps_leases {
+            return Ok(None);
+        }
+        let (cluster, id) = (&self.core.cluster, LeaseId(self.timestamp().await?.0));
+        Lease::take(Arc::clone(&cluster.liveness), Arc::clone(cluster.transport()), id, predecessor)
+            .await
+            .map(Some)
+    }
+
+    /// Returns the client's liveness lease, if it has taken one.
+    #[must_use]
+    pub fn lease_id(&self) -> Option<LeaseId> {
+        self.core.cluster.liveness.own().if_set()
+    }
+
+    /// Returns whether another client's liveness lease has ended, as of this client's last renewal.
+    #[must_use]
+    pub fn has_lease_ended(&self, lease: LeaseId) -> bool {
+        self.core.cluster.liveness.has_ended(lease)
     }
 
     /// Takes the samples of keys accessed on a store since the previous call.

@@ -90,11 +90,11 @@ pub enum Error {
         /// The store's reason.
         reason: &'static str,
     },
-    /// Another transaction has changed something that this one had locked, because a store lost the lock or has
-    /// no range locks; roll the transaction back and restart it.
-    #[error("a lock was lost, and the data that it protected has changed")]
+    /// A store has lost a lock of this transaction. Without range locks, it also means that a scanned range has
+    /// changed. The transaction must be rolled back, and may be retried.
+    #[error("a lock was lost")]
     LockLost {
-        /// The changed key, or empty if the store did not name it.
+        /// The key, or empty if the store did not name it.
         key: Bytes,
     },
     /// Another transaction's lock blocked the request until the backoff budget was exhausted.

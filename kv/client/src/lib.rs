@@ -4,7 +4,7 @@
 //! Each layer imports only the layers listed before it:
 //!
 //! 1. `transport` (traits), `grpc` (most requests share one stream per store), `error` and `random`
-//! 2. `pd_client` and `tso` (timestamp batching)
+//! 2. `pd_client`, `tso` (timestamp batching) and `liveness` (leases)
 //! 3. `region_cache`, `read_from`, `sender` (retries on region errors), `batch` and `backoff`
 //! 4. `txn` (transactions, snapshots and lock resolution) and `raw`
 //! 5. `client` (the entry point), `ingest` (bulk load through SST files) and `feed` (change feeds)
@@ -28,6 +28,7 @@ pub mod error;
 mod feed;
 pub mod grpc;
 mod ingest;
+mod liveness;
 pub mod pd_client;
 pub mod random;
 pub mod raw;
@@ -41,9 +42,10 @@ pub mod txn;
 pub use client::Client;
 pub use error::{Error, Result, TransportError};
 pub use feed::{ChangeFeed, FeedEvent, FeedOptions, KeyChange};
+pub use liveness::Lease;
 pub use raw::{RawClient, RawOptions};
 pub use read_from::ReadFrom;
-pub use rutile_proto::ids::Timestamp;
+pub use rutile_proto::ids::{LeaseId, Timestamp};
 pub use rutile_proto::release::Feature;
 pub use transport::{FeedResponses, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport};
 pub use txn::{

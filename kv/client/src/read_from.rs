@@ -1,6 +1,7 @@
 //! Replica selection for reads: leader reads, follower reads and stale reads.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -61,23 +62,33 @@ impl ReadFrom {
 
 /// Stores that recently failed to respond.
 #[derive(Default)]
-pub(crate) struct AvoidedStores(Mutex<HashMap<StoreId, Instant>>);
+pub(crate) struct AvoidedStores {
+    since: Mutex<HashMap<StoreId, Instant>>,
+    /// Whether `since` has entries, which lets most requests skip its lock.
+    has_any: AtomicBool,
+}
 
 impl AvoidedStores {
-    fn contains(&self, store_id: StoreId) -> bool {
-        let mut stores = self.0.lock();
-        match stores.get(&store_id) {
-            Some(since) if since.elapsed() < AVOID_DURATION => true,
-            Some(_) => {
-                stores.remove(&store_id);
-                false
-            }
-            None => false,
-        }
+    pub(crate) fn contains(&self, store: StoreId) -> bool {
+        self.has_any.load(Ordering::Relaxed) && self.change(|stores| stores.contains_key(&store))
     }
 
     pub(crate) fn add(&self, store: StoreId) {
-        self.0.lock().insert(store, Instant::now());
+        self.change(|stores| stores.insert(store, Instant::now()));
+    }
+
+    pub(crate) fn remove(&self, store: StoreId) {
+        if self.has_any.load(Ordering::Relaxed) {
+            self.change(|stores| stores.remove(&store));
+        }
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut HashMap<StoreId, Instant>) -> T) -> T {
+        let mut stores = self.since.lock();
+        stores.retain(|_, since| since.elapsed() < AVOID_DURATION);
+        let result = change(&mut stores);
+        self.has_any.store(!stores.is_empty(), Ordering::Relaxed);
+        result
     }
 }
 

@@ -10,6 +10,7 @@ use rutile_proto::{errorpb, metapb};
 
 use crate::backoff::{Backoff, BackoffKind};
 use crate::error::{Error, Result, TransportError};
+use crate::liveness::Liveness;
 use crate::pd_client::PdClient;
 use crate::random;
 use crate::read_from::{AvoidedStores, ReadFrom};
@@ -27,6 +28,7 @@ pub struct ClusterHandle {
     tso: TsoBatcher,
     regions: RegionCache,
     avoided: AvoidedStores,
+    pub(crate) liveness: Arc<Liveness>,
 }
 
 /// Outcome of a request to a region.
@@ -136,6 +138,7 @@ impl ClusterHandle {
             tso: TsoBatcher::new(transport.clone()),
             regions: RegionCache::new(pd.clone()),
             avoided: AvoidedStores::default(),
+            liveness: Arc::default(),
             pd,
             transport,
         }
@@ -268,14 +271,23 @@ impl ClusterHandle {
         adjust: impl FnOnce(&mut Context),
         backoff: &mut Backoff,
     ) -> Result<SendOutcome<R::Response>> {
+        // A store that is cut off takes seconds to fail again, while another replica names the leader at once.
+        if let Some(store) = region.leader_store().filter(|store| self.avoided.contains(*store))
+            && !backoff.was_redirected()
+        {
+            region.switch_from_store(store);
+        }
         let Some(store) = region.leader_store() else {
             self.regions.invalidate(region);
             return Err(Error::Protocol(format!("region {} has a peer without a store", region.id())));
         };
-        let mut context = region.context();
+        let mut context = Context { lease_id: self.liveness.own().get(), ..region.context() };
         adjust(&mut context);
         let failure = match unpack_response::<R>(store, self.send_to_store(store, request, context).await)? {
-            Ok(response) => return Ok(SendOutcome::Response(response)),
+            Ok(response) => {
+                self.avoided.remove(store);
+                return Ok(SendOutcome::Response(response));
+            }
             Err(failure) => failure,
         };
         Box::pin(async {
@@ -444,6 +456,7 @@ impl ClusterHandle {
             backoff.set_maybe_executed();
         }
         self.transport.invalidate_store(store);
+        self.avoided.add(store);
         backoff.wait(BackoffKind::Rpc, Error::Store { store, message: error.message }).await?;
         // Another peer may be the leader by now. Occasionally reload the region, because PD may already know.
         if !region.switch_from_store(store) || random::in_range(0..=3) == 0 {

@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 use rutile_proto::codec::{self, CodecError};
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{GrantId, LeaseId, Timestamp};
 use rutile_proto::kvrpcpb::{LockInfo, Op};
 use smallvec::{SmallVec, smallvec};
 
@@ -23,6 +23,8 @@ const TAG_MIN_COMMIT_TS: u8 = b'c';
 const TAG_ASYNC_COMMIT: u8 = b'a';
 const TAG_ROLLBACK_TS: u8 = b'r';
 const TAG_LOCKED_WITH_CONFLICT: u8 = b'F';
+const TAG_LEASE: u8 = b'O';
+const TAG_GRANT: u8 = b'G';
 /// Type byte that introduces a list of shared locks.
 const SHARED: u8 = b'H';
 
@@ -100,6 +102,10 @@ pub struct Lock {
     pub locked_with_conflict: bool,
     /// Whether the lock is shared with other transactions. Only locks that write nothing can be shared.
     pub shared: bool,
+    /// The liveness lease of the lock's owner, if it has one.
+    pub lease: LeaseId,
+    /// The execution of `LockRead` that created this pessimistic lock, if any.
+    pub grant: GrantId,
 }
 
 impl Lock {
@@ -120,6 +126,8 @@ impl Lock {
             rollback_ts: Vec::new(),
             locked_with_conflict: false,
             shared: false,
+            lease: LeaseId::UNSET,
+            grant: GrantId::UNSET,
         }
     }
 
@@ -139,7 +147,7 @@ impl Lock {
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let value_len = self.short_value.as_ref().map_or(0, |v| v.len() + 2);
-        let mut out = Vec::with_capacity(48 + self.primary.len() + value_len);
+        let mut out = Vec::with_capacity(64 + self.primary.len() + value_len);
         out.push(self.lock_type.to_byte());
         encode_compact_bytes(&mut out, &self.primary);
         encode_var_u64(&mut out, self.start_ts.0);
@@ -151,6 +159,8 @@ impl Lock {
             (TAG_FOR_UPDATE_TS, self.for_update_ts.0),
             (TAG_TXN_SIZE, self.txn_size),
             (TAG_MIN_COMMIT_TS, self.min_commit_ts.0),
+            (TAG_LEASE, self.lease.get()),
+            (TAG_GRANT, self.grant.get()),
         ] {
             if v != 0 {
                 out.push(tag);
@@ -206,6 +216,8 @@ impl Lock {
                 TAG_FOR_UPDATE_TS => lock.for_update_ts = Timestamp(codec::decode_u64(input)?),
                 TAG_TXN_SIZE => lock.txn_size = codec::decode_u64(input)?,
                 TAG_MIN_COMMIT_TS => lock.min_commit_ts = Timestamp(codec::decode_u64(input)?),
+                TAG_LEASE => lock.lease = LeaseId(codec::decode_u64(input)?),
+                TAG_GRANT => lock.grant = GrantId(codec::decode_u64(input)?),
                 TAG_ASYNC_COMMIT => {
                     lock.use_async_commit = true;
                     for _ in 0..decode_var_u64(input)? {
@@ -239,6 +251,7 @@ impl Lock {
             use_async_commit: self.use_async_commit,
             min_commit_ts: self.min_commit_ts.0,
             secondaries: self.secondaries.clone(),
+            lease_id: self.lease.get(),
             ..LockInfo::default()
         }
     }
@@ -372,7 +385,7 @@ mod tests {
     proptest! {
         #[test]
         fn round_trip(
-            kind in 0usize..4, primary: Vec<u8>, nums: [u64; 5], value in prop::option::of(prop::collection::vec(any::<u8>(), 0..600)),
+            kind in 0usize..4, primary: Vec<u8>, nums: [u64; 7], value in prop::option::of(prop::collection::vec(any::<u8>(), 0..600)),
             async_commit: bool, secondaries: Vec<Vec<u8>>, rollbacks: Vec<u64>, conflict: bool,
         ) {
             let kinds = [LockType::Put, LockType::Delete, LockType::Lock, LockType::Pessimistic];
@@ -381,6 +394,7 @@ mod tests {
             lock.for_update_ts = Timestamp(nums[2]);
             lock.txn_size = nums[3];
             lock.min_commit_ts = Timestamp(nums[4]);
+            (lock.lease, lock.grant) = (LeaseId(nums[5]), GrantId(nums[6]));
             lock.use_async_commit = async_commit;
             if async_commit {
                 lock.secondaries = secondaries.into_iter().map(Bytes::from).collect();

@@ -98,7 +98,7 @@ async fn transactional_requests_for_reserved_keys_are_refused() {
         let locked = vec![lock_read_request::Key { key: key.clone(), ..Default::default() }];
         let scan =
             lock_read_request::Scan { end_key: [&key[..], &[0]].concat().into(), ..Default::default() };
-        let ranges = vec![RangeLock { id: 1, start_key: key.clone(), end_key: Bytes::new() }];
+        let ranges = vec![RangeLock { id: 1, start_key: key.clone(), ..Default::default() }];
         assert_refused! { client, "reserved for SQL":
             kv_lock_read(LockReadRequest { keys: locked });
             kv_lock_read(LockReadRequest { primary_lock: key.clone() });

@@ -68,8 +68,8 @@ pub enum Error {
     /// A pessimistic lock was lost and cannot be restored. The client should roll back.
     #[error("pessimistic lock of transaction {start_ts} not found: {reason}")]
     PessimisticLockNotFound { start_ts: Timestamp, key: Bytes, reason: &'static str },
-    /// A lock was lost, and a key that it protected has changed. The client should roll back.
-    #[error("a lock of transaction {start_ts} was lost, and another transaction has written under it")]
+    /// A lock was lost, so others may have held it meanwhile. The client should roll back.
+    #[error("a lock of transaction {start_ts} was lost")]
     LockLost { start_ts: Timestamp, key: Bytes },
     /// The store has no memory left for range locks.
     #[error("the total number of range locks exceeds the lock table size")]

@@ -100,7 +100,6 @@ async fn merge(nodes: &TestNodes, source: &str, target: &str) {
 struct Holder(Timestamp);
 
 impl Holder {
-    /// The rows are written after the transaction has started, so none of its locks validates once it is lost.
     async fn lock(nodes: &TestNodes) -> Holder {
         let txn = nodes.timestamp().await;
         for key in ["a", "b", "d", "n"] {
@@ -130,7 +129,12 @@ impl Holder {
                     context: Some(ctx),
                     start_version: self.0.0,
                     action: action.into(),
-                    range_locks: vec![RangeLock { id: 1, start_key: start.into(), end_key: end.into() }],
+                    range_locks: vec![RangeLock {
+                        id: 1,
+                        start_key: start.into(),
+                        end_key: end.into(),
+                        grant: 0,
+                    }],
                     commit_version: commit_ts.0,
                     ..Default::default()
                 };

@@ -1,5 +1,5 @@
 //! Network faults: a proxy in front of the store cuts connections in the middle of requests and responses. A
-//! commit reports the true result or that it is undetermined, and reads are retried.
+//! commit reports the true result, and reads are retried.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -181,12 +181,11 @@ async fn number(client: &Client, keys: &[Bytes], case: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commit_with_lost_response_reports_true_or_undetermined_result() {
+async fn commit_with_lost_response_reports_true_result() {
     let playground = playground(|_| ()).await;
     let direct = playground.client();
     let proxy = behind_proxy(&playground).await;
     let client = grpc_client(&playground).await;
-    let mut unknown = 0;
     for Scenario { name, options, keys } in scenarios(&direct).await {
         for direction in [Direction::Requests, Direction::Responses] {
             let before = proxy.cuts();
@@ -199,17 +198,13 @@ async fn commit_with_lost_response_reports_true_or_undetermined_result() {
                 let new = number(&direct, &keys, &case).await;
                 match result {
                     Ok(()) => assert_eq!(new, old + 1, "{case}: success"),
-                    Err(Error::ResultUndetermined(_)) => {
-                        unknown += 1;
-                        assert!(new == old || new == old + 1, "{case}: {old} became {new}");
-                    }
+                    Err(error @ Error::ResultUndetermined(_)) => panic!("{case}: {error}"),
                     Err(error) => assert_eq!(new, old, "{case}: {error}"),
                 }
             }
             assert!(proxy.cuts() >= before + 2, "{name}: {} cuts of {direction:?}", proxy.cuts() - before);
         }
     }
-    println!("{} cuts, {unknown} results unknown", proxy.cuts());
     playground.shutdown().await;
 }
 
@@ -253,7 +248,7 @@ async fn all_requests_on_a_broken_stream_complete() {
                 let seen = read(&client, &k).await;
                 match result {
                     Ok(()) => assert_eq!(seen.as_deref(), Some("v")),
-                    Err(Error::ResultUndetermined(_)) => {}
+                    Err(error @ Error::ResultUndetermined(_)) => panic!("{error}"),
                     Err(error) => assert_eq!(seen, None, "{error}"),
                 }
             }

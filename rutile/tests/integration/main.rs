@@ -6,6 +6,7 @@ mod gc;
 mod inline_values;
 mod locking;
 mod orphan_locks;
+mod outcomes;
 mod reads;
 mod support;
 mod timestamps;

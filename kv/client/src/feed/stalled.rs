@@ -4,7 +4,7 @@
 //! |---|---|
 //! | has finished or expired | Its locks in the region are resolved. |
 //! | is alive and uses 2PC | The primary's `min_commit_ts` is pushed and copied to the lock. |
-//! | uses async commit | It cannot be pushed, so it is recovered as soon as its heartbeats stop. |
+//! | uses async commit | It cannot be pushed, so the lock resolver recovers it once it has stalled. |
 //!
 //! A store applies the largest `min_commit_ts` among a transaction's locks to all of them, so one lock per region is
 //! enough. Prepared XA transactions hold only pessimistic locks, which do not affect resolved timestamps.
@@ -18,43 +18,22 @@ use rutile_proto::kvrpcpb::{CheckTxnStatusRequest, LockInfo, Op, ScanLockRequest
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::Result;
-use crate::txn::heartbeat::{ASYNC_COMMIT_INTERVAL_MS, ENDLESS_TTL_MS, LOCK_TTL_MS};
+use crate::txn::heartbeat::{ENDLESS_TTL_MS, LOCK_TTL_MS};
 use crate::txn::resolver::ResolveScope;
 
 /// Minimum time between two pushes of a primary lock, however many regions and feeds ask for them. It leaves the
 /// transaction time to commit.
 const PUSH_INTERVAL_MS: u64 = 400;
-/// Time without a heartbeat after which a pessimistic async commit counts as abandoned.
-const SILENCE_MS_MAX: u64 = 2 * ASYNC_COMMIT_INTERVAL_MS;
 /// Maximum number of a region's locks that are examined besides the reported one.
 const SCAN_LIMIT: u32 = 256;
 
-/// The action for a lock whose primary key is still locked.
-#[derive(Debug, PartialEq, Eq)]
-enum Remedy {
-    /// Push `min_commit_ts`.
-    Push,
-    /// Resolve the lock if the transaction has expired.
-    AwaitExpiry,
-    /// Decide the transaction now, regardless of its TTL.
-    Recover,
-}
-
-fn remedy(lock: &LockInfo, primary: &LockInfo, now: Timestamp) -> Remedy {
+/// Returns whether the `min_commit_ts` of a lock's transaction may be pushed at `now`.
+fn may_push(lock: &LockInfo, primary: &LockInfo, now: Timestamp) -> bool {
     let expires_ms = Timestamp(primary.lock_version).physical_ms().saturating_add(primary.lock_ttl);
-    let renewed_ms = expires_ms.saturating_sub(LOCK_TTL_MS);
-    // The `min_commit_ts` of an async-commit lock is the time of its prewrite.
-    let async_locks = [lock, primary].into_iter().filter(|lock| lock.use_async_commit);
-    if let Some(prewritten) = async_locks.map(|lock| Timestamp(lock.min_commit_ts)).max() {
-        let is_silent = prewritten.physical_ms().max(renewed_ms) + SILENCE_MS_MAX < now.physical_ms();
-        return if is_silent && lock.lock_for_update_ts > 0 { Remedy::Recover } else { Remedy::AwaitExpiry };
-    }
-    // A delayed request may lock the primary key again after the commit. That lock is newer than the prewrite.
-    let may_be_stale =
-        primary.lock_type() == Op::PessimisticLock && primary.lock_for_update_ts >= lock.min_commit_ts;
     // A commit with a slow validation renews its lock in advance, to ask for a pause.
-    let is_paused = renewed_ms > now.physical_ms() && primary.lock_ttl < ENDLESS_TTL_MS;
-    if may_be_stale || is_paused { Remedy::AwaitExpiry } else { Remedy::Push }
+    let is_paused =
+        expires_ms.saturating_sub(LOCK_TTL_MS) > now.physical_ms() && primary.lock_ttl < ENDLESS_TTL_MS;
+    !(lock.use_async_commit || primary.use_async_commit || is_paused)
 }
 
 impl Client {
@@ -83,25 +62,19 @@ impl Client {
     /// Pushes the lock's transaction to `now` unless it is already beyond `old`, or resolves it.
     async fn push_txn(&self, mut lock: LockInfo, old: Timestamp, now: Timestamp) -> Result<()> {
         let mut backoff = Backoff::new(Backoff::READ_MS);
-        let primary = self.primary_lock(&lock, Timestamp::ZERO, now).await?;
-        match primary.map_or(Remedy::AwaitExpiry, |primary| remedy(&lock, &primary, now)) {
-            Remedy::Push => {
-                if let Some(primary) = self.primary_lock(&lock, old, now).await?
-                    && remedy(&lock, &primary, now) == Remedy::Push
-                {
-                    let request = TxnHeartBeatRequest {
-                        primary_lock: lock.key.clone(),
-                        start_version: lock.lock_version,
-                        min_commit_ts: primary.min_commit_ts,
-                        ..Default::default()
-                    };
-                    // A key error means that the lock is gone.
-                    self.core.cluster.call(&txn_pd_key(&lock.key), &request, |_| (), &mut backoff).await?;
-                    return Ok(());
-                }
-            }
-            Remedy::AwaitExpiry => {}
-            Remedy::Recover => lock.lock_ttl = 0,
+        let is_pushable = |primary: &LockInfo| may_push(&lock, primary, now);
+        if self.primary_lock(&lock, Timestamp::ZERO, now).await?.as_ref().is_some_and(is_pushable)
+            && let Some(primary) = self.primary_lock(&lock, old, now).await?.filter(is_pushable)
+        {
+            let request = TxnHeartBeatRequest {
+                primary_lock: lock.key.clone(),
+                start_version: lock.lock_version,
+                min_commit_ts: primary.min_commit_ts,
+                ..Default::default()
+            };
+            // A key error means that the lock is gone.
+            self.core.cluster.call(&txn_pd_key(&lock.key), &request, |_| (), &mut backoff).await?;
+            return Ok(());
         }
         // Resolve all of the transaction's locks in the region, however few it has.
         lock.txn_size = u64::MAX;
@@ -151,32 +124,18 @@ mod tests {
     #[test]
     fn two_phase_commit_is_pushed_unless_it_asked_for_a_pause() {
         let lock = prewritten();
-        assert_eq!(remedy(&lock, &lock, at(10_000)), Remedy::Push);
+        assert!(may_push(&lock, &lock, at(10_000)));
         let paused = LockInfo { lock_ttl: LOCK_TTL_MS + 5000, ..prewritten() };
-        assert_eq!(remedy(&lock, &paused, at(4000)), Remedy::AwaitExpiry);
-        assert_eq!(remedy(&lock, &paused, at(6000)), Remedy::Push);
+        assert!(!may_push(&lock, &paused, at(4000)));
+        assert!(may_push(&lock, &paused, at(6000)));
         let xa = LockInfo { lock_ttl: ENDLESS_TTL_MS, ..prewritten() };
-        assert_eq!(remedy(&lock, &xa, at(4000)), Remedy::Push);
+        assert!(may_push(&lock, &xa, at(4000)));
     }
 
     #[test]
-    fn pessimistic_primary_is_pushed_unless_it_may_be_stale() {
-        let primary = LockInfo { lock_type: Op::PessimisticLock as i32, ..prewritten() };
-        assert_eq!(remedy(&prewritten(), &primary, at(1000)), Remedy::Push);
-        let relocked = LockInfo { lock_for_update_ts: at(200).0, ..primary };
-        assert_eq!(remedy(&prewritten(), &relocked, at(1000)), Remedy::AwaitExpiry);
-    }
-
-    #[test]
-    fn async_commit_is_recovered_when_its_heartbeats_stop() {
+    fn async_commit_is_not_pushed() {
         let lock = LockInfo { use_async_commit: true, ..prewritten() };
-        assert_eq!(remedy(&lock, &lock, at(3000)), Remedy::AwaitExpiry);
-        assert_eq!(remedy(&lock, &lock, at(3200)), Remedy::Recover);
-        assert_eq!(remedy(&prewritten(), &lock, at(1000)), Remedy::AwaitExpiry);
-        assert_eq!(remedy(&lock, &prewritten(), at(1000)), Remedy::AwaitExpiry);
-        let renewed = LockInfo { lock_ttl: LOCK_TTL_MS + 1600, ..lock.clone() };
-        assert_eq!(remedy(&lock, &renewed, at(3200)), Remedy::AwaitExpiry);
-        let optimistic = LockInfo { lock_for_update_ts: 0, ..lock };
-        assert_eq!(remedy(&optimistic, &optimistic, at(3200)), Remedy::AwaitExpiry);
+        assert!(!may_push(&prewritten(), &lock, at(1000)));
+        assert!(!may_push(&lock, &prewritten(), at(1000)));
     }
 }

@@ -10,8 +10,9 @@
 //! Range locks are validated by 1PC if its store leads all of their regions. Otherwise they rule out both 1PC and
 //! async commit, and are validated at the commit timestamp, before the primary is committed.
 //!
-//! If the response to the deciding request is lost, the result is undetermined. Heartbeats keep the primary
-//! lock alive until the commit is decided.
+//! Once a request that can commit the transaction may be on its way, an error proves nothing. The committer then has
+//! the outcome recorded at the primary key, and reports that. The result is undetermined only if this fails too.
+//! Heartbeats keep the primary lock alive until the commit is decided.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rutile_proto::codec;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
 use rutile_proto::kvrpcpb::{
     BatchRollbackRequest, CommitRequest, Context, DiskFullOpt, KeyError, LockInfo, Mutation, Op,
@@ -33,13 +34,11 @@ use crate::error::{Error, Result};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
 use crate::txn::gate::CommitGate;
-use crate::txn::heartbeat::{ASYNC_COMMIT_INTERVAL_MS, LOCK_TTL_MS, keep_alive_every};
+use crate::txn::heartbeat::keep_alive;
 use crate::txn::locking::{LockOwner, LockSet};
 use crate::txn::mutations::{TxnMutation, build_mutations};
 use crate::txn::read_set::ReadValidator;
-use crate::txn::resolver::{
-    ResolveScope, flatten_shared_locks, is_surely_held, key_is_locked, resolve_request,
-};
+use crate::txn::resolver::{ResolveScope, flatten_shared_locks, key_is_locked, resolve_request};
 use crate::txn::transaction::TxnState;
 use crate::txn::{KeyRange, Transaction, TxnCore, TxnMode};
 
@@ -106,6 +105,8 @@ pub(crate) struct Committer {
     multi_batch: AtomicBool,
     /// Whether prewrite alone may have committed the transaction, because 1PC or async commit was requested.
     prewrite_may_commit: AtomicBool,
+    /// Whether a prewrite request was refused because of a lock. A copy of it could succeed later.
+    has_met_lock: AtomicBool,
 }
 
 /// Result of the prewrite phase.
@@ -141,7 +142,11 @@ impl Committer {
         let has_deferred_locks = txn.defers_write_locks();
         let items = build_mutations(state, is_pessimistic);
         let is_primary = |i: &&TxnMutation| i.is_locked() && state.locks.primary() == Some(&i.key);
-        let primary = items.iter().find(is_primary).or_else(|| items.iter().find(|i| i.is_locked()));
+        // The store looks up the primary key's records, which it need not do for a dependent key.
+        let primary = items.iter().find(is_primary);
+        let primary = primary.or_else(|| {
+            items.iter().filter(|i| i.is_locked()).min_by_key(|i| (i.op == Op::SharedLock, i.is_dependent))
+        });
         let primary = primary.or(items.first()).map(|i| i.key.clone()).unwrap_or_default();
         let size: usize = items.iter().map(TxnMutation::size_bytes).sum();
         let key_bytes: usize = items.iter().map(|i| i.key.len()).sum();
@@ -152,20 +157,15 @@ impl Committer {
             for_update_ts,
             primary,
             base_ttl_ms: base_ttl_ms(size),
-            // Async commit is ruled out by shared locks, whose presence cannot be verified during recovery,
+            // Async commit is ruled out by shared locks and existence checks, which recovery cannot verify,
             // and by the validation of ranges, which must run after the commit timestamp is known but before the
             // outcome is decided.
             async_commit: reads.is_none()
                 && range_locks.is_empty()
                 && items.len() <= ASYNC_COMMIT_KEYS_MAX
                 && key_bytes <= ASYNC_COMMIT_KEY_BYTES_MAX
-                && items.iter().all(|i| i.op != Op::SharedLock),
-            // A commit timestamp that the transaction has seen may not have been issued by PD, so it cannot serve
-            // as a bound itself.
-            skips_commit_ts_floor: txn.options().autocommit
-                && !state.locks.has_blind_locks
-                && !has_deferred_locks
-                && state.locks.newest_commit_ts <= for_update_ts.max(start_ts),
+                && items.iter().all(|i| i.op != Op::SharedLock && i.is_locked()),
+            skips_commit_ts_floor: txn.sufficient_commit_bound(state).is_some(),
             fails_on_locks: txn.fails_on_locks() || has_deferred_locks,
             has_deferred_locks,
             uncertain_locks: state.locks.uncertain.clone(),
@@ -179,6 +179,7 @@ impl Committer {
             gate,
             multi_batch: AtomicBool::new(false),
             prewrite_may_commit: AtomicBool::new(false),
+            has_met_lock: AtomicBool::new(false),
             items,
         }
     }
@@ -188,16 +189,12 @@ impl Committer {
     /// # Errors
     ///
     /// Fails on a write conflict, duplicate key, lock timeout or unavailable region. Returns
-    /// `Error::ResultUndetermined` if the deciding response was lost.
+    /// `Error::ResultUndetermined` if the deciding response was lost, and the outcome cannot be read.
     pub async fn run(mut self) -> Result<Timestamp> {
         let (owner, mut unreleased) = (self.owner.clone(), std::mem::take(&mut self.uncertain_locks));
         let mut range_locks = self.range_locks.clone();
         let (core, primary) = (self.core.clone(), self.primary.clone());
-        let (interval_ms, ttl_ms) = match self.async_commit && !self.for_update_ts.is_zero() {
-            true => (ASYNC_COMMIT_INTERVAL_MS, LOCK_TTL_MS),
-            false => (self.base_ttl_ms / 2, self.base_ttl_ms),
-        };
-        let heartbeat = keep_alive_every(interval_ms, core, self.start_ts, owner.started, primary, ttl_ms);
+        let heartbeat = keep_alive(core, self.start_ts, owner.started, primary, self.base_ttl_ms);
         let result = tokio::select! {
             biased;
             result = self.execute(&mut range_locks) => result,
@@ -222,11 +219,7 @@ impl Committer {
         };
         let prewritten = match prewritten {
             Ok(prewritten) => prewritten,
-            Err(_) if self.is_cancelled() && !self.prewrite_may_commit.load(Ordering::Relaxed) => {
-                Box::pin(self.roll_back_in_background()).await;
-                return Err(Error::Cancelled);
-            }
-            Err(error) => return Err(Box::pin(self.on_prewrite_failure(error, &backoff)).await),
+            Err(error) => return Box::pin(self.on_prewrite_failure(error, backoff.maybe_executed())).await,
         };
         if prewritten.one_pc_commit_ts > 0 {
             // The attempt that committed may have been interrupted before it released the range locks.
@@ -243,12 +236,12 @@ impl Committer {
             self.commit_in_background(commit_ts, None);
             return Ok(commit_ts);
         }
-        let may_have_committed = backoff.maybe_executed() && self.prewrite_may_commit.load(Ordering::Relaxed);
-        Box::pin(self.commit_in_two_phases(may_have_committed)).await
+        let is_in_doubt = backoff.maybe_executed() && self.prewrite_may_commit.load(Ordering::Relaxed);
+        Box::pin(self.commit_in_two_phases(is_in_doubt)).await
     }
 
     /// Returns the lower bound on the commit timestamp that orders this commit after all commits that
-    /// finished before it began. An autocommit statement need only follow its start and what it has read.
+    /// finished before it began.
     async fn min_commit_ts_floor(&self) -> Result<u64> {
         if self.skips_commit_ts_floor { Ok(0) } else { Ok(self.core.cluster.timestamp().await?.0 + 1) }
     }
@@ -422,11 +415,14 @@ impl Committer {
                 SendOutcome::Relocate => return Ok(None),
             };
             if response.errors.is_empty() {
-                return Ok(Some(self.prewrite_result(&response, items, one_pc)));
+                return Ok(Some(self.prewrite_result(&response, one_pc)));
             }
+            self.has_met_lock.store(true, Ordering::Relaxed);
             lock_backoff.set_deadline(deadline);
             Box::pin(self.on_prewrite_errors(response.errors, start, backoff, &mut lock_backoff)).await?;
             request.lock_ttl = self.lock_ttl_ms();
+            // The commit must follow the wait.
+            request.min_commit_ts = request.min_commit_ts.max(self.core.cluster.timestamp().await?.0 + 1);
             is_retry = true;
         }
     }
@@ -435,11 +431,8 @@ impl Committer {
         self.base_ttl_ms + self.owner.started.elapsed().as_millis() as u64
     }
 
-    fn prewrite_result(&self, response: &PrewriteResponse, items: &[usize], one_pc: bool) -> PrewriteResult {
-        // A batch without locks cannot force a fallback, because lock resolution would commit the other locks
-        // regardless.
-        let has_locks = items.iter().any(|i| self.items[*i].is_locked());
-        let fell_back = self.async_commit && has_locks && response.min_commit_ts == 0;
+    fn prewrite_result(&self, response: &PrewriteResponse, one_pc: bool) -> PrewriteResult {
+        let fell_back = self.async_commit && response.min_commit_ts == 0;
         let one_pc_commit_ts = if one_pc { response.one_pc_commit_ts } else { 0 };
         PrewriteResult {
             one_pc_commit_ts,
@@ -460,7 +453,7 @@ impl Committer {
         let pessimistic = !self.for_update_ts.is_zero();
         let holds_primary = batch().any(|i| i.key == self.primary);
         let secondaries = if self.async_commit && holds_primary && !one_pc {
-            let secondaries = self.items.iter().filter(|i| i.is_locked() && i.key != self.primary);
+            let secondaries = self.items.iter().filter(|i| i.key != self.primary);
             secondaries.map(|i| i.key.clone()).collect()
         } else {
             Vec::new()
@@ -499,6 +492,10 @@ impl Committer {
             } else {
                 Vec::new()
             },
+            grants: match batch().any(|i| i.grant != GrantId::UNSET) {
+                true => batch().map(|i| i.grant.get()).collect(),
+                false => Vec::new(),
+            },
             pending_versions: self.pending_versions.iter().filter(is_in_batch).cloned().collect(),
             ..Default::default()
         }
@@ -534,7 +531,7 @@ impl Committer {
         };
         let now = self.owner.estimated_now();
         if self.fails_on_locks
-            && let Some(lock) = locks.iter().find(|lock| is_surely_held(lock, now))
+            && let Some(lock) = locks.iter().find(|lock| self.core.resolver.is_surely_held(lock, now))
         {
             return Err(give_up(lock));
         }
@@ -572,25 +569,60 @@ impl Committer {
         }
     }
 
-    /// Cleans up after a failed prewrite, unless the transaction may have committed.
-    async fn on_prewrite_failure(&self, error: Error, backoff: &Backoff) -> Error {
-        if backoff.maybe_executed()
-            && self.prewrite_may_commit.load(Ordering::Relaxed)
-            && !is_definite(&error)
-        {
-            return Error::ResultUndetermined(error.to_string());
+    /// Ends the transaction after a failed prewrite. `has_lost_response` means that a request may have been executed.
+    async fn on_prewrite_failure(self, error: Error, has_lost_response: bool) -> Result<Timestamp> {
+        let may_commit = self.prewrite_may_commit.load(Ordering::Relaxed);
+        let error = if self.is_cancelled() && !may_commit { Error::Cancelled } else { error };
+        let may_succeed_later = may_commit && self.has_met_lock.load(Ordering::Relaxed);
+        if has_lost_response || may_succeed_later || self.multi_batch.load(Ordering::Relaxed) {
+            return self.decide(error, has_lost_response && may_commit).await;
         }
-        // A single rejected request has written nothing, so only earlier pessimistic locks remain.
-        let nothing_written = !self.multi_batch.load(Ordering::Relaxed) && !backoff.maybe_executed();
-        let cleanup = if nothing_written {
-            self.release_locks(self.locked_items().collect()).await
-        } else {
-            self.roll_back().await
-        };
-        if let Err(failure) = cleanup {
+        // The only request was rejected for good, so only earlier pessimistic locks remain.
+        if let Err(failure) = self.release_locks(self.locked_items().collect()).await {
             tracing::warn!(error = %failure, start_ts = %self.start_ts, "locks of a failed commit are left to expire");
         }
-        error
+        Err(error)
+    }
+
+    /// Ends the transaction after `error`, and returns the outcome that the primary key records. `is_in_doubt` means
+    /// that a request whose response was lost may have committed it.
+    async fn decide(self, error: Error, is_in_doubt: bool) -> Result<Timestamp> {
+        if !self.items.iter().any(TxnMutation::is_locked) {
+            return Err(error);
+        }
+        let start_ts = self.start_ts;
+        let waits = match self.recorded_outcome(is_in_doubt).await {
+            Ok(Some(commit_ts)) => {
+                self.commit_in_background(commit_ts, None);
+                return Ok(commit_ts);
+            }
+            Ok(None) => !self.is_cancelled(),
+            Err(failure) if is_in_doubt => {
+                return Err(Error::ResultUndetermined(format!("{error}; {failure}")));
+            }
+            // A request that the commit needs was never executed.
+            Err(_) => false,
+        };
+        let cleanup = async move {
+            if let Err(error) = self.roll_back().await {
+                tracing::warn!(%error, %start_ts, "locks of a failed commit are left to expire");
+            }
+        };
+        if waits {
+            cleanup.await
+        } else {
+            drop(tokio::spawn(cleanup))
+        }
+        Err(error)
+    }
+
+    async fn recorded_outcome(&self, is_in_doubt: bool) -> Result<Option<Timestamp>> {
+        let outcome = self.core.resolver.decide(self.start_ts, &self.primary, Backoff::READ_MS).await?;
+        if outcome.is_none() && is_in_doubt && self.start_ts < self.core.cluster.pd().gc_safe_point().await? {
+            let message = "garbage collection may have removed the commit record".to_owned();
+            return Err(Error::Aborted { start_ts: self.start_ts, message });
+        }
+        Ok(outcome)
     }
 
     /// Releases the pessimistic locks on the keys of some mutations.
@@ -602,23 +634,14 @@ impl Committer {
         self.owner.release(LockSet { keys: self.keys(&items), ranges: Vec::new() }).await
     }
 
-    /// Rolls back the keys that may have been prewritten, and releases the pessimistic locks on the others.
+    /// Rolls back the secondary keys that may have been prewritten, and releases the pessimistic locks on the others.
     async fn roll_back(&self) -> Result<()> {
-        let (sent, unsent) =
-            self.locked_items().partition(|i| self.items[*i].is_sent.load(Ordering::Relaxed));
+        let (sent, unsent) = self
+            .locked_items()
+            .filter(|i| self.items[*i].key != self.primary)
+            .partition(|i| self.items[*i].is_sent.load(Ordering::Relaxed));
         self.roll_back_keys(sent).await?;
         self.release_locks(unsent).await
-    }
-
-    /// Rolls back the primary key, so that other transactions can resolve the remaining locks. A task rolls those back.
-    async fn roll_back_in_background(self) {
-        let primary = self.locked_items().find(|i| self.items[*i].key == self.primary);
-        let decided = self.roll_back_keys(primary.into_iter().collect()).await;
-        tokio::spawn(async move {
-            if let Err(error) = decided.and(self.roll_back().await) {
-                tracing::warn!(%error, start_ts = %self.start_ts, "locks of a cancelled commit are left to expire");
-            }
-        });
     }
 
     async fn roll_back_keys(&self, mut pending: Vec<usize>) -> Result<()> {
@@ -643,23 +666,20 @@ impl Committer {
         Ok(())
     }
 
-    /// Runs the second phase. `may_have_committed` means that an earlier prewrite, whose response was lost, may
-    /// have committed the transaction.
-    async fn commit_in_two_phases(self, may_have_committed: bool) -> Result<Timestamp> {
+    /// Runs the second phase. `is_in_doubt` means that an earlier prewrite, whose response was lost, may have
+    /// committed the transaction.
+    async fn commit_in_two_phases(self, is_in_doubt: bool) -> Result<Timestamp> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let commit_ts = loop {
             let attempt_start = Instant::now();
-            let commit_ts = match self.validated_commit_ts().await {
-                Ok(commit_ts) => commit_ts,
-                Err(error) => return Err(self.abort(error, may_have_committed).await),
+            let committed = match self.validated_commit_ts().await {
+                Ok(commit_ts) => self.commit_primary(commit_ts, &mut backoff).await,
+                Err(error) => Err(error),
             };
-            match self.commit_primary(commit_ts, &mut backoff).await {
+            match committed {
                 Ok(Some(commit_ts)) => break commit_ts,
                 Ok(None) => self.pause_pushes(attempt_start.elapsed()).await,
-                Err(error) if backoff.maybe_executed() && !is_definite(&error) => {
-                    return Err(Error::ResultUndetermined(error.to_string()));
-                }
-                Err(error) => return Err(self.abort(error, may_have_committed).await),
+                Err(error) => return self.decide(error, is_in_doubt || backoff.maybe_executed()).await,
             }
         };
         let primary = self.primary.clone();
@@ -698,16 +718,6 @@ impl Committer {
             return Err(Error::CommitTsRejected);
         }
         Ok(commit_ts)
-    }
-
-    /// Rolls back the prewritten keys, and returns the error to report.
-    async fn abort(&self, error: Error, may_have_committed: bool) -> Error {
-        match self.roll_back().await {
-            Ok(()) => {}
-            Err(failure) if may_have_committed => return Error::ResultUndetermined(failure.to_string()),
-            Err(failure) => tracing::warn!(error = %failure, "locks of a failed commit are left to expire"),
-        }
-        error
     }
 
     /// Commits the primary key and returns its commit timestamp, which is `commit_ts` unless a lock resolver
@@ -835,28 +845,18 @@ fn base_ttl_ms(size_bytes: usize) -> u64 {
     ((6000.0 * mib.sqrt()) as u64).clamp(TTL_MS_MIN, TTL_MS_MAX)
 }
 
-/// Ranks the errors of parallel prewrites; the highest is reported. A definite rejection beats an unknown outcome, and
+/// Ranks the errors of parallel prewrites; the highest is reported. A rejection beats an unavailable region, and
 /// a conflict beats a duplicate key, which a retry may no longer find.
 fn rank(error: &Error) -> u8 {
     match error {
         Error::AlreadyExists { .. } => 1,
-        error if is_definite(error) => 2,
+        Error::WriteConflict { .. }
+        | Error::Aborted { .. }
+        | Error::LockLost { .. }
+        | Error::EntryTooLarge { .. }
+        | Error::KeyTooLarge { .. } => 2,
         _ => 0,
     }
-}
-
-/// Returns whether the error proves that nothing was committed.
-fn is_definite(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::WriteConflict { .. }
-            | Error::AlreadyExists { .. }
-            | Error::Aborted { .. }
-            | Error::LockLost { .. }
-            | Error::EntryTooLarge { .. }
-            | Error::KeyTooLarge { .. }
-            | Error::CommitTsRejected
-    )
 }
 
 #[cfg(test)]

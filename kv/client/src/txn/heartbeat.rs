@@ -16,9 +16,6 @@ use crate::txn::TxnCore;
 pub(crate) const LOCK_TTL_MS: u64 = 20_000;
 /// A TTL that outlasts the largest timestamp, so that not even a forced resolution removes the lock.
 pub(crate) const ENDLESS_TTL_MS: u64 = 1 << 62;
-/// Time between the heartbeats of a pessimistic async commit. A change feed that it holds back does not wait for the
-/// TTL once they stop.
-pub(crate) const ASYNC_COMMIT_INTERVAL_MS: u64 = 1500;
 
 /// Extends the primary lock's TTL until the future is dropped. The lock outlives this process by at most
 /// `ttl_ms`. It is not an error if the primary is not locked yet.
@@ -29,19 +26,7 @@ pub(crate) async fn keep_alive(
     primary: Bytes,
     ttl_ms: u64,
 ) -> Infallible {
-    keep_alive_every(ttl_ms / 2, core, start_ts, started, primary, ttl_ms).await
-}
-
-/// Like [`keep_alive`], with a heartbeat every `interval_ms`.
-pub(crate) async fn keep_alive_every(
-    interval_ms: u64,
-    core: Arc<TxnCore>,
-    start_ts: Timestamp,
-    started: Instant,
-    primary: Bytes,
-    ttl_ms: u64,
-) -> Infallible {
-    let interval = Duration::from_millis(interval_ms);
+    let interval = Duration::from_millis(ttl_ms / 2);
     let mut delay = interval;
     loop {
         tokio::time::sleep(delay).await;

@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::Op;
 use rutile_proto::kvrpcpb::prewrite_request::PessimisticAction;
 
@@ -18,6 +18,8 @@ pub(super) struct TxnMutation {
     pub action: PessimisticAction,
     /// The `for_update_ts` that the key's pessimistic lock must have, or zero for any.
     pub expected_for_update_ts: Timestamp,
+    /// The grant that the key's pessimistic lock must have, if it is set.
+    pub grant: GrantId,
     /// Whether another mutation detects this one's write conflicts.
     pub is_dependent: bool,
     /// Whether a prewrite request has included the mutation.
@@ -54,6 +56,7 @@ pub(super) fn build_mutations(state: &TxnState, pessimistic: bool) -> Vec<TxnMut
             value,
             action,
             expected_for_update_ts,
+            grant: lock.map_or(GrantId::UNSET, |lock| lock.grant),
             is_dependent: false,
             is_sent: AtomicBool::new(false),
         }

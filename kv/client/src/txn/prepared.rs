@@ -17,7 +17,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use prost::Message;
 use rutile_proto::codec;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::lock_read_request::{self, AbsentKey, OnConflict};
 use rutile_proto::kvrpcpb::prewrite_request::PessimisticAction;
@@ -48,6 +48,8 @@ pub struct PreparedTransaction {
     /// The writes and the keys that are only locked.
     mutations: Vec<Mutation>,
     ranges: Vec<RangeLock>,
+    /// The grant of the primary lock, until it is made permanent.
+    primary_grant: GrantId,
     /// Keeps the primary lock alive until it is made permanent.
     heartbeat: Option<AbortHandle>,
     /// Holds back GC for the transaction's start timestamp. Later, its locks do.
@@ -116,7 +118,7 @@ impl Transaction {
         }
         // The state keeps the heartbeats of the old primary key running until no lock refers to it.
         let state = self.end()?;
-        let txn = PreparedTransaction::new(owner, primary_prefix, &state);
+        let mut txn = PreparedTransaction::new(owner, primary_prefix, &state);
         if let Err(error) = Box::pin(txn.persist(&state)).await {
             if let Err(error) = txn.rollback().await {
                 tracing::warn!(%error, start_ts = %txn.owner.start_ts, "locks of a failed prepare are left to expire");
@@ -145,6 +147,7 @@ impl PreparedTransaction {
             primary,
             mutations: build_mutations(state, true).into_iter().map(mutation).collect(),
             ranges,
+            primary_grant: GrantId::UNSET,
             heartbeat: Some(tokio::spawn(heartbeat).abort_handle()),
             _gc_guard: owner.core.active_ts.register(owner.start_ts),
             owner,
@@ -152,12 +155,17 @@ impl PreparedTransaction {
     }
 
     /// Validates and replicates the key locks.
-    async fn persist(&self, state: &TxnState) -> Result<()> {
+    async fn persist(&mut self, state: &TxnState) -> Result<()> {
         let unused = state.locks.uncertain.keys.iter().filter(|key| state.locks.get(key).is_none());
         let unused = LockSet { keys: unused.cloned().collect(), ranges: Vec::new() };
         self.owner.release(unused).await?;
-        self.lock_durably(&[self.primary_mutation()]).await?;
-        self.lock_durably(&self.mutations).await?;
+        self.primary_grant = self.lock_durably(vec![&self.primary_mutation()], &|_| GrantId::UNSET).await?;
+        // A lock that leads to a key with another primary counts as stale, so the old primary is moved last.
+        let (last, first) =
+            self.mutations.iter().partition(|mutation| state.locks.primary() == Some(&mutation.key));
+        for mutations in [first, last] {
+            self.lock_durably(mutations, &|key| state.locks.grant(key)).await?;
+        }
         match ReadValidator::new(&self.owner.core, self.owner.start_ts, state.locks.unlocked_ranges()) {
             Some(reads) => reads.run_now().await,
             None => Ok(()),
@@ -184,14 +192,19 @@ impl PreparedTransaction {
         Ok(batch::split(groups, |mutation| self.entry_bytes(mutation)))
     }
 
-    async fn lock_durably(&self, mutations: &[Mutation]) -> Result<()> {
-        let mut backoff = Backoff::new(Backoff::WRITE_MS);
-        let mut pending: Vec<&Mutation> = mutations.iter().collect();
+    /// Takes replicated locks, each of which must still have the grant that `held` returns for its key. Returns the
+    /// grant of the last one.
+    async fn lock_durably(
+        &self,
+        mut pending: Vec<&Mutation>,
+        held: &(dyn Fn(&[u8]) -> GrantId + Sync),
+    ) -> Result<GrantId> {
+        let (mut backoff, mut grant) = (Backoff::new(Backoff::WRITE_MS), GrantId::UNSET);
         while !pending.is_empty() {
             // With a newer `for_update_ts`, a resolver that has seen the old lock cannot release the new one.
             let now = self.owner.core.cluster.timestamp().await?;
             for (region, batch) in self.batches(std::mem::take(&mut pending), &mut backoff).await? {
-                let request = self.lock_request(&batch, now);
+                let request = self.lock_request(&batch, now, held);
                 let SendOutcome::Response(response) =
                     self.owner.core.cluster.send(&region, request, |_| (), &mut backoff).await?
                 else {
@@ -210,18 +223,24 @@ impl PreparedTransaction {
                 {
                     return Err(Error::AlreadyExists { key: inserted.key.clone() });
                 }
+                grant = response.entries.last().map_or(grant, |entry| GrantId(entry.grant));
                 pending.extend(batch.into_iter().skip(response.entries.len()));
             }
         }
-        Ok(())
+        Ok(grant)
     }
 
-    fn lock_request(&self, batch: &[&Mutation], now: Timestamp) -> LockReadRequest {
+    fn lock_request(
+        &self,
+        batch: &[&Mutation],
+        now: Timestamp,
+        held: impl Fn(&[u8]) -> GrantId,
+    ) -> LockReadRequest {
         let key = |mutation: &&Mutation| lock_read_request::Key {
             key: mutation.key.clone(),
             shared: mutation.op() == Op::SharedLock,
             absent: AbsentKey::WriteIntent as i32,
-            relock: true,
+            grant: held(&mutation.key).get(),
         };
         LockReadRequest {
             start_version: self.owner.start_ts.0,
@@ -284,6 +303,7 @@ impl PreparedTransaction {
             primary: all.primary_lock,
             mutations: all.mutations,
             ranges: all.range_locks,
+            primary_grant: GrantId::UNSET,
             heartbeat: None,
             _gc_guard: core.active_ts.register(start_ts),
         })
@@ -308,8 +328,11 @@ impl PreparedTransaction {
         if response.error.is_some() {
             return Err(Error::LockLost { key: self.primary.clone() });
         }
+        // Had the primary lock been lost for a while, the locks that refer to it might have been removed.
+        self.lock_durably(vec![&self.primary_mutation()], &|_| self.primary_grant).await?;
         self.owner.renew(self.ranges.clone(), ENDLESS_TTL_MS).await?;
-        self.owner.validate(self.ranges.clone(), Timestamp::ZERO).await
+        let granted = self.ranges.iter().filter(|lock| lock.grant() != GrantId::UNSET);
+        self.owner.validate(granted.cloned().collect(), Timestamp::ZERO).await
     }
 
     /// Commits the transaction at a timestamp above `decided`, which all callers must agree on. It never rolls
@@ -340,7 +363,7 @@ impl PreparedTransaction {
                 }
             }
         }
-        self.owner.release(LockSet { keys: Vec::new(), ranges: self.ranges.clone() }).await
+        self.owner.release_at(LockSet { keys: Vec::new(), ranges: self.ranges.clone() }, commit_ts).await
     }
 
     /// Prewrites mutations, unless the transaction turns out to be committed already.

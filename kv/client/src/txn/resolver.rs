@@ -1,8 +1,9 @@
 //! The lock resolver: determines the status of the transaction that owns a lock, and commits or rolls back
 //! the lock if that transaction has finished or expired.
 //!
-//! The record of the primary key decides the status. A transaction is alive until its lock TTL has elapsed,
-//! measured in TSO time from its start timestamp.
+//! The record of the primary key decides the status. A transaction is left alone until its lock TTL has
+//! elapsed, measured in TSO time from its start timestamp, or its owner's liveness lease has ended. An async commit,
+//! which blocks readers, is also recovered when it stalls.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,16 +12,21 @@ use bytes::Bytes;
 use dashmap::{DashMap, DashSet};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::txn_pd_key;
+use rutile_proto::kvrpcpb::update_locks_request;
 use rutile_proto::kvrpcpb::{
     Action, CheckSecondaryLocksRequest, CheckTxnStatusRequest, CheckTxnStatusResponse, LockInfo, Op,
-    PessimisticRollbackRequest, ResolveLockRequest, ScanLockRequest,
+    PessimisticRollbackRequest, RangeLock, ResolveLockRequest, ScanLockRequest, UpdateLocksRequest,
 };
 
 use crate::backoff::{Backoff, BackoffKind};
 use crate::batch;
 use crate::error::{Error, Result};
 use crate::sender::{ClusterHandle, SendOutcome};
+use crate::txn::KeyRange;
+use crate::txn::heartbeat::ENDLESS_TTL_MS;
 
+/// Time after its prewrite from which anyone may recover an async commit.
+const ASYNC_COMMIT_STALL_MS: u64 = 2000;
 /// Maximum number of cached transaction statuses.
 const CACHE_MAX: usize = 4096;
 /// Number of keys in a prewrite request from which its transaction counts as large.
@@ -131,6 +137,49 @@ impl LockResolver {
         self.cache_status(start_ts.0, TxnStatus::Committed(commit_ts));
     }
 
+    /// Returns whether a lock may be removed at `now`, unless its primary key says otherwise.
+    pub fn has_expired(&self, lock: &LockInfo, now: Timestamp) -> bool {
+        ttl_ms_left(lock.lock_version, lock.lock_ttl, now) == 0 || self.is_abandoned(lock, now)
+    }
+
+    /// Returns whether a lock's transaction is alive at `now`, as far as that is evident without asking its primary. A
+    /// prewrite lock may be left over from a transaction that has committed.
+    pub fn is_surely_held(&self, lock: &LockInfo, now: Timestamp) -> bool {
+        match lock.unresolvable {
+            true => !self.is_abandoned(lock, now),
+            false => lock.lock_type() == Op::PessimisticLock && !self.has_expired(lock, now),
+        }
+    }
+
+    /// Returns whether a lock's transaction may be ended regardless of its heartbeats.
+    fn is_abandoned(&self, lock: &LockInfo, now: Timestamp) -> bool {
+        let is_orphaned = lock.lock_ttl < ENDLESS_TTL_MS && self.cluster.liveness.has_ended(lock.lease_id());
+        is_orphaned || is_stalled_async_commit(lock, now)
+    }
+
+    /// Ends a transaction now, and returns its commit timestamp, or `None` if it is rolled back. The outcome is
+    /// recorded at the primary key, so no request that is still on its way can change it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable, or a store returns an unexpected key error.
+    pub async fn decide(
+        &self,
+        start_ts: Timestamp,
+        primary: &Bytes,
+        budget_ms: u64,
+    ) -> Result<Option<Timestamp>> {
+        let lock =
+            LockInfo { primary_lock: primary.clone(), lock_version: start_ts.0, ..LockInfo::default() };
+        match self.txn_status(&lock, Timestamp::ZERO, &mut Backoff::new(budget_ms)).await? {
+            TxnStatus::Committed(commit_ts) => Ok(Some(commit_ts)),
+            TxnStatus::RolledBack => Ok(None),
+            status => {
+                Err(Error::Protocol(format!("transaction {start_ts} is {status:?} after a forced check")))
+            }
+        }
+    }
+
     /// Like [`LockResolver::resolve`] for a reader that can read through locks, and so need not wait until they are
     /// resolved.
     ///
@@ -167,7 +216,7 @@ impl LockResolver {
         let (first, mut backoff) = (&locks[0], Backoff::new(Backoff::WRITE_MS));
         let lock_ts = first.lock_version;
         let cleans_regions = locks.iter().any(is_of_large_txn)
-            && ttl_ms_left(lock_ts, first.lock_ttl, self.cluster.timestamp().await?) == 0
+            && self.has_expired(first, self.cluster.timestamp().await?)
             && self.region_cleanups.insert(lock_ts);
         if !cleans_regions {
             return self.finish(status, locks, ResolveScope::Keys, &mut backoff).await;
@@ -208,6 +257,10 @@ impl LockResolver {
         let mut finished = FinishedTxns::new();
         for lock in flatten_shared_locks(locks) {
             let txn_status = match finished.get(&lock.lock_version) {
+                _ if lock.unresolvable && self.is_abandoned(&lock, Timestamp::ZERO) => {
+                    self.evict_range_locks(&lock, backoff).await?;
+                    continue;
+                }
                 _ if lock.unresolvable => TxnStatus::Alive { pushed: false, ttl_ms_left: u64::MAX },
                 Some((status @ (TxnStatus::Committed(_) | TxnStatus::RolledBack), _)) => *status,
                 _ => self.txn_status(&lock, reader_ts, backoff).await?,
@@ -251,8 +304,11 @@ impl LockResolver {
             ..Default::default()
         };
         loop {
-            let now = self.cluster.timestamp().await?;
-            request.current_ts = if lock.lock_ttl == 0 { u64::MAX } else { now.0 };
+            // At the largest timestamp, every lock but an endless one has expired.
+            let now = if lock.lock_ttl == 0 { Timestamp::MAX } else { self.cluster.timestamp().await? };
+            let now = if self.is_abandoned(lock, now) { Timestamp::MAX } else { now };
+            request.current_ts = now.0;
+            request.rollback_if_not_exist |= now == Timestamp::MAX;
             let pd_key = txn_pd_key(&request.primary_key);
             let response = self.cluster.call(&pd_key, &request, |_| (), backoff).await?;
             if let Some(error) = &response.error {
@@ -263,7 +319,7 @@ impl LockResolver {
                     return Err(Error::Protocol(format!("transaction status: {error:?}")));
                 }
                 let ttl_ms_left = ttl_ms_left(lock.lock_version, lock.lock_ttl, now);
-                if lock.lock_ttl == 0 || ttl_ms_left == 0 {
+                if ttl_ms_left == 0 {
                     request.rollback_if_not_exist = true;
                 } else if request.resolving_pessimistic_lock || reader_ts.is_zero() {
                     // A writer may hold the very lock that keeps the primary from being prewritten.
@@ -294,11 +350,11 @@ impl LockResolver {
     ) -> Result<Option<TxnStatus>> {
         if response.lock_ttl > 0 {
             let ttl_ms_left = ttl_ms_left(request.lock_ts, response.lock_ttl, now);
-            let expired = ttl_ms_left == 0 || request.current_ts == u64::MAX;
+            let is_recoverable = |primary: &LockInfo| {
+                primary.use_async_commit && !request.force_sync_commit && self.has_expired(primary, now)
+            };
             return match &response.lock_info {
-                Some(primary) if primary.use_async_commit && expired && !request.force_sync_commit => {
-                    self.recover_async_commit(primary, backoff).await
-                }
+                Some(primary) if is_recoverable(primary) => self.recover_async_commit(primary, backoff).await,
                 _ => {
                     let pushed = response.action() == Action::MinCommitTsPushed;
                     Ok(Some(TxnStatus::Alive { pushed, ttl_ms_left }))
@@ -480,6 +536,18 @@ impl LockResolver {
         check_resolved(response.errors.into_iter().next())
     }
 
+    /// Removes the range locks that the transaction of `lock` has in its region.
+    async fn evict_range_locks(&self, lock: &LockInfo, backoff: &mut Backoff) -> Result<()> {
+        let KeyRange { start, end } = KeyRange::point(&lock.key);
+        let request = UpdateLocksRequest {
+            start_version: lock.lock_version,
+            action: update_locks_request::Action::Evict.into(),
+            range_locks: vec![RangeLock { start_key: start, end_key: end, ..RangeLock::default() }],
+            ..Default::default()
+        };
+        check_resolved(self.cluster.call(&txn_pd_key(&lock.key), &request, |_| (), backoff).await?.error)
+    }
+
     fn cache_status(&self, lock_ts: u64, status: TxnStatus) {
         if matches!(status, TxnStatus::Committed(_) | TxnStatus::RolledBack) {
             if self.status_cache.len() >= CACHE_MAX {
@@ -499,11 +567,10 @@ pub(crate) fn flatten_shared_locks(locks: Vec<LockInfo>) -> Vec<LockInfo> {
     locks.into_iter().flat_map(expand).collect()
 }
 
-/// Returns whether a lock's transaction is alive at `now`, as far as that is evident without asking its primary. A
-/// prewrite lock may be left over from a transaction that has committed.
-pub(crate) fn is_surely_held(lock: &LockInfo, now: Timestamp) -> bool {
-    lock.unresolvable
-        || (lock.lock_type() == Op::PessimisticLock && ttl_ms_left(lock.lock_version, lock.lock_ttl, now) > 0)
+/// Returns whether the lock belongs to an async commit that should have finished by `now`. Its `min_commit_ts` is the
+/// time of its prewrite.
+fn is_stalled_async_commit(lock: &LockInfo, now: Timestamp) -> bool {
+    lock.use_async_commit && ttl_ms_left(lock.min_commit_ts, ASYNC_COMMIT_STALL_MS, now) == 0
 }
 
 /// Returns whether many other locks of the same transaction are likely to be near this one.
@@ -534,7 +601,7 @@ fn check_resolved(error: Option<rutile_proto::kvrpcpb::KeyError>) -> Result<()> 
 }
 
 /// Returns the milliseconds until a lock expires, or 0 if it has expired.
-pub(crate) fn ttl_ms_left(lock_ts: u64, ttl_ms: u64, now: Timestamp) -> u64 {
+fn ttl_ms_left(lock_ts: u64, ttl_ms: u64, now: Timestamp) -> u64 {
     let expires_ms = Timestamp(lock_ts).physical_ms().saturating_add(ttl_ms);
     expires_ms.saturating_add(1).saturating_sub(now.physical_ms())
 }

@@ -41,8 +41,8 @@ pub struct TxnOptions {
     pub start_ts: Option<Timestamp>,
     /// Whether to allocate the start timestamp only when it is first needed.
     pub lazy: bool,
-    /// Whether the transaction is an autocommit statement. Its commit need not be ordered after commits that
-    /// finished while it ran, which saves a TSO request.
+    /// Whether the transaction is an autocommit statement. Unless it has waited for a lock, its commit need not be
+    /// ordered after commits that finished while it ran, which saves a TSO request.
     ///
     /// In optimistic mode it also never waits for a lock. Where a pessimistic transaction would wait, its locking
     /// reads and its commit roll it back and fail with `WriteConflict`, and the caller should run it again
@@ -184,6 +184,20 @@ impl Transaction {
             });
         }
         Ok(())
+    }
+
+    /// Returns the newest timestamp that the transaction has from PD, if its commit need only follow that one.
+    ///
+    /// That is so for an autocommit statement that has neither waited nor seen a newer commit. Whoever has held a
+    /// conflicting lock since has left a record or raised the store's `max_ts`, which TiKV does not guarantee.
+    pub(crate) fn sufficient_commit_bound(&self, state: &TxnState) -> Option<Timestamp> {
+        let newest_ts = state.for_update_ts.max(self.try_start_ts()?);
+        let is_sufficient = self.options().autocommit
+            && self.uses_range_locks()
+            && !(state.locks.has_waited || state.locks.has_blind_locks || self.defers_write_locks())
+            // A commit timestamp that it has seen may not have been issued by PD, so it cannot be a bound itself.
+            && state.locks.newest_commit_ts <= newest_ts;
+        is_sufficient.then_some(newest_ts)
     }
 
     /// Returns whether the transaction gives up instead of waiting for a lock.
@@ -545,8 +559,8 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// Fails on conflicts, lost locks, duplicate keys or unavailable regions. Nothing was committed unless the error is
-    /// `Error::ResultUndetermined`.
+    /// Fails on conflicts, lost locks, duplicate keys or unavailable regions. Nothing was committed unless the
+    /// error is `Error::ResultUndetermined`, which means that the outcome could not be read either.
     pub async fn commit(&self) -> Result<Option<Timestamp>> {
         self.commit_with_gate(None).await
     }
@@ -602,7 +616,10 @@ impl Transaction {
                 Some(reads) => Box::pin(reads.run_now()).await,
                 None => Ok(()),
             };
-            return valid.and(Box::pin(owner.finish_without_writes(state.locks)).await).map(|()| None);
+            let seen_ts = self.sufficient_commit_bound(&state);
+            return valid
+                .and(Box::pin(owner.finish_without_writes(state.locks, seen_ts)).await)
+                .map(|()| None);
         }
         // `state` keeps the heartbeats of the pessimistic locks running.
         let result = Committer::new(self, owner, &state, reads, gate).run().await;

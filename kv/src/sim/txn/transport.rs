@@ -31,8 +31,9 @@ impl Bug {
     fn alter_request(self, request: &mut StoreRequest) {
         match (self, request) {
             (Bug::RetakeLostLock, StoreRequest::LockRead(request)) => {
-                request.keys.iter_mut().for_each(|key| key.relock = false);
+                request.keys.iter_mut().for_each(|key| key.grant = 0);
             }
+            (Bug::RetakeLostLock, StoreRequest::Prewrite(request)) => request.grants.clear(),
             (
                 Bug::ReadThroughLocks,
                 StoreRequest::Get(GetRequest { context, .. })

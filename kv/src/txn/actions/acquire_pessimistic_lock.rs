@@ -6,7 +6,7 @@ use rutile_proto::kvrpcpb::write_conflict::Reason;
 
 use super::conflict::Claim;
 use super::reader::{CommandReader, FoundLock};
-use super::{check_not_exists, is_rollback_of, own_lock_and_conflict};
+use super::{check_not_exists, check_undecided, own_lock_and_conflict};
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::{Lock, LockType};
 use crate::mvcc::txn::MvccTxn;
@@ -54,7 +54,7 @@ pub struct KeyLockResult {
 ///
 /// # Errors
 ///
-/// Fails with `KeyIsLocked`, `WriteConflict`, `AlreadyExists`, `LockTypeNotMatch` or
+/// Fails with `KeyIsLocked`, `WriteConflict`, `AlreadyExists`, `LockTypeNotMatch`, `Committed` or
 /// `PessimisticLockRolledBack`, or if the request is invalid.
 pub fn acquire_pessimistic_lock(
     txn: &mut MvccTxn,
@@ -81,18 +81,20 @@ pub fn acquire_pessimistic_lock(
     };
     let mut for_update_ts = props.for_update_ts;
     let mut conflict_ts = None;
-    if let Some((commit_ts, write)) = &newest {
-        if *commit_ts > props.for_update_ts {
-            if !props.force {
-                return Err(write_conflict(props, key, *commit_ts, write));
-            }
-            conflict_ts = Some(*commit_ts);
-            for_update_ts = *commit_ts;
+    if let Some((commit_ts, write)) = &newest
+        && *commit_ts > props.for_update_ts
+    {
+        if !props.force {
+            return Err(write_conflict(props, key, *commit_ts, write));
         }
-        check_not_rolled_back(reader, props, request, *commit_ts, write)?;
-        if request.must_not_exist {
-            check_not_exists(reader, key, *commit_ts, write)?;
-        }
+        conflict_ts = Some(*commit_ts);
+        for_update_ts = *commit_ts;
+    }
+    if request.shared || newest.as_ref().is_some_and(|(commit_ts, _)| *commit_ts >= props.start_ts) {
+        check_undecided(reader, key, props.start_ts)?;
+    }
+    if let Some((commit_ts, write)) = newest.as_ref().filter(|_| request.must_not_exist) {
+        check_not_exists(reader, key, *commit_ts, write)?;
     }
     let mut locked = load_result(reader, props, key, newest, conflict_ts.is_some())?;
     locked.conflict_ts = conflict_ts;
@@ -156,26 +158,6 @@ fn write_conflict(props: &LockProps, key: &Key, commit_ts: Timestamp, write: &Wr
         primary: props.primary.clone(),
         reason: Reason::PessimisticRetry,
     }))
-}
-
-fn check_not_rolled_back(
-    reader: &mut CommandReader,
-    props: &LockProps,
-    request: &KeyLockRequest,
-    commit_ts: Timestamp,
-    write: &Write,
-) -> Result<()> {
-    let key = &request.key;
-    let mut rolled_back = is_rollback_of(props.start_ts, commit_ts, write);
-    if (commit_ts > props.start_ts || request.shared)
-        && let Some((older_ts, older)) = reader.seek_write(key, props.start_ts)?
-    {
-        rolled_back = is_rollback_of(props.start_ts, older_ts, &older);
-    }
-    if rolled_back {
-        return Err(Error::PessimisticLockRolledBack { start_ts: props.start_ts, key: key.raw().clone() });
-    }
-    Ok(())
 }
 
 /// Loads the value and existence of the newest version, as far as they were requested.

@@ -4,6 +4,7 @@
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::LockInfo;
 
+use super::find_undecided_lock;
 use super::reader::CommandReader;
 use super::rollback::{MissingLock, rollback_lock, rollback_missing_lock};
 use crate::mvcc::key::Key;
@@ -32,7 +33,7 @@ pub fn check_secondary_locks(
 ) -> Result<SecondaryLocks> {
     let mut locks = Vec::with_capacity(keys.len());
     for key in keys {
-        match reader.find_lock(key, start_ts)? {
+        match find_undecided_lock(txn, reader, key, start_ts)? {
             Some(found) if found.lock.start_ts == start_ts => {
                 if found.lock.is_pessimistic() {
                     rollback_lock(txn, reader, key, &found, true)?;

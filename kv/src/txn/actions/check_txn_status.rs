@@ -3,6 +3,7 @@
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{Action, LockInfo};
 
+use super::find_undecided_lock;
 use super::reader::{CommandReader, FoundLock};
 use super::rollback::{MissingLock, recorded_status, rollback_lock, rollback_missing_lock};
 use crate::mvcc::key::Key;
@@ -43,7 +44,7 @@ pub fn check_txn_status(
     reader: &mut CommandReader,
     request: &CheckTxnStatus,
 ) -> Result<TxnStatus> {
-    match reader.find_lock(&request.primary, request.lock_ts)? {
+    match find_undecided_lock(txn, reader, &request.primary, request.lock_ts)? {
         Some(found) if found.lock.start_ts == request.lock_ts => {
             if request.verify_is_primary && found.lock.primary != request.primary.raw() {
                 if found.lock.is_pessimistic() && !request.resolving_pessimistic_lock {
@@ -82,7 +83,9 @@ fn check_existing_lock(
     let caller = request.caller_start_ts;
     let lock = &mut found.lock;
     if !lock.min_commit_ts.is_zero() && caller != Timestamp::MAX && caller >= lock.min_commit_ts {
-        lock.min_commit_ts = caller.next().max(request.current_ts);
+        // A lock with an endless TTL survives even a forced check, and must still be able to commit.
+        let now = if request.current_ts == Timestamp::MAX { caller } else { request.current_ts };
+        lock.min_commit_ts = caller.next().max(now);
         txn.update_lock(key, lock, found.in_memory);
     }
     // The reader may ignore all locks of a transaction that will commit above its snapshot.

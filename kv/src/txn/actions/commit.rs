@@ -2,6 +2,7 @@
 
 use rutile_proto::ids::Timestamp;
 
+use super::find_undecided_lock;
 use super::reader::{CommandReader, FoundLock};
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::Lock;
@@ -23,7 +24,13 @@ pub fn commit(
     start_ts: Timestamp,
     commit_ts: Timestamp,
 ) -> Result<Timestamp> {
-    match reader.find_lock(key, start_ts)? {
+    match find_undecided_lock(txn, reader, key, start_ts)? {
+        // Removing a primary lock that was never prewritten would report a commit without recording one.
+        Some(FoundLock { lock, .. })
+            if lock.start_ts == start_ts && lock.is_pessimistic() && lock.primary == key.raw() =>
+        {
+            Err(Error::TxnLockNotFound { start_ts, key: key.raw().clone() })
+        }
         Some(found) if found.lock.start_ts == start_ts => {
             commit_lock(txn, reader, key, &found, commit_ts)?;
             Ok(commit_ts)

@@ -53,7 +53,8 @@ pub fn find_conflict(
         return Ok(Some(to_lock_info(&blocking, key.raw())));
     }
     if let Some(holder) = ranges.iter().find(|holder| blocks(holder)) {
-        return Ok(Some(unresolvable(key, holder.start_ts, holder.ttl)));
+        let info = unresolvable(key, holder.start_ts, holder.ttl);
+        return Ok(Some(LockInfo { lease_id: holder.lease.get(), ..info }));
     }
     if !has_waiters {
         return Ok(None);

@@ -1,13 +1,14 @@
 //! Locks one key of a locking read and returns its newest committed value.
 
 use bytes::Bytes;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{GrantId, LeaseId, Timestamp};
 use rutile_proto::kvrpcpb::LockInfo;
 use rutile_proto::kvrpcpb::lock_read_request::{self, AbsentKey};
 
+use super::check_undecided;
 use super::conflict::{Claim, find_conflict};
-use super::is_rollback_of;
 use super::reader::{CommandReader, FoundLock};
+use super::validate_locks::is_granted;
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::{Lock, LockType};
 use crate::mvcc::txn::MvccTxn;
@@ -23,6 +24,9 @@ pub struct KeyLockProps {
     /// If empty, it becomes the first key that is locked.
     pub primary: Bytes,
     pub ttl: u64,
+    pub lease: LeaseId,
+    /// The grant of new locks.
+    pub grant: GrantId,
     pub for_update_ts: Timestamp,
     /// Replicate the locks.
     pub durable: bool,
@@ -38,6 +42,8 @@ pub struct KeyRead {
     pub newest_ts: Timestamp,
     /// The obstacle, if the key could not be locked.
     pub conflict: Option<LockInfo>,
+    /// The grant of the key lock, if the request has one now.
+    pub grant: GrantId,
 }
 
 /// Returns the lock mode that a key of a request asks for.
@@ -54,7 +60,8 @@ pub fn requested_mode(request: &lock_read_request::Key) -> LockMode {
 ///
 /// # Errors
 ///
-/// Fails with `LockLost`, `PessimisticLockRolledBack` or `LockTypeNotMatch`, or if storage cannot be read.
+/// Fails with `LockLost`, `Committed`, `PessimisticLockRolledBack` or `LockTypeNotMatch`, or if storage cannot be
+/// read.
 pub fn lock_key(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
@@ -64,10 +71,10 @@ pub fn lock_key(
     place: Option<&WaitHandle>,
 ) -> Result<KeyRead> {
     let start_ts = props.start_ts;
-    let mode = requested_mode(request);
+    let (mode, relock) = (requested_mode(request), request.grant != 0);
     // The primary key is always read, because it may record that the transaction was rolled back.
     let is_primary = props.primary.is_empty() || props.primary == key.raw();
-    let is_blind = props.blind && !request.relock && !is_primary && mode == LockMode::key(false);
+    let is_blind = props.blind && !relock && !is_primary && mode == LockMode::key(false);
     let mut record = if is_blind { None } else { reader.seek_write(key, Timestamp::MAX)? };
     let newest_ts = record.as_ref().map_or(Timestamp::ZERO, |(commit_ts, _)| *commit_ts);
     while record.as_ref().is_some_and(|(_, write)| !write.is_data()) {
@@ -78,8 +85,7 @@ pub fn lock_key(
     if own_lock.is_some_and(|found| !found.lock.is_pessimistic()) {
         return Err(Error::LockTypeNotMatch { start_ts, key: key.raw().clone(), pessimistic: false });
     }
-    let has_changed = record.as_ref().is_some_and(|(commit_ts, _)| *commit_ts > start_ts);
-    if request.relock && own_lock.is_none() && has_changed {
+    if relock && !own_lock.is_some_and(|found| is_granted(&found.lock, GrantId(request.grant))) {
         return Err(Error::LockLost { start_ts, key: key.raw().clone() });
     }
     let put = record.map(|(_, write)| write).filter(|write| write.write_type == WriteType::Put);
@@ -87,16 +93,11 @@ pub fn lock_key(
     let conflict =
         find_conflict(reader, key, &locks, (!is_blind).then_some(exists), Claim { start_ts, mode, place })?;
     let access = mode.access(exists);
-    if conflict.is_some() || (access == Access::Gap && !(request.relock && own_lock.is_some())) {
-        return Ok(KeyRead { put, newest_ts, conflict });
+    if conflict.is_some() || (access == Access::Gap && !relock) {
+        return Ok(KeyRead { put, newest_ts, conflict, grant: GrantId::UNSET });
     }
-    if own_lock.is_none()
-        && !is_blind
-        && newest_ts >= start_ts
-        && let Some((commit_ts, write)) = reader.seek_write(key, start_ts)?
-        && is_rollback_of(start_ts, commit_ts, &write)
-    {
-        return Err(Error::PessimisticLockRolledBack { start_ts, key: key.raw().clone() });
+    if own_lock.is_none() && newest_ts >= start_ts {
+        check_undecided(reader, key, start_ts)?;
     }
     if props.primary.is_empty() {
         props.primary = key.raw().clone();
@@ -106,12 +107,14 @@ pub fn lock_key(
     lock.for_update_ts = props.for_update_ts.max(newest_ts);
     lock.min_commit_ts = lock.for_update_ts.next();
     lock.shared = access != Access::Exclusive;
+    let grant = own_lock.and_then(|found| found.lock.grant.if_set()).unwrap_or(props.grant);
+    (lock.lease, lock.grant) = (props.lease, grant);
     match own_lock {
-        Some(found) => update_own_lock(txn, key, found, lock, request.relock, props.durable),
+        Some(found) => update_own_lock(txn, key, found, lock, relock, props.durable),
         None if props.durable => txn.put_lock(key, &lock),
         None => txn.put_memory_lock(key, lock),
     }
-    Ok(KeyRead { put, newest_ts, conflict: None })
+    Ok(KeyRead { put, newest_ts, conflict: None, grant })
 }
 
 /// Merges a request into the lock that the transaction already holds. The lock is never weakened.
@@ -130,6 +133,7 @@ fn update_own_lock(
     }
     let is_needed = (old.shared && !new.shared)
         || old.primary != new.primary
+        || old.grant != new.grant
         || ((relock || durable) && old.ttl < new.ttl);
     // Rewriting a replicated lock is costly, so it is not done for newer timestamps alone.
     if !is_needed && !found.in_memory {

@@ -197,6 +197,7 @@ pub fn lock_scan(
                 value: value.unwrap_or_default(),
                 exists,
                 skipped,
+                ..Entry::default()
             });
             if outcome.entries.len() == props.limit {
                 outcome.lock_entries(props);

@@ -22,8 +22,10 @@ use rutile_proto::kvrpcpb::LockInfo;
 
 use self::conflict::{Claim, find_conflict};
 use self::reader::{CommandReader, FoundLock};
+use self::rollback::{MissingLock, recorded_status};
 use super::error::{Error, Result};
 use crate::mvcc::key::Key;
+use crate::mvcc::txn::MvccTxn;
 use crate::mvcc::write::{Write, WriteType};
 
 /// Returns the transaction's own lock on `key`, and what blocks its claim.
@@ -35,6 +37,37 @@ fn own_lock_and_conflict(
     let locks = reader.locks(key)?;
     let conflict = find_conflict(reader, key, &locks, None, claim)?;
     Ok((locks.into_iter().find(|found| found.lock.start_ts == claim.start_ts), conflict))
+}
+
+/// Like [`CommandReader::find_lock`], but lets a record of the transaction take precedence over its lock, which is
+/// then removed. Only a late request for a pessimistic or shared lock can leave a lock next to a record.
+fn find_undecided_lock(
+    txn: &mut MvccTxn,
+    reader: &mut CommandReader,
+    key: &Key,
+    start_ts: Timestamp,
+) -> Result<Option<FoundLock>> {
+    let found = reader.find_lock(key, start_ts)?;
+    if let Some(FoundLock { lock, in_memory }) = &found
+        && lock.start_ts == start_ts
+        && (lock.is_pessimistic() || lock.shared)
+        && recorded_status(reader, key, start_ts)?.is_ok()
+    {
+        txn.unlock(key, lock, *in_memory);
+        return Ok(None);
+    }
+    Ok(found)
+}
+
+/// Refuses a lock for a transaction that has a record on the key, with `Committed` or `PessimisticLockRolledBack`.
+fn check_undecided(reader: &mut CommandReader, key: &Key, start_ts: Timestamp) -> Result<()> {
+    match recorded_status(reader, key, start_ts)? {
+        Ok(MissingLock::Committed(commit_ts)) => {
+            Err(Error::Committed { start_ts, commit_ts, key: key.raw().clone() })
+        }
+        Ok(_) => Err(Error::PessimisticLockRolledBack { start_ts, key: key.raw().clone() }),
+        Err(_) => Ok(()),
+    }
 }
 
 /// Fails with `AlreadyExists` if the key exists. `newest` is its newest write record.

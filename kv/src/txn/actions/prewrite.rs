@@ -1,7 +1,7 @@
 //! Prewrites one key: checks for conflicts, then writes a lock with the value.
 
 use bytes::Bytes;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{GrantId, LeaseId, Timestamp};
 use rutile_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use rutile_proto::kvrpcpb::write_conflict::Reason;
 use rutile_proto::kvrpcpb::{Assertion, AssertionLevel, LockInfo, Op, PendingVersion};
@@ -9,6 +9,8 @@ use rutile_proto::kvrpcpb::{Assertion, AssertionLevel, LockInfo, Op, PendingVers
 use super::commit::put_commit_record;
 use super::conflict::Claim;
 use super::reader::{CommandReader, FoundLock};
+use super::rollback::{MissingLock, recorded_status};
+use super::validate_locks::is_granted;
 use super::{check_not_exists, is_rollback_of, own_lock_and_conflict};
 use crate::mvcc::inline_value;
 use crate::mvcc::key::Key;
@@ -35,6 +37,7 @@ pub struct PrewriteProps {
     pub start_ts: Timestamp,
     pub primary: Bytes,
     pub ttl: u64,
+    pub lease: LeaseId,
     pub txn_size: u64,
     /// Zero for an optimistic transaction.
     pub for_update_ts: Timestamp,
@@ -67,6 +70,8 @@ pub struct Mutation {
     pub assertion: Assertion,
     pub action: PessimisticAction,
     pub expected_for_update_ts: Option<Timestamp>,
+    /// The grant under which the transaction must still hold the key's lock, if it is set.
+    pub grant: GrantId,
     /// Whether another mutation of the request detects this one's write conflicts.
     pub is_dependent: bool,
 }
@@ -113,7 +118,7 @@ enum LockStatus {
 /// # Errors
 ///
 /// Fails with `KeyIsLocked`, `WriteConflict`, `AlreadyExists`, `AssertionFailed`, `PessimisticLockNotFound`,
-/// `LockTypeNotMatch` or `CommitTsTooLarge`, or if the request is invalid.
+/// `LockLost`, `LockTypeNotMatch` or `CommitTsTooLarge`, or if the request is invalid.
 pub fn prewrite(
     out: &mut PrewriteOutput<'_>,
     reader: &mut CommandReader,
@@ -130,6 +135,7 @@ pub fn prewrite(
     let claim = Claim { start_ts: props.start_ts, mode, place: None };
     let status = match own_lock_and_conflict(reader, &mutation.key, claim)? {
         (Some(found), conflict) => check_own_lock(props, mutation, found, conflict)?,
+        (None, _) if mutation.grant != GrantId::UNSET => return Err(lock_lost(props, mutation)),
         (None, Some(conflict)) => return Err(blocked_error(props, mutation, conflict)),
         (None, None) => {
             if props.is_pessimistic() && mutation.action == PessimisticAction::DoPessimisticCheck {
@@ -151,6 +157,9 @@ pub fn prewrite(
     } else {
         Some(check_newer_version(reader, props, mutation)?)
     };
+    if may_miss_own_record(props, mutation, newest.is_some()) {
+        check_no_own_record(reader, props, &mutation.key)?;
+    }
     check_assertion(reader, props, mutation, newest)?;
     if mutation.op == Op::CheckNotExists {
         return Ok(Timestamp::ZERO);
@@ -160,6 +169,32 @@ pub fn prewrite(
         _ => None,
     };
     write_lock(out, props, mutation, replaced)
+}
+
+fn lock_lost(props: &PrewriteProps, mutation: &Mutation) -> Error {
+    Error::LockLost { start_ts: props.start_ts, key: mutation.key.raw().clone() }
+}
+
+/// Returns whether the other checks of a key could let a late request pass although its transaction has ended.
+fn may_miss_own_record(props: &PrewriteProps, mutation: &Mutation, has_checked_version: bool) -> bool {
+    // Ending a transaction removes its lock, and a late lock request gets another grant.
+    let is_still_locked = mutation.grant != GrantId::UNSET;
+    let rejects_any_record = has_checked_version
+        && !mutation.is_shared()
+        && (!props.is_pessimistic() || mutation.action == PessimisticAction::DoConstraintCheck);
+    // A one-phase commit fails as a whole, and the primary key is the first to get a record.
+    let relies_on_primary = props.kind == CommitKind::OnePhase && props.primary != mutation.key.raw();
+    !(is_still_locked || rejects_any_record || relies_on_primary)
+}
+
+/// Fails with `WriteConflict` if the transaction has already committed or rolled back `key`.
+fn check_no_own_record(reader: &mut CommandReader, props: &PrewriteProps, key: &Key) -> Result<()> {
+    let (commit_ts, reason) = match recorded_status(reader, key, props.start_ts)? {
+        Ok(MissingLock::Committed(commit_ts)) => (commit_ts, Reason::Optimistic),
+        Ok(_) => (props.start_ts, Reason::SelfRolledBack),
+        Err(_) => return Ok(()),
+    };
+    Err(conflict(props, key, commit_ts, props.start_ts, reason))
 }
 
 /// Builds the error for a blocked key on which the transaction has no lock. A prewrite never waits.
@@ -193,6 +228,9 @@ fn check_own_lock(
                 pessimistic: true,
             });
         }
+        if !is_granted(lock, mutation.grant) {
+            return Err(lock_lost(props, mutation));
+        }
         if mutation.expected_for_update_ts.is_some_and(|ts| ts != lock.for_update_ts) {
             return Err(pessimistic_lock_not_found(props, key, "for_update_ts is not the expected one"));
         }
@@ -209,7 +247,7 @@ fn pessimistic_lock_not_found(props: &PrewriteProps, key: &Bytes, reason: &'stat
     Error::PessimisticLockNotFound { start_ts: props.start_ts, key: key.clone(), reason }
 }
 
-/// Tolerates a lost in-memory pessimistic lock if the key was not written since the transaction started.
+/// Tolerates a lost lock of `PessimisticLock` if the key has no record since the transaction started, as TiKV does.
 fn amend_pessimistic_lock(
     reader: &mut CommandReader,
     props: &PrewriteProps,
@@ -255,7 +293,7 @@ fn check_newer_version(
     let mut record = reader.seek_write(key, Timestamp::MAX)?;
     while let Some((commit_ts, write)) = record {
         if is_rollback_of(props.start_ts, commit_ts, &write) {
-            return Err(conflict(props, key, commit_ts, &write, Reason::SelfRolledBack));
+            return Err(conflict(props, key, commit_ts, write.start_ts, Reason::SelfRolledBack));
         }
         if mutation.is_shared() && !write.is_data() {
             record = reader.next_write(key)?;
@@ -263,11 +301,11 @@ fn check_newer_version(
         }
         if !props.is_pessimistic() {
             if commit_ts > props.start_ts {
-                return Err(conflict(props, key, commit_ts, &write, Reason::Optimistic));
+                return Err(conflict(props, key, commit_ts, write.start_ts, Reason::Optimistic));
             }
         } else if mutation.action == PessimisticAction::DoConstraintCheck {
             if commit_ts > props.start_ts {
-                return Err(conflict(props, key, commit_ts, &write, Reason::LazyUniquenessCheck));
+                return Err(conflict(props, key, commit_ts, write.start_ts, Reason::LazyUniquenessCheck));
             }
         } else if commit_ts > props.for_update_ts {
             if write.write_type == WriteType::Rollback {
@@ -288,10 +326,16 @@ fn check_newer_version(
     Ok(None)
 }
 
-fn conflict(props: &PrewriteProps, key: &Key, commit_ts: Timestamp, write: &Write, reason: Reason) -> Error {
+fn conflict(
+    props: &PrewriteProps,
+    key: &Key,
+    commit_ts: Timestamp,
+    writer: Timestamp,
+    reason: Reason,
+) -> Error {
     Error::WriteConflict(Box::new(WriteConflictInfo {
         start_ts: props.start_ts,
-        conflict_start_ts: write.start_ts,
+        conflict_start_ts: writer,
         conflict_commit_ts: commit_ts,
         key: key.raw().clone(),
         primary: props.primary.clone(),
@@ -338,6 +382,7 @@ fn new_lock(
     replaced: Option<&FoundLock>,
 ) -> Lock {
     let mut lock = Lock::new(lock_type, props.primary.clone(), props.start_ts, props.ttl);
+    lock.lease = props.lease;
     lock.txn_size = props.txn_size;
     lock.for_update_ts = props.for_update_ts;
     lock.min_commit_ts = props.min_commit_ts;
@@ -405,7 +450,8 @@ fn write_lock(
     Ok(min_commit_ts)
 }
 
-/// Turns the locks of a one-phase commit into write records.
+/// Turns the locks of a one-phase commit into write records. Returns false if the primary key cannot get a record of
+/// its own at `commit_ts`, in which case the changes must be discarded.
 ///
 /// # Errors
 ///
@@ -415,13 +461,14 @@ pub fn commit_one_phase(
     reader: &mut CommandReader,
     locks: Vec<OnePhaseLock>,
     commit_ts: Timestamp,
-) -> Result<()> {
+) -> Result<bool> {
     for OnePhaseLock { key, lock, replaced } in locks {
-        // A shared lock needs no record of its own here, because this write completes the transaction.
-        put_commit_record(txn, reader, &key, &lock, commit_ts)?;
+        if !put_commit_record(txn, reader, &key, &lock, commit_ts)? && lock.primary == key.raw() {
+            return Ok(false);
+        }
         if let Some(replaced) = replaced {
             txn.unlock(&key, &replaced, false);
         }
     }
-    Ok(())
+    Ok(true)
 }

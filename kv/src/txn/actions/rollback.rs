@@ -2,6 +2,7 @@
 
 use rutile_proto::ids::Timestamp;
 
+use super::find_undecided_lock;
 use super::reader::{CommandReader, FoundLock};
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::{Lock, LockType};
@@ -33,7 +34,7 @@ pub fn cleanup(
     current_ts: Timestamp,
     protected: bool,
 ) -> Result<()> {
-    match reader.find_lock(key, start_ts)? {
+    match find_undecided_lock(txn, reader, key, start_ts)? {
         Some(found) if found.lock.start_ts == start_ts => {
             if !current_ts.is_zero() && !found.lock.is_expired(current_ts) {
                 return Err(Error::locked(found.lock.to_info(key.raw().clone())));
@@ -65,9 +66,8 @@ pub fn rollback_lock(
     txn.unlock(key, lock, found.in_memory);
     let overlapped = match reader.txn_record(key, lock.start_ts)? {
         TxnRecord::Own { commit_ts, write } => {
-            // A pessimistic lock request that arrives after its transaction has finished can leave a lock
-            // next to a commit record.
-            let consistent = write.write_type == WriteType::Rollback || lock.is_pessimistic();
+            // See `find_undecided_lock`.
+            let consistent = write.write_type == WriteType::Rollback || lock.is_pessimistic() || lock.shared;
             assert!(consistent, "prewritten lock of a transaction committed at {commit_ts}");
             return Ok(());
         }

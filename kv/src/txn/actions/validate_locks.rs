@@ -1,53 +1,34 @@
-//! Validates locks that the store has lost. Such a lock still counts as held if no other transaction has
-//! changed or prewritten anything under it since its transaction started.
+//! Checks that a transaction has held its key locks without interruption, and that the versions it has read are
+//! committed.
+//!
+//! A lost lock is never restored. Another transaction may have held the key meanwhile without leaving a record, for
+//! example under a range lock.
 
-use bytes::Bytes;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::PendingVersion;
 
 use super::reader::CommandReader;
-use crate::mvcc::changes::changed_since;
 use crate::mvcc::key::Key;
-use crate::mvcc::lock::LockType;
+use crate::mvcc::lock::Lock;
 use crate::mvcc::reader::TxnRecord;
-use crate::mvcc::{self, ReadOptions};
 use crate::txn::error::{Error, Result};
-use crate::txn::lock_manager::span::KeySpan;
 
-/// Validates a key lock. Returns whether the store still holds it. The caller must hold the key's latch.
-///
-/// # Errors
-///
-/// Fails with `LockLost`, or if storage cannot be read.
-pub fn validate_key(reader: &mut CommandReader, key: &Key, start_ts: Timestamp) -> Result<bool> {
-    let lock = reader.find_lock(key, start_ts)?.map(|found| found.lock);
-    if lock.as_ref().is_some_and(|lock| lock.start_ts == start_ts) {
-        return Ok(true);
-    }
-    let is_prewritten = lock.is_some_and(|lock| matches!(lock.lock_type, LockType::Put | LockType::Delete));
-    let newest = reader.visible_write(key, Timestamp::MAX)?;
-    if is_prewritten || newest.is_some_and(|(commit_ts, _)| commit_ts > start_ts) {
-        return Err(Error::LockLost { start_ts, key: key.raw().clone() });
-    }
-    Ok(false)
+/// Returns whether a transaction's lock is the one that was granted as `grant`. Any lock matches an unset grant.
+#[must_use]
+pub fn is_granted(lock: &Lock, grant: GrantId) -> bool {
+    grant == GrantId::UNSET || lock.grant == grant
 }
 
-/// Validates the lost part of a range lock, given in encoded keys. The caller must hold a range latch on it.
+/// Checks that the transaction still holds a key lock. The caller must hold the key's latch.
 ///
 /// # Errors
 ///
 /// Fails with `LockLost`, or if storage cannot be read.
-pub fn validate_lost_range(reader: &CommandReader, span: &KeySpan, start_ts: Timestamp) -> Result<()> {
-    // Unlike a read at `MAX`, this one is blocked by primary locks too.
-    let options =
-        ReadOptions { bypass_locks: vec![start_ts.0], ..ReadOptions::for_ts(Timestamp::MAX.prev()) };
-    let changed: Option<Bytes> =
-        match changed_since(reader.snapshot(), &span.start, &span.end, &options, start_ts, 1) {
-            Ok(keys) => keys.into_iter().next(),
-            Err(mvcc::Error::KeyIsLocked(info)) => Some(info.key),
-            Err(error) => return Err(error.into()),
-        };
-    changed.map_or(Ok(()), |key| Err(Error::LockLost { start_ts, key }))
+pub fn validate_key(reader: &CommandReader, key: &Key, start_ts: Timestamp, grant: GrantId) -> Result<()> {
+    match reader.find_lock(key, start_ts)? {
+        Some(found) if found.lock.start_ts == start_ts && is_granted(&found.lock, grant) => Ok(()),
+        _ => Err(Error::LockLost { start_ts, key: key.raw().clone() }),
+    }
 }
 
 /// Checks that the pending versions which transaction `start_ts` has read are committed, or precede this command in

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::lock_read_request::{AbsentKey, OnConflict, Scan};
 use rutile_proto::kvrpcpb::lock_read_response::Entry;
 use rutile_proto::kvrpcpb::{
@@ -18,12 +18,14 @@ use crate::txn::actions::lock_key::{KeyLockProps, KeyRead, lock_key, requested_m
 use crate::txn::actions::lock_scan::{ScanProps, lock_scan, read_page};
 use crate::txn::actions::reader::CommandReader;
 use crate::txn::error::{Error, Result};
-use crate::txn::lock_manager::lock_wait::{WAIT_MS_MAX, WaitHandle, WaitRequest};
-use crate::txn::lock_manager::mode::LockMode;
+use crate::txn::lock_manager::lock_wait::{WaitHandle, WaitRequest};
+use crate::txn::lock_manager::mode::{Holder, LockMode};
 use crate::txn::lock_manager::span::KeySpan;
 use crate::txn::scheduler::Scheduler;
 use crate::txn::scheduler::locking::RangeLocks;
 
+/// Maximum wait per request. Between requests, the client checks whether the holder is still alive.
+const WAIT_MS_MAX: u64 = 500;
 /// Time for which a waiter keeps its place between two requests.
 const PARK_DURATION: Duration = Duration::from_millis(300);
 
@@ -35,6 +37,7 @@ struct LockRead<'a> {
     req: &'a LockReadRequest,
     ctx: &'a Context,
     start_ts: Timestamp,
+    grant: GrantId,
     keys: Vec<Key>,
     /// The part of the scan that is not locked yet.
     rest: Option<KeySpan>,
@@ -68,6 +71,7 @@ impl<'a> LockRead<'a> {
             req,
             ctx,
             start_ts: Timestamp(req.start_version),
+            grant: GrantId(rand::random::<u64>().max(1)),
             keys: req.keys.iter().map(|request| Key::from_raw(&request.key)).collect(),
             rest: req.scan.as_ref().and_then(|scan| KeySpan::new(&scan.start_key, &scan.end_key)),
             place: None,
@@ -82,7 +86,17 @@ impl<'a> LockRead<'a> {
     }
 
     fn range_lock(&self, span: KeySpan) -> RangeLock {
-        RangeLock { id: self.req.range_lock_id, start_key: span.start, end_key: span.end }
+        RangeLock {
+            id: self.req.range_lock_id,
+            start_key: span.start,
+            end_key: span.end,
+            grant: self.grant.get(),
+        }
+    }
+
+    fn range_holder(&self, shared: bool) -> Holder {
+        let (lease, ttl) = (self.ctx.lease_id(), self.req.lock_ttl);
+        Holder { start_ts: self.start_ts, lease, ttl, shared, is_range: true }
     }
 
     fn wait_request(&self, mode: LockMode) -> WaitRequest {
@@ -102,6 +116,8 @@ impl<'a> LockRead<'a> {
             start_ts: self.start_ts,
             primary: req.primary_lock.clone(),
             ttl: req.lock_ttl,
+            lease: self.ctx.lease_id(),
+            grant: self.grant,
             for_update_ts: Timestamp(req.for_update_ts).max(self.start_ts),
             durable: req.durable,
             blind: req.blind,
@@ -109,7 +125,7 @@ impl<'a> LockRead<'a> {
         let (mut locked, mut bytes) = (Reply::default(), 0);
         locked.entries.reserve_exact(self.keys.len());
         for (key, request) in self.keys.iter().zip(&req.keys) {
-            let KeyRead { put, newest_ts, conflict } =
+            let KeyRead { put, newest_ts, conflict, grant } =
                 lock_key(txn, reader, &mut props, key, request, self.place.as_ref())?;
             let (exists, skipped) = (put.is_some(), conflict.is_some());
             if skipped && req.on_conflict() != OnConflict::Skip {
@@ -133,7 +149,7 @@ impl<'a> LockRead<'a> {
             }));
             bytes += value.len();
             locked.newest_ts = locked.newest_ts.max(newest_ts);
-            locked.entries.push(Entry { key: Bytes::new(), value, exists, skipped });
+            locked.entries.push(Entry { key: Bytes::new(), value, exists, skipped, grant: grant.get() });
             if bytes >= bytes_max(req.max_bytes) {
                 break;
             }
@@ -271,7 +287,7 @@ impl Scheduler {
         if !reply.range_locks.is_empty() {
             let ranges = RangeLocks::new(read.start_ts, &reply.range_locks);
             // The mode of a lock on an absent key makes no difference.
-            self.lock_ranges(&latched, &ranges, true, req.lock_ttl)?;
+            self.lock_ranges(&latched, &ranges, read.range_holder(true))?;
             gaps = Some((latched.reader.memory().clone(), ranges));
         }
         let written = self.finish(read.ctx, latched, txn, None).await;
@@ -313,7 +329,7 @@ impl Scheduler {
             self.lock_wait().on_scan_waiting(read.start_ts, &gap.encoded());
         }
         let locks: Vec<RangeLock> = outcome.locked.into_iter().map(|span| read.range_lock(span)).collect();
-        self.lock_ranges(&latched, &RangeLocks::new(read.start_ts, &locks), scan.shared, req.lock_ttl)?;
+        self.lock_ranges(&latched, &RangeLocks::new(read.start_ts, &locks), read.range_holder(scan.shared))?;
         read.report_ranges(locks);
         read.rest = outcome.rest;
         match &outcome.blocked {

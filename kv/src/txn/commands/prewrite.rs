@@ -1,17 +1,16 @@
 //! The `KvPrewrite` command: the first phase of two-phase commit, async commit, and one-phase commit.
 
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use rutile_proto::kvrpcpb::{Context, KeyError, PrewriteRequest, PrewriteResponse};
 
 use crate::mvcc::key::Key;
-use crate::mvcc::reader::TxnRecord;
 use crate::mvcc::txn::MvccTxn;
-use crate::mvcc::write::WriteType;
 use crate::txn::actions::prewrite::{
     CommitKind, Mutation, OnePhaseLock, PrewriteOutput, PrewriteProps, commit_one_phase, prewrite,
 };
 use crate::txn::actions::reader::CommandReader;
+use crate::txn::actions::rollback::{MissingLock, recorded_status};
 use crate::txn::actions::validate_locks::validate_pending_versions;
 use crate::txn::error::{Error, Result};
 use crate::txn::lock_manager::concurrency::InFlightLocks;
@@ -60,26 +59,19 @@ impl Scheduler {
             // Whatever is written into the ranges after their validation must not commit earlier.
             self.observe_ts(props.min_commit_ts.prev().max(props.for_update_ts)).await?;
         }
-        let mut is_range_latched = false;
         let (mut latched, outcome, records) = loop {
             let keys = mutations.iter().map(|m| &m.key);
             let mut latched = match is_pipelined {
                 true => self.start_pipelined(&ctx, keys, true).await?,
-                false => self.start_with_range_locks(&ctx, keys, &ranges, is_range_latched).await?,
+                false => self.start_with_range_locks(&ctx, keys, &ranges).await?,
             };
             if props.kind != CommitKind::TwoPhase {
                 self.sync_max_ts(&latched).await?;
             }
-            let outcome = self.try_prewrite(
-                &mut latched,
-                &mut props,
-                &mutations,
-                (&ranges, &other_ranges),
-                is_range_latched,
-            );
+            let outcome = self.try_prewrite(&mut latched, &mut props, &mutations, (&ranges, &other_ranges));
             latched.reader.memory().check_current()?;
             let records = match &outcome {
-                Ok(Some(PrewriteOutcome::Prewritten(txn, ..)))
+                Ok(PrewriteOutcome::Prewritten(txn, ..))
                     if is_pipelined && props.kind == CommitKind::OnePhase =>
                 {
                     commit_records(txn)
@@ -91,10 +83,7 @@ impl Scheduler {
                 is_pipelined = false;
                 continue;
             }
-            match outcome? {
-                Some(outcome) => break (latched, outcome, records),
-                None => is_range_latched = true,
-            }
+            break (latched, outcome?, records);
         };
         if is_small {
             self.on_write_misses(&ctx, latched.reader.take_cache_misses());
@@ -135,16 +124,14 @@ impl Scheduler {
     }
 
     /// Prewrites all keys, falling back to two-phase commit if necessary, and validates the range locks of a
-    /// one-phase commit. Returns `None` if one is lost, and its range must be latched to validate it. The locks in
-    /// other regions can be validated only if this store still holds them.
+    /// one-phase commit. The locks in other regions can be validated only if this store still holds them.
     fn try_prewrite(
         &self,
         latched: &mut LatchedCommand,
         props: &mut PrewriteProps,
         mutations: &[Mutation],
         (ranges, other_ranges): (&RangeLocks, &RangeLocks),
-        is_range_latched: bool,
-    ) -> Result<Option<PrewriteOutcome>> {
+    ) -> Result<PrewriteOutcome> {
         let mut outcome = self.prewrite_all(&mut latched.reader, props, mutations)?;
         // The commit timestamp is already chosen, so a lock that expires after these checks has done its job.
         if props.kind == CommitKind::OnePhase
@@ -161,13 +148,9 @@ impl Scheduler {
             && props.kind == CommitKind::OnePhase
         {
             latched.check_range(hull)?;
-            let lost = ranges.lost(latched);
-            if !lost.is_empty() && !is_range_latched {
-                return Ok(None);
-            }
-            self.validate_lost(latched, props.start_ts, &lost)?;
+            ranges.validate(latched)?;
         }
-        Ok(Some(outcome))
+        Ok(outcome)
     }
 
     fn prewrite_all(
@@ -182,8 +165,7 @@ impl Scheduler {
             Vec::with_capacity(if props.kind == CommitKind::OnePhase { mutations.len() } else { 0 });
         let mut min_commit_ts = Timestamp::ZERO;
         let (mut locked, mut duplicate) = (Vec::new(), None);
-        // Handle shared locks last, because only the other keys reveal whether a retried request has
-        // committed.
+        // Handle shared locks last, because a batch without the primary key learns of its commit only from the others.
         let exclusive = mutations.iter().filter(|m| !m.is_shared());
         for mutation in exclusive.chain(mutations.iter().filter(|m| m.is_shared())) {
             let mut out =
@@ -196,9 +178,7 @@ impl Scheduler {
                 Err(error) => error,
             };
             if may_be_committed(&error)
-                && let TxnRecord::Own { commit_ts, write } =
-                    reader.txn_record(&mutation.key, props.start_ts)?
-                && write.write_type != WriteType::Rollback
+                && let Some(commit_ts) = recorded_commit(reader, props, mutations, mutation)?
             {
                 return Ok(PrewriteOutcome::Committed(commit_ts));
             }
@@ -223,7 +203,9 @@ impl Scheduler {
         if props.kind == CommitKind::OnePhase {
             // Without any lock there is nothing to order, so any timestamp above `start_ts` is valid.
             min_commit_ts = min_commit_ts.max(props.start_ts.next());
-            commit_one_phase(&mut txn, reader, one_phase, min_commit_ts)?;
+            if !commit_one_phase(&mut txn, reader, one_phase, min_commit_ts)? {
+                return Ok(PrewriteOutcome::FallBack);
+            }
         }
         if props.kind == CommitKind::Async {
             // Existence checks leave no lock, but returning zero would signal a fallback to two-phase commit.
@@ -233,11 +215,29 @@ impl Scheduler {
     }
 }
 
+/// Returns the commit timestamp if the transaction has committed the key of the `failed` mutation. Later holders replace
+/// the record of a shared lock, so the primary key answers for it if the request has that.
+fn recorded_commit(
+    reader: &mut CommandReader,
+    props: &PrewriteProps,
+    mutations: &[Mutation],
+    failed: &Mutation,
+) -> Result<Option<Timestamp>> {
+    let is_primary = |mutation: &&Mutation| props.primary == mutation.key.raw();
+    let primary = if failed.is_shared() { mutations.iter().find(is_primary) } else { None };
+    Ok(match recorded_status(reader, &primary.unwrap_or(failed).key, props.start_ts)? {
+        Ok(MissingLock::Committed(commit_ts)) => Some(commit_ts),
+        _ => None,
+    })
+}
+
 /// Returns whether a retry of an already committed transaction could cause this error.
 fn may_be_committed(error: &Error) -> bool {
     match error {
         Error::WriteConflict(c) => c.conflict_commit_ts > c.start_ts,
-        Error::PessimisticLockNotFound { .. } | Error::CommitTsTooLarge { .. } => true,
+        Error::PessimisticLockNotFound { .. } | Error::LockLost { .. } | Error::CommitTsTooLarge { .. } => {
+            true
+        }
         e => e.lock_info().is_some(),
     }
 }
@@ -264,6 +264,7 @@ fn parse_request(ctx: &Context, mut req: PrewriteRequest) -> Result<(PrewritePro
             value: m.value,
             action: action(i)?,
             expected_for_update_ts: None,
+            grant: GrantId(req.grants.get(i).copied().unwrap_or_default()),
             is_dependent: req.dependent.get(i) == Some(&true),
         });
     }
@@ -281,6 +282,7 @@ fn parse_request(ctx: &Context, mut req: PrewriteRequest) -> Result<(PrewritePro
     let props = PrewriteProps {
         start_ts: Timestamp(req.start_version),
         ttl: req.lock_ttl,
+        lease: ctx.lease_id(),
         txn_size: req.txn_size,
         for_update_ts: Timestamp(req.for_update_ts),
         min_commit_ts: Timestamp(req.min_commit_ts),

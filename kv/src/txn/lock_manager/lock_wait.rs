@@ -28,6 +28,7 @@ use tokio::sync::{Notify, mpsc};
 
 use super::deadlock::{Edge, WaitForGraph, for_next_waiter, key_hash};
 use super::mode::{Access, Holder, LockMode, Standing};
+use super::range_locks::RangeLockId;
 use super::span::KeySpan;
 use crate::metrics;
 use crate::mvcc::key::Key;
@@ -364,7 +365,7 @@ impl LockWaitQueues {
 
     /// Ends a transaction's waits for `keys`, and those of its scans within the encoded spans of their range
     /// locks.
-    pub fn cancel(&self, start_ts: Timestamp, keys: &[Key], range_locks: &[(u64, KeySpan)]) {
+    pub fn cancel(&self, start_ts: Timestamp, keys: &[Key], range_locks: &[(RangeLockId, KeySpan)]) {
         if self.waiter_count() == 0 {
             return;
         }
@@ -379,8 +380,8 @@ impl LockWaitQueues {
             }
         };
         keys.iter().filter_map(|key| state.queues.get(key.encoded())).for_each(|queue| search(queue, None));
-        for (id, span) in range_locks {
-            state.queues.range::<[u8], _>(span.bounds()).for_each(|(_, queue)| search(queue, Some(*id)));
+        for (lock, span) in range_locks {
+            state.queues.range::<[u8], _>(span.bounds()).for_each(|(_, queue)| search(queue, Some(lock.id)));
         }
         for (key, ticket) in cancelled {
             if let Some(queue) = state.queues.get_mut(key.encoded()) {
@@ -771,7 +772,7 @@ mod tests {
             range_lock_id: 0,
             is_scan: false,
         };
-        let holder = Holder { start_ts: Timestamp(holder), ttl: 0, shared: false, is_range: false };
+        let holder = Holder { start_ts: Timestamp(holder), ..Holder::default() };
         waits.enqueue(place, key, request, true, || vec![holder]);
     }
 

@@ -2,8 +2,7 @@
 //! replication nor fsync.
 //!
 //! They are handed over in a planned leader transfer or a merge (see `scheduler::handover`). Otherwise they
-//! are lost with the leadership, and the commit then checks that nothing they protected was written in the
-//! meantime (see `actions::validate_locks`).
+//! are lost with the leadership, and their transactions fail (see `actions::validate_locks`).
 //!
 //! A region's locks are valid for one term. When the leader's region splits, locks move with their keys and
 //! are valid in the new region's first term, which no other leader can precede. Access to a key is serialized
@@ -22,7 +21,7 @@ use rutile_proto::{errorpb, key::in_range, metapb};
 use smallvec::SmallVec;
 
 use super::mode::Holder;
-use super::range_locks::RangeLockTable;
+use super::range_locks::{RangeLockId, RangeLockTable};
 use super::span::KeySpan;
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::{KeyLocks, Lock, locks_to_bytes, parse_locks};
@@ -355,7 +354,7 @@ impl RegionView {
 
     /// Returns the parts of an encoded span that a transaction's range lock does not cover.
     #[must_use]
-    pub fn missing_range(&self, start_ts: Timestamp, id: u64, span: &KeySpan) -> Vec<KeySpan> {
+    pub fn missing_range(&self, start_ts: Timestamp, id: RangeLockId, span: &KeySpan) -> Vec<KeySpan> {
         self.with_ranges(|ranges| ranges.missing(start_ts, id, span)).unwrap_or_else(|| vec![span.clone()])
     }
 
@@ -364,7 +363,7 @@ impl RegionView {
     /// # Errors
     ///
     /// Fails with `LockTableFull`, or with a region error if the view is stale.
-    pub fn put_ranges(&self, holder: Holder, locks: &[(u64, KeySpan)]) -> Result<()> {
+    pub fn put_ranges(&self, holder: Holder, locks: &[(RangeLockId, KeySpan)]) -> Result<()> {
         if self.inner.bytes.load(Ordering::Relaxed) > RANGE_MEMORY_BYTES_MAX {
             return Err(Error::LockTableFull);
         }
@@ -375,7 +374,7 @@ impl RegionView {
     }
 
     /// Releases range locks, given by id and encoded span, from whichever regions they have moved to.
-    pub fn remove_ranges(&self, start_ts: Timestamp, locks: &[(u64, KeySpan)]) {
+    pub fn remove_ranges(&self, start_ts: Timestamp, locks: &[(RangeLockId, KeySpan)]) {
         let remove = |ranges: &mut RangeLockTable| {
             locks.iter().for_each(|(id, span)| ranges.remove(start_ts, *id, span));
         };
@@ -398,6 +397,11 @@ impl RegionView {
     /// Raises the TTL of a transaction's range locks.
     pub fn renew_ranges(&self, start_ts: Timestamp, ttl: u64) {
         self.with_ranges(|ranges| ranges.renew(start_ts, ttl));
+    }
+
+    /// Removes all range locks of a transaction, unless their TTL is endless.
+    pub fn evict_ranges(&self, start_ts: Timestamp) {
+        self.with_ranges(|ranges| ranges.evict(start_ts));
     }
 
     /// Removes the expired range locks and returns their transactions. Reads the physical time only if there
@@ -573,15 +577,16 @@ mod tests {
     #[test]
     fn range_locks_are_divided_by_a_split() {
         let table = MemoryLocks::default();
-        let holder = Holder { start_ts: Timestamp(1), ttl: 10, shared: false, is_range: true };
-        let locks = [(7, KeySpan::default())];
+        let holder = Holder { start_ts: Timestamp(1), ttl: 10, is_range: true, ..Holder::default() };
+        let locks = [(RangeLockId::default(), KeySpan::default())];
         let old = table.view(&region(1, b""), 9);
         old.put_ranges(holder, &locks).unwrap();
         let left = Arc::new(metapb::Region { id: 2, ..region(2, b"m") });
         let right = Arc::new(metapb::Region { start_key: Bytes::from_static(b"m"), ..region(2, b"") });
         let regions = vec![Arc::clone(&left), Arc::clone(&right)];
         table.on_region_event(&RegionEvent::Split { region_id: RegionId(1), regions, term: Some(9) });
-        let missing = |view: RegionView| view.missing_range(Timestamp(1), 7, &KeySpan::default());
+        let missing =
+            |view: RegionView| view.missing_range(Timestamp(1), RangeLockId::default(), &KeySpan::default());
         assert_eq!(missing(table.view(&left, FIRST_TERM)), [KeySpan::of_region(&right)]);
         assert_eq!(missing(table.view(&right, 9)), [KeySpan::of_region(&left)]);
         assert!(old.check_current().is_err() && old.put_ranges(holder, &locks).is_err());

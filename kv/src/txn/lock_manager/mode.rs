@@ -6,7 +6,7 @@
 //! | `Exclusive` | waits | waits | waits | waits | waits | waits |
 //! | `Gap` | | waits | | | | |
 
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{LeaseId, Timestamp};
 
 use crate::mvcc::lock::Lock;
 
@@ -29,9 +29,10 @@ pub struct LockMode {
 }
 
 /// A transaction that holds a key lock on a key or a range lock over it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Holder {
     pub start_ts: Timestamp,
+    pub lease: LeaseId,
     /// TTL in milliseconds, measured from the physical part of `start_ts`.
     pub ttl: u64,
     pub shared: bool,
@@ -98,7 +99,13 @@ impl Holder {
     /// Returns the holder of a key lock.
     #[must_use]
     pub fn of_key_lock(lock: &Lock) -> Self {
-        Holder { start_ts: lock.start_ts, ttl: lock.ttl, shared: lock.shared, is_range: false }
+        Holder {
+            start_ts: lock.start_ts,
+            lease: lock.lease,
+            ttl: lock.ttl,
+            shared: lock.shared,
+            is_range: false,
+        }
     }
 
     /// Returns whether the lock blocks another transaction's access to the key.

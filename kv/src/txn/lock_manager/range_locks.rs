@@ -7,11 +7,12 @@
 //! The table decides no conflicts and reads no clock.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use bytes::Bytes;
 use prost::Message as _;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{GrantId, LeaseId, Timestamp};
 
 use super::mode::Holder;
 use super::span::KeySpan;
@@ -24,13 +25,23 @@ const SHARED: usize = 1;
 /// The number of locks over a key, by mode.
 type Counts = [u32; 2];
 
+/// Identifies the range locks that one execution of a request has taken.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RangeLockId {
+    /// The id that the client has given to the request.
+    pub id: u64,
+    /// The execution. In a lookup, an unset grant stands for all of them.
+    pub grant: GrantId,
+}
+
 /// The range locks of one transaction.
 #[derive(Debug, Default)]
 struct TxnLocks {
     /// TTL in milliseconds, measured from the physical part of the start timestamp.
     ttl: u64,
+    lease: LeaseId,
     /// The end of each lock, by id, mode and start. Locks with the same id and mode never touch each other.
-    locks: BTreeMap<(u64, usize, Bytes), Bytes>,
+    locks: BTreeMap<(RangeLockId, usize, Bytes), Bytes>,
     /// The counts from each key up to the next one. Consecutive entries differ.
     coverage: BTreeMap<Bytes, Counts>,
     bytes: usize,
@@ -66,6 +77,10 @@ struct LockRecord {
     start: Bytes,
     #[prost(bytes = "bytes", tag = "6")]
     end: Bytes,
+    #[prost(fixed64, tag = "7")]
+    grant: u64,
+    #[prost(uint64, tag = "8")]
+    lease: u64,
 }
 
 fn cost(span: &KeySpan) -> usize {
@@ -77,8 +92,23 @@ fn expiry_ms(start_ts: Timestamp, ttl: u64) -> u64 {
 }
 
 impl TxnLocks {
+    fn holder(&self, start_ts: Timestamp, shared: bool) -> Holder {
+        Holder { start_ts, lease: self.lease, ttl: self.ttl, shared, is_range: true }
+    }
+
+    /// Returns the ids of the locks that a lookup of `wanted` covers.
+    fn matching(&self, wanted: RangeLockId) -> Vec<RangeLockId> {
+        if wanted.grant != GrantId::UNSET {
+            return vec![wanted];
+        }
+        let from_first = self.locks.range((wanted, 0, Bytes::new())..).map(|((id, ..), _)| *id);
+        let mut ids: Vec<RangeLockId> = from_first.take_while(|id| id.id == wanted.id).collect();
+        ids.dedup();
+        ids
+    }
+
     /// Returns the locks with this id and mode that overlap or adjoin `span`, in key order.
-    fn touching(&self, id: u64, mode: usize, span: &KeySpan) -> Vec<KeySpan> {
+    fn touching(&self, id: RangeLockId, mode: usize, span: &KeySpan) -> Vec<KeySpan> {
         let upper = if span.end.is_empty() {
             Excluded((id, mode + 1, Bytes::new()))
         } else {
@@ -93,12 +123,12 @@ impl TxnLocks {
         found
     }
 
-    fn link(&mut self, id: u64, mode: usize, span: KeySpan) {
+    fn link(&mut self, id: RangeLockId, mode: usize, span: KeySpan) {
         self.bytes += cost(&span);
         self.locks.insert((id, mode, span.start), span.end);
     }
 
-    fn unlink(&mut self, id: u64, mode: usize, span: &KeySpan) {
+    fn unlink(&mut self, id: RangeLockId, mode: usize, span: &KeySpan) {
         self.bytes -= cost(span);
         self.locks.remove(&(id, mode, span.start.clone()));
     }
@@ -125,7 +155,7 @@ impl TxnLocks {
         }
     }
 
-    fn insert(&mut self, id: u64, mode: usize, mut span: KeySpan) {
+    fn insert(&mut self, id: RangeLockId, mode: usize, mut span: KeySpan) {
         let touching = self.touching(id, mode, &span);
         for added in span.subtract(&touching) {
             self.add_coverage(&added, mode, 1);
@@ -137,7 +167,7 @@ impl TxnLocks {
         self.link(id, mode, span);
     }
 
-    fn remove(&mut self, id: u64, mode: usize, span: &KeySpan) {
+    fn remove(&mut self, id: RangeLockId, mode: usize, span: &KeySpan) {
         for old in self.touching(id, mode, span) {
             let Some(removed) = old.intersection(span) else { continue };
             self.add_coverage(&removed, mode, -1);
@@ -163,12 +193,14 @@ impl RangeLockTable {
     }
 
     /// Returns the holder, id and range of every lock.
-    pub fn locks(&self) -> impl Iterator<Item = (Holder, u64, KeySpan)> {
+    pub fn locks(&self) -> impl Iterator<Item = (Holder, RangeLockId, KeySpan)> {
         self.txns.iter().flat_map(|(start_ts, txn)| {
             txn.locks.iter().map(move |((id, mode, start), end)| {
-                let holder =
-                    Holder { start_ts: *start_ts, ttl: txn.ttl, shared: *mode == SHARED, is_range: true };
-                (holder, *id, KeySpan { start: start.clone(), end: end.clone() })
+                (
+                    txn.holder(*start_ts, *mode == SHARED),
+                    *id,
+                    KeySpan { start: start.clone(), end: end.clone() },
+                )
             })
         })
     }
@@ -176,13 +208,15 @@ impl RangeLockTable {
     /// Serializes the locks. The result is empty if there are none.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let record = |(holder, id, KeySpan { start, end }): (Holder, u64, KeySpan)| LockRecord {
+        let record = |(holder, id, KeySpan { start, end }): (Holder, RangeLockId, KeySpan)| LockRecord {
             start_ts: holder.start_ts.0,
             ttl: holder.ttl,
             shared: holder.shared,
-            id,
+            id: id.id,
             start,
             end,
+            grant: id.grant.get(),
+            lease: holder.lease.get(),
         };
         TableRecord { locks: self.locks().map(record).collect() }.encode_to_vec().into()
     }
@@ -193,18 +227,20 @@ impl RangeLockTable {
     ///
     /// Fails, without adding any lock, if the bytes are malformed.
     pub fn insert_encoded(&mut self, encoded: &[u8]) -> Result<(), prost::DecodeError> {
-        for LockRecord { start_ts, ttl, shared, id, start, end } in TableRecord::decode(encoded)?.locks {
-            let holder = Holder { start_ts: Timestamp(start_ts), ttl, shared, is_range: true };
-            self.insert(holder, id, KeySpan { start, end });
+        for record in TableRecord::decode(encoded)?.locks {
+            let LockRecord { start_ts, ttl, shared, id, start, end, grant, lease } = record;
+            let holder =
+                Holder { start_ts: Timestamp(start_ts), lease: LeaseId(lease), ttl, shared, is_range: true };
+            self.insert(holder, RangeLockId { id, grant: GrantId(grant) }, KeySpan { start, end });
         }
         Ok(())
     }
 
     /// Adds a lock, merging it with the holder's locks that have the same id and mode and touch it. All locks
     /// of a transaction share the largest TTL.
-    pub fn insert(&mut self, holder: Holder, id: u64, span: KeySpan) {
+    pub fn insert(&mut self, holder: Holder, id: RangeLockId, span: KeySpan) {
         let txn = self.txns.entry(holder.start_ts).or_default();
-        txn.ttl = txn.ttl.max(holder.ttl);
+        (txn.ttl, txn.lease) = (txn.ttl.max(holder.ttl), holder.lease);
         self.next_expiry_ms = self.next_expiry_ms.min(expiry_ms(holder.start_ts, txn.ttl));
         self.bytes -= txn.bytes;
         txn.insert(id, if holder.shared { SHARED } else { EXCLUSIVE }, span);
@@ -212,11 +248,13 @@ impl RangeLockTable {
     }
 
     /// Releases the part of a transaction's lock that lies in `span`.
-    pub fn remove(&mut self, start_ts: Timestamp, id: u64, span: &KeySpan) {
+    pub fn remove(&mut self, start_ts: Timestamp, id: RangeLockId, span: &KeySpan) {
         let Some(txn) = self.txns.get_mut(&start_ts) else { return };
         self.bytes -= txn.bytes;
-        txn.remove(id, EXCLUSIVE, span);
-        txn.remove(id, SHARED, span);
+        for id in txn.matching(id) {
+            txn.remove(id, EXCLUSIVE, span);
+            txn.remove(id, SHARED, span);
+        }
         self.bytes += txn.bytes;
         if txn.locks.is_empty() {
             self.txns.remove(&start_ts);
@@ -242,6 +280,15 @@ impl RangeLockTable {
     pub fn renew(&mut self, start_ts: Timestamp, ttl: u64) {
         if let Some(txn) = self.txns.get_mut(&start_ts) {
             txn.ttl = txn.ttl.max(ttl);
+        }
+    }
+
+    /// Removes all locks of a transaction, unless their TTL outlasts the largest timestamp.
+    pub fn evict(&mut self, start_ts: Timestamp) {
+        if let Entry::Occupied(txn) = self.txns.entry(start_ts)
+            && expiry_ms(start_ts, txn.get().ttl) < Timestamp::MAX.physical_ms()
+        {
+            self.bytes -= txn.remove().bytes;
         }
     }
 
@@ -271,7 +318,7 @@ impl RangeLockTable {
         let holder = |(start_ts, txn): (&Timestamp, &TxnLocks)| {
             let counts = txn.counts_at(key);
             let shared = counts[EXCLUSIVE] == 0;
-            (counts != [0; 2]).then_some(Holder { start_ts: *start_ts, ttl: txn.ttl, shared, is_range: true })
+            (counts != [0; 2]).then(|| txn.holder(*start_ts, shared))
         };
         self.txns.iter().filter_map(holder).collect()
     }
@@ -288,10 +335,13 @@ impl RangeLockTable {
 
     /// Returns the parts of `span` that a transaction's lock does not cover.
     #[must_use]
-    pub fn missing(&self, start_ts: Timestamp, id: u64, span: &KeySpan) -> Vec<KeySpan> {
+    pub fn missing(&self, start_ts: Timestamp, id: RangeLockId, span: &KeySpan) -> Vec<KeySpan> {
         let Some(txn) = self.txns.get(&start_ts) else { return vec![span.clone()] };
-        let not_exclusive = span.subtract(&txn.touching(id, EXCLUSIVE, span));
-        not_exclusive.iter().flat_map(|part| part.subtract(&txn.touching(id, SHARED, part))).collect()
+        let mut missing = vec![span.clone()];
+        for (id, mode) in txn.matching(id).into_iter().flat_map(|id| [(id, EXCLUSIVE), (id, SHARED)]) {
+            missing = missing.iter().flat_map(|part| part.subtract(&txn.touching(id, mode, part))).collect();
+        }
+        missing
     }
 }
 
@@ -311,25 +361,48 @@ mod tests {
     }
 
     fn holder(start_ts: u64, shared: bool) -> Holder {
-        Holder { start_ts: Timestamp(start_ts), ttl: 100, shared, is_range: true }
+        Holder { start_ts: Timestamp(start_ts), ttl: 100, shared, is_range: true, ..Holder::default() }
+    }
+
+    fn granted(id: u64, grant: u64) -> RangeLockId {
+        RangeLockId { id, grant: GrantId(grant) }
+    }
+
+    #[test]
+    fn lock_of_another_grant_is_released_too_but_does_not_validate() {
+        let mut table = RangeLockTable::default();
+        table.insert(holder(1, false), granted(7, 1), span(0, 2));
+        table.insert(holder(1, false), granted(7, 2), span(0, 4));
+        assert_eq!(table.missing(Timestamp(1), granted(7, 1), &span(0, 4)), [span(2, 4)]);
+        table.remove(Timestamp(1), granted(7, 0), &span(0, 4));
+        assert_eq!((table.is_empty(), table.bytes()), (true, 0));
+    }
+
+    #[test]
+    fn endless_locks_are_not_evicted() {
+        let mut table = RangeLockTable::default();
+        table.insert(holder(1, false), granted(7, 1), span(0, 2));
+        table.insert(Holder { ttl: 1 << 62, ..holder(2, false) }, granted(7, 2), span(2, 4));
+        [1, 2].into_iter().for_each(|txn| table.evict(Timestamp(txn)));
+        assert_eq!(table.locks().map(|(holder, ..)| holder.start_ts).collect::<Vec<_>>(), [Timestamp(2)]);
     }
 
     #[test]
     fn contiguous_locks_with_one_id_merge() {
         let mut table = RangeLockTable::default();
         for start in [0, 2, 1] {
-            table.insert(holder(1, false), 7, span(start, start + 1));
+            table.insert(holder(1, false), granted(7, 1), span(start, start + 1));
         }
-        table.insert(holder(1, false), 8, span(3, 4));
-        let locks: Vec<_> = table.locks().map(|(_, id, span)| (id, span)).collect();
+        table.insert(holder(1, false), granted(8, 1), span(3, 4));
+        let locks: Vec<_> = table.locks().map(|(_, lock, span)| (lock.id, span)).collect();
         assert_eq!(locks, [(7, span(0, 3)), (8, span(3, 4))]);
     }
 
     #[test]
     fn locks_expire_unless_renewed() {
         let mut table = RangeLockTable::default();
-        table.insert(holder(1, true), 1, span(0, 4));
-        table.insert(holder(2, true), 1, span(0, 4));
+        table.insert(holder(1, true), granted(1, 1), span(0, 4));
+        table.insert(holder(2, true), granted(1, 1), span(0, 4));
         assert!(table.expire(100).is_empty());
         table.renew(Timestamp(2), 200);
         assert_eq!(table.expire(101), [Timestamp(1)]);
@@ -348,7 +421,7 @@ mod tests {
             for (action, txn, id, start, len) in steps {
                 let end = (start + len).min(KEYS);
                 let (keys, range) = (start..end, span(start, end));
-                let missing = table.missing(Timestamp(txn), id, &range);
+                let missing = table.missing(Timestamp(txn), granted(id, id), &range);
                 for key in keys.clone() {
                     let is_held = model.iter().any(|lock| (lock.0, lock.1, lock.2) == (key, txn, id));
                     prop_assert_eq!(missing.iter().any(|part| part.contains(&[key])), !is_held);
@@ -357,11 +430,11 @@ mod tests {
                 prop_assert_eq!(table.may_block(Timestamp(txn), &range, true), blocks);
                 match action {
                     0 | 1 => {
-                        table.insert(holder(txn, action == 1), id, range);
+                        table.insert(holder(txn, action == 1), granted(id, id), range);
                         model.extend(keys.map(|key| (key, txn, id, action == 1)));
                     }
                     2 => {
-                        table.remove(Timestamp(txn), id, &range);
+                        table.remove(Timestamp(txn), granted(id, id), &range);
                         model.retain(|lock| !(keys.contains(&lock.0) && (lock.1, lock.2) == (txn, id)));
                     }
                     _ => {

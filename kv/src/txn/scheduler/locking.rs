@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
-use rutile_proto::ids::Timestamp;
+use bytes::Bytes;
+use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::{Context, RangeLock};
-use rutile_proto::metapb;
+use rutile_proto::{codec, metapb};
 use tokio::sync::watch;
 
 use super::{LatchedCommand, Scheduler, key_not_in_region};
@@ -13,11 +14,11 @@ use crate::metrics;
 use crate::mvcc::key::Key;
 use crate::txn::actions::conflict::check_uncontended;
 use crate::txn::actions::reader::CommandReader;
-use crate::txn::actions::validate_locks::validate_lost_range;
 use crate::txn::error::{Error, Result};
 use crate::txn::lock_manager::lock_wait::{WaitHandle, WaitRequest};
 use crate::txn::lock_manager::memory_locks::RegionView;
 use crate::txn::lock_manager::mode::Holder;
+use crate::txn::lock_manager::range_locks::RangeLockId;
 use crate::txn::lock_manager::span::KeySpan;
 
 /// Interval at which expired range locks are removed from regions that receive no commands.
@@ -33,7 +34,7 @@ fn is_in_region(lock: &RangeLock, region: &metapb::Region) -> bool {
 pub struct RangeLocks {
     start_ts: Timestamp,
     /// The id and encoded range of each lock.
-    locks: Vec<(u64, KeySpan)>,
+    locks: Vec<(RangeLockId, KeySpan)>,
     /// The smallest raw range that includes all locks, if there are any.
     pub hull: Option<KeySpan>,
 }
@@ -45,18 +46,25 @@ impl RangeLocks {
         let mut parsed = RangeLocks { start_ts, ..RangeLocks::default() };
         for lock in locks {
             let Some(raw) = KeySpan::new(&lock.start_key, &lock.end_key) else { continue };
-            parsed.locks.push((lock.id, raw.encoded()));
+            parsed.locks.push((RangeLockId { id: lock.id, grant: lock.grant() }, raw.encoded()));
             parsed.hull = Some(parsed.hull.map_or_else(|| raw.clone(), |hull| hull.hull(&raw)));
         }
         parsed
     }
 
-    /// Returns the encoded parts of the locks that lie in the command's region but are no longer held.
-    #[must_use]
-    pub fn lost(&self, latched: &LatchedCommand) -> Vec<KeySpan> {
-        let region = KeySpan::of_region(latched.snapshot.region());
+    /// Checks that the parts of the locks that lie in the command's region are still held.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockLost`.
+    pub fn validate(&self, latched: &LatchedCommand) -> Result<()> {
+        let (region, start_ts) = (KeySpan::of_region(latched.snapshot.region()), self.start_ts);
         let inside = self.locks.iter().filter_map(|(id, span)| Some((*id, span.intersection(&region)?)));
-        inside.flat_map(|(id, span)| latched.view.missing_range(self.start_ts, id, &span)).collect()
+        let mut lost = inside.flat_map(|(id, span)| latched.view.missing_range(start_ts, id, &span));
+        lost.next().map_or(Ok(()), |span| {
+            let key = codec::decode_bytes_exact(&span.start).map(Bytes::from).unwrap_or_default();
+            Err(Error::LockLost { start_ts, key })
+        })
     }
 }
 
@@ -109,15 +117,8 @@ impl Scheduler {
     /// # Errors
     ///
     /// Fails with `LockTableFull`, or with a region error if the region has changed since the snapshot.
-    pub fn lock_ranges(
-        &self,
-        latched: &LatchedCommand,
-        locks: &RangeLocks,
-        shared: bool,
-        ttl: u64,
-    ) -> Result<()> {
+    pub fn lock_ranges(&self, latched: &LatchedCommand, locks: &RangeLocks, holder: Holder) -> Result<()> {
         if !locks.locks.is_empty() {
-            let holder = Holder { start_ts: locks.start_ts, ttl, shared, is_range: true };
             latched.view.put_ranges(holder, &locks.locks)?;
             self.on_ranges_changed(locks);
         }
@@ -159,12 +160,21 @@ impl Scheduler {
         })
     }
 
-    /// Releases range locks and wakes the waiters in them.
+    /// Releases range locks, and those that copies of their requests have taken. Wakes the waiters in them.
     pub fn release_ranges(&self, view: &RegionView, locks: &RangeLocks) {
         if !locks.locks.is_empty() {
-            view.remove_ranges(locks.start_ts, &locks.locks);
+            let any_grant = |(id, span): &(RangeLockId, KeySpan)| {
+                (RangeLockId { grant: GrantId::UNSET, ..*id }, span.clone())
+            };
+            view.remove_ranges(locks.start_ts, &locks.locks.iter().map(any_grant).collect::<Vec<_>>());
             self.on_ranges_changed(locks);
         }
+    }
+
+    /// Removes the range locks of a transaction whose owner has lost its lease, unless their TTL is endless.
+    pub fn evict_ranges(&self, view: &RegionView, start_ts: Timestamp) {
+        view.evict_ranges(start_ts);
+        self.on_ranges_expired(vec![start_ts]);
     }
 
     /// Ends the transaction's own waits for the locks that it releases, which belong to a cancelled request.
@@ -176,24 +186,6 @@ impl Scheduler {
         for (_, span) in &locks.locks {
             self.0.lock_wait.on_range_changed(locks.start_ts, span);
         }
-    }
-
-    /// Validates the `lost` parts of a transaction's range locks. The command must hold a range latch on
-    /// them.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `LockLost` or `BelowSafePoint`, or if storage cannot be read.
-    pub fn validate_lost(
-        &self,
-        latched: &LatchedCommand,
-        start_ts: Timestamp,
-        lost: &[KeySpan],
-    ) -> Result<()> {
-        lost.iter().try_for_each(|span| {
-            self.check_safe_point(start_ts)?;
-            validate_lost_range(&latched.reader, span, start_ts)
-        })
     }
 
     /// Serves the in-memory part of `Context.report_locks` for a read of `keys` by transaction `start_ts`. The

@@ -373,9 +373,8 @@ impl Scheduler {
         self.latch(ctx, keys, range, None, false).await
     }
 
-    /// Starts a command that releases, renews or validates range locks. It latches their whole range only to
-    /// validate lost ones. Otherwise it does not wait for writers, but a latch on the region still excludes
-    /// it.
+    /// Starts a command that releases, renews or validates range locks. It does not wait for writers, but a latch on
+    /// the region excludes it.
     ///
     /// # Errors
     ///
@@ -385,10 +384,9 @@ impl Scheduler {
         ctx: &kvrpcpb::Context,
         keys: impl Iterator<Item = &'a Key> + Clone + Send,
         locks: &RangeLocks,
-        are_lost: bool,
     ) -> Result<LatchedCommand> {
         let first_key = locks.hull.as_ref().map(|hull| hull.start.clone());
-        self.latch(ctx, keys, locks.hull.clone().filter(|_| are_lost), first_key, false).await
+        self.latch(ctx, keys, None, first_key, false).await
     }
 
     /// Takes the latches and the snapshot. `extra_key` conflicts only with range latches.

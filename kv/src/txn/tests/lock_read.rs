@@ -25,7 +25,7 @@ fn request(start_ts: u64) -> LockReadRequest {
 }
 
 fn keys_with(start_ts: u64, keys: &[&str], shared: bool, absent: AbsentKey) -> LockReadRequest {
-    let key = |key: &&str| Key { key: b(key), shared, absent: absent as i32, relock: false };
+    let key = |key: &&str| Key { key: b(key), shared, absent: absent as i32, grant: 0 };
     LockReadRequest { keys: keys.iter().map(key).collect(), ..request(start_ts) }
 }
 
@@ -51,7 +51,12 @@ fn scan_with(start_ts: u64, start: &str, end: &str, change: impl FnOnce(&mut Sca
 }
 
 pub fn range(start: &str, end: &str) -> RangeLock {
-    RangeLock { id: 1, start_key: b(start), end_key: b(end) }
+    RangeLock { id: 1, start_key: b(start), end_key: b(end), grant: 0 }
+}
+
+/// Removes the random grants from range locks.
+fn ungranted(locks: Vec<RangeLock>) -> Vec<RangeLock> {
+    locks.into_iter().map(|lock| RangeLock { grant: 0, ..lock }).collect()
 }
 
 /// Renders each entry as `key=value`, with `-` for an absent key and a trailing `!` for a skipped one.
@@ -182,7 +187,7 @@ async fn blind_write_intents_conflict_without_being_read() {
 #[tokio::test]
 async fn gap_locks_block_only_writes() {
     let s = TxnHarness::with_rows(&["a"]).await;
-    assert_eq!(s.grant(shared(10, &["x"])).await.range_locks, [range("x", "x\0")]);
+    assert_eq!(ungranted(s.grant(shared(10, &["x"])).await.range_locks), [range("x", "x\0")]);
     s.grant(scan(11, "w", "")).await;
     assert!(s.grant(keys_with(12, &["x"], false, AbsentKey::Ignore)).await.range_locks.is_empty());
     assert_eq!(s.blocker(exclusive(10, &["x"])).await, Some(11));
@@ -213,10 +218,13 @@ async fn limited_scan_locks_only_what_it_read() {
     let s = TxnHarness::with_rows(&["b", "d", "f", "h"]).await;
     let forward = s.grant(scan_with(10, "a", "", |scan| scan.limit = 2)).await;
     assert_eq!(entries(&forward), ["b=1", "d=1"]);
-    assert_eq!((forward.range_locks, forward.resume_key), (vec![range("a", "d\0")], Some(b("d\0"))));
+    assert_eq!(
+        (ungranted(forward.range_locks), forward.resume_key),
+        (vec![range("a", "d\0")], Some(b("d\0")))
+    );
     let reverse = s.grant(scan_with(20, "", "", |scan| (scan.limit, scan.reverse) = (1, true))).await;
     assert_eq!(entries(&reverse), ["h=1"]);
-    assert_eq!((reverse.range_locks, reverse.resume_key), (vec![range("h", "")], Some(b("h"))));
+    assert_eq!((ungranted(reverse.range_locks), reverse.resume_key), (vec![range("h", "")], Some(b("h"))));
     s.grant(exclusive(30, &["e", "f", "g"])).await;
     s.update(10, Action::Release, &[], &[range("b\0", "d\0")]).await.unwrap();
     s.grant(exclusive(30, &["c", "d"])).await;
@@ -266,7 +274,7 @@ async fn skipping_scan_locks_neither_the_key_nor_the_gap_before_it() {
     let response =
         s.grant(LockReadRequest { on_conflict: OnConflict::Skip as i32, ..scan(20, "a", "z") }).await;
     assert_eq!(entries(&response), ["b=1", "d=1!", "f=1", "x=-!"]);
-    assert_eq!(response.range_locks, [range("a", "b\0"), range("d\0", "f\0"), range("x\0", "z")]);
+    assert_eq!(ungranted(response.range_locks), [range("a", "b\0"), range("d\0", "f\0"), range("x\0", "z")]);
 }
 
 #[tokio::test]
@@ -279,7 +287,7 @@ async fn waiting_scan_holds_the_gap_and_reads_what_was_committed() {
     s.commit(10, 40, &["m"]).await.unwrap();
     let response = waiting.await.unwrap().unwrap();
     assert_eq!(entries(&response), ["m=2"]);
-    assert_eq!((response.range_locks, response.resume_key), (vec![range("c", "z")], None));
+    assert_eq!((ungranted(response.range_locks), response.resume_key), (vec![range("c", "z")], None));
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use rutile_proto::kvrpcpb::*;
 
 use super::lock_read::{exclusive, range, scan, shared};
 use super::pessimistic::pessimistic_prewrite;
-use super::{TxnHarness, b, mutation, prewrite_request, put};
+use super::{TxnHarness, b, prewrite_request, put};
 
 fn one_phase(start_ts: u64, key: &str, range_lock: RangeLock) -> PrewriteRequest {
     let req = pessimistic_prewrite(start_ts, start_ts, vec![put(key, "2")]);
@@ -13,21 +13,33 @@ fn one_phase(start_ts: u64, key: &str, range_lock: RangeLock) -> PrewriteRequest
 }
 
 #[tokio::test]
-async fn lost_lock_is_not_taken_again_on_newer_data() {
-    let s = TxnHarness::with_rows(&["a", "b", "c"]).await;
-    let relock = |key| {
-        let mut req = exclusive(10, &[key]);
-        req.keys[0].relock = true;
-        req
-    };
-    s.write(7, 11, vec![put("c", "2")]).await;
-    s.grant(shared(10, &["a", "b", "c"])).await;
-    s.grant(relock("c")).await;
+async fn lost_key_lock_is_not_restored_even_by_a_copy_of_its_request() {
+    let s = TxnHarness::with_rows(&["a"]).await;
+    let grant = s.grant(exclusive(10, &["a"])).await.entries[0].grant;
+    let mut relock = exclusive(10, &["a"]);
+    relock.keys[0].grant = grant;
+    assert_eq!(s.grant(relock.clone()).await.entries[0].grant, grant);
     s.kv.next_term();
-    s.write(20, 21, vec![put("a", "2"), mutation(Op::Lock, "b", "")]).await;
-    let error = s.scheduler.lock_read(&relock("a")).await.unwrap_err().split().unwrap();
-    assert_eq!(error.lock_lost.unwrap().key, b("a"));
-    s.grant(relock("b")).await;
+    // This holder leaves no record.
+    s.grant(scan(20, "a", "b")).await;
+    s.update(20, Action::ValidateAndRelease, &[], &[range("a", "b")]).await.unwrap();
+    let prewrite =
+        PrewriteRequest { grants: vec![grant], ..pessimistic_prewrite(10, 10, vec![put("a", "2")]) };
+    let validation = UpdateLocksRequest {
+        start_version: 10,
+        action: Action::Validate as i32,
+        keys: vec![b("a")],
+        grants: vec![grant],
+        ..Default::default()
+    };
+    for _ in 0..2 {
+        assert!(s.scheduler.lock_read(&relock).await.unwrap_err().split().unwrap().lock_lost.is_some());
+        assert!(s.prewrite(prewrite.clone()).await.unwrap_err().lock_lost.is_some());
+        assert!(
+            s.scheduler.update_locks(&validation).await.unwrap_err().split().unwrap().lock_lost.is_some()
+        );
+        s.grant(exclusive(10, &["a"])).await;
+    }
 }
 
 #[tokio::test]
@@ -43,45 +55,48 @@ async fn held_locks_are_valid_whatever_was_committed_before_them() {
 }
 
 #[tokio::test]
-async fn lost_locks_are_valid_only_if_nothing_was_written_under_them() {
-    let s = TxnHarness::with_rows(&["a", "b", "c"]).await;
-    s.grant(scan(10, "", "")).await;
-    s.grant(exclusive(10, &["a", "b", "c"])).await;
+async fn lost_range_lock_is_not_restored_even_by_a_copy_of_its_request() {
+    let s = TxnHarness::with_rows(&["a"]).await;
+    let granted = s.grant(scan(10, "a", "c")).await.range_locks;
+    s.update(10, Action::Validate, &[], &granted).await.unwrap();
     s.kv.next_term();
-    s.write(20, 21, vec![mutation(Op::Del, "a", "")]).await;
-    s.prewrite(prewrite_request(22, vec![put("m", "2"), put("b", "2")])).await.unwrap();
-    s.prewrite(pessimistic_prewrite(10, 10, vec![put("x", "2")])).await.unwrap();
-    s.update(10, Action::Validate, &["c"], &[range("c", "m"), range("n", "")]).await.unwrap();
-    for key in ["a", "b"] {
-        assert_eq!(
-            s.update(10, Action::Validate, &[key], &[]).await.unwrap_err().lock_lost.unwrap().key,
-            b(key)
-        );
+    for _ in 0..2 {
+        let error = s.update(10, Action::Validate, &[], &granted).await.unwrap_err();
+        assert_eq!(error.lock_lost.unwrap().key, b("a"));
+        assert!(s.prewrite(one_phase(10, "x", granted[0].clone())).await.unwrap_err().lock_lost.is_some());
+        s.grant(scan(10, "a", "c")).await;
     }
-    // A new lock on the same range does not stand in for the lost one.
-    s.grant(LockReadRequest { range_lock_id: 2, ..scan(10, "a", "b") }).await;
-    for (lost, key) in [(range("a", "b"), "a"), (range("c", "n"), "m")] {
-        let error = s.update(10, Action::Validate, &[], &[lost]).await.unwrap_err();
-        assert_eq!(error.lock_lost.unwrap().key, b(key));
-    }
-    let ranges = [range("a", "b"), RangeLock { id: 2, ..range("a", "b") }];
-    assert!(s.update(10, Action::ValidateAndRelease, &[], &ranges).await.is_err());
+    assert!(s.update(10, Action::ValidateAndRelease, &[], &granted).await.is_err());
     assert_eq!(s.scheduler.memory_locks().bytes(), 0, "a failed validation releases too");
 }
 
 #[tokio::test]
-async fn writes_after_a_validation_commit_later() {
+async fn evicted_range_lock_is_lost() {
     let s = TxnHarness::with_rows(&["a"]).await;
-    let req = UpdateLocksRequest {
-        start_version: 10,
-        action: Action::Validate as i32,
-        range_locks: vec![range("", "")],
-        commit_version: 2_000_000,
-        ..Default::default()
-    };
-    s.scheduler.update_locks(&req).await.unwrap();
-    let insert = PrewriteRequest { try_one_pc: true, ..prewrite_request(20, vec![put("m", "1")]) };
-    assert!(s.prewrite(insert).await.unwrap().one_pc_commit_ts > 2_000_000);
+    let context = Some(Context { lease_id: 7, ..Default::default() });
+    let granted = s.grant(LockReadRequest { context, ..scan(10, "a", "c") }).await.range_locks;
+    assert_eq!(s.scheduler.lock_read(&exclusive(20, &["b"])).await.unwrap().blocked_by.unwrap().lease_id, 7);
+    s.update(10, Action::Evict, &[], &[]).await.unwrap();
+    s.grant(exclusive(20, &["b"])).await;
+    assert!(s.update(10, Action::Validate, &[], &granted).await.unwrap_err().lock_lost.is_some());
+}
+
+#[tokio::test]
+async fn writes_after_a_validation_or_a_release_commit_later() {
+    for action in [Action::Validate, Action::ValidateAndRelease, Action::Release] {
+        let s = TxnHarness::with_rows(&["a"]).await;
+        let req = UpdateLocksRequest {
+            start_version: 10,
+            action: action as i32,
+            range_locks: s.grant(scan(10, "", "")).await.range_locks,
+            commit_version: 2_000_000,
+            ..Default::default()
+        };
+        s.scheduler.update_locks(&req).await.unwrap();
+        s.update(10, Action::Release, &[], &req.range_locks).await.unwrap();
+        let insert = PrewriteRequest { try_one_pc: true, ..prewrite_request(20, vec![put("m", "1")]) };
+        assert!(s.prewrite(insert).await.unwrap().one_pc_commit_ts > 2_000_000, "{action:?}");
+    }
 }
 
 #[tokio::test]
@@ -93,21 +108,6 @@ async fn one_phase_commit_releases_its_range_locks_and_is_idempotent() {
     assert_eq!(s.scheduler.memory_locks().bytes(), 0);
     s.write(commit_ts + 1, commit_ts + 2, vec![put("m", "1")]).await;
     assert_eq!(s.prewrite(one_phase(10, "a", range("", ""))).await.unwrap().one_pc_commit_ts, commit_ts);
-}
-
-#[tokio::test]
-async fn one_phase_commit_validates_lost_range_locks() {
-    let s = TxnHarness::with_rows(&["a"]).await;
-    s.grant(scan(10, "k", "p")).await;
-    s.grant(scan(11, "q", "z")).await;
-    s.kv.next_term();
-    let insert = PrewriteRequest { try_one_pc: true, ..prewrite_request(20, vec![put("m", "1")]) };
-    let (inserted, refused) =
-        tokio::join!(biased; s.prewrite(insert), s.prewrite(one_phase(10, "a", range("k", "p"))));
-    inserted.unwrap();
-    assert_eq!(refused.unwrap_err().lock_lost.unwrap().key, b("m"));
-    s.expect("a", u64::MAX, Some("1")).await;
-    assert!(s.prewrite(one_phase(11, "a", range("q", "z"))).await.unwrap().one_pc_commit_ts > 0);
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ mod async_commit;
 mod cached_reads;
 mod deleted_keys;
 mod gc;
+mod late_requests;
 mod lock_read;
 mod lost_locks;
 mod model;

@@ -216,6 +216,7 @@ async fn one_phase_commit_with_shared_locks_is_idempotent() {
     s.write(5, 6, vec![put("p", "1")]).await;
     let request = |start_ts, row| PrewriteRequest {
         try_one_pc: true,
+        primary_lock: b(row),
         ..prewrite_request(start_ts, vec![mutation(Op::SharedLock, "p", ""), put(row, "1")])
     };
     s.lock(shared_lock_request(8, 8, &["p"])).await.unwrap();

@@ -1,5 +1,5 @@
-//! Transactions whose locks are lost when the leader's store is killed. Each must fail if another transaction has
-//! changed what it had locked, and may commit otherwise.
+//! Transactions whose locks are lost when the leader's store is killed. Each must fail, because another transaction may
+//! have held them meanwhile.
 
 use anyhow::{Context, Result, bail, ensure};
 use mysql_async::Conn;
@@ -15,7 +15,6 @@ struct Case {
     /// An autocommit statement that runs while the locks are lost.
     other: &'static str,
     after: &'static str,
-    commits: bool,
 }
 
 const UPDATE: &str = "UPDATE t SET v = v + 10 WHERE id = {2}";
@@ -24,7 +23,7 @@ const WRITE_ELSEWHERE: &str = "UPDATE t SET w = 1 WHERE id = {0}";
 const LOCK_RANGE: &str = "SELECT * FROM t WHERE id BETWEEN {1} AND {5} FOR UPDATE";
 
 const fn fails(name: &'static str, before: &'static str, other: &'static str, after: &'static str) -> Case {
-    Case { name, before, other, after, commits: false }
+    Case { name, before, other, after }
 }
 
 #[rustfmt::skip]
@@ -41,8 +40,10 @@ const CASES: &[Case] = &[
     fails("absent key", "SELECT * FROM t WHERE id = {3} FOR UPDATE", INSERT, WRITE_ELSEWHERE),
     fails("read-only row", "SELECT * FROM t WHERE id = {2} FOR UPDATE", UPDATE, "DO 0"),
     fails("read-only range", LOCK_RANGE, INSERT, "DO 0"),
-    Case { name: "unchanged range", before: LOCK_RANGE, other: "INSERT INTO t VALUES ({8}, 10, 0)",
-        after: "UPDATE t SET w = 1 WHERE id = {2}", commits: true },
+    fails("range as a mutex", LOCK_RANGE,
+        "INSERT INTO t SELECT {8}, 10, 0 FROM t WHERE id BETWEEN {1} AND {3} FOR UPDATE", WRITE_ELSEWHERE),
+    fails("row as a mutex", "SELECT * FROM t WHERE id = {2} FOR UPDATE",
+        "INSERT INTO t SELECT {8}, 10, 0 FROM t WHERE id BETWEEN {1} AND {3} FOR UPDATE", WRITE_ELSEWHERE),
 ];
 
 fn with_ids(statement: &str, case: usize) -> String {
@@ -64,7 +65,7 @@ async fn finish(conn: &mut Conn, statement: &str) -> Result<bool> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn transaction_fails_if_its_lost_locks_let_a_change_through() -> Result<()> {
+async fn transaction_fails_if_its_locks_are_lost() -> Result<()> {
     let mut cluster = Cluster::with_stores(3)?;
     cluster.add_sql()?;
     // The leaders must stay in place, because a transfer would carry the locks along.
@@ -105,12 +106,12 @@ async fn transaction_fails_if_its_lost_locks_let_a_change_through() -> Result<()
     for ((number, case), conn) in CASES.iter().enumerate().zip(&mut sessions) {
         other.query_drop(with_ids(case.other, number)).await.context(case.name)?;
         let committed = finish(conn, &with_ids(case.after, number)).await.context(case.name)?;
-        ensure!(committed == case.commits, "{}: committed is {committed}", case.name);
+        ensure!(!committed, "{}: committed", case.name);
         // The locking read also shows that the transaction has left no lock.
         let sums =
             with_ids("SELECT SUM(v), SUM(w) FROM t WHERE id BETWEEN {0} AND {9} FOR UPDATE NOWAIT", number);
         let sums: Option<(i64, i64)> = other.query_first(sums).await.context(case.name)?;
-        ensure!(sums == Some((10, i64::from(committed))), "{}: {sums:?}", case.name);
+        ensure!(sums == Some((10, 0)), "{}: {sums:?}", case.name);
     }
     let elsewhere: Vec<i64> = other.query("SELECT id FROM elsewhere").await?;
     ensure!(elsewhere.is_empty(), "{elsewhere:?}");

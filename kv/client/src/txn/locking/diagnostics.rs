@@ -16,7 +16,7 @@ pub struct LockWaitStats {
     pub time_us: AtomicU64,
     /// Time of the longest wait.
     pub time_us_max: AtomicU64,
-    /// Number of waits in progress. A wait is known only once the store has reported it, after about a second.
+    /// Number of waits in progress. A wait is known only once the store has reported it, after half a second.
     pub current: AtomicU64,
 }
 
@@ -67,6 +67,7 @@ impl<'a> RequestRecorder<'a> {
             return;
         }
         let total_us = self.txn.with_state(|state| {
+            state.locks.has_waited = true;
             let last = &mut state.last_request;
             last.wait_us = response.wait_us + if self.is_resumed { last.wait_us } else { 0 };
             last.wait_us

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::{PendingVersion, RangeLock};
 use tokio::task::AbortHandle;
 
@@ -45,13 +45,15 @@ pub(crate) struct HeldLock {
     /// Whether the lock was taken with `ForceLock`. A delayed duplicate of that request could take it again on
     /// newer data, so the prewrite must check `locked_at`.
     pub forced: bool,
+    /// The grant under which `LockRead` has taken the lock. The commit fails if the store has another, or none.
+    pub grant: GrantId,
 }
 
 /// The mechanism that protects a scanned range from changes.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Protection {
-    /// The range lock with this id.
-    Lock(u64),
+    /// The range lock with this id and grant.
+    Lock(u64, GrantId),
     /// The commit checks that the range has not changed since this timestamp.
     ReadAt(Timestamp),
 }
@@ -97,6 +99,8 @@ pub(crate) struct HeldLocks {
     pub newest_commit_ts: Timestamp,
     /// Whether a key was locked without being read, so that `newest_commit_ts` does not cover it.
     pub has_blind_locks: bool,
+    /// Whether a lock request has met a lock of another transaction.
+    pub has_waited: bool,
     /// The versions that were read before they were durable, and have not been confirmed since.
     pub pending_versions: Vec<PendingVersion>,
     cached_value_bytes: usize,
@@ -251,7 +255,8 @@ impl HeldLocks {
             let renewals = renew(owner.clone(), Arc::clone(self.ranges.get_or_insert_default()));
             self.range_heartbeat = Some(Heartbeat(tokio::spawn(renewals).abort_handle()));
         }
-        self.hold_range(KeyRange::new(lock.start_key, lock.end_key), Protection::Lock(lock.id))
+        let protection = Protection::Lock(lock.id, lock.grant());
+        self.hold_range(KeyRange::new(lock.start_key, lock.end_key), protection)
     }
 
     /// Forgets a part of each range. `split` returns the part to keep and the part to forget. Returns the range
@@ -286,15 +291,18 @@ impl HeldLocks {
 
     /// Returns the ranges that the commit must check for changes, each with the timestamp of its read.
     ///
-    /// These are the ranges that were scanned without range locks, and the keys of lock requests that got no
-    /// response. Such a request can still arrive after the lock of its retry has been lost, and take the lock again
+    /// These are the ranges that were scanned without range locks, and the keys of `PessimisticLock` requests that got
+    /// no response. Such a request can still arrive after the lock of its retry has been lost, and take the lock again
     /// on newer data.
     pub fn unlocked_ranges(&self) -> Vec<(Timestamp, KeyRange)> {
-        let held = |key: &Bytes| Some((self.keys.get(key)?.locked_at, KeyRange::point(key)));
+        let held = |key: &Bytes| {
+            let lock = self.keys.get(key).filter(|lock| lock.grant == GrantId::UNSET)?;
+            Some((lock.locked_at, KeyRange::point(key)))
+        };
         let mut reads: Vec<_> = self.uncertain.keys.iter().filter_map(held).collect();
         let read = |(range, protection): &(KeyRange, Protection)| match protection {
             Protection::ReadAt(ts) => Some((*ts, range.clone())),
-            Protection::Lock(_) => None,
+            Protection::Lock(..) => None,
         };
         if let Some(ranges) = &self.ranges {
             reads.extend(ranges.lock().values().filter_map(read));
@@ -305,6 +313,11 @@ impl HeldLocks {
     /// Returns all pessimistic locks that the stores are known to have granted.
     pub fn certain(&self) -> LockSet {
         LockSet { keys: self.keys.keys().cloned().collect(), ranges: self.range_locks() }
+    }
+
+    /// Returns the grant of a key lock, which is unset if there is none.
+    pub fn grant(&self, key: &[u8]) -> GrantId {
+        self.keys.get(key).map_or(GrantId::UNSET, |lock| lock.grant)
     }
 
     /// Returns all pessimistic locks that the stores may have granted.
@@ -331,9 +344,12 @@ fn range_bytes(range: &KeyRange) -> usize {
 
 fn range_lock(range: &KeyRange, protection: Protection) -> Option<RangeLock> {
     match protection {
-        Protection::Lock(id) => {
-            Some(RangeLock { id, start_key: range.start.clone(), end_key: range.end.clone() })
-        }
+        Protection::Lock(id, grant) => Some(RangeLock {
+            id,
+            start_key: range.start.clone(),
+            end_key: range.end.clone(),
+            grant: grant.get(),
+        }),
         Protection::ReadAt(_) => None,
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rutile_proto::codec;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::lock_read_request::{self, OnConflict};
 use rutile_proto::kvrpcpb::{LockInfo, LockReadRequest, LockReadResponse, RangeLock};
 
@@ -473,7 +473,7 @@ impl<'a> KeyLocker<'a> {
                     key: key.clone(),
                     shared,
                     absent: absent.into(),
-                    relock: held.is_some(),
+                    grant: held.map_or(0, |lock| lock.grant.get()),
                 }
             };
             request.keys = positions.iter().map(key_request).collect();
@@ -483,7 +483,7 @@ impl<'a> KeyLocker<'a> {
             && let (Some(first), Some(last)) = (locks.keys.iter().min(), locks.keys.iter().max())
         {
             let (start_key, end_key) = (first.clone(), KeyRange::point(last).end);
-            locks.ranges.push(RangeLock { id: request.range_lock_id, start_key, end_key });
+            locks.ranges.push(RangeLock { id: request.range_lock_id, start_key, end_key, grant: 0 });
         }
         (request, locks)
     }
@@ -531,6 +531,7 @@ impl<'a> KeyLocker<'a> {
                         shared,
                         implicit,
                         blind,
+                        grant: GrantId(entry.grant),
                         ..template.clone()
                     };
                     let upgrades = self.for_writes && locks.get(key).is_some_and(|held| held.shared);
@@ -580,6 +581,8 @@ impl<'a> KeyLocker<'a> {
 /// Chooses a new primary among the remaining key locks, and points them at it.
 pub(super) async fn replace_primary(txn: &Transaction) -> Result<()> {
     let owner = txn.lock_owner().await?;
+    // With a newer `for_update_ts`, a resolver that has seen a lock refer to the old primary cannot release it.
+    txn.advance_for_update_ts(owner.core.cluster.timestamp().await?);
     let keys = txn.with_state(|state| {
         let keys: Vec<Bytes> = state.locks.keys().map(|(key, _)| key.clone()).collect();
         // A written key is not released before the end.
@@ -595,7 +598,7 @@ pub(super) async fn replace_primary(txn: &Transaction) -> Result<()> {
     point_at_primary(txn, &owner, others).await
 }
 
-/// Locks held keys again, which makes them refer to the current primary. Fails if one was lost and has changed.
+/// Locks held keys again, which makes them refer to the current primary. Fails if one was lost.
 pub(super) async fn point_at_primary(
     txn: &Transaction,
     owner: &LockOwner,
@@ -612,13 +615,8 @@ pub(super) async fn point_at_primary(
             request.set_on_conflict(OnConflict::Stop);
             request.keys = txn.with_state(|state| {
                 let relock = |key: &Bytes| {
-                    let shared = state.locks.get(key)?.shared;
-                    Some(lock_read_request::Key {
-                        key: key.clone(),
-                        shared,
-                        relock: true,
-                        ..Default::default()
-                    })
+                    let (shared, grant) = state.locks.get(key).map(|lock| (lock.shared, lock.grant.get()))?;
+                    Some(lock_read_request::Key { key: key.clone(), shared, grant, ..Default::default() })
                 };
                 keys.iter().filter_map(relock).collect()
             });

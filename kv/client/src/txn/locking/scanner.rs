@@ -481,6 +481,7 @@ impl RangeRequest {
                 id: request.range_lock_id,
                 start_key: start_key.clone(),
                 end_key: end_key.clone(),
+                grant: 0,
             };
             (request.scan, request.key_only) =
                 (Some(Scan { start_key, end_key, ..self.scan.clone() }), self.key_only);

@@ -90,7 +90,7 @@ impl<'a> Tentative<'a> {
         Ok(())
     }
 
-    /// Checks that the locks were not lost, and releases them.
+    /// Checks that the range locks were not lost, and releases them.
     ///
     /// # Errors
     ///

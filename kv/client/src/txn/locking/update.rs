@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use rutile_proto::codec;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::update_locks_request::Action;
 use rutile_proto::kvrpcpb::{PendingVersion, PessimisticRollbackRequest, RangeLock, UpdateLocksRequest};
@@ -48,6 +48,23 @@ enum RegionLock {
     Range(RangeLock),
 }
 
+/// What an `UpdateLocks` request does with its locks.
+#[derive(Clone, Copy)]
+struct Update<'a> {
+    action: Action,
+    /// Later writes commit after this timestamp.
+    commit_ts: Timestamp,
+    ttl_ms: u64,
+    /// Returns the grant that the validation of a key lock requires.
+    grant: Option<&'a (dyn Fn(&[u8]) -> GrantId + Sync)>,
+}
+
+impl Update<'_> {
+    fn new(action: Action, commit_ts: Timestamp) -> Self {
+        Update { action, commit_ts, ttl_ms: 0, grant: None }
+    }
+}
+
 /// Identifies a transaction in its lock requests. It may outlive the transaction.
 #[derive(Clone)]
 pub(crate) struct LockOwner {
@@ -76,7 +93,16 @@ impl LockOwner {
     ///
     /// Fails if a region stays unavailable.
     pub async fn release(&self, locks: LockSet) -> Result<()> {
-        self.update(Action::Release, Timestamp::ZERO, locks).await
+        self.release_at(locks, Timestamp::ZERO).await
+    }
+
+    /// Releases locks, and makes later writes under them commit after `commit_ts`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable.
+    pub async fn release_at(&self, locks: LockSet, commit_ts: Timestamp) -> Result<()> {
+        self.apply(Update::new(Action::Release, commit_ts), locks).await
     }
 
     /// Releases locks in a background task, and returns the task.
@@ -88,36 +114,47 @@ impl LockOwner {
         })
     }
 
-    /// Checks that range locks have protected their ranges, and makes later writes there commit after `commit_ts`.
+    /// Checks that range locks are still held, and makes later writes there commit after `commit_ts`.
     ///
     /// # Errors
     ///
     /// Fails with `LockLost`, or if a region stays unavailable.
     pub async fn validate(&self, ranges: Vec<RangeLock>, commit_ts: Timestamp) -> Result<()> {
-        self.update(Action::Validate, commit_ts, LockSet { keys: Vec::new(), ranges }).await
+        self.apply(Update::new(Action::Validate, commit_ts), LockSet { keys: Vec::new(), ranges }).await
     }
 
-    /// Checks that locks have protected their keys, and releases them in any case. Needs range locks.
+    /// Checks that range locks are still held, and releases them in any case.
     ///
     /// # Errors
     ///
     /// Fails with `LockLost`, or if a region stays unavailable.
     pub async fn validate_and_release(&self, locks: LockSet) -> Result<()> {
-        self.update(Action::ValidateAndRelease, Timestamp::ZERO, locks).await
+        self.apply(Update::new(Action::ValidateAndRelease, Timestamp::ZERO), locks).await
     }
 
-    /// Validates and releases all locks of a transaction that has written nothing.
+    /// Validates and releases all locks of a transaction that has written nothing. The writers that it has held up
+    /// commit after everything that it has seen, which is no newer than `seen_ts` if the caller knows such a timestamp.
     ///
     /// # Errors
     ///
     /// Fails with `LockLost`, or if a region stays unavailable.
-    pub async fn finish_without_writes(&self, mut held: HeldLocks) -> Result<()> {
+    pub async fn finish_without_writes(&self, held: HeldLocks, seen_ts: Option<Timestamp>) -> Result<()> {
         if !self.uses_range_locks {
             let valid = Box::pin(fallback::validate_keys(self, &held)).await;
             return valid.and(self.release(held.into_all()).await);
         }
-        let valid = self.validate_and_release(held.certain()).await;
-        valid.and(self.release(std::mem::take(&mut held.uncertain)).await)
+        let commit_ts = match seen_ts {
+            Some(ts) => Ok(ts),
+            None => self.core.cluster.timestamp().await,
+        };
+        let commit_ts = match commit_ts {
+            Ok(ts) => ts,
+            Err(error) => return self.release(held.into_all()).await.and(Err(error)),
+        };
+        let grant = |key: &[u8]| held.grant(key);
+        let update = Update { grant: Some(&grant), ..Update::new(Action::ValidateAndRelease, commit_ts) };
+        let valid = self.apply(update, held.certain()).await;
+        valid.and(self.release(held.uncertain.clone()).await)
     }
 
     /// Waits until pending versions are durable.
@@ -151,21 +188,12 @@ impl LockOwner {
     ///
     /// Fails if a region stays unavailable.
     pub async fn renew(&self, ranges: Vec<RangeLock>, ttl_ms: u64) -> Result<()> {
-        self.apply(Action::Renew, Timestamp::ZERO, ttl_ms, LockSet { keys: Vec::new(), ranges }).await
+        let update = Update { ttl_ms, ..Update::new(Action::Renew, Timestamp::ZERO) };
+        self.apply(update, LockSet { keys: Vec::new(), ranges }).await
     }
 
-    async fn update(&self, action: Action, commit_ts: Timestamp, locks: LockSet) -> Result<()> {
-        self.apply(action, commit_ts, 0, locks).await
-    }
-
-    /// Applies `action` to all locks, even if it fails for some, and returns the first error.
-    async fn apply(
-        &self,
-        action: Action,
-        commit_ts: Timestamp,
-        ttl_ms: u64,
-        mut pending: LockSet,
-    ) -> Result<()> {
+    /// Applies `update` to all locks, even if it fails for some, and returns the first error.
+    async fn apply(&self, update: Update<'_>, mut pending: LockSet) -> Result<()> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let mut result = Ok(());
         while !pending.is_empty() {
@@ -173,13 +201,7 @@ impl LockOwner {
             for batches in batches.chunks(PARALLEL_REQUESTS) {
                 let calls = batches.iter().map(|(region, locks)| {
                     let mut backoff = backoff.clone();
-                    async move {
-                        (
-                            self.send(action, commit_ts, ttl_ms, region, locks, &mut backoff).await,
-                            locks,
-                            backoff,
-                        )
-                    }
+                    async move { (self.send(update, region, locks, &mut backoff).await, locks, backoff) }
                 });
                 for (sent, locks, batch_backoff) in futures::future::join_all(calls).await {
                     match sent {
@@ -246,9 +268,7 @@ impl LockOwner {
 
     async fn send(
         &self,
-        action: Action,
-        commit_ts: Timestamp,
-        ttl_ms: u64,
+        Update { action, commit_ts, ttl_ms, grant }: Update<'_>,
         region: &Arc<Region>,
         locks: &LockSet,
         backoff: &mut Backoff,
@@ -259,6 +279,8 @@ impl LockOwner {
                 start_version,
                 action: action.into(),
                 range_locks: locks.ranges.clone(),
+                grants: grant
+                    .map_or_else(Vec::new, |grant| keys.iter().map(|key| grant(key).get()).collect()),
                 keys,
                 commit_version: commit_ts.0,
                 lock_ttl: ttl_ms,
@@ -290,5 +312,5 @@ fn cut_at_region_end(lock: &mut RangeLock, region: &Region) -> Result<Option<Ran
         return Ok(None);
     }
     let end_key = std::mem::replace(&mut lock.end_key, end.clone());
-    Ok(Some(RangeLock { id: lock.id, start_key: end, end_key }))
+    Ok(Some(RangeLock { start_key: end, end_key, ..*lock }))
 }

@@ -1,7 +1,7 @@
 //! The client's side of a lock wait: the timeout, the place in the store's queue, and the removal of locks whose
 //! transactions have ended.
 //!
-//! A store lets a request wait for about a second at a time. In between, the client checks whether the lock's
+//! A store lets a request wait for at most a second at a time. In between, the client checks whether the lock's
 //! owner is still alive.
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use super::update::LockOwner;
 use crate::backoff::{Backoff, BackoffKind};
 use crate::error::{Error, Result};
 use crate::txn::Transaction;
-use crate::txn::resolver::{ResolutionCount, flatten_shared_locks, is_surely_held, ttl_ms_left};
+use crate::txn::resolver::{ResolutionCount, flatten_shared_locks};
 
 /// Time for which a request that must not wait still retries async-commit locks. Their transaction may already
 /// have reported its commit, which other transactions cannot detect without aborting it.
@@ -96,6 +96,7 @@ impl Waiter {
     ) -> Result<()> {
         let Obstacle { lock, ticket, waited } = obstacle;
         let key = lock.key.clone();
+        txn.with_state(|state| state.locks.has_waited = true);
         let LockWait::TimeoutMs(timeout_ms) = self.wait else {
             let lock_ts = Timestamp(lock.lock_version);
             let removed = self.remove_leftovers(owner, vec![lock]).await?;
@@ -103,7 +104,7 @@ impl Waiter {
         };
         if txn.may_defer_write_locks() {
             // A committed transaction may have left the lock, in which case there is no wait.
-            let is_held = is_surely_held(&lock, owner.estimated_now());
+            let is_held = owner.core.resolver.is_surely_held(&lock, owner.estimated_now());
             if !is_held && self.remove_leftovers(owner, vec![lock.clone()]).await? {
                 return Ok(());
             }
@@ -114,7 +115,7 @@ impl Waiter {
         }
         (self.key, self.ticket) = (Some(key.clone()), ticket);
         let (locks, now) = (flatten_shared_locks(vec![lock]), owner.estimated_now());
-        let is_expired = |lock: &LockInfo| ttl_ms_left(lock.lock_version, lock.lock_ttl, now) == 0;
+        let is_expired = |lock: &LockInfo| owner.core.resolver.has_expired(lock, now);
         if waited || self.inspects_first || locks.iter().any(is_expired) {
             let (scope, mut backoff) = (self.resolutions.scope(), Backoff::new(Backoff::WRITE_MS));
             let resolution = owner.core.resolver.resolve(locks, Timestamp::ZERO, scope, &mut backoff).await?;
@@ -150,7 +151,8 @@ impl Waiter {
         let mut by_txn: BTreeMap<u64, Vec<LockInfo>> = BTreeMap::new();
         for lock in flatten_shared_locks(locks) {
             // Skipping is routine, so it must not cost a status check for each ordinary lock.
-            let is_routine = self.wait == LockWait::SkipLocked && is_surely_held(&lock, now);
+            let is_routine =
+                self.wait == LockWait::SkipLocked && owner.core.resolver.is_surely_held(&lock, now);
             if !is_routine && !self.alive.contains(&lock.lock_version) {
                 by_txn.entry(lock.lock_version).or_default().push(lock);
             }

@@ -1,0 +1,278 @@
+//! The outcome and the order of commits whose requests are lost or late, and the locks of clients that have failed.
+
+use std::sync::{Arc, Mutex};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use rutile::playground::Playground;
+use rutile_client::grpc::GrpcTransport;
+use rutile_client::{
+    Client, Error, KeyRange, LockOptions, LockWait, PdRequest, PdResponse, StoreRequest, StoreResponse,
+    Timestamp, Transaction, Transport, TransportError, TxnOptions,
+};
+use rutile_proto::ids::{ClusterId, StoreId};
+use tokio::sync::oneshot;
+
+use crate::support::*;
+
+/// A request that a [`HoldingTransport`] has taken out of the network.
+struct Held {
+    inner: Arc<GrpcTransport>,
+    store: StoreId,
+    request: StoreRequest,
+    /// Dropping it tells the client that the connection has failed.
+    _connection: oneshot::Sender<()>,
+}
+
+impl Held {
+    async fn deliver(&self) -> StoreResponse {
+        self.inner.store(self.store, self.request.clone()).await.unwrap()
+    }
+}
+
+type Trap = (fn(&StoreRequest) -> bool, oneshot::Sender<Held>);
+
+/// A transport that hands one chosen request over to the test.
+struct HoldingTransport {
+    inner: Arc<GrpcTransport>,
+    trap: Mutex<Option<Trap>>,
+}
+
+impl HoldingTransport {
+    async fn connect(playground: &Playground) -> (Arc<HoldingTransport>, Client) {
+        let inner = GrpcTransport::connect(&[playground.addresses().pd.to_string()]).await.unwrap();
+        let transport = Arc::new(HoldingTransport { inner, trap: Mutex::default() });
+        let client = Client::new(transport.clone());
+        client.refresh_release().await.unwrap();
+        (transport, client)
+    }
+
+    fn hold_next(&self, matches: fn(&StoreRequest) -> bool) -> oneshot::Receiver<Held> {
+        let (sender, receiver) = oneshot::channel();
+        *self.trap.lock().unwrap() = Some((matches, sender));
+        receiver
+    }
+}
+
+#[async_trait]
+impl Transport for HoldingTransport {
+    fn cluster_id(&self) -> ClusterId {
+        self.inner.cluster_id()
+    }
+
+    async fn tso(&self, count: u32) -> Result<Timestamp, TransportError> {
+        self.inner.tso(count).await
+    }
+
+    async fn pd(&self, request: PdRequest) -> Result<PdResponse, TransportError> {
+        self.inner.pd(request).await
+    }
+
+    async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {
+        let trap = self.trap.lock().unwrap().take_if(|(matches, _)| matches(&request));
+        let Some((_, test)) = trap else { return self.inner.store(store, request).await };
+        let (_connection, failure) = oneshot::channel();
+        drop(test.send(Held { inner: self.inner.clone(), store, request, _connection }));
+        drop(failure.await);
+        Err(TransportError::unknown("connection lost"))
+    }
+}
+
+fn shared() -> LockOptions {
+    LockOptions { shared: true, ..LockOptions::default() }
+}
+
+fn autocommit(options: TxnOptions) -> TxnOptions {
+    TxnOptions { autocommit: true, ..options }
+}
+
+async fn lock(client: &Client, options: TxnOptions, key: &Bytes, mode: LockOptions) -> Transaction {
+    let txn = client.begin(options).await.unwrap();
+    txn.lock_keys(vec![key.clone()], mode).await.unwrap();
+    txn
+}
+
+fn spawn_commit(txn: Transaction) -> tokio::task::JoinHandle<rutile_client::Result<Option<Timestamp>>> {
+    tokio::spawn(async move { txn.commit().await })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn late_lock_request_does_not_roll_back_a_secondary_key() {
+    let playground = playground(|_| ()).await;
+    let (direct, (transport, client)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let keys = [key("account", 1), key("account", 2), key("account", 3)];
+    write(&direct, optimistic(), &keys, "100").await.unwrap();
+    direct.split_region(&keys[1]).await.unwrap();
+
+    let held = transport.hold_next(|request| matches!(request, StoreRequest::LockRead(_)));
+    let txn = client.begin(pessimistic()).await.unwrap();
+    let locking = txn.lock_keys(keys[..2].to_vec(), LockOptions::default());
+    let (locked, late) = tokio::join!(locking, async { held.await.map(|held| (held.store, held.request)) });
+    locked.unwrap();
+    txn.lock_keys(vec![keys[2].clone()], shared()).await.unwrap();
+    txn.put(keys[0].clone(), "70").unwrap();
+    txn.put(keys[1].clone(), "130").unwrap();
+    let secondary = transport.hold_next(|request| matches!(request, StoreRequest::ResolveLock(_)));
+    txn.commit().await.unwrap();
+    let _never_delivered = secondary.await.unwrap();
+
+    let (store, StoreRequest::LockRead(mut request)) = late.unwrap() else { unreachable!() };
+    request.context = Some(direct.regions(&KeyRange::point(&keys[0])).await.unwrap()[0].0.context());
+    request.keys.truncate(1);
+    transport.store(store, StoreRequest::LockRead(request)).await.unwrap();
+    assert_eq!(read(&direct, &keys[1]).await.as_deref(), Some("130"));
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commit_is_reported_although_its_retry_meets_a_conflict() {
+    let playground = playground(|_| ()).await;
+    let (direct, (transport, client)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    for (name, options) in [("optimistic", optimistic()), ("pessimistic", pessimistic())] {
+        let [child, sibling, parent] = [1, 2, 3].map(|i| key(name, i));
+        write(&direct, optimistic(), &[child.clone(), parent.clone()], "0").await.unwrap();
+        let txn = lock(&client, autocommit(options), &child, LockOptions::default()).await;
+        txn.lock_keys(vec![parent.clone()], shared()).await.unwrap();
+        txn.put(child.clone(), "1").unwrap();
+        let held = transport.hold_next(|request| matches!(request, StoreRequest::Prewrite(_)));
+        let commit = spawn_commit(txn);
+        let held = held.await.unwrap();
+        let StoreResponse::Prewrite(response) = held.deliver().await else { unreachable!() };
+
+        // The record of the shared lock is replaced, and ends up in a region of its own.
+        let other = lock(&direct, pessimistic(), &sibling, LockOptions::default()).await;
+        other.lock_keys(vec![parent.clone()], shared()).await.unwrap();
+        other.put(sibling, "1").unwrap();
+        other.commit().await.unwrap();
+        write(&direct, optimistic(), std::slice::from_ref(&parent), "1").await.unwrap();
+        direct.split_region(&parent).await.unwrap();
+        drop(held);
+        assert_eq!(commit.await.unwrap().unwrap(), Some(Timestamp(response.one_pc_commit_ts)), "{name}");
+    }
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn late_prewrite_does_not_commit_a_transaction_that_has_reported_a_failure() {
+    let playground = playground(|_| ()).await;
+    let (direct, (transport, client)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let row = key("row", 1);
+    let holder = lock(&direct, pessimistic(), &row, LockOptions::default()).await;
+    let txn = client.begin(autocommit(optimistic())).await.unwrap();
+    txn.put(row.clone(), "late").unwrap();
+    let held = transport.hold_next(|request| matches!(request, StoreRequest::Prewrite(_)));
+    let commit = spawn_commit(txn);
+    let (store, request) = held.await.map(|held| (held.store, held.request)).unwrap();
+    assert!(matches!(commit.await.unwrap(), Err(Error::WriteConflict { .. })));
+    holder.rollback().await.unwrap();
+    transport.store(store, request).await.unwrap();
+    assert_eq!(read(&direct, &row).await, None);
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn autocommit_write_commits_after_the_previous_holder_of_its_lock() {
+    let playground = playground(|_| ()).await;
+    let (client, row) = (playground.client(), key("row", 1));
+    write(&client, optimistic(), std::slice::from_ref(&row), "0").await.unwrap();
+    for waits in [false, true] {
+        let writer = client.begin(autocommit(pessimistic())).await.unwrap();
+        let holder = lock(&client, pessimistic(), &row, shared()).await;
+        let locking = writer.lock_keys(vec![row.clone()], LockOptions::default());
+        let ending = async {
+            if waits {
+                until("the writer waits", async || !client.lock_waits().await.unwrap().is_empty()).await;
+            }
+            let while_locked = client.timestamp().await.unwrap();
+            if waits { holder.rollback().await } else { holder.commit().await.map(drop) }.unwrap();
+            while_locked
+        };
+        let (while_locked, locked) =
+            if waits { tokio::join!(ending, locking) } else { (ending.await, locking.await) };
+        locked.unwrap();
+        writer.put(row.clone(), "1").unwrap();
+        assert!(writer.commit().await.unwrap().unwrap() > while_locked, "waits: {waits}");
+    }
+    playground.shutdown().await;
+}
+
+/// The owner keeps extending the TTL of its locks, so only the lease can end them.
+#[tokio::test(flavor = "multi_thread")]
+async fn locks_end_with_the_lease_unless_they_are_prepared() {
+    let playground = playground(|_| ()).await;
+    let (client, (_, stalled)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let _never_renewed = stalled.take_lease(None).await.unwrap().unwrap();
+    let keys = [key("key", 1), key("range", 1), key("xa", 1), key("xa", 2)];
+    write(&client, optimistic(), &keys, "old").await.unwrap();
+    let by_key = lock(&stalled, pessimistic(), &keys[0], LockOptions::default()).await;
+    let by_range = stalled.begin(pessimistic()).await.unwrap();
+    assert!(by_range.try_lock_ranges(vec![KeyRange::prefix(b"range")], false).await.unwrap());
+    let xa = stalled.begin(pessimistic()).await.unwrap();
+    assert!(xa.try_lock_ranges(vec![KeyRange::point(&keys[3])], false).await.unwrap());
+    xa.put(keys[2].clone(), "new").unwrap();
+    let xa = xa.prepare(b"primary").await.unwrap().0.unwrap();
+    xa.make_permanent().await.unwrap();
+
+    for (former, key) in [by_key, by_range].into_iter().zip(&keys) {
+        lock(&client, pessimistic(), key, LockOptions::default()).await.rollback().await.unwrap();
+        former.put(key.clone(), "new").unwrap();
+        assert!(matches!(former.commit().await, Err(Error::LockLost { .. })));
+    }
+    let (other, no_wait) = (client.begin(pessimistic()).await.unwrap(), LockWait::NoWait);
+    for key in &keys[2..] {
+        let locked = other.lock_keys(vec![key.clone()], LockOptions { wait: no_wait, ..Default::default() });
+        assert!(matches!(locked.await, Err(Error::LockNoWait { .. })));
+    }
+    xa.commit(client.timestamp().await.unwrap()).await.unwrap();
+    assert_eq!(read(&client, &keys[2]).await.as_deref(), Some("new"));
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn successor_ends_a_lease_that_is_still_being_renewed() {
+    let playground = playground(|_| ()).await;
+    let (_, first) = HoldingTransport::connect(&playground).await;
+    let lease = first.take_lease(None).await.unwrap().unwrap();
+    let (id, renewals) = (lease.id(), tokio::spawn(lease.keep_alive()));
+    let _holder = lock(&first, pessimistic(), &key("row", 1), LockOptions::default()).await;
+    let (_, second) = HoldingTransport::connect(&playground).await;
+    let successor = tokio::spawn(second.take_lease(Some(id)).await.unwrap().unwrap().keep_alive());
+    lock(&second, pessimistic(), &key("row", 1), LockOptions::default()).await;
+    [renewals, successor].iter().for_each(|task| task.abort());
+    playground.shutdown().await;
+}
+
+/// The owner is alive, and its heartbeats keep the primary lock from expiring.
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_recovers_a_stalled_async_commit() {
+    let playground = playground(|_| ()).await;
+    let (direct, (transport, client)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let keys = [key("row", 1), key("row", 2)];
+    direct.split_region(&keys[1]).await.unwrap();
+    write(&direct, optimistic(), &keys, "old").await.unwrap();
+    let txn = client.begin(pessimistic()).await.unwrap();
+    txn.lock_keys(keys.to_vec(), LockOptions::default()).await.unwrap();
+    keys.iter().for_each(|key| txn.put(key.clone(), "new").unwrap());
+    let held = transport.hold_next(
+        |request| matches!(request, StoreRequest::Prewrite(request) if request.secondaries.is_empty()),
+    );
+    let (commit, held) = (spawn_commit(txn.clone()), held.await.unwrap());
+    let start_ts = txn.try_start_ts().unwrap();
+    let is_rolled_back = async || {
+        assert_eq!(read(&direct, &keys[0]).await.as_deref(), Some("old"));
+        let request = rutile_proto::kvrpcpb::CheckTxnStatusRequest {
+            context: Some(direct.regions(&KeyRange::point(&keys[0])).await.unwrap()[0].0.context()),
+            primary_key: keys[0].clone(),
+            lock_ts: start_ts.0,
+            ..Default::default()
+        };
+        let status = transport.store(held.store, StoreRequest::CheckTxnStatus(request)).await.unwrap();
+        matches!(status, StoreResponse::CheckTxnStatus(status) if status.lock_ttl == 0)
+    };
+    until("a reader has rolled the transaction back", &is_rolled_back).await;
+    held.deliver().await;
+    drop(held);
+    assert!(commit.await.unwrap().is_err());
+    assert_eq!(read(&direct, &keys[1]).await.as_deref(), Some("old"));
+    playground.shutdown().await;
+}
