@@ -212,6 +212,7 @@ pub(crate) fn sql_config(
         status_addr,
         slow_query_log_file: config.slow_query_log_file.clone().or_else(|| Some(data_dir.join("slow.log"))),
         audit_log_file: config.audit_log_file.clone().or_else(|| Some(data_dir.join("audit.log"))),
+        lease_file: Some(data_dir.join("sql-lease")),
         ..config.clone()
     }
 }

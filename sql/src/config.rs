@@ -49,6 +49,9 @@ pub struct Config {
     pub root_password_file: Option<PathBuf>,
     /// Disables authentication: every user is logged in as root. Intended for testing protocol proxies.
     pub skip_grant_tables: bool,
+    /// File in a locked data directory that passes the id of the liveness lease on to the next process.
+    #[serde(skip)]
+    pub lease_file: Option<PathBuf>,
     /// TLS settings for client connections.
     pub tls: TlsConfig,
 }
@@ -87,6 +90,7 @@ impl Default for Config {
             audit_log_file: None,
             root_password_file: None,
             skip_grant_tables: false,
+            lease_file: None,
             tls: TlsConfig::default(),
         }
     }

@@ -1,7 +1,7 @@
 //! LOCK TABLES. Locks are stored in the table definitions, and every server enforces them like the access
 //! limits of a schema change.
 //!
-//! A lock lasts only as long as its server's schema lease. Acquiring it waits for the users of the previous
+//! A lock lasts only as long as its server is registered. Acquiring it waits for the users of the previous
 //! table definition.
 //!
 //! FLUSH TABLES WITH READ LOCK and LOCK INSTANCE FOR BACKUP take a *global* lock: a lock on every table, for which

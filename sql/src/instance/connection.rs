@@ -18,6 +18,7 @@ use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
 use rutile_catalog::model::LockHolder;
+use rutile_catalog::service::liveness::LeasedLocks;
 use rutile_monitor::secrets;
 use rutile_monitor::status::StatusCounters;
 use rutile_planner::context::ProcessInfo;
@@ -49,6 +50,8 @@ pub struct ConnectionHandle {
     /// The client disconnected or the server is shutting down.
     pub(crate) disconnected: AtomicBool,
     pub(crate) activity: Mutex<ConnectionActivity>,
+    /// The named locks and table locks of the session.
+    pub(crate) leased_locks: Arc<LeasedLocks>,
     /// The replica that uses the connection, if any.
     pub(crate) replica: Mutex<super::replicas::ReplicaState>,
 }

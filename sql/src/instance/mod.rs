@@ -238,6 +238,7 @@ impl Instance {
             is_system_session: AtomicBool::new(false),
             disconnected: AtomicBool::new(false),
             activity: Mutex::new(activity),
+            leased_locks: Arc::default(),
             replica: Mutex::default(),
         });
         self.connections.insert(id, Arc::clone(&connection));
@@ -258,6 +259,20 @@ impl Instance {
     /// Returns the number of connections that are running a statement.
     pub fn running_count(&self) -> usize {
         self.connections.iter().filter(|entry| entry.is_busy()).count()
+    }
+
+    /// Closes the connections that have lost a named lock or a table lock, until the task is aborted.
+    pub async fn disconnect_former_lock_holders(self: Arc<Self>) {
+        let mut generation = 0;
+        loop {
+            generation = self.catalog.next_generation(generation).await;
+            for connection in
+                self.connections.iter().filter(|entry| entry.leased_locks.are_lost(&self.catalog))
+            {
+                tracing::warn!(connection = connection.id, "closing a connection that has lost its locks");
+                connection.kill();
+            }
+        }
     }
 
     /// Kills every connection at shutdown.

@@ -606,7 +606,7 @@ impl Runner<'_> {
     pub async fn commit_open(&mut self) -> Result<()> {
         let Some(open) = self.txn.open.take() else { return Ok(()) };
         let instance = self.frame.instance();
-        let gate = open.gate(&instance.catalog);
+        let gate = open.gate(&instance.catalog, &self.frame.state.connection.leased_locks);
         if let Some(gate) = &gate
             && let Err(error) = gate.wait().await
         {
@@ -655,6 +655,7 @@ impl Runner<'_> {
                 SchemaGate::new(
                     &self.frame.instance().catalog,
                     ctx.lease_expirations,
+                    &self.frame.state.connection.leased_locks,
                     None,
                     Some(ctx.cancel.clone()),
                 )

@@ -154,8 +154,8 @@ impl Conn {
                 () = &mut on_shutdown => return self.send_final_error(&Error::ServerShutdown).await,
             };
             let outcome = match payload {
-                // After a stall, a command can arrive before the lease task has closed the connection.
-                Ok(_) if self.session.has_lost_named_locks() => return,
+                // After a stall, a command can arrive before the server has noticed the loss.
+                Ok(_) if self.session.has_lost_locks().await => return,
                 Ok(payload) => {
                     let command = payload.first().copied();
                     let result = AssertUnwindSafe(self.dispatch(payload)).catch_unwind().await;

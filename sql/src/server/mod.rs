@@ -102,7 +102,7 @@ impl Server {
                     "the stores are not Rutile stores: coprocessor pushdown and bulk load are disabled"
                 );
             }
-            let catalog = Catalog::start(client.clone()).await;
+            let catalog = Catalog::start(client.clone(), config.lease_file.as_deref()).await;
             let catalog = catalog.map_err(|e| StartError(format!("cannot read the catalog: {e}")))?;
             let instance = Instance::new(config, client, catalog);
             let statistics = instance.statistics.load(&instance.client).await;
@@ -125,6 +125,7 @@ impl Server {
             let tasks = vec![
                 tokio::spawn(accept(Arc::clone(&shared), listener, connections.clone())),
                 tokio::spawn(crate::events::run(Arc::clone(&shared.instance), connections.clone())),
+                tokio::spawn(Arc::clone(&shared.instance).disconnect_former_lock_holders()),
                 tokio::spawn(poll_cluster_version(shared.instance.client.clone())),
                 tokio::spawn(Arc::clone(&shared.instance.xa).run_recovery()),
                 tokio::spawn(crate::backup::log::run(

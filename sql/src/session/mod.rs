@@ -226,9 +226,11 @@ impl Session {
         self.released || self.txn.is_undetermined
     }
 
-    /// Returns whether the session has lost its named locks, in which case it must not run another command.
-    pub fn has_lost_named_locks(&self) -> bool {
-        self.named_locks.are_lost()
+    /// Returns whether the session may have lost a named lock or a table lock, in which case it must not run another
+    /// command.
+    pub fn has_lost_locks(&self) -> impl Future<Output = bool> + '_ {
+        let (locks, catalog) = (&self.connection.leased_locks, &self.instance.catalog);
+        async move { locks.generation().is_some() && Box::pin(locks.confirm(catalog)).await.is_err() }
     }
 
     /// Returns a runner for the session's frame.

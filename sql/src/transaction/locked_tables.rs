@@ -1,12 +1,14 @@
 //! The tables that a session has locked with LOCK TABLES or FLUSH TABLES WITH READ LOCK.
 
 use rutile_catalog::model::LockHolder;
+use rutile_catalog::service::liveness::LeasedLock;
 use rutile_error::{Error, Result};
 
 /// The tables that a session has locked.
 pub struct LockedTables {
     pub(crate) holder: LockHolder,
     pub(crate) scope: LockScope,
+    pub(crate) _lease: LeasedLock,
 }
 
 pub(crate) enum LockScope {

@@ -19,6 +19,7 @@ use rutile_catalog::Catalog;
 use rutile_catalog::metadata_lock::{TouchedTables, TransactionSchema};
 use rutile_catalog::model::{InfoSchema, LockHolder, TableInfo, TableKind};
 use rutile_catalog::service::commit_gate::SchemaGate;
+use rutile_catalog::service::liveness::{LeasedLock, LeasedLocks};
 use rutile_catalog::statistics::TableDelta;
 use rutile_error::{Error, Result};
 use rutile_executor::writer::duplicate_key_error;
@@ -42,7 +43,7 @@ pub struct TransactionState {
     /// The locks of LOCK TABLES or FLUSH TABLES WITH READ LOCK.
     pub locked_tables: Option<LockedTables>,
     /// The holder of the lock of LOCK INSTANCE FOR BACKUP.
-    pub backup_lock: Option<LockHolder>,
+    pub backup_lock: Option<(LockHolder, LeasedLock)>,
     /// The result of a commit is unknown. The connection must be closed, so that the client does not assume a
     /// rollback.
     pub is_undetermined: bool,
@@ -319,22 +320,22 @@ impl OpenTransaction {
     }
 
     /// Returns the schema check that must pass at commit, or `None` if nothing was written.
-    pub fn gate(&self, catalog: &Arc<Catalog>) -> Option<Arc<SchemaGate>> {
+    pub fn gate(&self, catalog: &Arc<Catalog>, locks: &LeasedLocks) -> Option<Arc<SchemaGate>> {
         let is_dirty = self.started_transaction().is_some_and(Transaction::is_dirty);
         let tables = self.schema.as_deref().map(TransactionSchema::tables);
         tables
             .filter(|_| is_dirty)
-            .map(|tables| SchemaGate::new(catalog, self.lease_lapses, Some(tables), None))
+            .map(|tables| SchemaGate::new(catalog, self.lease_lapses, locks, Some(tables), None))
     }
 
     /// Returns what XA PREPARE must store.
-    pub fn branch_work(&self, catalog: &Arc<Catalog>) -> BranchWork<'_> {
+    pub fn branch_work(&self, catalog: &Arc<Catalog>, locks: &LeasedLocks) -> BranchWork<'_> {
         let tables = self.schema.as_deref().map(TransactionSchema::tables);
         BranchWork {
             txn: self.started_transaction(),
             tables: tables.as_ref().map(TouchedTables::versions).unwrap_or_default(),
             changes: &self.changes,
-            gate: self.gate(catalog),
+            gate: self.gate(catalog, locks),
         }
     }
 

@@ -119,6 +119,9 @@ pub struct ServerEntry {
     /// The server's release. Releases up to 0.2.0 do not write it.
     #[serde(default)]
     pub release: Option<String>,
+    /// The server's liveness lease. There is none on TiKV.
+    #[serde(default)]
+    pub liveness: Option<rutile_client::LeaseId>,
 }
 
 /// A dropped table or index whose data has not been deleted yet.
@@ -667,6 +670,15 @@ impl<'a> Meta<'a> {
     /// Fails if the transaction rejects the write.
     pub fn put_server(&self, id: u64, entry: &ServerEntry) -> Result<()> {
         Ok(self.txn.put(id_key(SERVER_PREFIX, &[id as i64]), encode(entry)?)?)
+    }
+
+    /// Returns whether a server has an entry.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the read fails.
+    pub async fn has_server(&self, id: u64) -> Result<bool> {
+        Ok(self.view.get(&id_key(SERVER_PREFIX, &[id as i64])).await?.is_some())
     }
 
     /// Deletes a server's entry.

@@ -193,7 +193,7 @@ pub struct TableInfo {
 /// The identity of a session that holds table locks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockHolder {
-    /// The session's server. Other servers release the lock when this server's lease expires.
+    /// The session's server. Other servers release the lock once this server has left the registry.
     pub server: u64,
     /// Distinguishes lock holders on the same server.
     pub job: u64,

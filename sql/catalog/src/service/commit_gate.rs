@@ -3,28 +3,28 @@
 //!
 //! The commit timestamp must lie within this server's schema lease. If the lease expired during the
 //! transaction, other servers may have changed the schema without waiting. The commit then waits for a new
-//! lease and fails if any table it used has changed.
+//! lease and fails if any table it used has changed, or if its session has lost a named lock or a table lock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use async_trait::async_trait;
 use rutile_client::{CommitGate, Timestamp};
 use tokio_util::sync::CancellationToken;
 
 use super::Catalog;
+use super::liveness::LeasedLocks;
+use super::servers::{RENEWAL_WAIT, SchemaLease};
 use crate::metadata_lock::TouchedTables;
 use rutile_error::{Error, Result};
-
-/// Maximum time that a commit waits for the schema lease to be renewed.
-const LEASE_WAIT: Duration = Duration::from_secs(50);
 
 /// The schema validator of one transaction.
 pub struct SchemaGate {
     catalog: Arc<Catalog>,
     /// The lease expiration count at which the tables were last known to be unchanged.
     expirations: AtomicU64,
+    /// The generation of the session's named locks and table locks, if it holds any.
+    generation: Option<u64>,
     /// The tables used by the transaction. `None` for a statement that is simply retried from the start.
     tables: Option<TouchedTables>,
     /// Interrupts the commit of an autocommit statement.
@@ -37,12 +37,14 @@ impl SchemaGate {
     pub fn new(
         catalog: &Arc<Catalog>,
         expirations: u64,
+        locks: &LeasedLocks,
         tables: Option<TouchedTables>,
         cancel: Option<CancellationToken>,
     ) -> Arc<SchemaGate> {
         Arc::new(SchemaGate {
             catalog: Arc::clone(catalog),
             expirations: AtomicU64::new(expirations),
+            generation: locks.generation(),
             tables,
             cancel,
         })
@@ -53,17 +55,29 @@ impl SchemaGate {
     ///
     /// # Errors
     ///
-    /// Returns `SchemaOutOfDate` if the lease is not renewed in time, or `SchemaChanged` if a table changed
-    /// while it was expired.
+    /// Returns `SchemaOutOfDate` if the lease is not renewed in time, `SchemaChanged` if a table changed
+    /// while it was expired, or `LockLost`.
     pub async fn wait(&self) -> Result<()> {
         match self.catalog.has_lease() {
-            true if self.catalog.lease().expirations == self.expirations.load(Ordering::Relaxed) => Ok(()),
+            true if self.is_unbroken(&self.catalog.lease()) => Ok(()),
             _ => self.validate(Timestamp::ZERO).await,
         }
     }
 
+    fn has_lost_locks(&self, lease: &SchemaLease) -> bool {
+        self.generation.is_some_and(|generation| generation != lease.generation)
+    }
+
+    /// Returns whether `lease` is the one that the transaction has relied on all along.
+    fn is_unbroken(&self, lease: &SchemaLease) -> bool {
+        lease.expirations == self.expirations.load(Ordering::Relaxed) && !self.has_lost_locks(lease)
+    }
+
     async fn validate(&self, ts: Timestamp) -> Result<()> {
-        let lease = self.catalog.await_lease(ts, LEASE_WAIT).await?;
+        let lease = self.catalog.await_lease(ts, RENEWAL_WAIT).await?;
+        if self.has_lost_locks(&lease) {
+            return Err(Error::LockLost);
+        }
         if lease.expirations != self.expirations.load(Ordering::Relaxed) {
             let schema = self.catalog.snapshot();
             if !self.tables.as_ref().is_some_and(|tables| tables.are_current(&schema)) {
@@ -79,11 +93,7 @@ impl SchemaGate {
 impl CommitGate for SchemaGate {
     fn max_commit_ts(&self) -> Timestamp {
         let lease = self.catalog.lease();
-        if lease.expirations == self.expirations.load(Ordering::Relaxed) {
-            lease.until
-        } else {
-            Timestamp::ZERO
-        }
+        if self.is_unbroken(&lease) { lease.until } else { Timestamp::ZERO }
     }
 
     async fn allows_commit(&self, ts: Timestamp) -> bool {

@@ -10,9 +10,11 @@ pub mod active_changes;
 pub(crate) mod bootstrap;
 pub mod commit_gate;
 pub(crate) mod job_counters;
+pub mod liveness;
 pub(crate) mod servers;
 pub(crate) mod write;
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -29,7 +31,9 @@ use self::job_counters::JobCounters;
 use self::servers::{LEASE_MS, Membership, SchemaLease};
 use self::write::{stamp, write};
 use super::meta::{self, Meta};
-use super::model::{CatalogChange, InfoSchema, LockHolder, TableAccess, TableChange, TableId, TableInfo};
+use super::model::{
+    CatalogChange, InfoSchema, LockHolder, TableAccess, TableChange, TableId, TableInfo, TableLockInfo,
+};
 use super::system_schema;
 use crate::meta::schema_diff;
 use crate::meta::schema_diff::SchemaDiff;
@@ -56,7 +60,7 @@ const REFRESH_CHANGING_MS: u64 = 10;
 /// Duration of fast polling after a schema change.
 const FAST_REFRESH_PERIOD: Duration = Duration::from_secs(3);
 /// Interval between checks for schema changes and table locks abandoned by dead servers.
-const RECOVER_MS: u64 = 2_000;
+const RECOVER_MS: u64 = 1_000;
 /// Interval between checks for vector indexes that need maintenance.
 const VECTOR_MAINTENANCE_MS: u64 = 100;
 /// Maximum time that a statement waits for an expired schema lease to be renewed.
@@ -112,12 +116,14 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// Loads the catalog, bootstrapping it in a new cluster, and refreshes it until [`Catalog::stop`].
+    /// Loads the catalog, bootstrapping it in a new cluster, and refreshes it until [`Catalog::stop`]. Until then
+    /// it also keeps the client's liveness lease, whose id it saves in `lease_file` for the next process. That file must
+    /// be in a directory that this process has locked.
     ///
     /// # Errors
     ///
     /// Fails if the lease thread cannot start, or if registration or bootstrap fails.
-    pub async fn start(client: Client) -> Result<Arc<Catalog>> {
+    pub async fn start(client: Client, lease_file: Option<&Path>) -> Result<Arc<Catalog>> {
         let catalog = Arc::new(Catalog {
             membership: Membership::new(client.clone()),
             client,
@@ -133,6 +139,7 @@ impl Catalog {
             stop: CancellationToken::new(),
             deregistered: CancellationToken::new(),
         });
+        liveness::start(&catalog.client, lease_file, catalog.stop.clone()).await?;
         catalog.start_lease_thread().await?;
         if catalog.snapshot().version() == 0 {
             bootstrap::create(&catalog).await?;
@@ -145,12 +152,8 @@ impl Catalog {
     /// Starts the thread that renews the lease and reloads the schema. From then on, schema changes wait for
     /// this server.
     async fn start_lease_thread(self: &Arc<Self>) -> Result<()> {
-        let failed = |error: std::io::Error| Error::internal(format!("cannot start a thread: {error}"));
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
         let (ready, started) = oneshot::channel();
-        let catalog = Arc::clone(self);
-        let run = move || runtime.block_on(catalog.run_lease_loop(ready));
-        std::thread::Builder::new().name("rutile-lease".to_owned()).spawn(run).map_err(failed)?;
+        spawn_thread("rutile-lease", Arc::clone(self).run_lease_loop(ready))?;
         started.await.unwrap_or_else(|_| Err(Error::internal("the schema lease thread has exited")))
     }
 
@@ -488,6 +491,20 @@ impl Catalog {
         Ok(self.membership.live().await?.into_iter().map(|(id, _)| id).collect())
     }
 
+    /// Returns the IDs of the servers whose named locks and table locks are valid.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server registry cannot be read or updated.
+    pub async fn registered_servers(&self) -> Result<Vec<u64>> {
+        self.membership.registered().await
+    }
+
+    /// Waits until this server's [generation](liveness) differs from `generation`, and returns the new one.
+    pub async fn next_generation(&self, generation: u64) -> u64 {
+        self.membership.next_generation(generation).await
+    }
+
     /// Returns whether every SQL server with a valid lease supports a feature. [`Client::supports`] answers for
     /// PD and the stores.
     ///
@@ -669,12 +686,12 @@ impl Catalog {
         let checked = self.snapshot();
         let live = self.membership.live().await?;
         let is_dead = |server: u64| live.iter().all(|(id, _)| *id != server);
+        let registered = self.membership.registered().await?;
+        let is_lost = |lock: &TableLockInfo| !registered.contains(&lock.holder.server);
         let is_orphaned =
             |change: TableChange| !change.recorded && (is_dead(change.server) || self.is_abandoned(&change));
         let needs_rollback = |table: &TableInfo| table.change.is_some_and(is_orphaned);
-        let abandoned = |table: &TableInfo| {
-            needs_rollback(table) || table.locks.iter().any(|lock| is_dead(lock.holder.server))
-        };
+        let abandoned = |table: &TableInfo| needs_rollback(table) || table.locks.iter().any(is_lost);
         // A later change may belong to a server that joined after `live` was read.
         let abandoned = |table: &TableInfo| table.version <= checked.version() && abandoned(table);
         if !checked.all_tables().any(|(_, table)| abandoned(table)) {
@@ -683,7 +700,7 @@ impl Catalog {
         self.change(|schema, _| {
             let mut changes = Vec::new();
             for (database, table) in schema.all_tables().filter(|(_, table)| abandoned(table)) {
-                let unlocked = table.without_locks(|lock| is_dead(lock.holder.server));
+                let unlocked = table.without_locks(is_lost);
                 changes.push(match needs_rollback(table) {
                     true => unlocked.undo_change(database.id),
                     false => CatalogChange::PutTable(database.id, Arc::new(unlocked)),
@@ -694,6 +711,17 @@ impl Catalog {
         .await?;
         Ok(())
     }
+}
+
+/// Runs `work` on a thread of its own, where statements cannot delay it.
+fn spawn_thread(name: &str, work: impl Future<Output = ()> + Send + 'static) -> Result<()> {
+    let failed = |error: std::io::Error| Error::internal(format!("cannot start a thread: {error}"));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
+    std::thread::Builder::new()
+        .name(name.to_owned())
+        .spawn(move || runtime.block_on(work))
+        .map_err(failed)?;
+    Ok(())
 }
 
 /// Returns the catalog changes that result from applying `change` to the accounts.

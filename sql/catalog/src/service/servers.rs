@@ -7,6 +7,8 @@
 //! timestamps pass the lease, however slow or isolated its holder is. After its lease expires, a server
 //! commits nothing until it has rewritten its entry and reloaded the schema.
 //!
+//! An expired entry is deleted once the server's [liveness lease](super::liveness) has ended too.
+//!
 //! A server that has recently missed renewals is *unresponsive*: other servers take over its work, in
 //! particular its DDL jobs.
 //!
@@ -14,6 +16,7 @@
 //! (`Membership::is_leader`).
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use rutile_client::{Client, Timestamp, TxnMode, TxnOptions};
@@ -29,6 +32,10 @@ use rutile_error::{Error, Result};
 
 /// Duration of the schema lease.
 pub const LEASE_MS: u64 = 6_000;
+/// Time for which an expired entry is kept if there are no liveness leases. It outlasts the restart of a store.
+const GRACE_MS: u64 = 14_000;
+/// Maximum time that a commit or the holder of a lock waits for the schema lease to be renewed.
+pub(super) const RENEWAL_WAIT: Duration = Duration::from_secs(50);
 /// Interval between lease renewals.
 const RENEW_MS: u64 = 1_000;
 /// Age of an entry at which its server counts as unresponsive.
@@ -48,6 +55,8 @@ pub struct Membership {
     lease: watch::Sender<SchemaLease>,
     /// The last entry written.
     written: parking_lot::Mutex<Option<PublishedEntry>>,
+    /// Whether the entry was found deleted since the last renewal took effect.
+    was_deleted: AtomicBool,
 }
 
 /// This server's view of its schema lease.
@@ -59,6 +68,8 @@ pub struct SchemaLease {
     pub until: Timestamp,
     /// Number of times the lease has expired, allowing other servers to change the schema without waiting.
     pub expirations: u64,
+    /// Number of times that other servers have deleted the entry, which ends the named locks and table locks.
+    pub generation: u64,
 }
 
 /// An entry that has been written to the registry.
@@ -87,6 +98,7 @@ impl Membership {
             started: Instant::now(),
             lease: watch::Sender::new(SchemaLease::default()),
             written: parking_lot::Mutex::new(None),
+            was_deleted: AtomicBool::new(false),
         }
     }
 
@@ -123,6 +135,22 @@ impl Membership {
         }
     }
 
+    /// Waits until the entry is known to exist, unless it was renewed so recently that it cannot have been deleted.
+    pub(super) async fn await_recent_renewal(&self) -> Result<()> {
+        if self.elapsed_ms() + LEASE_MS >= self.lease().ends_ms + UNRESPONSIVE_MS {
+            self.await_lease(Timestamp::ZERO, RENEWAL_WAIT).await?;
+            self.await_lease(self.client.timestamp().await?, RENEWAL_WAIT).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the generation differs from `generation`, and returns the new one.
+    pub async fn next_generation(&self, generation: u64) -> u64 {
+        let mut lease = self.lease.subscribe();
+        let changed = lease.wait_for(|lease| lease.generation != generation).await;
+        changed.expect("the sender outlives the wait").generation
+    }
+
     /// Writes the entry if it has changed or is due for renewal. The lease takes effect when the renewal is
     /// passed to [`Membership::activate`].
     ///
@@ -140,9 +168,22 @@ impl Membership {
         }
         let until_ms = client.timestamp().await?.physical_ms() + LEASE_MS;
         let release = Some(Release::current().to_string());
-        let entry = ServerEntry { version: in_use.oldest(), until_ms, in_use: Some(in_use), release };
+        let entry = ServerEntry {
+            version: in_use.oldest(),
+            until_ms,
+            in_use: Some(in_use),
+            release,
+            liveness: self.client.lease_id(),
+        };
         let txn = client.begin(optimistic()).await?;
-        Meta::new(&txn).await?.put_server(self.id, &entry)?;
+        let (meta, now) = (Meta::new(&txn).await?, txn.start_ts().await?);
+        // A deletion starts after the lease, so it conflicts with a renewal that starts within it.
+        if previous.as_ref().is_some_and(|before| before.entry.until_ms < now.physical_ms())
+            && !meta.has_server(self.id).await?
+        {
+            self.was_deleted.store(true, Ordering::Relaxed);
+        }
+        meta.put_server(self.id, &entry)?;
         let committed = txn.commit().await?;
         let was_valid = |before: PublishedEntry| {
             committed.is_some_and(|committed| committed.physical_ms() <= before.entry.until_ms)
@@ -158,6 +199,7 @@ impl Membership {
             lease.ends_ms = renewal.written.at_ms + LEASE_MS;
             lease.until = Timestamp::compose(renewal.written.entry.until_ms, 0);
             lease.expirations += u64::from(renewal.expired);
+            lease.generation += u64::from(self.was_deleted.swap(false, Ordering::Relaxed));
         });
     }
 
@@ -174,28 +216,52 @@ impl Membership {
         Ok(())
     }
 
-    /// Returns the servers with a valid lease, including this one, and deletes the expired entries of other
-    /// servers.
+    /// Returns the servers with a valid lease, including this one.
     ///
     /// # Errors
     ///
     /// Fails if the registry cannot be read or updated.
     pub async fn live(&self) -> Result<Vec<(u64, ServerEntry)>> {
         let ts = self.client.timestamp().await?;
-        let mut servers = meta::servers(&self.client.snapshot(ts)).await?;
-        let is_expired = |id: u64, entry: &ServerEntry| id != self.id && entry.until_ms < ts.physical_ms();
-        for (id, _) in servers.iter().filter(|(id, entry)| is_expired(*id, entry)) {
-            // Use the same timestamp as the read, so that a concurrent renewal conflicts and the entry
-            // survives.
-            let txn = self.client.begin(TxnOptions { start_ts: Some(ts), ..optimistic() }).await?;
-            Meta::new(&txn).await?.delete_server(*id)?;
-            match txn.commit().await.map_err(Error::from) {
-                Ok(_) | Err(Error::WriteConflict { .. } | Error::LockWaitTimeout) => {}
-                Err(error) => return Err(error),
+        let mut servers = self.registered_at(ts).await?;
+        servers.retain(|(id, entry)| *id == self.id || entry.until_ms >= ts.physical_ms());
+        Ok(servers)
+    }
+
+    /// Returns the IDs of the servers whose named locks and table locks are valid.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the registry cannot be read or updated.
+    pub async fn registered(&self) -> Result<Vec<u64>> {
+        let servers = self.registered_at(self.client.timestamp().await?).await?;
+        Ok(servers.into_iter().map(|(id, _)| id).collect())
+    }
+
+    /// Deletes the entries of the servers that have failed by `ts`, and returns the others.
+    async fn registered_at(&self, ts: Timestamp) -> Result<Vec<(u64, ServerEntry)>> {
+        let has_failed = |entry: &ServerEntry| match entry.liveness {
+            Some(lease) => entry.until_ms < ts.physical_ms() && self.client.has_lease_ended(lease),
+            None => entry.until_ms + GRACE_MS < ts.physical_ms(),
+        };
+        let mut registered = Vec::new();
+        for (id, entry) in meta::servers(&self.client.snapshot(ts)).await? {
+            if id == self.id || !has_failed(&entry) || !self.delete(id, ts).await? {
+                registered.push((id, entry));
             }
         }
-        servers.retain(|(id, entry)| !is_expired(*id, entry));
-        Ok(servers)
+        Ok(registered)
+    }
+
+    /// Deletes a server's entry, unless it has been written since `read_ts`. Returns whether it did.
+    async fn delete(&self, id: u64, read_ts: Timestamp) -> Result<bool> {
+        let txn = self.client.begin(TxnOptions { start_ts: Some(read_ts), ..optimistic() }).await?;
+        Meta::new(&txn).await?.delete_server(id)?;
+        match txn.commit().await {
+            Ok(_) => Ok(true),
+            Err(error) if error.is_retryable_transaction() => Ok(false),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Returns the IDs of the responsive servers in ascending order.

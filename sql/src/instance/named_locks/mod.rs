@@ -2,11 +2,10 @@
 //!
 //! Each lock is a replicated record: a `queue` of sessions, the first of which is the holder. Queues are changed
 //! by short optimistic transactions, so a lock survives any store failure and no transaction stays open. An
-//! entry is valid as long as the `lease` of its server.
+//! entry is valid as long as its server is [registered](rutile_catalog::service::liveness).
 //!
 //! Removing the first entry hands the lock to the next one. A waiter on the same server is woken; others poll.
 
-mod lease;
 mod queue;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -14,12 +13,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use dashmap::DashMap;
 use rutile_client::{KeyRange, ScanOptions, Timestamp, TxnOptions};
 use tokio::sync::{Mutex, Notify};
 
-use self::lease::{Lease, LeaseId};
 use self::queue::QueueEntry;
 use super::connection::ConnectionHandle;
+use rutile_catalog::service::liveness::LeasedLock;
 use rutile_catalog::{Catalog, meta};
 use rutile_error::{Error, Result};
 
@@ -31,7 +31,7 @@ const CONFLICT_BACKOFF_MS_MAX: u64 = 8;
 /// Bounds of the polling interval of the first waiter. The interval grows with the time waited.
 const POLL_MIN: Duration = Duration::from_millis(1);
 const POLL_MAX: Duration = Duration::from_millis(20);
-/// Interval between a waiter's checks for deadlocks and expired entries. No waiter sleeps longer.
+/// Interval between a waiter's checks for deadlocks and void entries. No waiter sleeps longer.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Delay before a failed release is retried.
 const RELEASE_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -39,7 +39,8 @@ const RELEASE_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The named locks of one SQL server.
 pub struct NamedLockManager {
     catalog: Arc<Catalog>,
-    lease: Mutex<Option<Arc<Lease>>>,
+    /// The signals that wake this server's waiters, by ticket.
+    waiters: DashMap<u64, Arc<Notify>>,
     latches: [Mutex<()>; LATCHES],
 }
 
@@ -65,7 +66,7 @@ pub enum Acquisition<T> {
 /// An entry in a lock's queue. Dropping it removes the entry in the background.
 pub struct NamedLock {
     manager: Arc<NamedLockManager>,
-    lease: Arc<Lease>,
+    _lease: LeasedLock,
     name: String,
     ticket: u64,
     /// Whether the entry may be stored.
@@ -73,27 +74,10 @@ pub struct NamedLock {
 }
 
 impl NamedLockManager {
-    /// Creates the manager. It takes a lease when the first lock is requested.
+    /// Creates the manager.
     pub fn new(catalog: Arc<Catalog>) -> Arc<NamedLockManager> {
         let latches = std::array::from_fn(|_| Mutex::new(()));
-        Arc::new(NamedLockManager { catalog, lease: Mutex::new(None), latches })
-    }
-
-    async fn lease(&self) -> Result<Arc<Lease>> {
-        let mut current = self.lease.lock().await;
-        match current.as_ref().filter(|lease| lease.touch()).cloned() {
-            Some(lease) => Ok(lease),
-            None => Ok(Arc::clone(current.insert(Lease::start(&self.catalog).await?))),
-        }
-    }
-
-    /// Returns whether a server of an earlier release, which ignores the queues, may be running.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the cluster is unavailable.
-    pub async fn has_legacy_peers(&self) -> Result<bool> {
-        Ok(self.lease().await?.has_legacy_peers())
+        Arc::new(NamedLockManager { catalog, waiters: DashMap::new(), latches })
     }
 
     /// Acquires a lock that the session does not hold yet. Waiters are served in order.
@@ -102,14 +86,13 @@ impl NamedLockManager {
     ///
     /// Fails if the cluster is unavailable.
     pub async fn acquire(self: &Arc<Self>, request: &LockRequest<'_>) -> Result<Acquisition<NamedLock>> {
-        let lease = self.lease().await?;
         let ticket = self.catalog.client().timestamp().await?.0;
-        let wake = lease.join(ticket);
-        let mut entry =
-            QueueEntry { ticket, lease: lease.id, connection: request.connection.id, holds: Vec::new() };
+        let wake = Arc::clone(&self.waiters.entry(ticket).or_default());
+        let server = self.catalog.server_id();
+        let mut entry = QueueEntry { ticket, server, connection: request.connection.id, holds: Vec::new() };
         let mut lock = NamedLock {
             manager: Arc::clone(self),
-            lease,
+            _lease: request.connection.leased_locks.add(&self.catalog),
             name: request.name.to_owned(),
             ticket,
             is_queued: true,
@@ -124,12 +107,12 @@ impl NamedLockManager {
             queue.push(entry.clone());
             true
         };
-        let queue = self.update(request.name, Some(&lock.lease), enqueue).await?;
+        let queue = self.update(request.name, enqueue).await?;
         if queue.iter().all(|other| other.ticket != ticket) {
             lock.is_queued = false;
             return Ok(Acquisition::TimedOut);
         }
-        match self.wait(request, &lock.lease, &entry, &wake, queue).await? {
+        match self.wait(request, &entry, &wake, queue).await? {
             None => Ok(Acquisition::Granted(lock)),
             Some(refusal) => {
                 lock.release().await;
@@ -142,7 +125,6 @@ impl NamedLockManager {
     async fn wait(
         &self,
         request: &LockRequest<'_>,
-        lease: &Lease,
         entry: &QueueEntry,
         wake: &Notify,
         mut queue: Vec<QueueEntry>,
@@ -151,10 +133,12 @@ impl NamedLockManager {
         let mut next_check = started;
         loop {
             let position = match queue.iter().position(|other| other.ticket == entry.ticket) {
-                Some(0) if lease.grant(entry.ticket, request.connection) => return Ok(None),
-                Some(position @ 1..) if lease.is_valid() => position as u32,
-                _ => {
-                    let reason = "the lease of this server's named locks has expired".to_owned();
+                Some(0) => {
+                    return request.connection.leased_locks.confirm(&self.catalog).await.map(|()| None);
+                }
+                Some(position) => position as u32,
+                None => {
+                    let reason = "the other servers have taken this server for dead".to_owned();
                     return Err(Error::RegionUnavailable { reason });
                 }
             };
@@ -166,12 +150,11 @@ impl NamedLockManager {
             }
             if Instant::now() >= next_check {
                 next_check = Instant::now() + CHECK_INTERVAL;
-                let ts = client.timestamp().await?;
-                let snapshot = client.snapshot(ts);
-                if queue[0].lease != lease.id && queue[0].lease.is_expired(&snapshot, ts).await? {
-                    queue = self.update(request.name, Some(lease), |_| false).await?;
+                if queue::remove_void(&mut vec![queue[0].clone()], &self.catalog).await? {
+                    queue = self.update(request.name, |_| false).await?;
                     continue;
                 }
+                let snapshot = client.snapshot(client.timestamp().await?);
                 if queue::closes_cycle(&snapshot, request.name, entry).await? {
                     return Ok(Some(Acquisition::Deadlock));
                 }
@@ -193,11 +176,11 @@ impl NamedLockManager {
         let ts = self.catalog.client().timestamp().await?;
         let snapshot = self.catalog.client().snapshot(ts);
         let mut queue = queue::read(&snapshot, name).await?;
-        queue::remove_expired(&mut queue, &snapshot, ts, None).await?;
+        queue::remove_void(&mut queue, &self.catalog).await?;
         Ok(queue.first().map(|entry| entry.connection))
     }
 
-    /// Deletes what dead servers and idle leases have left behind.
+    /// Deletes what dead servers have left behind.
     ///
     /// # Errors
     ///
@@ -206,17 +189,16 @@ impl NamedLockManager {
         let ts = self.catalog.client().timestamp().await?;
         let (snapshot, prefix) = (self.catalog.client().snapshot(ts), queue::prefix());
         for pair in snapshot.scan(KeyRange::prefix(&prefix), ScanOptions::default()).collect().await? {
-            self.update(&String::from_utf8_lossy(&pair.key[prefix.len()..]), None, |_| false).await?;
+            self.update(&String::from_utf8_lossy(&pair.key[prefix.len()..]), |_| false).await?;
         }
-        lease::delete_expired(&self.catalog, &snapshot, ts).await
+        Ok(())
     }
 
-    /// Removes the expired entries of a queue, applies `change` and returns the new queue. `change` returns
+    /// Removes the void entries of a queue, applies `change` and returns the new queue. `change` returns
     /// whether the queue must be written, and may run several times.
     async fn update(
         &self,
         name: &str,
-        lease: Option<&Lease>,
         mut change: impl FnMut(&mut Vec<QueueEntry>) -> bool,
     ) -> Result<Vec<QueueEntry>> {
         let mut hasher = DefaultHasher::new();
@@ -224,16 +206,13 @@ impl NamedLockManager {
         let _latch = self.latches[hasher.finish() as usize % LATCHES].lock().await;
         let (client, key, started) = (self.catalog.client(), queue::key(name), Instant::now());
         loop {
-            let own: Option<LeaseId> = lease.filter(|lease| lease.is_valid()).map(|lease| lease.id);
             let txn =
                 client.begin(TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() }).await?;
             let ts = txn.start_ts().await?;
             let snapshot = client.snapshot(ts);
             let mut queue = queue::read(&snapshot, name).await?;
-            let stored_len = queue.len();
-            queue::remove_expired(&mut queue, &snapshot, ts, own).await?;
-            let has_expired = queue.len() < stored_len;
-            if !change(&mut queue) && !has_expired {
+            let has_void_entries = queue::remove_void(&mut queue, &self.catalog).await?;
+            if !change(&mut queue) && !has_void_entries {
                 return Ok(queue);
             }
             match queue.is_empty() {
@@ -255,14 +234,15 @@ impl NamedLockManager {
 
     /// Removes an entry and wakes the next waiters. It writes the queue even if the entry is missing, so that an
     /// insertion whose result was undetermined cannot succeed later.
-    async fn dequeue(&self, name: &str, lease: &Lease, ticket: u64) -> Result<()> {
+    async fn dequeue(&self, name: &str, ticket: u64) -> Result<()> {
         let remove = |queue: &mut Vec<QueueEntry>| {
             queue.retain(|entry| entry.ticket != ticket);
             true
         };
-        let queue = self.update(name, Some(lease), remove).await?;
+        let queue = self.update(name, remove).await?;
         // The second entry is woken too, because it must now poll more often.
-        queue.iter().take(2).for_each(|entry| lease.wake(entry.ticket));
+        let waiters = queue.iter().take(2).filter_map(|entry| self.waiters.get(&entry.ticket));
+        waiters.for_each(|wake| wake.notify_one());
         Ok(())
     }
 }
@@ -280,28 +260,20 @@ impl NamedLock {
         self.ticket
     }
 
-    /// Returns whether the server's lease has expired, so that others may acquire the lock.
-    pub fn is_lost(&self) -> bool {
-        !self.lease.is_valid()
-    }
-
     /// Releases the lock. If the cluster is unavailable, the release is retried in the background.
     pub async fn release(mut self) {
-        self.lease.leave(self.ticket);
-        self.is_queued = self.manager.dequeue(&self.name, &self.lease, self.ticket).await.is_err();
+        self.is_queued = self.manager.dequeue(&self.name, self.ticket).await.is_err();
     }
 }
 
 impl Drop for NamedLock {
     fn drop(&mut self) {
-        self.lease.leave(self.ticket);
+        self.manager.waiters.remove(&self.ticket);
         let (true, Ok(runtime)) = (self.is_queued, tokio::runtime::Handle::try_current()) else { return };
-        let (manager, lease) = (Arc::clone(&self.manager), Arc::clone(&self.lease));
+        let manager = Arc::clone(&self.manager);
         let (name, ticket) = (std::mem::take(&mut self.name), self.ticket);
         runtime.spawn(async move {
-            while lease.is_valid()
-                && let Err(error) = manager.dequeue(&name, &lease, ticket).await
-            {
+            while let Err(error) = manager.dequeue(&name, ticket).await {
                 tracing::debug!(%error, "failed to release a named lock; retrying");
                 tokio::time::sleep(RELEASE_RETRY_DELAY).await;
             }

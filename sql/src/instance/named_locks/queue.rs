@@ -2,11 +2,10 @@
 
 use std::collections::HashSet;
 
-use rutile_client::{Snapshot, Timestamp};
+use rutile_client::Snapshot;
 use serde::{Deserialize, Serialize};
 
-use super::lease::LeaseId;
-use rutile_catalog::meta;
+use rutile_catalog::{Catalog, meta};
 use rutile_error::Result;
 
 /// Key prefix of the queues. The lock's name follows.
@@ -23,8 +22,9 @@ pub(super) fn key(name: &str) -> Vec<u8> {
 pub(super) struct QueueEntry {
     /// A timestamp from the time of the request, which identifies the entry.
     pub ticket: u64,
-    /// The entry is void once this lease has expired.
-    pub lease: LeaseId,
+    /// The entry is void once this server has left the registry.
+    #[serde(rename = "lease")]
+    pub server: u64,
     pub connection: u64,
     /// The locks that the session holds while it waits, each with the ticket of its entry.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -40,21 +40,14 @@ pub(super) async fn read(snapshot: &Snapshot, name: &str) -> Result<Vec<QueueEnt
     decode(&key, snapshot.get(&key).await?.as_deref())
 }
 
-/// Removes the entries whose leases have expired at the snapshot's timestamp `ts`. The lease `own` is known to
-/// be valid.
-pub(super) async fn remove_expired(
-    queue: &mut Vec<QueueEntry>,
-    snapshot: &Snapshot,
-    ts: Timestamp,
-    own: Option<LeaseId>,
-) -> Result<()> {
-    let leases: HashSet<LeaseId> = queue.iter().map(|entry| entry.lease).collect();
-    for lease in leases.into_iter().filter(|lease| Some(*lease) != own) {
-        if lease.is_expired(snapshot, ts).await? {
-            queue.retain(|entry| entry.lease != lease);
-        }
+/// Removes the entries of the servers that have left the registry. Returns whether there were any.
+pub(super) async fn remove_void(queue: &mut Vec<QueueEntry>, catalog: &Catalog) -> Result<bool> {
+    let (own, len) = (catalog.server_id(), queue.len());
+    if queue.iter().any(|entry| entry.server != own) {
+        let registered = catalog.registered_servers().await?;
+        queue.retain(|entry| entry.server == own || registered.contains(&entry.server));
     }
-    Ok(())
+    Ok(queue.len() < len)
 }
 
 /// Returns whether `waiter`, which waits for the lock `name`, is the newest request in a wait cycle. Each cycle

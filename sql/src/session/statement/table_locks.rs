@@ -8,8 +8,9 @@ use crate::ddl::table_locks::{self, LockRequest};
 use crate::runner::{authorize, planning};
 use crate::session::Session;
 use crate::transaction::locked_tables::{LockScope, LockedTable, LockedTables};
-use rutile_catalog::model::{InfoSchema, TableAccess, TableKind};
+use rutile_catalog::model::{InfoSchema, LockHolder, TableAccess, TableKind};
 use rutile_catalog::privilege::Privileges;
+use rutile_catalog::service::liveness::LeasedLock;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
     AlterAction, FlushTarget, Ident, ObjectName, ObjectReference, Query, SetExpr, Statement, TableLockType,
@@ -40,10 +41,16 @@ impl Session {
         }
         add_dependencies(&mut named, &ctx.schema)?;
         let find = |schema: &InfoSchema| lock_requests_for_named(&named, schema, ctx);
-        let holder = self.instance.catalog.new_lock_holder();
+        let (holder, lease) = self.new_lock_holder();
         table_locks::lock(holder, ctx, &self.instance.catalog, find).await?;
-        self.txn.locked_tables = Some(LockedTables { holder, scope: LockScope::Named(named) });
+        self.txn.locked_tables = Some(LockedTables { holder, scope: LockScope::Named(named), _lease: lease });
         Ok(())
+    }
+
+    /// Returns the identity for a lock request, and the guard that makes the session depend on the server's lease.
+    fn new_lock_holder(&self) -> (LockHolder, LeasedLock) {
+        let catalog = &self.instance.catalog;
+        (catalog.new_lock_holder(), self.connection.leased_locks.add(catalog))
     }
 
     /// Locking a view locks its tables, so the account that the view runs as needs SELECT and LOCK TABLES on
@@ -87,9 +94,9 @@ impl Session {
                 return self.lock_tables(&tables, ctx).await;
             }
             self.unlock_tables().await?;
-            let holder = self.instance.catalog.new_lock_holder();
+            let (holder, lease) = self.new_lock_holder();
             table_locks::lock_globally(holder, TableAccess::Read, ctx, &self.instance.catalog).await?;
-            self.txn.locked_tables = Some(LockedTables { holder, scope: LockScope::All });
+            self.txn.locked_tables = Some(LockedTables { holder, scope: LockScope::All, _lease: lease });
         }
         Ok(())
     }
@@ -106,9 +113,9 @@ impl Session {
             return Err(Error::LockOrActiveTransaction);
         }
         if self.txn.backup_lock.is_none() {
-            let holder = self.instance.catalog.new_lock_holder();
+            let (holder, lease) = self.new_lock_holder();
             table_locks::lock_globally(holder, TableAccess::All, ctx, &self.instance.catalog).await?;
-            self.txn.backup_lock = Some(holder);
+            self.txn.backup_lock = Some((holder, lease));
         }
         Ok(())
     }
@@ -116,7 +123,7 @@ impl Session {
     /// Runs `UNLOCK INSTANCE`.
     pub(crate) async fn unlock_instance(&mut self) -> Result<()> {
         match self.txn.backup_lock.take() {
-            Some(holder) => table_locks::unlock(holder, &self.instance.catalog).await,
+            Some((holder, _lease)) => table_locks::unlock(holder, &self.instance.catalog).await,
             None => Ok(()),
         }
     }

@@ -103,7 +103,11 @@ impl Session {
         }
         let (branch, open) = self.txn.xa.take().zip(self.txn.open.take()).ok_or(NO_BRANCH)?;
         // `open` keeps the metadata locks until the stored branch has taken them over.
-        let result = self.instance.xa.prepare(xid, open.branch_work(&self.instance.catalog)).await;
+        let result = self
+            .instance
+            .xa
+            .prepare(xid, open.branch_work(&self.instance.catalog, &self.connection.leased_locks))
+            .await;
         match result {
             Ok(_) if branch.detaches => {}
             Ok(prepared) => {

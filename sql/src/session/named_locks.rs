@@ -1,18 +1,14 @@
 //! The user-level locks (`GET_LOCK()`) that a session holds. A session may acquire a lock several times, and
 //! must then release it as often. `crate::instance::named_locks` stores the locks in the cluster.
 
-mod legacy;
-
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rutile_client::Client;
 use rutile_expr::context::NamedLocks;
 
-use self::legacy::LegacyLocks;
 use crate::instance::Instance;
 use crate::instance::connection::ConnectionHandle;
 use crate::instance::named_locks::{Acquisition, LockRequest, NamedLock, NamedLockManager};
@@ -20,13 +16,12 @@ use rutile_error::{Error, Result};
 
 /// The named locks of one session.
 pub struct SessionLocks {
-    client: Client,
     manager: Arc<NamedLockManager>,
     connection: Arc<ConnectionHandle>,
     /// Each lock with the number of times that it was acquired.
     held: Mutex<HashMap<String, (NamedLock, u64)>>,
-    /// Also serializes the session's acquisitions and releases, which parallel operators may attempt at once.
-    legacy: tokio::sync::Mutex<LegacyLocks>,
+    /// Serializes the session's acquisitions and releases, which parallel operators may attempt at once.
+    turn: tokio::sync::Mutex<()>,
 }
 
 impl std::fmt::Debug for SessionLocks {
@@ -38,27 +33,20 @@ impl std::fmt::Debug for SessionLocks {
 impl SessionLocks {
     pub fn new(instance: &Instance, connection: Arc<ConnectionHandle>) -> SessionLocks {
         SessionLocks {
-            client: instance.client.clone(),
             manager: Arc::clone(&instance.named_locks),
             connection,
             held: Mutex::default(),
-            legacy: tokio::sync::Mutex::default(),
+            turn: tokio::sync::Mutex::default(),
         }
-    }
-
-    /// Returns whether the session has lost its locks. They share one lease, so it loses all or none.
-    pub fn are_lost(&self) -> bool {
-        self.held.lock().values().next().is_some_and(|(lock, _)| lock.is_lost())
     }
 
     /// Releases all locks, and returns the number of acquisitions that this undoes.
     pub async fn reset(&self) -> u64 {
-        let mut legacy = self.legacy.lock().await;
+        let _turn = self.turn.lock().await;
         let held = std::mem::take(&mut *self.held.lock());
         let mut total = 0;
-        for (name, (lock, count)) in held {
+        for (lock, count) in held.into_values() {
             lock.release().await;
-            legacy.release(&name).await;
             total += count;
         }
         total
@@ -70,7 +58,7 @@ impl SessionLocks {
         wait: Option<Duration>,
         killed: &AtomicBool,
     ) -> Result<Acquisition<()>> {
-        let mut legacy = self.legacy.lock().await;
+        let _turn = self.turn.lock().await;
         if let Some((_, count)) = self.held.lock().get_mut(name) {
             *count += 1;
             return Ok(Acquisition::Granted(()));
@@ -80,25 +68,7 @@ impl SessionLocks {
         };
         let deadline = wait.and_then(|wait| Instant::now().checked_add(wait));
         let request = LockRequest { name, connection: &self.connection, holds: &holds, deadline, killed };
-        let result = self.acquire_new(&request, &mut legacy).await;
-        if !matches!(result, Ok(Acquisition::Granted(()))) {
-            legacy.release(name).await;
-        }
-        result
-    }
-
-    async fn acquire_new(
-        &self,
-        request: &LockRequest<'_>,
-        legacy: &mut LegacyLocks,
-    ) -> Result<Acquisition<()>> {
-        if self.manager.has_legacy_peers().await? {
-            match legacy.acquire(&self.client, request).await? {
-                Acquisition::Granted(()) => {}
-                refusal => return Ok(refusal),
-            }
-        }
-        Ok(match self.manager.acquire(request).await? {
+        Ok(match self.manager.acquire(&request).await? {
             Acquisition::Granted(lock) => {
                 self.held.lock().insert(request.name.to_owned(), (lock, 1));
                 Acquisition::Granted(())
@@ -110,13 +80,10 @@ impl SessionLocks {
     }
 
     async fn release_lock(&self, name: &str) -> Result<Option<bool>> {
-        let mut legacy = self.legacy.lock().await;
+        let _turn = self.turn.lock().await;
         let held = self.held.lock().remove_entry(name);
         match held {
-            Some((_, (lock, 1))) => {
-                lock.release().await;
-                legacy.release(name).await;
-            }
+            Some((_, (lock, 1))) => lock.release().await,
             Some((name, (lock, count))) => drop(self.held.lock().insert(name, (lock, count - 1))),
             None => return Ok(self.find_holder(name).await?.map(|_| false)),
         }
@@ -127,11 +94,7 @@ impl SessionLocks {
         if self.held.lock().contains_key(name) {
             return Ok(Some(self.connection.id));
         }
-        let holder = self.manager.holder(name).await?;
-        if holder.is_none() && self.manager.has_legacy_peers().await? {
-            return Ok(legacy::holder(&self.client, name).await?);
-        }
-        Ok(holder)
+        self.manager.holder(name).await
     }
 }
 

@@ -1,0 +1,91 @@
+//! The server's liveness lease, and the locks of sessions that depend on it.
+//!
+//! Row locks name the lease, and a commit checks them itself. Named locks and table locks name the server instead, and
+//! last as long as its entry in the [registry](super::servers). Others delete that entry only when the lease has ended
+//! and their timestamps have passed the last one at which the server may commit. A server that finds its entry deleted
+//! starts a new *generation*, in which the sessions that held such locks commit nothing.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use rutile_client::{Client, LeaseId};
+use rutile_error::{Error, Result};
+use tokio_util::sync::CancellationToken;
+
+use super::Catalog;
+
+/// Takes the client's liveness lease, if the cluster has such leases, and renews it on a thread until `stop`.
+///
+/// The lease's id is saved in `file`, and the lease that the file named before ends at once. The caller must therefore
+/// hold the lock on the file's directory, which proves that the previous process is dead.
+pub(super) async fn start(client: &Client, file: Option<&Path>, stop: CancellationToken) -> Result<()> {
+    let predecessor = file.and_then(|file| std::fs::read_to_string(file).ok()?.parse::<LeaseId>().ok());
+    let Some(lease) = client.take_lease(predecessor).await? else { return Ok(()) };
+    if let Some(file) = file
+        && let Err(error) = std::fs::write(file, lease.id().to_string())
+    {
+        tracing::warn!(%error, file = %file.display(), "cannot save the id of the liveness lease");
+    }
+    super::spawn_thread("rutile-liveness", async move {
+        stop.run_until_cancelled(lease.keep_alive()).await;
+    })
+}
+
+/// Tracks the generation in which one session has taken its named locks and table locks.
+#[derive(Debug, Default)]
+pub struct LeasedLocks(Mutex<Option<Held>>);
+
+#[derive(Debug)]
+struct Held {
+    count: usize,
+    /// The generation of the first lock.
+    generation: u64,
+}
+
+/// Counts one lock in a session's [`LeasedLocks`] until it is dropped. A lock that has been lost counts forever.
+pub struct LeasedLock {
+    locks: Arc<LeasedLocks>,
+    catalog: Arc<Catalog>,
+}
+
+impl LeasedLocks {
+    /// Adds a lock, before it is requested.
+    pub fn add(self: &Arc<Self>, catalog: &Arc<Catalog>) -> LeasedLock {
+        let generation = catalog.lease().generation;
+        self.0.lock().get_or_insert(Held { count: 0, generation }).count += 1;
+        LeasedLock { locks: Arc::clone(self), catalog: Arc::clone(catalog) }
+    }
+
+    /// Returns the generation on which the session depends, if it holds any lock.
+    pub fn generation(&self) -> Option<u64> {
+        self.0.lock().as_ref().map(|held| held.generation)
+    }
+
+    /// Returns whether the server knows that the session has lost a lock.
+    pub fn are_lost(&self, catalog: &Catalog) -> bool {
+        self.generation().is_some_and(|generation| generation != catalog.lease().generation)
+    }
+
+    /// Checks that the session still holds its locks. It waits if the server has not reached the cluster lately.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockLost`, or if the cluster stays unavailable.
+    pub async fn confirm(&self, catalog: &Catalog) -> Result<()> {
+        if self.generation().is_some() {
+            catalog.membership.await_recent_renewal().await?;
+        }
+        if self.are_lost(catalog) { Err(Error::LockLost) } else { Ok(()) }
+    }
+}
+
+impl Drop for LeasedLock {
+    fn drop(&mut self) {
+        let generation = self.catalog.lease().generation;
+        self.locks.0.lock().take_if(|held| {
+            held.count -= 1;
+            held.count == 0 && held.generation == generation
+        });
+    }
+}
