@@ -60,7 +60,13 @@ impl Client {
     /// behind others.
     #[must_use]
     pub fn with_dedicated_connections(&self) -> Client {
-        self.core.cluster.transport().with_dedicated_connections().map_or_else(|| self.clone(), Client::new)
+        let Some(transport) = self.core.cluster.transport().with_dedicated_connections() else {
+            return self.clone();
+        };
+        let mut core = TxnCore::new(Arc::new(ClusterHandle::new(transport)));
+        core.release = Arc::clone(&self.core.release);
+        core.safe_point_lease = Arc::clone(&self.core.safe_point_lease);
+        Client { core: Arc::new(core) }
     }
 
     /// Returns a client for the same cluster that stores the keys of `range` locally. See [`PrivateKeys`].
@@ -72,6 +78,7 @@ impl Client {
             cluster: Arc::clone(&self.core.cluster),
             resolver: Arc::clone(&self.core.resolver),
             active_ts: Arc::clone(&self.core.active_ts),
+            safe_point_lease: Arc::clone(&self.core.safe_point_lease),
             lock_waits: Arc::clone(&self.core.lock_waits),
             release: Arc::clone(&self.core.release),
             private: Some(Arc::clone(&private)),
@@ -150,6 +157,12 @@ impl Client {
         self.core.cluster.liveness.has_ended(lease)
     }
 
+    /// Returns whether some store is not a Rutile store, as of the last [`Client::refresh_release`].
+    #[must_use]
+    pub fn is_on_tikv(&self) -> bool {
+        self.core.is_on_tikv()
+    }
+
     /// Takes the samples of keys accessed on a store since the previous call.
     ///
     /// # Errors
@@ -185,10 +198,24 @@ impl Client {
         Snapshot::open(self.core.clone(), ts)
     }
 
-    /// Returns the oldest timestamp of this client's open transactions and snapshots.
-    #[must_use]
-    pub fn oldest_open_ts(&self) -> Option<Timestamp> {
-        self.core.active_ts.oldest()
+    /// Keeps GC from passing `ts` and this client's open transactions and snapshots for `ttl_s` seconds, with a service
+    /// safe point. A client has only one `service`. Without it, every read from TiKV costs a request to PD.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if PD stays unreachable or rejects a request.
+    pub async fn hold_safe_point(&self, service: &str, ttl_s: u32, ts: Timestamp) -> Result<()> {
+        let ts = self.core.active_ts.oldest().map_or(ts, |oldest| oldest.min(ts));
+        self.core.hold_safe_point(service, ttl_s, ts).await
+    }
+
+    /// Removes the service safe point of [`Client::hold_safe_point`].
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
+    pub async fn release_safe_point(&self, service: &str) -> Result<()> {
+        self.core.release_safe_point(service).await
     }
 
     /// Resolves the locks of all abandoned transactions that started at or before `safe_point`. This is the

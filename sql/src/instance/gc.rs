@@ -44,19 +44,30 @@ pub(crate) struct GcWorker {
     life_time: Duration,
     tick: Duration,
     id: u64,
-    /// Physical time of the last GC round that this server led, in milliseconds.
-    last_run_ms: u64,
+    /// Physical time of the target of the last GC round that this server led, in milliseconds.
+    last_target_ms: u64,
 }
 
 impl GcWorker {
     pub fn new(catalog: Arc<Catalog>, named_locks: Arc<NamedLockManager>, life_time: Duration) -> Self {
         let tick = (life_time / TICKS_PER_LIFE_TIME).clamp(TICK_MIN, TICK_MAX);
         let client = catalog.client().clone();
-        GcWorker { client, catalog, named_locks, life_time, tick, id: rand::rng().random(), last_run_ms: 0 }
+        GcWorker {
+            client,
+            catalog,
+            named_locks,
+            life_time,
+            tick,
+            id: rand::rng().random(),
+            last_target_ms: 0,
+        }
     }
 
     /// Runs until the server stops.
     pub async fn run(mut self, stop: CancellationToken) {
+        if let Some(Err(error)) = stop.run_until_cancelled(self.renew_service_safe_point()).await {
+            tracing::info!(%error, "cannot register a service safe point; retrying at the next tick");
+        }
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
@@ -72,19 +83,15 @@ impl GcWorker {
             }
         }
         let name = self.service_id();
-        let unregister = self.client.pd().update_service_safe_point(&name, 0, Timestamp::ZERO);
-        let _ = tokio::time::timeout(UNREGISTER_TIMEOUT, unregister).await;
+        let _ = tokio::time::timeout(UNREGISTER_TIMEOUT, self.client.release_safe_point(&name)).await;
     }
 
     async fn run_once(&mut self) -> Result<()> {
-        let now = self.client.timestamp().await?;
-        let life_ms = self.life_time.as_millis() as u64;
-        let target = Timestamp::compose(now.physical_ms().saturating_sub(life_ms), 0);
-        self.renew_service_safe_point(target).await?;
-        let due = now.physical_ms() >= self.last_run_ms + life_ms;
+        let target = self.renew_service_safe_point().await?;
+        let due = target.physical_ms() >= self.last_target_ms + self.life_time.as_millis() as u64;
         if due && self.catalog.is_leader().await? {
             self.advance_safe_point(target).await?;
-            self.last_run_ms = now.physical_ms();
+            self.last_target_ms = target.physical_ms();
             let safe_point = self.client.pd().gc_safe_point().await?;
             if let Err(error) = gc::delete_dropped_data(&self.catalog, safe_point).await {
                 tracing::warn!(%error, "failed to delete data of dropped tables; retrying in the next round");
@@ -102,13 +109,14 @@ impl GcWorker {
         (self.tick * SERVICE_TTL_TICKS).as_millis() as u64
     }
 
-    /// Sets this server's service safe point to its oldest open timestamp. It is capped at `target`, since
-    /// the GC safe point never advances beyond that.
-    async fn renew_service_safe_point(&self, target: Timestamp) -> Result<()> {
-        let safe_point = self.client.oldest_open_ts().map_or(target, |oldest| oldest.min(target));
-        let ttl_s = self.service_ttl_ms().div_ceil(1000).max(2) as i64;
-        self.client.pd().update_service_safe_point(&self.service_id(), ttl_s, safe_point).await?;
-        Ok(())
+    /// Sets this server's service safe point to its oldest open timestamp. It is capped at the target, one life
+    /// time ago, since the GC safe point never advances beyond that. Returns the target.
+    async fn renew_service_safe_point(&self) -> Result<Timestamp> {
+        let now_ms = self.client.timestamp().await?.physical_ms();
+        let target = Timestamp::compose(now_ms.saturating_sub(self.life_time.as_millis() as u64), 0);
+        let ttl_s = self.service_ttl_ms().div_ceil(1000).max(2) as u32;
+        self.client.hold_safe_point(&self.service_id(), ttl_s, target).await?;
+        Ok(target)
     }
 
     /// Advances the GC safe point towards `target` as far as open transactions allow.

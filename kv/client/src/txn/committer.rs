@@ -708,6 +708,7 @@ impl Committer {
     async fn validated_commit_ts(&self) -> Result<Timestamp> {
         let commit_ts = self.core.cluster.timestamp().await?;
         self.owner.validate(self.range_locks.clone(), commit_ts).await?;
+        self.core.check_safe_point(self.start_ts).await?;
         if let Some(reads) = &self.reads {
             reads.run(commit_ts).await?;
         }

@@ -30,6 +30,7 @@ mod prepared;
 mod private;
 mod read_set;
 pub(crate) mod resolver;
+mod safe_point;
 mod scanner;
 mod snapshot;
 mod transaction;
@@ -58,6 +59,7 @@ pub(crate) struct TxnCore {
     pub cluster: Arc<ClusterHandle>,
     pub resolver: Arc<resolver::LockResolver>,
     pub active_ts: Arc<active_ts::ActiveTimestamps>,
+    pub safe_point_lease: Arc<safe_point::SafePointLease>,
     pub lock_waits: Arc<LockWaitStats>,
     /// The oldest release in the cluster, as last fetched.
     pub release: Arc<RwLock<Release>>,
@@ -74,6 +76,7 @@ impl TxnCore {
             cluster,
             release,
             active_ts: Arc::default(),
+            safe_point_lease: Arc::default(),
             copr_cache: Arc::default(),
             lock_waits: Arc::default(),
             private: None,
@@ -83,6 +86,11 @@ impl TxnCore {
     /// Returns whether the whole cluster supports a feature.
     pub fn supports(&self, feature: Feature) -> bool {
         self.release.read().supports(feature)
+    }
+
+    /// Returns whether some store is not a Rutile store.
+    pub fn is_on_tikv(&self) -> bool {
+        *self.release.read() == Release::FOREIGN
     }
 
     /// Returns the local store that owns `key`, if the key is not stored in the cluster.

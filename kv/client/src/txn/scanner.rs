@@ -300,6 +300,7 @@ impl TxnScanner {
             let sent =
                 cluster.read(&region, request, from, |c| snapshot.fill_context(c), &mut backoff).await?;
             let SendOutcome::Response(response) = sent else { continue };
+            snapshot.core().check_safe_point(snapshot.ts()).await?;
             if let Some(error) = response.error {
                 self.snapshot.on_locks(vec![extract_lock(error, self.snapshot.ts())?], &mut backoff).await?;
                 continue;

@@ -190,6 +190,7 @@ impl Snapshot {
             let response = cluster
                 .read_key(&pd_key, &request, self.from, |c| self.fill_context(c), &mut backoff)
                 .await?;
+            self.core.check_safe_point(self.ts).await?;
             match response.error {
                 None => return Ok((!response.not_found).then_some(response.value)),
                 Some(error) => self.on_locks(vec![extract_lock(*error, self.ts)?], &mut backoff).await?,
@@ -282,6 +283,7 @@ impl Snapshot {
                 SendOutcome::Response(reply) => reply,
                 SendOutcome::Relocate => return Ok(keys.to_vec()),
             };
+        self.core.check_safe_point(self.ts).await?;
         if let Some(error) = response.error {
             self.on_locks(vec![extract_lock(error, self.ts)?], backoff).await?;
             return Ok(keys.to_vec());

@@ -606,6 +606,13 @@ impl Transaction {
             return Ok(None);
         }
         let owner = self.lock_owner().await?;
+        // Below the safe point, the stores may have removed the versions that the transaction conflicts with.
+        if let Err(error) = owner.core.check_safe_point(owner.start_ts).await {
+            if holds_locks {
+                drop(Box::pin(owner.release(state.locks.into_all())).await);
+            }
+            return Err(error);
+        }
         let reads = ReadValidator::new(&owner.core, owner.start_ts, state.locks.unlocked_ranges());
         if state.buffer.is_empty() {
             let valid = match reads {

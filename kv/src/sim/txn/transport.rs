@@ -97,6 +97,7 @@ impl SimTransport {
                 PdResponse::GetRegionById(located(pd.region(RegionId(request.region_id))))
             }
             PdRequest::GetMembers(_) => PdResponse::GetMembers(pdpb::GetMembersResponse::default()),
+            PdRequest::GetGcSafePoint(_) => PdResponse::GetGcSafePoint(Default::default()),
             PdRequest::GetAllStores(_) => {
                 let store =
                     metapb::Store { id: 1, version: self.release.store_version(), ..Default::default() };

@@ -1,0 +1,115 @@
+//! The client's check of the GC safe point. TiKV serves a read below the safe point without the versions that it has
+//! removed, and leaves it to clients to discard the result. Rutile's stores refuse such reads themselves.
+//!
+//! A read was complete if the safe point has not passed its timestamp *after* the response has arrived. PD can always
+//! tell. To save that request, the client's service safe point serves as a lease: until it expires, the safe point
+//! cannot pass it.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use parking_lot::Mutex;
+use rutile_proto::ids::Timestamp;
+
+use crate::error::{Error, Result};
+use crate::txn::TxnCore;
+
+/// What a client's service safe point guarantees.
+#[derive(Default)]
+pub(crate) struct SafePointLease(Mutex<LeaseState>);
+
+#[derive(Default)]
+struct LeaseState {
+    /// The lowest protected timestamp. It is at least every safe point that the client has sent to PD, because any of
+    /// them may have let GC advance.
+    floor: Timestamp,
+    /// The end of the lease on both clocks, because the monotonic one may stop while the machine is suspended.
+    until: Option<(Instant, SystemTime)>,
+}
+
+impl SafePointLease {
+    fn covers(&self, ts: Timestamp) -> bool {
+        let state = self.0.lock();
+        ts >= state.floor
+            && state.until.is_some_and(|(instant, time)| Instant::now() < instant && SystemTime::now() < time)
+    }
+
+    fn raise_floor(&self, ts: Timestamp) {
+        let mut state = self.0.lock();
+        state.floor = state.floor.max(ts);
+    }
+}
+
+impl TxnCore {
+    /// Registers or renews the client's service safe point at `ts`, or as low as PD still allows.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if PD stays unreachable or rejects a request.
+    pub async fn hold_safe_point(&self, service: &str, ttl_s: u32, mut ts: Timestamp) -> Result<()> {
+        let (pd, lease) = (self.cluster.pd(), &self.safe_point_lease);
+        // PD counts whole seconds, on a clock that may jump.
+        let duration = Duration::from_secs(ttl_s.saturating_sub(1).into()) / 2;
+        let until = (Instant::now() + duration, SystemTime::now() + duration);
+        loop {
+            lease.raise_floor(ts);
+            let smallest = pd.update_service_safe_point(service, ttl_s.into(), ts).await?;
+            if smallest <= ts {
+                break;
+            }
+            // PD has refused it. The client's later timestamps still need protection.
+            ts = smallest;
+        }
+        lease.raise_floor(pd.gc_safe_point().await?);
+        lease.0.lock().until = Some(until);
+        Ok(())
+    }
+
+    /// Removes the client's service safe point.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
+    pub async fn release_safe_point(&self, service: &str) -> Result<()> {
+        self.safe_point_lease.0.lock().until = None;
+        self.cluster.pd().update_service_safe_point(service, 0, Timestamp::ZERO).await.map(drop)
+    }
+
+    /// Checks that the stores had all versions from `ts` on when they sent their responses so far.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Aborted` if `ts` is below the GC safe point, and `Error::Pd` if that is unknown.
+    pub async fn check_safe_point(&self, ts: Timestamp) -> Result<()> {
+        if ts == Timestamp::MAX || !self.is_on_tikv() || self.safe_point_lease.covers(ts) {
+            return Ok(());
+        }
+        let safe_point = Box::pin(self.cluster.pd().gc_safe_point()).await?;
+        if ts >= safe_point {
+            return Ok(());
+        }
+        let message = format!("timestamp {ts} is below the GC safe point {safe_point}");
+        Err(Error::Aborted { start_ts: ts, message })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lease_covers_timestamps_from_its_floor_until_either_clock_ends_it() {
+        let (lease, hour) = (SafePointLease::default(), Duration::from_secs(3600));
+        let covers = |until, ts| {
+            lease.0.lock().until = until;
+            lease.covers(Timestamp(ts))
+        };
+        lease.raise_floor(Timestamp(20));
+        lease.raise_floor(Timestamp(10));
+        let (instant, time) = (Instant::now(), SystemTime::now());
+        assert!(covers(Some((instant + hour, time + hour)), 20));
+        assert!(!covers(Some((instant + hour, time + hour)), 19));
+        assert!(!covers(Some((instant, time + hour)), 20));
+        assert!(!covers(Some((instant + hour, time - hour)), 20));
+        assert!(!covers(None, 20));
+    }
+}
