@@ -5,6 +5,7 @@
 //! the row and index encoding of tables.
 
 pub mod display;
+pub mod foreign_data;
 pub mod gc;
 pub mod meta;
 pub mod metadata_lock;

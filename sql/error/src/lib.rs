@@ -620,6 +620,7 @@ errors! {
     /// connection is closed, so that this cannot be mistaken for a failed statement in a transaction that is
     /// still open.
     ResultUndetermined => 1105u16, "HY000", "result undetermined: the transaction may or may not have been committed";
+    ForeignData { key: String } => 1105u16, "HY000", "This TiKV cluster holds TiDB's data (key {key}), which Rutile would destroy; give Rutile a cluster of its own";
     PdUnavailable { reason: String } => 9001u16, "HY000", "Placement driver is unavailable: {reason}";
     RegionUnavailable { reason: String } => 9005u16, "HY000", "Region is unavailable: {reason}";
     DiskFull { reason: String } => 9005u16, "HY000", "Region is unavailable: {reason}";

@@ -20,9 +20,9 @@ use rutile_client::{Client, Timestamp};
 use tokio_util::sync::CancellationToken;
 
 use super::named_locks::NamedLockManager;
-use rutile_catalog::{Catalog, gc};
-use rutile_error::Result;
+use rutile_catalog::{Catalog, foreign_data, gc};
 use rutile_error::panic::catch_panic;
+use rutile_error::{Error, Result};
 
 /// Service id under which the leader registers its target, so that no service can register a safe point below
 /// it.
@@ -90,6 +90,14 @@ impl GcWorker {
         let target = self.renew_service_safe_point().await?;
         let due = target.physical_ms() >= self.last_target_ms + self.life_time.as_millis() as u64;
         if due && self.catalog.is_leader().await? {
+            match foreign_data::check(&self.client).await {
+                Err(error @ Error::ForeignData { .. }) => {
+                    tracing::error!(%error, "garbage collection is suspended");
+                    self.last_target_ms = target.physical_ms();
+                    return Ok(());
+                }
+                checked => checked?,
+            }
             self.advance_safe_point(target).await?;
             self.last_target_ms = target.physical_ms();
             let safe_point = self.client.pd().gc_safe_point().await?;

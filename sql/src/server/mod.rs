@@ -102,6 +102,7 @@ impl Server {
                     "the stores are not Rutile stores: coprocessor pushdown and bulk load are disabled"
                 );
             }
+            rutile_catalog::foreign_data::check(&client).await.map_err(|e| StartError(e.to_string()))?;
             let catalog = Catalog::start(client.clone(), config.lease_file.as_deref()).await;
             let catalog = catalog.map_err(|e| StartError(format!("cannot read the catalog: {e}")))?;
             let instance = Instance::new(config, client, catalog);

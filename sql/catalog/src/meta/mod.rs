@@ -254,6 +254,15 @@ pub async fn latest_version(snapshot: &Snapshot) -> Result<i64> {
     number(VERSION_KEY, snapshot.get(VERSION_KEY).await?)
 }
 
+/// Reads the last allocated database or table ID.
+///
+/// # Errors
+///
+/// Fails if the read fails or the record is corrupt.
+pub async fn last_id(snapshot: &Snapshot) -> Result<i64> {
+    number(LAST_ID_KEY, snapshot.get(LAST_ID_KEY).await?)
+}
+
 /// Loads all databases and tables from one snapshot.
 ///
 /// # Errors

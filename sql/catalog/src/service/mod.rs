@@ -34,7 +34,7 @@ use super::meta::{self, Meta};
 use super::model::{
     CatalogChange, InfoSchema, LockHolder, TableAccess, TableChange, TableId, TableInfo, TableLockInfo,
 };
-use super::system_schema;
+use super::{foreign_data, system_schema};
 use crate::meta::schema_diff;
 use crate::meta::schema_diff::SchemaDiff;
 use crate::metadata_lock::{MetadataLocks, SchemaPin, TransactionSchema};
@@ -399,6 +399,7 @@ impl Catalog {
             let changes = stamp(changes, version);
             write(&meta, &schema, &changes)?;
             if ids.last != first_id {
+                Box::pin(foreign_data::check(&self.client)).await?;
                 meta.set_last_id(ids.last)?;
             }
             if changes.iter().any(CatalogChange::is_account_change) {
