@@ -51,6 +51,6 @@ pub use transport::{FeedResponses, PdRequest, PdResponse, StoreRequest, StoreRes
 pub use txn::{
     AbsentKey, CommitGate, CoprPage, CoprRequest, CoprStats, CoprStream, KeyRange, KvPair, LockOptions,
     LockScanOptions, LockScanner, LockWait, LockedPair, LockedRanges, LockedValue, PreparedTransaction,
-    PrivateKeys, PrivateWrites, RangeSlot, ReadView, Savepoint, ScanOptions, Snapshot, Transaction, TxnMode,
-    TxnOptions, TxnScanner,
+    PrivateKeys, PrivateWrites, RangeSlot, ReadView, Savepoint, ScanFilter, ScanOptions, Snapshot,
+    Transaction, TxnMode, TxnOptions, TxnScanner,
 };

@@ -45,6 +45,7 @@ pub use locking::{
 pub use locking::{GrantedLock, LockWaitStats};
 pub use prepared::{PreparedTransaction, PrivateWrites};
 pub use private::PrivateKeys;
+pub use read_set::ScanFilter;
 pub use scanner::TxnScanner;
 pub use snapshot::Snapshot;
 pub use transaction::{Savepoint, Transaction, TxnMode, TxnOptions};

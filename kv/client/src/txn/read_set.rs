@@ -5,6 +5,9 @@
 //! at its commit timestamp if none of these ranges was written between the read and that timestamp. The
 //! validation is itself a read at the commit timestamp, so concurrent writers to those ranges can no longer
 //! commit before it.
+//!
+//! A new key that the scan's filter rejects does not count as a change, because the scan would have had the same result
+//! with it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -13,10 +16,20 @@ use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
 
 use crate::error::{Error, Result};
-use crate::txn::{KeyRange, ScanOptions, Snapshot, TxnCore};
+use crate::txn::{KeyRange, KvPair, ScanOptions, Snapshot, TxnCore};
 
 /// Number of ranges validated concurrently.
 const CHECK_CONCURRENCY: usize = 8;
+
+/// Returns whether a pair could have affected the result of a scan. It must not hold a reference to the transaction.
+pub type ScanFilter = Arc<dyn Fn(&KvPair) -> bool + Send + Sync>;
+
+/// A range that was scanned without range locks.
+pub(crate) struct RangeRead {
+    pub ts: Timestamp,
+    pub range: KeyRange,
+    pub filter: Option<ScanFilter>,
+}
 
 /// Adds a range to a map from start keys to end keys, whose ranges neither overlap nor touch.
 fn insert(ranges: &mut BTreeMap<Bytes, Bytes>, KeyRange { mut start, mut end }: KeyRange) {
@@ -39,7 +52,8 @@ fn insert(ranges: &mut BTreeMap<Bytes, Bytes>, KeyRange { mut start, mut end }: 
 }
 
 /// Validates a range by scanning it at both timestamps, for stores such as TiKV that cannot scan for changes.
-async fn compare_snapshots(snapshots: [&Snapshot; 2], range: &KeyRange) -> Result<()> {
+async fn compare_snapshots(snapshots: [&Snapshot; 2], read: &RangeRead) -> Result<()> {
+    let RangeRead { range, filter, .. } = read;
     let mut sides =
         snapshots.map(|snapshot| (snapshot.scan(range.clone(), ScanOptions::default()), VecDeque::new()));
     loop {
@@ -49,6 +63,14 @@ async fn compare_snapshots(snapshots: [&Snapshot; 2], range: &KeyRange) -> Resul
             {
                 pairs.extend(page);
             }
+        }
+        let [(_, old), (_, new)] = &mut sides;
+        let is_irrelevant_insert = |pair: &mut KvPair| {
+            old.front().is_none_or(|next| pair.key < next.key)
+                && filter.as_ref().is_some_and(|filter| !filter(pair))
+        };
+        if new.pop_front_if(is_irrelevant_insert).is_some() {
+            continue;
         }
         match sides.each_mut().map(|(_, pairs)| pairs.pop_front()) {
             [None, None] => return Ok(()),
@@ -62,14 +84,19 @@ async fn compare_snapshots(snapshots: [&Snapshot; 2], range: &KeyRange) -> Resul
 pub(crate) struct ReadValidator {
     core: Arc<TxnCore>,
     start_ts: Timestamp,
-    /// The ranges, each with the timestamp at which it was read.
-    reads: Vec<(Timestamp, KeyRange)>,
+    reads: Vec<RangeRead>,
 }
 
 impl ReadValidator {
     /// Returns `None` if there are no reads to validate.
-    pub fn new(core: &Arc<TxnCore>, start_ts: Timestamp, reads: Vec<(Timestamp, KeyRange)>) -> Option<Self> {
-        (!reads.is_empty()).then(|| ReadValidator { core: core.clone(), start_ts, reads: merge(reads) })
+    pub fn new(core: &Arc<TxnCore>, start_ts: Timestamp, mut reads: Vec<RangeRead>) -> Option<Self> {
+        if reads.is_empty() {
+            return None;
+        }
+        let unfiltered = reads.extract_if(.., |read| read.filter.is_none());
+        let merged = merge(unfiltered.map(|read| (read.ts, read.range)).collect());
+        reads.extend(merged.into_iter().map(|(ts, range)| RangeRead { ts, range, filter: None }));
+        Some(ReadValidator { core: core.clone(), start_ts, reads })
     }
 
     /// Validates that nothing that was read has changed by `now`.
@@ -80,7 +107,7 @@ impl ReadValidator {
     pub async fn run(&self, now: Timestamp) -> Result<()> {
         let snapshot = Snapshot::new(self.core.clone(), now).ignoring_locks_of(self.start_ts);
         for reads in self.reads.chunks(CHECK_CONCURRENCY) {
-            let checks = reads.iter().map(|(read_at, range)| self.check(&snapshot, *read_at, range));
+            let checks = reads.iter().map(|read| self.check(&snapshot, read));
             futures::future::try_join_all(checks).await?;
         }
         Ok(())
@@ -95,13 +122,14 @@ impl ReadValidator {
         self.run(self.core.cluster.timestamp().await?).await
     }
 
-    async fn check(&self, snapshot: &Snapshot, read_at: Timestamp, range: &KeyRange) -> Result<()> {
+    async fn check(&self, snapshot: &Snapshot, read: &RangeRead) -> Result<()> {
+        let (read_at, range) = (read.ts, &read.range);
         if read_at >= snapshot.ts() {
             return Ok(());
         }
         if !self.core.supports(crate::Feature::Files) {
             let old_snapshot = Snapshot::new(self.core.clone(), read_at).ignoring_locks_of(self.start_ts);
-            return compare_snapshots([&old_snapshot, snapshot], range).await;
+            return compare_snapshots([&old_snapshot, snapshot], read).await;
         }
         let options = ScanOptions { changed_since: Some(read_at), limit: Some(1), ..ScanOptions::default() };
         let changed = snapshot.scan(range.clone(), options).collect().await?.pop();

@@ -16,6 +16,7 @@ use super::update::{LockOwner, LockSet};
 use crate::txn::KeyRange;
 use crate::txn::heartbeat::{LOCK_TTL_MS, keep_alive};
 use crate::txn::membuffer::MemBuffer;
+use crate::txn::read_set::{RangeRead, ScanFilter};
 
 /// Memory overhead of a held lock beyond its keys and value.
 const LOCK_OVERHEAD_BYTES: usize = 128;
@@ -50,12 +51,11 @@ pub(crate) struct HeldLock {
 }
 
 /// The mechanism that protects a scanned range from changes.
-#[derive(Clone, Copy, Debug)]
 pub(super) enum Protection {
     /// The range lock with this id and grant.
     Lock(u64, GrantId),
-    /// The commit checks that the range has not changed since this timestamp.
-    ReadAt(Timestamp),
+    /// The commit checks that the range has not changed since this timestamp, except for keys that fail the filter.
+    ReadAt(Timestamp, Option<ScanFilter>),
 }
 
 /// Identifies one of the ranges that a transaction has locked.
@@ -271,11 +271,11 @@ impl HeldLocks {
         for slot in slots {
             let Some((range, protection)) = ranges.remove(slot) else { continue };
             let (kept, forgotten) = split(&range);
+            released.extend(forgotten.and_then(|range| range_lock(&range, &protection)));
             match kept {
                 Some(kept) => drop(ranges.insert(*slot, (kept, protection))),
                 None => self.statement_bytes = self.statement_bytes.saturating_sub(range_bytes(&range)),
             }
-            released.extend(forgotten.and_then(|range| range_lock(&range, protection)));
         }
         released
     }
@@ -294,14 +294,16 @@ impl HeldLocks {
     /// These are the ranges that were scanned without range locks, and the keys of `PessimisticLock` requests that got
     /// no response. Such a request can still arrive after the lock of its retry has been lost, and take the lock again
     /// on newer data.
-    pub fn unlocked_ranges(&self) -> Vec<(Timestamp, KeyRange)> {
+    pub fn unlocked_ranges(&self) -> Vec<RangeRead> {
         let held = |key: &Bytes| {
             let lock = self.keys.get(key).filter(|lock| lock.grant == GrantId::UNSET)?;
-            Some((lock.locked_at, KeyRange::point(key)))
+            Some(RangeRead { ts: lock.locked_at, range: KeyRange::point(key), filter: None })
         };
         let mut reads: Vec<_> = self.uncertain.keys.iter().filter_map(held).collect();
         let read = |(range, protection): &(KeyRange, Protection)| match protection {
-            Protection::ReadAt(ts) => Some((*ts, range.clone())),
+            Protection::ReadAt(ts, filter) => {
+                Some(RangeRead { ts: *ts, range: range.clone(), filter: filter.clone() })
+            }
             Protection::Lock(..) => None,
         };
         if let Some(ranges) = &self.ranges {
@@ -342,20 +344,20 @@ fn range_bytes(range: &KeyRange) -> usize {
     LOCK_OVERHEAD_BYTES + range.start.len() + range.end.len()
 }
 
-fn range_lock(range: &KeyRange, protection: Protection) -> Option<RangeLock> {
-    match protection {
+fn range_lock(range: &KeyRange, protection: &Protection) -> Option<RangeLock> {
+    match *protection {
         Protection::Lock(id, grant) => Some(RangeLock {
             id,
             start_key: range.start.clone(),
             end_key: range.end.clone(),
             grant: grant.get(),
         }),
-        Protection::ReadAt(_) => None,
+        Protection::ReadAt(..) => None,
     }
 }
 
 fn range_locks(ranges: &Ranges) -> Vec<RangeLock> {
-    ranges.values().filter_map(|(range, protection)| range_lock(range, *protection)).collect()
+    ranges.values().filter_map(|(range, protection)| range_lock(range, protection)).collect()
 }
 
 /// Extends the TTL of the range locks until the task is aborted. Renewals overlap, so that an unavailable region

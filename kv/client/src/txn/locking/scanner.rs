@@ -19,7 +19,7 @@ use super::{AbsentKey, LockOptions, LockWait};
 use crate::backoff::Backoff;
 use crate::error::{Error, Result};
 use crate::sender::SendOutcome;
-use crate::txn::{KeyRange, KvPair, ScanOptions, Snapshot, Transaction, TxnMode};
+use crate::txn::{KeyRange, KvPair, ScanFilter, ScanOptions, Snapshot, Transaction, TxnMode};
 
 /// Maximum number of keys per request.
 const REQUEST_KEYS_MAX: usize = 4096;
@@ -120,6 +120,7 @@ pub struct LockScanner {
     /// The part of `range` that has not been read.
     rest: Option<KeyRange>,
     keeps_gaps: bool,
+    filter: Option<ScanFilter>,
     /// The ranges that the last page has locked.
     page_ranges: Vec<RangeSlot>,
     /// The key locks that the last page has taken instead of range locks.
@@ -136,6 +137,7 @@ impl LockScanner {
             rest: Some(range.clone()).filter(|range| !range.is_empty()),
             range,
             keeps_gaps: true,
+            filter: None,
             page_ranges: Vec::new(),
             page_keys: Vec::new(),
             waiter: Waiter::new(options.wait),
@@ -147,6 +149,13 @@ impl LockScanner {
     #[must_use]
     pub fn without_gaps(self) -> Self {
         LockScanner { keeps_gaps: false, ..self }
+    }
+
+    /// Lets the commit succeed on TiKV although others have inserted keys into the range, if they fail `filter`. The
+    /// scan itself still returns every pair.
+    #[must_use]
+    pub fn with_filter(self, filter: Option<ScanFilter>) -> Self {
+        LockScanner { filter, ..self }
     }
 
     /// Locks and returns the next pairs, at least one and at most `limit`, or `None` at the end. It returns a short
@@ -389,7 +398,7 @@ impl LockScanner {
         }
         ranges.extend(rest);
         self.txn.with_state(|state| {
-            let hold = |range| state.locks.hold_range(range, Protection::ReadAt(ts));
+            let hold = |range| state.locks.hold_range(range, Protection::ReadAt(ts, self.filter.clone()));
             self.page_ranges.extend(ranges.into_iter().map(hold));
         });
     }

@@ -12,6 +12,7 @@
 //! Statements in InnoDB" in the MySQL manual.
 
 mod entry_filter;
+mod phantom_filter;
 mod reader;
 mod search;
 mod semi_consistent;

@@ -17,7 +17,7 @@ use rutile_expr::{Expr, Reservation};
 
 use super::entry_filter::{EntryFilter, filter_with_indexes};
 use super::search::{self, Search, Target};
-use super::{key_options, lock_wait, semi_consistent};
+use super::{key_options, lock_wait, phantom_filter, semi_consistent};
 use crate::operator::scan::key_ranges::SpatialSearch;
 use crate::operator::scan::row_batch::{BatchDecoder, entries_spec, rows_spec};
 use crate::operator::scan::{gather, point_get};
@@ -479,7 +479,14 @@ impl LockingReader {
         };
         let scanner = scanner.get_or_insert_with(|| {
             let scanner = txn.lock_scan(range.clone(), options);
-            Box::new(if locks_gaps { scanner } else { scanner.without_gaps() })
+            let scans_rows = index.is_some() == self.covering.is_some();
+            Box::new(if !locks_gaps {
+                scanner.without_gaps()
+            } else if scans_rows && self.ctx.statement.client.is_on_tikv() {
+                scanner.with_filter(phantom_filter::build(self.decoder.spec(), &self.filter, &self.ctx.eval))
+            } else {
+                scanner
+            })
         });
         let Some(pairs) = scanner.next_page(rows).await? else {
             self.searches.pop_front();
