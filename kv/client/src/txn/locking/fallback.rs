@@ -15,7 +15,7 @@ use rutile_proto::kvrpcpb::lock_read_request::{AbsentKey, OnConflict};
 use rutile_proto::kvrpcpb::lock_read_response::Entry;
 use rutile_proto::kvrpcpb::{
     KeyError, LockInfo, LockReadRequest, LockReadResponse, Mutation, Op, PessimisticLockRequest,
-    PessimisticLockResponse, PessimisticLockWakeUpMode,
+    PessimisticLockResponse, PessimisticLockWakeUpMode, ScanLockRequest,
 };
 
 use super::held::{HeldLock, HeldLocks};
@@ -26,7 +26,7 @@ use crate::batch;
 use crate::error::{Error, Result};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
-use crate::txn::{Snapshot, Transaction};
+use crate::txn::{KeyRange, Snapshot, Transaction};
 
 /// Emulates a `LockRead` of keys that are either all new or all held with the same timestamp. Also returns the
 /// properties that the new locks have in common.
@@ -227,6 +227,36 @@ async fn read_skipped_keys(
         }
     }
     Ok(())
+}
+
+/// Returns the keys that other transactions have locked, among the first `limit` locks in the first region of `range`.
+/// They include the keys of uncommitted inserts, which no snapshot shows. Only transactions that began by `began_by`
+/// count, which must be a timestamp from PD.
+pub(super) async fn keys_locked_by_others(
+    owner: &LockOwner,
+    range: &KeyRange,
+    began_by: Timestamp,
+    limit: usize,
+) -> Result<Vec<Bytes>> {
+    let (cluster, mut backoff) = (&owner.core.cluster, Backoff::new(Backoff::READ_MS));
+    loop {
+        let region = cluster.locate(&codec::encoded_bytes(&range.start), &mut backoff).await?;
+        let KeyRange { start: start_key, end: end_key } = range.clamp_to(&region)?;
+        let request = ScanLockRequest {
+            max_version: began_by.0,
+            start_key,
+            end_key,
+            limit: limit as u32,
+            ..Default::default()
+        };
+        if let SendOutcome::Response(response) = cluster.send(&region, request, |_| (), &mut backoff).await? {
+            let locks = response.locks.into_iter().chain(response.error.and_then(|error| error.locked));
+            return Ok(locks
+                .filter(|lock| lock.lock_version != owner.start_ts.0)
+                .map(|lock| lock.key)
+                .collect());
+        }
+    }
 }
 
 /// Checks that no key has changed since it was locked, by requesting each lock again at its original timestamp.

@@ -15,7 +15,7 @@ use super::held::{Protection, RangeSlot};
 use super::tentative::Tentative;
 use super::update::{LockOwner, LockSet, PARALLEL_REQUESTS};
 use super::waiter::{Obstacle, Waiter};
-use super::{AbsentKey, LockOptions, LockWait};
+use super::{AbsentKey, LockOptions, LockWait, fallback};
 use crate::backoff::Backoff;
 use crate::error::{Error, Result};
 use crate::sender::SendOutcome;
@@ -121,6 +121,9 @@ pub struct LockScanner {
     rest: Option<KeyRange>,
     keeps_gaps: bool,
     filter: Option<ScanFilter>,
+    /// The timestamp of the first snapshot, without range locks. The scan waits for no insert of a later transaction,
+    /// or it might never catch up with them.
+    first_read_at: Option<Timestamp>,
     /// The ranges that the last page has locked.
     page_ranges: Vec<RangeSlot>,
     /// The key locks that the last page has taken instead of range locks.
@@ -138,6 +141,7 @@ impl LockScanner {
             range,
             keeps_gaps: true,
             filter: None,
+            first_read_at: None,
             page_ranges: Vec::new(),
             page_keys: Vec::new(),
             waiter: Waiter::new(options.wait),
@@ -330,8 +334,9 @@ impl LockScanner {
         }
     }
 
-    /// Reads a fresh snapshot and locks the keys that it returns. If one has changed meanwhile, it starts again, so
-    /// that the result is the state at a single timestamp, against which the commit can validate the range.
+    /// Reads a fresh snapshot, locks the keys that it returns and waits for uncommitted inserts among them. If a key has
+    /// changed meanwhile, it starts again, so that the result is the state at a single timestamp, against which the
+    /// commit can validate the range.
     async fn fetch_with_key_locks(
         &mut self,
         owner: &LockOwner,
@@ -345,7 +350,16 @@ impl LockScanner {
             let now = self.txn.advance_for_update_ts(owner.core.cluster.timestamp().await?);
             self.txn.observe_commit_ts(now);
             let mut fetched = self.read_snapshot(range, size, now).await?;
-            let keys: Vec<Bytes> = fetched.pairs.iter().map(|pair| pair.key.clone()).collect();
+            let mut keys: Vec<Bytes> = fetched.pairs.iter().map(|pair| pair.key.clone()).collect();
+            if let Some(read) = fetched.read.as_ref().filter(|_| options.wait != LockWait::SkipLocked) {
+                let began_by = *self.first_read_at.get_or_insert(now);
+                // The limit leaves room for the transaction's own locks. A missed insert is caught by the validation.
+                keys.extend(
+                    fallback::keys_locked_by_others(owner, read, began_by, size + REQUEST_KEYS_MAX).await?,
+                );
+                keys.sort_by(|a, b| if self.options.reverse { b.cmp(a) } else { a.cmp(b) });
+                keys.dedup();
+            }
             let locked = self.txn.lock_in_order(&keys, options, usize::from(may_wait)).await?;
             acquired.extend(
                 keys.iter().zip(&locked).filter(|(_, lock)| lock.acquired).map(|(key, _)| key.clone()),
@@ -354,9 +368,10 @@ impl LockScanner {
                 continue;
             }
             if let Some(blocked) = keys.get(locked.len()) {
-                fetched.pairs.truncate(locked.len());
+                fetched.pairs.retain(|pair| self.direction.precedes(&pair.key, blocked));
                 (fetched.read, fetched.is_blocked) = (self.direction.cut_before(range, blocked).0, true);
             }
+            // Keys are only skipped if `keys` are those of the pairs.
             fetched.pairs.iter_mut().zip(locked).for_each(|(pair, lock)| pair.skipped = lock.skipped);
             let is_beyond = |key: &mut Bytes| fetched.read.as_ref().is_none_or(|read| !read.contains(key));
             let beyond: Vec<Bytes> = acquired.extract_if(.., is_beyond).collect();
