@@ -79,6 +79,7 @@ impl Client {
             resolver: Arc::clone(&self.core.resolver),
             active_ts: Arc::clone(&self.core.active_ts),
             safe_point_lease: Arc::clone(&self.core.safe_point_lease),
+            page_limits: Arc::clone(&self.core.page_limits),
             lock_waits: Arc::clone(&self.core.lock_waits),
             release: Arc::clone(&self.core.release),
             private: Some(Arc::clone(&private)),

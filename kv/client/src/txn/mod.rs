@@ -26,6 +26,7 @@ mod locking;
 mod membuffer;
 mod mutations;
 mod overlay;
+mod page_limits;
 mod prepared;
 mod private;
 mod read_set;
@@ -61,6 +62,7 @@ pub(crate) struct TxnCore {
     pub resolver: Arc<resolver::LockResolver>,
     pub active_ts: Arc<active_ts::ActiveTimestamps>,
     pub safe_point_lease: Arc<safe_point::SafePointLease>,
+    pub page_limits: Arc<page_limits::PageLimits>,
     pub lock_waits: Arc<LockWaitStats>,
     /// The oldest release in the cluster, as last fetched.
     pub release: Arc<RwLock<Release>>,
@@ -77,6 +79,7 @@ impl TxnCore {
             cluster,
             release,
             active_ts: Arc::default(),
+            page_limits: Arc::default(),
             safe_point_lease: Arc::default(),
             copr_cache: Arc::default(),
             lock_waits: Arc::default(),

@@ -283,6 +283,7 @@ impl TxnScanner {
             }
             return Ok(pairs);
         }
+        let limit = if key_only { limit } else { limit.min(self.snapshot.core().page_limit(&first.start)) };
         let mut backoff = Backoff::new(Backoff::READ_MS);
         loop {
             let cluster = &self.snapshot.core().cluster;
@@ -299,11 +300,17 @@ impl TxnScanner {
             let (from, snapshot) = (self.snapshot.replica_mode(), &self.snapshot);
             let sent =
                 cluster.read(&region, request, from, |c| snapshot.fill_context(c), &mut backoff).await?;
-            let SendOutcome::Response(response) = sent else { continue };
+            let SendOutcome::Response(mut response) = sent else { continue };
             snapshot.core().check_safe_point(snapshot.ts()).await?;
             if let Some(error) = response.error {
                 self.snapshot.on_locks(vec![extract_lock(error, self.snapshot.ts())?], &mut backoff).await?;
                 continue;
+            }
+            if !key_only {
+                let sizes = response.pairs.iter().map(|pair| pair.key.len() + pair.value.len());
+                let kept = snapshot.core().record_page(&first.start, response.pairs.len(), sizes);
+                response.cut_short |= kept < response.pairs.len();
+                response.pairs.truncate(kept);
             }
             let region_done = response.pairs.len() < limit && !response.cut_short;
             let (pairs, locks) = split_locked(response.pairs, self.snapshot.ts())?;

@@ -271,6 +271,7 @@ impl Snapshot {
         page: &mut BatchGetPage,
         backoff: &mut Backoff,
     ) -> Result<Vec<Bytes>> {
+        let (all_keys, keys) = (keys, &keys[..keys.len().min(self.core.page_limit(&keys[0]))]);
         let request = BatchGetRequest {
             keys: keys.to_vec(),
             version: self.ts.0,
@@ -281,19 +282,21 @@ impl Snapshot {
         let response =
             match cluster.read(region, request, self.from, |c| self.fill_context(c), backoff).await? {
                 SendOutcome::Response(reply) => reply,
-                SendOutcome::Relocate => return Ok(keys.to_vec()),
+                SendOutcome::Relocate => return Ok(all_keys.to_vec()),
             };
         self.core.check_safe_point(self.ts).await?;
         if let Some(error) = response.error {
             self.on_locks(vec![extract_lock(error, self.ts)?], backoff).await?;
-            return Ok(keys.to_vec());
+            return Ok(all_keys.to_vec());
         }
         let read = keys.len().saturating_sub(response.left_off as usize);
-        page.unread.extend_from_slice(&keys[read..]);
+        let sizes = response.pairs.iter().map(|pair| pair.key.len() + pair.value.len());
+        let kept = self.core.record_page(&keys[0], keys.len(), sizes);
         let mut locks = Vec::new();
         let mut to_retry = Vec::new();
-        for pair in response.pairs {
+        for (position, pair) in response.pairs.into_iter().enumerate() {
             match pair.error {
+                None if position >= kept => page.unread.push(pair.key),
                 None => drop(page.values.insert(pair.key, pair.value)),
                 Some(error) => {
                     let lock = extract_lock(*error, self.ts)?;
@@ -302,6 +305,7 @@ impl Snapshot {
                 }
             }
         }
+        page.unread.extend_from_slice(&all_keys[read..]);
         if !locks.is_empty() {
             self.on_locks(locks, backoff).await?;
         }

@@ -38,9 +38,12 @@ pub(super) async fn lock_keys(
     request: LockReadRequest,
     backoff: &mut Backoff,
 ) -> Result<SendOutcome<(Box<LockReadResponse>, HeldLock)>> {
-    let keys = &request.keys;
+    let first = &request.keys[0];
+    let only_existing = first.absent() == AbsentKey::Ignore;
+    // Other keys are mostly those of new rows, which have no values.
+    let limit = if only_existing { owner.core.page_limit(&first.key) } else { usize::MAX };
+    let keys = &request.keys[..request.keys.len().min(limit)];
     let held_at = txn.with_state(|state| state.locks.get(&keys[0].key).map(|lock| lock.locked_at));
-    let only_existing = keys[0].absent() == AbsentKey::Ignore;
     let mut template = HeldLock { forced: held_at.is_none() && keys.len() == 1, ..HeldLock::default() };
     let mut response = LockReadResponse { entries: vec![Entry::default(); keys.len()], ..Default::default() };
     let mut wanted: Vec<usize> = (0..keys.len()).collect();
@@ -63,6 +66,9 @@ pub(super) async fn lock_keys(
             continue;
         }
         let entries = into_entries(*reply, wanted.len(), &mut template)?;
+        if only_existing {
+            owner.core.record_page(&first.key, entries.len(), entries.iter().map(|entry| entry.value.len()));
+        }
         txn.observe_commit_ts(template.locked_at);
         if request.primary_lock.is_empty()
             && only_existing
