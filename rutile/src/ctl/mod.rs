@@ -5,7 +5,7 @@ mod keys;
 mod nodes;
 mod show;
 
-use std::collections::BTreeSet;
+use std::collections::HashMap;
 
 use rutile_net::{Dial, root_cause, strip_scheme};
 use rutile_proto::codec;
@@ -149,12 +149,13 @@ impl Pd {
         };
         let response = self.stub.scan_regions(request).await.map_err(status_error)?.into_inner();
         check(response.header)?;
-        let ids: BTreeSet<RegionId> =
-            response.regions.iter().filter_map(|region| Some(region.region.as_ref()?.id())).collect();
         let region_list = self.http("GET", "/regions", None).await?;
+        let details = region_list["regions"].as_array().into_iter().flatten();
+        let details: HashMap<_, _> = details.map(|region| (region["id"].as_u64(), region)).collect();
         say!("{}", show::REGION_HEADING);
-        for region in region_list["regions"].as_array().into_iter().flatten() {
-            if region["id"].as_u64().is_some_and(|id| ids.contains(&RegionId(id))) {
+        // The scan is in key order, but the list of TiKV's PD is not.
+        for region in response.regions.iter().filter_map(|region| region.region.as_ref()) {
+            if let Some(region) = details.get(&Some(region.id)) {
                 say!("{}", show::region(region));
             }
         }

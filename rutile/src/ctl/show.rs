@@ -12,10 +12,18 @@ pub const REGION_HEADING: &str = "ID\tSTART\tEND\tEPOCH\tLEADER\tPEERS\tSIZE\tKE
 pub const STORE_HEADING: &str =
     "ID\tADDRESS\tSTATE\tLEADERS\tREGIONS\tUSED\tAVAILABLE\tCAPACITY\tVERSION\tLABELS\tWRITTEN/S\tREAD/S";
 
+/// Formats a field, or `-` if it is missing, as the flow is with TiKV's PD.
+fn text(value: &Value) -> String {
+    match value {
+        Value::Null => "-".to_owned(),
+        Value::String(text) => text.clone(),
+        value => value.to_string(),
+    }
+}
+
 /// Formats a store from its HTTP API representation.
 pub fn store(value: &Value) -> String {
     let (store, status) = (&value["store"], &value["status"]);
-    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let labels: Vec<String> = store["labels"]
         .as_array()
         .into_iter()
@@ -65,10 +73,10 @@ pub fn region(value: &Value) -> String {
         value["epoch"]["conf_ver"],
         value["epoch"]["version"],
         peers.join(","),
-        value["approximate_size"],
-        value["approximate_keys"],
-        value["written_bytes_per_s"],
-        value["read_bytes_per_s"],
+        text(&value["approximate_size"]),
+        text(&value["approximate_keys"]),
+        text(&value["written_bytes_per_s"]),
+        text(&value["read_bytes_per_s"]),
     )
 }
 

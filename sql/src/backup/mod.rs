@@ -53,9 +53,7 @@ pub fn format_utc(ts: Timestamp) -> String {
 async fn check_stores(client: &Client) -> Result<()> {
     match client.refresh_release().await?.supports(Feature::Export) {
         true => Ok(()),
-        false => {
-            Err(backup_error("all stores and PD nodes must run Rutile 0.2 or newer; use mysqldump instead"))
-        }
+        false => Err(backup_error("backup and restore are not available on TiKV; use mysqldump instead")),
     }
 }
 
