@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
@@ -25,7 +26,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 use tower::ServiceExt;
 
-use super::{Options, rules};
+use super::{Options, RequestMatcher, collected, rules};
 
 /// Size of the header of a gRPC message: a compression flag and the length.
 const HEADER_BYTES: usize = 5;
@@ -46,7 +47,25 @@ pub(super) struct Proxy {
     /// Split keys by table prefix.
     split_keys: Mutex<HashMap<Bytes, BTreeSet<Bytes>>>,
     violations: Mutex<BTreeSet<String>>,
+    /// The GC safe point that PD has stored.
+    safe_point: AtomicU64,
+    pub safe_point_requests: AtomicUsize,
+    pub response_bytes_max: AtomicUsize,
+    /// Selects the next request whose response is lost.
+    pub lose_response_to: Mutex<Option<RequestMatcher>>,
+    pub lost_responses: AtomicUsize,
 }
+
+/// The state of one call.
+struct Call {
+    method: String,
+    backend: Channel,
+    /// Takes the responses to batched requests that are not forwarded.
+    refuse: mpsc::UnboundedSender<BatchCommandsResponse>,
+}
+
+/// The id of a batched request whose response is to be lost, and a key at which its region then splits.
+type Loss = Arc<Mutex<Option<(u64, Option<Bytes>)>>>;
 
 impl Proxy {
     pub fn new(options: Options, pd_port: u16) -> Proxy {
@@ -57,11 +76,20 @@ impl Proxy {
             regions: Mutex::default(),
             split_keys: Mutex::default(),
             violations: Mutex::default(),
+            safe_point: AtomicU64::new(0),
+            safe_point_requests: AtomicUsize::new(0),
+            response_bytes_max: AtomicUsize::new(0),
+            lose_response_to: Mutex::default(),
+            lost_responses: AtomicUsize::new(0),
         }
     }
 
     pub fn split_count(&self) -> usize {
         self.split_keys.lock().values().map(BTreeSet::len).sum()
+    }
+
+    pub fn safe_point(&self) -> u64 {
+        self.safe_point.load(Ordering::Relaxed)
     }
 
     pub fn take_violations(&self) -> BTreeSet<String> {
@@ -88,10 +116,13 @@ impl Proxy {
         let method = head.uri.path().rsplit('/').next().unwrap_or_default().to_owned();
         let is_batch = method == "BatchCommands";
         let (refuse, refusals) = mpsc::unbounded();
+        let is_http_api = head.uri.path().starts_with("/pd/api/");
+        let (call, loss) = (Arc::new(Call { method, backend: backend.clone(), refuse }), Loss::default());
+        let state = (Arc::clone(&self), call, Arc::clone(&loss));
         let requests = messages(body).and_then(move |message| {
-            let (this, method, refuse) = (Arc::clone(&self), method.clone(), refuse.clone());
+            let (this, call, loss) = state.clone();
             async move {
-                let message = this.translate(&method, message, &refuse).await.inspect_err(|violation| {
+                let message = this.translate(&call, message, &loss).await.inspect_err(|violation| {
                     this.violations.lock().insert(violation.to_string());
                 })?;
                 anyhow::Ok(frame(&message))
@@ -101,23 +132,40 @@ impl Proxy {
         let request = Request::from_parts(head, tonic::body::Body::new(Body::from_stream(requests)));
         let (head, body) = backend.oneshot(request).await?.into_parts();
         let mut body = Body::new(body);
+        if is_http_api {
+            let mut json = serde_json::from_slice(&axum::body::to_bytes(body, usize::MAX).await?)?;
+            rules::apply_to_http_response(&mut json);
+            return Ok(Response::builder().status(head.status).body(json.to_string().into())?);
+        }
         if is_batch {
+            let responses = messages(body).and_then(move |message| {
+                let (this, loss) = (Arc::clone(&self), Arc::clone(&loss));
+                async move { this.inspect_responses(message, &loss).await }
+            });
             let refusals = refusals.map(|response| anyhow::Ok(Bytes::from(response.encode_to_vec())));
-            body =
-                Body::from_stream(stream::select(messages(body), refusals).map_ok(|message| frame(&message)));
+            body = Body::from_stream(stream::select(responses, refusals).map_ok(|message| frame(&message)));
         }
         let (first, rest) = BodyStream::new(body).into_future().await;
         Ok(Response::from_parts(head, Body::new(StreamBody::new(stream::iter(first).chain(rest)))))
     }
 
-    /// Validates a request message and returns the message to forward. The responses to batched requests that
-    /// are not forwarded go to `refuse`.
-    async fn translate(
-        &self,
-        method: &str,
-        message: Bytes,
-        refuse: &mpsc::UnboundedSender<BatchCommandsResponse>,
-    ) -> Result<Bytes> {
+    /// Returns a message of batched responses, or breaks the stream if one of them is to be lost.
+    async fn inspect_responses(&self, message: Bytes, loss: &Loss) -> Result<Bytes> {
+        let batch = BatchCommandsResponse::decode(message.clone())?;
+        let largest = batch.responses.iter().map(Message::encoded_len).max().unwrap_or(0);
+        self.response_bytes_max.fetch_max(largest, Ordering::Relaxed);
+        let lost = loss.lock().take_if(|(id, _)| batch.request_ids.contains(id));
+        let Some((_, split_key)) = lost else { return Ok(message) };
+        if let Some(key) = split_key {
+            self.client().await?.split_region(&key).await?;
+        }
+        self.lost_responses.fetch_add(1, Ordering::Relaxed);
+        bail!("the response is lost")
+    }
+
+    /// Validates a request message and returns the message to forward.
+    async fn translate(&self, call: &Call, message: Bytes, loss: &Loss) -> Result<Bytes> {
+        let method = call.method.as_str();
         ensure!(!rules::RUTILE_METHODS.contains(&method), "{method}");
         match method {
             "Bootstrap" | "PutStore" => {
@@ -130,18 +178,39 @@ impl Proxy {
                 );
                 Ok(request.encode_to_vec().into())
             }
+            "UpdateGCSafePoint" => {
+                let request = pdpb::UpdateGcSafePointRequest::decode(message.clone())?;
+                // TiKV acts on a safe point only after PD has stored it.
+                let mut pd = pdpb::pd_client::PdClient::new(call.backend.clone());
+                let stored = pd.update_gc_safe_point(request).await?.into_inner().new_safe_point;
+                self.safe_point.fetch_max(stored, Ordering::Relaxed);
+                Ok(message)
+            }
+            "GetGCSafePoint" => {
+                self.safe_point_requests.fetch_add(1, Ordering::Relaxed);
+                Ok(message)
+            }
             "BatchCommands" => {
                 let (batch, mut forwarded) =
                     (BatchCommandsRequest::decode(message)?, BatchCommandsRequest::default());
                 for (id, mut request) in batch.request_ids.into_iter().zip(batch.requests) {
                     let Some(cmd) = &mut request.cmd else { continue };
-                    if let Some(reply) = self.intercept(cmd).await? {
+                    if let Some(reply) = self.intercept(cmd, &call.backend).await? {
                         let responses = vec![batch_commands_response::Response { cmd: Some(reply) }];
                         let response =
                             BatchCommandsResponse { responses, request_ids: vec![id], ..Default::default() };
                         // The client may have closed the stream.
-                        refuse.unbounded_send(response).ok();
+                        call.refuse.unbounded_send(response).ok();
                     } else {
+                        if self.lose_response_to.lock().take_if(|matches| matches(cmd)).is_some() {
+                            let split_key = match cmd {
+                                Cmd::Prewrite(prewrite) => {
+                                    prewrite.mutations.iter().map(|key| key.key.clone()).max()
+                                }
+                                _ => None,
+                            };
+                            *loss.lock() = Some((id, split_key));
+                        }
                         forwarded.request_ids.push(id);
                         forwarded.requests.push(request);
                     }
@@ -153,7 +222,11 @@ impl Proxy {
     }
 
     /// Applies the rules and the options to a batched request. Returns its response if it is refused.
-    async fn intercept(&self, cmd: &mut Cmd) -> Result<Option<batch_commands_response::response::Cmd>> {
+    async fn intercept(
+        &self,
+        cmd: &mut Cmd,
+        store: &Channel,
+    ) -> Result<Option<batch_commands_response::response::Cmd>> {
         let region = match rules::ranged_context(cmd) {
             Some(context) => self.region(context).await?,
             None => None,
@@ -170,7 +243,7 @@ impl Proxy {
             }
             _ => {}
         }
-        Ok(None)
+        collected::hide(cmd, self.safe_point(), store).await
     }
 
     async fn client(&self) -> Result<&Client> {

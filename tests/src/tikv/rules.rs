@@ -9,9 +9,10 @@ use rutile_proto::kvrpcpb::{
 use rutile_proto::tikvpb::batch_commands_request::request::Cmd;
 use rutile_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
 use rutile_proto::{codec, errorpb, metapb};
+use serde_json::Value;
 
 /// Methods that TiKV lacks, or that the SQL server could only call with Rutile's formats.
-pub(super) const RUTILE_METHODS: [&str; 8] = [
+pub(super) const RUTILE_METHODS: [&str; 9] = [
     "Coprocessor",
     "EventFeed",
     "Export",
@@ -20,6 +21,7 @@ pub(super) const RUTILE_METHODS: [&str; 8] = [
     "MultiIngest",
     "KvLockRead",
     "KvUpdateLocks",
+    "RenewLease",
 ];
 
 /// The default of `raftstore.raft-entry-max-size`.
@@ -72,6 +74,7 @@ pub(super) fn apply(cmd: &mut Cmd, region: Option<&metapb::Region>) -> Result<Op
         Cmd::ScanLock(scan) => check_range(&scan.start_key, &scan.end_key, region)?,
         Cmd::DeleteRange(delete) => check_range(&delete.start_key, &delete.end_key, region)?,
         Cmd::PessimisticLock(lock) => {
+            check_no_lease(lock.context.as_ref())?;
             ensure!(lock.mutations.iter().all(|key| key.op() == Op::PessimisticLock), "a shared lock");
             ensure!(lock.return_values || !lock.lock_only_if_exists, "lock_only_if_exists without values");
             let forces = lock.wake_up_mode() == PessimisticLockWakeUpMode::WakeUpModeForceLock;
@@ -95,8 +98,25 @@ pub(super) fn apply(cmd: &mut Cmd, region: Option<&metapb::Region>) -> Result<Op
     Ok(None)
 }
 
+/// Changes a response of the HTTP API to that of TiKV's PD, which reports no flow per second and does not sort regions.
+pub(super) fn apply_to_http_response(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(apply_to_http_response),
+        Value::Object(fields) => {
+            fields.retain(|name, _| !name.ends_with("_per_s"));
+            if let Some(Value::Array(regions)) = fields.get_mut("regions") {
+                regions.reverse();
+            }
+            fields.values_mut().for_each(apply_to_http_response);
+        }
+        _ => {}
+    }
+}
+
 fn apply_to_prewrite(prewrite: &PrewriteRequest) -> Result<Option<Reply>> {
     ensure!(prewrite.range_locks.is_empty(), "a prewrite with range locks");
+    ensure!(prewrite.grants.is_empty(), "a prewrite with grants");
+    check_no_lease(prewrite.context.as_ref())?;
     ensure!(prewrite.mutations.iter().all(|key| key.op() != Op::SharedLock), "a shared lock");
     let refuse = |response| Ok(Some(Reply::Prewrite(Box::new(response))));
     if let Some(error) = key_too_large(&prewrite.mutations) {
@@ -118,6 +138,12 @@ fn apply_to_prewrite(prewrite: &PrewriteRequest) -> Result<Option<Reply>> {
         return refuse(PrewriteResponse { region_error: Some(error), ..Default::default() });
     }
     check_entry("prewrite", size).map(|()| None)
+}
+
+/// Fails if a request relies on a liveness lease, which TiKV would not store in its locks.
+fn check_no_lease(context: Option<&Context>) -> Result<()> {
+    ensure!(context.is_none_or(|context| context.lease_id == 0), "a lock with a lease");
+    Ok(())
 }
 
 fn check_range(start: &[u8], end: &[u8], region: Option<&metapb::Region>) -> Result<()> {

@@ -14,3 +14,4 @@ mod reserved_keys;
 mod rolling_upgrade;
 mod security;
 mod tikv_compat;
+mod tikv_transactions;

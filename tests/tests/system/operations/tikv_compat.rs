@@ -6,12 +6,13 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use futures::stream;
 use mysql_async::prelude::Queryable;
+use rutile_client::{Client, TxnOptions};
 use rutile_net::Dial;
-use rutile_proto::{meta_storagepb as meta, pdpb, resource_manager as resources};
+use rutile_proto::{codec, meta_storagepb as meta, pdpb, resource_manager as resources};
 use rutile_tests::cluster::Cluster;
 use rutile_tests::process;
 use rutile_tests::tikv::{Options, TikvStandIn};
-use rutile_tests::wait::wait_until;
+use rutile_tests::wait::{until_async, wait_until};
 
 use super::machines::{Shell, expect_contains, expect_failure, load_shop, numbers, sql};
 
@@ -42,7 +43,10 @@ async fn sql_layer_runs_on_tikv() -> Result<()> {
          SELECT id FROM kinds ORDER BY VEC_DISTANCE_EUCLIDEAN(v, TO_VECTOR('[7.4]')) LIMIT 1",
     )?;
     ensure!(found == "8\n8\n8", "{found}");
-    expect_failure(shop(&format!("BACKUP DATABASE shop TO 'file://{dir}/backup'")), "mysqldump")?;
+    expect_failure(
+        shop(&format!("BACKUP DATABASE shop TO 'file://{dir}/backup'")),
+        "on TiKV; use mysqldump",
+    )?;
     wait_until("heartbeats come", || {
         Ok(!shell
             .run(&format!("curl -s 127.0.0.1:{backend_pd}/metrics"))?
@@ -102,6 +106,125 @@ fn writes_stay_within_tikvs_size_limits() -> Result<()> {
     }
     ensure!(run("SELECT k, LENGTH(v) FROM large FOR UPDATE NOWAIT")? == "a\t1900000\nb\t7000000");
     tikv.check_requests()
+}
+
+#[test]
+fn large_rows_are_read_in_small_pages() -> Result<()> {
+    let tikv = TikvStandIn::start(Options::default())?;
+    let run = |statements: &str| sql(tikv.sql_port, &format!("USE test; {statements}"));
+    let load = |table: &str, length: &str, rows| {
+        run(&format!(
+            "CREATE TABLE {table} (id INT PRIMARY KEY, k INT, v LONGBLOB, KEY (k));
+             INSERT INTO {table} SELECT id, id, REPEAT('x', {length}) FROM {}",
+            numbers(rows)
+        ))
+    };
+    let total = |from: &str| {
+        run(&format!("SET rutile_mem_quota_query = 32 << 20; SELECT SUM(LENGTH(v)) FROM {from}"))
+    };
+
+    load("large", "1000000", 40)?;
+    let by_index = "large FORCE INDEX (k) WHERE k > 0";
+    for from in ["large", by_index, "large FOR UPDATE"] {
+        ensure!(total(from)? == "40000000", "{from}");
+    }
+    // This read holds all rows of a page of index entries, so it needs a larger quota.
+    ensure!(run(&format!("SELECT SUM(LENGTH(v)) FROM {by_index} FOR UPDATE"))? == "40000000");
+    ensure!(tikv.response_bytes_max() < 5 << 20, "{} bytes", tikv.response_bytes_max());
+
+    // The size of these rows cannot be foreseen.
+    load("mixed", "IF(id > 100, 1000000, 0)", 140)?;
+    for from in ["mixed", "mixed FORCE INDEX (k) WHERE k > 0"] {
+        ensure!(total("mixed WHERE id <= 100")? == "0" && total(from)? == "40000000", "{from}");
+    }
+    tikv.check_requests()
+}
+
+async fn connect(tikv: &TikvStandIn) -> Result<Client> {
+    Ok(Client::connect(&[format!("127.0.0.1:{}", tikv.pd_port)]).await?)
+}
+
+/// Writes a key, or deletes it.
+async fn set(client: &Client, key: &[u8], exists: bool) -> Result<()> {
+    let txn = client.begin(TxnOptions::default()).await?;
+    if exists {
+        txn.put(key.to_vec(), "TiDB")?
+    } else {
+        txn.delete(key.to_vec())?
+    }
+    txn.commit().await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_with_tidbs_data_is_refused() -> Result<()> {
+    const REFUSAL: &str = "holds TiDB's data";
+    let tikv = TikvStandIn::start_without_sql(Options { gc_life_time_s: Some(1), ..Options::default() })?;
+    let client = connect(&tikv).await?;
+    let row = |table: i64| {
+        let mut key = b"t".to_vec();
+        codec::encode_i64(&mut key, table);
+        key.extend_from_slice(b"_r");
+        codec::encode_i64(&mut key, 1);
+        key
+    };
+    let metadata = b"mNextGlob\xffalID\0\0\0\0\xfb\0\0\0\0\0\0\0s";
+    let is_refused_at_start = || {
+        let [port] = rutile_tests::ports::free()?;
+        let flags =
+            format!("--addr 127.0.0.1:{port} --status-addr 127.0.0.1:0 --pd 127.0.0.1:{}", tikv.pd_port);
+        expect_failure(Shell::new()?.run(&format!("timeout 60 rutile sql {flags}")), REFUSAL)
+    };
+
+    for key in [&metadata[..], &row(4)[..]] {
+        set(&client, key, true).await?;
+        is_refused_at_start()?;
+        set(&client, key, false).await?;
+    }
+    let snapshot = client.snapshot(client.timestamp().await?);
+    ensure!(
+        snapshot.scan(Default::default(), Default::default()).collect().await?.is_empty(),
+        "a refused server wrote"
+    );
+    drop(snapshot);
+
+    // The first table gets ID 100.
+    let server = tikv.start_sql()?;
+    sql(server.port, "DO 0")?;
+    set(&client, &row(100), true).await?;
+    expect_failure(sql(server.port, "CREATE TABLE test.t (id INT PRIMARY KEY)"), REFUSAL)?;
+    is_refused_at_start()?;
+    set(&client, &row(100), false).await?;
+
+    // TiDB arrives later, and uses the ID of an existing table.
+    sql(server.port, "CREATE TABLE test.t (id INT PRIMARY KEY)")?;
+    set(&client, metadata, true).await?;
+    set(&client, &row(100), true).await?;
+    sql(server.port, "DROP TABLE test.t")?;
+    let rounds = || server.log().matches("garbage collection is suspended").count();
+    let before = rounds();
+    until_async("GC has had time to erase the table", async || Ok(rounds() >= before + 3)).await?;
+    let exists =
+        async || anyhow::Ok(client.snapshot(client.timestamp().await?).get(&row(100)).await?.is_some());
+    ensure!(exists().await?);
+    set(&client, metadata, false).await?;
+    until_async("GC resumes", async || Ok(!exists().await?)).await?;
+    tikv.check_requests()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ctl_lists_regions_in_key_order() -> Result<()> {
+    let (tikv, shell) = (TikvStandIn::start_without_sql(Options::default())?, Shell::new()?);
+    connect(&tikv).await?.split_region(b"key").await?;
+    let ctl = |command: &str| shell.run(&format!("rutile ctl --pd 127.0.0.1:{} {command}", tikv.pd_port));
+    wait_until("PD knows of the split", || Ok(ctl("regions")?.matches("key").count() == 2))?;
+    let (regions, stores) = (ctl("regions")?, ctl("stores")?);
+    ensure!(
+        regions.find("-inf") < regions.find("key") && regions.rfind("key") < regions.find("+inf"),
+        "{regions}"
+    );
+    ensure!(!regions.contains("null") && !stores.contains("null"), "{regions}\n{stores}");
+    Ok(())
 }
 
 #[tokio::test]
