@@ -13,6 +13,9 @@ use tower::service_fn;
 
 use crate::tls;
 
+/// The product in the user agent of this process's gRPC requests.
+const USER_AGENT: &str = concat!("rutile/", env!("CARGO_PKG_VERSION"));
+
 /// A plain or TLS connection.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -31,13 +34,13 @@ pub fn url(address: &str) -> String {
     format!("{}://{}", if tls::is_enabled() { "https" } else { "http" }, strip_scheme(address))
 }
 
-/// Creates a gRPC endpoint, to be connected with [`Dial`].
+/// Creates a gRPC endpoint, to be connected with [`Dial`]. Its requests name this binary's release.
 ///
 /// # Errors
 ///
 /// Fails if the address is not a valid URI.
 pub fn endpoint(address: &str) -> Result<Endpoint, Error> {
-    Endpoint::from_shared(url(address))
+    Endpoint::from_shared(url(address))?.user_agent(USER_AGENT)
 }
 
 /// Connects a gRPC endpoint using this process's TLS identity, if it has one.

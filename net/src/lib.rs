@@ -6,6 +6,7 @@
 
 mod dial;
 pub mod http;
+pub mod release;
 mod serve;
 pub mod tls;
 mod vitals;

@@ -11,6 +11,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use rutile_proto::release::IncompatibleRelease;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -21,6 +22,7 @@ use tonic::Status;
 use tower::ServiceExt;
 
 use crate::dial::Stream;
+use crate::release;
 use crate::tls::{self, CertRole, ClientAuth};
 
 /// Time allowed for in-flight requests when a connection is shut down. It is bounded because streams never
@@ -129,10 +131,13 @@ async fn serve_connection(
         request.extensions_mut().insert(RemoteAddr(from));
         request.extensions_mut().insert(role);
         async move {
-            if role >= required {
-                router.oneshot(request).await
-            } else {
+            if role < required {
                 Ok(denied_response(&request, role, required))
+            } else if release::is_incompatible(&request, required) {
+                let refusal = IncompatibleRelease { process: "this process".to_owned() };
+                Ok(Status::failed_precondition(refusal.to_string()).into_http())
+            } else {
+                router.oneshot(request).await
             }
         }
     });

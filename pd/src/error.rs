@@ -39,6 +39,9 @@ pub enum Error {
     /// The other members rejected this member.
     #[error("refused by the other members: {0}")]
     Rejected(String),
+    /// Another process of the cluster runs an incompatible release.
+    #[error(transparent)]
+    Incompatible(#[from] rutile_proto::release::IncompatibleRelease),
     /// This member is not the leader; retry on the leader.
     #[error("not leader")]
     NotLeader,
@@ -72,7 +75,7 @@ impl From<Error> for tonic::Status {
         let text = error.to_string();
         match error {
             Error::NotLeader | Error::NoLeader(_) | Error::Stopping => tonic::Status::unavailable(text),
-            Error::Invalid(_) | Error::Config(_) | Error::Rejected(_) => {
+            Error::Invalid(_) | Error::Config(_) | Error::Rejected(_) | Error::Incompatible(_) => {
                 tonic::Status::invalid_argument(text)
             }
             Error::Raft(_) => tonic::Status::unavailable(text),

@@ -1,5 +1,6 @@
 //! Release numbers and feature gating for rolling upgrades: a new feature is used only once the oldest
-//! process in the cluster supports it.
+//! process in the cluster supports it. Releases before [`Release::OLDEST_COMPATIBLE`] cannot run in the same
+//! cluster as this one.
 
 /// Prefix of a store's version string: the compatible TiKV version, followed by the Rutile release. TiKV's PD
 /// uses the TiKV version to decide which requests it sends.
@@ -9,7 +10,20 @@ const STORE_PREFIX: &str = "8.5.0+rutile.";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Release(pub u32, pub u32, pub u32);
 
-/// A request, plan, log entry or format that older releases may not support.
+/// A running process whose release is before [`Release::OLDEST_COMPATIBLE`].
+#[derive(Clone, Debug, thiserror::Error)]
+#[error(
+    "{process} runs a release before {oldest}, which cannot run beside Rutile {current}; stop all processes of \
+     the cluster, then start all of them with the new release",
+    oldest = Release::OLDEST_COMPATIBLE,
+    current = Release::current()
+)]
+pub struct IncompatibleRelease {
+    /// The name or address of the process.
+    pub process: String,
+}
+
+/// A request, plan, log entry or format that TiKV or an older release does not support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
     /// Coprocessor plans as defined in `copr.proto`.
@@ -59,8 +73,10 @@ pub enum Feature {
 impl Release {
     /// Placeholder for a non-Rutile process, such as TiKV, which supports none of the features.
     pub const FOREIGN: Release = Release(0, 0, 0);
-    /// The first release, which does not report the cluster release.
+    /// The first release. A client uses only its features until it has asked the cluster.
     pub const FIRST: Release = Release(0, 1, 0);
+    /// The oldest release that can run beside this one. Earlier ones have an unsafe commit protocol.
+    pub const OLDEST_COMPATIBLE: Release = Release(0, 5, 0);
 
     /// Returns the release of this binary.
     #[must_use]
@@ -85,6 +101,12 @@ impl Release {
         .unwrap_or(Release::FOREIGN)
     }
 
+    /// Returns the release of a PD member from its version string.
+    #[must_use]
+    pub fn from_member_version(version: &str) -> Release {
+        Release::parse(version).unwrap_or(Release::FOREIGN)
+    }
+
     /// Returns the version string that a store of this release reports.
     #[must_use]
     pub fn store_version(self) -> String {
@@ -95,6 +117,21 @@ impl Release {
     #[must_use]
     pub fn series(self) -> Release {
         Release(self.0, self.1, 0)
+    }
+
+    /// Returns whether a process of this release can run beside this binary. TiKV can.
+    #[must_use]
+    pub fn is_compatible(self) -> bool {
+        self == Release::FOREIGN || self >= Release::OLDEST_COMPATIBLE
+    }
+
+    /// Checks that `process`, which runs this release, can run beside this binary.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless the release [is compatible](Release::is_compatible).
+    pub fn check_compatible(self, process: impl std::fmt::Display) -> Result<(), IncompatibleRelease> {
+        if self.is_compatible() { Ok(()) } else { Err(IncompatibleRelease { process: process.to_string() }) }
     }
 
     /// Returns whether this release supports a feature.

@@ -51,6 +51,9 @@ pub enum Error {
         /// The last failure.
         reason: String,
     },
+    /// Another process of the cluster runs an incompatible release.
+    #[error(transparent)]
+    Incompatible(#[from] rutile_proto::release::IncompatibleRelease),
     /// PD failed to start.
     #[error("placement driver: {0}")]
     Pd(#[from] rutile_pd::Error),

@@ -97,9 +97,7 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
     let endpoints = endpoints(&args.pd);
     let pd = Arc::new(GrpcPdClient::new(endpoints.clone()));
     let connect = async || pd.cluster_id().await;
-    let cluster_id =
-        waiting::until(&waiting_for_pd(&endpoints), status.as_ref(), &mut signals, connect).await?;
-    if cluster_id.is_none() {
+    if wait_for_pd(&endpoints, status.as_ref(), &mut signals, connect).await?.is_none() {
         return Ok(());
     }
     let store = StoreNode::start(config, pd).await.map_err(|error| store_error(&error))?;
@@ -122,12 +120,23 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
     failure.map_or(Ok(()), |reason| Err(Error::Kv(reason)))
 }
 
-/// Describes the placement driver that a process is waiting for.
-fn waiting_for_pd(endpoints: &[String]) -> String {
-    format!(
+/// Retries `connect` until PD answers. Returns `None` if a stop signal arrives first, and fails if a member runs an
+/// incompatible release.
+async fn wait_for_pd<T, E: std::fmt::Display>(
+    endpoints: &[String],
+    status: Option<&std::net::TcpListener>,
+    signals: &mut StopSignals,
+    mut connect: impl AsyncFnMut() -> std::result::Result<T, E>,
+) -> Result<Option<T>> {
+    let dependency = format!(
         "a placement driver at {}: start one with `rutile pd`, or correct --pd or --certs",
         endpoints.join(",")
-    )
+    );
+    let attempt = async || match rutile_net::release::check_processes(endpoints).await {
+        Ok(()) => connect().await.map(Ok),
+        Err(incompatible) => Ok(Err(incompatible)),
+    };
+    Ok(waiting::until(&dependency, status, signals, attempt).await?.transpose()?)
 }
 
 /// Runs `rutile sql`.
@@ -148,7 +157,7 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     let status = status.listen_std()?;
     let endpoints = endpoints(&args.pd);
     let connect = async || Client::connect(&endpoints).await;
-    let client = waiting::until(&waiting_for_pd(&endpoints), Some(&status), &mut signals, connect).await?;
+    let client = wait_for_pd(&endpoints, Some(&status), &mut signals, connect).await?;
     let Some(client) = client else { return Ok(()) };
     // Any read succeeds once the first store has bootstrapped the first region.
     let read = async || client.snapshot(Timestamp::MAX).get(b"m").await;

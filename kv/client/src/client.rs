@@ -106,12 +106,15 @@ impl Client {
     ///
     /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     pub async fn refresh_release(&self) -> Result<Release> {
-        let stores = self.pd().all_stores().await?;
-        // TiKV's PD stores no cluster release, and the stores may be Rutile or TiKV.
-        let recorded = Release::parse(&self.pd().members().await?.cluster_release);
-        let oldest =
-            stores.iter().map(|store| Release::from_store_version(&store.version)).chain(recorded).min();
-        let oldest = oldest.unwrap_or(Release::FOREIGN);
+        let oldest = match Release::parse(&self.pd().members().await?.cluster_release) {
+            Some(recorded) => recorded,
+            // TiKV's PD stores no cluster release, and the stores may be Rutile or TiKV.
+            None => {
+                let stores = self.pd().all_stores().await?;
+                let releases = stores.iter().map(|store| Release::from_store_version(&store.version));
+                releases.min().unwrap_or(Release::FOREIGN)
+            }
+        };
         *self.core.release.write() = oldest;
         Ok(oldest)
     }

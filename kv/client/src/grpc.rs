@@ -22,6 +22,7 @@ use rutile_proto::import_sstpb::{
 };
 use rutile_proto::kvrpcpb::{CommandPri, Context};
 use rutile_proto::pdpb::pd_client::PdClient;
+use rutile_proto::release::Release;
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 use rutile_proto::{coprocessor, kvrpcpb, metapb, pdpb};
 use tokio::sync::{mpsc, oneshot};
@@ -207,6 +208,10 @@ impl GrpcTransport {
         if meta.address.is_empty() || meta.state() == metapb::StoreState::Tombstone {
             return Err(TransportError::not_sent(format!("store {store} was removed")));
         }
+        if !Release::from_store_version(&meta.version).is_compatible() {
+            let reason = format!("store {store} has not been started with this release yet");
+            return Err(TransportError::not_sent(reason));
+        }
         let channel = channel(&meta.address, STORE_TIMEOUT).await?;
         let imports = ImportSstClient::new(channel.clone());
         let client = TikvClient::new(channel)
@@ -258,13 +263,12 @@ async fn query_members(endpoint: &str) -> Result<pdpb::GetMembersResponse, Trans
 async fn connect_to_leader(url: &str) -> Result<PdClient<Channel>, TransportError> {
     let mut client = PdClient::new(pd_channel(url).await?);
     let members = fetch_members(&mut client, url).await?;
-    let is_leader =
-        members.leader.is_some_and(|leader| leader.client_urls.iter().any(|leader_url| leader_url == url));
-    if is_leader {
-        Ok(client)
-    } else {
-        Err(TransportError::not_sent(format!("{url} is no longer the leader")))
-    }
+    let leader =
+        members.leader.filter(|leader| leader.client_urls.iter().any(|leader_url| leader_url == url));
+    let leader = leader.ok_or_else(|| TransportError::not_sent(format!("{url} is no longer the leader")))?;
+    let compatible = Release::from_member_version(&leader.binary_version).check_compatible(url);
+    compatible.map_err(|refusal| TransportError::not_sent(refusal.to_string()))?;
+    Ok(client)
 }
 
 async fn fetch_members(

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use rutile_net::{Dial, root_cause};
 use rutile_proto::ids::{ClusterId, PeerId, RegionId, StoreId, Timestamp};
 use rutile_proto::pdpb::pd_client::PdClient as Stub;
+use rutile_proto::release::Release;
 use rutile_proto::{metapb, pdpb};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -116,8 +117,10 @@ impl GrpcPdClient {
         let (members, stub) = Self::get_members(&url).await?;
         let cluster_id = members.header.and_then(|h| ClusterId::new(h.cluster_id));
         let cluster_id = cluster_id.ok_or_else(|| Error::Unavailable(format!("{url}: no cluster id yet")))?;
-        let is_leader = members.leader.is_some_and(|m| m.client_urls.contains(&url));
-        if is_leader { Ok((cluster_id, stub)) } else { Err(no_leader()) }
+        let leader = members.leader.filter(|m| m.client_urls.contains(&url)).ok_or_else(no_leader)?;
+        let compatible = Release::from_member_version(&leader.binary_version).check_compatible(&url);
+        compatible.map_err(|refusal| Error::Unavailable(refusal.to_string()))?;
+        Ok((cluster_id, stub))
     }
 
     /// Adds newly discovered members. Configured endpoints are never removed.

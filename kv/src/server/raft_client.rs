@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use rutile_net::Dial;
 use rutile_proto::ids::{PeerId, StoreId};
 use rutile_proto::raft_serverpb::{RaftMessage, SnapshotChunk};
+use rutile_proto::release::Release;
 use rutile_proto::tikvpb::BatchRaftMessage;
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 use tokio::sync::{Semaphore, mpsc};
@@ -143,6 +144,9 @@ impl RaftTransport for RaftClient {
 
 async fn dial(pd: &dyn PdClient, store_id: StoreId) -> Result<TikvClient<Channel>, String> {
     let store = pd.get_store(store_id).await.map_err(|e| e.to_string())?;
+    if !Release::from_store_version(&store.version).is_compatible() {
+        return Err("the store has not been started with this release yet".to_owned());
+    }
     let endpoint = rutile_net::endpoint(&store.address).map_err(|e| e.to_string())?;
     let endpoint = endpoint
         .connect_timeout(CONNECT_TIMEOUT)

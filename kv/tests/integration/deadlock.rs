@@ -153,7 +153,7 @@ async fn report_forged_wait(nodes: &TestNodes, wait: &WaitForEntry, registered: 
     loop {
         let (leader, _) = nodes.wait_leader("a").await;
         let address = nodes.pd.store_address(nodes.nodes[leader].store_id().get());
-        let mut client = DeadlockClient::connect(format!("http://{address}")).await.unwrap();
+        let mut client = DeadlockClient::connect(rutile_net::endpoint(&address).unwrap()).await.unwrap();
         let (forged, probe) = (wait.clone(), probe.clone());
         let requests = async_stream::stream! {
             loop {

@@ -125,10 +125,8 @@ async fn follower_read_waits_for_in_flight_writes() {
     let response = read(&nodes, 1, "k", after, replica).await;
     assert_eq!(response.error.expect("locked").locked.expect("locked").lock_version, start_ts.0);
     // Repeat the check over gRPC, with key ranges.
-    let mut client =
-        TikvClient::connect(format!("http://{}", nodes.pd.store_address(nodes.nodes[0].store_id().get())))
-            .await
-            .unwrap();
+    let address = nodes.pd.store_address(nodes.nodes[0].store_id().get());
+    let mut client = TikvClient::connect(rutile_net::endpoint(&address).unwrap()).await.unwrap();
     let mut request = ReadIndexRequest {
         context: Some(nodes.context(0, "k")),
         start_ts: after.0,
@@ -144,7 +142,7 @@ async fn follower_read_waits_for_in_flight_writes() {
     );
     request.context = Some(nodes.context(1, "k"));
     let address = nodes.pd.store_address(nodes.nodes[1].store_id().get());
-    let mut follower = TikvClient::connect(format!("http://{address}")).await.unwrap();
+    let mut follower = TikvClient::connect(rutile_net::endpoint(&address).unwrap()).await.unwrap();
     let response = follower.read_index(request).await.unwrap().into_inner();
     assert!(response.region_error.expect("a follower rejects the request").not_leader.is_some());
 

@@ -175,7 +175,8 @@ fn decide(own: &str, listed: &BTreeSet<String>, has_store: bool, probes: &[Probe
 ///
 /// # Errors
 ///
-/// Returns `Error::Rejected` if the leader refuses the node, and `Error::Config` if all addresses are incompatible.
+/// Returns `Error::Rejected` if the leader refuses the node, `Error::Incompatible` if it runs an incompatible
+/// release, and `Error::Config` if all addresses are incompatible.
 pub(super) async fn join_or_create(
     members: &mut Members,
     options: &JoinOptions,
@@ -203,6 +204,9 @@ pub(super) async fn join_or_create(
         let decision = decide(&options.listed_as, &listed, has_store, &probes.await);
         if !matches!(decision, Decision::GiveUp(_)) {
             compatible_at = Instant::now();
+        }
+        if let Decision::Join(leader) = &decision {
+            rutile_net::release::check_processes(std::slice::from_ref(leader)).await?;
         }
         match decision {
             Decision::Join(leader) => match request_admission(&leader, &request).await {
@@ -276,7 +280,7 @@ pub(super) async fn check_cluster(service: &PdService, options: &JoinOptions) ->
         }
         tracing::warn!("{conflict}; correct --join, or stop that node if it created a cluster by mistake");
     }
-    peers::check_accepted_by_peers(service, same).await.map_err(Error::Rejected)
+    peers::check_accepted_by_peers(service, same).await
 }
 
 #[cfg(test)]

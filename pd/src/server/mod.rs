@@ -67,8 +67,8 @@ impl Server {
     ///
     /// # Errors
     ///
-    /// Fails if the configuration is invalid, the data directory is locked or corrupt, or another member
-    /// rejects this one.
+    /// Fails if the configuration is invalid, the data directory is locked or corrupt, another member
+    /// rejects this one, or a member or store runs an incompatible release.
     pub async fn start(config: Config) -> Result<Self> {
         Self::start_with_clock(config, Arc::new(SystemClock)).await
     }
@@ -88,7 +88,7 @@ impl Server {
             let service = &server.service;
             if service.members.is_multi_member() {
                 let urls = service.members.peers().map(|member| service.peer_url(member)).collect();
-                peers::check_accepted_by_peers(service, urls).await.map_err(Error::Rejected)?;
+                peers::check_accepted_by_peers(service, urls).await?;
                 server.run_group();
             } else {
                 service.become_leader(service.store.leadership().term).await?;
@@ -159,6 +159,7 @@ impl Server {
             metrics: Metrics::new().map_err(|e| Error::Config(e.to_string()))?,
             clock,
         });
+        service.check_stores_stopped().await?;
         Ok(Server {
             service,
             inbox,

@@ -272,6 +272,9 @@ impl PdService {
                 self.cluster_id()
             )));
         }
+        if let Err(reason) = self.check_release(Release::from_member_version(&version)) {
+            return Ok(Admission::Refused(reason));
+        }
         if let Err(reason) = self.check_not_copied(id, &address).await {
             return Ok(Admission::Refused(reason));
         }

@@ -25,6 +25,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::PdService;
 use super::nodes::{NODE_MEMBER_LIST, version};
 use crate::config::Member;
+use crate::error::Error;
 use crate::members::Members;
 use crate::replicated::{Inbox, MEMBER_SLOTS, PeerTransport};
 
@@ -142,6 +143,8 @@ async fn run_connection(
 ) -> Result<(), Status> {
     let mut client = PeerClient::new(connect(url).await?);
     let response = client.introduce(service.introduction()).await?.into_inner();
+    let compatible = Release::from_member_version(&response.version).check_compatible(&response.name);
+    compatible.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
     service.check_introduction(&response)?;
     let is_other_node = service.members.is_node && response.successor_id != raft_id;
     service.record_introduction(response);
@@ -218,18 +221,21 @@ async fn connect(url: &str) -> Result<Channel, Status> {
 ///
 /// # Errors
 ///
-/// Returns the first rejection reason. Unreachable members are ignored.
-pub async fn check_accepted_by_peers(service: &PdService, urls: Vec<String>) -> Result<(), String> {
+/// Returns the first rejection, or `Error::Incompatible` if a member runs an incompatible release. Unreachable
+/// members are ignored.
+pub async fn check_accepted_by_peers(service: &PdService, urls: Vec<String>) -> Result<(), Error> {
     let check = |url: String| async move {
-        let request = async {
-            let mut client = PeerClient::new(connect(&url).await?);
-            let response = client.introduce(service.introduction()).await?.into_inner();
-            service.check_introduction(&response)?;
-            service.record_introduction(response);
-            Ok::<(), Status>(())
-        };
+        let request = async { PeerClient::new(connect(&url).await?).introduce(service.introduction()).await };
+        let rejected = |status: Status| Error::Rejected(status.message().to_owned());
         match tokio::time::timeout(2 * CONNECT_TIMEOUT, request).await {
-            Ok(Err(status)) if status.code() == Code::FailedPrecondition => Err(status.message().to_owned()),
+            Ok(Ok(response)) => {
+                let other = response.into_inner();
+                Release::from_member_version(&other.version).check_compatible(&other.name)?;
+                service.check_introduction(&other).map_err(rejected)?;
+                service.record_introduction(other);
+                Ok(())
+            }
+            Ok(Err(status)) if status.code() == Code::FailedPrecondition => Err(rejected(status)),
             _ => Ok(()), // The member is unreachable or not ready.
         }
     };

@@ -47,7 +47,7 @@ async fn start_with_clock(dir: &std::path::Path, clock: Arc<dyn WallClock>) -> T
     let config = Config { data_dir: dir.into(), client_addr: address.clone(), ..Config::default() };
     let server = Server::start_with_clock(config, clock).await.unwrap();
     server.serve(listener).await.unwrap();
-    let channel = Channel::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
+    let channel = rutile_net::endpoint(&address).unwrap().connect().await.unwrap();
     let cluster_id = server.service().cluster_id();
     TestPd { server, address, channel, cluster_id }
 }

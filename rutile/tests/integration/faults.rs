@@ -114,7 +114,7 @@ async fn forward(mut client: TcpStream, store: SocketAddr, state: Shared) -> std
 /// Starts a proxy and registers its address in PD as the store's.
 async fn behind_proxy(playground: &rutile::playground::Playground) -> Proxy {
     let proxy = Proxy::start(playground.addresses().kv[0]).await;
-    let pd = format!("http://{}", playground.addresses().pd);
+    let pd = rutile_net::endpoint(&playground.addresses().pd.to_string()).unwrap();
     let mut pd = PdClient::connect(pd).await.unwrap();
     let header = Some(pdpb::RequestHeader {
         cluster_id: playground.client().cluster_id().get(),

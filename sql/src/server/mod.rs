@@ -79,8 +79,8 @@ impl Server {
     ///
     /// # Errors
     ///
-    /// Fails if the TLS or password configuration is invalid, or the cluster, catalog or statistics cannot be
-    /// read.
+    /// Fails if the TLS or password configuration is invalid, a SQL server of an incompatible release is running,
+    /// or the cluster, catalog or statistics cannot be read.
     pub fn start(
         mut config: Config,
         client: Client,
@@ -103,8 +103,11 @@ impl Server {
                 );
             }
             rutile_catalog::foreign_data::check(&client).await.map_err(|e| StartError(e.to_string()))?;
+            let refused = |e: rutile_error::Error| StartError(e.to_string());
+            rutile_catalog::service::release::check_servers_stopped(&client).await.map_err(refused)?;
             let catalog = Catalog::start(client.clone(), config.lease_file.as_deref()).await;
             let catalog = catalog.map_err(|e| StartError(format!("cannot read the catalog: {e}")))?;
+            rutile_catalog::service::release::exclude_servers(&client).await.map_err(refused)?;
             let instance = Instance::new(config, client, catalog);
             let statistics = instance.statistics.load(&instance.client).await;
             statistics.map_err(|e| StartError(format!("cannot read the statistics: {e}")))?;

@@ -3,7 +3,7 @@
 //! All keys start with `m`. There are no separators, and integers are 8-byte memcomparable.
 //!
 //! ```text
-//! m/v                       schema version, decimal; written by every change, which serializes them
+//! m/v                       schema version, decimal, in a JSON string; every change writes it, which serializes them
 //! m/n                       last allocated database or table ID, decimal
 //! m/d database_id           DatabaseInfo as JSON
 //! m/t database_id table_id  TableInfo as JSON
@@ -41,11 +41,12 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_client::{Client, KeyRange, ReadView, ScanOptions, Snapshot, Transaction, TxnOptions};
+use rutile_client::{Client, KeyRange, ReadView, ScanOptions, Snapshot, Timestamp, Transaction, TxnOptions};
 use rutile_expr::types::geometry::SpatialSystems;
 use rutile_proto::codec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use self::schema_diff::{SchemaDiff, VERSIONS_MAX};
 use super::model::{CatalogChange, DatabaseId, DatabaseInfo, ProgramKey, StoredProgram, TableId, TableInfo};
@@ -59,6 +60,9 @@ use rutile_error::{Error, Result};
 const UPDATE_RETRIES_MAX: u32 = 10;
 
 const VERSION_KEY: &[u8] = b"m/v";
+/// Follows the number in the record of the schema version. Incompatible releases expect a plain number, so they can
+/// neither start nor reload the schema, and their error message quotes this text.
+const VERSION_SUFFIX: &str = " (needs Rutile 0.5 or later)";
 const LAST_ID_KEY: &[u8] = b"m/n";
 const BINDINGS_KEY: &[u8] = b"m/b";
 const SPATIAL_SYSTEMS_KEY: &[u8] = b"m/q";
@@ -206,6 +210,30 @@ fn number(key: &[u8], value: Option<Bytes>) -> Result<i64> {
     }
 }
 
+/// Decodes the record of the schema version, which may have been written by an earlier release.
+fn decode_version(record: Option<Bytes>) -> Result<i64> {
+    let text = record.as_deref().and_then(|record| serde_json::from_slice::<&str>(record).ok());
+    let version = text.and_then(|text| text.strip_suffix(VERSION_SUFFIX)?.parse().ok());
+    version.map_or_else(|| number(VERSION_KEY, record), Ok)
+}
+
+/// Rewrites the record of the schema version if an incompatible release could still read it.
+///
+/// # Errors
+///
+/// Fails if the record cannot be read or written.
+pub(crate) async fn upgrade_version_record(client: &Client) -> Result<()> {
+    let record = client.snapshot(Timestamp::MAX).get(VERSION_KEY).await?;
+    if number(VERSION_KEY, record).is_err() {
+        return Ok(());
+    }
+    let upgrade = |record: Value| match record.as_i64() {
+        Some(version) => Value::from(format!("{version}{VERSION_SUFFIX}")),
+        None => record,
+    };
+    update(client, VERSION_KEY, |record: Option<Value>| record.map(upgrade)).await
+}
+
 /// Reads the latest version of all records with this key prefix.
 ///
 /// # Errors
@@ -251,7 +279,7 @@ pub async fn update<T: Serialize + DeserializeOwned>(
 ///
 /// Fails if the read fails or the record is corrupt.
 pub async fn latest_version(snapshot: &Snapshot) -> Result<i64> {
-    number(VERSION_KEY, snapshot.get(VERSION_KEY).await?)
+    decode_version(snapshot.get(VERSION_KEY).await?)
 }
 
 /// Reads the last allocated database or table ID.
@@ -444,7 +472,7 @@ impl<'a> Meta<'a> {
     ///
     /// Fails if the read fails or the record is corrupt.
     pub async fn version(&self) -> Result<i64> {
-        number(VERSION_KEY, self.view.get(VERSION_KEY).await?)
+        decode_version(self.view.get(VERSION_KEY).await?)
     }
 
     /// Sets the schema version.
@@ -453,7 +481,7 @@ impl<'a> Meta<'a> {
     ///
     /// Fails if the transaction rejects the write.
     pub fn set_version(&self, version: i64) -> Result<()> {
-        Ok(self.txn.put(VERSION_KEY.to_vec(), encode(&version)?)?)
+        Ok(self.txn.put(VERSION_KEY.to_vec(), encode(&format!("{version}{VERSION_SUFFIX}"))?)?)
     }
 
     /// Writes the diff of a schema version and deletes the oldest retained diff.

@@ -11,6 +11,7 @@ pub(crate) mod bootstrap;
 pub mod commit_gate;
 pub(crate) mod job_counters;
 pub mod liveness;
+pub mod release;
 pub(crate) mod servers;
 pub(crate) mod write;
 
