@@ -130,7 +130,7 @@ impl ProcessStatus {
         let request = async {
             match http::call(address, "GET", Vitals::PATH, None).await {
                 Ok(response) => Ok(serde_json::from_value(response).unwrap_or_default()),
-                // The process is up, but is an older release or another implementation.
+                // The process is up, but is another implementation.
                 Err(http::Error::Rejected(_)) => Ok(Vitals::default()),
                 Err(http::Error::Unreachable { reason, .. }) => Err(reason),
             }
@@ -176,7 +176,7 @@ impl Survey {
             .map(|(name, address)| ProcessStatus::probe(format!("placement driver {name}"), address))
             .collect();
         for Store { store, .. } in &topology.stores {
-            if Release::from_store_version(&store.version) > Release::FIRST {
+            if Release::from_store_version(&store.version) != Release::FOREIGN {
                 probes.push(ProcessStatus::probe(format!("store {}", store.id), &store.address));
             }
         }

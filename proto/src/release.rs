@@ -36,16 +36,8 @@ pub enum Feature {
     Export,
     /// Sampling of accessed keys.
     KeySamples,
-    /// Membership changes in PD's Raft log.
-    MemberChanges,
-    /// Coprocessor functions that convert between TIMESTAMP values and local time.
-    TimestampConversions,
-    /// AUTO_INCREMENT counters that are restarted under a new key.
-    AutoIncrementEpochs,
     /// Range locks, with the `LockRead` and `UpdateLocks` requests.
     RangeLocks,
-    /// Index entries from which all columns of a non-integer primary key can be read.
-    CoveredPrimaryKeys,
     /// Scans of several ranges, and of index entries together with their rows.
     MultiRangeScans,
     /// Prepared XA transactions.
@@ -58,16 +50,8 @@ pub enum Feature {
     PipelinedCommits,
     /// `ScanLock` requests for all regions of a store.
     StoreLockScans,
-    /// Stored programs in the catalog, and inlined stored functions in coprocessor plans.
-    StoredPrograms,
     /// The `EventFeed` RPC, which streams committed changes.
     ChangeFeed,
-    /// Geometry columns, spatial reference systems, and spatial functions in coprocessor plans.
-    SpatialData,
-    /// FULLTEXT, SPATIAL and VECTOR indexes.
-    SearchIndexes,
-    /// Vector distance functions in coprocessor plans.
-    VectorDistances,
 }
 
 impl Release {
@@ -139,22 +123,16 @@ impl Release {
     pub fn supports(self, feature: Feature) -> bool {
         self >= match feature {
             Feature::Plans | Feature::Files | Feature::SharedLocks => Release::FIRST,
-            Feature::Export | Feature::KeySamples | Feature::MemberChanges => Release(0, 2, 0),
-            Feature::TimestampConversions
-            | Feature::AutoIncrementEpochs
+            Feature::Export
+            | Feature::KeySamples
             | Feature::RangeLocks
-            | Feature::CoveredPrimaryKeys
             | Feature::MultiRangeScans
             | Feature::PreparedTransactions
-            | Feature::NamedLockRecords => Release(0, 3, 0),
-            Feature::LongInlineValues
+            | Feature::NamedLockRecords
+            | Feature::LongInlineValues
             | Feature::PipelinedCommits
             | Feature::StoreLockScans
-            | Feature::ChangeFeed
-            | Feature::SpatialData
-            | Feature::SearchIndexes
-            | Feature::VectorDistances
-            | Feature::StoredPrograms => Release(0, 4, 0),
+            | Feature::ChangeFeed => Release(0, 5, 0),
         }
     }
 }

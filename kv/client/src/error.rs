@@ -178,10 +178,8 @@ impl Error {
             KeyError { deadlock: Some(deadlock), .. } => {
                 Error::Deadlock { key: deadlock.lock_key, lock_ts: Timestamp(deadlock.lock_ts) }
             }
-            // TiKV and older stores report a lost key lock only in the message.
-            KeyError { abort, .. }
-                if abort.contains("PessimisticLockNotFound") || abort.starts_with("pessimistic lock of") =>
-            {
+            // TiKV reports a lost key lock only in the message.
+            KeyError { abort, .. } if abort.contains("PessimisticLockNotFound") => {
                 Error::LockLost { key: Bytes::new() }
             }
             KeyError { abort, .. } if !abort.is_empty() => Error::from_abort(start_ts, abort),

@@ -8,7 +8,7 @@ use arrow::compute::{max, min};
 use arrow::datatypes::{DataType, Decimal128Type, Int64Type, UInt64Type};
 use rutile_expr::expr::dictionary;
 use rutile_expr::store_plan::scan::ScanSpec;
-use rutile_expr::{Call, EvalContext, EvalValue, Expr, MysqlType, registry};
+use rutile_expr::{Call, EvalContext, EvalValue, Expr, registry};
 
 use super::source::Error;
 use super::spill::{SpillFiles, SpillLocation};
@@ -111,8 +111,7 @@ impl ZoneMapFilter {
             return None;
         };
         let ty = &spec.columns.get(*index)?.field_type;
-        // Session-local time may go backwards where stored TIMESTAMP values do not.
-        if ty.tp == MysqlType::Timestamp || ty.has_charset() {
+        if ty.has_charset() {
             return None;
         }
         let names = match call.func.name {

@@ -343,14 +343,8 @@ impl BatchSource {
         rows: usize,
         zone_results: &[Option<bool>],
     ) -> Result<Option<RecordBatch>, Error> {
-        let ScanInput { spec, ctx, filter, projection, .. } = &self.input;
-        // A 0.2 server expects TIMESTAMP columns in local time. Later ones scan them as DATETIME.
-        let arrays =
-            spec.columns.iter().zip(arrays).map(|(column, array)| match column.field_type.is_timestamp() {
-                true => rutile_expr::timestamp::local_array(&ctx.time_zone, &array),
-                false => array,
-            });
-        let batch = dictionary::batch_from_columns(arrays.collect(), rows)?;
+        let ScanInput { ctx, filter, projection, .. } = &self.input;
+        let batch = dictionary::batch_from_columns(arrays, rows)?;
         let undecided =
             filter.iter().enumerate().filter(|(i, _)| zone_results.get(*i).is_none_or(Option::is_none));
         let passing = dictionary::filter_mask(

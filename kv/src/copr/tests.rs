@@ -199,32 +199,23 @@ async fn filter_returns_complete_rows() {
     assert!(before.is_empty());
 }
 
-/// A 0.2 server asks for local time by scanning a column as TIMESTAMP, and later ones with a function call.
 #[tokio::test]
-async fn timestamps_are_converted_once_for_every_release() {
-    const WIRE_TIMESTAMP: u32 = 13;
+async fn timestamps_are_converted_to_local_time_once() {
     let store = Store::new();
     let mut value = Vec::new();
     row::encode(&[(1, &Datum::Time(rutile_expr::Time::datetime(2024, 5, 1, 2, 0, 0, 0)))], &mut value);
     store.write(10, 20, &[(1, value.into())]).await;
     let ctx =
         EvalContext { time_zone: rutile_expr::TimeZone::parse("+09:00").unwrap(), ..EvalContext::default() };
-    let hour_plan = |field_type: FieldType| {
-        let steps =
-            vec![StoreStep::Project(vec![call("hour", vec![Expr::column(0, "at", field_type.clone())])])];
-        let columns =
-            vec![ScanColumn { field_type, from: ScanColumnSource::Stored { id: 1, missing: Datum::Null } }];
-        let plan =
-            StorePlan { scan: Arc::new(ScanSpec { source: ScanSource::Rows, columns }), desc: false, steps };
-        copr::Plan::decode(wire::encode_plan(&plan, &ctx, 0)).unwrap()
-    };
-    let mut old = hour_plan(FieldType::datetime(0));
-    old.scan.as_mut().unwrap().columns[0].r#type.as_mut().unwrap().tp = WIRE_TIMESTAMP;
-    for plan in [old, hour_plan(FieldType::timestamp(0))] {
-        let data = plan.encode_to_vec().into();
-        let (rows, _) = store.rows(coprocessor::Request { data, ..request(Vec::new(), false, 30) }).await;
-        assert_eq!(ints(&rows, 0), [11]);
-    }
+    let field_type = FieldType::timestamp(0);
+    let steps = vec![StoreStep::Project(vec![call("hour", vec![Expr::column(0, "at", field_type.clone())])])];
+    let columns =
+        vec![ScanColumn { field_type, from: ScanColumnSource::Stored { id: 1, missing: Datum::Null } }];
+    let plan =
+        StorePlan { scan: Arc::new(ScanSpec { source: ScanSource::Rows, columns }), desc: false, steps };
+    let data = wire::encode_plan(&plan, &ctx, 0);
+    let (rows, _) = store.rows(coprocessor::Request { data, ..request(Vec::new(), false, 30) }).await;
+    assert_eq!(ints(&rows, 0), [11]);
 }
 
 #[tokio::test]

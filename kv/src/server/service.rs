@@ -369,7 +369,7 @@ impl Service {
         {
             let refusal = error.to_string();
             let error = Some(errorpb::Error { message: refusal.clone(), ..Default::default() });
-            return IngestResponse { error, refusal, ..Default::default() };
+            return IngestResponse { error, refusal };
         }
         let result = match &self.0.importer {
             Some(importer) => importer.ingest(&req.context.unwrap_or_default(), req.ssts).await,
@@ -378,7 +378,7 @@ impl Service {
                 ..Default::default()
             }),
         };
-        IngestResponse { error: result.err(), overlapped: true, ..Default::default() }
+        IngestResponse { error: result.err(), ..Default::default() }
     }
 
     /// Returns an error, because coprocessor plugins are not supported.

@@ -247,7 +247,7 @@ impl RaftNode {
         }
         self.heard_at.insert(message.from, self.ticks);
         self.lost_leader.take_if(|(id, _)| *id == message.from);
-        if message.get_msg_type() == MessageType::MsgHeartbeatResponse && message.reject_hint != 0 {
+        if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
             self.reported_timeouts.insert(message.from, Duration::from_millis(message.reject_hint));
         }
         let is_vote_request =
@@ -454,7 +454,7 @@ impl RaftNode {
         self.shared.stats.messages_sent.fetch_add(messages.len() as u64, Ordering::Relaxed);
         for mut message in messages {
             if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
-                // Raft does not use this field in heartbeat responses, and earlier releases leave it 0.
+                // Raft does not use this field in heartbeat responses.
                 message.reject_hint = self.election_timeout.as_millis() as u64;
             }
             self.transport.send(message);

@@ -16,7 +16,7 @@ use rutile_net::Dial;
 use rutile_proto::pdpeerpb::peer_client::PeerClient;
 use rutile_proto::pdpeerpb::peer_server::{Peer, PeerServer};
 use rutile_proto::pdpeerpb::{Chunk, Done, Introduction};
-use rutile_proto::release::{Feature, Release};
+use rutile_proto::release::Release;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
@@ -318,28 +318,12 @@ impl PdService {
     pub(super) fn check_introduction(&self, other: &Introduction) -> Result<(), Status> {
         let checked = match self.members.is_node {
             true => self.check_node_introduction(other),
-            false => self.check_listed_introduction(other),
+            false => self.members.check(other, self.cluster_id(), self.member_record(&other.name).as_ref()),
         };
         let release = Release::parse(&other.version);
         checked
             .and_then(|()| release.map_or(Ok(()), |release| self.check_release(release)))
             .map_err(Status::failed_precondition)
-    }
-
-    fn check_listed_introduction(&self, other: &Introduction) -> Result<(), String> {
-        let record = self.member_record(&other.name);
-        self.members.check(other, self.cluster_id(), record.as_ref())?;
-        if other.successor_id != 0 {
-            let is_old = |member: &rutile_proto::pdpb::Member| {
-                member.name != other.name
-                    && Release::parse(&member.binary_version)
-                        .is_some_and(|release| !release.supports(Feature::MemberChanges))
-            };
-            if let Some(old) = self.all_members().into_iter().find(is_old) {
-                return Err(format!("upgrade member {} before another one is replaced", old.name));
-            }
-        }
-        Ok(())
     }
 
     /// Returns the current Raft id and the peer URL of the member that has a send queue, unless it is unknown.

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use rutile_client::grpc::GrpcTransport;
 use rutile_client::{Client, Feature, KeyRange, KvPair, StoreRequest, StoreResponse, Transport};
 use rutile_proto::kvrpcpb::{CommandPri, MvccGetByKeyRequest};
-use rutile_proto::release::Release;
 
 use crate::support::*;
 
@@ -32,7 +31,6 @@ async fn is_inline(transport: &GrpcTransport, client: &Client, key: &Bytes) -> b
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_values_are_inline_only_once_the_cluster_supports_it() {
-    assert!(!Release(0, 3, 0).supports(Feature::LongInlineValues));
     let playground = playground(|_| ()).await;
     let transport = GrpcTransport::connect(&[playground.addresses().pd.to_string()]).await.unwrap();
     // A client assumes the first release until it has asked the cluster.

@@ -107,9 +107,6 @@ pub async fn restore(
             .filter_map(|(key, value)| meta::change_from_record(key, value.as_ref()?).transpose());
         let mut target = RestoreTarget::new(changes.collect::<Result<_>>()?, &scope, renaming.as_ref())?;
         target.check_names_available(&catalog.snapshot())?;
-        if target.has_programs() {
-            crate::ddl::program::check_supported(ctx, catalog).await?;
-        }
         let blocks = restorer.blocks(&segments, &target).await?;
         let bytes = blocks.iter().map(|(block, _)| block.len).sum();
         let checkpoint = restorer.claim(&mut target, blocks.len(), &safe_point, catalog).await?;

@@ -117,11 +117,6 @@ impl RestoreTarget {
         })
     }
 
-    /// Returns whether any stored program is restored.
-    pub fn has_programs(&self) -> bool {
-        !self.programs.is_empty() || self.tables.iter().any(|table| !table.new.triggers.is_empty())
-    }
-
     /// Returns the new physical IDs of all tables.
     pub fn physical_ids(&self) -> impl Iterator<Item = TableId> {
         self.tables.iter().flat_map(|table| table.new.physical_ids())

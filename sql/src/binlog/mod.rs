@@ -165,14 +165,11 @@ impl Binlog {
     ///
     /// # Errors
     ///
-    /// Fails with a not-supported error on TiKV and during a rolling upgrade, or if the sequencer does not start.
+    /// Fails with a not-supported error on TiKV, or if the sequencer does not start.
     pub async fn enable(&self) -> Result<()> {
-        let (client, feature) = (self.client(), Feature::ChangeFeed);
-        let has_stores = client.supports(feature) || client.refresh_release().await?.supports(feature);
-        if !has_stores || !self.catalog.all_servers_support(feature).await? {
-            return Err(Error::not_supported(
-                "rutile_binlog on TiKV or in a cluster with an earlier release",
-            ));
+        let client = self.client();
+        if !client.supports(Feature::ChangeFeed) {
+            return Err(Error::not_supported("rutile_binlog on TiKV"));
         }
         if !self.snapshot().await?.1.enabled {
             storage::split_regions(client).await;

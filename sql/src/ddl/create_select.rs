@@ -96,7 +96,7 @@ pub async fn begin(
                 return Err(Error::TableExists { table: create.name.name.clone() });
             }
             let mut table = create_table::build_with(create, &selected, entry.info.collation, ctx)?;
-            super::definition::index::cover_primary_key(&mut table.indexes, &[], &ctx.client);
+            super::definition::index::cover_primary_key(&mut table.indexes, &[]);
             partition::check(&table, ctx)?;
             super::spatial_system::check_references(&table, schema)?;
             id = ids.allocate_for(&table);

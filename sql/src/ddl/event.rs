@@ -14,7 +14,7 @@ use rutile_parser::ast::{self, AlterEvent, CreateEvent, EventSchedule, IntervalU
 use rutile_planner::binder::{BindContext, bind_constant};
 use rutile_planner::context::StatementContext;
 
-use super::program::{check_may_change, check_name, check_supported, check_variable_types, new_program};
+use super::program::{check_may_change, check_name, check_variable_types, new_program};
 use super::{database_name, logging, note, writable_database};
 
 /// The largest interval, counted in the smallest field of its unit.
@@ -48,7 +48,6 @@ pub(super) async fn create(create: &CreateEvent, ctx: &StatementContext, catalog
     if disables {
         note(ctx, &Error::EventDisabledInPast);
     }
-    check_supported(ctx, catalog).await?;
     let created = catalog.change_and_sync(|schema| {
         let id = writable_database(schema, &database, ctx)?.info.id;
         check_absent(schema, &database, name)?;

@@ -153,7 +153,7 @@ async fn try_create_table(create: &CreateTable, ctx: &StatementContext, catalog:
                     ctx.eval
                         .interruptible(|| create_table::add_foreign_keys(&mut table, create, fk_context))?;
                     partition::check(&table, ctx)?;
-                    definition::index::cover_primary_key(&mut table.indexes, &[], &ctx.client);
+                    definition::index::cover_primary_key(&mut table.indexes, &[]);
                     table
                 }
             };

@@ -8,7 +8,6 @@ use rutile_catalog::model::{
 };
 use rutile_catalog::privilege::{AccountName, AccountSet, Privileges};
 use rutile_catalog::service::{Catalog, now_ms};
-use rutile_client::Feature;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
     AccountRef, Characteristics, CreateRoutine, DataType, Function, Instruction, ObjectName, Operation,
@@ -20,20 +19,6 @@ use super::{database_name, job, note, types, view, writable_database};
 
 const NAME_CHARS_MAX: usize = 64;
 const COMMENT_CHARS_MAX: usize = 65_535;
-
-/// Checks that every running SQL server knows stored programs.
-///
-/// # Errors
-///
-/// Returns `NotSupported` while a server of an older release runs.
-pub(crate) async fn check_supported(_ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
-    match catalog.all_servers_support(Feature::StoredPrograms).await? {
-        true => Ok(()),
-        false => {
-            Err(Error::not_supported("stored programs while a SQL server of an older release is running"))
-        }
-    }
-}
 
 /// Builds a definition with the session's settings and without a comment.
 ///
@@ -143,7 +128,6 @@ pub(super) async fn create(create: &CreateRoutine, ctx: &StatementContext, catal
     let (database, name, kind) = (database_name(&create.name, ctx)?, &create.name.name, create.kind);
     check_name(name)?;
     let routine = Arc::new(build(create, &writable_database(&ctx.schema, &database, ctx)?.info, ctx)?);
-    check_supported(ctx, catalog).await?;
     let access = ctx.environment.security_context();
     let lacks = |privilege: Privileges| access.check_routine(privilege, kind, &database, name).is_err();
     let grants =

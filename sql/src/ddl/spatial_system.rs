@@ -4,7 +4,6 @@ use std::ops::RangeInclusive;
 
 use rutile_catalog::model::{CatalogChange, InfoSchema, TableInfo};
 use rutile_catalog::service::Catalog;
-use rutile_client::Feature;
 use rutile_error::{Error, Result};
 use rutile_expr::context::WarningLevel;
 use rutile_expr::types::geometry::{SpatialSystems, Srs, SrsDefinition, sql_error};
@@ -28,11 +27,6 @@ pub(super) async fn execute(
     catalog: &Catalog,
 ) -> Result<()> {
     let srid = statement.srid;
-    if !catalog.all_servers_support(Feature::SpatialData).await? {
-        return Err(Error::not_supported(
-            "spatial reference systems while a SQL server of an older release is running",
-        ));
-    }
     let changed = catalog.change_and_sync(|schema| {
         let changes = vec![CatalogChange::PutSpatialSystems(changed_systems(statement, schema)?)];
         Ok(logging::with_statement(changes, schema, ctx))

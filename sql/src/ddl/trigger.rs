@@ -57,7 +57,6 @@ pub(super) async fn create(create: &CreateTrigger, ctx: &StatementContext, catal
     let detail = ProgramDetail::Trigger(TriggerInfo { timing: create.timing, event: create.event });
     let trigger = program::new_program(name, create.definer.as_ref(), &create.body.text, info, detail, ctx)?;
     let trigger = Arc::new(trigger);
-    program::check_supported(ctx, catalog).await?;
     let plan = |schema: &InfoSchema| with_trigger(create, &trigger, &database, schema);
     match change("create trigger", &database, plan, ctx, catalog).await {
         Err(error @ Error::TriggerExistsOnTable { .. }) => note(ctx, &error),

@@ -112,19 +112,15 @@ impl XaManager {
         }
     }
 
-    /// Checks that the stores can keep a prepared branch's locks, and that all SQL servers respect it.
+    /// Checks that the stores can keep a prepared branch's locks.
     ///
     /// # Errors
     ///
-    /// Fails with a not-supported error on TiKV and during a rolling upgrade.
-    pub async fn check_supported(&self) -> Result<()> {
-        let feature = Feature::PreparedTransactions;
-        // The cached release may be from before the end of an upgrade.
-        let has_stores =
-            self.client().supports(feature) || self.client().refresh_release().await?.supports(feature);
-        match has_stores && self.catalog.all_servers_support(feature).await? {
+    /// Fails with a not-supported error on TiKV.
+    pub fn check_supported(&self) -> Result<()> {
+        match self.client().supports(Feature::PreparedTransactions) {
             true => Ok(()),
-            false => Err(Error::not_supported("XA PREPARE on TiKV or in a cluster with an earlier release")),
+            false => Err(Error::not_supported("XA PREPARE on TiKV")),
         }
     }
 

@@ -77,11 +77,7 @@ impl Peer {
         if self.raft.raft.leader_id != from.id || self.raft.raft.term != term {
             return;
         }
-        let promised_ticks = match lease_ms {
-            // The leader predates the announcement.
-            0 => ctx.config.election_ticks,
-            ms => ticks_to_outlast(Duration::from_millis(ms.into()), &ctx.config),
-        };
+        let promised_ticks = ticks_to_outlast(Duration::from_millis(lease_ms.into()), &ctx.config);
         self.leader_watch = LeaderWatch::promising(promised_ticks);
     }
 

@@ -141,8 +141,7 @@ impl Peer {
     pub(super) fn to_raft_message(&self, message: &Message) -> Option<RaftMessage> {
         let to_peer = self.find_peer(PeerId(message.to))?;
         let mut out = wrap_message(&self.region, self.peer, to_peer, message)?;
-        // Zero is reserved for stores that do not report an applied index.
-        out.applied_index = self.handle.applied_index().max(1);
+        out.applied_index = self.handle.applied_index();
         out.lease_ms = self.lease_ms;
         if is_initial_message(message) {
             out.start_key = self.region.start_key.clone();

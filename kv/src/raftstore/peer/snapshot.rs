@@ -117,8 +117,6 @@ impl Peer {
             _ if member.id() == self.peer.id() => self.handle.applied_index(),
             // All members apply the whole log before hibernating.
             _ if self.is_hibernating() => return false,
-            // Stores of release 0.1 do not report an applied index.
-            Some((_, 0)) => return false,
             Some((_, index)) => *index,
             None => return true,
         };

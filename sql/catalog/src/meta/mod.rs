@@ -24,10 +24,6 @@
 //! m/x, m/y, m/z             prepared XA transactions; see `prepared`
 //! ```
 //!
-//! The record of a table with triggers starts with `triggers:`. A release that would not fire them cannot decode it.
-//! Likewise, `gated:` keeps a table or a job from a release that would not validate its geometry columns, or would
-//! take its FULLTEXT, SPATIAL or VECTOR indexes for ordered ones.
-//!
 //! Accounts are stored as JSON at `m_account/` user NUL host. [`rutile_proto::reserved`] lists the prefixes of
 //! the other modules.
 
@@ -52,7 +48,6 @@ use self::schema_diff::{SchemaDiff, VERSIONS_MAX};
 use super::model::{CatalogChange, DatabaseId, DatabaseInfo, ProgramKey, StoredProgram, TableId, TableInfo};
 use crate::metadata_lock::VersionsInUse;
 use crate::model::binding::Bindings;
-use crate::model::features;
 use crate::model::job::{ControlRequest, DdlJob, JobId, JobProgress, Subtasks};
 use crate::privilege::{Account, AccountName, AccountSet};
 use rutile_error::{Error, Result};
@@ -69,10 +64,8 @@ const SPATIAL_SYSTEMS_KEY: &[u8] = b"m/q";
 const DATABASE_PREFIX: &[u8] = b"m/d";
 const TABLE_PREFIX: &[u8] = b"m/t";
 const PROGRAM_PREFIX: &[u8] = b"m/r";
-/// The start of the record of a table with triggers.
-const TRIGGERS_MARKER: &[u8] = b"triggers:";
-/// The start of any other record with a table definition that needs one of the [`features`].
-const GATED_MARKER: &[u8] = b"gated:";
+/// Release 0.4 started some records of tables and jobs with one of these markers, which carry no information.
+const MARKERS: [&[u8]; 2] = [b"triggers:", b"gated:"];
 const DROPPED_PREFIX: &[u8] = b"m/g";
 const SERVER_PREFIX: &[u8] = b"m/s";
 const SCHEMA_DIFF_PREFIX: &[u8] = b"m/c";
@@ -197,7 +190,7 @@ pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>> {
 ///
 /// Fails if the record is corrupt.
 pub fn decode<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T> {
-    let unmarked = value.strip_prefix(TRIGGERS_MARKER).or_else(|| value.strip_prefix(GATED_MARKER));
+    let unmarked = MARKERS.into_iter().find_map(|marker| value.strip_prefix(marker));
     serde_json::from_slice(unmarked.unwrap_or(value)).map_err(|error| {
         Error::internal(format!("the catalog record at {} is corrupt: {error}", hex::encode(key)))
     })
@@ -530,13 +523,7 @@ impl<'a> Meta<'a> {
     ///
     /// Fails if the transaction rejects the write.
     pub fn put_table(&self, database: DatabaseId, table: &TableInfo) -> Result<()> {
-        let mut record = encode(table)?;
-        if !table.triggers.is_empty() {
-            record = [TRIGGERS_MARKER, &record].concat();
-        } else if features::is_gated(table) {
-            record = [GATED_MARKER, &record].concat();
-        }
-        Ok(self.txn.put(id_key(TABLE_PREFIX, &[database.0, table.id.0]), record)?)
+        Ok(self.txn.put(id_key(TABLE_PREFIX, &[database.0, table.id.0]), encode(table)?)?)
     }
 
     /// Writes a procedure, function or event.
@@ -629,11 +616,7 @@ impl<'a> Meta<'a> {
     ///
     /// Fails if the transaction rejects the write.
     pub fn put_job(&self, job: &DdlJob) -> Result<()> {
-        let mut record = encode(job)?;
-        if job.work.as_ref().is_some_and(|work| features::is_gated(&work.target)) {
-            record = [GATED_MARKER, &record].concat();
-        }
-        Ok(self.txn.put(id_key(JOB_PREFIX, &[job.id.0]), record)?)
+        Ok(self.txn.put(id_key(JOB_PREFIX, &[job.id.0]), encode(job)?)?)
     }
 
     /// Reads a job's record.

@@ -26,7 +26,7 @@ pub struct IndexInfo {
     #[serde(default)]
     pub generated: bool,
     /// Whether all columns of a non-integer primary key can be read from the entries. It is false for an index
-    /// that was created while the cluster had an older release.
+    /// that was created before release 0.3, or on TiKV before 0.5.
     #[serde(default)]
     pub covers_primary_key: bool,
     pub state: SchemaState,

@@ -299,8 +299,6 @@ pub struct BackfillResult {
     pub rows: u64,
     /// Number of unique index entries written.
     pub entries: u64,
-    /// Always set in a subtask, because release 0.1 servers skip a check without it.
-    pub overlapped: bool,
 }
 
 /// A user's request to cancel or pause a job. The job owner polls for it.

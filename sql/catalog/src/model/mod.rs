@@ -6,7 +6,6 @@
 pub mod binding;
 pub mod engine;
 pub mod event;
-pub(crate) mod features;
 mod index;
 pub mod job;
 mod logged_statement;
@@ -418,7 +417,7 @@ impl ColumnInfo {
     }
 
     /// Returns a value of the column's type as a constant default, and its instant if it is one. The constant
-    /// is in local time, as older releases expect.
+    /// is in local time.
     pub fn constant_default(&self, value: Datum, zone: &TimeZone) -> (ColumnDefault, Option<u64>) {
         let instant = match &value {
             Datum::Time(utc) if self.ty.is_timestamp() && !utc.is_zero_date() => Some(utc.0),

@@ -47,7 +47,7 @@ pub enum CatalogChange {
     PutSpatialSystems(SpatialSystems),
     /// Creates or updates a DDL job record.
     PutJob(Arc<DdlJob>),
-    /// Enables or disables the binary log. Every SQL server must support `Feature::ChangeFeed`.
+    /// Enables or disables the binary log.
     SetBinlog(bool),
     /// Adds a statement to the binary log, if the log is enabled.
     Log(Box<LoggedStatement>),

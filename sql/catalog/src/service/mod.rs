@@ -40,7 +40,6 @@ use crate::meta::schema_diff;
 use crate::meta::schema_diff::SchemaDiff;
 use crate::metadata_lock::{MetadataLocks, SchemaPin, TransactionSchema};
 use crate::model::binding::Bindings;
-use crate::model::features;
 use crate::model::job::{DdlJob, JobId};
 use crate::privilege::AccountSet;
 use crate::table::index_kind::vector::VectorIndexes;
@@ -386,15 +385,6 @@ impl Catalog {
             if changes.is_empty() {
                 txn.rollback().await?;
                 return Ok(schema);
-            }
-            for needed in features::introduced(&changes, &schema) {
-                if !self.all_servers_support(needed.feature).await? {
-                    txn.rollback().await?;
-                    let name = needed.name;
-                    return Err(Error::not_supported(format!(
-                        "{name} while a SQL server of an older release is running"
-                    )));
-                }
             }
             let version = version + 1;
             let changes = stamp(changes, version);

@@ -217,7 +217,8 @@ pub(super) fn write_value(
 }
 
 /// Returns the parts of a non-integer primary key that can be read from the entries of an index, other than its
-/// own. Older releases neither store restore data for them nor decode the handle of a distinct entry.
+/// own. Without `covers_primary_key`, these exclude the parts that need restore data, and all parts if the index is
+/// unique.
 pub fn covered_handle_parts<'a>(
     table: &'a TableInfo,
     index: &'a IndexInfo,

@@ -58,17 +58,12 @@ const TYPES: [MysqlType; 26] = [
 ];
 
 /// Replaces TIMESTAMP by DATETIME. Plans contain their time zone conversions as function calls, so a store
-/// must not add any. Only a scan column of a 0.2 server has type TIMESTAMP; it asks for local time.
+/// must not add any.
 fn without_time_zone(tp: MysqlType) -> MysqlType {
     if tp == MysqlType::Timestamp { MysqlType::DateTime } else { tp }
 }
 
-/// Deserializes the type of an expression node.
-fn decode_node_type(ty: Option<copr::FieldType>) -> Result<FieldType> {
-    decode_type(ty).map(|ty| FieldType { tp: without_time_zone(ty.tp), ..ty })
-}
-
-/// Serializes a field type. TIMESTAMP is sent as DATETIME, which every store leaves unconverted.
+/// Serializes a field type. TIMESTAMP is sent as DATETIME.
 pub fn encode_type(ty: &FieldType) -> copr::FieldType {
     let flag = |on: bool, bit: u32| if on { bit } else { 0 };
     copr::FieldType {
@@ -95,7 +90,7 @@ pub fn decode_type(ty: Option<copr::FieldType>) -> Result<FieldType> {
     let ty = ty.ok_or_else(|| malformed("missing type"))?;
     let tp = TYPES.get(ty.tp as usize).ok_or_else(|| malformed(format!("type number {}", ty.tp)))?;
     let field_type = FieldType {
-        tp: *tp,
+        tp: without_time_zone(*tp),
         unsigned: ty.flags & UNSIGNED != 0,
         not_null: ty.flags & NOT_NULL != 0,
         zerofill: ty.flags & ZEROFILL != 0,
@@ -227,7 +222,7 @@ pub fn decode_expr(expr: copr::Expr, input: &[FieldType]) -> Result<Expr> {
 fn decode_call(call: copr::Call, args: Vec<Expr>) -> Result<Expr> {
     let func = registry::function(&call.function);
     let func = func.ok_or_else(|| malformed(format!("unknown function {}", call.function)))?;
-    let (field_type, collation) = (decode_node_type(call.r#type)?, decode_collation(call.collation)?);
+    let (field_type, collation) = (decode_type(call.r#type)?, decode_collation(call.collation)?);
     Ok(Expr::call(func, args, field_type, collation))
 }
 
@@ -235,7 +230,7 @@ fn decode_leaf(leaf: Node, input: &[FieldType]) -> Result<Expr> {
     match leaf {
         Node::Column(column) => {
             let index = column.index as usize;
-            let field_type = decode_node_type(column.r#type)?;
+            let field_type = decode_type(column.r#type)?;
             let input_type =
                 input.get(index).ok_or_else(|| malformed(format!("there is no column {index}")))?;
             if input_type.arrow() != field_type.arrow() {
@@ -244,13 +239,13 @@ fn decode_leaf(leaf: Node, input: &[FieldType]) -> Result<Expr> {
             Ok(Expr::Column { index, name: Arc::from(column.name), field_type })
         }
         Node::Literal(literal) => {
-            let (value, field_type) = (decode_datum(literal.value)?, decode_node_type(literal.r#type)?);
+            let (value, field_type) = (decode_datum(literal.value)?, decode_type(literal.r#type)?);
             // Check that the value matches the type.
             crate::array::repeat(&field_type, &value, 1)?;
             Ok(Expr::Literal { value, field_type })
         }
         Node::Param(param) => {
-            Ok(Expr::Param { index: param.index as usize, field_type: decode_node_type(param.r#type)? })
+            Ok(Expr::Param { index: param.index as usize, field_type: decode_type(param.r#type)? })
         }
         Node::Call(_) => Err(malformed("expected a leaf, found a call")),
     }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rutile_client::{Client, Feature, ScanOptions};
+use rutile_client::{Client, ScanOptions};
 
 use rutile_catalog::model::{CatalogChange, InfoSchema, TableAccess, TableInfo};
 use rutile_catalog::service::Catalog;
@@ -55,21 +55,7 @@ pub fn raised(table: &TableInfo, next: u64) -> u64 {
     table.auto_increment.max(next.min(type_max))
 }
 
-/// Returns whether counters may be restarted. During a rolling upgrade they may not, because older servers would
-/// continue with the previous counter.
-///
-/// # Errors
-///
-/// Fails if the server registry cannot be read.
-pub async fn can_restart(catalog: &Catalog) -> Result<bool> {
-    if catalog.client().supports(Feature::Plans) {
-        return Ok(catalog.client().supports(Feature::AutoIncrementEpochs));
-    }
-    // The release of TiKV's stores says nothing about the SQL servers.
-    catalog.all_servers_support(Feature::AutoIncrementEpochs).await
-}
-
-/// Restarts the counter at `next` on all servers. The caller must have checked [`can_restart`].
+/// Restarts the counter at `next` on all servers.
 pub fn restart(table: &mut TableInfo, next: u64) {
     table.auto_increment = next;
     table.auto_increment_epoch += 1;
@@ -93,7 +79,7 @@ pub async fn lower(
         return Ok(());
     }
     let find = |schema: &InfoSchema| Ok(vec![lookup_table(schema, database, &table.name, ctx)?]);
-    let (largest, can_restart) = (AtomicU64::new(0), can_restart(catalog).await?);
+    let largest = AtomicU64::new(0);
     let read_largest = async {
         let (_, current) = lookup_table(&catalog.snapshot(), database, &table.name, ctx)?;
         largest.store(largest_value(&current, ctx).await?, Ordering::Relaxed);
@@ -103,9 +89,7 @@ pub async fn lower(
     exclusively_after(*guard, ctx, catalog, find, read_largest, |schema, _| {
         let (database_id, current) = lookup_table(schema, database, &table.name, ctx)?;
         let mut lowered = TableInfo { change: None, ..TableInfo::clone(&current) };
-        if can_restart {
-            restart(&mut lowered, requested);
-        }
+        restart(&mut lowered, requested);
         lowered.auto_increment = raised(&lowered, largest.load(Ordering::Relaxed).saturating_add(1));
         Ok(vec![CatalogChange::PutTable(database_id, Arc::new(lowered))])
     })

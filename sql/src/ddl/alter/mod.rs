@@ -345,7 +345,7 @@ pub fn alter_table(
     indexes::check_clustered_index(&mut altered);
     if altered.adds_indexes() {
         drop_superseded(&mut altered.table);
-        index::cover_primary_key(&mut altered.table.indexes, &table.indexes, &ctx.client);
+        index::cover_primary_key(&mut altered.table.indexes, &table.indexes);
     }
     index_kind::prepare_new(&mut altered.table, Some(table), ctx)?;
     index_kind::warn_of_duplicates(&altered.table, Some(table), fk_context.database, ctx);

@@ -231,8 +231,7 @@ pub async fn execute(
     // Validate the statement before blocking other sessions.
     edit(&find(&catalog.snapshot())?[0].1, action, None, ctx)?;
     let names = (database.clone(), name.name.as_str());
-    let restarts_counter = matches!(action, PartitionAction::Truncate(PartitionNames::All))
-        && auto_increment::can_restart(catalog).await?;
+    let restarts_counter = matches!(action, PartitionAction::Truncate(PartitionNames::All));
     exclusively(ctx, catalog, find, |schema, ids| {
         let (database, table) = lookup_table(schema, &database, &name.name, ctx)?;
         let (mut table, dropped) = edit(&table, action, Some(ids), ctx)?;

@@ -180,8 +180,7 @@ async fn run_subtask(job: JobId, subtask: Subtask, progress: Arc<ProgressTracker
             "backfill subtask failed; returning it to the job owner"
         ),
     }
-    let (server_id, filled) =
-        (host.catalog.server_id(), filled.ok().map(|filled| BackfillResult { overlapped: true, ..filled }));
+    let (server_id, filled) = (host.catalog.server_id(), filled.ok());
     let report = |subtasks: &mut Subtasks| {
         if subtasks.get(&server_id) == Some(&subtask) {
             subtasks.remove(&server_id);

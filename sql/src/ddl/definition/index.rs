@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use rutile_client::{Client, Feature};
 use rutile_expr::types::MysqlType;
 
 use super::index_kind;
@@ -92,10 +91,10 @@ pub fn build(
     })
 }
 
-/// Makes the `indexes` that are not among the `existing` ones cover the primary key, if the cluster supports it.
-pub fn cover_primary_key(indexes: &mut [Arc<IndexInfo>], existing: &[Arc<IndexInfo>], client: &Client) {
+/// Makes the `indexes` that are not among the `existing` ones cover the primary key.
+pub fn cover_primary_key(indexes: &mut [Arc<IndexInfo>], existing: &[Arc<IndexInfo>]) {
     for index in indexes.iter_mut().filter(|index| existing.iter().all(|old| old.id != index.id)) {
-        Arc::make_mut(index).covers_primary_key = client.supports(Feature::CoveredPrimaryKeys);
+        Arc::make_mut(index).covers_primary_key = true;
     }
 }
 

@@ -95,7 +95,7 @@ impl Session {
         if branch.xid != *xid {
             return Err(Error::XaUnknownXid);
         }
-        self.instance.xa.check_supported().await?;
+        self.instance.xa.check_supported()?;
         if let Some(txn) = self.txn.open.as_ref().and_then(OpenTransaction::started_transaction)
             && self.frame.skips_binlog()
         {

@@ -8,7 +8,7 @@ use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
 use prost::Message;
-use rutile_client::{CoprRequest, CoprStream, Feature, KeyRange, ReadView};
+use rutile_client::{CoprRequest, CoprStream, KeyRange, ReadView};
 use rutile_expr::store_plan::scan::{PREFIX_LEN, ScanSpec};
 use rutile_expr::store_plan::{StorePlan, StoreStep, can_push_down, wire};
 use rutile_expr::{Expr, IoTarget, Warnings};
@@ -151,12 +151,8 @@ pub(super) fn for_all_keys(rows: f64, conditions: &AccessConditions) -> f64 {
 
 /// Returns whether lookup ranges with this many rows in all are worth a coprocessor request.
 pub(super) fn should_use_coprocessor(ranges: usize, rows: f64, ctx: &ExecContext) -> bool {
-    let is_batched = || {
-        ranges <= BATCHED_RANGES_MAX
-            && rows <= BATCHED_ROWS_MAX
-            && ctx.statement.client.supports(Feature::MultiRangeScans)
-    };
-    ranges > LOCAL_RANGES_MAX && ctx.statement.uses_coprocessor() && !is_batched()
+    let is_batched = ranges <= BATCHED_RANGES_MAX && rows <= BATCHED_ROWS_MAX;
+    ranges > LOCAL_RANGES_MAX && ctx.statement.uses_coprocessor() && !is_batched
 }
 
 /// Returns whether the coprocessor can apply a filter in this execution.
@@ -166,22 +162,13 @@ pub(super) fn can_filter(predicates: &[Expr], ctx: &ExecContext) -> bool {
         && stores_support(predicates, ctx)
 }
 
-/// Returns whether all stores, some of which may run an older release, can evaluate these expressions.
+/// Returns whether the stores can evaluate these expressions. They know only the predefined spatial reference systems.
 pub(crate) fn stores_support<'e>(
     exprs: impl IntoIterator<Item = &'e rutile_expr::Expr>,
     ctx: &ExecContext,
 ) -> bool {
-    let client = &ctx.statement.client;
-    let has_timestamps = client.supports(Feature::TimestampConversions);
-    let has_distances = client.supports(Feature::VectorDistances);
-    // A store knows only the predefined spatial reference systems.
-    let has_spatial =
-        client.supports(Feature::SpatialData) && ctx.statement.eval.spatial_systems.is_predefined();
-    exprs.into_iter().all(|expr| {
-        (has_timestamps || !rutile_expr::timestamp::has_conversion(expr))
-            && (has_distances || !rutile_expr::func::vector::has_extension(expr))
-            && (has_spatial || !rutile_expr::func::spatial::has_call(expr))
-    })
+    ctx.statement.eval.spatial_systems.is_predefined()
+        || !exprs.into_iter().any(rutile_expr::func::spatial::has_call)
 }
 
 pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {

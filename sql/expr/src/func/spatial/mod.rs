@@ -191,7 +191,7 @@ fn incorrect_type(argument: &str, function: &str) -> Error {
     Error::IncorrectArgumentType { argument: argument.to_owned(), function: function.to_owned() }
 }
 
-/// Returns whether an expression calls a spatial function, which requires `Feature::SpatialData` of a store.
+/// Returns whether an expression calls a spatial function.
 #[must_use]
 pub fn has_call(expr: &Expr) -> bool {
     expr.any_call(&|call| FUNCTIONS.contains_key(call.func.name))

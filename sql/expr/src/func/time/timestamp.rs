@@ -92,12 +92,6 @@ fn calls_any(expr: &Expr, names: &[&str]) -> bool {
     found
 }
 
-/// Returns true if the expression calls one of this module's functions.
-#[must_use]
-pub fn has_conversion(expr: &Expr) -> bool {
-    calls_any(expr, &[TO_LOCAL.name, EARLIEST.name, LATEST.name, SECONDS.name])
-}
-
 /// Returns true if a deterministic expression can have different values in different time zones.
 #[must_use]
 pub fn depends_on_time_zone(expr: &Expr) -> bool {

@@ -95,7 +95,7 @@ pub fn check_args(function: &str, args: &[Expr]) -> Result<()> {
     }
 }
 
-/// Returns whether an expression calls a function that requires `Feature::VectorDistances` of a store.
+/// Returns whether an expression calls one of the distance functions of MariaDB and TiDB.
 #[must_use]
 pub fn has_extension(expr: &Expr) -> bool {
     expr.function_name().is_some_and(|name| name.starts_with(EXTENSION_PREFIX))

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use rutile_catalog::model::{ProgramKind, StoredProgram};
 use rutile_catalog::privilege::Privileges;
-use rutile_client::Feature;
 use rutile_error::{Error, Result};
 use rutile_expr::convert::assignment::{AssignTarget, assign};
 use rutile_expr::func::{inlined, subquery};
@@ -100,10 +99,7 @@ impl Binder<'_> {
     /// Returns the value of a function that consists of `RETURN expr`, if evaluating that in place is equivalent.
     fn inline(&mut self, routine: &StoredProgram, args: &[Expr]) -> Option<Expr> {
         let statement = self.ctx.statement;
-        if routine.body.len() > INLINED_BODY_BYTES_MAX
-            || routine.sql_mode != statement.eval.sql_mode.0
-            || !statement.client.supports(Feature::StoredPrograms)
-        {
+        if routine.body.len() > INLINED_BODY_BYTES_MAX || routine.sql_mode != statement.eval.sql_mode.0 {
             return None;
         }
         let program = routine.parse().ok()?;
