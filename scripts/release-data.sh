@@ -3,6 +3,8 @@
 #
 #   VERSION.tar.xz            a data directory after a crash, and a backup (shop.sql)
 #   VERSION-metadata.tar.xz   paused DDL jobs, statistics, a plan binding, accounts and a backup (depot.sql)
+#   VERSION-locks.tar.xz      interrupted commits, prepared XA transactions, a named lock, a table lock, the binary
+#                             log and a backup (bank.sql)
 #
 # Existing archives are not replaced. RUTILE_BIN names the release's binary.
 set -euo pipefail
@@ -72,6 +74,58 @@ write_depot() {
   stop TERM
 }
 
+# account_key ID: prints the key of a row of bank.account.
+account_key() {
+  local table
+  table=$(query "$port" "ADMIN SHOW DDL JOBS WHERE TABLE_NAME = 'account'" | cut -f7)
+  printf '0x7480%014x5f7280%014x' "$table" "$1"
+}
+start_sql() {
+  run_in_background sql "$bin" sql --config "$work/sql.toml" --addr "127.0.0.1:$port" --status-addr 127.0.0.1:0 --pd "$pd"
+  server=${pids[-1]}
+  wait_ready "$port"
+}
+is_true() { [ "$(query "$port" "$1")" = 1 ]; }
+has_logged() { query "$port" 'SHOW BINLOG EVENTS' | grep -c "$1"; }
+transfer() { # Runs until the server is killed.
+  yes "UPDATE bank.account SET balance = balance + IF(id = $1, 1, -1) WHERE id IN ($1, $1 + 8);" |
+    mysql --no-defaults -h127.0.0.1 -P"$port" -uroot
+}
+
+# The roles run separately, so that the locks can be counted after the SQL server has been killed.
+write_bank() {
+  local pd keys=() locked=0 stores region n
+  pd=127.0.0.1:$(free_port)
+  echo "backup_dir = '$PWD'" >"$work/sql.toml"
+  run_in_background pd "$bin" pd --data-dir data/pd --client-addr "$pd"
+  run_in_background kv "$bin" kv --data-dir data/kv-1 --addr "127.0.0.1:$(free_port)" --status-addr 127.0.0.1:0 --pd "$pd"
+  stores=("${pids[@]: -2}")
+  start_sql
+  run_file bank.sql
+  query "$port" "BACKUP DATABASE bank TO 'file://$PWD/backup'"
+  wait_until "the binary log" has_logged '(bank.branch)'
+  query "$port" 'SHOW BINLOG EVENTS' >binlog.txt
+  for n in $(seq 16); do keys+=("$(account_key "$n")"); done
+  region=$("$bin" ctl --pd "$pd" region table bank.account | sed -n 2p | cut -f1)
+  "$bin" ctl --pd "$pd" operators add split "$region" "${keys[8]}"
+  for n in 1 2; do
+    query "$port" "XA START 'loan$n'; UPDATE bank.loan SET state = 'paid' WHERE id = $n; XA END 'loan$n';
+      XA PREPARE 'loan$n'"
+  done
+  while true; do
+    run_in_background holder query "$port" "LOCK TABLES bank.vault WRITE; DO GET_LOCK('cashier', 600); DO SLEEP(600)"
+    wait_until "the locks" is_true "SELECT COUNT(*) FROM information_schema.processlist WHERE INFO = 'DO SLEEP(600)'"
+    for n in $(seq 8); do run_in_background "transfer$n" transfer "$n"; done
+    wait_until "the transfers" is_true 'SELECT MIN(ABS(balance)) > 0 FROM bank.account'
+    stop KILL
+    locked=$(for key in "${keys[@]}"; do "$bin" ctl --pd "$pd" mvcc "$key"; done | grep -c '^lock.Put' || true)
+    [ "$locked" -lt 3 ] || break
+    start_sql
+  done
+  echo "$locked rows are locked by interrupted commits"
+  for server in "${stores[@]}"; do stop KILL; done
+}
+
 write_archive() { # name function
   [ ! -e "$releases/$1.tar.xz" ] || return 0
   mkdir "$work/$1"
@@ -83,3 +137,4 @@ write_archive() { # name function
 
 write_archive "$version" write_shop
 write_archive "$version-metadata" write_depot
+write_archive "$version-locks" write_bank
