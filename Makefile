@@ -99,7 +99,8 @@ soak: build ## Run the randomized tests for hours. docs/testing.md lists the opt
 		cargo test --release --locked --workspace --test system -- fault:: --nocapture --test-threads 1
 	SCHEMA_SOAK_SECONDS=$${SCHEMA_SOAK_SECONDS:-3600} cargo test --release --locked --workspace --test system -- schema::soak:: --nocapture --test-threads 1
 	PORT_FUZZ_SECONDS=$${PORT_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --test system -- operations::port_fuzz:: --nocapture
-	cargo test --release --locked --workspace --test system -- operations::rolling_upgrade:: --nocapture
+	cargo test --release --locked --workspace --test system -- operations::stop_all_upgrade:: $${RUTILE_OLD_BIN:+--ignored}
+	cargo test --release --locked --workspace --test system -- operations::rolling_upgrade:: $${RUTILE_PREVIOUS_BIN:+--ignored}
 	XML_FUZZ_SECONDS=$${XML_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --lib -- load_xml::tests::fuzz
 	SPATIAL_FUZZ_SECONDS=$${SPATIAL_FUZZ_SECONDS:-3600} cargo test --release --locked -p rutile-spatial --lib -- fuzz::
 	FULLTEXT_FUZZ_SECONDS=$${FULLTEXT_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --lib -- fulltext::tests::fuzz

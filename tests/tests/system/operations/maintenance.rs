@@ -158,7 +158,7 @@ fn data_and_backups_of_past_releases_open() -> Result<()> {
 #[tokio::test]
 async fn cluster_release_follows_oldest_store_and_never_decreases() -> Result<()> {
     let cluster = Cluster::start()?;
-    let mut pd = PdClient::connect(format!("http://127.0.0.1:{}", cluster.pds[0].port)).await?;
+    let mut pd = PdClient::connect(rutile_net::endpoint(&cluster.pd_endpoints()[0])?).await?;
     let cluster_id = pd
         .get_members(GetMembersRequest::default())
         .await?
@@ -178,14 +178,16 @@ async fn cluster_release_follows_oldest_store_and_never_decreases() -> Result<()
     let peers = vec![metapb::Peer { id: 4, store_id: 1, ..Default::default() }];
     let region =
         Some(metapb::Region { id: 3, region_epoch: Some(Default::default()), peers, ..Default::default() });
-    pd.bootstrap(BootstrapRequest { header: header(), store: store(1, "0.1.0"), region }).await?;
+    let (tikv, old) = ("8.5.3", Release(0, 4, 0).store_version());
+    pd.bootstrap(BootstrapRequest { header: header(), store: store(1, tikv), region }).await?;
     let (new, reached) = (Release::current().store_version(), Release::current().series().to_string());
     for (id, version, is_accepted, release) in [
-        (2, &*new, true, "0.1.0"),
-        (2, "0.1.0", true, "0.1.0"),
-        (2, &new, true, "0.1.0"),
+        (2, &*new, true, "0.0.0"),
+        (2, &old, false, "0.0.0"),
+        (2, tikv, true, "0.0.0"),
+        (2, &new, true, "0.0.0"),
         (1, &new, true, &reached),
-        (1, "0.1.0", false, &reached),
+        (1, tikv, false, &reached),
     ] {
         let response =
             pd.put_store(PutStoreRequest { header: header(), store: store(id, version) }).await?.into_inner();

@@ -13,5 +13,6 @@ mod releases;
 mod reserved_keys;
 mod rolling_upgrade;
 mod security;
+mod stop_all_upgrade;
 mod tikv_compat;
 mod tikv_transactions;

@@ -1,4 +1,4 @@
-//! A rolling upgrade under load, from the executable of an earlier release that `RUTILE_OLD_BIN` names.
+//! A rolling upgrade under load, from the executable of a release since 0.5 that `RUTILE_PREVIOUS_BIN` names.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -6,12 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use anyhow::{Context, Result, ensure};
 use rutile_tests::wait::wait_until;
 
-use super::machines::{TlsCluster, expect_failure, numbers, sql};
+use super::machines::{TlsCluster, numbers, sql};
 
 const ACCOUNTS: u32 = 200;
 const BALANCE: u32 = 1000;
-/// A statement that needs every process of the cluster to run the new release.
-const GATED_DDL: &str = "ALTER TABLE bank.account ADD FULLTEXT INDEX words (owner)";
 
 /// The progress of the client of one SQL server.
 #[derive(Default)]
@@ -71,20 +69,16 @@ fn upgrade(cluster: &mut TlsCluster, clients: &[Client]) -> Result<()> {
         for (server, port) in [("first", ports[0]), ("last", ports[2])] {
             sql(port, &format!("ALTER TABLE bank.transfer ADD INDEX {server}{n} (payer, payee)"))?;
         }
-        if n < 2 {
-            expect_failure(sql(ports[0], GATED_DDL), "1235")?;
-        }
     }
-    wait_until("the new features are enabled", || sql(ports[0], GATED_DDL).map(|_| true))?;
     wait_for_progress(clients)
 }
 
 #[test]
-fn upgrade_under_load_loses_nothing_and_enables_features_last() -> Result<()> {
-    let Some(old) = std::env::var_os("RUTILE_OLD_BIN").map(PathBuf::from) else {
-        eprintln!("SKIPPED: give the executable of an earlier release as RUTILE_OLD_BIN");
-        return Ok(());
-    };
+#[ignore = "needs RUTILE_PREVIOUS_BIN"]
+fn upgrade_under_load_loses_nothing() -> Result<()> {
+    let old = std::env::var_os("RUTILE_PREVIOUS_BIN")
+        .map(PathBuf::from)
+        .context("RUTILE_PREVIOUS_BIN is not set")?;
     let mut cluster = TlsCluster::start_release(3, Some(&old))?;
     let port = cluster.sql[0].port;
     sql(
@@ -124,13 +118,5 @@ fn upgrade_under_load_loses_nothing_and_enables_features_last() -> Result<()> {
                                     - (SELECT COUNT(*) FROM transfer WHERE payer = a.id)"
     );
     ensure!(sql(port, &wrong_balances)? == "0");
-    ensure!(sql(port, "SELECT id FROM bank.account WHERE MATCH (owner) AGAINST ('owner17')")? == "17");
-
-    for process in [&mut cluster.sql[2], &mut cluster.kv[2]] {
-        process.executable = Some(old.clone());
-        process.kill();
-        process.spawn()?;
-        wait_until("the earlier release is refused", || Ok(process.unexpected_exit().is_some()))?;
-    }
     Ok(())
 }
