@@ -42,8 +42,6 @@ pub enum Feature {
     MultiRangeScans,
     /// Prepared XA transactions.
     PreparedTransactions,
-    /// `GET_LOCK()` locks that are stored as replicated records.
-    NamedLockRecords,
     /// Values of more than 255 bytes inside lock records and write records.
     LongInlineValues,
     /// Locking reads of versions whose commit is proposed but not yet durable.
@@ -128,7 +126,6 @@ impl Release {
             | Feature::RangeLocks
             | Feature::MultiRangeScans
             | Feature::PreparedTransactions
-            | Feature::NamedLockRecords
             | Feature::LongInlineValues
             | Feature::PipelinedCommits
             | Feature::StoreLockScans

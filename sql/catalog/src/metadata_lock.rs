@@ -41,7 +41,7 @@ impl SchemaPin {
 }
 
 /// The oldest definitions in use on a server, as published to the other servers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionsInUse {
     /// No statement uses a schema from before this version.
     pub schema: i64,
@@ -59,11 +59,6 @@ pub struct OutdatedTable {
 }
 
 impl VersionsInUse {
-    /// Returns the oldest schema or table version in use.
-    pub fn oldest(&self) -> i64 {
-        self.outdated.iter().map(|outdated| outdated.version).fold(self.schema, i64::min)
-    }
-
     /// Returns whether both block the same schema changes.
     pub fn has_same_versions(&self, other: &VersionsInUse) -> bool {
         let definition = |outdated: &OutdatedTable| (outdated.table, outdated.version);

@@ -106,13 +106,11 @@ pub fn change_from_record(key: &[u8], value: &[u8]) -> Result<Option<CatalogChan
 /// The registry entry of an SQL server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerEntry {
-    /// The oldest schema version that the server may use. Earlier releases write and read only this field.
-    pub version: i64,
     /// Lease expiration, as the physical part of a cluster timestamp in milliseconds.
     pub until_ms: u64,
     /// The oldest versions in use, per table.
     #[serde(default)]
-    pub in_use: Option<VersionsInUse>,
+    pub in_use: VersionsInUse,
     /// The server's release. Releases up to 0.2.0 do not write it.
     #[serde(default)]
     pub release: Option<String>,

@@ -161,20 +161,14 @@ impl Membership {
         let now_ms = self.elapsed_ms();
         let previous = self.written.lock().clone();
         if let Some(written) = &previous
-            && written.entry.in_use.as_ref().is_some_and(|published| published.has_same_versions(&in_use))
+            && written.entry.in_use.has_same_versions(&in_use)
             && now_ms < written.at_ms + RENEW_MS
         {
             return Ok(None);
         }
         let until_ms = client.timestamp().await?.physical_ms() + LEASE_MS;
         let release = Some(Release::current().to_string());
-        let entry = ServerEntry {
-            version: in_use.oldest(),
-            until_ms,
-            in_use: Some(in_use),
-            release,
-            liveness: self.client.lease_id(),
-        };
+        let entry = ServerEntry { until_ms, in_use, release, liveness: self.client.lease_id() };
         let txn = client.begin(optimistic()).await?;
         let (meta, now) = (Meta::new(&txn).await?, txn.start_ts().await?);
         // A deletion starts after the lease, so it conflicts with a renewal that starts within it.
@@ -349,12 +343,10 @@ impl Membership {
 
 /// Describes who on another server may still use a definition of `tables` older than `version`.
 fn blocker(entry: &ServerEntry, tables: &[TableId], version: i64) -> Option<String> {
-    let in_use = entry.in_use.as_ref();
-    if let Some(connection) = in_use.and_then(|in_use| in_use.blocking_connection(tables, version)) {
+    if let Some(connection) = entry.in_use.blocking_connection(tables, version) {
         return Some(format!("the transaction of connection {connection} of another SQL server"));
     }
-    let schema = in_use.map_or(entry.version, |in_use| in_use.schema);
-    (schema < version).then(|| "another SQL server to load the new schema".to_owned())
+    (entry.in_use.schema < version).then(|| "another SQL server to load the new schema".to_owned())
 }
 
 /// Shows the blocker in the process list once the wait is long enough to be noticed.

@@ -68,9 +68,9 @@ fn transaction_reports_oldest_definition_in_use() {
     let in_use = usage.in_use(&schema(9));
     assert_eq!(in_use.blocking_connection(&table, 8), Some(1));
     assert_eq!(in_use.blocking_connection(&[], 8), None);
-    assert_eq!((in_use.schema, in_use.oldest()), (9, 5));
+    assert_eq!((in_use.schema, in_use.outdated[0].version), (9, 5));
     drop(transaction);
-    assert_eq!(usage.in_use(&schema(9)).oldest(), 9);
+    assert!(usage.in_use(&schema(9)).outdated.is_empty());
 }
 
 /// A server that is one version behind reads the old table and would miss writes to the new one.
