@@ -192,7 +192,8 @@ pub struct ResolvedTsConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct LoadSplitConfig {
-    /// Rate of reads, in keys or ranges per second, above which a replicated region is split. 0 disables this.
+    /// Rate of reads, in keys or ranges per second, above which a replicated region is split if it serves more than a
+    /// third of its store's reads. 0 disables this.
     pub keys_per_second: u64,
     /// Time over which the rate is measured.
     pub window: ReadableDuration,

@@ -3,6 +3,8 @@
 //! The split key is the median of the sampled reads, as in TiKV. A region is left alone if a split would not help:
 //!
 //! - It has a single replica, so there is nowhere to move a leader.
+//! - It serves no more than a third of the store's reads, so PD can already move the load in small enough parts. This
+//!   ends the splitting of an even load at four pieces, however heavy it is.
 //! - Its reads concentrate on one key.
 //! - It is also written heavily. Transactions that span the halves would lose one-phase commit.
 
@@ -20,6 +22,8 @@ use crate::raftstore::{RaftKv, RaftStore};
 
 /// A region is not split unless it has this many keys read for each key written.
 const READS_PER_WRITE_MIN: u64 = 20;
+/// A region is not split unless it serves more than one in this many of the store's reads.
+const STORE_SHARE_DIVISOR: u64 = 3;
 /// Number of samples of a region below which they say too little.
 const SAMPLES_MIN: usize = 20;
 
@@ -31,12 +35,10 @@ pub(super) async fn run(
     mut stop: watch::Receiver<bool>,
 ) {
     let window = config.window.0;
-    let reads_min = (config.keys_per_second as f64 * window.as_secs_f64()) as u64;
+    let hot_reads = (config.keys_per_second as f64 * window.as_secs_f64()) as u64;
     while tokio::time::timeout(window, stop.wait_for(|stop| *stop)).await.is_err() {
         let mut samples = service.take_load_samples();
-        if samples.iter().map(|sample| sample.reads).sum::<u64>() < reads_min {
-            continue;
-        }
+        let Some(reads_min) = reads_min(&samples, hot_reads) else { continue };
         samples.iter_mut().for_each(|sample| sample.key = txn_pd_key(&sample.key).into());
         samples.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         for (region, _) in
@@ -52,6 +54,13 @@ pub(super) async fn run(
             }
         }
     }
+}
+
+/// Returns the number of reads from which a region is split, given all samples of the store and the configured
+/// threshold. Returns `None` if no region can have that many.
+fn reads_min(samples: &[KeySample], hot_reads: u64) -> Option<u64> {
+    let store_reads: u64 = samples.iter().map(|sample| sample.reads).sum();
+    (store_reads >= hot_reads).then(|| hot_reads.max(store_reads / STORE_SHARE_DIVISOR + 1))
 }
 
 /// Returns the key that divides the reads of a region most evenly, given its samples in key order. Returns `None` if
@@ -90,6 +99,30 @@ mod tests {
             split_key(&samples(|key| (if key >= 80 { 100 } else { 0 }, 0)), 1000),
             Some(vec![90].into())
         );
+    }
+
+    /// Splits one region until nothing changes, and returns the first key of each piece.
+    fn split_repeatedly(samples: &[KeySample], hot_reads: u64) -> Vec<u8> {
+        let reads_min = reads_min(samples, hot_reads).unwrap();
+        let (mut pieces, mut starts) = (vec![samples], Vec::new());
+        while let Some(piece) = pieces.pop() {
+            match split_key(piece, reads_min) {
+                Some(key) => {
+                    let (left, right) = piece.split_at(piece.partition_point(|sample| sample.key < key));
+                    pieces.extend([right, left]);
+                }
+                None => starts.push(piece[0].key[0]),
+            }
+        }
+        starts
+    }
+
+    #[test]
+    fn heavier_load_does_not_make_more_pieces() {
+        assert_eq!(split_repeatedly(&samples(|_| (15, 0)), 1000), [0, 50]);
+        for reads in [30, 1000, 1_000_000] {
+            assert_eq!(split_repeatedly(&samples(|_| (reads, 0)), 1000), [0, 25, 50, 75]);
+        }
     }
 
     #[test]

@@ -1,12 +1,14 @@
 //! The leader-affinity scheduler: moves region leaders to the node whose SQL server uses them, so that its requests
 //! are function calls instead of network round trips.
 //!
-//! Each node reports its request rates. A node *dominates* a region if it sends at least three quarters of the
-//! requests. Three delays keep leaders from oscillating:
+//! Each node reports its request rates. A node is *active* if it sends at least `RATE_MIN` requests per second in all.
+//! A region's requests are counted in samples of at least `SAMPLE_MIN`, and an active node *dominates* the region if it
+//! sent three quarters of the last sample. No rate is required of a single region, so cutting a load into more regions
+//! only makes each sample take longer. Three delays keep leaders from oscillating:
 //!
 //! - A leader moves only after one node has dominated for `CONFIRM_MS`.
 //! - It does not follow another node within `COOLDOWN_MS`.
-//! - The balancers leave it alone until no node has dominated for `RELEASE_MS`.
+//! - The balancers leave it alone from the first sign of dominance until `RELEASE_MS` after its end.
 //!
 //! PD's own leadership follows the sum over all regions by the same rules.
 
@@ -18,12 +20,14 @@ use rutile_proto::metapb::PeerRole;
 use super::proposal::Proposal;
 use super::view::{ClusterView, LeaderPreferences, StoreView};
 
-/// Requests per second below which a region counts as unused. Background tasks stay below it.
+/// Requests per second, to all regions, from which a node is active. Background tasks stay below it.
 const RATE_MIN: u64 = 50;
+/// Number of requests below which one node's share may be chance.
+const SAMPLE_MIN: u64 = 50;
 const CONFIRM_MS: u64 = 5_000;
 const COOLDOWN_MS: u64 = 30_000;
 const RELEASE_MS: u64 = 60_000;
-/// Age at which a report is ignored.
+/// Age at which a report is ignored, and time within which the reports cover a new region.
 const REPORT_TTL_MS: u64 = 5_000;
 /// Age of a node's latest report up to which leaders are moved to it. A transfer to a dead peer blocks writes.
 const LIVENESS_MS: u64 = 700;
@@ -35,11 +39,15 @@ const PD: RegionId = RegionId::UNSET;
 struct Report {
     at_ms: u64,
     rates: Vec<(RegionId, u64)>,
+    total_rate: u64,
 }
 
-/// The history of a region that a node has dominated.
+/// The history of a region that is in use.
 #[derive(Debug, Default)]
 struct Usage {
+    /// The thousandths of requests that each store's node has sent since the last complete sample.
+    sample: BTreeMap<StoreId, u64>,
+    last_used_ms: u64,
     /// The store of the node that dominates now, and since when.
     dominant: Option<(StoreId, u64)>,
     last_dominated_ms: u64,
@@ -47,52 +55,61 @@ struct Usage {
     preferred: Option<(StoreId, u64)>,
 }
 
-/// Tracks which nodes use which regions.
+/// Tracks which nodes use which regions. The default is for a cluster without nodes, which sends no reports.
 #[derive(Debug, Default)]
 pub struct Affinity {
+    expects_reports: bool,
     reports: HashMap<StoreId, Report>,
     regions: BTreeMap<RegionId, Usage>,
-    /// The time by which all nodes should have reported to this PD leader.
-    informed_at_ms: u64,
+    updated_at_ms: u64,
 }
 
 impl Affinity {
-    /// Creates the state of a PD leader whose term starts at `now_ms` in a cluster of nodes.
+    /// Creates the state of a PD leader in a cluster of nodes.
     #[must_use]
-    pub fn new(now_ms: u64) -> Self {
-        Affinity { informed_at_ms: now_ms + REPORT_TTL_MS, ..Affinity::default() }
+    pub fn of_nodes() -> Self {
+        Affinity { expects_reports: true, ..Affinity::default() }
     }
 
     /// Records the requests per second that the node of `store` sends to each region.
     pub fn record(&mut self, store: StoreId, mut rates: Vec<(RegionId, u64)>, now_ms: u64) {
-        rates.push((PD, rates.iter().fold(0, |sum: u64, (_, rate)| sum.saturating_add(*rate))));
-        self.reports.insert(store, Report { at_ms: now_ms, rates });
+        let total_rate = rates.iter().fold(0, |sum: u64, (_, rate)| sum.saturating_add(*rate));
+        rates.push((PD, total_rate));
+        rates.retain(|(_, rate)| *rate > 0);
+        self.reports.insert(store, Report { at_ms: now_ms, rates, total_rate });
     }
 
-    /// Evaluates the latest reports.
+    /// Applies the latest reports to the time since the previous update.
     pub fn update(&mut self, now_ms: u64) -> LeaderPreferences {
         self.reports.retain(|_, report| now_ms < report.at_ms + REPORT_TTL_MS);
-        // The total rate of each region, and the highest rate with its store.
-        let mut rates: HashMap<RegionId, (u64, (u64, StoreId))> = HashMap::new();
-        for (store, report) in &self.reports {
-            for (region, rate) in &report.rates {
-                let (total, highest) = rates.entry(*region).or_default();
-                (*total, *highest) = (total.saturating_add(*rate), (*highest).max((*rate, *store)));
-            }
-        }
-        rates.retain(|_, (total, (rate, _))| *rate >= RATE_MIN && *rate >= *total / 4 * 3);
-        for region in rates.keys() {
-            self.regions.entry(*region).or_default();
-        }
-        self.regions.retain(|region, usage| {
-            usage.observe(rates.get(region).map(|(_, (_, store))| *store), now_ms);
-            usage.dominant.is_some()
-                || usage.preferred.is_some() && now_ms < usage.last_dominated_ms + RELEASE_MS
+        self.count_requests(now_ms);
+        let reports = &self.reports;
+        let is_active = |store| reports.get(&store).is_some_and(|report| report.total_rate >= RATE_MIN);
+        self.regions.retain(|_, usage| {
+            usage.evaluate(is_active, now_ms);
+            now_ms < usage.last_used_ms + RELEASE_MS
         });
-        let regions = self.regions.keys().filter(|region| **region != PD);
+        let pinned =
+            self.regions.iter().filter(|(region, usage)| **region != PD && usage.is_pinned(is_active));
         LeaderPreferences {
-            regions: regions.map(|region| (*region, self.target(*region, now_ms))).collect(),
-            is_incomplete: now_ms < self.informed_at_ms,
+            regions: pinned.map(|(region, _)| (*region, self.target(*region, now_ms))).collect(),
+            unreported_since_ms: self.expects_reports.then_some(now_ms.saturating_sub(REPORT_TTL_MS)),
+        }
+    }
+
+    fn count_requests(&mut self, now_ms: u64) {
+        let previous_ms = std::mem::replace(&mut self.updated_at_ms, now_ms);
+        let elapsed_ms = now_ms.saturating_sub(previous_ms).min(1000);
+        // The background tasks of an idle node would outweigh a small enough piece of another node's load.
+        let highest = self.reports.values().map(|report| report.total_rate).max().unwrap_or(0);
+        let is_background = |report: &Report| report.total_rate < RATE_MIN.min(highest / 4);
+        for (store, report) in self.reports.iter().filter(|(_, report)| !is_background(report)) {
+            for (region, rate) in &report.rates {
+                let usage = self.regions.entry(*region).or_default();
+                let count = usage.sample.entry(*store).or_default();
+                *count = count.saturating_add(rate.saturating_mul(elapsed_ms));
+                usage.last_used_ms = now_ms;
+            }
         }
     }
 
@@ -111,6 +128,35 @@ impl Affinity {
 }
 
 impl Usage {
+    fn sample_total(&self) -> u64 {
+        self.sample.values().fold(0, |sum, count| sum.saturating_add(*count))
+    }
+
+    /// Returns the store of the active node that has sent three quarters of the sample so far.
+    fn main_sender(&self, is_active: impl Fn(StoreId) -> bool) -> Option<StoreId> {
+        let (store, count) =
+            self.sample.iter().max_by_key(|(_, count)| **count).filter(|(_, count)| **count > 0)?;
+        (*count >= self.sample_total() / 4 * 3 && is_active(*store)).then_some(*store)
+    }
+
+    fn is_pinned(&self, is_active: impl Fn(StoreId) -> bool) -> bool {
+        self.preferred.is_some() || self.dominant.is_some() || self.main_sender(is_active).is_some()
+    }
+
+    /// Completes the sample if it is large enough, and ends a dominance or a preference that has lapsed.
+    fn evaluate(&mut self, is_active: impl Fn(StoreId) -> bool, now_ms: u64) {
+        if self.sample_total() >= SAMPLE_MIN * 1000 {
+            self.observe(self.main_sender(&is_active), now_ms);
+            self.sample.clear();
+        }
+        self.dominant = self.dominant.filter(|(store, _)| is_active(*store));
+        if self.dominant.is_some() {
+            self.last_dominated_ms = now_ms;
+        } else if now_ms >= self.last_dominated_ms + RELEASE_MS {
+            self.preferred = None;
+        }
+    }
+
     fn observe(&mut self, dominant: Option<StoreId>, now_ms: u64) {
         let Some(store) = dominant else {
             self.dominant = None;
@@ -118,7 +164,7 @@ impl Usage {
         };
         let since_ms =
             self.dominant.filter(|(earlier, _)| *earlier == store).map_or(now_ms, |(_, since_ms)| since_ms);
-        (self.dominant, self.last_dominated_ms) = (Some((store, since_ms)), now_ms);
+        self.dominant = Some((store, since_ms));
         let may_change = self
             .preferred
             .is_none_or(|(preferred, at_ms)| preferred != store && now_ms >= at_ms + COOLDOWN_MS);
@@ -173,7 +219,42 @@ mod tests {
         let mut affinity = Affinity::default();
         assert_eq!(run(&mut affinity, 0..100, [900, 1000, 1100]), None);
         assert_eq!(run(&mut affinity, 100..200, [0, 20, 0]), None);
-        assert_eq!(affinity.pd_leader_target(199_000), None);
+        assert_eq!(run(&mut affinity, 200..300, [45, 55, 45]), None);
+        assert_eq!(affinity.pd_leader_target(299_000), None);
+    }
+
+    #[test]
+    fn leaders_follow_a_load_however_finely_it_is_cut() {
+        for pieces in [1, 4, 69, 1000] {
+            let mut affinity = Affinity::of_nodes();
+            for second in 1..=120 {
+                // Store 2 reads all pieces. The background tasks of the other nodes use the first one.
+                let rates = (1..=pieces).map(|id| (RegionId(id), 1000 / pieces)).collect();
+                affinity.record(StoreId(2), rates, second * 1000);
+                for store in [1, 3] {
+                    affinity.record(StoreId(store), vec![(RegionId(1), 15)], second * 1000);
+                }
+                let regions = affinity.update(second * 1000).regions;
+                assert_eq!(regions.len() as u64, pieces, "the balancers may move a piece at {second} s");
+                assert!(
+                    second < 120 || regions.values().all(|target| *target == Some(StoreId(2))),
+                    "{pieces}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn sparse_requests_from_several_nodes_move_nothing() {
+        let mut affinity = Affinity::of_nodes();
+        for second in 1..300 {
+            // In any one second, each region hears from a single node.
+            for store in 1..=3 {
+                let regions = (1..=300).filter(|id| (id + second) % 3 == store % 3);
+                affinity.record(StoreId(store), regions.map(|id| (RegionId(id), 1)).collect(), second * 1000);
+            }
+            assert!(affinity.update(second * 1000).regions.values().all(Option::is_none));
+        }
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
             if !view.is_healthy(region) || proposals.iter().any(|p| p.region_id == region.meta.id()) {
                 continue;
             }
-            let moves_leader = include_leaders && !view.leader_preferences.is_pinned(region.meta.id());
+            let moves_leader = include_leaders && !view.leader_preferences.is_pinned(region);
             let Some((source, target)) = best_move(view, &stores, region, total, moves_leader) else {
                 continue;
             };

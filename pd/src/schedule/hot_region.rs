@@ -64,7 +64,7 @@ pub fn schedule(view: &ClusterView<'_>, kind: LoadKind) -> Option<Proposal> {
     let candidates = hot
         .iter()
         .filter(|region| region.leader.is_some_and(|leader| leader.store_id() == source))
-        .filter(|region| view.is_healthy(region) && !view.leader_preferences.is_pinned(region.meta.id()));
+        .filter(|region| view.is_healthy(region) && !view.leader_preferences.is_pinned(region));
     // A move helps only if the target's new load is more than 10% below the source's current load.
     let helps = |region: &RegionInfo, target: StoreId| {
         let after = load.get(&target).copied().unwrap_or(u64::MAX).saturating_add(kind.bytes_per_s(region));

@@ -152,15 +152,17 @@ pub struct StoreInfluence {
 pub struct LeaderPreferences {
     /// The regions that the balancers must leave alone, each with the store to transfer its leader to now, if any.
     pub regions: BTreeMap<RegionId, Option<StoreId>>,
-    /// Whether reports may still be missing, so that the balancers must leave all regions alone.
-    pub is_incomplete: bool,
+    /// The time after which a new region may be missing from the reports, so that the balancers must leave it alone.
+    /// To a new PD leader, all regions are new.
+    pub unreported_since_ms: Option<u64>,
 }
 
 impl LeaderPreferences {
     /// Returns whether the balancers must not move a region's leader.
     #[must_use]
-    pub fn is_pinned(&self, region: RegionId) -> bool {
-        self.is_incomplete || self.regions.contains_key(&region)
+    pub fn is_pinned(&self, region: &RegionInfo) -> bool {
+        self.unreported_since_ms.is_some_and(|since_ms| region.split_ms > since_ms)
+            || self.regions.contains_key(&region.meta.id())
     }
 }
 

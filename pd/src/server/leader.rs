@@ -82,8 +82,7 @@ impl PdService {
         self.record_members(&store).await?;
         let leases = Leases::open(store.clone());
         let tasks = vec![tokio::spawn(cluster.clone().run_flush()), tokio::spawn(leases.clone().run())];
-        let affinity =
-            if self.members.is_node { Affinity::new(self.clock.now_ms()) } else { Affinity::default() };
+        let affinity = if self.members.is_node { Affinity::of_nodes() } else { Affinity::default() };
         let leader_state = LeaderState {
             ids: IdAllocator::open(store.clone()),
             safe_points: SafePoints::new(store.clone()),

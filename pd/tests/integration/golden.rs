@@ -7,22 +7,26 @@
 //! set max-replicas 5
 //! store 1 zone=a host=h1 [silent 40] [offline] [full] [free 500] [busy]
 //! region 1 a..m 1L 2 3l 4^ 5v [down 3] [pending 2] [size 64] [written 1000] [read 1000] [young]
+//! requests 1 to 2:40 3:5
 //! ```
 //!
 //! A peer is written as its store id. `L` marks the leader, `l` a learner, and `^` and `v` incoming and
 //! demoting voters in a joint state. Sizes are in MiB, rates in KiB per second and times in seconds. A disk has
-//! 10 GiB, and a `full` one is just below the low-space threshold.
+//! 10 GiB, and a `full` one is just below the low-space threshold. `requests` gives the rates that a store's node
+//! has sent to regions for the last minute.
 
 use std::path::Path;
 
 use rutile_pd::cluster::region_tree::{RegionInfo, RegionTree};
 use rutile_pd::cluster::stores::Stores;
+use rutile_pd::schedule::affinity::{self, Affinity};
 use rutile_pd::schedule::config::ScheduleConfig;
 use rutile_pd::schedule::hot_region::{self, LoadKind};
 use rutile_pd::schedule::proposal::Proposal;
 use rutile_pd::schedule::scatter::{self, ScatterGroup};
-use rutile_pd::schedule::view::{ClusterView, Influence};
+use rutile_pd::schedule::view::{ClusterView, Influence, LeaderPreferences};
 use rutile_pd::schedule::{balance_leader, balance_region, merge_checker, replica_checker};
+use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::metapb::{Peer, PeerRole, Region, RegionEpoch, Store, StoreLabel, StoreState};
 use rutile_proto::pdpb::{PeerStats, StoreStats};
 
@@ -33,6 +37,7 @@ struct Case {
     config: ScheduleConfig,
     stores: Stores,
     regions: RegionTree,
+    requests: Vec<(StoreId, Vec<(RegionId, u64)>)>,
 }
 
 /// Parses the `[name value]` options of a line.
@@ -50,6 +55,7 @@ impl Case {
                 "set" => case.config = case.config.with_setting(words[1], words[2]).unwrap(),
                 "store" => case.store(&words[1..], &options(line)),
                 "region" => case.region(&words[1..], &options(line)),
+                "requests" => case.requests(&words[1..]),
                 other => panic!("\"{other}\" in a golden file"),
             }
         }
@@ -131,9 +137,26 @@ impl Case {
         self.regions.update(region);
     }
 
+    fn requests(&mut self, words: &[&str]) {
+        let rates = words[2..].iter().map(|word| {
+            let (region, rate) = word.split_once(':').unwrap();
+            (RegionId(region.parse().unwrap()), rate.parse().unwrap())
+        });
+        self.requests.push((StoreId(words[0].parse().unwrap()), rates.collect()));
+    }
+
+    fn leader_preferences(&self) -> LeaderPreferences {
+        let mut affinity = Affinity::of_nodes();
+        for now_ms in (NOW_MS - 60_000..=NOW_MS).step_by(1000) {
+            self.requests.iter().for_each(|(store, rates)| affinity.record(*store, rates.clone(), now_ms));
+            affinity.update(now_ms);
+        }
+        affinity.update(NOW_MS)
+    }
+
     fn propose(&self, scheduler: &str) -> Vec<Proposal> {
         let influence = Influence::default();
-        let view = ClusterView::new(&self.regions, &self.stores, &self.config, &influence, NOW_MS);
+        let mut view = ClusterView::new(&self.regions, &self.stores, &self.config, &influence, NOW_MS);
         let regions = || self.regions.iter();
         match scheduler {
             "replica_checker" => regions().filter_map(|r| replica_checker::check(&view, r)).collect(),
@@ -144,6 +167,13 @@ impl Case {
                 .into_iter()
                 .filter_map(|f| hot_region::schedule(&view, f))
                 .collect(),
+            "affinity" => {
+                view.leader_preferences = self.leader_preferences();
+                let mut proposals = affinity::schedule(&view, 8);
+                proposals.extend(balance_leader::schedule(&view, 0, 8));
+                proposals.extend(hot_region::schedule(&view, LoadKind::Read));
+                proposals
+            }
             "scatter" => {
                 let mut group = ScatterGroup::default();
                 regions().filter_map(|region| scatter::scatter(&view, region, &mut group)).collect()
@@ -189,4 +219,4 @@ macro_rules! golden {
     };
 }
 
-golden!(replica_checker merge_checker balance_region balance_leader hot_region scatter);
+golden!(replica_checker merge_checker balance_region balance_leader hot_region affinity scatter);

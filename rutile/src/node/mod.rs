@@ -268,9 +268,10 @@ impl HeartbeatSender {
         let mut request_rates = self.counts.take();
         request_rates.sort_unstable_by_key(|(_, count)| std::cmp::Reverse(*count));
         request_rates.truncate(REPORTED_REGIONS_MAX);
+        // Rounding down would hide the regions that got a single request.
         request_rates
             .iter_mut()
-            .for_each(|(_, count)| *count = (*count as f64 / elapsed.as_secs_f64()) as u64);
+            .for_each(|(_, count)| *count = (*count as f64 / elapsed.as_secs_f64()).ceil() as u64);
         let status =
             NodeStatus { store_id: self.store_id, sql_address: self.sql_address.clone(), request_rates };
         match self.pd.send_node_heartbeat(status, &self.others).await {

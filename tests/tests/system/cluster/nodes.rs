@@ -296,7 +296,7 @@ async fn last_node_is_recovered_and_grows_again() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_follow_the_load_and_read_hot_regions_split() -> Result<()> {
-    let cluster = Cluster::of_nodes(3, "[load-split]\nkeys-per-second = 500\nwindow = '2s'\n")?;
+    let cluster = Cluster::of_nodes(3, "[load-split]\nkeys-per-second = 100\nwindow = '2s'\n")?;
     cluster.nodes.iter().try_for_each(ServerProcess::spawn)?;
     wait_for_voters(&cluster, &[0, 1, 2])?;
     create_table(&cluster, 0).await?;
