@@ -27,6 +27,16 @@ groups:
         for: 0m
         labels: { severity: critical }
         annotations: { summary: "{{ $labels.instance }} failed a replica consistency check. Decommission it." }
+      - alert: RutileLateCommit
+        expr: increase(rutile_kv_late_commits_total[1h]) > 0
+        for: 0m
+        labels: { severity: critical }
+        annotations: { summary: "A transaction committed below a resolved timestamp on {{ $labels.instance }}: see its log." }
+      - alert: RutileChangeFeedStopped
+        expr: max(rutile_sql_binlog_stopped) + max(rutile_sql_backups_stopped) > 0
+        for: 0m
+        labels: { severity: critical }
+        annotations: { summary: "The binary log or a continuous backup has missed a transaction and stopped: run rutile doctor." }
       - alert: RutileDiskFilling
         expr: rutile_pd_store_bytes{kind="available"} / ignoring (kind) rutile_pd_store_bytes{kind="capacity"} < 0.15
         for: 5m

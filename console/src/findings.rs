@@ -13,8 +13,8 @@ const DAY_S: u64 = 86_400;
 const LOG_LAG_MS_MAX: u64 = 60_000;
 
 /// Topics that the checks cover.
-pub const TOPICS: [&str; 8] =
-    ["processes", "replicas", "clocks", "disks", "limits", "versions", "certificates", "backups"];
+pub const TOPICS: [&str; 9] =
+    ["processes", "replicas", "clocks", "disks", "limits", "versions", "certificates", "backups", "binlog"];
 
 /// Severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,6 +95,14 @@ impl Findings {
                 "Finish the upgrade. New features are enabled once all processes are upgraded.",
             );
         }
+        if let Some(incident) = &survey.binlog_incident {
+            self.add(
+                Severity::Problem,
+                "binlog",
+                format!("the binary log has stopped. {incident}"),
+                "Set rutile_binlog to OFF and then to ON, and provision its replicas and other consumers again.",
+            );
+        }
         for log in &survey.logs {
             let lag_ms = survey.now_ms.saturating_sub(log.until().physical_ms());
             if log.error.is_some() || lag_ms > LOG_LAG_MS_MAX {
@@ -104,12 +112,12 @@ impl Findings {
                     units::seconds(lag_ms as f64 / 1e3),
                     log.error.as_deref().unwrap_or_default()
                 );
-                self.add(
-                    Severity::Problem,
-                    "backups",
-                    message,
-                    "It resumes when the destination is reachable. Rerun BACKUP … CONTINUOUS to update its credentials.",
-                );
+                let advice = if log.is_stopped() {
+                    "It has stopped. Rerun BACKUP … CONTINUOUS, which takes a full backup and continues from there."
+                } else {
+                    "It resumes when the destination is reachable. Rerun BACKUP … CONTINUOUS to update its credentials."
+                };
+                self.add(Severity::Problem, "backups", message, advice);
             }
         }
     }

@@ -155,6 +155,8 @@ pub struct Survey {
     pub topology: Topology,
     pub processes: Vec<ProcessStatus>,
     pub logs: Vec<LogBackup>,
+    /// Why the binary log has stopped, if it has.
+    pub binlog_incident: Option<String>,
     /// The error if the topology could not be read from PD.
     pub pd_error: Option<String>,
     /// The error if the catalog could not be read from the stores.
@@ -180,10 +182,11 @@ impl Survey {
                 probes.push(ProcessStatus::probe(format!("store {}", store.id), &store.address));
             }
         }
-        let (mut processes, servers, logs) = tokio::join!(
+        let (mut processes, servers, logs, binlog_incident) = tokio::join!(
             join_all(probes),
             with_timeout(ServerEntry::list(client)),
-            with_timeout(LogBackup::list(client))
+            with_timeout(LogBackup::list(client)),
+            with_timeout(rutile_sql::binlog::incident(client))
         );
         let local_clock_offset_ms = -processes[0].clock_offset_ms;
         processes
@@ -200,8 +203,9 @@ impl Survey {
             topology,
             processes,
             pd_error: None,
-            catalog_error: logs.as_ref().err().cloned(),
+            catalog_error: logs.as_ref().err().or(binlog_incident.as_ref().err()).cloned(),
             logs: logs.unwrap_or_default(),
+            binlog_incident: binlog_incident.unwrap_or_default(),
             local_clock_offset_ms,
         }
     }

@@ -58,6 +58,10 @@ pub static CONSISTENCY_CHECKS: LazyLock<IntCounter> = LazyLock::new(|| {
 pub static CONSISTENCY_ERRORS: LazyLock<IntCounter> = LazyLock::new(|| {
     counter("rutile_kv_consistency_errors_total", "Replicas whose checksum differs from their leader's")
 });
+/// Transactions that committed at or below a timestamp that a change feed had reported as resolved.
+pub static LATE_COMMITS: LazyLock<IntCounter> = LazyLock::new(|| {
+    counter("rutile_kv_late_commits_total", "Commits at or below the resolved timestamp of a change feed")
+});
 /// Merges rolled back because their target changed.
 pub static MERGE_ROLLBACKS: LazyLock<IntCounter> = LazyLock::new(|| {
     counter("rutile_kv_merge_rollbacks_total", "Region merges rolled back because their target changed")
@@ -173,6 +177,7 @@ pub fn render() -> String {
         &LEADER_ELECTIONS_WON,
         &CONSISTENCY_CHECKS,
         &CONSISTENCY_ERRORS,
+        &LATE_COMMITS,
         &SPLIT_SCANS,
         &PROPOSALS,
         &RAFT_MESSAGES_SENT,

@@ -32,6 +32,8 @@ pub async fn run(args: &ClusterArgs) -> Result<()> {
             (None, "backups") if survey.logs.is_empty() => {
                 say!("-        backups: no continuous backup is running")
             }
+            // Most clusters have no binary log.
+            (None, "binlog") => {}
             (None, _) => say!("ok       {topic}"),
             (Some(_), _) => {}
         }

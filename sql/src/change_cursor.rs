@@ -1,5 +1,6 @@
 //! Reads a change feed in consecutive time intervals, for continuous backup and online table rebuilds. Both fall
-//! back to scans for an interval that the feed does not deliver.
+//! back to scans for an interval that the feed does not deliver, but not after `LateCommit`: that concerns an earlier
+//! interval, which no scan repeats.
 
 use std::time::Duration;
 

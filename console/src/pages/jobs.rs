@@ -81,7 +81,8 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
         (table("Continuous backups", &["Target", "Checkpoint (UTC)", "State"], &logs, "None. Start one with BACKUP DATABASE * TO '…' CONTINUOUS."))
         h2 { "Binary log" }
         p {
-            @if binlog.enabled { "On, " (units::seconds(binlog.lag.as_secs_f64())) " behind. " } @else { "Off. " }
+            @if let Some(incident) = &binlog.incident { "Stopped. " (incident) ". " }
+            @else if binlog.enabled { "On, " (units::seconds(binlog.lag.as_secs_f64())) " behind. " } @else { "Off. " }
             "Its files hold " (units::bytes(binlog.size_bytes as f64)) "."
         }
         h2 { "Schema changes" }

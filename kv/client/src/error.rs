@@ -163,6 +163,15 @@ pub enum Error {
     /// A change feed cannot continue.
     #[error("change feed: {0}")]
     ChangeFeed(String),
+    /// A change feed may have missed a transaction that committed at or below a resolved timestamp. Its consumer must
+    /// not continue from its checkpoint, but start again from a new snapshot.
+    #[error("change feed: a transaction committed at {commit_ts} after {resolved_ts} was resolved")]
+    LateCommit {
+        /// Commit timestamp of the transaction.
+        commit_ts: Timestamp,
+        /// The resolved timestamp when the transaction was written.
+        resolved_ts: Timestamp,
+    },
     /// The server's response violates the protocol.
     #[error("protocol: {0}")]
     Protocol(String),

@@ -101,6 +101,12 @@ pub fn read_changes(
     Ok(changes)
 }
 
+/// Returns the start timestamp in a write record if it is a put or a delete.
+#[must_use]
+pub fn data_start_ts(record: &[u8]) -> Option<Timestamp> {
+    WriteRef::parse(record).ok().filter(is_data).map(|write| write.start_ts)
+}
+
 fn is_data(write: &WriteRef<'_>) -> bool {
     matches!(write.write_type, WriteType::Put | WriteType::Delete)
 }

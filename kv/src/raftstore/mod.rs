@@ -66,6 +66,7 @@ pub use context::{NoopTransport, RaftRouter, RaftTransport};
 pub use region::commit_buffer::{CommitBuffer, Gap, KeyFilter};
 pub use region::dirty_keys::{DirtyKeyTracker, RegionChanges};
 pub use region::empty_ranges::{Probe, after_versions};
+pub use region::late_commits::ResolvedMark;
 pub use region::snapshot::{FlowCounter, RegionIterator, RegionSnapshot};
 pub use storage::peer_storage::FIRST_TERM;
 pub use storage::snapshot::{SnapshotChunks, SnapshotSource};

@@ -3,7 +3,7 @@
 //! One task serves the subscriptions of a call. After each round of resolved timestamps, it sends every subscription's
 //! versions up to its region's resolved timestamp, and then that timestamp. It learns their keys from a
 //! [`CommitBuffer`], or from an incremental scan if the buffer has a gap. A subscription lasts for one term and one
-//! epoch version of its region.
+//! epoch version of its region, or until a commit arrives below a resolved timestamp.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,9 +27,9 @@ use super::scheduler::blocking::run_blocking;
 use super::scheduler::resolved_ts::SubscribedRegion;
 use super::scheduler::{Scheduler, key_not_in_region};
 use crate::engine::{self, Cf, Engine};
-use crate::mvcc::feed::{find_versions, read_changes};
+use crate::mvcc::feed::{data_start_ts, find_versions, read_changes};
 use crate::mvcc::lock::Lock;
-use crate::raftstore::{CommitBuffer, KeyFilter, RegionSnapshot, region_error};
+use crate::raftstore::{CommitBuffer, KeyFilter, RegionChanges, RegionSnapshot, ResolvedMark, region_error};
 
 /// Size at which a response is sent before the end of a round.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -113,6 +113,7 @@ struct Subscription {
     id: u64,
     ctx: Context,
     term: u64,
+    changes: Arc<RegionChanges>,
     buffer: Arc<CommitBuffer>,
     /// All changes up to this timestamp have been sent.
     sent: Timestamp,
@@ -147,9 +148,14 @@ impl Feed {
             // Leader changes must be noticed even if no round completes.
             let _ = timeout(HEARTBEAT_INTERVAL, rounds.changed()).await;
             for mut subscription in std::mem::take(&mut subscriptions) {
-                match self.advance(&mut subscription).await {
-                    Ok(()) => subscriptions.push(subscription),
-                    Err(error) => self.send(failure(subscription.id, error)).await,
+                let (id, advanced) = (subscription.id, self.advance(&mut subscription).await);
+                // A late commit takes precedence over a region error, after which the client would continue.
+                match (subscription.buffer.late_commit(), advanced) {
+                    (None, Ok(())) => subscriptions.push(subscription),
+                    (None, Err(error)) => self.send(failure(id, error)).await,
+                    (late_commit, _) => {
+                        self.send(SubscriptionEvent { id, late_commit, ..Default::default() }).await
+                    }
                 }
                 tokio::task::coop::consume_budget().await;
             }
@@ -167,11 +173,13 @@ impl Feed {
             return Err(key_not_in_region(&requested.start_key, snapshot.region()).into());
         }
         let changes = snapshot.changes().ok_or_else(region_error::stale_command)?;
+        let since = Timestamp(requested.since);
         Ok(Subscription {
             id: requested.id,
             term: snapshot.term(),
-            buffer: changes.buffer_commits(KeyFilter { lower, upper, skip_index_entries }),
-            sent: Timestamp(requested.since),
+            changes: Arc::clone(changes),
+            buffer: changes.buffer_commits(KeyFilter { lower, upper, skip_index_entries }, since),
+            sent: since,
             advanced_at: Instant::now(),
             lock_owners: HashMap::new(),
             _region: self.scheduler.resolved_ts().subscribe(ctx.region_id()),
@@ -199,6 +207,8 @@ impl Feed {
         if raft.check(&subscription.ctx)?.1 != subscription.term {
             return Err(region_error::stale_command().into());
         }
+        let epoch_version = subscription.ctx.region_epoch.unwrap_or_default().version;
+        subscription.changes.mark_resolved(ResolvedMark { epoch_version, ts: resolved, data_start_ts });
         // A new leader must first apply the commits of its predecessor.
         let is_stalled = resolved <= subscription.sent || status.applied_term != subscription.term;
         if (is_stalled || !subscription.lock_owners.is_empty())
@@ -215,8 +225,12 @@ impl Feed {
             return Ok(());
         }
         match subscription.buffer.take(subscription.sent, resolved) {
-            Ok(versions) if versions.is_empty() => {}
-            Ok(versions) => self.send_changes(subscription, versions).await?,
+            Ok((versions, _)) if versions.is_empty() => {}
+            Ok((versions, index)) => {
+                // A commit that is being applied just too early to count as late must not be skipped.
+                raft.await_applied(region_id, index).await?;
+                self.send_changes(subscription, versions).await?;
+            }
             Err(gap) => {
                 if gap.ingested {
                     self.send(SubscriptionEvent { id, ingested: true, ..Default::default() }).await;
@@ -224,6 +238,9 @@ impl Feed {
                 raft.await_applied(region_id, gap.index).await?;
                 self.scan(subscription, resolved).await?;
             }
+        }
+        if subscription.buffer.late_commit().is_some() {
+            return Ok(());
         }
         (subscription.sent, subscription.advanced_at) = (resolved, Instant::now());
         self.send(SubscriptionEvent { id, resolved_ts: resolved.0, ..Default::default() }).await;

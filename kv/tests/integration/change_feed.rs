@@ -8,13 +8,15 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use rutile_client::{
-    ChangeFeed, Client, FeedEvent, FeedOptions, FeedResponses, KeyChange, KeyRange, PdRequest, PdResponse,
-    StoreRequest, StoreResponse, Transport, TransportError, TxnOptions,
+    ChangeFeed, Client, Error, FeedEvent, FeedOptions, FeedResponses, KeyChange, KeyRange, PdRequest,
+    PdResponse, StoreRequest, StoreResponse, Transport, TransportError, TxnOptions,
 };
 use rutile_kv::raftstore::RaftKv;
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::key::txn_pd_key;
-use rutile_proto::kvrpcpb::{EventFeedRequest, FeedSubscription};
+use rutile_proto::kvrpcpb::{
+    CleanupRequest, CommitRequest, EventFeedRequest, FeedSubscription, Mutation, Op, PrewriteRequest,
+};
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 use rutile_proto::{coprocessor, kvrpcpb, pdpb};
 
@@ -161,6 +163,49 @@ impl Model {
         assert!(received == expected, "the values differ");
     }
 
+    /// Prewrites one key and commits it, with any timestamps.
+    async fn commit_at(&self, op: Op, key: &'static str, start_ts: Timestamp, commit_ts: Timestamp) {
+        let (leader, context) = self.nodes.wait_leader(key).await;
+        let service = self.nodes.nodes[leader].service();
+        let prewrite = PrewriteRequest {
+            context: Some(context.clone()),
+            mutations: vec![Mutation {
+                op: op as i32,
+                key: key.into(),
+                value: "v".into(),
+                ..Default::default()
+            }],
+            primary_lock: key.into(),
+            start_version: start_ts.0,
+            lock_ttl: 600_000,
+            ..Default::default()
+        };
+        let response = service.kv_prewrite(prewrite).await;
+        assert!(response.region_error.is_none() && response.errors.is_empty(), "{response:?}");
+        let commit = CommitRequest {
+            context: Some(context),
+            start_version: start_ts.0,
+            keys: vec![key.into()],
+            commit_version: commit_ts.0,
+            ..Default::default()
+        };
+        let response = service.kv_commit(commit).await;
+        assert!(response.region_error.is_none() && response.error.is_none(), "{response:?}");
+    }
+
+    /// Rolls back a transaction that has not locked `key`.
+    async fn roll_back(&self, key: &'static str, start_ts: Timestamp) {
+        let (leader, context) = self.nodes.wait_leader(key).await;
+        let request = CleanupRequest {
+            context: Some(context),
+            key: key.into(),
+            start_version: start_ts.0,
+            ..Default::default()
+        };
+        let response = self.nodes.nodes[leader].service().kv_cleanup(request).await;
+        assert!(response.region_error.is_none() && response.error.is_none(), "{response:?}");
+    }
+
     async fn merge(&self, source: &str, target: &str) {
         loop {
             let (leader, ctx) = self.nodes.wait_leader(source).await;
@@ -219,6 +264,63 @@ async fn slow_reader_blocks_no_writer_and_misses_nothing() {
         model.commit((0..250).map(write).collect()).await;
     }
     model.check(&mut feed).await;
+    drop(feed);
+    model.shutdown().await;
+}
+
+/// Reads a feed until it fails, and returns the timestamp of the late commit.
+async fn late_commit_ts(feed: &mut ChangeFeed) -> Timestamp {
+    let failure = async {
+        loop {
+            match feed.next().await {
+                Ok(_) => {}
+                Err(Error::LateCommit { commit_ts, .. }) => return commit_ts,
+                Err(error) => panic!("{error}"),
+            }
+        }
+    };
+    tokio::time::timeout(TIMEOUT, failure).await.expect("the feed has passed the commit")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn late_commit_fails_the_feeds_that_may_have_missed_it() {
+    let mut model = Model::start(1).await;
+    let client = model.client.clone();
+    let now = async || client.timestamp().await.unwrap();
+    let (start_ts, commit_ts) = (now().await, now().await);
+    let mut feed = model.feed(start_ts);
+    model.check(&mut feed).await;
+    model.commit_at(Op::Put, "b", start_ts, commit_ts).await;
+    assert_eq!(late_commit_ts(&mut feed).await, commit_ts);
+    assert_eq!(late_commit_ts(&mut model.feed(commit_ts)).await, commit_ts, "a new subscription");
+
+    // A feed from a new snapshot works, and cannot miss a commit that arrives while it is not subscribed.
+    let (start_ts, commit_ts) = (now().await, now().await);
+    let mut feed = model.feed(start_ts);
+    model.check(&mut feed).await;
+    drop(feed);
+    model.commit_at(Op::Del, "c", start_ts, commit_ts).await;
+    assert_eq!(late_commit_ts(&mut model.feed(commit_ts)).await, commit_ts);
+    model.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn other_writes_at_resolved_timestamps_do_not_fail_a_feed() {
+    let mut model = Model::start(1).await;
+    let client = model.client.clone();
+    let now = async || client.timestamp().await.unwrap();
+    let (start_ts, commit_ts) = (now().await, now().await);
+    model.commit_at(Op::Put, "b", start_ts, commit_ts).await;
+    let mut feed = model.feed(commit_ts);
+    model.check(&mut feed).await;
+    // The first rollback rewrites the put, because it has the same timestamp.
+    model.roll_back("b", commit_ts).await;
+    model.roll_back("c", commit_ts).await;
+    model.commit_at(Op::Lock, "d", start_ts, commit_ts).await;
+    // This commit is late, but outside the feed's range.
+    model.commit_at(Op::Put, "zzz", start_ts, commit_ts).await;
+    model.check(&mut feed).await;
+    model.check(&mut model.feed(commit_ts)).await;
     drop(feed);
     model.shutdown().await;
 }

@@ -660,6 +660,10 @@ errors! {
     ForeignKeyNotRestored { key: String } => 1105u16, "HY000", "Foreign key {key} is not restored because its parent table is not restored";
     ForeignKeysNotRecovered { count: String, table: String } => 1105u16, "HY000", "{count} foreign keys of table '{table}' were not restored";
     FallbackToFullBackup { time: String } => 1105u16, "HY000", "Taking a full backup: the versions at {time} have been garbage collected (see KEEP_VERSIONS)";
+    FullBackupAfterIncident => 1105u16, "HY000", "Taking a full backup: the earlier backups may lack a transaction";
+    IncompleteBackupRestored { time: String } => 1105u16, "HY000", "The backup may lack a transaction that committed at {time}; earlier times are complete";
+    /// A change feed has a gap, so its consumer must not continue.
+    LateCommit { commit_ts: u64, resolved_ts: u64 } => 1105u16, "HY000", "A transaction is missing from the change feed: it committed at timestamp {commit_ts} after {resolved_ts} was resolved";
     InterruptedBackupResumed { time: String } => 1105u16, "HY000", "Resumed the interrupted backup of {time}";
     AutoConvert { column: String, from: String, to: String } => 1246u16, "HY000", "Converting column '{column}' from {from} to {to}";
     UsingOtherHandler { engine: String, table: String } => 1266u16, "HY000", "Using storage engine {engine} for table '{table}'";
@@ -779,6 +783,9 @@ impl From<rutile_client::Error> for Error {
             E::ResultUndetermined(_) => Error::ResultUndetermined,
             E::CommitTsRejected => Error::SchemaChanged,
             E::Cancelled => Error::QueryInterrupted,
+            E::LateCommit { commit_ts, resolved_ts } => {
+                Error::LateCommit { commit_ts: commit_ts.0, resolved_ts: resolved_ts.0 }
+            }
             E::TransactionEnded | E::Raw(_) | E::Coprocessor(_) | E::ChangeFeed(_) | E::Protocol(_) => {
                 Error::internal(error.to_string())
             }

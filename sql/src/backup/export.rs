@@ -18,6 +18,7 @@ use rutile_proto::export::Writer;
 use serde::{Deserialize, Serialize};
 
 use super::definitions::{self, BackupScope, CATALOG, span_range, table_spans};
+use super::incident::Incident;
 use super::progress::BackupProgress;
 use super::segment::{BackupBlock, KvChecksum, Manifest, Segment, SpanBackup, SpanId};
 use super::storage::BackupStorage;
@@ -128,10 +129,20 @@ async fn choose_segment(
     ctx: &StatementContext,
 ) -> Result<(Segment, Option<Segment>)> {
     let segments = Segment::list(storage).await?;
-    let wants_full = kind == BackupKind::Full || segments.is_empty();
+    if let Some(incident) = log::incident(&ctx.client, &storage.location).await? {
+        incident.record(storage).await?;
+    }
+    let incidents = Incident::list(storage).await?;
+    let has_gap = incidents.iter().any(|incident| incident.affects(&segments, Timestamp::MAX));
+    if has_gap && kind != BackupKind::Full {
+        let warning = Error::FullBackupAfterIncident;
+        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+    }
+    let wants_full = kind == BackupKind::Full || segments.is_empty() || has_gap;
     let pending: Option<(Segment, Option<Segment>)> = storage.record(PENDING).await?;
     if let Some((segment, before)) =
         pending.filter(|(segment, before)| !segments.contains(segment) && before.is_none() == wants_full)
+        && incidents.iter().all(|incident| incident.detected_ts <= segment.to)
         && safe_point.hold(segment.since(), RESUME_TTL_S).await?
     {
         let warning = Error::InterruptedBackupResumed { time: format_utc(Timestamp(segment.to)) };
@@ -195,7 +206,8 @@ struct SegmentWriter<'a> {
 ///
 /// # Errors
 ///
-/// Fails if an export request or the backup storage fails, or an uploaded file is missing.
+/// Fails if an export request or the backup storage fails, or an uploaded file is missing. `LateCommit` means that the
+/// earlier segments may be incomplete.
 pub async fn write(
     client: &Client,
     storage: &BackupStorage,
@@ -295,6 +307,7 @@ impl SegmentWriter<'_> {
         loop {
             let batch = match cursor.next(to, timeout).await {
                 Ok(batch) => batch,
+                Err(error @ Error::LateCommit { .. }) => return Err(error),
                 Err(error) => {
                     // The exported blocks follow those that are already written, and supersede them.
                     tracing::info!(%error, "continuous backup scans for changes instead of reading the change feed");

@@ -5,6 +5,8 @@
 //! Until a segment is written, the log is just the stores' MVCC versions, protected from GC by a service safe
 //! point. The backup storage, a store or a server may therefore be unavailable for hours. If two servers both
 //! act as leader, they write overlapping segments, which is harmless.
+//!
+//! A late commit stops a task until a BACKUP statement starts it again from a full backup.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -15,14 +17,15 @@ use rutile_client::{Client, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::definitions::BackupScope;
+use super::incident::Incident;
 use super::progress::BackupProgress;
 use super::segment::Segment;
 use super::storage::BackupStorage;
 use super::{ServiceSafePoint, export};
 use crate::change_cursor::ChangeCursor;
 use rutile_catalog::{Catalog, meta};
-use rutile_error::Result;
 use rutile_error::panic::catch_panic;
+use rutile_error::{Error, Result};
 
 const PREFIX: &[u8] = rutile_proto::reserved::LOG_BACKUPS;
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -35,6 +38,9 @@ pub struct LogBackup {
     pub location: String,
     /// The error from the last attempt to write a segment, if it failed.
     pub error: Option<String>,
+    /// The gap that has stopped the task.
+    #[serde(default)]
+    incident: Option<Incident>,
     url: String,
     key: Option<[u8; 32]>,
     scope: BackupScope,
@@ -62,6 +68,11 @@ impl LogBackup {
         Timestamp(self.last.to)
     }
 
+    /// Returns whether a late commit has stopped the task.
+    pub fn is_stopped(&self) -> bool {
+        self.incident.is_some()
+    }
+
     pub fn subject(&self) -> String {
         format!("{} to {}", self.scope, self.location)
     }
@@ -72,13 +83,22 @@ impl LogBackup {
         storage: &Result<BackupStorage>,
         changes: &mut Option<ChangeCursor>,
     ) -> Result<()> {
+        if let Some(incident) = self.incident {
+            ServiceSafePoint::new(client, "log", &self.location).release().await?;
+            return incident.record(storage.as_ref().map_err(Error::clone)?).await;
+        }
         let segment = Segment { to: client.timestamp().await?.0, from: self.last.to, is_log: true };
         let error = match storage {
             Ok(storage) => {
                 let progress = BackupProgress::new(&Default::default());
                 let written =
                     export::write(client, storage, &self.scope, segment, Some(self.last), &progress, changes);
-                written.await.err().map(|error| error.to_string())
+                match written.await {
+                    Err(error @ Error::LateCommit { commit_ts, .. }) => {
+                        return self.stop_at_incident(client, storage, commit_ts, &error).await;
+                    }
+                    result => result.err().map(|error| error.to_string()),
+                }
             }
             Err(error) => {
                 *changes = None;
@@ -91,7 +111,7 @@ impl LogBackup {
         }
         let mut is_current = false;
         meta::update(client, &key(&self.location), |stored: Option<LogBackup>| {
-            is_current = stored.as_ref().is_some_and(|task| task.last == self.last);
+            is_current = stored.as_ref().is_some_and(|task| task.last == self.last && !task.is_stopped());
             stored
                 .map(|task| if is_current { LogBackup { last, error: error.clone(), ..task } } else { task })
         })
@@ -106,6 +126,43 @@ impl LogBackup {
         }
         Ok(())
     }
+
+    /// Stops the task on all servers, and records the gap in its location.
+    async fn stop_at_incident(
+        &self,
+        client: &Client,
+        storage: &BackupStorage,
+        commit_ts: u64,
+        cause: &Error,
+    ) -> Result<()> {
+        tracing::error!(error = %cause, location = self.location, "a continuous backup has stopped: run BACKUP again");
+        let (key, error) = (key(&self.location), format!("stopped: {cause}. Run BACKUP again"));
+        let store = || async {
+            let incident = Incident { commit_ts, detected_ts: client.timestamp().await?.0 };
+            let stop = |task| LogBackup { error: Some(error.clone()), incident: Some(incident), ..task };
+            meta::update(client, &key, |stored: Option<LogBackup>| stored.map(stop)).await?;
+            Ok::<_, Error>(incident)
+        };
+        // The next segment would continue after the gap, so this must not give up.
+        loop {
+            match store().await {
+                Ok(incident) => return incident.record(storage).await,
+                Err(error) => {
+                    tracing::warn!(%error, "failed to store a continuous backup's incident; will retry")
+                }
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+}
+
+/// Returns the incident that has stopped a location's task, which may not be recorded in the location yet.
+pub(super) async fn incident(client: &Client, location: &str) -> Result<Option<Incident>> {
+    Ok(LogBackup::list(client)
+        .await?
+        .iter()
+        .find(|log| log.location == location)
+        .and_then(|log| log.incident))
 }
 
 /// Starts a continuous backup from segment `last`. An existing task that can still continue from its own
@@ -123,13 +180,16 @@ pub(super) async fn begin(
     let existing =
         LogBackup::list(client).await?.into_iter().find(|log| log.location == location && last.from != 0);
     let last = match existing {
-        Some(existing) if safe_point.hold(existing.until(), keep_s).await? => existing.last,
+        Some(existing) if !existing.is_stopped() && safe_point.hold(existing.until(), keep_s).await? => {
+            existing.last
+        }
         _ => last,
     };
     safe_point.hold(Timestamp(last.to), keep_s).await?;
     let log = LogBackup {
         location,
         error: None,
+        incident: None,
         url: url.to_owned(),
         key: storage.key,
         scope: scope.clone(),

@@ -12,6 +12,7 @@
 mod bucket;
 mod definitions;
 mod export;
+mod incident;
 pub mod log;
 mod progress;
 mod restore;

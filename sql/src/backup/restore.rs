@@ -17,6 +17,7 @@ use rutile_proto::kvrpcpb::{CommandPri, ExportRequest};
 use serde::{Deserialize, Serialize};
 
 use super::definitions::{self, BackupScope, CATALOG, span_range, table_spans};
+use super::incident::Incident;
 use super::progress::BackupProgress;
 use super::segment::{BackupBlock, KvChecksum, Segment, layers};
 use super::storage::BackupStorage;
@@ -89,6 +90,12 @@ pub async fn restore(
     let last_snapshot = segments.iter().find(|segment| !segment.is_log).map(|segment| segment.to);
     segments.retain(|segment| !backup.options.without_log || Some(segment.to) <= last_snapshot);
     let ts = resolve_timestamp(&storage, &segments, as_of, ctx)?;
+    // After a disaster, an incomplete backup is better than none.
+    for incident in Incident::list(&storage).await?.iter().filter(|incident| incident.affects(&segments, ts))
+    {
+        let warning = Error::IncompleteBackupRestored { time: format_utc(Timestamp(incident.commit_ts)) };
+        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+    }
     let to = renamed.map(|name| format!(" as {}", name.name)).unwrap_or_default();
     let (subject, progress) =
         (format!("{scope}{to} from {}", storage.location), BackupProgress::new(&backup.options));

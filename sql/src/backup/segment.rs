@@ -4,6 +4,7 @@
 //! rutile-backup.json        backup metadata
 //! segments/TO-FROM-KIND     a Manifest; written last, so a segment without one is incomplete
 //! data/TO/FILE              sealed blocks, each a sorted file of versions
+//! incidents/COMMIT-FOUND    a transaction that the segments may lack
 //! pending, notes/TO/FILE    the segment in progress, and the ranges that its files cover
 //! ```
 

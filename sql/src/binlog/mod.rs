@@ -58,6 +58,8 @@ pub struct Binlog {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BinlogState {
     pub enabled: bool,
+    /// Why the log has stopped although it is on.
+    pub incident: Option<String>,
     pub gtid_executed: String,
     pub gtid_purged: String,
     /// The number of the last GTID, which is the number of transactions logged.
@@ -126,6 +128,7 @@ impl Binlog {
         let lag = now.saturating_sub(Duration::from_millis(Timestamp(head.checkpoint).physical_ms()));
         BinlogState {
             enabled: self.is_enabled(),
+            incident: head.incident.clone(),
             gtid_executed: self.gtids_through(head.last.gtid),
             gtid_purged: self.gtids_through(head.purged_gtid()),
             transactions: head.last.gtid,
@@ -207,13 +210,13 @@ impl Binlog {
     ///
     /// # Errors
     ///
-    /// Returns `NoBinaryLogging` if the log is off, and error 1236 if `ts` is before the retained log. Fails if
-    /// the sequencer does not reach `ts` within a minute.
+    /// Returns `NoBinaryLogging` if the log is off, and error 1236 if it has stopped or `ts` is before the retained
+    /// log. Fails if the sequencer does not reach `ts` within a minute.
     pub async fn position_at(&self, ts: Timestamp) -> Result<BinlogPosition> {
         let is_reached = |head: &Head| head.is_open() && head.checkpoint >= ts.0;
         if !is_reached(&self.cached()) {
             let request = |head: &mut Head| {
-                head.check_enabled()?;
+                head.check_running()?;
                 if !is_reached(head) {
                     head.wanted_ts = head.wanted_ts.max(ts.0);
                 }
@@ -369,9 +372,9 @@ impl Binlog {
     async fn wait_until(&self, condition: impl Fn(&Head) -> bool) -> Result<(Snapshot, Arc<Head>)> {
         let waiting = async {
             loop {
-                self.watch(|head| !head.enabled || condition(head)).await?;
+                self.watch(|head| !head.is_running() || condition(head)).await?;
                 let (snapshot, head) = self.snapshot().await?;
-                head.check_enabled()?;
+                head.check_running()?;
                 if condition(&head) {
                     return Ok((snapshot, head));
                 }
@@ -402,7 +405,7 @@ impl Binlog {
     /// Marks the log as off, which deposes the sequencer, and releases its GC safe point.
     async fn stop(&self) -> Result<()> {
         let stop = |head: &mut Head| {
-            head.enabled = false;
+            (head.enabled, head.incident) = (false, None);
             head.epoch += 1;
             Ok(())
         };
@@ -441,6 +444,15 @@ impl Binlog {
             _ => format!("{}:1-{last}", self.server_uuid()),
         }
     }
+}
+
+/// Reads why the cluster's binary log has stopped, if it has.
+///
+/// # Errors
+///
+/// Fails if the head cannot be read.
+pub async fn incident(client: &Client) -> Result<Option<String>> {
+    Ok(storage::head(&client.snapshot(client.timestamp().await?)).await?.incident)
 }
 
 fn file_name(number: u32) -> String {

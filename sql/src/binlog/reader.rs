@@ -158,13 +158,15 @@ impl BinlogReader {
     ///
     /// # Errors
     ///
-    /// Returns error 1236 if the position has been purged or the log has been reset.
+    /// Returns error 1236 if the position has been purged, or the log has been reset or has stopped.
     pub async fn try_next(&mut self) -> Result<Option<EventBatch>> {
         loop {
             if let Some(batch) = self.cursor.next_batch() {
                 return Ok(Some(batch));
             }
             let (snapshot, head) = self.binlog.snapshot().await?;
+            // The gap lies before the end of the log, so even a reader that is behind must not go on.
+            head.check_no_incident()?;
             if self.cursor.read_end() < head.start() {
                 return Err(read_error("could not find next log; the binary log was purged or reset"));
             }
@@ -179,14 +181,14 @@ impl BinlogReader {
     ///
     /// # Errors
     ///
-    /// Returns error 1236 if the position has been purged, or the log has been reset or turned off.
+    /// Returns error 1236 if the position has been purged, or the log has been reset, turned off or stopped.
     pub async fn next(&mut self) -> Result<EventBatch> {
         loop {
             if let Some(batch) = self.cursor.next_batch() {
                 return Ok(batch);
             }
             let end = self.cursor.read_end();
-            self.binlog.watch(|head| head.end > end || !head.enabled).await?;
+            self.binlog.watch(|head| head.end > end || !head.is_running()).await?;
             match self.try_next().await? {
                 Some(batch) => return Ok(batch),
                 None if self.binlog.cached().enabled => {}

@@ -8,8 +8,8 @@ use rutile_catalog::meta::binlog::{self as catalog_log, FollowedRecord, LoggedSt
 use rutile_catalog::model::TableId;
 use rutile_catalog::table::row;
 use rutile_client::{Client, FeedEvent, FeedOptions, KeyChange, KeyRange, ScanOptions, Timestamp};
-use rutile_error::Result;
 use rutile_error::panic::catch_panic;
+use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
 use rutile_proto::reserved::TABLES;
 use tokio_util::sync::CancellationToken;
@@ -71,7 +71,7 @@ impl Binlog {
         let mut changes = self.head.subscribe();
         loop {
             let _ = tokio::time::timeout(TICK, changes.changed()).await;
-            if self.cached().enabled
+            if self.cached().is_running()
                 && self.catalog.is_leader().await.unwrap_or(false)
                 && let Err(error) = catch_panic("the binary log", self.lead(server_version)).await
             {
@@ -85,10 +85,10 @@ impl Binlog {
     async fn lead(&self, server_version: &'static str) -> Result<()> {
         let take_over = |head: &mut Head| {
             head.epoch += 1;
-            head.check_enabled()
+            head.check_running()
         };
         let head = self.update(&[], take_over).await?;
-        let epoch = head.epoch;
+        let (epoch, since) = (head.epoch, head.since);
         tracing::info!(epoch, "this server is now the sequencer of the binary log");
         if !self.hold_safe_point(Timestamp(head.checkpoint)).await? {
             tracing::error!(
@@ -107,10 +107,32 @@ impl Binlog {
         let deposed = async { changes.wait_for(|head| head.epoch > epoch).await.is_ok() };
         let sequence =
             async { Sequencer::run(self.client(), LogWriter::open(self, server_version, head).await?).await };
-        tokio::select! {
+        let result = tokio::select! {
             biased;
             _ = deposed => Ok(()),
             result = sequence => result,
+        };
+        if let Err(error @ Error::LateCommit { .. }) = &result {
+            self.stop_at_incident(since, error).await;
+            return Ok(());
+        }
+        result
+    }
+
+    /// Stops the log that began at `since` on all servers. Retries until that is stored, because the next sequencer
+    /// would continue after the gap.
+    async fn stop_at_incident(&self, since: u64, cause: &Error) {
+        tracing::error!(error = %cause, "the binary log has stopped: turn it off and on, and provision the replicas again");
+        let stop = |head: &mut Head| {
+            if head.is_running() && head.since == since {
+                head.incident = Some(cause.to_string());
+                head.epoch += 1;
+            }
+            Ok(())
+        };
+        while let Err(error) = self.update(&[], stop).await {
+            tracing::warn!(%error, "failed to store the binary log's incident; will retry");
+            tokio::time::sleep(TICK).await;
         }
     }
 
@@ -148,9 +170,11 @@ impl Binlog {
         }
         let (snapshot, head) = self.snapshot().await?;
         if head.enabled {
-            self.hold_safe_point(Timestamp(head.checkpoint)).await?;
-            // The log may have been turned off in the meantime.
-            if !self.poll().await?.enabled {
+            if head.is_running() {
+                self.hold_safe_point(Timestamp(head.checkpoint)).await?;
+            }
+            // The log may have been turned off in the meantime. One that has stopped never resumes at its checkpoint.
+            if !self.poll().await?.is_running() {
                 return self.release_safe_point().await;
             }
             let files = storage::files(&snapshot, &head).await?;

@@ -22,7 +22,7 @@ use rutile_error::{Error, Result};
 use rutile_proto::reserved::BINLOG;
 use serde::{Deserialize, Serialize};
 
-use super::FIRST_OFFSET;
+use super::{FIRST_OFFSET, read_error};
 
 /// Maximum size of the events in a chunk.
 pub const CHUNK_BYTES_MAX: usize = 512 << 10;
@@ -125,6 +125,8 @@ pub struct Head {
     /// The fencing token. Incrementing it deposes the sequencer.
     pub epoch: u64,
     pub enabled: bool,
+    /// Why the log has stopped although it is on: it lacks a transaction before the checkpoint.
+    pub incident: Option<String>,
     /// The timestamp since which the log has no gap.
     pub since: u64,
     /// Whether the sequencer has yet to open a file for the transactions after `since`.
@@ -165,19 +167,36 @@ impl Head {
         self.enabled && !self.is_restarting
     }
 
-    /// Checks that the binary log is enabled.
+    /// Returns whether the log is on and no incident has stopped it.
+    pub fn is_running(&self) -> bool {
+        self.enabled && self.incident.is_none()
+    }
+
+    /// Checks that the log is running.
     ///
     /// # Errors
     ///
-    /// Fails with `NoBinaryLogging` if it is not.
-    pub fn check_enabled(&self) -> Result<()> {
-        if self.enabled { Ok(()) } else { Err(Error::NoBinaryLogging) }
+    /// Fails with `NoBinaryLogging` if it is off, or as [`Head::check_no_incident`] does.
+    pub fn check_running(&self) -> Result<()> {
+        if self.enabled { self.check_no_incident() } else { Err(Error::NoBinaryLogging) }
+    }
+
+    /// Checks that no incident has stopped the log.
+    ///
+    /// # Errors
+    ///
+    /// Fails with error 1236 if one has.
+    pub fn check_no_incident(&self) -> Result<()> {
+        let Some(incident) = &self.incident else { return Ok(()) };
+        Err(read_error(format!(
+            "The binary log has stopped. {incident}. Turn rutile_binlog off and on, and provision the replicas again"
+        )))
     }
 
     /// Skips the transactions up to `ts`, and deposes the sequencer.
     pub fn restart_at(&mut self, ts: Timestamp) {
         self.checkpoint = self.checkpoint.max(ts.0);
-        (self.since, self.is_restarting) = (self.checkpoint, true);
+        (self.since, self.is_restarting, self.incident) = (self.checkpoint, true, None);
         self.epoch += 1;
     }
 

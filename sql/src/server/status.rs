@@ -55,7 +55,7 @@ fn statement_metrics(instance: &Instance, text: &mut String) {
     let _ = writeln!(text, "# TYPE {name} counter\n{name} {errors}");
 }
 
-/// Appends the backup lag metric. It is omitted if the cluster does not respond in time, so that the other
+/// Appends the backup metrics. They are omitted if the cluster does not respond in time, so that the other
 /// metrics remain available during an outage.
 async fn backup_metrics(instance: &Instance, text: &mut String) {
     let Ok(Ok(logs)) = tokio::time::timeout(Duration::from_secs(1), LogBackup::list(&instance.client)).await
@@ -65,12 +65,15 @@ async fn backup_metrics(instance: &Instance, text: &mut String) {
     let lag_ms = logs.iter().map(|log| rutile_net::now_ms().saturating_sub(log.until().physical_ms())).max();
     let name = "rutile_sql_backup_lag_seconds";
     let _ = writeln!(text, "# TYPE {name} gauge\n{name} {}", lag_ms.unwrap_or(0) / 1000);
+    let (name, stopped) = ("rutile_sql_backups_stopped", logs.iter().filter(|log| log.is_stopped()).count());
+    let _ = writeln!(text, "# TYPE {name} gauge\n{name} {stopped}");
 }
 
 fn binlog_metrics(instance: &Instance, text: &mut String) {
     let state = instance.binlog.state();
     for (name, kind, value) in [
         ("lag_seconds", "gauge", state.lag.as_secs_f64()),
+        ("stopped", "gauge", f64::from(u8::from(state.incident.is_some()))),
         ("size_bytes", "gauge", state.size_bytes as f64),
         ("transactions_total", "counter", state.transactions as f64),
     ] {

@@ -251,17 +251,27 @@ impl Driver {
     }
 
     async fn on_event(&mut self, call: u64, event: SubscriptionEvent) -> Result<()> {
-        let SubscriptionEvent { id, changes, resolved_ts, ingested, locks, region_error, error } = event;
+        let SubscriptionEvent { id, changes, resolved_ts, ingested, locks, region_error, error, late_commit } =
+            event;
         let Some(call) = self.calls.get_mut(&call).filter(|call| call.spans.contains_key(&id)) else {
             return Err(Error::Protocol(format!("event for the unknown subscription {id}")));
         };
         if !error.is_empty() {
             return Err(Error::ChangeFeed(error));
         }
+        if let Some(late) = late_commit {
+            let (commit_ts, resolved_ts) = (Timestamp(late.commit_ts), Timestamp(late.resolved_ts));
+            return Err(Error::LateCommit { commit_ts, resolved_ts });
+        }
         if let Some(error) = region_error {
             let failure = call.spans.remove(&id).map(|region| (region, Failure::Region(Box::new(error))));
             self.locate(id, failure);
             return Ok(());
+        }
+        // The sorter would return such a change out of order, or take it for a duplicate.
+        let resolved = self.spans[&id].resolved;
+        if let Some(late) = changes.iter().find(|change| change.commit_ts <= resolved.0) {
+            return Err(Error::LateCommit { commit_ts: Timestamp(late.commit_ts), resolved_ts: resolved });
         }
         self.sorter.lock().add(changes);
         locks.into_iter().for_each(|lock| self.push_lock(id, lock));

@@ -48,7 +48,7 @@ impl ChangeFeed {
     ///
     /// Fails if the cluster does not support change feeds, garbage collection has overtaken the feed, a temporary file
     /// cannot be used, or PD or a region stays unavailable beyond the backoff budget. Later calls fail too; a new feed
-    /// can continue from the last resolved timestamp.
+    /// can continue from the last resolved timestamp. After [`Error::LateCommit`], it must not.
     pub async fn next(&mut self) -> Result<FeedEvent> {
         let error = match self.events.recv().await {
             Some(Ok(event)) => return Ok(event),

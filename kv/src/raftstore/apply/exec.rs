@@ -129,6 +129,16 @@ impl Applier {
                     delegate.records.record(&delegate.handle, cf, key, Some(value));
                     delegate.bytes += (key.len() + value.len()) as u64;
                     self.set_data_key(key);
+                    if cf == Cf::Write && recorder.checks_commits() {
+                        // A record at a resolved timestamp is in the engine, not in the batch.
+                        let stored = || {
+                            // A failing engine has already reported the error to the node, and proves nothing.
+                            let stored = self.engine.get(cf, &self.key_buffer);
+                            self.failed |= stored.is_err();
+                            stored.unwrap_or_else(|_| Some(value.to_vec().into()))
+                        };
+                        delegate.handle.changes.check_commit(&delegate.region, key, value, stored);
+                    }
                     self.batch.put(cf, &self.key_buffer, value);
                 }
                 ModifyRef::Delete(cf, key) => {

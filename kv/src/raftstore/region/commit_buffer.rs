@@ -3,10 +3,12 @@
 //! A record is added before it becomes visible. The apply thread never waits for the reader. If the buffer is full, it
 //! is emptied and marked with a gap, which the reader closes with a scan.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::LateCommit;
 use rutile_proto::{codec, key, reserved};
 
 /// Memory quota of one buffer, and of all buffers in the process.
@@ -16,6 +18,12 @@ const TOTAL_BYTES_MAX: usize = 256 << 20;
 const ENTRY_OVERHEAD_BYTES: usize = 48;
 
 static TOTAL_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// Splits the key of a write record into the encoded key and the commit timestamp.
+pub(super) fn split_version(version: &[u8]) -> Option<(&[u8], Timestamp)> {
+    let (key, ts) = version.split_last_chunk::<8>()?;
+    Some((key, Timestamp(codec::decode_u64_desc(&mut &ts[..]).ok()?)))
+}
 
 /// The keys that a change feed covers.
 #[derive(Debug)]
@@ -32,13 +40,13 @@ impl KeyFilter {
     /// Returns the commit timestamp in the key of a write record, unless the filter excludes that key.
     #[must_use]
     pub fn commit_ts(&self, version: &[u8]) -> Option<Timestamp> {
-        let (key, ts) = version.split_last_chunk::<8>()?;
+        let (key, ts) = split_version(version)?;
         // An index entry starts with `t`, 8 bytes of table ID and `_i`. The encoding adds a byte after the first 8.
         let is_index_entry = key.starts_with(reserved::TABLES) && key.get(10..12) == Some(b"_i");
         if (self.skip_index_entries && is_index_entry) || !key::in_range(key, &self.lower, &self.upper) {
             return None;
         }
-        codec::decode_u64_desc(&mut &ts[..]).ok().map(Timestamp)
+        Some(ts)
     }
 }
 
@@ -56,20 +64,22 @@ pub struct Gap {
 pub struct CommitBuffer {
     filter: KeyFilter,
     state: Mutex<BufferState>,
+    late_commit: OnceLock<LateCommit>,
 }
 
 #[derive(Debug)]
 struct BufferState {
-    versions: Vec<(Timestamp, Vec<u8>)>,
+    /// The commit timestamp, log index and key of each record.
+    versions: Vec<(Timestamp, u64, Vec<u8>)>,
     bytes: usize,
     gap: Option<Gap>,
 }
 
 impl BufferState {
-    fn take(&mut self, until: Timestamp) -> Vec<(Timestamp, Vec<u8>)> {
-        let taken: Vec<_> = self.versions.extract_if(.., |(ts, _)| *ts <= until).collect();
+    fn take(&mut self, until: Timestamp) -> Vec<(Timestamp, u64, Vec<u8>)> {
+        let taken: Vec<_> = self.versions.extract_if(.., |(ts, ..)| *ts <= until).collect();
         self.versions.shrink_to(2 * taken.len().max(self.versions.len()));
-        let bytes: usize = taken.iter().map(|(_, key)| key.len() + ENTRY_OVERHEAD_BYTES).sum();
+        let bytes: usize = taken.iter().map(|(.., key)| key.len() + ENTRY_OVERHEAD_BYTES).sum();
         self.bytes -= bytes;
         TOTAL_BYTES.fetch_sub(bytes, Ordering::Relaxed);
         taken
@@ -92,7 +102,8 @@ impl CommitBuffer {
     /// Creates a buffer for the commands after `index`.
     pub(super) fn new(filter: KeyFilter, index: u64) -> Self {
         let gap = Some(Gap { index, ingested: false });
-        Self { filter, state: Mutex::new(BufferState { versions: Vec::new(), bytes: 0, gap }) }
+        let state = Mutex::new(BufferState { versions: Vec::new(), bytes: 0, gap });
+        Self { filter, state, late_commit: OnceLock::new() }
     }
 
     /// Returns the keys that the buffer covers.
@@ -109,10 +120,20 @@ impl CommitBuffer {
         if is_full || state.gap.is_some() {
             state.add_gap(index, false);
         } else {
-            state.versions.push((commit_ts, version.to_vec()));
+            state.versions.push((commit_ts, index, version.to_vec()));
             state.bytes += bytes;
             TOTAL_BYTES.fetch_add(bytes, Ordering::Relaxed);
         }
+    }
+
+    /// Returns the first [late commit](super::late_commits) that the subscriber may have missed.
+    #[must_use]
+    pub fn late_commit(&self) -> Option<LateCommit> {
+        self.late_commit.get().copied()
+    }
+
+    pub(super) fn set_late_commit(&self, late: LateCommit) {
+        self.late_commit.get_or_init(|| late);
     }
 
     /// Records that the command at `index` ingests SST files.
@@ -120,22 +141,24 @@ impl CommitBuffer {
         self.state.lock().add_gap(index, true);
     }
 
-    /// Removes the keys up to `until`, and returns those after `since`, sorted and without duplicates.
+    /// Removes the keys up to `until`, and returns those after `since`, sorted and without duplicates, with the
+    /// log index at which all of them are visible.
     ///
     /// # Errors
     ///
     /// Returns the gap instead if there is one, and starts to buffer again.
-    pub fn take(&self, since: Timestamp, until: Timestamp) -> Result<Vec<Vec<u8>>, Gap> {
-        let taken = {
+    pub fn take(&self, since: Timestamp, until: Timestamp) -> Result<(Vec<Vec<u8>>, u64), Gap> {
+        let mut taken = {
             let mut state = self.state.lock();
             state.gap.take().map_or_else(|| Ok(state.take(until)), Err)?
         };
-        // A rollback can rewrite an existing record.
-        let mut versions: Vec<_> =
-            taken.into_iter().filter(|(ts, _)| *ts > since).map(|(_, key)| key).collect();
+        // The subscriber has the earlier records, unless one is a late commit, which is reported separately.
+        taken.retain(|(ts, ..)| *ts > since);
+        let index = taken.iter().map(|(_, index, _)| *index).max().unwrap_or(0);
+        let mut versions: Vec<_> = taken.into_iter().map(|(.., key)| key).collect();
         versions.sort_unstable();
         versions.dedup();
-        Ok(versions)
+        Ok((versions, index))
     }
 }
 
@@ -160,11 +183,11 @@ mod tests {
         for (key, ts) in [(&b"a"[..], 5), (b"c", 5), (b"c", 5), (b"c", 1), (b"b", 9), (row, 5), (entry, 5)] {
             buffer.add(&version(key, ts), 4);
         }
-        assert_eq!(take(1, 5), Ok(vec![version(b"c", 5), version(row, 5)]));
-        assert_eq!(take(5, 9), Ok(vec![version(b"b", 9)]));
+        assert_eq!(take(1, 5), Ok((vec![version(b"c", 5), version(row, 5)], 4)));
+        assert_eq!(take(5, 9), Ok((vec![version(b"b", 9)], 4)));
         let large = version(&[b'x'; 1 << 20], 10);
         (0..20).for_each(|i| buffer.add(&large, 10 + i));
         assert_eq!(take(9, 10), Err(Gap { index: 29, ingested: false }));
-        assert_eq!(take(9, 10), Ok(Vec::new()));
+        assert_eq!(take(9, 10), Ok((Vec::new(), 0)));
     }
 }

@@ -17,11 +17,15 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use rutile_proto::codec;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::metapb::Region;
 use smallvec::SmallVec;
 
 use super::commit_buffer::{CommitBuffer, KeyFilter};
 use super::empty_ranges::{EmptyRanges, Probe};
+use super::late_commits::{LateCommits, ResolvedMark};
 use crate::engine::Cf;
+use crate::metrics;
 
 /// Length of the timestamp suffix of a versioned key.
 const TS_LEN: usize = 8;
@@ -43,6 +47,9 @@ struct Subscribers {
     latest_index: u64,
     trackers: Vec<Weak<DirtyKeyTracker>>,
     feeds: Vec<Weak<CommitBuffer>>,
+    /// The highest resolved timestamp that any feed has reported.
+    resolved: Option<ResolvedMark>,
+    late_commits: LateCommits,
     empty_ranges: Option<Arc<EmptyRanges>>,
 }
 
@@ -69,6 +76,8 @@ pub(crate) struct ChangeRecorder {
     index: u64,
     trackers: SmallVec<[Arc<DirtyKeyTracker>; 1]>,
     feeds: SmallVec<[Arc<CommitBuffer>; 2]>,
+    /// Whether the region has or had a change feed.
+    checks_commits: bool,
     empty_ranges: Option<Arc<EmptyRanges>>,
 }
 
@@ -80,17 +89,60 @@ impl RegionChanges {
         let trackers = if state.trackers.is_empty() { SmallVec::new() } else { state.live_trackers() };
         let mut feeds = SmallVec::new();
         state.feeds.retain(|feed| feed.upgrade().map(|feed| feeds.push(feed)).is_some());
-        ChangeRecorder { index, trackers, feeds, empty_ranges: state.empty_ranges.clone() }
+        let checks_commits = !feeds.is_empty() || state.resolved.is_some();
+        ChangeRecorder { index, trackers, feeds, checks_commits, empty_ranges: state.empty_ranges.clone() }
     }
 
-    /// Buffers the keys of new write records until the returned buffer is dropped.
+    /// Buffers the keys of new write records until the returned buffer is dropped. The subscriber has the
+    /// changes up to `since`.
     #[must_use]
-    pub fn buffer_commits(&self, filter: KeyFilter) -> Arc<CommitBuffer> {
+    pub fn buffer_commits(&self, filter: KeyFilter, since: Timestamp) -> Arc<CommitBuffer> {
         let mut state = self.0.lock();
         let buffer = Arc::new(CommitBuffer::new(filter, state.latest_index));
+        if let Some(late) = state.late_commits.missed(buffer.filter(), since) {
+            buffer.set_late_commit(late);
+        }
         state.feeds.retain(|feed| feed.strong_count() > 0);
         state.feeds.push(Arc::downgrade(&buffer));
         buffer
+    }
+
+    /// Records a resolved timestamp. A feed calls this before it takes the keys up to that timestamp from its buffer.
+    pub fn mark_resolved(&self, mark: ResolvedMark) {
+        let resolved = &mut self.0.lock().resolved;
+        if resolved.is_none_or(|old| (old.epoch_version, old.ts) < (mark.epoch_version, mark.ts)) {
+            *resolved = Some(mark);
+        }
+    }
+
+    /// Reports a write record if it is a [late commit](super::late_commits). `stored` reads the record that it replaces.
+    ///
+    /// This must follow [`ChangeRecorder::put`], so that a feed either takes the key or has marked its timestamp before.
+    pub(crate) fn check_commit<V: AsRef<[u8]>>(
+        &self,
+        region: &Region,
+        version: &[u8],
+        record: &[u8],
+        stored: impl FnOnce() -> Option<V>,
+    ) {
+        let epoch_version = region.region_epoch.unwrap_or_default().version;
+        let mark = self.0.lock().resolved.filter(|mark| mark.epoch_version == epoch_version);
+        let Some(late) = mark.and_then(|mark| mark.check(version, record, stored)) else { return };
+        let mut state = self.0.lock();
+        if state.late_commits.add(version, late) {
+            metrics::LATE_COMMITS.inc();
+            tracing::error!(
+                region_id = %region.id(),
+                start_ts = late.start_ts,
+                commit_ts = late.commit_ts,
+                resolved_ts = late.resolved_ts,
+                "a transaction has committed at or below a resolved timestamp; the change feeds of its keys stop"
+            );
+        }
+        let feeds = state.feeds.iter().filter_map(Weak::upgrade);
+        feeds
+            .filter(|feed| feed.filter().commit_ts(version).is_some())
+            .for_each(|feed| feed.set_late_commit(late));
     }
 
     /// Returns the region's empty ranges, unless no scan has looked for any.
@@ -116,7 +168,7 @@ impl RegionChanges {
         // Earlier snapshots may already include the last command, so use the next index.
         let index = state.latest_index + 1;
         let trackers = state.live_trackers();
-        ChangeRecorder { index, trackers, feeds: SmallVec::new(), empty_ranges: None }
+        ChangeRecorder { index, trackers, feeds: SmallVec::new(), checks_commits: false, empty_ranges: None }
             .record_range(start, end);
     }
 
@@ -163,6 +215,11 @@ impl ChangeRecorder {
             // A value only becomes visible through its write record, which is tracked separately.
             Cf::Default | Cf::Raft => {}
         }
+    }
+
+    /// Returns whether write records must be passed to [`RegionChanges::check_commit`].
+    pub(crate) fn checks_commits(&self) -> bool {
+        self.checks_commits
     }
 
     /// Tells the change feeds that SST files are ingested.

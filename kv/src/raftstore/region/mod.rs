@@ -3,6 +3,7 @@
 pub(crate) mod commit_buffer;
 pub(crate) mod dirty_keys;
 pub(crate) mod empty_ranges;
+pub(crate) mod late_commits;
 pub(crate) mod snapshot;
 
 use raft::eraftpb::ConfState;

@@ -346,6 +346,7 @@ impl OnlineRebuild {
                     self.changes = Some(cursor);
                     return Ok(Some(keys.into_iter().collect()));
                 }
+                Err(error @ Error::LateCommit { .. }) => return Err(error),
                 Err(error) => {
                     tracing::info!(%error, "online rebuild scans for changes instead of reading the change feed");
                     break;

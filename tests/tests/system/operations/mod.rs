@@ -6,6 +6,7 @@ mod console;
 mod containers;
 mod deploy;
 mod import_follow;
+mod late_commit;
 mod machines;
 mod maintenance;
 mod port_fuzz;
