@@ -581,8 +581,9 @@ errors! {
     // Transactions and execution.
     LockWaitTimeout => 1205u16, "HY000", "Lock wait timeout exceeded; try restarting transaction";
     Deadlock => 1213u16, "40001", "Deadlock found when trying to get lock; try restarting transaction";
-    /// A store lost a lock of the transaction, which is rolled back like a deadlock victim.
-    LockLost => 1213u16, "40001", "Deadlock found when trying to get lock; try restarting transaction";
+    /// A lock of the transaction was lost or expired. It is rolled back like a deadlock victim, and has the same number
+    /// so that applications retry it.
+    LockLost => 1213u16, "40001", "A lock that the transaction held was lost; try restarting transaction";
     QueryInterrupted => 1317u16, "70100", "Query execution was interrupted";
     TransactionInProgress => 1568u16, "25001", "Transaction characteristics can't be changed while a transaction is in progress";
     BinlogUnsafeSystemFunction => 1674u16, "HY000", "Statement is unsafe because it uses a system function that may return a different value on the replica.";

@@ -23,6 +23,8 @@ pub struct Execution {
     pub warnings: u64,
     /// The error number, or 0 on success.
     pub error: u16,
+    /// Whether the error is a lost lock, which has the number of a deadlock.
+    pub is_lock_lost: bool,
     /// Whether the statement did a full table scan.
     pub has_full_scan: bool,
 }

@@ -624,12 +624,11 @@ impl Runner<'_> {
                 instance.statistics.record_changes(open.changes());
                 Ok(())
             }
-            // The transaction stalled until its locks expired and others rolled them back. The client handles
-            // this like a deadlock.
+            // The transaction stalled until its locks expired and others rolled them back.
             Err(rutile_client::Error::WriteConflict { .. } | rutile_client::Error::Aborted { .. })
                 if open.is_pessimistic() && !open.defers_write_locks() =>
             {
-                Err(Error::Deadlock)
+                Err(Error::LockLost)
             }
             Err(error) => {
                 let (schema, eval) = (instance.catalog.snapshot(), rutile_expr::EvalContext::default());

@@ -405,7 +405,8 @@ impl Session {
         Counters::increment(&self.instance.counters.errors);
         self.add_error(error);
         self.state_changes.clear();
-        self.end_statement(Execution { error: error.code(), ..Execution::default() });
+        let is_lock_lost = *error == Error::LockLost;
+        self.end_statement(Execution { error: error.code(), is_lock_lost, ..Execution::default() });
     }
 
     fn clear_warnings(&mut self) {

@@ -52,7 +52,8 @@ counters! {
     ComXaRecover ComXaRollback ComXaStart CreatedTmpTables HandlerCommit HandlerDelete HandlerReadFirst
     HandlerReadKey HandlerReadNext HandlerReadRndNext HandlerRollback HandlerSavepoint HandlerSavepointRollback
     HandlerUpdate HandlerWrite InnodbRowsRead MaxExecutionTimeExceeded Queries Questions RutileDeadlocks
-    RutileLockWaitTimeouts SelectFullJoin SelectFullRangeJoin SelectRange SelectScan SortRange SortRows SortScan
+    RutileLockWaitTimeouts RutileLostLocks SelectFullJoin SelectFullRangeJoin SelectRange SelectScan SortRange
+    SortRows SortScan
 }
 
 /// The names of the status variables, in the order of [`Counter`].
@@ -140,6 +141,7 @@ impl StatusCounters {
         self[outcome] += u64::from(uses_tables);
         match execution.error {
             ER_LOCK_WAIT_TIMEOUT => self[Counter::RutileLockWaitTimeouts] += 1,
+            ER_LOCK_DEADLOCK if execution.is_lock_lost => self[Counter::RutileLostLocks] += 1,
             ER_LOCK_DEADLOCK => self[Counter::RutileDeadlocks] += 1,
             ER_QUERY_TIMEOUT => self[Counter::MaxExecutionTimeExceeded] += 1,
             _ => {}

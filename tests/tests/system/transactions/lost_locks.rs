@@ -57,7 +57,13 @@ async fn finish(conn: &mut Conn, statement: &str) -> Result<bool> {
     for statement in [statement, "COMMIT"] {
         match conn.query_drop(statement).await {
             Ok(()) => {}
-            Err(mysql_async::Error::Server(error)) if error.code == 1213 => return Ok(false),
+            Err(mysql_async::Error::Server(error)) if error.code == 1213 => {
+                ensure!(error.state == "40001" && error.message.contains("was lost"), "{error}");
+                let counters = "SHOW STATUS WHERE Variable_name IN ('Rutile_deadlocks', 'Rutile_lost_locks')";
+                let counts: Vec<u64> = conn.query_map(counters, |(_, count): (String, u64)| count).await?;
+                ensure!(counts == [0, 1], "deadlocks and lost locks: {counts:?}");
+                return Ok(false);
+            }
             Err(error) => bail!("{statement}: {error}"),
         }
     }
