@@ -18,7 +18,7 @@ use rutile_proto::kvrpcpb::{
     CommandPri, Context, EventFeedRequest, EventFeedResponse, FeedSubscription, LockInfo, SubscriptionEvent,
 };
 use rutile_proto::reserved::TXN_KEYS;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
 use super::error::{Error, Result};
@@ -46,9 +46,6 @@ const FILE_BOUND_INTERVAL: Duration = Duration::from_secs(5);
 /// Amount by which a commit timestamp that a store has derived may be ahead of PD.
 const FILE_BOUND_MARGIN_MS: u64 = 1000;
 
-/// Limits the pages of incremental scans that run at the same time.
-static SCANS: Semaphore = Semaphore::const_new(4);
-
 impl Scheduler {
     /// Streams the changes of the requested ranges until every subscription has ended with an error, the store stops or
     /// the stream is dropped. With `hides_reserved`, the keys of the SQL layer are left out.
@@ -71,9 +68,10 @@ impl Scheduler {
         tokio::spawn(async move {
             let served = feed.serve(request, rounds.clone());
             tokio::select! {
-                () = served => {}
+                biased;
                 () = sender.closed() => {}
                 _ = rounds.wait_for(|is_stopped| *is_stopped) => {}
+                () = served => {}
             }
         });
         let next = |mut receiver: mpsc::Receiver<EventFeedResponse>| async move {
@@ -252,7 +250,7 @@ impl Feed {
         let mut rest = Some(subscription.buffer.filter().lower.clone());
         while let Some(start) = rest {
             let (snapshot, buffer) = (self.snapshot(subscription)?, Arc::clone(&subscription.buffer));
-            let (period, permit) = ((subscription.sent, until), SCANS.acquire().await);
+            let (period, permit) = ((subscription.sent, until), self.scheduler.feed_scans().acquire().await);
             let find = move || find_versions(&snapshot, &buffer, &start, period);
             let page = run_blocking(CommandPri::Normal, find).await??;
             drop(permit);

@@ -3,7 +3,7 @@
 //! Each part, a span, has its own resolved timestamp, from which it is subscribed again after an error. The changes
 //! that it had received beyond that timestamp then arrive twice, and the sorter drops the duplicates.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ type Located = (u64, Vec<(Arc<Region>, KeyRange)>, Backoff);
 struct Call {
     store: StoreId,
     /// The spans that the call still serves, with their regions.
-    spans: HashMap<u64, Arc<Region>>,
+    spans: BTreeMap<u64, Arc<Region>>,
 }
 
 pub(super) struct Driver {
@@ -138,10 +138,11 @@ impl Driver {
         }
         loop {
             tokio::select! {
+                biased;
                 Some(located) = self.locating.join_next() => self.on_located(located.map_err(task_error)??),
                 () = sleep_until(self.call_at), if !self.located.is_empty() => self.call_stores(),
-                Some((call, response)) = self.responses.next() => self.on_response(call, response).await?,
                 Some(pushed) = self.pushing.join_next() => drop(self.pushed.take(&pushed.map_err(task_error)?)),
+                Some((call, response)) = self.responses.next() => self.on_response(call, response).await?,
                 else => {
                     // Every span is being located, waits for a call or has one, so there are no spans.
                     tokio::time::sleep(EMPTY_FEED_INTERVAL).await;
@@ -192,8 +193,8 @@ impl Driver {
 
     /// Subscribes the located spans, with one call per store.
     fn call_stores(&mut self) {
-        let mut by_store: HashMap<StoreId, (Vec<FeedSubscription>, HashMap<u64, Arc<Region>>)> =
-            HashMap::new();
+        let mut by_store: BTreeMap<StoreId, (Vec<FeedSubscription>, BTreeMap<u64, Arc<Region>>)> =
+            BTreeMap::new();
         for (id, region) in std::mem::take(&mut self.located) {
             let context = Context { cluster_id: self.client.cluster_id().get(), ..region.context() };
             let (subscriptions, spans) =
@@ -319,14 +320,19 @@ impl Driver {
         self.events.send(Ok(event)).await.map_err(task_error)
     }
 
-    /// Runs a blocking method of the sorter on another thread.
+    /// Runs a method of the sorter, on another thread if it may block.
     async fn with_sorter<T: Send + 'static>(
         &mut self,
         work: impl FnOnce(&mut Sorter) -> std::io::Result<T> + Send + 'static,
     ) -> Result<T> {
         let sorter = Arc::clone(&self.sorter);
-        let result =
-            tokio::task::spawn_blocking(move || work(&mut sorter.lock())).await.map_err(task_error)?;
+        let may_block = sorter.lock().may_block();
+        let result = match may_block {
+            true => {
+                tokio::task::spawn_blocking(move || work(&mut sorter.lock())).await.map_err(task_error)?
+            }
+            false => work(&mut sorter.lock()),
+        };
         result.map_err(|error| Error::ChangeFeed(format!("cannot use a temporary file: {error}")))
     }
 }

@@ -88,6 +88,11 @@ impl Sorter {
         self.bytes > self.bytes_max
     }
 
+    /// Returns whether the sorter has files, needs one, or has more than one batch to sort.
+    pub(super) fn may_block(&self) -> bool {
+        !self.runs.is_empty() || self.is_full() || self.bytes > BATCH_BYTES_MAX
+    }
+
     /// Moves the changes from memory to a file.
     pub(super) fn spill(&mut self) -> io::Result<()> {
         std::fs::create_dir_all(&self.dir)?;

@@ -68,6 +68,9 @@ impl TimestampSource for PdTimestamps {
     }
 }
 
+/// Maximum number of pages of incremental scans that run at the same time.
+const FEED_SCANS_MAX: usize = 4;
+
 struct Inner {
     raft: Arc<dyn RaftKv>,
     timestamps: Arc<dyn TimestampSource>,
@@ -84,6 +87,7 @@ struct Inner {
     /// The GC safe point. Versions needed only by earlier reads may be gone.
     safe_point: AtomicU64,
     resolved: ResolvedTs,
+    feed_scans: tokio::sync::Semaphore,
     store_rpc: OnceLock<Arc<dyn StoreRpc>>,
     version_caches: Arc<VersionCaches>,
     fill_queue: Arc<FillQueue>,
@@ -155,6 +159,7 @@ impl Scheduler {
             max_ts_synced: DashMap::default(),
             safe_point: AtomicU64::new(0),
             resolved: ResolvedTs::default(),
+            feed_scans: tokio::sync::Semaphore::new(FEED_SCANS_MAX),
             store_rpc: OnceLock::new(),
             version_caches: Arc::default(),
             fill_queue: Arc::default(),
@@ -182,6 +187,11 @@ impl Scheduler {
     #[must_use]
     pub fn resolved_ts(&self) -> &ResolvedTs {
         &self.0.resolved
+    }
+
+    /// Returns the permits for the pages of the change feeds' incremental scans.
+    pub(super) fn feed_scans(&self) -> &tokio::sync::Semaphore {
+        &self.0.feed_scans
     }
 
     /// Allocates a fresh timestamp.

@@ -79,7 +79,7 @@ fn transaction_bounds(locks: &AHashMap<Box<[u8]>, TrackedLock>) -> AHashMap<Time
     let mut transactions: AHashMap<Timestamp, (&[u8], Timestamp)> = AHashMap::new();
     for (key, lock) in locks {
         let largest = transactions.entry(lock.start_ts).or_insert((&key[..], lock.bound));
-        if lock.bound > largest.1 {
+        if (lock.bound, largest.0) > (largest.1, &key[..]) {
             *largest = (&key[..], lock.bound);
         }
     }
@@ -249,7 +249,7 @@ impl ResolvedTs {
         let state = tracker.state.lock();
         let TrackerState::Ready(locks) = &*state else { return Vec::new() };
         let mut owners: Vec<_> = transaction_bounds(locks).into_iter().collect();
-        owners.sort_unstable_by_key(|(_, (_, bound))| *bound);
+        owners.sort_unstable_by_key(|(start_ts, (_, bound))| (*bound, *start_ts));
         owners.into_iter().take(limit).map(|(start_ts, (key, _))| (start_ts, key.to_vec())).collect()
     }
 
