@@ -25,6 +25,7 @@ const TAG_ROLLBACK_TS: u8 = b'r';
 const TAG_LOCKED_WITH_CONFLICT: u8 = b'F';
 const TAG_LEASE: u8 = b'O';
 const TAG_GRANT: u8 = b'G';
+const TAG_PREPARED: u8 = b'X';
 /// Type byte that introduces a list of shared locks.
 const SHARED: u8 = b'H';
 
@@ -106,6 +107,9 @@ pub struct Lock {
     pub lease: LeaseId,
     /// The execution of `LockRead` that created this pessimistic lock, if any.
     pub grant: GrantId,
+    /// Whether this pessimistic lock belongs to a prepared transaction. Late requests from before the prepare can
+    /// neither change nor release it.
+    pub is_prepared: bool,
 }
 
 impl Lock {
@@ -128,6 +132,7 @@ impl Lock {
             shared: false,
             lease: LeaseId::UNSET,
             grant: GrantId::UNSET,
+            is_prepared: false,
         }
     }
 
@@ -184,6 +189,9 @@ impl Lock {
         if self.locked_with_conflict {
             out.push(TAG_LOCKED_WITH_CONFLICT);
         }
+        if self.is_prepared {
+            out.push(TAG_PREPARED);
+        }
         out
     }
 
@@ -230,6 +238,7 @@ impl Lock {
                     }
                 }
                 TAG_LOCKED_WITH_CONFLICT => lock.locked_with_conflict = true,
+                TAG_PREPARED => lock.is_prepared = true,
                 // An unknown field from a newer format cannot be skipped safely.
                 _ => return Err(CodecError::InvalidPadding),
             }

@@ -438,8 +438,12 @@ impl PreparedTransaction {
     ///
     /// Fails if a region stays unavailable. The rollback must then be repeated.
     pub async fn rollback(&self) -> Result<()> {
-        self.owner.release(LockSet { keys: vec![self.primary.clone()], ranges: Vec::new() }).await?;
+        // `UpdateLocks` spares prepared key locks, so these are released with `PessimisticRollback`.
+        let key_owner = LockOwner { uses_range_locks: false, ..self.owner.clone() };
         let keys = self.mutations.iter().map(|mutation| mutation.key.clone()).collect();
-        self.owner.release(LockSet { keys, ranges: self.ranges.clone() }).await
+        for keys in [vec![self.primary.clone()], keys] {
+            key_owner.release(LockSet { keys, ranges: Vec::new() }).await?;
+        }
+        self.owner.release(LockSet { keys: Vec::new(), ranges: self.ranges.clone() }).await
     }
 }

@@ -28,7 +28,7 @@ pub struct KeyLockProps {
     /// The grant of new locks.
     pub grant: GrantId,
     pub for_update_ts: Timestamp,
-    /// Replicate the locks.
+    /// Replicate the locks, as those of a prepared transaction.
     pub durable: bool,
     /// Do not read the keys that get an exclusive lock whether or not they exist.
     pub blind: bool,
@@ -108,7 +108,7 @@ pub fn lock_key(
     lock.min_commit_ts = lock.for_update_ts.next();
     lock.shared = access != Access::Exclusive;
     let grant = own_lock.and_then(|found| found.lock.grant.if_set()).unwrap_or(props.grant);
-    (lock.lease, lock.grant) = (props.lease, grant);
+    (lock.lease, lock.grant, lock.is_prepared) = (props.lease, grant, props.durable);
     match own_lock {
         Some(found) => update_own_lock(txn, key, found, lock, relock, props.durable),
         None if props.durable => txn.put_lock(key, &lock),
@@ -118,22 +118,16 @@ pub fn lock_key(
 }
 
 /// Merges a request into the lock that the transaction already holds. The lock is never weakened.
-fn update_own_lock(
-    txn: &mut MvccTxn,
-    key: &Key,
-    found: &FoundLock,
-    mut new: Lock,
-    relock: bool,
-    durable: bool,
-) {
+fn update_own_lock(txn: &mut MvccTxn, key: &Key, found: &FoundLock, new: Lock, relock: bool, durable: bool) {
     let old = &found.lock;
     // A delayed request must not point a prepared transaction's lock back at its former primary key.
-    if !found.in_memory && new.for_update_ts < old.for_update_ts && old.primary != new.primary && !relock {
-        new.primary = old.primary.clone();
+    if old.is_prepared && !durable {
+        return;
     }
     let is_needed = (old.shared && !new.shared)
         || old.primary != new.primary
         || old.grant != new.grant
+        || old.is_prepared != new.is_prepared
         || ((relock || durable) && old.ttl < new.ttl);
     // Rewriting a replicated lock is costly, so it is not done for newer timestamps alone.
     if !is_needed && !found.in_memory {

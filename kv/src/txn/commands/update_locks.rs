@@ -6,7 +6,7 @@ use rutile_proto::kvrpcpb::{UpdateLocksRequest, UpdateLocksResponse};
 
 use super::keys;
 use crate::mvcc::txn::MvccTxn;
-use crate::txn::actions::pessimistic_rollback::pessimistic_rollback;
+use crate::txn::actions::pessimistic_rollback::release_key;
 use crate::txn::actions::validate_locks::{validate_key, validate_pending_versions};
 use crate::txn::error::{Error, Result};
 use crate::txn::scheduler::Scheduler;
@@ -40,7 +40,7 @@ impl Scheduler {
         match action {
             Action::Release | Action::ValidateAndRelease => {
                 for key in &keys {
-                    pessimistic_rollback(&mut txn, &latched.reader, key, start_ts, Timestamp::MAX)?;
+                    release_key(&mut txn, &latched.reader, key, start_ts)?;
                 }
                 self.cancel_waits(&keys, &ranges);
                 latched.release_on_finish(ranges);
