@@ -138,7 +138,7 @@ impl PreparedTransaction {
             value: item.value,
             ..Mutation::default()
         };
-        // A renewal applies to all range locks in a region, so the uncertain ones must be released too.
+        // The uncertain range locks are released at the end too.
         let mut ranges = state.locks.range_locks();
         ranges.extend(state.locks.uncertain.ranges.iter().cloned());
         let heartbeat =

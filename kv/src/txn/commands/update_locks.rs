@@ -45,7 +45,7 @@ impl Scheduler {
                 self.cancel_waits(&keys, &ranges);
                 latched.release_on_finish(ranges);
             }
-            Action::Renew => latched.reader.memory().renew_ranges(start_ts, req.lock_ttl),
+            Action::Renew => latched.reader.memory().renew_ranges(start_ts, req.lock_ttl, ranges.ids()),
             Action::Evict => self.evict_ranges(latched.reader.memory(), start_ts),
             Action::Validate => {}
         }

@@ -395,8 +395,8 @@ impl RegionView {
     }
 
     /// Raises the TTL of a transaction's range locks.
-    pub fn renew_ranges(&self, start_ts: Timestamp, ttl: u64) {
-        self.with_ranges(|ranges| ranges.renew(start_ts, ttl));
+    pub fn renew_ranges(&self, start_ts: Timestamp, ttl: u64, ids: impl Iterator<Item = RangeLockId>) {
+        self.with_ranges(|ranges| ranges.renew(start_ts, ttl, ids));
     }
 
     /// Removes all range locks of a transaction, unless their TTL is endless.

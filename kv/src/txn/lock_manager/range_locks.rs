@@ -39,6 +39,9 @@ pub struct RangeLockId {
 struct TxnLocks {
     /// TTL in milliseconds, measured from the physical part of the start timestamp.
     ttl: u64,
+    /// The endless TTL of each lock that was prepared. It protects the other locks, which late requests have taken,
+    /// only as long as one of these is held.
+    prepared: BTreeMap<RangeLockId, u64>,
     lease: LeaseId,
     /// The end of each lock, by id, mode and start. Locks with the same id and mode never touch each other.
     locks: BTreeMap<(RangeLockId, usize, Bytes), Bytes>,
@@ -91,9 +94,23 @@ fn expiry_ms(start_ts: Timestamp, ttl: u64) -> u64 {
     start_ts.physical_ms().saturating_add(ttl)
 }
 
+/// Returns whether a TTL outlasts the largest timestamp, as that of a prepared transaction does.
+fn is_endless(ttl: u64) -> bool {
+    ttl >= Timestamp::MAX.physical_ms()
+}
+
 impl TxnLocks {
+    /// Returns the TTL that applies to all of the locks.
+    fn effective_ttl(&self) -> u64 {
+        self.prepared.values().next().copied().unwrap_or(self.ttl)
+    }
+
+    fn holds(&self, id: RangeLockId) -> bool {
+        self.locks.range((id, 0, Bytes::new())..).next().is_some_and(|((first, ..), _)| *first == id)
+    }
+
     fn holder(&self, start_ts: Timestamp, shared: bool) -> Holder {
-        Holder { start_ts, lease: self.lease, ttl: self.ttl, shared, is_range: true }
+        Holder { start_ts, lease: self.lease, ttl: self.effective_ttl(), shared, is_range: true }
     }
 
     /// Returns the ids of the locks that a lookup of `wanted` covers.
@@ -196,8 +213,9 @@ impl RangeLockTable {
     pub fn locks(&self) -> impl Iterator<Item = (Holder, RangeLockId, KeySpan)> {
         self.txns.iter().flat_map(|(start_ts, txn)| {
             txn.locks.iter().map(move |((id, mode, start), end)| {
+                let ttl = txn.prepared.get(id).copied().unwrap_or(txn.ttl);
                 (
-                    txn.holder(*start_ts, *mode == SHARED),
+                    Holder { ttl, ..txn.holder(*start_ts, *mode == SHARED) },
                     *id,
                     KeySpan { start: start.clone(), end: end.clone() },
                 )
@@ -240,7 +258,12 @@ impl RangeLockTable {
     /// of a transaction share the largest TTL.
     pub fn insert(&mut self, holder: Holder, id: RangeLockId, span: KeySpan) {
         let txn = self.txns.entry(holder.start_ts).or_default();
-        (txn.ttl, txn.lease) = (txn.ttl.max(holder.ttl), holder.lease);
+        if is_endless(holder.ttl) {
+            txn.prepared.insert(id, holder.ttl);
+        } else {
+            txn.ttl = txn.ttl.max(holder.ttl);
+        }
+        txn.lease = holder.lease;
         self.next_expiry_ms = self.next_expiry_ms.min(expiry_ms(holder.start_ts, txn.ttl));
         self.bytes -= txn.bytes;
         txn.insert(id, if holder.shared { SHARED } else { EXCLUSIVE }, span);
@@ -254,6 +277,10 @@ impl RangeLockTable {
         for id in txn.matching(id) {
             txn.remove(id, EXCLUSIVE, span);
             txn.remove(id, SHARED, span);
+            if txn.prepared.contains_key(&id) && !txn.holds(id) {
+                txn.prepared.remove(&id);
+                self.next_expiry_ms = self.next_expiry_ms.min(expiry_ms(start_ts, txn.ttl));
+            }
         }
         self.bytes += txn.bytes;
         if txn.locks.is_empty() {
@@ -276,17 +303,21 @@ impl RangeLockTable {
         moved
     }
 
-    /// Raises the TTL of a transaction's locks.
-    pub fn renew(&mut self, start_ts: Timestamp, ttl: u64) {
-        if let Some(txn) = self.txns.get_mut(&start_ts) {
+    /// Raises the TTL of a transaction's locks. An endless TTL lasts only while one of the locks `ids` is held.
+    pub fn renew(&mut self, start_ts: Timestamp, ttl: u64, ids: impl Iterator<Item = RangeLockId>) {
+        let Some(txn) = self.txns.get_mut(&start_ts) else { return };
+        if is_endless(ttl) {
+            let held: Vec<_> = ids.filter(|id| txn.holds(*id)).map(|id| (id, ttl)).collect();
+            txn.prepared.extend(held);
+        } else {
             txn.ttl = txn.ttl.max(ttl);
         }
     }
 
-    /// Removes all locks of a transaction, unless their TTL outlasts the largest timestamp.
+    /// Removes all locks of a transaction, unless it is prepared.
     pub fn evict(&mut self, start_ts: Timestamp) {
         if let Entry::Occupied(txn) = self.txns.entry(start_ts)
-            && expiry_ms(start_ts, txn.get().ttl) < Timestamp::MAX.physical_ms()
+            && txn.get().prepared.is_empty()
         {
             self.bytes -= txn.remove().bytes;
         }
@@ -300,7 +331,7 @@ impl RangeLockTable {
         }
         self.next_expiry_ms = u64::MAX;
         self.txns.retain(|start_ts, txn| {
-            let expiry_ms = expiry_ms(*start_ts, txn.ttl);
+            let expiry_ms = expiry_ms(*start_ts, txn.effective_ttl());
             if expiry_ms < now_ms {
                 self.bytes -= txn.bytes;
                 expired.push(*start_ts);
@@ -404,7 +435,7 @@ mod tests {
         table.insert(holder(1, true), granted(1, 1), span(0, 4));
         table.insert(holder(2, true), granted(1, 1), span(0, 4));
         assert!(table.expire(100).is_empty());
-        table.renew(Timestamp(2), 200);
+        table.renew(Timestamp(2), 200, std::iter::empty());
         assert_eq!(table.expire(101), [Timestamp(1)]);
         assert_eq!(table.expire(201), [Timestamp(2)]);
         assert_eq!((table.is_empty(), table.bytes()), (true, 0));

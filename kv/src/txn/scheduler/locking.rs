@@ -52,6 +52,11 @@ impl RangeLocks {
         parsed
     }
 
+    /// Returns the id of each lock.
+    pub fn ids(&self) -> impl Iterator<Item = RangeLockId> {
+        self.locks.iter().map(|(id, _)| *id)
+    }
+
     /// Checks that the parts of the locks that lie in the command's region are still held.
     ///
     /// # Errors
