@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use dashmap::{DashMap, DashSet};
@@ -25,8 +26,10 @@ use crate::sender::{ClusterHandle, SendOutcome};
 use crate::txn::KeyRange;
 use crate::txn::heartbeat::ENDLESS_TTL_MS;
 
-/// Time after its prewrite from which anyone may recover an async commit.
-const ASYNC_COMMIT_STALL_MS: u64 = 2000;
+/// Time after its prewrite from which an async commit is overdue, and anyone may recover it.
+const ASYNC_COMMIT_STALL_MS: u64 = 1000;
+/// Time on its own clock for which a resolver then still waits, because timestamps jump ahead at a PD failover.
+const OVERDUE_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of cached transaction statuses.
 const CACHE_MAX: usize = 4096;
 /// Number of keys in a prewrite request from which its transaction counts as large.
@@ -124,11 +127,18 @@ pub(crate) struct LockResolver {
     status_cache: DashMap<u64, TxnStatus>,
     /// Start timestamps of the transactions for which a background task is resolving whole regions.
     region_cleanups: DashSet<u64>,
+    /// The time at which each async commit was first found overdue, by start timestamp.
+    overdue: DashMap<u64, Instant>,
 }
 
 impl LockResolver {
     pub fn new(cluster: Arc<ClusterHandle>) -> Self {
-        LockResolver { cluster, status_cache: DashMap::new(), region_cleanups: DashSet::new() }
+        LockResolver {
+            cluster,
+            status_cache: DashMap::new(),
+            region_cleanups: DashSet::new(),
+            overdue: DashMap::new(),
+        }
     }
 
     /// Records the commit of one of this client's transactions, which an async commit leaves no other trace of until
@@ -154,7 +164,19 @@ impl LockResolver {
     /// Returns whether a lock's transaction may be ended regardless of its heartbeats.
     fn is_abandoned(&self, lock: &LockInfo, now: Timestamp) -> bool {
         let is_orphaned = lock.lock_ttl < ENDLESS_TTL_MS && self.cluster.liveness.has_ended(lock.lease_id());
-        is_orphaned || is_stalled_async_commit(lock, now)
+        is_orphaned || (lock.use_async_commit && self.has_stalled(lock, now))
+    }
+
+    /// Returns whether the async commit of a lock should have finished by `now`. The lock's `min_commit_ts` is the time
+    /// of its prewrite.
+    fn has_stalled(&self, lock: &LockInfo, now: Timestamp) -> bool {
+        if ttl_ms_left(lock.min_commit_ts, ASYNC_COMMIT_STALL_MS, now) > 0 {
+            return false;
+        }
+        if self.overdue.len() >= CACHE_MAX {
+            self.overdue.clear();
+        }
+        self.overdue.entry(lock.lock_version).or_insert_with(Instant::now).elapsed() >= OVERDUE_WAIT
     }
 
     /// Ends a transaction now, and returns its commit timestamp, or `None` if it is rolled back. The outcome is
@@ -565,12 +587,6 @@ pub(crate) fn flatten_shared_locks(locks: Vec<LockInfo>) -> Vec<LockInfo> {
         shared => shared,
     };
     locks.into_iter().flat_map(expand).collect()
-}
-
-/// Returns whether the lock belongs to an async commit that should have finished by `now`. Its `min_commit_ts` is the
-/// time of its prewrite.
-fn is_stalled_async_commit(lock: &LockInfo, now: Timestamp) -> bool {
-    lock.use_async_commit && ttl_ms_left(lock.min_commit_ts, ASYNC_COMMIT_STALL_MS, now) == 0
 }
 
 /// Returns whether many other locks of the same transaction are likely to be near this one.
