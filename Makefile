@@ -93,6 +93,7 @@ bench-tpch: setup-bench ## Run TPC-H beside MariaDB and check the results agains
 soak: build ## Run the randomized tests for hours. docs/testing.md lists the options.
 	SIM_SEEDS=1-$${SIMULATIONS:-2000} SIM_EDGES=1 cargo test --release --locked --workspace --lib -- sim::tests --nocapture
 	SIM_SEEDS=1-$${SIMULATIONS:-2000} cargo test --release --locked --workspace --lib -- sim::txn::tests::histories --nocapture
+	cargo test --release --locked --workspace --lib -- sim::txn::enumeration::all_schedules --ignored --nocapture
 	SCALE_REGIONS=1000000 cargo test --release --locked --workspace --test integration -- scale:: --nocapture
 	RUTILE_CRASH_ROUNDS=$${ROUNDS:-200} cargo test --release --locked --workspace --test system -- transactions::crash:: sql::vector_index:: --nocapture
 	FAULTS=$${ROUNDS:-200} FAULT_SECONDS=$${FAULT_SECONDS:-3600} KILLS=10 SCALE_OUT_REGIONS=150 SATURATION_SECONDS=120 \

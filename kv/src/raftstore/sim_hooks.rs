@@ -26,6 +26,7 @@ type AppliedLog = BTreeMap<(RegionId, u64), (u64, u64)>;
 
 thread_local! {
     static CRASH_POINTS_PASSED: Cell<u64> = const { Cell::new(0) };
+    static LAST_ID: Cell<u64> = const { Cell::new(0) };
     static CRASH_AT: Cell<Option<u64>> = const { Cell::new(None) };
     static INJECTED_BUG: Cell<Option<Bug>> = const { Cell::new(None) };
     static APPLIED: RefCell<Option<AppliedLog>> = const { RefCell::new(None) };
@@ -56,6 +57,12 @@ pub(crate) fn is_simulating() -> bool {
     APPLIED.with_borrow(Option::is_some)
 }
 
+/// In a simulation, returns a repeatable substitute for a random id.
+pub(crate) fn unique_id() -> Option<u64> {
+    LAST_ID.set(LAST_ID.get() + 1);
+    is_simulating().then(|| LAST_ID.get())
+}
+
 /// Returns whether the test has injected `bug`.
 pub(crate) fn is_injected(bug: Bug) -> bool {
     INJECTED_BUG.get() == Some(bug)
@@ -81,6 +88,7 @@ pub(crate) fn on_apply(region_id: RegionId, entry: &Entry) {
 /// Resets the thread-local state for a new simulation.
 pub(crate) fn begin(bug: Option<Bug>) {
     CRASH_POINTS_PASSED.set(0);
+    LAST_ID.set(0);
     CRASH_AT.set(None);
     INJECTED_BUG.set(bug);
     APPLIED.set(Some(AppliedLog::new()));

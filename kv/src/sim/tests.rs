@@ -57,13 +57,15 @@ pub(super) fn replayable<T>(seed: u64, run: impl FnOnce() -> T) -> T {
     match catch_unwind(AssertUnwindSafe(run)) {
         Ok(result) => result,
         Err(panic) => {
-            let test = std::thread::current().name().unwrap_or_default().to_owned();
-            eprintln!(
-                "seed {seed} failed; replay: SIM_SEEDS={seed} scripts/test.sh -p rutile-kv --lib {test}"
-            );
+            print_replay_command(seed);
             std::panic::resume_unwind(panic);
         }
     }
+}
+
+pub(super) fn print_replay_command(seed: u64) {
+    let test = std::thread::current().name().unwrap_or_default().to_owned();
+    eprintln!("seed {seed} failed; replay: SIM_SEEDS={seed} scripts/test.sh -p rutile-kv --lib {test}");
 }
 
 /// Returns the seeds from `SIM_SEEDS` (such as `17,42` or `1-1000`), or the default ones.

@@ -13,17 +13,22 @@
 //! | REPEATABLE READ | One | Yes | Locking reads see no phantoms; plain reads allow write skew |
 //! | SERIALIZABLE | None | Yes | Strict serializability |
 //!
-//! Snapshots are ordered by timestamps, and reads of the newest data by the stores' locks. A reader of the
-//! second kind that writes nothing has no timestamp, so the two kinds are each checked against the writers, but
-//! not against each other.
+//! Commit timestamps must not decrease along the dependencies, or a snapshot between them could see a cycle. An
+//! unlocked read of the newest version has no timestamp, so it is checked against the commits, but not against the
+//! snapshots or the commit timestamps.
+//!
+//! A lock may protect other rows than its own, as a mutex does, which no dependency shows. So the checker also
+//! requires that committed transactions did not hold conflicting locks at the same time.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
 
-use super::history::{Interval, Observed, Op, Outcome, ReadKind, Txn};
+use rutile_proto::ids::Timestamp;
+
+use super::history::{Interval, LockKind, Observed, Op, Outcome, ReadKind, RowLock, Txn};
 use super::table::{Element, List, Row, bucket};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum AnomalyKind {
     /// A committed append is not in the final list, or is there twice.
     LostUpdate,
@@ -39,6 +44,20 @@ pub(super) enum AnomalyKind {
     Phantom,
     /// G0, G1c, G-single or G2, possibly with real-time edges.
     Cycle,
+    /// A transaction has a smaller commit timestamp than one that precedes it in lock order or in real time.
+    CommitOrder,
+    /// Two committed transactions held conflicting locks at the same time.
+    Exclusion,
+    /// The client, the stores' responses and the records disagree about the outcome of a transaction.
+    TwoOutcomes,
+    /// The change feed differs from the MVCC history.
+    Feed,
+    /// A commit was reported as undetermined, although the cluster was reachable.
+    Undetermined,
+    /// A prepared transaction could not be committed or rolled back.
+    StuckBranch,
+    /// An error or a panic that the faults do not explain.
+    UnexpectedError,
 }
 
 #[derive(Debug)]
@@ -70,6 +89,12 @@ impl Node {
     }
 }
 
+/// Nodes, and for each the indexes of those that depend on it.
+struct Graph {
+    nodes: Vec<Node>,
+    successors: Vec<Vec<(usize, Dependency)>>,
+}
+
 /// Checks a history, given the final list of each row. Returns the anomalies.
 pub(super) fn check(history: &[Txn], rows: &[List]) -> Vec<Anomaly> {
     let appends = |(id, txn): (usize, &Txn)| txn.appends().map(|append| (append, id)).collect::<Vec<_>>();
@@ -85,11 +110,12 @@ pub(super) fn check(history: &[Txn], rows: &[List]) -> Vec<Anomaly> {
     // Dependencies are only defined if the final lists hold exactly the committed appends.
     if checker.anomalies.is_empty() {
         (0..history.len()).for_each(|txn| checker.check_reads(txn));
-        let is_writer = |node: Node| node.kind == ReadKind::Locked && history[node.txn].appends().count() > 0;
-        let is_snapshot = |node: Node| matches!(node.kind, ReadKind::Snapshot(_));
-        checker.check_cycles(|node| is_writer(node) || is_snapshot(node));
-        checker.check_cycles(|node| !is_snapshot(node));
+        let timestamped = checker.graph(|node| !matches!(node.kind, ReadKind::Latest(_)));
+        checker.check_cycles(&timestamped);
+        checker.check_commit_order(&timestamped);
+        checker.check_cycles(&checker.graph(|node| !matches!(node.kind, ReadKind::Snapshot(_))));
     }
+    checker.check_exclusion();
     checker.anomalies
 }
 
@@ -181,6 +207,7 @@ impl Checker<'_> {
                     own_appends.entry(*row).or_default().push(*element);
                     continue;
                 }
+                Op::Lock(_) => continue,
                 Op::Read(row, observed, kind) => (*row, observed, *kind),
             };
             // A transaction may abort because it lost a lock. Its locking reads are then committed data, but
@@ -265,8 +292,66 @@ impl Checker<'_> {
         self.report(AnomalyKind::Phantom, message, writers.into_iter().chain([reader.txn]));
     }
 
-    /// Reports a cycle among the nodes that `includes` selects.
-    fn check_cycles(&mut self, includes: impl Fn(Node) -> bool) {
+    /// Reports conflicting locks that two committed transactions held at the same time. A foreign lock excludes only
+    /// by records, which the exclusive key locks of writers leave.
+    fn check_exclusion(&mut self) {
+        let history = self.history;
+        let committed = (0..history.len()).filter(|txn| self.committed[*txn]);
+        let locks: Vec<(usize, RowLock)> =
+            committed.flat_map(|txn| history[txn].locks().map(move |lock| (txn, lock))).collect();
+        let leaves_record = |txn: usize, lock: &RowLock| {
+            history[txn].is_writer() && !lock.is_shared && lock.kind != LockKind::Range
+        };
+        for (a, first) in &locks {
+            let conflicts = |(b, second): &&(usize, RowLock)| {
+                a != b
+                    && first.row == second.row
+                    && !(first.is_shared && second.is_shared)
+                    && (first.granted..history[*a].locks_held_until).contains(&second.granted)
+                    && (![first.kind, second.kind].contains(&LockKind::Foreign)
+                        || (leaves_record(*a, first) && leaves_record(*b, second)))
+            };
+            if let Some((b, second)) = locks.iter().find(conflicts) {
+                let message = format!("T{a} held {first:?} when T{b} got {second:?}, and both committed");
+                self.report(AnomalyKind::Exclusion, message, [*a, *b]);
+            }
+        }
+    }
+
+    /// Reports a path of dependencies along which the commit timestamp decreases.
+    fn check_commit_order(&mut self, Graph { nodes, successors }: &Graph) {
+        // For each node, the largest commit timestamp that precedes it, and the last edge of the path from there.
+        let mut bounds: Vec<Option<(Timestamp, usize, Dependency)>> = vec![None; nodes.len()];
+        let history = self.history;
+        let commit_ts =
+            |i: usize| history[nodes[i].txn].commit_ts.filter(|_| nodes[i].kind == ReadKind::Locked);
+        for node in topological_order(successors) {
+            let bound = bounds[node].map(|(ts, ..)| ts);
+            if commit_ts(node).is_some() && commit_ts(node) < bound {
+                let (mut path, mut txns) = (format!("T{}", nodes[node].txn), vec![nodes[node].txn]);
+                let mut at = node;
+                while let Some((_, from, dependency)) = bounds[at].filter(|_| commit_ts(at) != bound) {
+                    path = format!("T{} {:?} -{dependency:?}-> {path}", nodes[from].txn, nodes[from].kind);
+                    txns.push(nodes[from].txn);
+                    at = from;
+                }
+                return self.report(
+                    AnomalyKind::CommitOrder,
+                    format!("the commit timestamp decreases: {path}"),
+                    txns,
+                );
+            }
+            let Some(ts) = commit_ts(node).max(bound) else { continue };
+            for (to, dependency) in &successors[node] {
+                if bounds[*to].is_none_or(|(known, ..)| known < ts) {
+                    bounds[*to] = Some((ts, node, *dependency));
+                }
+            }
+        }
+    }
+
+    /// Returns the dependencies, including those of real time, among the nodes that `includes` selects.
+    fn graph(&self, includes: impl Fn(Node) -> bool) -> Graph {
         let ends = self.edges.iter().flat_map(|(from, to, _)| [*from, *to]);
         let mut nodes: Vec<Node> =
             ends.filter(|node| includes(*node)).collect::<BTreeSet<_>>().into_iter().collect();
@@ -292,7 +377,11 @@ impl Checker<'_> {
                 successors[from].push((to, Dependency::RealTime));
             }
         }
-        let Some(cycle) = shortest_cycle(&successors) else { return };
+        Graph { nodes, successors }
+    }
+
+    fn check_cycles(&mut self, Graph { nodes, successors }: &Graph) {
+        let Some(cycle) = shortest_cycle(successors) else { return };
         let mut message = format!("{} cycle:", cycle_name(&cycle));
         for (node, dependency) in &cycle {
             let _ = write!(message, " T{} {:?} -{dependency:?}->", nodes[*node].txn, nodes[*node].kind);
@@ -312,20 +401,27 @@ fn cycle_name(cycle: &[(usize, Dependency)]) -> &'static str {
     }
 }
 
-/// Returns a shortest cycle of a graph: its nodes, each with the edge to the next.
-fn shortest_cycle(successors: &[Vec<(usize, Dependency)>]) -> Option<Vec<(usize, Dependency)>> {
-    // A topological sort removes every node unless there is a cycle.
+/// Sorts the nodes of a graph topologically. Those in or behind a cycle are missing.
+fn topological_order(successors: &[Vec<(usize, Dependency)>]) -> Vec<usize> {
+    let mut order = Vec::new();
     let mut in_degrees = vec![0usize; successors.len()];
     for (to, _) in successors.iter().flatten() {
         in_degrees[*to] += 1;
     }
     let mut removable: Vec<usize> = (0..successors.len()).filter(|node| in_degrees[*node] == 0).collect();
     while let Some(node) = removable.pop() {
+        order.push(node);
         for (to, _) in &successors[node] {
             in_degrees[*to] -= 1;
             removable.extend((in_degrees[*to] == 0).then_some(*to));
         }
     }
+    order
+}
+
+/// Returns a shortest cycle of a graph: its nodes, each with the edge to the next.
+fn shortest_cycle(successors: &[Vec<(usize, Dependency)>]) -> Option<Vec<(usize, Dependency)>> {
+    let acyclic: BTreeSet<usize> = topological_order(successors).into_iter().collect();
     let cycle_through = |start: usize| {
         let mut reached_by: Vec<Option<(usize, Dependency)>> = vec![None; successors.len()];
         let mut queue = VecDeque::from([start]);
@@ -343,5 +439,8 @@ fn shortest_cycle(successors: &[Vec<(usize, Dependency)>]) -> Option<Vec<(usize,
         cycle.reverse();
         Some(cycle)
     };
-    (0..successors.len()).filter(|node| in_degrees[*node] > 0).filter_map(cycle_through).min_by_key(Vec::len)
+    (0..successors.len())
+        .filter(|node| !acyclic.contains(node))
+        .filter_map(cycle_through)
+        .min_by_key(Vec::len)
 }

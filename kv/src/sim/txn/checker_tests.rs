@@ -1,7 +1,9 @@
 //! Tests of the checker with handwritten histories: each anomaly, and similar histories that are correct.
 
+use rutile_proto::ids::Timestamp;
+
 use super::checker::{AnomalyKind, check};
-use super::history::{Interval, Observed, Op, Outcome, ReadKind, Txn};
+use super::history::{Interval, LockKind, Observed, Op, Outcome, ReadKind, RowLock, Txn};
 use super::table::{Element, List, Row};
 
 /// An interval that overlaps all others.
@@ -25,7 +27,7 @@ fn not_in(row: Row, bucket: usize) -> Op {
 }
 
 fn txn(commit: Interval, ops: &[Op]) -> Txn {
-    Txn { ops: ops.to_vec(), outcome: Outcome::Committed, commit, log: Vec::new() }
+    Txn { ops: ops.to_vec(), outcome: Outcome::Committed, commit, ..Txn::default() }
 }
 
 fn concurrent(ops: &[Op]) -> Txn {
@@ -154,4 +156,29 @@ fn phantoms_are_found() {
     assert_eq!(run(during(15, 16)), "Phantom");
     assert_eq!(run(during(15, 25)), "ok");
     assert_eq!(run(ANY_TIME), "ok");
+}
+
+#[test]
+fn holder_without_writes_orders_the_writers_around_it() {
+    let at = |ts, txn| Txn { commit_ts: Some(Timestamp(ts)), ..txn };
+    let holder = concurrent(&[locked(0, &[]), locked(1, &[2])]);
+    let run = |ts| {
+        let writers = [at(ts, concurrent(&[Op::Append(0, 1)])), at(20, concurrent(&[Op::Append(1, 2)]))];
+        verdict(&[&writers[..], std::slice::from_ref(&holder)].concat(), &[&[1], &[2]])
+    };
+    assert_eq!(run(30), "ok");
+    assert_eq!(run(10), "CommitOrder");
+}
+
+#[test]
+fn conflicting_locks_of_committed_transactions_must_not_overlap() {
+    let holder = |row: Row, held: Interval, is_shared| {
+        let lock = Op::Lock(RowLock { row: 2, is_shared, kind: LockKind::Range, granted: held.start });
+        Txn { locks_held_until: held.end, ..concurrent(&[lock, Op::Append(row, 1)]) }
+    };
+    let run = |second| verdict(&[holder(0, during(10, 20), true), second], &[&[1], &[1], &[]]);
+    assert_eq!(run(holder(1, during(15, 16), false)), "Exclusion");
+    assert_eq!(run(holder(1, during(5, 15), false)), "Exclusion");
+    assert_eq!(run(holder(1, during(15, 16), true)), "ok");
+    assert_eq!(run(holder(1, during(21, 30), false)), "ok");
 }

@@ -1,7 +1,7 @@
 //! One run of the transaction simulation: the processes, the faults and the final checks.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,27 +10,31 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use rutile_client::Client;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{LeaseId, Timestamp};
 use rutile_proto::key::txn_pd_key;
+use rutile_proto::liveness::{LEASE_DURATION, RENEW_INTERVAL};
 use rutile_proto::metapb::PeerRole;
+use rutile_proto::pdpb::RenewLeaseRequest;
 use rutile_proto::release::Release;
 use tokio::sync::oneshot;
 
-use super::checker::{Anomaly, check};
+use super::checker::{Anomaly, AnomalyKind, check};
 use super::history::Txn;
 use super::network::{Network, sleep_ms};
 use super::session::{Session, Workload};
-use super::store;
-use super::table::{BUCKETS, KeySpace, List, ROWS};
-use super::transport::{Bug, SimTransport};
+use super::table::{BUCKETS, KeySpace, ROWS};
+use super::transport::{Bug, Gate, SimTransport, deliver_copy};
+use super::{feed, outcomes, store, xa};
 use crate::raftstore::sim_hooks;
 use crate::sim::clock::VirtualClock;
 use crate::sim::process::Process;
 use crate::sim::world::{MS, World};
 
-const STORES: usize = 3;
+pub(super) const STORES: usize = 3;
 const CLIENTS: usize = 2;
 const SESSIONS_PER_CLIENT: usize = 3;
+/// The id of the sessions that set up and read the table.
+const OBSERVER_ID: usize = 99;
 /// Number of steps in which the workload runs.
 const STEPS: u64 = 600;
 /// The simulated Raft tick is a tenth of the real one. The processes' clock runs faster by this factor, so that
@@ -44,19 +48,19 @@ const STALL_STEPS_MAX: u64 = 100;
 /// The kinds of events that disturb the workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FaultMix {
-    /// Splits, merges and planned leader transfers, none of which may lose a lock.
+    /// Splits, merges, planned leader transfers and PD failovers, none of which may lose a lock.
     RegionChanges,
     /// Also frequent leader changes without preparation, which lose all locks of a region.
     LeaderChanges,
-    /// Also crashes and pauses of stores and clients, partitions, lost and late messages, and clock jumps.
+    /// Also client crashes and pauses that outlast a lease, and throughout the run lost messages and late copies of earlier requests.
+    Messages,
+    /// Also crashes and pauses of stores, pauses of clients, partitions and clock jumps.
     All,
 }
 
 /// The result of a run.
 pub(super) struct Report {
     pub(super) anomalies: Vec<Anomaly>,
-    /// Errors that the faults do not explain.
-    pub(super) unexpected_errors: Vec<String>,
     pub(super) history: Vec<Txn>,
     /// The number of times that each kind of request, outcome and error occurred.
     pub(super) counts: BTreeMap<String, u64>,
@@ -64,19 +68,43 @@ pub(super) struct Report {
     pub(super) trace: u64,
 }
 
+#[derive(Default)]
+pub(super) struct ClientOptions {
+    /// The id of the first session.
+    pub(super) id: usize,
+    /// Whether the client uses TiKV's protocol, which has neither range locks nor leases.
+    pub(super) is_foreign: bool,
+    pub(super) gate: Option<Arc<Gate>>,
+    /// The lease of a crashed client that this one replaces.
+    pub(super) predecessor: Option<LeaseId>,
+}
+
 /// A simulated SQL server.
-struct ClientProcess {
-    process: Process,
-    paused_until: u64,
+pub(super) struct ClientProcess {
+    pub(super) process: Process,
+    pub(super) paused_until: u64,
+    /// Has a strong reference while the main task runs.
+    running: Weak<()>,
+    lease: Arc<OnceLock<LeaseId>>,
+}
+
+impl ClientProcess {
+    pub(super) fn is_running(&self) -> bool {
+        self.running.strong_count() > 0
+    }
 }
 
 pub(super) struct Cluster {
-    clients: Vec<ClientProcess>,
-    world: World,
-    network: Arc<Network>,
-    workload: Arc<Mutex<Workload>>,
-    /// The probability that a client uses the protocol of older stores and TiKV, which have no range locks.
+    pub(super) clients: Vec<ClientProcess>,
+    /// The server that reads the change feed, which never fails.
+    feed_reader: Option<ClientProcess>,
+    pub(super) world: World,
+    pub(super) network: Arc<Network>,
+    pub(super) workload: Arc<Mutex<Workload>>,
+    /// The probability that a client uses TiKV's protocol.
     fallback_probability: f64,
+    /// Whether a client without a lease has run since the last check.
+    has_foreign_clients: bool,
     bug: Option<Bug>,
     /// The time at which the network heals.
     heal_at: u64,
@@ -86,7 +114,14 @@ pub(super) struct Cluster {
 /// Runs the workload under faults and checks its history.
 pub(super) fn run(seed: u64, mix: FaultMix, bug: Option<Bug>) -> Report {
     let mut cluster = Cluster::new(seed, mix, bug);
-    cluster.clients = (0..CLIENTS).map(|index| cluster.start_client(index)).collect();
+    cluster.clients = (0..CLIENTS).map(|index| cluster.start_client(index, None)).collect();
+    // A change feed raises `max_ts` and resolves locks, which can hide bugs.
+    if cluster.world.rng.random_bool(0.3) {
+        cluster.start_feed();
+    }
+    if mix == FaultMix::Messages {
+        cluster.network.set_fault_probability(0.05);
+    }
     let (mut commits, mut stalled_steps) = (0, 0);
     for _ in 0..STEPS {
         cluster.step();
@@ -98,31 +133,35 @@ pub(super) fn run(seed: u64, mix: FaultMix, bug: Option<Bug>) -> Report {
             stalled_steps = 0;
         }
     }
-    let rows = cluster.finish(mix);
-    cluster.clients.clear();
-    let Workload { history, mut unexpected_errors, .. } = std::mem::take(&mut *cluster.workload.lock());
-    let anomalies = match rows {
-        Ok(rows) => check(&history, &rows),
-        Err(error) => {
-            unexpected_errors.push(format!("the table cannot be read and locked at the end: {error:?}"));
-            Vec::new()
-        }
-    };
+    cluster.world.heal();
+    sim_hooks::crash_in(None);
+    cluster.network.set_fault_probability(0.0);
+    cluster.workload.lock().is_stopping = true;
+    cluster.run_until("the sessions have finished", |cluster| cluster.workload.lock().read_ts_min.is_empty());
+    let (history, anomalies) = cluster.check();
     let mut counts = cluster.network.counts();
     counts.insert("store crash".to_owned(), cluster.world.crashes);
-    Report { anomalies, unexpected_errors, history, counts, trace: cluster.world.trace() }
+    Report { anomalies, history, counts, trace: cluster.world.trace() }
 }
 
 /// Advances the GC safe point, as the SQL server that leads GC does.
-async fn collect_garbage(client: Client, network: Arc<Network>, workload: Arc<Mutex<Workload>>) {
+async fn collect_garbage(Session { client, network, workload, .. }: Session) {
     loop {
         sleep_ms(700).await;
-        let oldest = workload.lock().read_ts_min.values().copied().min().unwrap_or(Timestamp::MAX);
+        let oldest = workload.lock().oldest_needed_ts();
         let wanted = oldest.min(Timestamp::compose(network.now_ms() - 1_000, 0)).prev();
         if let Ok(safe_point) = client.resolve_locks_for_gc(wanted).await {
             network.count("safe point");
             network.pd.raise_safe_point(safe_point);
         }
+    }
+}
+
+/// Finishes the XA branches of other sessions at times, whether or not those have failed.
+async fn recover_branches(session: Session) {
+    loop {
+        sleep_ms(900).await;
+        xa::recover(&session).await;
     }
 }
 
@@ -142,10 +181,12 @@ impl Cluster {
         let fallback_probability = *[0.0, 0.0, 0.0, 0.5, 1.0].choose(&mut world.rng).expect("a probability");
         let mut cluster = Cluster {
             clients: Vec::new(),
+            feed_reader: None,
             world,
             network,
             workload: Arc::new(Mutex::new(workload)),
             fallback_probability,
+            has_foreign_clients: false,
             bug,
             heal_at: u64::MAX,
             clock,
@@ -154,42 +195,60 @@ impl Cluster {
         cluster
     }
 
-    pub(super) fn transport(&self, release: Release) -> SimTransport {
-        SimTransport { network: Arc::clone(&self.network), release, bug: self.bug }
-    }
-
-    fn new_session(&mut self, id: usize, client: &Client) -> Session {
+    /// Starts a client process, whose main task gets a session.
+    pub(super) fn spawn<F: Future<Output = ()> + Send + 'static>(
+        &mut self,
+        ClientOptions { id, is_foreign, gate, predecessor }: ClientOptions,
+        main: impl FnOnce(Session) -> F + Send + 'static,
+    ) -> ClientProcess {
+        self.has_foreign_clients |= is_foreign;
+        let release = if is_foreign { Release::FOREIGN } else { Release::current() };
+        let transport = SimTransport { network: Arc::clone(&self.network), release, bug: self.bug, gate };
+        let client = Client::new(Arc::new(transport));
         let (network, workload) = (Arc::clone(&self.network), Arc::clone(&self.workload));
-        Session { id, client: client.clone(), network, workload, rng: StdRng::from_rng(&mut self.world.rng) }
+        let session = Session { id, client, network, workload, rng: StdRng::from_rng(&mut self.world.rng) };
+        let (process, token) = (Process::new(), Arc::new(()));
+        let (running, lease) = (Arc::downgrade(&token), Arc::new(OnceLock::new()));
+        let lease_id = Arc::clone(&lease);
+        process.spawn(async move {
+            session.client.refresh_release().await.expect("the simulated PD always answers");
+            if let Some(lease) = session.client.take_lease(predecessor).await.expect("PD always answers") {
+                lease_id.get_or_init(|| lease.id());
+                tokio::spawn(lease.keep_alive());
+            }
+            main(session).await;
+            drop(token);
+        });
+        ClientProcess { process, paused_until: 0, running, lease }
     }
 
-    fn start_client(&mut self, index: usize) -> ClientProcess {
-        let release = match self.world.rng.random_bool(self.fallback_probability) {
-            true => *[Release::FIRST, Release::FOREIGN].choose(&mut self.world.rng).expect("a release"),
-            false => Release::current(),
-        };
-        let client = Client::new(Arc::new(self.transport(release)));
-        let ids = index * SESSIONS_PER_CLIENT..(index + 1) * SESSIONS_PER_CLIENT;
-        let sessions: Vec<Session> = ids.map(|id| self.new_session(id, &client)).collect();
-        let process = Process::new();
-        if index == 0 {
-            process.spawn(collect_garbage(
-                client.clone(),
-                Arc::clone(&self.network),
-                Arc::clone(&self.workload),
-            ));
-        }
-        process.spawn(async move {
-            client.refresh_release().await.expect("the simulated PD is always available");
-            for session in sessions {
-                tokio::spawn(session.run());
-            }
-        });
-        ClientProcess { process, paused_until: 0 }
+    fn start_client(&mut self, index: usize, predecessor: Option<LeaseId>) -> ClientProcess {
+        let is_foreign = self.world.rng.random_bool(self.fallback_probability);
+        let first = index * SESSIONS_PER_CLIENT;
+        self.spawn(
+            ClientOptions { id: first, is_foreign, gate: None, predecessor },
+            move |mut session| async move {
+                for id in first..first + SESSIONS_PER_CLIENT {
+                    tokio::spawn(session.fork(id).run());
+                }
+                if index == 0 {
+                    tokio::spawn(collect_garbage(session));
+                } else if !is_foreign {
+                    tokio::spawn(recover_branches(session));
+                }
+            },
+        )
+    }
+
+    /// Starts to read the changes from now on. The table must be empty.
+    pub(super) fn start_feed(&mut self) {
+        self.workload.lock().feed = Some(feed::FeedLog::new(self.network.allocate_timestamps(1)));
+        self.feed_reader =
+            Some(self.spawn(ClientOptions { id: OBSERVER_ID, ..Default::default() }, feed::read));
     }
 
     /// Steps the raftstores once, and runs every process twice in random order.
-    fn step(&mut self) {
+    pub(super) fn step(&mut self) {
         let before = self.world.now;
         self.world.step();
         let now = self.world.now;
@@ -201,13 +260,14 @@ impl Cluster {
         }
         let stores = self.world.nodes.iter().filter(|node| node.paused_until <= now);
         let stores = stores.filter_map(|node| node.live.as_ref().map(|live| &live.process));
-        let clients = self.clients.iter().filter(|client| client.paused_until <= now);
+        let clients =
+            self.clients.iter().chain(&self.feed_reader).filter(|client| client.paused_until <= now);
         let mut turns = stores.chain(clients.map(|client| &client.process)).collect::<Vec<_>>().repeat(2);
         turns.shuffle(&mut self.world.rng);
         turns.into_iter().for_each(Process::run);
     }
 
-    fn run_until(&mut self, description: &str, mut condition: impl FnMut(&mut Cluster) -> bool) {
+    pub(super) fn run_until(&mut self, description: &str, mut condition: impl FnMut(&mut Cluster) -> bool) {
         let deadline = self.world.now + 20_000 * MS;
         while !condition(self) {
             assert!(self.world.now < deadline, "timed out waiting until {description}");
@@ -238,13 +298,42 @@ impl Cluster {
             0..8 => self.world.split_at(&key),
             8..14 => self.world.merge_region_of(&key),
             14..22 => self.transfer_leader_gracefully(&key),
-            22..32 if mix == FaultMix::LeaderChanges => self.world.transfer(),
+            22..32 if matches!(mix, FaultMix::LeaderChanges | FaultMix::Messages) => self.world.transfer(),
+            32..40 if mix == FaultMix::Messages => self.crash_client(),
+            40..43 if mix == FaultMix::Messages => {
+                let client = self.world.rng.random_range(0..CLIENTS);
+                self.clients[client].paused_until =
+                    self.world.now + self.world.rng.random_range(250..400) * MS;
+            }
+            125..127 => self.network.fail_over_pd(self.world.rng.random_range(0..1_000)),
             22..45 if mix == FaultMix::All => self.inject_fault(),
+            45..125 if matches!(mix, FaultMix::Messages | FaultMix::All) => self.repeat_request(),
             _ => {}
         }
     }
 
-    fn transfer_leader_gracefully(&mut self, key: &[u8]) {
+    /// Delivers a copy of any earlier request, most often of a recent one.
+    fn repeat_request(&mut self) {
+        let window = *[8, 64, usize::MAX].choose(&mut self.world.rng).expect("a window");
+        let copy = {
+            let sent = self.network.sent.lock();
+            sent[sent.len().saturating_sub(window)..].choose(&mut self.world.rng).cloned()
+        };
+        if let Some((store, request)) = copy {
+            deliver_copy(&self.network, store, request);
+        }
+    }
+
+    fn crash_client(&mut self) {
+        let client = self.world.rng.random_range(0..CLIENTS);
+        self.world.record("client crash", &[client as u64]);
+        // Only a successor on the same machine can prove that a server is dead.
+        let predecessor =
+            self.clients[client].lease.get().copied().filter(|_| self.world.rng.random_bool(0.5));
+        self.clients[client] = self.start_client(client, predecessor);
+    }
+
+    pub(super) fn transfer_leader_gracefully(&mut self, key: &[u8]) {
         let Some((leader, region)) = self.world.leader(key) else { return };
         let node = &self.world.nodes[leader];
         let peers: Vec<_> = region
@@ -283,10 +372,7 @@ impl Cluster {
             63..68 => sim_hooks::crash_in(Some(self.world.rng.random_range(1..60))),
             68..75 => self.world.nodes[store].paused_until = until,
             75..83 => self.clients[client].paused_until = until,
-            83..90 => {
-                self.world.record("client crash", &[client as u64]);
-                self.clients[client] = self.start_client(client);
-            }
+            83..90 => self.crash_client(),
             90..95 => self.expire_locks(),
             95..97 => self.world.truncate_store_logs(store),
             _ => {
@@ -298,45 +384,77 @@ impl Cluster {
     }
 
     /// Moves the clock past the TTL of all locks, as if every process had stalled.
-    fn expire_locks(&mut self) {
+    pub(super) fn expire_locks(&mut self) {
         self.world.record("expire locks", &[]);
         self.network.count("clock jump");
         self.clock.advance(LOCK_EXPIRY);
     }
 
-    /// Heals all faults, lets the sessions finish and reads the table.
-    fn finish(&mut self, mix: FaultMix) -> rutile_client::Result<Vec<List>> {
-        self.world.heal();
-        sim_hooks::crash_in(None);
-        self.network.set_fault_probability(0.0);
-        self.workload.lock().is_stopping = true;
-        self.run_until("the sessions have finished", |cluster| {
-            cluster.workload.lock().read_ts_min.is_empty()
-        });
-        // Without faults, all locks must have been released.
-        if mix != FaultMix::RegionChanges {
+    /// Moves the clock past the leases of dead and paused clients, but not past the TTL of their pessimistic locks.
+    pub(super) fn expire_leases(&mut self) {
+        self.run_until("PD is available", |cluster| cluster.network.pd_outage_ms() == 0);
+        // The keeper counts only the time in which some server reaches it.
+        let request = RenewLeaseRequest { lease_id: 1, ..Default::default() };
+        for _ in 0..LEASE_DURATION.div_duration_f64(RENEW_INTERVAL) as usize + 2 {
+            self.clock.advance(RENEW_INTERVAL);
+            self.network.renew_lease(&request);
+            self.step();
+        }
+    }
+
+    /// Reads the table and its records, checks the history since the previous call, and stops all clients.
+    pub(super) fn check(&mut self) -> (Vec<Txn>, Vec<Anomaly>) {
+        // Without faults, all locks must have been released. Otherwise they must end with their leases.
+        if self.workload.lock().has_faults {
             self.clients.clear();
-            for _ in 0..2 {
-                self.step();
+            self.expire_leases();
+            if self.has_foreign_clients {
                 self.expire_locks();
             }
         }
-        let client = Client::new(Arc::new(self.transport(Release::current())));
-        let session = self.new_session(CLIENTS * SESSIONS_PER_CLIENT, &client);
-        self.complete(async move {
-            client.refresh_release().await.expect("the simulated PD is always available");
-            session.read_final_state().await
-        })
+        self.has_foreign_clients = false;
+        let state = self.with_session(|mut session| async move {
+            xa::recover(&session).await;
+            let rows = session.fork(OBSERVER_ID).read_final_state().await?;
+            Ok::<_, rutile_client::Error>((rows, outcomes::read_records(&session.network).await?))
+        });
+        let end = self.network.allocate_timestamps(1);
+        self.run_until("the change feed has caught up", |cluster| {
+            !cluster.feed_reader.as_ref().is_some_and(ClientProcess::is_running)
+                || cluster.workload.lock().feed.as_ref().is_none_or(|feed| feed.resolved >= end)
+        });
+        self.clients.clear();
+        self.feed_reader = None;
+        self.network.sent.lock().clear();
+        let Workload { mut history, mut anomalies, branches, feed, .. } =
+            std::mem::take(&mut *self.workload.lock());
+        let mut outcomes = std::mem::take(&mut *self.network.outcomes.lock());
+        branches.iter().for_each(|(txn, branch)| branch.set_outcome(&mut history[*txn]));
+        match state {
+            Ok((rows, records)) => {
+                let safe_point = self.network.pd.safe_point();
+                anomalies.extend(feed.and_then(|feed| feed.compare(&records, safe_point, &mut outcomes)));
+                anomalies.extend(outcomes.check(&mut history, &records, safe_point));
+                anomalies.extend(check(&history, &rows));
+            }
+            Err(error) => {
+                let message = format!("the table cannot be read and locked at the end: {error:?}");
+                anomalies.push(Anomaly { kind: AnomalyKind::UnexpectedError, message });
+            }
+        }
+        anomalies.sort_by_key(|anomaly| anomaly.kind);
+        (history, anomalies)
     }
 
     /// Runs a task in a new client process until it ends.
-    pub(super) fn complete<T: Send + 'static>(
+    pub(super) fn with_session<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &mut self,
-        task: impl Future<Output = T> + Send + 'static,
+        task: impl FnOnce(Session) -> F + Send + 'static,
     ) -> T {
-        let (process, (sender, mut receiver)) = (Process::new(), oneshot::channel());
-        process.spawn(async move { drop(sender.send(task.await)) });
-        self.clients.push(ClientProcess { process, paused_until: 0 });
+        let (sender, mut receiver) = oneshot::channel();
+        let main = move |session| async move { drop(sender.send(task(session).await)) };
+        let client = self.spawn(ClientOptions { id: OBSERVER_ID, ..Default::default() }, main);
+        self.clients.push(client);
         self.run_until("the client has finished", |_| !receiver.is_empty());
         receiver.try_recv().expect("the result has been sent")
     }

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use rutile_proto::ids::Timestamp;
+
 use super::table::{Element, List, Row};
 
 /// A span of real time, on a logical clock that orders all events of the sessions.
@@ -31,10 +33,29 @@ pub(super) enum Observed {
     NotInBuckets(Vec<usize>),
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LockKind {
+    Key,
+    Range,
+    /// A key lock of TiKV's protocol. If it is lost, it is still valid as long as its key has no newer record.
+    Foreign,
+}
+
+/// A lock on an existing row, which its transaction keeps to the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct RowLock {
+    pub(super) row: Row,
+    pub(super) is_shared: bool,
+    pub(super) kind: LockKind,
+    /// The time at which the client learned that it holds the lock.
+    pub(super) granted: u64,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Op {
     Read(Row, Observed, ReadKind),
     Append(Row, Element),
+    Lock(RowLock),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,6 +74,11 @@ pub(super) struct Txn {
     pub(super) outcome: Outcome,
     /// The interval in which the transaction takes effect. It has no end if the outcome is undetermined.
     pub(super) commit: Interval,
+    /// The time at which the client began to commit or prepare. Until then, it relies on its locks.
+    pub(super) locks_held_until: u64,
+    pub(super) start_ts: Timestamp,
+    /// The commit timestamp, if the transaction has one and it is known.
+    pub(super) commit_ts: Option<Timestamp>,
     /// The options, timestamps, statements and errors, for failure messages.
     pub(super) log: Vec<String>,
 }
@@ -61,8 +87,19 @@ impl Txn {
     pub(super) fn appends(&self) -> impl Iterator<Item = (Row, Element)> {
         self.ops.iter().filter_map(|op| match op {
             Op::Append(row, element) => Some((*row, *element)),
-            Op::Read(..) => None,
+            Op::Read(..) | Op::Lock(_) => None,
         })
+    }
+
+    pub(super) fn locks(&self) -> impl Iterator<Item = RowLock> {
+        self.ops.iter().filter_map(|op| match op {
+            Op::Lock(lock) => Some(*lock),
+            Op::Read(..) | Op::Append(..) => None,
+        })
+    }
+
+    pub(super) fn is_writer(&self) -> bool {
+        self.appends().next().is_some()
     }
 }
 

@@ -8,10 +8,13 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use rutile_client::TransportError;
+use rutile_client::{StoreRequest, TransportError};
 use rutile_proto::ids::{StoreId, Timestamp};
+use rutile_proto::liveness::Keeper;
+use rutile_proto::pdpb::{RenewLeaseRequest, RenewLeaseResponse};
 use tokio::sync::mpsc;
 
+use super::outcomes::Outcomes;
 use crate::server::service::Service;
 use crate::sim::pd::SimPd;
 
@@ -20,12 +23,15 @@ const RPC_TIMEOUT_MS: u64 = 3_000;
 /// PD's clock at the start of a simulation.
 const EPOCH_MS: u64 = 1_000_000;
 
+/// The most by which a new PD leader's timestamps are ahead of its predecessor's.
+const FAILOVER_JUMP_MS: u64 = 3_000;
+
 /// A request on its way to a store.
 pub(super) type Request = Box<dyn FnOnce(Service) -> BoxFuture<'static, ()> + Send>;
 
 /// The simulated delivery outcome of one RPC.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Delivery {
+pub(super) enum Delivery {
     Normal,
     RequestLost,
     ResponseLost,
@@ -38,12 +44,22 @@ struct State {
     rng: StdRng,
     stores: BTreeMap<StoreId, mpsc::UnboundedSender<Request>>,
     fault_probability: f64,
+    /// Whether messages have random delays.
+    has_latency: bool,
     last_ts: Timestamp,
+    keeper: Keeper,
+    /// The time at which the current PD leader's term begins. PD answers nothing before.
+    term_start_ms: u64,
+    /// The sum of the jumps of PD's clock.
+    jumps_ms: u64,
     counts: BTreeMap<String, u64>,
 }
 
 pub(super) struct Network {
     pub(super) pd: SimPd,
+    /// The requests that clients have sent, of which a copy may arrive at any later time.
+    pub(super) sent: Mutex<Vec<(StoreId, StoreRequest)>>,
+    pub(super) outcomes: Mutex<Outcomes>,
     state: Mutex<State>,
     started: Instant,
     verbose: bool,
@@ -62,11 +78,22 @@ impl Network {
             rng: StdRng::seed_from_u64(seed),
             stores: BTreeMap::new(),
             fault_probability: 0.0,
+            has_latency: true,
             last_ts: Timestamp::ZERO,
+            keeper: Keeper::default(),
+            term_start_ms: 0,
+            jumps_ms: 0,
             counts: BTreeMap::new(),
         };
         let verbose = std::env::var_os("SIM_TRACE").is_some();
-        Network { pd, state: Mutex::new(state), started: Instant::now(), verbose }
+        Network {
+            pd,
+            sent: Mutex::default(),
+            outcomes: Mutex::default(),
+            state: Mutex::new(state),
+            started: Instant::now(),
+            verbose,
+        }
     }
 
     /// Returns the virtual time since the start of the simulation.
@@ -76,7 +103,27 @@ impl Network {
 
     /// Returns PD's clock, in milliseconds.
     pub(super) fn now_ms(&self) -> u64 {
-        EPOCH_MS + self.elapsed_ms()
+        EPOCH_MS + self.elapsed_ms() + self.state.lock().jumps_ms
+    }
+
+    /// Replaces the PD leader after an outage. The new one knows no leases, and its timestamps jump ahead.
+    pub(super) fn fail_over_pd(&self, outage_ms: u64) {
+        self.trace(format_args!("PD fails over in {outage_ms} ms"));
+        self.count("PD failover");
+        let mut state = self.state.lock();
+        (state.keeper, state.term_start_ms) = (Keeper::default(), self.elapsed_ms() + outage_ms);
+        state.jumps_ms += FAILOVER_JUMP_MS;
+    }
+
+    pub(super) fn renew_lease(&self, request: &RenewLeaseRequest) -> RenewLeaseResponse {
+        let (now, elapsed_ms) = (self.allocate_timestamps(1), self.elapsed_ms());
+        let State { keeper, term_start_ms, .. } = &mut *self.state.lock();
+        keeper.renew(request, Duration::from_millis(elapsed_ms.saturating_sub(*term_start_ms)), now)
+    }
+
+    /// Returns the time until PD answers again.
+    pub(super) fn pd_outage_ms(&self) -> u64 {
+        self.state.lock().term_start_ms.saturating_sub(self.elapsed_ms())
     }
 
     /// Prints an event if `SIM_TRACE` is set.
@@ -100,6 +147,11 @@ impl Network {
         self.state.lock().fault_probability = probability;
     }
 
+    /// Delivers all further messages without delay, so that their order depends on the protocol alone.
+    pub(super) fn remove_latency(&self) {
+        self.state.lock().has_latency = false;
+    }
+
     /// Returns the requests for a store that has started.
     #[expect(clippy::disallowed_methods, reason = "the store empties the queue whenever it runs")]
     pub(super) fn listen(&self, store: StoreId) -> mpsc::UnboundedReceiver<Request> {
@@ -115,8 +167,9 @@ impl Network {
 
     /// Returns the usual delay of a message.
     fn latency_ms(&self) -> u64 {
-        let rng = &mut self.state.lock().rng;
+        let State { rng, has_latency, .. } = &mut *self.state.lock();
         match rng.random_range(0..100) {
+            _ if !*has_latency => 0,
             0..85 => 0,
             85..99 => rng.random_range(1..30),
             _ => rng.random_range(30..200),
@@ -126,20 +179,31 @@ impl Network {
     /// Runs a request on PD, between the delays of the request and of the response.
     pub(super) async fn call_pd<T>(&self, handle: impl FnOnce() -> T) -> T {
         sleep_ms(self.latency_ms()).await;
+        while self.pd_outage_ms() > 0 {
+            sleep_ms(self.pd_outage_ms()).await;
+        }
         let response = handle();
         sleep_ms(self.latency_ms()).await;
         response
     }
 
-    /// Allocates `count` timestamps and returns the largest.
+    /// Allocates `count` timestamps at once and returns the largest.
+    pub(super) fn allocate_timestamps(&self, count: u32) -> Timestamp {
+        let now = Timestamp::compose(self.now_ms(), 0);
+        let mut state = self.state.lock();
+        state.last_ts = Timestamp(state.last_ts.max(now).0 + u64::from(count));
+        state.last_ts
+    }
+
+    /// Asks PD for `count` timestamps and returns the largest.
     pub(super) async fn timestamps(&self, count: u32) -> Timestamp {
-        self.call_pd(|| {
-            let now = Timestamp::compose(self.now_ms(), 0);
-            let mut state = self.state.lock();
-            state.last_ts = Timestamp(state.last_ts.max(now).0 + u64::from(count));
-            state.last_ts
-        })
-        .await
+        self.call_pd(|| self.allocate_timestamps(count)).await
+    }
+
+    /// Runs a request for which nobody waits in a store's process, if the store is up.
+    pub(super) fn send_to_store(&self, store: StoreId, request: Request) {
+        let listener = self.state.lock().stores.get(&store).cloned();
+        drop(listener.map(|listener| listener.send(request)));
     }
 
     /// Runs a request in a store's process. As in the real transport, it continues if the caller goes away.

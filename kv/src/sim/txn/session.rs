@@ -10,14 +10,19 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{Rng, SeedableRng};
+use rutile_client::backoff::Backoff;
 use rutile_client::{
-    AbsentKey, Client, Error, Feature, LockOptions, LockScanOptions, LockWait, LockedPair, ReadFrom,
-    ReadView, Result, ScanOptions, Timestamp, Transaction, TxnMode, TxnOptions,
+    AbsentKey, Client, CommitGate, Error, Feature, LockOptions, LockScanOptions, LockWait, LockedPair,
+    ReadFrom, ReadView, Result, ScanOptions, Timestamp, Transaction, TxnMode, TxnOptions,
 };
 
-use super::history::{Interval, Observed, Op, Outcome, ReadKind, Txn};
+use super::checker::{Anomaly, AnomalyKind};
+use super::feed::FeedLog;
+use super::history::{Interval, LockKind, Observed, Op, Outcome, ReadKind, RowLock, Txn};
 use super::network::{Network, sleep_ms};
+use super::paths::{Action, Ending, PassingDeadline, Program, long_key};
 use super::table::{self, BUCKETS, Element, KeySpace, List, ROWS, Row};
+use super::xa::{self, Branch};
 
 /// The state that the sessions share with the simulation.
 #[derive(Default)]
@@ -26,8 +31,12 @@ pub(super) struct Workload {
     pub(super) history: Vec<Txn>,
     /// Locked rows whose regions the simulation should disturb next.
     pub(super) contested_rows: Vec<Row>,
-    /// Errors that the injected faults do not explain.
-    pub(super) unexpected_errors: Vec<String>,
+    /// The anomalies that the clients have noticed themselves.
+    pub(super) anomalies: Vec<Anomaly>,
+    /// The XA branches, by the position of their transactions in the history.
+    pub(super) branches: BTreeMap<usize, Branch>,
+    /// What the change feed has returned, if there is one.
+    pub(super) feed: Option<FeedLog>,
     /// Whether faults are injected. Without them, no lock may be lost.
     pub(super) has_faults: bool,
     /// Whether the sessions should start no further transaction.
@@ -37,6 +46,26 @@ pub(super) struct Workload {
     pub(super) commits: u64,
     clock: u64,
     elements: Element,
+}
+
+impl Workload {
+    /// Advances the logical clock of the history.
+    pub(super) fn tick(&mut self) -> u64 {
+        self.clock += 1;
+        self.clock
+    }
+
+    pub(super) fn report(&mut self, kind: AnomalyKind, message: String) {
+        self.anomalies.push(Anomaly { kind, message });
+    }
+
+    /// Returns the oldest timestamp that a session, a branch or the change feed still needs.
+    pub(super) fn oldest_needed_ts(&self) -> Timestamp {
+        let branches =
+            self.branches.values().filter(|branch| !branch.is_finished).map(|branch| branch.start_ts);
+        let feed = self.feed.as_ref().map(|feed| feed.resolved);
+        self.read_ts_min.values().copied().chain(branches).chain(feed).min().unwrap_or(Timestamp::MAX)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +90,12 @@ pub(super) struct Session {
 }
 
 impl Session {
+    /// Returns another session of the same client.
+    pub(super) fn fork(&mut self, id: usize) -> Session {
+        let (network, workload) = (Arc::clone(&self.network), Arc::clone(&self.workload));
+        Session { id, client: self.client.clone(), network, workload, rng: StdRng::from_rng(&mut self.rng) }
+    }
+
     /// Runs transactions until the workload stops.
     pub(super) async fn run(mut self) {
         while !self.workload.lock().is_stopping {
@@ -111,18 +146,38 @@ impl Session {
             let mut scanner = running.txn.lock_scan(range, options);
             while scanner.next_page(ROWS).await?.is_some() {}
         }
+        running.txn.rollback().await?;
         Ok(rows)
+    }
+
+    /// Runs a fixed transaction, which waits for each lock as `wait` says.
+    pub(super) async fn run_program(&mut self, program: Program, wait: LockWait) {
+        let lock_wait_ms = Some(if let LockWait::TimeoutMs(ms) = wait { ms } else { 0 });
+        let options = TxnOptions { lock_wait_ms, ..program.options() };
+        let mut running = self.begin_with(options, Isolation::RepeatableRead).await;
+        for action in program.actions {
+            running.txn.begin_statement();
+            if let Err(error) = Box::pin(running.act(*action, wait)).await {
+                running.log_error(&error);
+                return running.roll_back().await;
+            }
+        }
+        match program.ending {
+            Ending::Commit => running.commit().await,
+            Ending::CommitPastDeadline => {
+                running.commit_with_gate(Some(Arc::new(PassingDeadline::default()))).await
+            }
+            Ending::XaCommit => running.prepare_and_finish(true).await,
+            Ending::XaRollback => running.prepare_and_finish(false).await,
+        }
     }
 
     fn hold_back_gc(&self) {
         self.workload.lock().read_ts_min.insert(self.id, Timestamp::compose(self.network.now_ms(), 0));
     }
 
-    /// Advances the logical clock of the history.
     fn tick(&self) -> u64 {
-        let mut workload = self.workload.lock();
-        workload.clock += 1;
-        workload.clock
+        self.workload.lock().tick()
     }
 
     async fn begin(&mut self, mode: TxnMode, autocommit: bool, isolation: Isolation) -> RunningTxn<'_> {
@@ -137,13 +192,20 @@ impl Session {
             autocommit,
             read_from,
             pipelined,
+            defers_write_locks: autocommit && self.rng.random_bool(0.4),
             lock_wait_ms: Some(1_000),
             ..TxnOptions::default()
         };
+        self.begin_with(options, isolation).await
+    }
+
+    async fn begin_with(&mut self, options: TxnOptions, isolation: Isolation) -> RunningTxn<'_> {
+        let TxnOptions { mode, autocommit, read_from, pipelined, .. } = options;
         let start = self.tick();
         let txn = self.client.begin(options).await.expect("the simulated PD is always available");
         let began = Interval { start, end: self.tick() };
-        let (start_ts, range_locks) = (txn.try_start_ts(), self.client.supports(Feature::RangeLocks));
+        let start_ts = txn.try_start_ts().expect("the transaction is not lazy");
+        let (deferred, range_locks) = (txn.defers_write_locks(), self.client.supports(Feature::RangeLocks));
         let index = {
             let mut workload = self.workload.lock();
             workload.history.push(Txn::default());
@@ -159,10 +221,10 @@ impl Session {
             began,
             snapshot_taken: (mode == TxnMode::Optimistic).then_some(began),
             known: BTreeMap::new(),
-            record: Txn::default(),
+            record: Txn { start_ts, ..Txn::default() },
         };
         running.log(&format!(
-            "begin {start_ts:?} {isolation:?} {mode:?} {read_from:?}, autocommit {autocommit}, pipelined {pipelined}, range locks {range_locks}"
+            "begin {start_ts} {isolation:?} {mode:?} {read_from:?}, autocommit {autocommit}, pipelined {pipelined}, deferred {deferred}, range locks {range_locks}"
         ));
         running
     }
@@ -189,7 +251,7 @@ struct RunningTxn<'a> {
 impl Drop for RunningTxn<'_> {
     fn drop(&mut self) {
         let mut record = std::mem::take(&mut self.record);
-        if self.is_optimistic() && record.appends().count() == 0 {
+        if self.is_optimistic() && !record.is_writer() {
             // There is nothing to check at commit, so the locking reads are only reads at the start timestamp.
             for op in &mut record.ops {
                 if let Op::Read(_, _, kind @ ReadKind::Locked) = op {
@@ -245,7 +307,7 @@ impl RunningTxn<'_> {
             _ => true,
         };
         if !is_expected {
-            workload.unexpected_errors.push(format!("unexpected error in {}", self.record));
+            workload.report(AnomalyKind::UnexpectedError, format!("{text} in {}", self.record));
         }
     }
 
@@ -271,23 +333,39 @@ impl RunningTxn<'_> {
                 sleep_ms(self.random(10..300) as u64).await;
             }
         }
-        if self.chance(0.05) { self.roll_back().await } else { self.commit().await }
+        let may_prepare = !self.autocommit
+            && !self.is_optimistic()
+            && self.txn.is_dirty()
+            && self.session.client.supports(Feature::RangeLocks);
+        let commits = self.chance(0.95);
+        if may_prepare && self.chance(0.15) {
+            Box::pin(self.prepare_and_finish(commits)).await
+        } else if commits {
+            self.commit().await
+        } else {
+            self.roll_back().await
+        }
     }
 
-    /// Has the region of a locked row disturbed, and then lets another transaction try to write the row. Random
-    /// faults and writers alone would rarely coincide like this.
+    /// Has the region of a locked row disturbed, and then lets another transaction try to write the row, or to
+    /// lock it and write another. Random faults and rivals alone would rarely coincide like this.
     async fn contest(&mut self, row: Row) {
-        let Session { id, client, network, workload, rng } = &mut *self.session;
-        workload.lock().contested_rows.push(row);
-        sleep_ms(rng.random_range(20..120)).await;
-        let mut session = Session {
-            id: *id,
-            client: client.clone(),
-            network: Arc::clone(network),
-            workload: Arc::clone(workload),
-            rng: StdRng::from_rng(rng),
-        };
-        session.begin(TxnMode::Pessimistic, true, Isolation::RepeatableRead).await.upsert(row).await;
+        self.session.workload.lock().contested_rows.push(row);
+        sleep_ms(self.random(20..120) as u64).await;
+        let mut session = self.session.fork(self.session.id);
+        let autocommit = self.chance(0.7);
+        let mut rival = session.begin(TxnMode::Pessimistic, autocommit, Isolation::RepeatableRead).await;
+        if autocommit {
+            return rival.upsert(row).await;
+        }
+        let actions = [Action::Lock(row), Action::Share(row), Action::LockRange(row, row + 1)];
+        let action = *actions.choose(&mut rival.session.rng).expect("an action");
+        if let Err(error) = rival.act(action, LockWait::TimeoutMs(60)).await {
+            rival.log_error(&error);
+            return rival.roll_back().await;
+        }
+        let other_row = rival.random(0..ROWS);
+        rival.upsert(other_row).await;
     }
 
     /// Runs a whole transaction that appends to one row.
@@ -307,27 +385,98 @@ impl RunningTxn<'_> {
     }
 
     async fn commit(&mut self) {
+        self.commit_with_gate(None).await
+    }
+
+    async fn commit_with_gate(&mut self, gate: Option<Arc<dyn CommitGate>>) {
+        self.record.locks_held_until = self.session.tick();
+        let began_ms = self.session.network.elapsed_ms();
         // An autocommit statement need not be ordered after the commits that finished while it ran, and a
         // transaction without writes has no commit timestamp.
         let is_ordered = !self.autocommit && self.txn.is_dirty();
-        let start = if is_ordered { self.session.tick() } else { self.began.start };
+        let start = if is_ordered { self.record.locks_held_until } else { self.began.start };
         self.record.outcome = Outcome::Undetermined;
         self.record.commit = Interval { start, end: u64::MAX };
         self.log("commit");
-        match self.txn.commit().await {
+        match self.txn.commit_with_gate(gate).await {
             Ok(commit_ts) => {
                 self.record.outcome = Outcome::Committed;
                 self.record.commit.end = self.session.tick();
+                self.record.commit_ts = commit_ts;
                 self.session.workload.lock().commits += u64::from(commit_ts.is_some());
                 self.log(&format!("committed at {commit_ts:?}"));
             }
             Err(error) => {
+                self.log_error(&error);
                 if !matches!(error, Error::ResultUndetermined(_)) {
                     self.record.outcome = Outcome::Aborted;
+                } else if self.session.network.elapsed_ms() - began_ms < Backoff::READ_MS {
+                    // No simulated outage lasts as long as a client retries.
+                    self.session.workload.lock().report(AnomalyKind::Undetermined, self.record.to_string());
                 }
-                self.log_error(&error);
             }
         }
+    }
+
+    /// `XA PREPARE`, and then `XA COMMIT` or `XA ROLLBACK`. From the prepare on, the branch has the outcome.
+    async fn prepare_and_finish(&mut self, commits: bool) {
+        self.record.locks_held_until = self.session.tick();
+        self.log("prepare");
+        let prepared = match self.txn.prepare(xa::PRIMARY_PREFIX).await {
+            Ok((prepared, _)) => prepared.expect("the transaction has writes"),
+            Err(error) => {
+                self.log_error(&error);
+                return self.roll_back().await;
+            }
+        };
+        if self.session.workload.lock().has_faults {
+            // A prepared transaction may lose its range locks, so only key locks protect its reads until the commit.
+            let keys = self.record.locks().filter(|lock| lock.kind == LockKind::Key).map(|lock| lock.row);
+            let rows: Vec<Row> = keys.chain(self.record.appends().map(|(row, _)| row)).collect();
+            self.record.ops.retain(|op| match op {
+                Op::Read(row, Observed::List(_), ReadKind::Locked) => rows.contains(row),
+                Op::Read(_, Observed::NotInBuckets(_), ReadKind::Locked) => false,
+                _ => true,
+            });
+        }
+        let result = xa::run_branch(self.session, self.index, self.record.start_ts, prepared, commits).await;
+        match result {
+            Ok(()) => self.log("the branch is finished"),
+            Err(error) => self.log_error(&error),
+        }
+    }
+
+    /// Runs one statement of a fixed transaction.
+    async fn act(&mut self, action: Action, wait: LockWait) -> Result<()> {
+        let options = LockOptions { wait, ..LockOptions::default() };
+        match action {
+            Action::Write(row) => self.upsert_row(row, wait).await?,
+            Action::Insert(row) => self.insert_unchecked(row)?,
+            Action::Lock(row) => drop(self.select_rows(&[row], false, wait).await?),
+            Action::Share(row) => drop(self.select_rows(&[row], true, wait).await?),
+            Action::Probe(row) => drop(self.txn.lock_keys(vec![KeySpace::Rows.key(row)], options).await?),
+            Action::Release(row) => self.txn.unlock_keys(vec![KeySpace::Rows.key(row)]).await?,
+            Action::LockLongKey => drop(self.txn.lock_keys(vec![long_key()], options).await?),
+            Action::LockRange(start, end) => self.lock_range(start..end, false, wait).await?,
+            Action::ShareRange(start, end) => self.lock_range(start..end, true, wait).await?,
+            Action::Read(row) => {
+                let (view, kind) = self.snapshot().await?;
+                let value = view.get(&KeySpace::Rows.key(row)).await?;
+                self.observe(row, value.as_ref(), kind);
+            }
+        }
+        self.txn.lock_writes(wait).await
+    }
+
+    async fn lock_range(&mut self, rows: Range<Row>, shared: bool, wait: LockWait) -> Result<()> {
+        self.log(&format!("lock range {rows:?}, shared {shared}, {wait:?}"));
+        let options = LockScanOptions { wait, shared, ..LockScanOptions::default() };
+        let (mut scanner, mut found) = (self.txn.lock_scan(KeySpace::Rows.range(&rows), options), Vec::new());
+        while let Some(page) = scanner.next_page(ROWS).await? {
+            found.extend(page.into_iter().map(|LockedPair { key, value, .. }| (key, value)));
+        }
+        self.observe_locking_scan(KeySpace::Rows, &rows, &found, shared);
+        Ok(())
     }
 
     /// Runs a statement, and undoes it if it fails or is killed. Returns whether the transaction can
@@ -446,12 +595,33 @@ impl RunningTxn<'_> {
             if space == KeySpace::Index {
                 let buckets: Vec<usize> =
                     (0..BUCKETS).filter(|b| scanned.contains(&(b * ROWS + row))).collect();
-                if !buckets.is_empty() {
+                if !buckets.is_empty() && table::is_indexed(row) {
                     self.record.ops.push(Op::Read(row, Observed::NotInBuckets(buckets), kind));
                 }
             } else if scanned.contains(&row) {
                 self.observe(row, None, kind);
             }
+        }
+    }
+
+    fn observe_locking_scan(
+        &mut self,
+        space: KeySpace,
+        scanned: &Range<usize>,
+        pairs: &[(Bytes, Bytes)],
+        shared: bool,
+    ) {
+        self.observe_scan(space, scanned, pairs, ReadKind::Locked);
+        if space == KeySpace::Rows {
+            let kind = if self.locks_gaps() { LockKind::Range } else { LockKind::Key };
+            pairs.iter().for_each(|(key, _)| self.observe_lock(table::row_of(key), shared, kind));
+        }
+    }
+
+    fn observe_lock(&mut self, row: Row, is_shared: bool, kind: LockKind) {
+        let kind = if self.session.client.supports(Feature::RangeLocks) { kind } else { LockKind::Foreign };
+        if !self.is_optimistic() {
+            self.record.ops.push(Op::Lock(RowLock { row, is_shared, kind, granted: self.session.tick() }));
         }
     }
 
@@ -466,11 +636,17 @@ impl RunningTxn<'_> {
         };
         let taken = *self.snapshot_taken.get_or_insert(Interval { start, end: self.session.tick() });
         self.log(&format!("snapshot at {ts}, taken in {taken:?}"));
+        Ok((self.txn.view(ts), ReadKind::Snapshot(taken)))
+    }
+
+    /// Returns the snapshot, sometimes much later. It then needs old versions, and followers can serve it as a stale
+    /// read.
+    async fn aged_snapshot(&mut self) -> Result<(ReadView, ReadKind)> {
+        let snapshot = self.snapshot().await?;
         if self.chance(0.1) {
-            // An old snapshot needs old versions, and followers can serve it as a stale read.
             sleep_ms(self.random(100..700) as u64).await;
         }
-        Ok((self.txn.view(ts), ReadKind::Snapshot(taken)))
+        Ok(snapshot)
     }
 
     /// An autocommit point select, which needs no timestamp.
@@ -483,7 +659,7 @@ impl RunningTxn<'_> {
     }
 
     async fn snapshot_get(&mut self) -> Result<()> {
-        let (view, kind) = self.snapshot().await?;
+        let (view, kind) = self.aged_snapshot().await?;
         let row = self.random_row();
         let value = view.get(&KeySpace::Rows.key(row)).await?;
         self.observe(row, value.as_ref(), kind);
@@ -496,7 +672,7 @@ impl RunningTxn<'_> {
     }
 
     async fn snapshot_scan(&mut self) -> Result<()> {
-        let (view, kind) = self.snapshot().await?;
+        let (view, kind) = self.aged_snapshot().await?;
         let (space, mut positions) = self.random_range();
         if self.chance(0.5) {
             positions = space.positions();
@@ -534,22 +710,35 @@ impl RunningTxn<'_> {
             }
             let is_locked = !is_released && (locked.exists || self.locks_gaps());
             self.observe(row, locked.value.as_ref(), if is_locked { ReadKind::Locked } else { latest });
-            matching.extend((is_locked && locked.exists).then_some(row));
+            if is_locked && locked.exists {
+                self.observe_lock(row, shared, LockKind::Key);
+                matching.push(row);
+            }
         }
         Ok(matching)
     }
 
-    /// `INSERT … ON DUPLICATE KEY UPDATE`, or a plain `INSERT` that an optimistic commit checks.
     async fn insert(&mut self, row: Row, wait: LockWait) -> Result<()> {
-        let key = KeySpace::Rows.key(row);
-        self.log(&format!("insert row {row}, {wait:?}"));
-        if self.is_optimistic() && self.autocommit && self.chance(0.3) {
-            self.observe(row, None, ReadKind::Locked);
+        if (self.is_optimistic() || self.txn.defers_write_locks()) && self.autocommit && self.chance(0.3) {
+            self.insert_unchecked(row)
         } else {
-            let options = LockOptions { wait, return_values: true, ..LockOptions::default() };
-            let locked = self.txn.lock_keys(vec![key], options).await?;
-            self.observe(row, locked[0].value.as_ref(), ReadKind::Locked);
+            self.upsert_row(row, wait).await
         }
+    }
+
+    /// `INSERT … ON DUPLICATE KEY UPDATE`.
+    async fn upsert_row(&mut self, row: Row, wait: LockWait) -> Result<()> {
+        self.log(&format!("upsert row {row}, {wait:?}"));
+        let options = LockOptions { wait, return_values: true, ..LockOptions::default() };
+        let locked = self.txn.lock_keys(vec![KeySpace::Rows.key(row)], options).await?;
+        self.observe(row, locked[0].value.as_ref(), ReadKind::Locked);
+        self.append(row)
+    }
+
+    /// A plain `INSERT`, whose commit checks that the row does not exist.
+    fn insert_unchecked(&mut self, row: Row) -> Result<()> {
+        self.log(&format!("insert row {row}"));
+        self.observe(row, None, ReadKind::Locked);
         self.append(row)
     }
 
@@ -601,7 +790,7 @@ impl RunningTxn<'_> {
             Some((last, _)) => positions.start..table::position(last) + 1,
             None => positions,
         };
-        self.observe_scan(space, &scanned, &found, ReadKind::Locked);
+        self.observe_locking_scan(space, &scanned, &found, shared);
         Ok(found.iter().map(|(key, _)| table::row_of(key)).collect())
     }
 
@@ -619,13 +808,14 @@ impl RunningTxn<'_> {
         list.push(element);
         let (key, value) = (KeySpace::Rows.key(row), table::encode(row, list));
         match previous {
-            Some(previous) => {
-                self.txn.put(key, value.clone())?;
-                self.txn.delete(table::index_key(row, previous))?;
-            }
+            Some(_) => self.txn.put(key, value.clone())?,
             None => self.txn.insert(key, value.clone())?,
         }
         self.record.ops.push(Op::Append(row, element));
-        self.txn.put(table::index_key(row, element), value)
+        if table::is_indexed(row) {
+            previous.map_or(Ok(()), |previous| self.txn.delete(table::index_key(row, previous)))?;
+            self.txn.put(table::index_key(row, element), value)?;
+        }
+        Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! The table of the workload, with a secondary index.
 //!
-//! A row holds a list of unique elements and exists from its first append on. It has one index entry, in the
-//! bucket of its last element, with a copy of the list. Most appends therefore delete one key and insert
+//! A row holds a list of unique elements and exists from its first append on. Most rows have one index entry, in
+//! the bucket of the last element, with a copy of the list. Their appends therefore delete one key and insert
 //! another, which exercises gap locks, while the rows keep the order of their versions.
 
 use std::ops::Range;
@@ -15,6 +15,11 @@ pub(super) type List = Vec<Element>;
 
 pub(super) const ROWS: usize = 24;
 pub(super) const BUCKETS: usize = 8;
+
+/// Returns whether a row has an index entry. An append to any other row writes a single key.
+pub(super) fn is_indexed(row: Row) -> bool {
+    !row.is_multiple_of(3)
+}
 
 /// Returns the index bucket of a row that ends with `element`.
 pub(super) fn bucket(element: Element) -> usize {

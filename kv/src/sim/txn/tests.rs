@@ -1,16 +1,18 @@
 //! Seeded runs of the transaction simulation, and tests that it detects planted bugs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::checker::AnomalyKind;
 use super::cluster::{FaultMix, Report, run};
+use super::recovery::RecoveryBranch;
 use super::transport::Bug;
-use crate::sim::tests::{replayable, seeds};
+use crate::sim::tests::{print_replay_command, replayable, seeds};
 
 fn fault_mix(seed: u64) -> FaultMix {
     match seed % 4 {
         0 => FaultMix::RegionChanges,
         1 => FaultMix::LeaderChanges,
+        2 => FaultMix::Messages,
         _ => FaultMix::All,
     }
 }
@@ -18,7 +20,7 @@ fn fault_mix(seed: u64) -> FaultMix {
 /// Returns the first problems of a run, or an empty string.
 fn problems(report: &Report) -> String {
     let anomalies = report.anomalies.iter().map(|anomaly| format!("{:?}: {}", anomaly.kind, anomaly.message));
-    anomalies.chain(report.unexpected_errors.iter().cloned()).take(2).collect::<Vec<_>>().join("\n")
+    anomalies.take(2).collect::<Vec<_>>().join("\n")
 }
 
 #[test]
@@ -29,7 +31,9 @@ fn histories_have_no_anomalies() {
         let report = replayable(seed, || run(seed, fault_mix(seed), None));
         let problems = problems(&report);
         if !problems.is_empty() {
-            println!("seed {seed} ({:?}): {problems}", fault_mix(seed));
+            let kinds: BTreeSet<_> = report.anomalies.iter().map(|anomaly| anomaly.kind).collect();
+            println!("seed {seed} ({:?}) finds {kinds:?}\n{problems}", fault_mix(seed));
+            print_replay_command(seed);
             failed.push(seed);
         }
         for (event, count) in report.counts {
@@ -37,14 +41,16 @@ fn histories_have_no_anomalies() {
         }
     }
     println!("{counts:?}");
-    assert!(failed.is_empty(), "seeds {failed:?} failed; replay one with SIM_SEEDS and SIM_TRACE=1");
+    assert!(failed.is_empty(), "seeds {failed:?} failed");
     if seeds.len() >= 12 {
         let outcomes = ["ReadCommitted Committed", "RepeatableRead Committed", "Serializable Committed"];
         let mechanisms = [
             "kv_lock_read",
             "kv_resolve_lock",
             "safe point",
-            "pending version",
+            "late copy",
+            "feed change",
+            RecoveryBranch::PendingVersionRead.name(),
             "request with a version cache",
         ];
         for event in outcomes.into_iter().chain(mechanisms) {
@@ -55,7 +61,7 @@ fn histories_have_no_anomalies() {
 
 #[test]
 fn same_seed_gives_same_history() {
-    for seed in seeds("13-14") {
+    for seed in seeds("13-15") {
         let (first, second) = (run(seed, fault_mix(seed), None), run(seed, fault_mix(seed), None));
         for (first, second) in first.history.iter().zip(&second.history) {
             assert!(first == second, "seed {seed} runs differently each time:\n{first}\n{second}");

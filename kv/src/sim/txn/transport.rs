@@ -1,16 +1,29 @@
-//! The client's transport in the simulation. It can also plant protocol bugs by altering messages.
+//! The client's transport in the simulation. It can also hold requests back, repeat them, and plant protocol bugs
+//! by altering messages.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
-use rutile_client::{PdRequest, PdResponse, StoreRequest, StoreResponse, Transport, TransportError};
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
+use rutile_client::{
+    FeedResponses, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport, TransportError,
+};
 use rutile_proto::ids::{ClusterId, RegionId, StoreId, Timestamp};
-use rutile_proto::kvrpcpb::{BatchGetRequest, GetRequest, IsolationLevel, ScanRequest};
+use rutile_proto::kvrpcpb::{
+    BatchGetRequest, EventFeedRequest, EventFeedResponse, GetRequest, IsolationLevel, ScanRequest,
+};
 use rutile_proto::release::Release;
 use rutile_proto::{coprocessor, kvrpcpb, metapb, pdpb};
+use tokio::sync::oneshot;
 
-use super::network::Network;
+use super::network::{Delivery, Network, Request, sleep_ms};
+use super::recovery::RecoveryBranch;
 use crate::server::service::Service;
+
+const FEED_POLL_INTERVAL_MS: u64 = 10;
 
 /// A bug that a test plants to verify that the simulation detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +74,7 @@ pub(super) struct SimTransport {
     /// The release that the stores report to this client, which decides the protocol that it uses.
     pub(super) release: Release,
     pub(super) bug: Option<Bug>,
+    pub(super) gate: Option<Arc<Gate>>,
 }
 
 macro_rules! dispatch {
@@ -96,8 +110,14 @@ impl SimTransport {
             PdRequest::GetRegionById(request) => {
                 PdResponse::GetRegionById(located(pd.region(RegionId(request.region_id))))
             }
-            PdRequest::GetMembers(_) => PdResponse::GetMembers(pdpb::GetMembersResponse::default()),
-            PdRequest::GetGcSafePoint(_) => PdResponse::GetGcSafePoint(Default::default()),
+            PdRequest::GetMembers(_) => {
+                PdResponse::GetMembers(pdpb::GetMembersResponse { keeps_leases: true, ..Default::default() })
+            }
+            PdRequest::RenewLease(request) => PdResponse::RenewLease(self.network.renew_lease(request)),
+            PdRequest::GetGcSafePoint(_) => PdResponse::GetGcSafePoint(pdpb::GetGcSafePointResponse {
+                safe_point: pd.safe_point().0,
+                header: None,
+            }),
             PdRequest::GetAllStores(_) => {
                 let store =
                     metapb::Store { id: 1, version: self.release.store_version(), ..Default::default() };
@@ -122,31 +142,138 @@ impl Transport for SimTransport {
         Ok(self.network.call_pd(|| self.handle_pd(&request)).await)
     }
 
-    async fn store(
+    async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {
+        let (delivery, _in_flight) = match &self.gate {
+            Some(gate) => gate.pass(store, &request).await,
+            None => (Delivery::Normal, Arc::default()),
+        };
+        if delivery == Delivery::RequestLost {
+            return Err(TransportError::unknown("connection lost"));
+        }
+        if changes_locks(&request) {
+            self.network.sent.lock().push((store, request.clone()));
+        }
+        let (network, bug) = (Arc::clone(&self.network), self.bug);
+        let call = self
+            .network
+            .call_store(store, move |service| Box::pin(serve(network, service, store, request, bug)));
+        match call.await {
+            Ok(_) if delivery == Delivery::ResponseLost => Err(TransportError::unknown("connection lost")),
+            response => response,
+        }
+    }
+
+    async fn event_feed(
         &self,
         store: StoreId,
-        mut request: StoreRequest,
-    ) -> Result<StoreResponse, TransportError> {
-        let (network, bug) = (Arc::clone(&self.network), self.bug);
-        let call = self.network.call_store(store, move |service| {
-            Box::pin(async move {
-                if let Some(bug) = bug {
-                    bug.alter_request(&mut request);
-                }
-                let name = request.name();
-                let id = network.count(name);
-                network.trace(format_args!("store {store} receives {name} {id}: {request:?}"));
-                let mut response = dispatch(&service, request).await;
-                network.trace(format_args!("store {store} answers {name} {id}: {response:?}"));
-                if matches!(&response, StoreResponse::LockRead(read) if !read.pending_versions.is_empty()) {
-                    network.count("pending version");
-                }
-                if let Some(bug) = bug {
-                    bug.alter_response(&mut response);
-                }
-                response
-            })
+        request: EventFeedRequest,
+    ) -> Result<FeedResponses, TransportError> {
+        let subscribe = self.network.call_store(store, move |service| {
+            Box::pin(async move { service.scheduler().event_feed(request, false) })
         });
-        call.await
+        // A crash ends a store's streams in no particular order, so they are polled and never wake the client.
+        let poll = |mut responses: BoxStream<'static, EventFeedResponse>| async move {
+            loop {
+                sleep_ms(FEED_POLL_INTERVAL_MS).await;
+                if let Some(response) = responses.next().now_or_never() {
+                    return Some((Ok(response?), responses));
+                }
+            }
+        };
+        Ok(futures::stream::unfold(subscribe.await?, poll).boxed())
+    }
+}
+
+/// Runs a request in a store, and records what it reveals.
+async fn serve(
+    network: Arc<Network>,
+    service: Service,
+    store: StoreId,
+    mut request: StoreRequest,
+    bug: Option<Bug>,
+) -> StoreResponse {
+    if let Some(bug) = bug {
+        bug.alter_request(&mut request);
+    }
+    let name = request.name();
+    let id = network.count(name);
+    network.trace(format_args!("store {store} receives {name} {id}: {request:?}"));
+    let mut response = dispatch(&service, request.clone()).await;
+    network.trace(format_args!("store {store} answers {name} {id}: {response:?}"));
+    let source = format!("{name} {id} at {}", network.elapsed_ms());
+    network.outcomes.lock().observe(&request, &response, network.pd.safe_point(), &source);
+    if let Some(branch) = RecoveryBranch::of(&request, &response) {
+        branch.count(&network);
+    }
+    if let Some(bug) = bug {
+        bug.alter_response(&mut response);
+    }
+    response
+}
+
+/// Returns whether a request may take, change or remove a lock, so that a late copy of it matters.
+pub(super) fn changes_locks(request: &StoreRequest) -> bool {
+    use StoreRequest::{BatchGet, Get, MvccGetByKey, Scan, ScanLock};
+    !matches!(request, Get(_) | BatchGet(_) | Scan(_) | ScanLock(_) | MvccGetByKey(_))
+}
+
+/// Delivers a copy of an earlier request. The result has a strong reference until the store has answered.
+pub(super) fn deliver_copy(network: &Arc<Network>, store: StoreId, request: StoreRequest) -> Weak<()> {
+    network.trace(format_args!("a late copy of {} is sent to store {store}", request.name()));
+    network.count("late copy");
+    let (in_flight, shared) = (Arc::new(()), Arc::clone(network));
+    let token = Arc::downgrade(&in_flight);
+    let deliver: Request = Box::new(move |service| {
+        Box::pin(async move {
+            serve(shared, service, store, request, None).await;
+            drop(in_flight);
+        })
+    });
+    network.send_to_store(store, deliver);
+    token
+}
+
+/// A request that waits at a [`Gate`].
+pub(super) struct HeldRequest {
+    pub(super) store: StoreId,
+    pub(super) request: StoreRequest,
+    release: oneshot::Sender<(Delivery, Arc<()>)>,
+}
+
+/// Holds back the store requests of one client, so that a schedule can let them pass one at a time.
+#[derive(Default)]
+pub(super) struct Gate {
+    held: Mutex<VecDeque<HeldRequest>>,
+    /// Has a strong reference while the last request that passed is unanswered.
+    in_flight: Mutex<Weak<()>>,
+}
+
+impl Gate {
+    async fn pass(&self, store: StoreId, request: &StoreRequest) -> (Delivery, Arc<()>) {
+        let (release, released) = oneshot::channel();
+        self.held.lock().push_back(HeldRequest { store, request: request.clone(), release });
+        released.await.unwrap_or((Delivery::RequestLost, Arc::default()))
+    }
+
+    pub(super) fn has_request_in_flight(&self) -> bool {
+        self.in_flight.lock().strong_count() > 0
+    }
+
+    /// Returns the oldest or the newest request for which the client still waits, once the previous one has been
+    /// answered.
+    pub(super) fn next(&self, is_newest: bool) -> Option<HeldRequest> {
+        let mut held = self.held.lock();
+        held.retain(|held| !held.release.is_closed());
+        match (self.has_request_in_flight(), is_newest) {
+            (true, _) => None,
+            (false, true) => held.pop_back(),
+            (false, false) => held.pop_front(),
+        }
+    }
+
+    pub(super) fn release(&self, held: HeldRequest, delivery: Delivery) {
+        let in_flight = Arc::new(());
+        *self.in_flight.lock() = Arc::downgrade(&in_flight);
+        drop(held.release.send((delivery, in_flight)));
     }
 }

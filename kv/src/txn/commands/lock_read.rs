@@ -58,6 +58,15 @@ struct Reply {
     pending_versions: Vec<PendingVersion>,
 }
 
+/// Returns a grant that no other execution of a request has, on any store.
+fn new_grant() -> GrantId {
+    #[cfg(test)]
+    if let Some(id) = crate::raftstore::sim_hooks::unique_id() {
+        return GrantId(id);
+    }
+    GrantId(rand::random::<u64>().max(1))
+}
+
 impl<'a> LockRead<'a> {
     fn new(req: &'a LockReadRequest, ctx: &'a Context) -> Result<Self> {
         let invalid = |reason: &str| Err(Error::InvalidRequest(reason.into()));
@@ -71,7 +80,7 @@ impl<'a> LockRead<'a> {
             req,
             ctx,
             start_ts: Timestamp(req.start_version),
-            grant: GrantId(rand::random::<u64>().max(1)),
+            grant: new_grant(),
             keys: req.keys.iter().map(|request| Key::from_raw(&request.key)).collect(),
             rest: req.scan.as_ref().and_then(|scan| KeySpan::new(&scan.start_key, &scan.end_key)),
             place: None,
