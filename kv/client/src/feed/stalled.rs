@@ -63,7 +63,8 @@ impl Client {
     async fn push_txn(&self, mut lock: LockInfo, old: Timestamp, now: Timestamp) -> Result<()> {
         let mut backoff = Backoff::new(Backoff::READ_MS);
         let is_pushable = |primary: &LockInfo| may_push(&lock, primary, now);
-        if self.primary_lock(&lock, Timestamp::ZERO, now).await?.as_ref().is_some_and(is_pushable)
+        let primary = self.primary_lock(&lock, Timestamp::ZERO, now).await?;
+        if primary.as_ref().is_some_and(is_pushable)
             && let Some(primary) = self.primary_lock(&lock, old, now).await?.filter(is_pushable)
         {
             let request = TxnHeartBeatRequest {
@@ -76,9 +77,12 @@ impl Client {
             self.core.cluster.call(&txn_pd_key(&lock.key), &request, |_| (), &mut backoff).await?;
             return Ok(());
         }
+        // Only a reader recovers a stalled async commit, but a reader would also push a commit that has asked for a pause.
+        let is_async = lock.use_async_commit || primary.is_some_and(|primary| primary.use_async_commit);
+        let reader_ts = if is_async { now } else { Timestamp::ZERO };
         // Resolve all of the transaction's locks in the region, however few it has.
         lock.txn_size = u64::MAX;
-        self.core.resolver.resolve(vec![lock], Timestamp::ZERO, ResolveScope::Regions, &mut backoff).await?;
+        self.core.resolver.resolve(vec![lock], reader_ts, ResolveScope::Regions, &mut backoff).await?;
         Ok(())
     }
 

@@ -26,7 +26,7 @@ use crate::sender::{ClusterHandle, SendOutcome};
 use crate::txn::KeyRange;
 use crate::txn::heartbeat::ENDLESS_TTL_MS;
 
-/// Time after its prewrite from which an async commit is overdue, and anyone may recover it.
+/// Time after its prewrite from which an async commit is overdue, and any reader may recover it.
 const ASYNC_COMMIT_STALL_MS: u64 = 1000;
 /// Time on its own clock for which a resolver then still waits, because timestamps jump ahead at a PD failover.
 const OVERDUE_WAIT: Duration = Duration::from_secs(1);
@@ -149,28 +149,27 @@ impl LockResolver {
 
     /// Returns whether a lock may be removed at `now`, unless its primary key says otherwise.
     pub fn has_expired(&self, lock: &LockInfo, now: Timestamp) -> bool {
-        ttl_ms_left(lock.lock_version, lock.lock_ttl, now) == 0 || self.is_abandoned(lock, now)
+        ttl_ms_left(lock.lock_version, lock.lock_ttl, now) == 0 || self.is_orphaned(lock)
     }
 
     /// Returns whether a lock's transaction is alive at `now`, as far as that is evident without asking its primary. A
     /// prewrite lock may be left over from a transaction that has committed.
     pub fn is_surely_held(&self, lock: &LockInfo, now: Timestamp) -> bool {
         match lock.unresolvable {
-            true => !self.is_abandoned(lock, now),
+            true => !self.is_orphaned(lock),
             false => lock.lock_type() == Op::PessimisticLock && !self.has_expired(lock, now),
         }
     }
 
-    /// Returns whether a lock's transaction may be ended regardless of its heartbeats.
-    fn is_abandoned(&self, lock: &LockInfo, now: Timestamp) -> bool {
-        let is_orphaned = lock.lock_ttl < ENDLESS_TTL_MS && self.cluster.liveness.has_ended(lock.lease_id());
-        is_orphaned || (lock.use_async_commit && self.has_stalled(lock, now))
+    /// Returns whether the lease of a lock's owner has ended, and the lock ends with it.
+    fn is_orphaned(&self, lock: &LockInfo) -> bool {
+        lock.lock_ttl < ENDLESS_TTL_MS && self.cluster.liveness.has_ended(lock.lease_id())
     }
 
-    /// Returns whether the async commit of a lock should have finished by `now`. The lock's `min_commit_ts` is the time
-    /// of its prewrite.
+    /// Returns whether a lock belongs to an async commit that should have finished by `now`. The lock's `min_commit_ts`
+    /// is the time of its prewrite. Only readers act on this, because writers wait for a live transaction anyway.
     fn has_stalled(&self, lock: &LockInfo, now: Timestamp) -> bool {
-        if ttl_ms_left(lock.min_commit_ts, ASYNC_COMMIT_STALL_MS, now) > 0 {
+        if !lock.use_async_commit || ttl_ms_left(lock.min_commit_ts, ASYNC_COMMIT_STALL_MS, now) > 0 {
             return false;
         }
         if self.overdue.len() >= CACHE_MAX {
@@ -279,7 +278,7 @@ impl LockResolver {
         let mut finished = FinishedTxns::new();
         for lock in flatten_shared_locks(locks) {
             let txn_status = match finished.get(&lock.lock_version) {
-                _ if lock.unresolvable && self.is_abandoned(&lock, Timestamp::ZERO) => {
+                _ if lock.unresolvable && self.is_orphaned(&lock) => {
                     self.evict_range_locks(&lock, backoff).await?;
                     continue;
                 }
@@ -328,7 +327,9 @@ impl LockResolver {
         loop {
             // At the largest timestamp, every lock but an endless one has expired.
             let now = if lock.lock_ttl == 0 { Timestamp::MAX } else { self.cluster.timestamp().await? };
-            let now = if self.is_abandoned(lock, now) { Timestamp::MAX } else { now };
+            let is_abandoned =
+                self.is_orphaned(lock) || (!reader_ts.is_zero() && self.has_stalled(lock, now));
+            let now = if is_abandoned { Timestamp::MAX } else { now };
             request.current_ts = now.0;
             request.rollback_if_not_exist |= now == Timestamp::MAX;
             let pd_key = txn_pd_key(&request.primary_key);
@@ -373,7 +374,10 @@ impl LockResolver {
         if response.lock_ttl > 0 {
             let ttl_ms_left = ttl_ms_left(request.lock_ts, response.lock_ttl, now);
             let is_recoverable = |primary: &LockInfo| {
-                primary.use_async_commit && !request.force_sync_commit && self.has_expired(primary, now)
+                let is_reader = request.caller_start_ts != 0;
+                primary.use_async_commit
+                    && !request.force_sync_commit
+                    && (self.has_expired(primary, now) || (is_reader && self.has_stalled(primary, now)))
             };
             return match &response.lock_info {
                 Some(primary) if is_recoverable(primary) => self.recover_async_commit(primary, backoff).await,
