@@ -168,6 +168,28 @@ impl FailoverClient {
         self.run::<mysql_async::Row>(statement, params).await.map(|(_, affected)| affected)
     }
 
+    /// Ends a transaction whose statements, from `BEGIN` on, had the result `work`: commits it if they succeeded,
+    /// and otherwise rolls it back.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `work` or the commit did. Only the latter can have an unknown outcome.
+    pub async fn finish<T>(&mut self, work: Result<T, StatementFailure>) -> Result<T, StatementFailure> {
+        match work {
+            Ok(value) => self.change("COMMIT", ()).await.map(|_| value),
+            Err(failure) => {
+                // Dropping the connection also rolls back its transaction.
+                if self.conn.is_some() && self.change("ROLLBACK", ()).await.is_err() {
+                    self.conn = None;
+                }
+                match failure {
+                    StatementFailure::Unknown(text) => Err(StatementFailure::Rejected(0, text)),
+                    definite => Err(definite),
+                }
+            }
+        }
+    }
+
     /// Drops the connection. The next one goes to another server.
     pub fn fail_over(&mut self) {
         self.server_index += 1;

@@ -18,7 +18,7 @@ use crate::limiter::Weight;
 use crate::network::{CLIENT_HOST, Network};
 use crate::process::{ServerProcess, words};
 use crate::slow_disk;
-use crate::wait::{TIMEOUT, eventually, holds_within, until_async};
+use crate::wait::{TIMEOUT, eventually, holds_within, until_async, wait_until};
 
 /// Allows only one cluster at a time, because several would compete for CPU.
 static CLUSTER_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
@@ -90,12 +90,33 @@ fn spawn_all(processes: &[ServerProcess]) {
 /// A region as reported by PD.
 #[derive(Debug)]
 pub struct RegionStatus {
+    pub id: u64,
+    /// The start key in PD's format: memcomparable, and in hexadecimal.
+    pub start_key: String,
     pub leader: Option<u64>,
     pub voters: Vec<u64>,
     /// Stores of all voting peers, including incoming and demoting voters.
     pub voting: Vec<u64>,
     /// Whether every peer is a voter that is neither down nor pending.
     pub is_healthy: bool,
+}
+
+/// The prefix of all keys of a table.
+pub struct TablePrefix(pub Vec<u8>);
+
+impl TablePrefix {
+    /// Parses a prefix as `rutile ctl` prints it.
+    fn parse(text: &str) -> Self {
+        let byte = |offset: usize| u8::from_str_radix(&text[offset..offset + 2], 16).expect("hexadecimal");
+        TablePrefix(("0x".len()..text.len()).step_by(2).map(byte).collect())
+    }
+
+    /// Returns the key of the row with an integer primary key.
+    pub fn row_key(&self, id: i64) -> Vec<u8> {
+        let mut key = [&self.0[..], b"_r"].concat();
+        rutile_proto::codec::encode_i64(&mut key, id);
+        key
+    }
 }
 
 impl Cluster {
@@ -179,6 +200,31 @@ impl Cluster {
         }
     }
 
+    /// Makes a region start at each of the tables, and returns their key prefixes. The tables must be new, and
+    /// listed in the order of their creation.
+    pub fn split_tables(&self, tables: &[&str]) -> Vec<TablePrefix> {
+        let first = self.region_of_table(tables[0]).unwrap();
+        let (id, keys) = (first.id.to_string(), tables.iter().map(|table| format!("table:{table}")));
+        let args: Vec<String> = words(&["operators", "add", "split", &id]).into_iter().chain(keys).collect();
+        let args: Vec<&str> = args.iter().map(String::as_str).collect();
+        let mut starts = vec![];
+        wait_until("the tables have regions of their own", || {
+            // This is rejected while another operator is running, and after the split.
+            self.ctl(&args).ok();
+            starts = vec![first.start.clone()];
+            for table in tables {
+                let start = self.region_of_table(table)?.start;
+                if starts.contains(&start) {
+                    return Ok(false);
+                }
+                starts.push(start);
+            }
+            Ok(true)
+        })
+        .unwrap();
+        starts[1..].iter().map(|start| TablePrefix::parse(start)).collect()
+    }
+
     /// The rows of a table that `rutile ctl` prints, without the header, split into fields.
     pub fn ctl_table(&self, args: &[&str]) -> Vec<Vec<String>> {
         let text = String::from_utf8(self.ctl_output(args).unwrap().stdout).unwrap();
@@ -187,8 +233,17 @@ impl Cluster {
 
     /// Requests a path under `/pd/api/v1` and returns the first successful response from any PD member.
     pub async fn pd_get(&self, path: &str) -> Option<Value> {
+        self.pd_call("GET", path, "").await
+    }
+
+    /// Asks PD to start an operator, and returns whether it has.
+    pub async fn add_operator(&self, operator: &Value) -> bool {
+        self.pd_call("POST", "/operators", &operator.to_string()).await.is_some()
+    }
+
+    async fn pd_call(&self, method: &str, path: &str, body: &str) -> Option<Value> {
         for node in self.with_role(Role::Pd) {
-            let request = http_get(self[node].address, path);
+            let request = http_call(self[node].address, method, path, body);
             if let Ok(Ok(value)) = tokio::time::timeout(std::time::Duration::from_secs(2), request).await {
                 return Some(value);
             }
@@ -232,6 +287,7 @@ impl Cluster {
         self.with_role(Role::Kv).find(|node| self.address(*node).to_string() == address)
     }
 
+    /// Returns all regions in key order, or none if PD does not respond.
     pub async fn region_infos(&self) -> Vec<RegionStatus> {
         let response = self.pd_get("/regions").await.unwrap_or_default();
         let regions = response["regions"].as_array().cloned().unwrap_or_default();
@@ -326,6 +382,8 @@ fn region_info(region: &Value) -> RegionStatus {
     };
     let voters = stores(&|role| role == "Voter");
     RegionStatus {
+        id: region["id"].as_u64().unwrap_or_default(),
+        start_key: region["start_key"].as_str().unwrap_or_default().to_owned(),
         leader: region["leader"]["store_id"].as_u64(),
         is_healthy: voters.len() == peers.len() && is_empty("down_peers") && is_empty("pending_peers"),
         voting: stores(&|role| role != "Learner"),
@@ -333,9 +391,13 @@ fn region_info(region: &Value) -> RegionStatus {
     }
 }
 
-async fn http_get(address: SocketAddr, path: &str) -> std::io::Result<Value> {
+async fn http_call(address: SocketAddr, method: &str, path: &str, body: &str) -> std::io::Result<Value> {
     let mut stream = TcpStream::connect(address).await?;
-    let request = format!("GET /pd/api/v1{path} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    let request = format!(
+        "{method} /pd/api/v1{path} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n\
+         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
     stream.write_all(request.as_bytes()).await?;
     let mut response = vec![];
     stream.read_to_end(&mut response).await?;

@@ -20,7 +20,7 @@ use crate::ports;
 use crate::process::{ServerProcess, binary, localhost, words};
 use crate::wait::wait_until;
 use faults::FaultInjection;
-pub use faults::{ClusterSpec, RegionStatus};
+pub use faults::{ClusterSpec, RegionStatus, TablePrefix};
 
 /// Short heartbeat intervals, so that tests run quickly.
 const KV_SETTINGS: &str = "[raft]\nstore-heartbeat-interval = '500ms'\nregion-heartbeat-interval = '1s'\n";

@@ -6,6 +6,7 @@ mod haproxy;
 mod kill;
 mod load;
 mod nemesis;
+mod region_changes;
 mod runs;
 mod saturation;
 mod scale_out;

@@ -83,12 +83,6 @@ impl Nemesis {
         Nemesis { rng: StdRng::seed_from_u64(seed), kinds, remaining: vec![] }
     }
 
-    /// Restricts the nemesis to the given faults.
-    pub fn only(mut self, kinds: &[Fault]) -> Self {
-        self.kinds = kinds.to_vec();
-        self
-    }
-
     /// Picks the next fault. Every kind is used once before any repeats.
     fn next_fault(&mut self) -> Fault {
         if self.remaining.is_empty() {
@@ -102,10 +96,12 @@ impl Nemesis {
     /// description.
     pub async fn inject_and_heal(&mut self, cluster: &Cluster) -> String {
         let mut description = self.inject(cluster).await;
-        if self.kinds.len() > 2 && self.rng.random_bool(0.25) {
+        if self.rng.random_bool(0.25) {
             description = format!("{description} and {}", self.inject(cluster).await);
         }
-        let ms = self.rng.random_range(300..3500);
+        // A long fault outlasts the leases of a SQL server.
+        let range_ms = if self.rng.random_bool(0.2) { 3500..8000 } else { 300..3500 };
+        let ms = self.rng.random_range(range_ms);
         tokio::time::sleep(Duration::from_millis(ms)).await;
         cluster.heal().await;
         description = format!("{description} for {ms} ms");

@@ -11,9 +11,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rutile_tests::cluster::{Cluster, ClusterSpec, NodeId, Role};
 use rutile_tests::tools::env_number;
+use rutile_tests::wait::eventually;
 
-use super::nemesis::{Fault, Nemesis};
-use super::workload::{InjectedBug, Workloads};
+use super::nemesis::Nemesis;
+use super::region_changes::RegionChanges;
+use super::workload::Workloads;
 
 /// Small regions, so that splits happen during faults, and short Raft logs, so that lagging stores need
 /// snapshots.
@@ -46,51 +48,35 @@ async fn clients_see_no_fault_on_nodes() {
 }
 
 async fn run_with_faults(spec: ClusterSpec) {
-    let (faults, seed) = (env_number("FAULTS", 8), seed());
+    let (faults_min, seed) = (env_number("FAULTS", 5), seed());
     let duration_min = Duration::from_secs(env_number("FAULT_SECONDS", 0));
     let cluster = Cluster::launch(spec).await;
-    let workload = Workloads::start(&cluster, InjectedBug::None).await;
+    let workload = Workloads::start(&cluster).await;
     println!("FAULT_SEED={seed}");
     let mut nemesis = Nemesis::new(&cluster, seed);
-    workload.wait_for_progress().await;
-    let start = Instant::now();
-    let mut fault = 0;
-    while fault < faults || start.elapsed() < duration_min {
-        fault += 1;
-        nemesis.inject_and_heal(&cluster).await;
-        // The workload runs without faults for a moment.
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        // In long runs, check periodically that the cluster recovers.
-        if fault % 8 == 0 {
+    let region_changes = RegionChanges::new(&workload.split_keys);
+    let inject_faults = async {
+        workload.wait_for_progress().await;
+        let (start, mut faults) = (Instant::now(), 0);
+        while faults < faults_min || start.elapsed() < duration_min {
+            faults += 1;
+            workload.announce_fault();
+            nemesis.inject_and_heal(&cluster).await;
+            let healed = Instant::now();
             workload.wait_for_progress().await;
+            println!("    all clients made progress after {} ms", healed.elapsed().as_millis());
         }
+        eventually("regions have changed in every way", || async { region_changes.has_made_all() }).await;
+        println!("{faults} faults; region changes: {region_changes}");
+    };
+    tokio::select! {
+        () = inject_faults => {}
+        () = region_changes.run(&cluster, seed) => {}
     }
-    cluster.heal().await;
-    let healed = Instant::now();
-    workload.wait_for_progress().await;
-    println!("all clients resumed {} ms after the last of {fault} faults", healed.elapsed().as_millis());
     cluster.wait_for_recovery(3).await;
     let violations = workload.check().await;
     assert!(violations.is_empty(), "FAULT_SEED={seed}: {violations:#?}");
     cluster.assert_no_crashes();
-}
-
-/// Runs the workload with an injected bug and returns the violations found.
-async fn run_with_bug(bug: InjectedBug, faults: &[Fault]) -> Vec<String> {
-    let cluster =
-        Cluster::launch(ClusterSpec { pds: 1, raft_config: SMALL_REGIONS_CONFIG, ..ClusterSpec::default() })
-            .await;
-    let workload = Workloads::start(&cluster, bug).await;
-    let mut nemesis = Nemesis::new(&cluster, 1).only(faults);
-    for _ in faults {
-        nemesis.inject_and_heal(&cluster).await;
-        workload.wait_for_progress().await;
-    }
-    // Run long enough to trigger the bug.
-    for _ in 0..5 {
-        workload.wait_for_progress().await;
-    }
-    workload.check().await
 }
 
 fn assert_found(violations: &[String], expected: &str) {
@@ -101,20 +87,36 @@ fn assert_found(violations: &[String], expected: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn checkers_detect_injected_client_bugs() {
-    let violations = run_with_bug(InjectedBug::TornTransfers, &[]).await;
-    assert_found(&violations, "a reader saw the total");
-    let violations = run_with_bug(InjectedBug::StaleReads, &[]).await;
-    assert_found(&violations, "non-linearizable history");
-    let violations = run_with_bug(InjectedBug::EarlyAcknowledgement, &[Fault::KillSql, Fault::KillSql]).await;
-    assert_found(&violations, "acknowledged rows are lost");
+async fn checkers_detect_weakened_workloads() {
+    let cluster = Cluster::launch(ClusterSpec { pds: 1, stores: 1, ..ClusterSpec::default() }).await;
+    let workload = Workloads::start_weakened(&cluster).await;
+    // Some violations need a race between two clients.
+    for _ in 0..25 {
+        workload.wait_for_progress().await;
+    }
+    let violations = workload.check().await;
+    for expected in [
+        "a reader saw the total",
+        "increments are lost",
+        "increments were not acknowledged",
+        "acknowledged rows are lost",
+        "dependency cycle",
+        "range mutex: tickets were issued twice",
+        "key mutex: tickets were issued twice",
+        "named mutex: tickets were issued twice",
+        "jobs were done more than once",
+        "non-linearizable history",
+    ] {
+        assert_found(&violations, expected);
+    }
 }
 
 /// Simulates disks that ignore fsync: after a power failure, two stores revert to an earlier state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn checkers_detect_lost_synced_writes() {
     let cluster = Cluster::launch(ClusterSpec { pds: 1, ..ClusterSpec::default() }).await;
-    let workload = Workloads::start(&cluster, InjectedBug::None).await;
+    // The other workloads could stall: a named lock may revert to a holder that has long released it.
+    let workload = Workloads::start_only(&cluster, &["transfers", "inserts"]).await;
     workload.wait_for_progress().await;
     let victims: Vec<NodeId> = cluster.with_role(Role::Kv).take(2).collect();
     let copy = |from: &std::path::Path, to: &std::path::Path| {

@@ -5,95 +5,74 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::Rng;
 use rutile_tests::cluster::sql::{FailoverClient, StatementFailure};
 
-use super::{InjectedBug, OpCounters, WorkloadContext, query_with_retry};
+use super::{Table, WorkloadClient, WorkloadContext, query_with_retry};
 
 const ACCOUNTS: i64 = 8;
 const BALANCE: i64 = 1000;
 
-pub const TABLES: [&str; 3] = [
-    "CREATE TABLE test.accounts (id BIGINT PRIMARY KEY, balance BIGINT NOT NULL)",
-    "CREATE TABLE test.ledger (id BIGINT PRIMARY KEY, source BIGINT, target BIGINT, amount BIGINT, KEY (source))",
-    "INSERT INTO test.accounts VALUES (0,1000),(1,1000),(2,1000),(3,1000),(4,1000),(5,1000),(6,1000),(7,1000)",
+pub const TABLES: [Table; 2] = [
+    Table {
+        name: "accounts",
+        definition: "(id BIGINT PRIMARY KEY, balance BIGINT NOT NULL)",
+        rows: "(0,1000),(1,1000),(2,1000),(3,1000),(4,1000),(5,1000),(6,1000),(7,1000)",
+        split_ids: &[2, 4, 6],
+    },
+    Table::empty(
+        "ledger",
+        "(id BIGINT PRIMARY KEY, source BIGINT, target BIGINT, amount BIGINT, KEY (source))",
+    ),
 ];
 
 /// Outcomes observed by the bank clients.
 #[derive(Default)]
 pub struct Bank {
-    pub transfers: OpCounters,
-    /// Reads of the total balance.
-    pub totals: OpCounters,
     committed: Mutex<BTreeSet<i64>>,
     rejected: Mutex<BTreeSet<i64>>,
-    violations: Mutex<Vec<String>>,
+    violations: Mutex<BTreeSet<String>>,
 }
 
 impl Bank {
     /// Runs transfers until the workload stops.
-    pub async fn transfer(
-        self: Arc<Self>,
-        clients: Arc<WorkloadContext>,
-        server_index: usize,
-        optimistic: bool,
-    ) {
-        let mut session = clients.session(server_index);
+    pub async fn transfer(self: Arc<Self>, mut client: WorkloadClient, optimistic: bool) {
         if optimistic {
-            session = session.with_init_statement("SET rutile_txn_mode = 'optimistic'");
+            client.session = client.session.with_init_statement("SET rutile_txn_mode = 'optimistic'");
         }
-        let task = 2 * server_index as i64 + i64::from(optimistic);
-        let mut rng = StdRng::seed_from_u64(task as u64);
-        let mut id = task;
-        while clients.is_running() {
-            id += 4;
-            let (source, target) = (rng.random_range(0..ACCOUNTS), rng.random_range(0..ACCOUNTS));
-            if source == target {
-                continue;
+        while client.proceed().await {
+            let id = client.context.unique_id();
+            let work = transfer(&mut client, id).await;
+            let result = client.session.finish(work).await;
+            match result {
+                Ok(()) => self.committed.lock().extend([id]),
+                Err(StatementFailure::Unknown(_)) => {}
+                Err(_) => self.rejected.lock().extend([id]),
             }
-            let torn = clients.bug == InjectedBug::TornTransfers;
-            match transfer_once(&mut session, id, source, target, rng.random_range(1..50), torn).await {
-                Ok(()) => {
-                    self.committed.lock().insert(id);
-                    self.transfers.record_success();
-                }
-                Err(failure) => {
-                    let unknown = matches!(failure, StatementFailure::Unknown(_));
-                    if !unknown {
-                        self.rejected.lock().insert(id);
-                    }
-                    self.transfers.record_failure(unknown).await;
-                }
-            }
+            client.record(&result);
         }
     }
 
     /// Reads and checks the total balance until the workload stops.
-    pub async fn audit(
-        self: Arc<Self>,
-        clients: Arc<WorkloadContext>,
-        server_index: usize,
-        per_account: bool,
-    ) {
-        let mut session = clients.session(server_index);
-        while clients.is_running() {
-            let total =
-                if per_account { total_per_account(&mut session).await } else { total(&mut session).await };
-            match total {
-                Ok(ACCOUNTS_TOTAL) => self.totals.record_success(),
-                Ok(total) => {
-                    self.violations.lock().push(format!("a reader saw the total {total}"));
-                    self.totals.record_success();
-                }
-                Err(_) => self.totals.record_failure(false).await,
+    pub async fn audit(self: Arc<Self>, mut client: WorkloadClient) {
+        while client.proceed().await {
+            let total = if client.rng.random() {
+                let work = total_per_account(&mut client.session).await;
+                client.session.finish(work).await
+            } else {
+                total(&mut client.session).await
+            };
+            if let Ok(total) = total
+                && total != ACCOUNTS_TOTAL
+            {
+                self.violations.lock().insert(format!("a reader saw the total {total}"));
             }
-            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+            client.record(&total);
         }
     }
 
     pub async fn check(&self, clients: &WorkloadContext) -> Vec<String> {
-        let mut violations = std::mem::take(&mut *self.violations.lock());
+        let mut violations: Vec<String> = self.violations.lock().iter().cloned().collect();
         let ledger: Vec<(i64, i64, i64, i64)> =
             query_with_retry(clients, "SELECT id, source, target, amount FROM ledger").await;
         let accounts: Vec<(i64, i64)> = query_with_retry(clients, "SELECT id, balance FROM accounts").await;
@@ -126,49 +105,34 @@ async fn total(session: &mut FailoverClient) -> Result<i64, StatementFailure> {
     Ok(rows.iter().sum())
 }
 
-/// Sums the balances with one query per account, in a single transaction.
+/// Begins a transaction, and sums the balances with one query per account.
 async fn total_per_account(session: &mut FailoverClient) -> Result<i64, StatementFailure> {
     session.change("START TRANSACTION READ ONLY", ()).await?;
     let mut total = 0;
     for id in 0..ACCOUNTS {
-        match session.run::<i64>("SELECT balance FROM accounts WHERE id = ?", (id,)).await {
-            Ok((rows, _)) => total += rows.iter().sum::<i64>(),
-            Err(failure) => {
-                session.fail_over();
-                return Err(failure);
-            }
-        }
+        let (rows, _) = session.run::<i64>("SELECT balance FROM accounts WHERE id = ?", (id,)).await?;
+        total += rows.iter().sum::<i64>();
     }
-    session.change("COMMIT", ()).await?;
     Ok(total)
 }
 
-/// Runs one transfer. Only `COMMIT` can have an unknown outcome; any earlier failure leaves no changes.
-async fn transfer_once(
-    session: &mut FailoverClient,
-    id: i64,
-    source: i64,
-    target: i64,
-    amount: i64,
-    torn: bool,
-) -> Result<(), StatementFailure> {
-    let rejected = |failure: StatementFailure| StatementFailure::Rejected(0, failure.to_string());
-    session.change("BEGIN", ()).await.map_err(rejected)?;
-    let prepared = async {
-        session.change("UPDATE accounts SET balance = balance - ? WHERE id = ?", (amount, source)).await?;
-        if torn {
-            session.change("COMMIT", ()).await?;
-            session.change("BEGIN", ()).await?;
-        }
-        session.change("UPDATE accounts SET balance = balance + ? WHERE id = ?", (amount, target)).await?;
-        session.change("INSERT INTO ledger VALUES (?, ?, ?, ?)", (id, source, target, amount)).await
-    };
-    if let Err(failure) = prepared.await {
-        // Dropping the connection rolls back its transaction.
-        if session.change("ROLLBACK", ()).await.is_err() {
-            session.fail_over();
-        }
-        return Err(rejected(failure));
+/// Runs a random transfer up to its commit. Weakened, it commits in the middle.
+async fn transfer(client: &mut WorkloadClient, id: i64) -> Result<(), StatementFailure> {
+    let WorkloadClient { session, rng, context, .. } = client;
+    let (source, amount) = (rng.random_range(0..ACCOUNTS), rng.random_range(1..50));
+    let target = (source + rng.random_range(1..ACCOUNTS)) % ACCOUNTS;
+    session.change("BEGIN", ()).await?;
+    session.change("UPDATE accounts SET balance = balance - ? WHERE id = ?", (amount, source)).await?;
+    if context.is_weakened {
+        session.change("COMMIT", ()).await?;
+        session.change("BEGIN", ()).await?;
     }
-    session.change("COMMIT", ()).await.map(drop)
+    session.change("UPDATE accounts SET balance = balance + ? WHERE id = ?", (amount, target)).await?;
+    session.change("INSERT INTO ledger VALUES (?, ?, ?, ?)", (id, source, target, amount)).await?;
+    // A shared lock makes the transaction use two-phase commit.
+    if rng.random_bool(0.3) {
+        let third = rng.random_range(0..ACCOUNTS);
+        session.change("SELECT balance FROM accounts WHERE id = ? FOR SHARE", (third,)).await?;
+    }
+    Ok(())
 }

@@ -7,42 +7,37 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rutile_tests::cluster::sql::StatementFailure;
 
-use super::{InjectedBug, OpCounters, WorkloadContext, query_with_retry};
+use super::{Table, WorkloadClient, WorkloadContext, query_with_retry};
 
-pub const TABLES: [&str; 1] =
-    ["CREATE TABLE test.inserts (id BIGINT PRIMARY KEY AUTO_INCREMENT, n BIGINT NOT NULL, \
-     w INT, note VARCHAR(40), UNIQUE KEY note (note), KEY w (w, n))"];
+pub const TABLES: [Table; 1] = [Table::empty(
+    "inserts",
+    "(id BIGINT PRIMARY KEY AUTO_INCREMENT, n BIGINT NOT NULL, w INT, note VARCHAR(40), \
+     UNIQUE KEY note (note), KEY w (w, n))",
+)];
 
 /// Outcomes observed by the insert clients.
 #[derive(Default)]
 pub struct Inserts {
-    pub count: OpCounters,
     acknowledged: Mutex<BTreeSet<i64>>,
     rejected: Mutex<BTreeSet<i64>>,
 }
 
 impl Inserts {
-    /// Inserts rows until the workload stops.
-    pub async fn insert(self: Arc<Self>, clients: Arc<WorkloadContext>, w: usize) {
-        let mut session = clients.session(w);
-        let mut n = w as i64;
-        while clients.is_running() {
-            n += 2;
-            if clients.bug == InjectedBug::EarlyAcknowledgement {
-                self.acknowledged.lock().insert(n);
+    /// Inserts rows until the workload stops. Weakened, it also acknowledges rows that it never sends.
+    pub async fn insert(self: Arc<Self>, mut client: WorkloadClient) {
+        while client.proceed().await {
+            if client.context.is_weakened {
+                self.acknowledged.lock().insert(client.context.unique_id());
             }
+            let n = client.context.unique_id();
             let statement = "INSERT INTO inserts (n, w, note) VALUES (?, ?, ?)";
-            match session.change(statement, (n, w, format!("row {n}"))).await {
-                Ok(_) => {
-                    self.acknowledged.lock().insert(n);
-                    self.count.record_success();
-                }
-                Err(StatementFailure::Unknown(_)) => self.count.record_failure(true).await,
-                Err(_) => {
-                    self.rejected.lock().insert(n);
-                    self.count.record_failure(false).await;
-                }
+            let result = client.session.change(statement, (n, client.server, format!("row {n}"))).await;
+            match result {
+                Ok(_) => self.acknowledged.lock().extend([n]),
+                Err(StatementFailure::Unknown(_)) => {}
+                Err(_) => self.rejected.lock().extend([n]),
             }
+            client.record(&result);
         }
     }
 

@@ -7,52 +7,42 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rutile_tests::cluster::sql::{FailoverClient, StatementFailure};
 
-use super::{OpCounters, WorkloadContext, query_with_retry};
+use super::{Table, WorkloadClient, WorkloadContext, query_with_retry};
 
 /// Number of jobs that a worker enqueues when the queue is empty.
 const JOBS_ADDED: i64 = 10;
 
-pub const TABLES: [&str; 2] = [
-    "CREATE TABLE test.jobs (id BIGINT PRIMARY KEY AUTO_INCREMENT, status INT NOT NULL, KEY (status))",
-    "CREATE TABLE test.results (id BIGINT PRIMARY KEY AUTO_INCREMENT, job BIGINT NOT NULL, KEY (job))",
+pub const TABLES: [Table; 2] = [
+    Table::empty("jobs", "(id BIGINT PRIMARY KEY AUTO_INCREMENT, status INT NOT NULL, KEY (status))"),
+    Table::empty("results", "(id BIGINT PRIMARY KEY AUTO_INCREMENT, job BIGINT NOT NULL, KEY (job))"),
 ];
 
 /// Outcomes observed by the workers.
 #[derive(Default)]
 pub struct Queue {
-    pub count: OpCounters,
-    pub schema_changes: OpCounters,
     acknowledged: Mutex<BTreeSet<i64>>,
 }
 
 impl Queue {
-    /// Processes jobs until the workload stops, with `SKIP LOCKED` if `skip_locked` is set.
-    pub async fn work(
-        self: Arc<Self>,
-        clients: Arc<WorkloadContext>,
-        server_index: usize,
-        skip_locked: bool,
-    ) {
-        let mut session = clients.session(server_index);
-        while clients.is_running() {
-            match process_one(&mut session, skip_locked).await {
-                Ok(Some(job)) => {
-                    self.acknowledged.lock().insert(job);
-                    self.count.record_success();
-                }
-                Ok(None) => {}
-                Err(failure) => {
-                    // Dropping the connection rolls back its transaction.
-                    session.fail_over();
-                    self.count.record_failure(matches!(failure, StatementFailure::Unknown(_))).await;
-                }
+    /// Processes jobs until the workload stops. Weakened, it does not lock them.
+    pub async fn work(self: Arc<Self>, mut client: WorkloadClient) {
+        let select = match client.server % 2 {
+            _ if client.context.is_weakened => "SELECT id FROM jobs WHERE status = 0 LIMIT 1",
+            0 => "SELECT id FROM jobs WHERE status = 0 LIMIT 1 FOR UPDATE",
+            _ => "SELECT id FROM jobs WHERE status = 0 ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED",
+        };
+        while client.proceed().await {
+            let work = process_one(&mut client.session, select).await;
+            let result = client.session.finish(work).await;
+            if let Ok(Some(job)) = result {
+                self.acknowledged.lock().insert(job);
             }
+            client.record(&result);
         }
     }
 
     /// Adds and drops an index and a column of `results` until the workload stops.
-    pub async fn alter(self: Arc<Self>, clients: Arc<WorkloadContext>, server_index: usize) {
-        let mut session = clients.session(server_index);
+    pub async fn alter(mut client: WorkloadClient) {
         let steps = [
             "ADD INDEX by_job (job, id)",
             "ADD COLUMN note INT NOT NULL DEFAULT 3",
@@ -60,15 +50,11 @@ impl Queue {
             "DROP COLUMN note",
         ];
         for step in steps.iter().cycle() {
-            if !clients.is_running() {
+            if !client.proceed().await {
                 return;
             }
-            match session.change(&format!("ALTER TABLE results {step}"), ()).await {
-                Ok(_) => self.schema_changes.record_success(),
-                Err(failure) => {
-                    self.schema_changes.record_failure(matches!(failure, StatementFailure::Unknown(_))).await
-                }
-            }
+            let result = client.session.change(&format!("ALTER TABLE results {step}"), ()).await;
+            client.record(&result);
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
@@ -102,25 +88,16 @@ impl Queue {
     }
 }
 
-/// Processes one job and returns its id, or `None` if the queue was empty.
-async fn process_one(
-    session: &mut FailoverClient,
-    skip_locked: bool,
-) -> Result<Option<i64>, StatementFailure> {
-    let select = match skip_locked {
-        true => "SELECT id FROM jobs WHERE status = 0 ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED",
-        false => "SELECT id FROM jobs WHERE status = 0 LIMIT 1 FOR UPDATE",
-    };
+/// Processes one job up to the commit, and returns its id, or `None` if the queue was empty.
+async fn process_one(session: &mut FailoverClient, select: &str) -> Result<Option<i64>, StatementFailure> {
     session.change("BEGIN", ()).await?;
     let (jobs, _) = session.run::<i64>(select, ()).await?;
     let Some(job) = jobs.first().copied() else {
         let rows = vec!["(0)"; JOBS_ADDED as usize].join(",");
         session.change(&format!("INSERT INTO jobs (status) VALUES {rows}"), ()).await?;
-        session.change("COMMIT", ()).await?;
         return Ok(None);
     };
     session.change("UPDATE jobs SET status = 1 WHERE id = ?", (job,)).await?;
     session.change("INSERT INTO results (job) VALUES (?)", (job,)).await?;
-    session.change("COMMIT", ()).await?;
     Ok(Some(job))
 }

@@ -7,16 +7,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::Rng;
 use rutile_client::{Error, RawOptions, TxnMode, TxnOptions};
 use rutile_linear::{NEVER, OPS_MAX, Op, OpKind, is_linearizable};
 use rutile_proto::ids::Timestamp;
 use rutile_tests::cluster::sql::{FailoverClient, StatementFailure};
 
-use super::{InjectedBug, OpCounters, WorkloadContext};
+use super::{Table, WorkloadClient, WorkloadContext};
 
-pub const TABLES: [&str; 1] = ["CREATE TABLE test.registers (id BIGINT PRIMARY KEY, v BIGINT NOT NULL)"];
+pub const TABLES: [Table; 1] = [Table::empty("registers", "(id BIGINT PRIMARY KEY, v BIGINT NOT NULL)")];
 
 /// Number of registers in use at a time for each API.
 const WINDOW: usize = 4;
@@ -50,27 +49,19 @@ struct History {
     unknown: usize,
 }
 
-/// Operation histories of all registers, and operation counts per API.
+/// Operation histories of all registers.
 #[derive(Default)]
 pub struct Registers {
-    pub count: OpCounters,
     histories: Mutex<BTreeMap<(RegisterApi, usize), History>>,
-    by_api: Mutex<BTreeMap<RegisterApi, u64>>,
 }
 
-struct RegisterClient {
+struct RegisterClient<'a> {
     api: RegisterApi,
-    session: FailoverClient,
-    clients: Arc<WorkloadContext>,
+    session: &'a mut FailoverClient,
+    clients: &'a WorkloadContext,
 }
 
 impl Registers {
-    pub fn counts(&self) -> [u64; 3] {
-        let counts = self.by_api.lock();
-        [RegisterApi::Sql, RegisterApi::Raw, RegisterApi::Txn]
-            .map(|api| counts.get(&api).copied().unwrap_or(0))
-    }
-
     /// Returns the first register in `slot` that is not retired.
     fn choose(&self, api: RegisterApi, slot: usize) -> usize {
         let histories = self.histories.lock();
@@ -102,48 +93,42 @@ impl Registers {
         self.histories.lock().entry(key).or_default().unknown += UNKNOWN_MAX;
     }
 
-    /// Runs random operations until the workload stops.
-    pub async fn operate(self: Arc<Self>, clients: Arc<WorkloadContext>, task: usize, api: RegisterApi) {
-        let mut rng = StdRng::seed_from_u64(task as u64);
-        let session = clients.session(task);
-        let mut connection = RegisterClient { api, session, clients: clients.clone() };
-        let mut value = task as u64 + 1;
-        while clients.is_running() {
-            let id = self.choose(api, rng.random_range(0..WINDOW));
-            value += 16;
-            let op = choose_op(api, id, task, value, rng.random_range(0..10), || self.latest((api, id)));
+    /// Runs random operations until the workload stops. Weakened, it reads transactional keys in a snapshot that
+    /// is two seconds old.
+    pub async fn operate(self: Arc<Self>, mut client: WorkloadClient, api: RegisterApi) {
+        let clients = client.context.clone();
+        while client.proceed().await {
+            let id = self.choose(api, client.rng.random_range(0..WINDOW));
+            let (value, roll) = (clients.unique_id() as u64, client.rng.random_range(0..10));
+            let op = choose_op(api, id, client.server, value, roll, || self.latest((api, id)));
+            let mut connection = RegisterClient { api, session: &mut client.session, clients: &clients };
             let start = clients.now();
             let result = tokio::time::timeout(OPERATION_TIMEOUT, connection.run(id, op)).await;
-            match (result.unwrap_or_else(|_| Err(StatementFailure::Unknown("timed out".into()))), op) {
-                (Ok(kind), _) => {
-                    self.record((api, id), kind, start, clients.now());
-                    self.count.record_success();
-                    *self.by_api.lock().entry(api).or_default() += 1;
-                }
+            let result = result.unwrap_or_else(|_| Err(StatementFailure::Unknown("timed out".into())));
+            match (&result, op) {
+                (Ok(kind), _) => self.record((api, id), *kind, start, clients.now()),
                 (Err(StatementFailure::Unknown(_)), RegisterOp::Write(new)) => {
                     self.record((api, id), OpKind::Write(new), start, NEVER);
                     if api == RegisterApi::Raw {
                         self.retire((api, id));
                     }
-                    self.count.record_failure(true).await;
                 }
                 (Err(StatementFailure::Unknown(_)), RegisterOp::Swap(old, new)) => {
                     self.record((api, id), OpKind::Swap(old, new), start, NEVER);
-                    self.count.record_failure(true).await;
                 }
-                (Err(_), _) => self.count.record_failure(false).await,
+                (Err(_), _) => {}
             }
-            tokio::time::sleep(Duration::from_millis(rng.random_range(1..8))).await;
+            client.record(&result);
         }
     }
 
     /// Reads every register one last time and checks all histories for linearizability.
-    pub async fn check(&self, clients: &Arc<WorkloadContext>) -> Vec<String> {
+    pub async fn check(&self, clients: &WorkloadContext) -> Vec<String> {
         let keys: Vec<(RegisterApi, usize)> = self.histories.lock().keys().copied().collect();
         let mut violations = vec![];
+        let mut session = clients.session();
         for (api, id) in keys {
-            let mut connection =
-                RegisterClient { api, session: clients.session(0), clients: clients.clone() };
+            let mut connection = RegisterClient { api, session: &mut session, clients };
             let start = clients.now();
             match connection.read(id, false).await {
                 Ok(value) => self.record((api, id), OpKind::Read(value), start, clients.now()),
@@ -175,18 +160,15 @@ fn choose_op(
         (RegisterApi::Sql, 0..3) | (RegisterApi::Txn, 0..5) => RegisterOp::Write(value),
         (RegisterApi::Sql, 3..6) => RegisterOp::Swap(latest(), value),
         (RegisterApi::Raw, 0..5) if id % WINDOW >= 2 => RegisterOp::Swap(latest(), value),
-        (RegisterApi::Raw, 0..5) if id % 2 == task % 2 => RegisterOp::Write(value),
+        (RegisterApi::Raw, 0..5) if id % 2 == task => RegisterOp::Write(value),
         _ => RegisterOp::Read,
     }
 }
 
-impl RegisterClient {
+impl RegisterClient<'_> {
     async fn run(&mut self, id: usize, op: RegisterOp) -> Result<OpKind, StatementFailure> {
         match op {
-            RegisterOp::Read => {
-                let stale = self.clients.bug == InjectedBug::StaleReads;
-                self.read(id, stale).await.map(OpKind::Read)
-            }
+            RegisterOp::Read => self.read(id, self.clients.is_weakened).await.map(OpKind::Read),
             RegisterOp::Write(value) => self.write(id, value).await.map(|()| OpKind::Write(value)),
             RegisterOp::Swap(old, new) => {
                 let swapped = self.swap(id, old, new).await?;
