@@ -1,4 +1,5 @@
-//! A continuous insert workload that records every acknowledgement and failure.
+//! A continuous insert workload that records every acknowledgement and failure. With contention, each insert is
+//! a transaction that also updates one of a few hot rows.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,13 +14,15 @@ use tokio::task::JoinHandle;
 
 /// Number of concurrent writers.
 pub const WRITERS: usize = 8;
+/// Number of rows that contending writers update.
+const HOT_ROWS: usize = 4;
 /// Time after which the writers are asked again to reconnect to their assigned servers.
 const REBALANCE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Timing of a writer's latest acknowledged statement.
+/// Timing of an acknowledged write.
 #[derive(Clone, Copy)]
 struct LastAck {
-    /// Start time of the statement.
+    /// Start time of the write.
     started: Instant,
     ended: Instant,
 }
@@ -27,6 +30,8 @@ struct LastAck {
 /// A set of writers that each insert rows sequentially.
 pub struct WriteLoad {
     stop: AtomicBool,
+    is_contended: bool,
+    /// The latest write of each writer, followed by that of each hot row.
     latest: Vec<Mutex<Option<LastAck>>>,
     /// Failed statements, with the index of the writer.
     failures: Mutex<Vec<(usize, StatementFailure)>>,
@@ -46,11 +51,31 @@ impl WriteLoad {
     /// Starts the writers. Writer `w` connects to server `w % servers.len()`. Row ids are scattered over the
     /// key range.
     pub async fn start(cluster: &Cluster, servers: &[SocketAddr], row_bytes: usize) -> Arc<Self> {
+        Self::start_with(cluster, servers, row_bytes, false).await
+    }
+
+    /// Starts writers on every server that contend for the rows of `test.hot`.
+    pub async fn start_contended(cluster: &Cluster) -> Arc<Self> {
+        cluster.query("CREATE TABLE test.hot (id INT PRIMARY KEY, n BIGINT NOT NULL)").await;
+        for id in 0..HOT_ROWS {
+            cluster.query(&format!("INSERT INTO test.hot VALUES ({id}, 0)")).await;
+        }
+        Self::start_with(cluster, &cluster.sql_addresses(), 0, true).await
+    }
+
+    async fn start_with(
+        cluster: &Cluster,
+        servers: &[SocketAddr],
+        row_bytes: usize,
+        is_contended: bool,
+    ) -> Arc<Self> {
+        let hot_rows = if is_contended { HOT_ROWS } else { 0 };
         cluster.query("CREATE TABLE test.written (id BIGINT PRIMARY KEY, w INT, text TEXT)").await;
         cluster.wait_for_table("test.written").await;
         let load = Arc::new(WriteLoad {
             stop: AtomicBool::new(false),
-            latest: (0..WRITERS).map(|_| Mutex::default()).collect(),
+            is_contended,
+            latest: (0..WRITERS + hot_rows).map(|_| Mutex::default()).collect(),
             failures: Mutex::default(),
             rows: Mutex::default(),
             server: (0..WRITERS).map(|_| AtomicUsize::new(0)).collect(),
@@ -78,9 +103,23 @@ impl WriteLoad {
             let started = Instant::now();
             // Scatter consecutive numbers over the key range.
             let id = number.wrapping_mul(0x1E37_79B9_7F4A_7C15) & i64::MAX;
-            match session.change("INSERT INTO written VALUES (?, ?, ?)", (id, w, &text)).await {
+            let hot_row = self.is_contended.then(|| rand::random_range(0..HOT_ROWS));
+            let mut result = async {
+                if let Some(row) = hot_row {
+                    session.change("BEGIN", ()).await?;
+                    session.change("UPDATE hot SET n = n + 1 WHERE id = ?", (row,)).await?;
+                }
+                session.change("INSERT INTO written VALUES (?, ?, ?)", (id, w, &text)).await
+            }
+            .await;
+            if self.is_contended {
+                result = session.finish(result).await;
+            }
+            match result {
                 Ok(_) => {
-                    *self.latest[w].lock() = Some(LastAck { started, ended: Instant::now() });
+                    for index in std::iter::once(w).chain(hot_row.map(|row| WRITERS + row)) {
+                        *self.latest[index].lock() = Some(LastAck { started, ended: Instant::now() });
+                    }
                     self.rows.lock().push(id);
                     self.server[w].store(session.server(), Ordering::Relaxed);
                 }
@@ -93,10 +132,10 @@ impl WriteLoad {
         }
     }
 
-    /// Returns the time from `from` until every writer has completed a statement that it started after
-    /// `from`.
+    /// Returns the time from `from` until every writer, and every hot row, has had a successful write that
+    /// started after `from`.
     pub async fn wait_for_progress(&self, from: Instant) -> Duration {
-        let mut first: Vec<Option<Instant>> = vec![None; WRITERS];
+        let mut first: Vec<Option<Instant>> = vec![None; self.latest.len()];
         let deadline = Instant::now() + TIMEOUT;
         while first.iter().any(Option::is_none) {
             assert!(Instant::now() < deadline, "writes did not resume; failures: {:?}", self.failures.lock());
@@ -143,6 +182,10 @@ impl WriteLoad {
         let mut session = session(&cluster.sql_addresses(), 0);
         let (stored, _) = session.run::<i64>("SELECT id FROM written", ()).await.unwrap();
         let stored: std::collections::HashSet<i64> = stored.into_iter().collect();
+        if self.is_contended {
+            let (updates, _) = session.run::<usize>("SELECT n FROM hot", ()).await.unwrap();
+            assert_eq!(updates.iter().sum::<usize>(), stored.len(), "each insert has updated one hot row");
+        }
         let rows = self.rows.lock();
         let lost: Vec<&i64> = rows.iter().filter(|id| !stored.contains(id)).collect();
         assert!(lost.is_empty(), "{} acknowledged rows are lost: {lost:?}", lost.len());
