@@ -5,6 +5,7 @@ mod disks;
 mod haproxy;
 mod kill;
 mod load;
+mod lock_owners;
 mod nemesis;
 mod region_changes;
 mod runs;
