@@ -81,6 +81,11 @@ pub fn check_uncontended(reader: &mut CommandReader, key: &Key, start_ts: Timest
     find_conflict(reader, key, &locks, None, claim)?.map_or(Ok(()), |info| Err(Error::locked(info)))
 }
 
+/// Returns whether a client could find out that the lock's owner is gone, from its primary key or its lease.
+pub fn can_be_abandoned(info: &LockInfo) -> bool {
+    !info.unresolvable || info.lease_id != 0
+}
+
 /// Describes a range lock or a waiter. To a TiKV client it looks like a live pessimistic lock, so it retries.
 fn unresolvable(key: &Key, start_ts: Timestamp, ttl: u64) -> LockInfo {
     LockInfo {

@@ -8,7 +8,7 @@ use rutile_proto::kvrpcpb::LockInfo;
 use rutile_proto::kvrpcpb::lock_read_request::OnConflict;
 use rutile_proto::kvrpcpb::lock_read_response::Entry;
 
-use super::conflict::{Claim, find_conflict};
+use super::conflict::{Claim, can_be_abandoned, find_conflict};
 use super::reader::CommandReader;
 use crate::mvcc::deleted_keys::{DeletedRun, record_run};
 use crate::mvcc::key::Key;
@@ -189,7 +189,7 @@ pub fn lock_scan(
                 return Ok(outcome);
             }
             outcome.advance(props, key.raw(), true);
-            outcome.skipped_locks.extend(Some(info).filter(|info| !info.unresolvable));
+            outcome.skipped_locks.extend(Some(info).filter(can_be_abandoned));
         }
         if props.limit > 0 && (exists || skipped) {
             outcome.entries.push(Entry {

@@ -14,6 +14,7 @@ use rutile_proto::kvrpcpb::{
 use super::read::bytes_max;
 use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
+use crate::txn::actions::conflict::can_be_abandoned;
 use crate::txn::actions::lock_key::{KeyLockProps, KeyRead, lock_key, requested_mode};
 use crate::txn::actions::lock_scan::{ScanProps, lock_scan, read_page};
 use crate::txn::actions::reader::CommandReader;
@@ -142,7 +143,7 @@ impl<'a> LockRead<'a> {
                 break;
             }
             if skipped {
-                locked.skipped_locks.extend(conflict.filter(|info| !info.unresolvable));
+                locked.skipped_locks.extend(conflict.filter(can_be_abandoned));
             }
             if !exists && !skipped && request.absent() == AbsentKey::Gap {
                 locked.range_locks.push(self.range_lock(KeySpan::point(key.raw())));

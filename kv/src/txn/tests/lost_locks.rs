@@ -1,5 +1,6 @@
 //! Tests of the validation of key locks and range locks, in particular after the store has lost them.
 
+use rutile_proto::kvrpcpb::lock_read_request::OnConflict;
 use rutile_proto::kvrpcpb::update_locks_request::Action;
 use rutile_proto::kvrpcpb::*;
 
@@ -79,6 +80,18 @@ async fn evicted_range_lock_is_lost() {
     s.update(10, Action::Evict, &[], &[]).await.unwrap();
     s.grant(exclusive(20, &["b"])).await;
     assert!(s.update(10, Action::Validate, &[], &granted).await.unwrap_err().lock_lost.is_some());
+}
+
+#[tokio::test]
+async fn skipped_range_lock_is_reported_with_its_lease() {
+    let s = TxnHarness::with_rows(&["a"]).await;
+    let context = Some(Context { lease_id: 7, ..Default::default() });
+    s.grant(LockReadRequest { context, ..scan(10, "a", "c") }).await;
+    for req in [exclusive(20, &["a"]), scan(20, "a", "c")] {
+        let req = LockReadRequest { on_conflict: OnConflict::Skip as i32, ..req };
+        let skipped = s.scheduler.lock_read(&req).await.unwrap().skipped_locks;
+        assert_eq!(skipped.iter().map(|lock| lock.lease_id).collect::<Vec<_>>(), [7]);
+    }
 }
 
 #[tokio::test]
