@@ -14,7 +14,7 @@ use rutile_catalog::model::{
     CatalogChange, DatabaseId, InfoSchema, LockHolder, TableAccess, TableId, TableInfo, TableKind,
     TableLockInfo,
 };
-use rutile_catalog::service::Catalog;
+use rutile_catalog::service::{Catalog, liveness};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 
@@ -122,15 +122,14 @@ fn is_locked_by(table: &TableInfo, holder: LockHolder) -> bool {
 ///
 /// Fails if the catalog change cannot be committed.
 pub async fn unlock(holder: LockHolder, catalog: &Catalog) -> Result<()> {
-    catalog
-        .change(|schema, _| {
-            let locked = schema.all_tables().filter(|(_, table)| is_locked_by(table, holder));
-            let changes = locked.map(|(database, table)| {
-                let table = table.without_locks(|lock| lock.holder == holder);
-                CatalogChange::PutTable(database.id, Arc::new(table))
-            });
-            Ok(changes.collect())
-        })
-        .await?;
+    let release = catalog.change(|schema, _| {
+        let locked = schema.all_tables().filter(|(_, table)| is_locked_by(table, holder));
+        let changes = locked.map(|(database, table)| {
+            let table = table.without_locks(|lock| lock.holder == holder);
+            CatalogChange::PutTable(database.id, Arc::new(table))
+        });
+        Ok(changes.collect())
+    });
+    liveness::unfenced(release).await?;
     Ok(())
 }

@@ -176,10 +176,11 @@ impl Timer {
 async fn execute(instance: Arc<Instance>, database: String, event: Arc<StoredProgram>) {
     let result = match instance.connect(event.definer.1.clone()) {
         Ok(connection) => {
-            let mut session = Session::for_event(instance, Arc::clone(&connection), &event);
+            let mut session = Session::for_event(Arc::clone(&instance), Arc::clone(&connection), &event);
             connection.set_database(Some(&database));
             let cancel = connection.begin("Connect", Some(event.body.clone().into()));
-            let result = catch_panic("event", session.run_event(&database, &event, cancel)).await;
+            let run = catch_panic("event", session.run_event(&database, &event, cancel));
+            let result = connection.leased_locks.fence(&instance.catalog, run).await;
             session.close().await;
             result
         }

@@ -117,7 +117,9 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
             let ok = conn.session.command_ok();
             write_ok(&mut conn.io, capabilities, 0, &ok);
             if conn.finish_login(logged_in.compression).await.is_ok() {
-                conn.run().await;
+                let locks = Arc::clone(&conn.session.connection().leased_locks);
+                let catalog = Arc::clone(&conn.shared.instance.catalog);
+                locks.fence(&catalog, conn.run()).await;
             }
         }
         Err(error) => reject(&mut conn.io, &error, charset).await,

@@ -9,11 +9,36 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rutile_client::{Client, LeaseId};
+use rutile_client::{Client, CommitGate, LeaseId};
 use rutile_error::{Error, Result};
 use tokio_util::sync::CancellationToken;
 
 use super::Catalog;
+use super::commit_gate::SchemaGate;
+
+tokio::task_local! {
+    /// The locks of the session that the task serves, on which its catalog changes depend.
+    static SESSION: Option<(Arc<Catalog>, Arc<LeasedLocks>)>;
+}
+
+/// Returns the gate for a catalog change by the current task, if its session holds named locks or table locks.
+///
+/// # Errors
+///
+/// See [`LeasedLocks::confirm`].
+pub(super) async fn session_gate() -> Result<Option<Arc<dyn CommitGate>>> {
+    let session = SESSION.try_with(Clone::clone).ok().flatten();
+    let Some((catalog, locks)) = session.filter(|(_, locks)| locks.generation().is_some()) else {
+        return Ok(None);
+    };
+    locks.confirm(&catalog).await?;
+    Ok(Some(SchemaGate::new(&catalog, catalog.lease().expirations, &locks, None, None)))
+}
+
+/// Runs `cleanup`, whose catalog changes commit even if the session has lost its locks.
+pub async fn unfenced<T>(cleanup: impl Future<Output = T>) -> T {
+    SESSION.scope(None, cleanup).await
+}
 
 /// Takes the client's liveness lease, if the cluster has such leases, and renews it on a thread until `stop`.
 ///
@@ -55,6 +80,15 @@ impl LeasedLocks {
         let generation = catalog.lease().generation;
         self.0.lock().get_or_insert(Held { count: 0, generation }).count += 1;
         LeasedLock { locks: Arc::clone(self), catalog: Arc::clone(catalog) }
+    }
+
+    /// Runs the session's `work`, whose catalog changes fail with `LockLost` once the session has lost a lock.
+    pub fn fence<F: Future>(
+        self: &Arc<Self>,
+        catalog: &Arc<Catalog>,
+        work: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        SESSION.scope(Some((Arc::clone(catalog), Arc::clone(self))), work)
     }
 
     /// Returns the generation on which the session depends, if it holds any lock.

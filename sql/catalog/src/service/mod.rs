@@ -358,6 +358,7 @@ impl Catalog {
         let (started_at, mut attempts) = (Instant::now(), 0);
         while started_at.elapsed() < CONFLICT_RETRY_TIMEOUT || attempts < ATTEMPTS_MIN {
             attempts += 1;
+            let gate = Box::pin(liveness::session_gate()).await?;
             // Allowed on a full disk: the write is small, and a DROP frees space.
             let options = TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() };
             let txn = self.client.begin(options).await?;
@@ -402,7 +403,7 @@ impl Catalog {
             }
             meta.put_schema_diff(version, &diff)?;
             meta.set_version(version)?;
-            match txn.commit().await {
+            match txn.commit_with_gate(gate).await {
                 Ok(_) => {
                     self.install(schema.with_changes(version, &changes));
                     self.job_counters.record(&changes);
@@ -411,7 +412,8 @@ impl Catalog {
                 Err(
                     rutile_client::Error::WriteConflict { .. }
                     | rutile_client::Error::KeyIsLocked { .. }
-                    | rutile_client::Error::Aborted { .. },
+                    | rutile_client::Error::Aborted { .. }
+                    | rutile_client::Error::CommitTsRejected,
                 ) => {
                     let backoff_ms = rand::random_range(0..=CONFLICT_BACKOFF_MS_MAX);
                     tokio::time::sleep(Duration::from_millis(backoff_ms)).await;

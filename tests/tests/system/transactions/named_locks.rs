@@ -90,3 +90,32 @@ async fn stalled_server_loses_its_named_locks_and_their_sessions() -> Result<()>
     ensure!(value(&mut bystander, "GET_LOCK('job', 100)").await? == Some(1));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn former_holder_changes_no_schema() -> Result<()> {
+    const TABLES: &str = "COUNT(*) FROM information_schema.tables WHERE table_schema = 'd'";
+    let db = Playground::start()?;
+    let server = SqlServer::start(&db)?;
+    let (mut holder, mut other) = (connect(server.port, "").await?, db.connect("").await?);
+    holder.query_drop("CREATE DATABASE d; DO GET_LOCK('migration', 0)").await?;
+    let migration = tokio::spawn(async move {
+        for table in 0.. {
+            if holder.query_drop(format!("CREATE TABLE d.t{table} (a INT)")).await.is_err() {
+                break;
+            }
+        }
+    });
+    until_async("the migration runs", async || Ok(value(&mut other, TABLES).await? > Some(2))).await?;
+
+    let pid = Pid::from_raw(i32::try_from(server.pid())?);
+    kill(pid, Signal::SIGSTOP)?;
+    // A server's own schema change brings its view of the schema up to date.
+    let takeover = other.query_drop("DO GET_LOCK('migration', 100); CREATE DATABASE earlier").await;
+    let before = value(&mut other, TABLES).await;
+    kill(pid, Signal::SIGCONT)?;
+    takeover?;
+    migration.await?;
+    other.query_drop("CREATE DATABASE later").await?;
+    ensure!(value(&mut other, TABLES).await? == before?, "the former holder created a table");
+    Ok(())
+}
