@@ -23,7 +23,7 @@ const REPORT_AGE_MAX: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_millis(400);
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a client knows about leases.
+/// A client's cache of lease states.
 #[derive(Default)]
 pub(crate) struct Liveness {
     own: OnceLock<LeaseId>,

@@ -13,7 +13,7 @@ use rutile_proto::ids::Timestamp;
 use crate::error::{Error, Result};
 use crate::txn::TxnCore;
 
-/// What a client's service safe point guarantees.
+/// The guarantee of a client's service safe point.
 #[derive(Default)]
 pub(crate) struct SafePointLease(Mutex<LeaseState>);
 

@@ -9,7 +9,7 @@ use super::checker::{Anomaly, AnomalyKind};
 use super::outcomes::{Outcomes, Record, Verdict};
 use super::session::Session;
 
-/// What a change feed has returned. The table was empty when it began.
+/// The output of a change feed. The table was empty when it began.
 pub(super) struct FeedLog {
     since: Timestamp,
     pub(super) resolved: Timestamp,

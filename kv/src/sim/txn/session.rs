@@ -35,7 +35,7 @@ pub(super) struct Workload {
     pub(super) anomalies: Vec<Anomaly>,
     /// The XA branches, by the position of their transactions in the history.
     pub(super) branches: BTreeMap<usize, Branch>,
-    /// What the change feed has returned, if there is one.
+    /// The output of the change feed, if there is one.
     pub(super) feed: Option<FeedLog>,
     /// Whether faults are injected. Without them, no lock may be lost.
     pub(super) has_faults: bool,

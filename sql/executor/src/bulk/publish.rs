@@ -149,7 +149,7 @@ async fn replace_blocked(
 ///
 /// # Errors
 ///
-/// Returns `LockLost` if a store has lost a lock and the source has changed, or a storage error.
+/// Returns `LockLost` if a store has lost a lock, or a storage error.
 pub async fn end_transaction(ctx: &StatementContext) -> Result<()> {
     if let Some(txn) = ctx.txn.active_transaction() {
         Box::pin(txn.commit()).await?;

@@ -68,7 +68,7 @@ async fn prepared_transactions_survive_a_restart_of_every_process() -> Result<()
     ensure!(conn.query_first::<u64, _>("SELECT SUM(LENGTH(pad)) FROM big").await? == Some(3_000_000));
     conn.query_drop("ADMIN CHECK TABLE t").await?;
 
-    // A branch whose lock was lost, and whose row was changed meanwhile, cannot be prepared.
+    // A branch whose lock was lost cannot be prepared.
     conn.query_drop("XA START 'lost'; UPDATE t SET v = v + 1 WHERE id = 1; XA END 'lost'").await?;
     cluster.stores[0].restart()?;
     connect(cluster.sql[0].port, "x").await?.query_drop("UPDATE t SET v = v + 10 WHERE id = 1").await?;

@@ -48,7 +48,7 @@ enum RegionLock {
     Range(RangeLock),
 }
 
-/// What an `UpdateLocks` request does with its locks.
+/// The action of an `UpdateLocks` request.
 #[derive(Clone, Copy)]
 struct Update<'a> {
     action: Action,

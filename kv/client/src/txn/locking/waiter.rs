@@ -1,7 +1,7 @@
 //! The client's side of a lock wait: the timeout, the place in the store's queue, and the removal of locks whose
 //! transactions have ended.
 //!
-//! A store lets a request wait for at most a second at a time. In between, the client checks whether the lock's
+//! A store lets a request wait for at most half a second at a time. In between, the client checks whether the lock's
 //! owner is still alive.
 
 use std::collections::BTreeMap;
