@@ -62,6 +62,9 @@ const TABLES: [&[Table]; 7] = [
     &registers::TABLES,
 ];
 
+/// Clients that make no progress for this long are named in the output.
+const SLOW_PROGRESS: Duration = Duration::from_secs(12);
+
 /// State shared by all workload clients.
 struct WorkloadContext {
     servers: Vec<SocketAddr>,
@@ -297,11 +300,15 @@ impl Workloads {
     /// Waits until a new operation of each kind has succeeded on every server.
     pub async fn wait_for_progress(&self) {
         let from = self.context.now();
-        holds_within(TIMEOUT, || async { self.lagging(from).is_empty() }).await;
+        let has_progressed = || async { self.lagging(from).is_empty() };
         let describe = |client: &ClientTask| {
             let failure = client.outcomes.lock().last_failure.clone();
             format!("{} on server {}, last failure: {failure:?}", client.name, client.server)
         };
+        if !holds_within(SLOW_PROGRESS, has_progressed).await {
+            self.lagging(from).into_iter().for_each(|client| println!("    slow: {}", describe(client)));
+            holds_within(TIMEOUT, has_progressed).await;
+        }
         let stuck: Vec<String> = self.lagging(from).into_iter().map(describe).collect();
         assert!(stuck.is_empty(), "clients make no progress: {stuck:#?}");
     }
