@@ -86,7 +86,7 @@ impl Backoff {
         self.maybe_executed
     }
 
-    /// Returns whether a store has told this operation where to go.
+    /// Returns whether a store has redirected this operation to another leader.
     #[must_use]
     pub fn was_redirected(&self) -> bool {
         self.attempts[BackoffKind::UpdateLeader as usize] > 0

@@ -64,7 +64,7 @@ struct Call {
     refuse: mpsc::UnboundedSender<BatchCommandsResponse>,
 }
 
-/// The id of a batched request whose response is to be lost, and a key at which its region then splits.
+/// The id of a batched request whose response the proxy drops, and a key at which its region then splits.
 type Loss = Arc<Mutex<Option<(u64, Option<Bytes>)>>>;
 
 impl Proxy {
@@ -149,7 +149,7 @@ impl Proxy {
         Ok(Response::from_parts(head, Body::new(StreamBody::new(stream::iter(first).chain(rest)))))
     }
 
-    /// Returns a message of batched responses, or breaks the stream if one of them is to be lost.
+    /// Returns a message of batched responses, or breaks the stream if one of them must be dropped.
     async fn inspect_responses(&self, message: Bytes, loss: &Loss) -> Result<Bytes> {
         let batch = BatchCommandsResponse::decode(message.clone())?;
         let largest = batch.responses.iter().map(Message::encoded_len).max().unwrap_or(0);

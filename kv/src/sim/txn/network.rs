@@ -200,7 +200,7 @@ impl Network {
         self.call_pd(|| self.allocate_timestamps(count)).await
     }
 
-    /// Runs a request for which nobody waits in a store's process, if the store is up.
+    /// Runs a request on a store, if the store is up, and discards the response.
     pub(super) fn send_to_store(&self, store: StoreId, request: Request) {
         let listener = self.state.lock().stores.get(&store).cloned();
         drop(listener.map(|listener| listener.send(request)));
