@@ -146,8 +146,15 @@ impl<'a> Lexer<'a> {
         self.pos += memchr::memchr(b'\n', rest).map_or(rest.len(), |at| at + 1);
     }
 
-    /// Skips the comment at `/*`, or only its opening if it is a `/*!` comment with a supported version.
+    /// Skips the comment at `/*`, or only its opening if it is a `/*!` comment with a supported version or
+    /// TiDB's comment for a supported feature.
     fn skip_comment(&mut self) -> bool {
+        const AUTO_ID_CACHE: &[u8] = b"/*T![auto_id_cache]";
+        if self.src[self.pos..].starts_with(AUTO_ID_CACHE) && !self.in_version_comment {
+            self.pos += AUTO_ID_CACHE.len();
+            self.in_version_comment = true;
+            return true;
+        }
         if self.byte_at(2) == b'!' && !self.in_version_comment {
             let (digits, version) = comment_version(&self.src[self.pos + 3..]);
             if version <= VERSION_NUMBER {

@@ -320,7 +320,7 @@ pub enum TableOption {
     Collate(String),
     Comment(String),
     RowFormat(String),
-    /// An option that MySQL accepts and Rutile ignores: the name in upper case and the value as written.
+    /// Any other option: the name in upper case and the value as written.
     Other {
         name: String,
         value: String,

@@ -31,6 +31,7 @@ impl Parser<'_> {
         const OPTIONS: &[&str] = &[
             "ENGINE",
             "AUTO_INCREMENT",
+            "AUTO_ID_CACHE",
             "DEFAULT",
             "CHARSET",
             "CHARACTER",
@@ -103,6 +104,7 @@ impl Parser<'_> {
         Ok(Some(match name.as_str() {
             "ENGINE" => TableOption::Engine(self.ident_or_string()?),
             "AUTO_INCREMENT" => TableOption::AutoIncrement(self.unsigned()?),
+            "AUTO_ID_CACHE" => TableOption::Other { name, value: self.unsigned()?.to_string() },
             "COMMENT" => TableOption::Comment(self.catalog_string()?),
             "ROW_FORMAT" => {
                 let formats = ["DEFAULT", "DYNAMIC", "FIXED", "COMPRESSED", "REDUNDANT", "COMPACT"];
