@@ -241,6 +241,7 @@ impl Frame {
             memory: Arc::clone(&memory),
             state: Arc::default(),
             named_locks: Some(Arc::clone(&self.named_locks)),
+            short_uuids: Some(Arc::clone(&self.state.short_uuids) as _),
             server: Some(Arc::clone(&self.state) as _),
             query_attributes: Arc::clone(&request.attributes),
         };

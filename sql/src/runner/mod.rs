@@ -29,6 +29,7 @@ pub mod planning;
 pub mod point_read;
 pub mod program_plan;
 mod select_into;
+pub mod short_uuid;
 pub mod state;
 
 use std::sync::Arc;

@@ -12,6 +12,7 @@ use rutile_expr::context::{Warning, WarningLevel};
 use rutile_expr::types::{Datum, FieldType};
 
 use super::binlog::{GTID_EXECUTED, GtidExecuted, binlog_variable};
+use super::short_uuid::TimestampUuids;
 use crate::instance::connection::ConnectionHandle;
 use crate::instance::{Instance, now_micros};
 use crate::variables;
@@ -37,6 +38,8 @@ pub struct SessionState {
     pub variables: RwLock<SessionVariables>,
     /// Value of `LAST_INSERT_ID()`.
     pub last_insert_id: Arc<AtomicU64>,
+    /// Source of `UUID_SHORT()`.
+    pub short_uuids: Arc<TimestampUuids>,
     /// The account that the session runs as.
     pub account: RwLock<AccountName>,
     /// Client host, in the form used to match accounts.
@@ -141,6 +144,7 @@ impl SessionState {
 
     /// Moves the per-statement plan flags to their `last_` counterparts at the start of a statement.
     pub fn begin_statement(&self) {
+        self.short_uuids.begin_statement();
         let last = self.plan_from_cache.swap(false, Ordering::Relaxed);
         self.last_plan_from_cache.store(last, Ordering::Relaxed);
         let last = self.plan_from_binding.swap(false, Ordering::Relaxed);

@@ -38,6 +38,7 @@ use self::statement::set;
 use crate::instance::account_usage::ConnectionGuard;
 use crate::instance::connection::ConnectionHandle;
 use crate::instance::{Counters, Instance, VERSION};
+use crate::runner::short_uuid::TimestampUuids;
 use crate::runner::state::SessionState;
 use crate::runner::{Frame, Runner, StatementState};
 pub use crate::runner::{ResultSet, StatementRequest};
@@ -122,6 +123,7 @@ impl Session {
             connection: Arc::clone(&connection),
             variables: RwLock::new(variables),
             last_insert_id: Arc::new(AtomicU64::new(0)),
+            short_uuids: Arc::new(TimestampUuids::new(instance.catalog.client().clone())),
             account: RwLock::new(login.account.clone()),
             host: login.host,
             roles: RwLock::default(),

@@ -225,6 +225,16 @@ pub trait ServerContext: Send + Sync + std::fmt::Debug {
     fn executed_gtids(&self) -> String;
 }
 
+/// The source of UUID_SHORT() values.
+pub trait ShortUuids: Send + Sync + std::fmt::Debug {
+    /// Returns a value that is unique in the cluster and larger than the earlier ones. It may block the calling thread.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cluster is unreachable.
+    fn next(&self) -> Result<u64>;
+}
+
 /// Policy for a value that cannot be converted without loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnBadValue {
@@ -277,6 +287,8 @@ pub struct EvalContext {
     pub state: Arc<EvalState>,
     /// For GET_LOCK().
     pub named_locks: Option<Arc<dyn NamedLocks>>,
+    /// For UUID_SHORT().
+    pub short_uuids: Option<Arc<dyn ShortUuids>>,
     /// `None` in a store, where there is no session.
     pub server: Option<Arc<dyn ServerContext>>,
     /// Query attributes sent by the client with the statement, by name.
@@ -313,6 +325,7 @@ impl Default for EvalContext {
             memory: Arc::default(),
             state: Arc::default(),
             named_locks: None,
+            short_uuids: None,
             server: None,
             query_attributes: Arc::default(),
         }
@@ -426,6 +439,7 @@ impl EvalContext {
             memory: self.memory.clone(),
             state: self.state.clone(),
             named_locks: self.named_locks.clone(),
+            short_uuids: self.short_uuids.clone(),
             server: self.server.clone(),
             query_attributes: self.query_attributes.clone(),
         }

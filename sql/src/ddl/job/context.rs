@@ -10,6 +10,7 @@ use rutile_expr::types::{Collation, Datum, FieldType, Locale, TimeZone};
 use rutile_expr::{EvalContext, MemoryBudget, MemoryTracker, SqlMode};
 
 use super::progress::ProgressTracker;
+use crate::runner::short_uuid::TimestampUuids;
 use rutile_catalog::Catalog;
 use rutile_catalog::model::job::JobSettings;
 use rutile_catalog::privilege::{AccountName, SecurityContext};
@@ -57,6 +58,7 @@ impl JobHost {
             killed: progress.killed(),
             stage: Arc::clone(progress.stage()),
             memory: Arc::clone(&memory),
+            short_uuids: Some(Arc::new(TimestampUuids::new(self.catalog.client().clone()))),
             ..EvalContext::default()
         };
         let client = self.catalog.client().clone();

@@ -2,9 +2,6 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use md5::{Digest, Md5};
 use sha1::Sha1;
@@ -135,15 +132,9 @@ fn uuid_text(_: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::String(uuid::Uuid::now_v1(&node).to_string()))
 }
 
-/// UUID_SHORT: a random per-process byte, the Unix time of the first call in seconds, and a 24-bit counter
-/// that may carry into the time.
-fn uuid_short(_: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
-    static NEXT: LazyLock<AtomicU64> = LazyLock::new(|| {
-        let started = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
-        let server_byte: u8 = rand::random();
-        AtomicU64::new(u64::from(server_byte) << 56 | (started & 0xFFFF_FFFF) << 24)
-    });
-    Ok(Datum::UInt(NEXT.fetch_add(1, Ordering::Relaxed)))
+fn uuid_short(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
+    let unknown = || Error::FunctionDoesNotExist { function: "UUID_SHORT".to_owned() };
+    Ok(Datum::UInt(scope.ctx.short_uuids.as_deref().ok_or_else(unknown)?.next()?))
 }
 
 /// Parses 32 hexadecimal digits, either without dashes or with dashes after the 8th, 12th, 16th and 20th and
