@@ -23,10 +23,9 @@ use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use rutile_net::AccessPolicy;
 use rutile_sql::instance::Instance;
 use rutile_sql::server::status;
-use tokio::net::TcpListener;
+use rutile_sql::server::status_port::StatusPort;
 
 /// State shared by the pages and the recorder.
 struct Console {
@@ -37,10 +36,10 @@ struct Console {
     secret: OnceLock<ring::hmac::Key>,
 }
 
-/// Serves the status port and records history until the server stops.
+/// Serves the pages of the status port, and records history until the server stops.
 pub fn serve(
     instance: Arc<Instance>,
-    listener: TcpListener,
+    port: StatusPort,
     extra_metrics: fn() -> String,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
@@ -51,8 +50,7 @@ pub fn serve(
         });
         let router =
             status::router(Arc::clone(&instance), extra_metrics).merge(pages::router(Arc::clone(&console)));
-        let serving =
-            rutile_net::serve(listener, router, AccessPolicy::OPEN, instance.shutdown.cancelled(), drop);
-        tokio::join!(serving, recorder::run(&console), servers::run_heartbeat(&console));
+        port.serve(router);
+        tokio::join!(recorder::run(&console), servers::run_heartbeat(&console));
     })
 }

@@ -263,6 +263,7 @@ pub fn load_sql(args: &SqlArgs) -> Result<rutile_sql::config::Config> {
             *field = ports::resolve(text).map_err(|e| Error::Config(format!("{name} {text}: {e}")))?;
         }
     }
+    set_option(&mut config.advertise_status_addr, &args.advertise_status_addr);
     set_option(&mut config.root_password_file, &args.root_password_file);
     config.validate().map_err(Error::Config)?;
     Ok(config)

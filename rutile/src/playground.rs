@@ -8,8 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::{join_all, select_all};
+use rutile_catalog::peers::Peers;
 use rutile_client::Client;
 use rutile_kv::server::node::{self, StoreNode};
+use rutile_sql::server::status_port::StatusPort;
 use tokio::net::TcpListener;
 
 use crate::config::PlaygroundConfig;
@@ -49,9 +51,11 @@ impl SqlServer {
         status: TcpListener,
         extra_metrics: fn() -> String,
     ) -> Result<SqlServer> {
-        let console_url =
-            rutile_net::url(&dial_address(status.local_addr().unwrap_or(config.status_addr)).to_string());
-        let sql = rutile_sql::server::Server::start(config, client, port)
+        let status_addr = dial_address(status.local_addr().unwrap_or(config.status_addr)).to_string();
+        let console_url = rutile_net::url(&status_addr);
+        let peers = Peers::new(client.clone(), config.advertise_status_addr.clone().unwrap_or(status_addr));
+        let status = StatusPort::open(status, &peers);
+        let sql = rutile_sql::server::Server::start(config, client, peers, port)
             .await
             .map_err(|error| Error::Sql(error.to_string()))?;
         let console = tokio::spawn(rutile_console::serve(Arc::clone(sql.instance()), status, extra_metrics));

@@ -1,6 +1,7 @@
 //! The long-running commands. Each starts its server, reports that it is ready, waits for a signal and shuts
 //! down.
 
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
 use rutile_client::{Client, Timestamp};
@@ -145,7 +146,7 @@ async fn wait_for_pd<T, E: std::fmt::Display>(
 ///
 /// Fails if the configuration is invalid or startup fails.
 pub async fn sql(args: &SqlArgs) -> Result<()> {
-    let config = config::load_sql(args)?;
+    let mut config = config::load_sql(args)?;
     if args.common.print_config {
         return config::print(&config);
     }
@@ -154,7 +155,7 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     security::init_server_tls(&args.common, &[&config.addr.to_string(), &config.status_addr.to_string()])?;
     let port = Port::claim(&config.addr.to_string(), "MySQL protocol", "--addr")?;
     let status = Port::claim(&config.status_addr.to_string(), "HTTP status", "--status-addr")?;
-    let status = status.listen_std()?;
+    let (status_addr, status) = (status.local_addr()?, status.listen_std()?);
     let endpoints = endpoints(&args.pd);
     let connect = async || Client::connect(&endpoints).await;
     let client = wait_for_pd(&endpoints, Some(&status), &mut signals, connect).await?;
@@ -165,6 +166,8 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     if waiting::until(store, Some(&status), &mut signals, read).await?.is_none() {
         return Ok(());
     }
+    let advertised = || advertised_status_addr(args.status_addr.as_deref(), status_addr, &endpoints);
+    config.advertise_status_addr.get_or_insert_with(advertised);
     let server =
         SqlServer::start(config, client, port.listen()?, ports::register(status)?, String::new).await?;
     if let Some(password) = server.sql.root_password() {
@@ -174,6 +177,36 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     signals.wait().await;
     signals.stop(server.shutdown()).await;
     Ok(())
+}
+
+/// Returns the address at which other SQL servers can reach the status port, which is bound to `bound`. A host name
+/// in the `flag` is kept, because certificates may name it. A wildcard becomes the address from which PD is reached.
+fn advertised_status_addr(flag: Option<&str>, bound: SocketAddr, pd_endpoints: &[String]) -> String {
+    let outgoing = pd_endpoints.iter().find_map(|endpoint| source_ip(endpoint));
+    let host = match (flag.and_then(|flag| flag.rsplit_once(':')), outgoing) {
+        (_, Some(outgoing)) if bound.ip().is_unspecified() => outgoing.to_string(),
+        (Some((host, _)), _) => host.to_owned(),
+        (None, _) => bound.ip().to_string(),
+    };
+    let address = join_host_port(&host, bound.port());
+    if bound.ip().is_loopback() && outgoing.is_some_and(|ip| !ip.is_loopback()) {
+        tracing::warn!(address, "SQL servers on other machines cannot reach this one: set --status-addr");
+    } else if security::check_advertised_host(&host).is_err() {
+        tracing::warn!(
+            address,
+            "other SQL servers cannot reach this one, because its certificate is not valid for this address: set \
+             --advertise-status-addr"
+        );
+    }
+    address
+}
+
+/// Returns this machine's address on the route to `endpoint`. It sends nothing.
+fn source_ip(endpoint: &str) -> Option<IpAddr> {
+    let remote = ports::resolve(rutile_net::strip_scheme(endpoint)).ok()?;
+    let socket = UdpSocket::bind(if remote.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+    socket.connect(remote).ok()?;
+    Some(socket.local_addr().ok()?.ip())
 }
 
 /// Returns the given PD endpoints, or the default if there are none.

@@ -11,8 +11,10 @@ use serde::{Deserialize, Serialize};
 pub struct Config {
     /// Address on which MySQL clients connect.
     pub addr: SocketAddr,
-    /// Address of the console, `/status` and `/metrics`.
+    /// Address of the console, `/status` and `/metrics`. The other SQL servers must be able to reach it.
     pub status_addr: SocketAddr,
+    /// Address at which the other SQL servers reach the status port, if it differs from `status_addr`.
+    pub advertise_status_addr: Option<String>,
     /// Maximum number of connections. One extra connection is reserved for root.
     pub max_connections: u32,
     /// Memory quota of one statement, the default of `rutile_mem_quota_query`. Capped at half of the total
@@ -76,6 +78,7 @@ impl Default for Config {
         Config {
             addr: SocketAddr::from(([127, 0, 0, 1], 4000)),
             status_addr: SocketAddr::from(([127, 0, 0, 1], 10080)),
+            advertise_status_addr: None,
             max_connections: 4096,
             memory_quota_query_bytes: 1 << 30,
             memory_quota_total_bytes: 0,

@@ -224,9 +224,12 @@ pub struct SqlArgs {
     /// Listen address for the MySQL protocol.
     #[arg(long, value_name = "HOST:PORT")]
     pub addr: Option<String>,
-    /// Listen address for the console and HTTP status.
+    /// Listen address for the console, HTTP status and calls from other SQL servers.
     #[arg(long, value_name = "HOST:PORT")]
     pub status_addr: Option<String>,
+    /// Address advertised to other SQL servers, if it differs from --status-addr.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub advertise_status_addr: Option<String>,
     /// Placement driver endpoints [default: 127.0.0.1:2379].
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     pub pd: Vec<String>,

@@ -77,12 +77,14 @@ impl Node {
         let store_port = claim(config.kv_port, "store", "--kv-port")?;
         let pd_port = claim(config.pd_port, "placement driver", "--pd-port")?.listen_std()?;
         let status_port = claim(config.status_port, "HTTP status", "--status-port")?;
-        let sql_config = playground::sql_config(
+        let mut sql_config = playground::sql_config(
             &config.sql,
             &config.data_dir,
             sql_port.local_addr()?,
             status_port.local_addr()?,
         );
+        let advertised = addresses.advertised(sql_config.status_addr.port());
+        sql_config.advertise_status_addr.get_or_insert(advertised);
         let status = status_port.listen_std()?;
         let runtime = runtime::spawn_background("rutile-store")?;
 

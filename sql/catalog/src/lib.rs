@@ -10,6 +10,7 @@ pub mod gc;
 pub mod meta;
 pub mod metadata_lock;
 pub mod model;
+pub mod peers;
 pub mod privilege;
 pub mod service;
 pub mod statistics;

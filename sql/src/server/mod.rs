@@ -19,6 +19,7 @@ mod response;
 mod resultset;
 mod run;
 pub mod status;
+pub mod status_port;
 mod text;
 mod tls;
 
@@ -45,6 +46,7 @@ use crate::instance::gc::GcWorker;
 use auth::AuthState;
 use futures::future::BoxFuture;
 use rutile_catalog::Catalog;
+use rutile_catalog::peers::Peers;
 use rutile_catalog::statistics::worker::StatsWorker;
 
 /// A startup error, as a one-line message for the operator.
@@ -84,6 +86,7 @@ impl Server {
     pub fn start(
         mut config: Config,
         client: Client,
+        peers: Arc<Peers>,
         listener: TcpListener,
     ) -> BoxFuture<'static, Result<Server, StartError>> {
         Box::pin(async move {
@@ -105,7 +108,7 @@ impl Server {
             rutile_catalog::foreign_data::check(&client).await.map_err(|e| StartError(e.to_string()))?;
             let refused = |e: rutile_error::Error| StartError(e.to_string());
             rutile_catalog::service::release::check_servers_stopped(&client).await.map_err(refused)?;
-            let catalog = Catalog::start(client.clone(), config.lease_file.as_deref()).await;
+            let catalog = Catalog::start(client.clone(), config.lease_file.as_deref(), peers).await;
             let catalog = catalog.map_err(|e| StartError(format!("cannot read the catalog: {e}")))?;
             rutile_catalog::service::release::exclude_servers(&client).await.map_err(refused)?;
             let instance = Instance::new(config, client, catalog);

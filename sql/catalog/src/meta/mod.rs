@@ -117,6 +117,9 @@ pub struct ServerEntry {
     /// The server's liveness lease. There is none on TiKV.
     #[serde(default)]
     pub liveness: Option<rutile_client::LeaseId>,
+    /// How to call the server. Releases up to 0.4 do not write it.
+    #[serde(default)]
+    pub endpoint: Option<crate::peers::PeerEndpoint>,
 }
 
 /// A dropped table or index whose data has not been deleted yet.

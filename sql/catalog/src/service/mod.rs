@@ -41,6 +41,7 @@ use crate::meta::schema_diff::SchemaDiff;
 use crate::metadata_lock::{MetadataLocks, SchemaPin, TransactionSchema};
 use crate::model::binding::Bindings;
 use crate::model::job::{DdlJob, JobId};
+use crate::peers::Peers;
 use crate::privilege::AccountSet;
 use crate::table::index_kind::vector::VectorIndexes;
 use rutile_error::panic::catch_panic;
@@ -123,9 +124,9 @@ impl Catalog {
     /// # Errors
     ///
     /// Fails if the lease thread cannot start, or if registration or bootstrap fails.
-    pub async fn start(client: Client, lease_file: Option<&Path>) -> Result<Arc<Catalog>> {
+    pub async fn start(client: Client, lease_file: Option<&Path>, peers: Arc<Peers>) -> Result<Arc<Catalog>> {
         let catalog = Arc::new(Catalog {
-            membership: Membership::new(client.clone()),
+            membership: Membership::new(client.clone(), peers),
             client,
             current: RwLock::new(SchemaPin::new(Arc::new(InfoSchema::default()))),
             installed_at: Mutex::new(Instant::now()),
@@ -141,6 +142,8 @@ impl Catalog {
         });
         liveness::start(&catalog.client, lease_file, catalog.stop.clone()).await?;
         catalog.start_lease_thread().await?;
+        catalog.peers().refresh().await?;
+        catalog.peers().broadcast_registry_change().await;
         if catalog.snapshot().version() == 0 {
             bootstrap::create(&catalog).await?;
         }
@@ -161,6 +164,13 @@ impl Catalog {
     pub async fn stop(&self) {
         self.stop.cancel();
         let _ = tokio::time::timeout(DEREGISTER_TIMEOUT, self.deregistered.cancelled()).await;
+        self.peers().broadcast_registry_change().await;
+        self.peers().close();
+    }
+
+    /// Returns the RPC service between SQL servers.
+    pub fn peers(&self) -> &Peers {
+        &self.membership.peers
     }
 
     /// Returns the latest cached snapshot. Holding it does not block schema changes.

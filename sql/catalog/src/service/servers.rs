@@ -28,6 +28,7 @@ use crate::meta;
 use crate::meta::{Meta, ServerEntry};
 use crate::metadata_lock::{MetadataLocks, VersionsInUse};
 use crate::model::TableId;
+use crate::peers::Peers;
 use rutile_error::{Error, Result};
 
 /// Duration of the schema lease.
@@ -51,6 +52,7 @@ const WAIT_REPORT_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Membership {
     client: Client,
     id: u64,
+    pub(super) peers: Arc<Peers>,
     started: Instant,
     lease: watch::Sender<SchemaLease>,
     /// The last entry written.
@@ -90,11 +92,11 @@ pub struct Renewal {
 
 impl Membership {
     /// Creates the membership of a server that has not registered yet.
-    pub fn new(client: Client) -> Membership {
-        let id = rand::random_range(1..=i64::MAX as u64);
+    pub fn new(client: Client, peers: Arc<Peers>) -> Membership {
         Membership {
             client,
-            id,
+            id: peers.id(),
+            peers,
             started: Instant::now(),
             lease: watch::Sender::new(SchemaLease::default()),
             written: parking_lot::Mutex::new(None),
@@ -168,7 +170,8 @@ impl Membership {
         }
         let until_ms = client.timestamp().await?.physical_ms() + LEASE_MS;
         let release = Some(Release::current().to_string());
-        let entry = ServerEntry { until_ms, in_use, release, liveness: self.client.lease_id() };
+        let endpoint = Some(self.peers.endpoint().clone());
+        let entry = ServerEntry { until_ms, in_use, release, liveness: self.client.lease_id(), endpoint };
         let txn = client.begin(optimistic()).await?;
         let (meta, now) = (Meta::new(&txn).await?, txn.start_ts().await?);
         // A deletion starts after the lease, so it conflicts with a renewal that starts within it.
@@ -216,8 +219,10 @@ impl Membership {
     ///
     /// Fails if the registry cannot be read or updated.
     pub async fn live(&self) -> Result<Vec<(u64, ServerEntry)>> {
+        let read_at = Instant::now();
         let ts = self.client.timestamp().await?;
         let mut servers = self.registered_at(ts).await?;
+        self.peers.update(read_at, &servers);
         servers.retain(|(id, entry)| *id == self.id || entry.until_ms >= ts.physical_ms());
         Ok(servers)
     }

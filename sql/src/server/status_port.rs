@@ -1,0 +1,46 @@
+//! The status port's listener. It serves the calls of other SQL servers from before this server joins the cluster
+//! until it has left, and the HTTP pages once they exist.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::IntoResponse;
+use rutile_catalog::peers::Peers;
+use rutile_net::AccessPolicy;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tower::ServiceExt;
+
+/// A status port whose pages do not exist yet. Requests for them wait.
+pub struct StatusPort {
+    pages: watch::Sender<Option<Router>>,
+}
+
+impl StatusPort {
+    /// Serves `listener` in the background until `peers` is closed.
+    pub fn open(listener: TcpListener, peers: &Arc<Peers>) -> StatusPort {
+        let (pages, installed) = watch::channel(None::<Router>);
+        let page = move |request: Request| {
+            let mut installed = installed.clone();
+            async move {
+                let pages = installed.wait_for(Option::is_some).await.ok().and_then(|pages| pages.clone());
+                match pages {
+                    Some(pages) => pages.oneshot(request).await.into_response(),
+                    None => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+                }
+            }
+        };
+        let (router, peers) = (peers.router().fallback(page), Arc::clone(peers));
+        tokio::spawn(async move {
+            rutile_net::serve(listener, router, AccessPolicy::OPEN, peers.closed(), drop).await;
+        });
+        StatusPort { pages }
+    }
+
+    /// Starts serving the pages.
+    pub fn serve(self, pages: Router) {
+        self.pages.send_replace(Some(pages));
+    }
+}
