@@ -85,6 +85,7 @@ impl PlaygroundConfig {
         set(&mut config.log_level, &args.common.log_level);
         config.ephemeral |= args.ephemeral;
         set_option(&mut config.sql.root_password_file, &args.root_password_file);
+        config.sql.ignore_stored_variables |= args.ignore_stored_variables;
         config.validate()?;
         Ok(config)
     }
@@ -189,6 +190,7 @@ impl NodeConfig {
         set(&mut config.kv_port, &args.kv_port);
         set(&mut config.log_level, &args.common.log_level);
         set_option(&mut config.sql.root_password_file, &args.root_password_file);
+        config.sql.ignore_stored_variables |= args.ignore_stored_variables;
         set_labels(&mut config.kv, &args.labels)?;
         let ports = [config.sql_port, config.status_port, config.pd_port, config.kv_port];
         if ports.contains(&0) {
@@ -265,6 +267,7 @@ pub fn load_sql(args: &SqlArgs) -> Result<rutile_sql::config::Config> {
     }
     set_option(&mut config.advertise_status_addr, &args.advertise_status_addr);
     set_option(&mut config.root_password_file, &args.root_password_file);
+    config.ignore_stored_variables |= args.ignore_stored_variables;
     config.validate().map_err(Error::Config)?;
     Ok(config)
 }

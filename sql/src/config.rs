@@ -1,5 +1,6 @@
 //! SQL server configuration, from the TOML file and the command line.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -51,9 +52,14 @@ pub struct Config {
     pub root_password_file: Option<PathBuf>,
     /// Disables authentication: every user is logged in as root. Intended for testing protocol proxies.
     pub skip_grant_tables: bool,
+    /// Ignores the values that SET GLOBAL and SET PERSIST stored before this start, including `read_only`.
+    pub ignore_stored_variables: bool,
     /// File in a locked data directory that passes the id of the liveness lease on to the next process.
     #[serde(skip)]
     pub lease_file: Option<PathBuf>,
+    /// Defaults of system variables, such as `time_zone = "+00:00"`. They override the
+    /// other keys, and stored values override them.
+    pub variables: BTreeMap<String, toml::Value>,
     /// TLS settings for client connections.
     pub tls: TlsConfig,
 }
@@ -93,7 +99,9 @@ impl Default for Config {
             audit_log_file: None,
             root_password_file: None,
             skip_grant_tables: false,
+            ignore_stored_variables: false,
             lease_file: None,
+            variables: BTreeMap::new(),
             tls: TlsConfig::default(),
         }
     }
@@ -166,7 +174,7 @@ impl Config {
         if self.tls.off && self.tls.require {
             return Err("tls.require contradicts tls.off".to_owned());
         }
-        Ok(())
+        crate::variables::layers::configured_values(&self.variables).map(drop)
     }
 }
 

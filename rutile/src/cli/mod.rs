@@ -119,6 +119,9 @@ pub struct PlaygroundArgs {
     /// File with the root password, used if root has none yet. Defaults to RUTILE_ROOT_PASSWORD.
     #[arg(long, value_name = "FILE")]
     pub root_password_file: Option<PathBuf>,
+    /// Ignore the values that SET GLOBAL and SET PERSIST have stored, for example to undo one that prevents logins.
+    #[arg(long)]
+    pub ignore_stored_variables: bool,
 }
 
 /// Options of a node.
@@ -158,6 +161,9 @@ pub struct StartArgs {
     /// File with the root password, used if root has none yet. Defaults to RUTILE_ROOT_PASSWORD.
     #[arg(long, value_name = "FILE")]
     pub root_password_file: Option<PathBuf>,
+    /// Ignore the values that SET GLOBAL and SET PERSIST have stored, for example to undo one that prevents logins.
+    #[arg(long)]
+    pub ignore_stored_variables: bool,
 }
 
 /// Options of a placement driver.
@@ -236,6 +242,9 @@ pub struct SqlArgs {
     /// File with the root password, used if root has none yet. Defaults to RUTILE_ROOT_PASSWORD.
     #[arg(long, value_name = "FILE")]
     pub root_password_file: Option<PathBuf>,
+    /// Ignore the values that SET GLOBAL and SET PERSIST have stored, for example to undo one that prevents logins.
+    #[arg(long)]
+    pub ignore_stored_variables: bool,
 }
 
 /// Supported dump formats.

@@ -573,6 +573,10 @@ errors! {
     WrongTypeForVariable { name: String } => 1232u16, "42000", "Incorrect argument type to variable '{name}'";
     /// `scope` is `read only`, `GLOBAL` or `SESSION`.
     IncorrectVariableScope { name: String, scope: &'static str } => 1238u16, "HY000", "Variable '{name}' is a {scope} variable";
+    VariableNotPersisted { name: String } => 3615u16, "HY000", "Variable {name} does not exist in persisted config file";
+    PersistOnlyAccessDenied => 3630u16, "42000", "Access denied; you need SYSTEM_VARIABLES_ADMIN and PERSIST_RO_VARIABLES_ADMIN privileges for this operation";
+    ServerOfflineMode => 3032u16, "HY000", "The server is currently in offline mode";
+    InitConnectFailed { id: u64, db: String, user: String, host: String } => 1184u16, "08S01", "Aborted connection {id} to db: '{db}' user: '{user}' host: '{host}' (init_connect command failed)";
     UnknownTimeZone { zone: String } => 1298u16, "HY000", "Unknown or incorrect time zone: '{zone}'";
     InvalidCast { to: &'static str } => 3998u16, "HY000", "Cannot cast value to {to}.";
     UnknownKeyCache { name: String } => 1284u16, "HY000", "Unknown key cache '{name}'";

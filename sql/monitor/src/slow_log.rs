@@ -113,18 +113,23 @@ impl Default for SlowLog {
 }
 
 impl SlowLog {
-    /// Applies new settings.
+    /// Applies new settings, without I/O.
+    pub fn configure(&self, settings: SlowLogSettings) {
+        self.enabled.store(settings.enabled && (settings.to_file || settings.to_table), Ordering::Relaxed);
+        self.log_full_scans.store(settings.log_full_scans, Ordering::Relaxed);
+        *self.settings.lock() = std::sync::Arc::new(settings);
+    }
+
+    /// Checks that the log could switch to `settings`.
     ///
     /// # Errors
     ///
-    /// Fails if the log file cannot be written. The settings are applied nevertheless.
-    pub fn configure(self: &std::sync::Arc<Self>, settings: SlowLogSettings) -> io::Result<()> {
-        let previous = std::mem::replace(&mut *self.settings.lock(), std::sync::Arc::new(settings.clone()));
-        self.enabled.store(settings.enabled && (settings.to_file || settings.to_table), Ordering::Relaxed);
-        self.log_full_scans.store(settings.log_full_scans, Ordering::Relaxed);
+    /// Fails if the log file cannot be written.
+    pub fn check(&self, settings: &SlowLogSettings) -> io::Result<()> {
+        let current = std::sync::Arc::clone(&self.settings.lock());
         match settings.enabled && settings.to_file {
-            true if *previous != settings => open(&settings.path).map(drop),
-            false if previous.path != settings.path => check_path(&settings.path),
+            true if *current != *settings => open(&settings.path).map(drop),
+            false if current.path != settings.path => check_path(&settings.path),
             _ => Ok(()),
         }
     }

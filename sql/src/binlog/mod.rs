@@ -22,6 +22,7 @@ mod writer;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use parking_lot::RwLock;
 use rutile_catalog::Catalog;
 use rutile_catalog::model::CatalogChange;
 use rutile_client::{Client, Feature, Snapshot, Timestamp};
@@ -35,6 +36,8 @@ use self::storage::{FileRecord, Head};
 
 /// The file names without their number.
 pub const BASE_NAME: &str = "binlog";
+/// The variables whose values follow `rutile_binlog`.
+pub const DERIVED_VARIABLES: [&str; 2] = ["gtid_mode", "enforce_gtid_consistency"];
 /// The offset of the first event of a file, after the magic number.
 pub const FIRST_OFFSET: u64 = rutile_binlog::FIRST_EVENT_POSITION;
 /// Interval at which a waiting caller reads the head, which another server may have moved.
@@ -52,6 +55,7 @@ pub struct Binlog {
     uuid: [u8; 16],
     /// The latest head that this server has read or written.
     head: watch::Sender<Arc<Head>>,
+    settings: RwLock<Settings>,
 }
 
 /// The state of the log as this server last saw it. While the log is on, it is at most 250 ms old.
@@ -102,7 +106,7 @@ impl Binlog {
         let mut uuid: [u8; 16] = std::array::from_fn(|index| digest[index]);
         // The version and variant bits of a random UUID.
         (uuid[6], uuid[8]) = ((uuid[6] & 0x0F) | 0x40, (uuid[8] & 0x3F) | 0x80);
-        Arc::new(Binlog { catalog, uuid, head: watch::Sender::default() })
+        Arc::new(Binlog { catalog, uuid, head: watch::Sender::default(), settings: RwLock::default() })
     }
 
     /// Returns the cluster's `server_uuid`, which is derived from the cluster ID.
@@ -146,21 +150,18 @@ impl Binlog {
         self.snapshot().await.map(drop)
     }
 
-    /// Sets a global variable for the whole cluster if it is one of [`Settings::VARIABLES`]. Other names are
-    /// ignored, as are all while the cluster cannot have a log.
+    /// Sets the global variables that this server follows while it is the sequencer.
+    pub fn configure(&self, settings: Settings) {
+        *self.settings.write() = settings;
+    }
+
+    /// Reads the settings that release 0.4 stored with the log.
     ///
     /// # Errors
     ///
-    /// Fails if the head cannot be written.
-    pub async fn configure(&self, variable: &str, value: u64) -> Result<()> {
-        if !Settings::VARIABLES.contains(&variable) || !self.client().supports(Feature::ChangeFeed) {
-            return Ok(());
-        }
-        let set = |head: &mut Head| {
-            head.settings.set(variable, value);
-            Ok(())
-        };
-        self.update(&[], set).await.map(drop)
+    /// Fails if the head cannot be read.
+    pub async fn legacy_settings(&self) -> Result<Settings> {
+        Ok(self.poll().await?.legacy_settings.clone())
     }
 
     /// Turns the log on, unless it is. If it was on before, it continues in a new file, after an INCIDENT event

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Binlog;
 use super::rows::TransactionRows;
-use super::storage::{self, Head, Settings};
+use super::storage::{self, Head};
 use super::tables::LoggedTables;
 use super::writer::LogWriter;
 
@@ -30,17 +30,12 @@ const IDLE_CHECKPOINT_MS: u64 = 2_000;
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Binlog {
-    /// Runs this server's share of the background work until `stop` is cancelled. Calls `on_settings` when the
-    /// cluster's settings have changed. A cluster that has never had a log sees no requests after the first.
-    pub async fn run(
-        self: Arc<Self>,
-        server_version: &'static str,
-        on_settings: impl Fn(&Settings) + Send,
-        stop: CancellationToken,
-    ) {
+    /// Runs this server's share of the background work until `stop` is cancelled. A cluster that has never had a
+    /// log sees no requests after the first.
+    pub async fn run(self: Arc<Self>, server_version: &'static str, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {}
-            () = self.follow_head(on_settings) => {}
+            () = self.follow_head() => {}
             () = self.campaign(server_version) => {}
             () = self.maintain() => {}
         }
@@ -50,17 +45,12 @@ impl Binlog {
         self.is_enabled() || self.cached().enabled
     }
 
-    async fn follow_head(&self, on_settings: impl Fn(&Settings) + Send) {
-        let (mut settings, mut polled) = (Settings::default(), None::<Instant>);
+    async fn follow_head(&self) {
+        let mut polled = None::<Instant>;
         loop {
             let is_due = |at: Instant| self.cached().revision > 0 && at.elapsed() >= MAINTENANCE_INTERVAL;
             if (self.is_active() || polled.is_none_or(is_due)) && self.poll().await.is_ok() {
                 polled = Some(Instant::now());
-            }
-            let head = self.cached();
-            if head.settings != settings {
-                settings = head.settings.clone();
-                on_settings(&settings);
             }
             tokio::time::sleep(TICK).await;
         }
@@ -178,7 +168,7 @@ impl Binlog {
                 return self.release_safe_point().await;
             }
             let files = storage::files(&snapshot, &head).await?;
-            let first = head.settings.first_retained(&files, head.end, snapshot.ts().physical_ms());
+            let first = self.settings.read().first_retained(&files, head.end, snapshot.ts().physical_ms());
             if let Some(first) = first.filter(|first| first.start > head.start()) {
                 self.purge_before(first).await?;
             }
@@ -251,7 +241,7 @@ impl<'a> Sequencer<'a> {
                 self.writer.publish(ended_ts).await?;
             }
         }
-        let server_id = self.writer.head().settings.server_id();
+        let server_id = self.writer.server_id();
         let open = self.open.get_or_insert_with(|| OpenTransaction {
             start_ts,
             commit_ts,
@@ -310,7 +300,7 @@ impl<'a> Sequencer<'a> {
     /// Appends a transaction that inserts the rows that a table has at `commit_ts`.
     async fn append_contents(&mut self, commit_ts: Timestamp, table: TableId) -> Result<()> {
         let Some(table) = self.tables.get(table) else { return Ok(()) };
-        let mut rows = TransactionRows::new(self.writer.head().settings.server_id(), commit_ts);
+        let mut rows = TransactionRows::new(self.writer.server_id(), commit_ts);
         for id in table.info.physical_ids() {
             let mut pages = self.client.snapshot(commit_ts).scan(row::row_range(id), ScanOptions::default());
             while let Some(page) = pages.next_page().await? {

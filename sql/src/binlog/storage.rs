@@ -36,7 +36,7 @@ const DELETE_KEYS_MAX: usize = 1024;
 /// A key and its new value, or `None` to delete it.
 pub type Write = (Bytes, Option<Bytes>);
 
-/// The global variables that govern the log. They are stored with it, because any server may be the sequencer.
+/// The global variables that govern the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings(BTreeMap<String, u64>);
 
@@ -45,13 +45,16 @@ impl Settings {
     pub const VARIABLES: [&'static str; 4] =
         ["server_id", "max_binlog_size", "binlog_expire_logs_seconds", "rutile_binlog_max_total_size"];
 
-    /// Returns the value of a variable, or `None` if it has never been set.
-    pub fn get(&self, variable: &str) -> Option<u64> {
-        self.0.get(variable).copied()
+    /// Collects the values that `value_of` returns for the variables.
+    pub fn new(value_of: impl Fn(&str) -> Option<u64>) -> Settings {
+        Settings(
+            Self::VARIABLES.into_iter().filter_map(|name| Some((name.to_owned(), value_of(name)?))).collect(),
+        )
     }
 
-    pub(super) fn set(&mut self, variable: &str, value: u64) {
-        self.0.insert(variable.to_owned(), value);
+    /// Returns the value of a variable, or `None` if it has its default.
+    pub fn get(&self, variable: &str) -> Option<u64> {
+        self.0.get(variable).copied()
     }
 
     /// Returns `server_id`. The default is that of the system variable.
@@ -148,7 +151,9 @@ pub struct Head {
     pub end: u64,
     /// The records before this address have been deleted.
     pub swept: u64,
-    pub settings: Settings,
+    /// The settings of release 0.4, which stored them here instead of in the catalog.
+    #[serde(rename = "settings")]
+    pub legacy_settings: Settings,
 }
 
 impl Head {
@@ -467,8 +472,7 @@ mod tests {
     #[test]
     fn retention_keeps_the_current_file() {
         let first = |variable: &str, value: u64| {
-            let mut settings = Settings::default();
-            settings.set(variable, value);
+            let settings = Settings::new(|name| (name == variable).then_some(value));
             settings.first_retained(&[file(1), file(2), file(3)], 350, 10_000).unwrap().number
         };
         assert_eq!([0, 9, 7, 1].map(|seconds| first("binlog_expire_logs_seconds", seconds)), [1, 1, 2, 3]);

@@ -118,7 +118,11 @@ impl<'a> LogWriter<'a> {
         &self.head
     }
 
-    /// Reads the head for new settings and requests.
+    pub fn server_id(&self) -> u32 {
+        self.binlog.settings.read().server_id()
+    }
+
+    /// Reads the head for new requests.
     ///
     /// # Errors
     ///
@@ -188,7 +192,7 @@ impl<'a> LogWriter<'a> {
 
     /// Starts a new file if the current one is full or FLUSH BINARY LOGS has asked for it.
     pub fn rotate_if_due(&mut self, now: Timestamp) {
-        let is_full = self.file.offset_of(self.tail.end()) >= self.head.settings.file_bytes_max();
+        let is_full = self.file.offset_of(self.tail.end()) >= self.binlog.settings.read().file_bytes_max();
         if is_full || self.file.start < self.head.rotate_before {
             self.rotate(now);
         }
@@ -235,7 +239,7 @@ impl<'a> LogWriter<'a> {
 
     /// Returns an encoder at the end of the current file.
     fn events(&self) -> EventWriter {
-        EventWriter::new(self.head.settings.server_id(), self.file.offset_of(self.tail.end()))
+        EventWriter::new(self.server_id(), self.file.offset_of(self.tail.end()))
     }
 
     /// Assigns the next GTID, and returns an encoder that holds its event. A statement has no `rows_bytes`.
@@ -268,7 +272,7 @@ impl<'a> LogWriter<'a> {
     }
 
     fn start_file(&mut self, file: FileRecord) {
-        let mut events = EventWriter::new(self.head.settings.server_id(), 0);
+        let mut events = EventWriter::new(self.server_id(), 0);
         events.set_time((file.created_ms / 1000) as u32);
         events
             .file_header(self.server_version, &GtidSet::from_range(self.binlog.uuid, 1..=file.previous_gtid));

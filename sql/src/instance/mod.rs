@@ -4,17 +4,17 @@
 pub mod account_usage;
 pub mod connection;
 pub(crate) mod gc;
+mod globals;
 pub mod named_locks;
 pub mod replicas;
 mod status;
 
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use dashmap::DashMap;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use rutile_client::Client;
 use rutile_expr::MemoryBudget;
 use tokio_util::sync::CancellationToken;
@@ -22,11 +22,10 @@ use tokio_util::sync::CancellationToken;
 use self::account_usage::AccountLimiter;
 use self::connection::ConnectionActivity;
 use self::connection::ConnectionHandle;
+use self::globals::Globals;
 use self::named_locks::NamedLockManager;
 use self::status::RetiredStatus;
-use super::variables::lookup;
-use super::variables::value_in;
-use super::variables::{VariableValue, VariableValues};
+use super::variables::VariableValue;
 use crate::binlog::Binlog;
 use crate::config::Config;
 use crate::plan_cache::PlanCache;
@@ -38,7 +37,6 @@ use rutile_catalog::statistics::Statistics;
 use rutile_catalog::statistics::worker::AutoAnalyze;
 use rutile_error::{Error, Result};
 use rutile_monitor::audit::AuditLog;
-use rutile_monitor::slow_log;
 use rutile_monitor::slow_log::SlowLog;
 use rutile_monitor::statements::StatementSummaries;
 use rutile_planner::context::{ProcessInfo, SessionInfo};
@@ -83,7 +81,7 @@ pub struct Instance {
     /// Description of the last deadlock whose victim ran on this server.
     pub last_deadlock: Mutex<Option<String>>,
     retired: Mutex<RetiredStatus>,
-    globals: RwLock<Arc<VariableValues>>,
+    globals: Globals,
     connections: DashMap<u64, Arc<ConnectionHandle>>,
     next_connection_id: AtomicU64,
     started: Instant,
@@ -122,7 +120,7 @@ impl Counters {
 impl Instance {
     /// Creates the shared state of a server that is connected to a cluster.
     pub fn new(config: Config, client: Client, catalog: Arc<Catalog>) -> Arc<Instance> {
-        let globals = initial_globals(&config);
+        let globals = Globals::new(&config, &catalog);
         let statistics = Arc::<Statistics>::default();
         let instance = Arc::new(Instance {
             client,
@@ -142,21 +140,14 @@ impl Instance {
             counters: Counters::default(),
             last_deadlock: Mutex::default(),
             retired: Mutex::default(),
-            globals: RwLock::new(Arc::new(globals)),
+            globals,
             connections: DashMap::new(),
             next_connection_id: AtomicU64::new(1),
             started: Instant::now(),
             shutdown: CancellationToken::new(),
         });
-        if let Err(error) = instance.configure_slow_log() {
-            tracing::error!(%error, "cannot write the slow-query log: check slow_query_log_file in the configuration");
-        }
+        instance.follow_stored_variables();
         instance
-    }
-
-    /// The global variables that differ from their defaults.
-    pub fn globals(&self) -> Arc<VariableValues> {
-        self.globals.read().clone()
     }
 
     /// Returns the auto-analyze settings from the global variables.
@@ -176,32 +167,13 @@ impl Instance {
         }
     }
 
-    /// Sets a global variable.
-    pub fn set_global(&self, name: &'static str, value: VariableValue) {
-        let mut globals = self.globals.write();
-        Arc::make_mut(&mut globals).insert(name, value);
-    }
-
-    /// Runs the binary log's background tasks until `stop` is cancelled, and mirrors the log's cluster-wide
-    /// settings in the global variables.
-    pub async fn run_binlog(self: Arc<Self>, stop: CancellationToken) {
-        let mirror = |settings: &crate::binlog::Settings| {
-            for name in crate::binlog::Settings::VARIABLES {
-                if let Some(value) = settings.get(name) {
-                    self.set_global(name, VariableValue::UInt(value));
-                }
-            }
-        };
-        Arc::clone(&self.binlog).run(VERSION, mirror, stop).await;
-    }
-
     /// Registers a new connection.
     ///
     /// # Errors
     ///
     /// Fails with `TooManyConnections` (1040) if `max_connections` is exceeded.
     pub fn connect(&self, host: String) -> Result<Arc<ConnectionHandle>> {
-        let max = match self.globals.read().get("max_connections") {
+        let max = match self.globals().get("max_connections") {
             Some(value) => value.as_u64(),
             None => u64::from(self.config.max_connections),
         };
@@ -338,73 +310,8 @@ impl Instance {
     }
 }
 
-fn initial_globals(config: &Config) -> VariableValues {
-    let mut values = VariableValues::default();
-    values.insert("version", VariableValue::text(VERSION));
-    values.insert("version_comment", VariableValue::text(VERSION_COMMENT));
-    values.insert("port", VariableValue::UInt(u64::from(config.addr.port())));
-    values.insert("bind_address", VariableValue::text(config.addr.ip().to_string()));
-    values.insert("max_connections", VariableValue::UInt(u64::from(config.max_connections)));
-    values.insert("require_secure_transport", VariableValue::Bool(config.tls.require));
-    values.insert("rutile_mem_quota_query", VariableValue::UInt(config.query_quota_bytes() as u64));
-    let slow_log = config.slow_query_log_file.as_deref().unwrap_or(Path::new("slow.log"));
-    values.insert("slow_query_log", VariableValue::Bool(config.slow_query_log));
-    values.insert("slow_query_log_file", VariableValue::text(slow_log.display().to_string()));
-    values.insert("long_query_time", VariableValue::Double(config.long_query_time_seconds));
-    if let Some(directory) = &config.secure_file_priv {
-        values.insert("secure_file_priv", VariableValue::text(directory.as_str()));
-    }
-    if let Ok(hostname) = std::fs::read_to_string("/etc/hostname") {
-        values.insert("hostname", VariableValue::text(hostname.trim()));
-    }
-    values
-}
-
 /// Returns the current time in microseconds since the Unix epoch.
 pub fn now_micros() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
-}
-
-impl Instance {
-    /// Configures the slow-query log from the global variables.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the log file cannot be opened.
-    pub fn configure_slow_log(&self) -> std::io::Result<()> {
-        let globals = self.globals();
-        let value =
-            |name| value_in(&globals, lookup(name).expect("variable is defined in the variable table"));
-        let output = value("log_output");
-        let logs_to = |destination| output.as_str().split(',').any(|word| word == destination);
-        let none = logs_to("NONE");
-        self.slow_log.configure(slow_log::SlowLogSettings {
-            enabled: value("slow_query_log").is_on(),
-            path: value("slow_query_log_file").as_str().to_owned(),
-            to_file: logs_to("FILE") && !none,
-            to_table: logs_to("TABLE") && !none,
-            log_full_scans: value("log_queries_not_using_indexes").is_on(),
-            full_scans_per_minute_max: value("log_throttle_queries_not_using_indexes").as_u64(),
-            admin_statements: value("log_slow_admin_statements").is_on(),
-            extra: value("log_slow_extra").is_on(),
-            local_time: value("log_timestamps").as_str() == "SYSTEM",
-            header: header(&globals),
-        })
-    }
-}
-
-/// Returns the header of MySQL's slow-query log. Tools skip it only if it starts with the program's path and
-/// names a socket.
-fn header(globals: &VariableValues) -> String {
-    let value =
-        |name| value_in(globals, lookup(name).expect("variable is defined in the variable table")).show();
-    let program = std::env::current_exe().unwrap_or_else(|_| "/rutile".into());
-    format!(
-        "{}, Version: {} ({}). started with:\nTcp port: {}  Unix socket: none\nTime                 Id Command    Argument\n",
-        program.display(),
-        value("version"),
-        value("version_comment"),
-        value("port"),
-    )
 }

@@ -61,9 +61,8 @@ pub fn binlog_variable(instance: &Instance, name: &str) -> Option<VariableValue>
     let binlog = &instance.binlog;
     let value = match name {
         "server_uuid" => return Some(VariableValue::text(binlog.server_uuid())),
-        "rutile_binlog" | "log_bin" | "log_replica_updates" | "log_slave_updates" => {
-            VariableValue::Bool(true)
-        }
+        "rutile_binlog" => return Some(VariableValue::Bool(binlog.is_enabled())),
+        "log_bin" | "log_replica_updates" | "log_slave_updates" => VariableValue::Bool(true),
         "gtid_mode" | "enforce_gtid_consistency" => VariableValue::text("ON"),
         "log_bin_basename" => VariableValue::text(BASE_NAME),
         "binlog_format" => VariableValue::text("ROW"),

@@ -41,8 +41,9 @@ use tokio_util::task::TaskTracker;
 use crate::config::Config;
 use crate::ddl::job::context::JobHost;
 use crate::ddl::job::failover;
-use crate::instance::Instance;
 use crate::instance::gc::GcWorker;
+use crate::instance::{Instance, VERSION};
+use crate::variables::value_by_name;
 use auth::AuthState;
 use futures::future::BoxFuture;
 use rutile_catalog::Catalog;
@@ -94,6 +95,7 @@ impl Server {
             let local_addr = listener.local_addr().map_err(io)?;
 
             config.addr = local_addr;
+            config.validate().map_err(StartError)?;
             let tls = tls::acceptor(&config.tls).map_err(StartError)?;
             let configured_password = config.root_password().map_err(StartError)?;
             let release = client
@@ -112,6 +114,8 @@ impl Server {
             let catalog = catalog.map_err(|e| StartError(format!("cannot read the catalog: {e}")))?;
             rutile_catalog::service::release::exclude_servers(&client).await.map_err(refused)?;
             let instance = Instance::new(config, client, catalog);
+            let activated = instance.activate_stored_variables().await;
+            activated.map_err(|e| StartError(format!("cannot update the stored variables: {e}")))?;
             let statistics = instance.statistics.load(&instance.client).await;
             statistics.map_err(|e| StartError(format!("cannot read the statistics: {e}")))?;
             let is_exposed =
@@ -120,8 +124,8 @@ impl Server {
             let root_password =
                 root_password.map_err(|e| StartError(format!("cannot set the root password: {e}")))?;
             let ended = CancellationToken::new();
-            tokio::spawn(Arc::clone(&instance).run_binlog(ended.clone()));
-            if instance.config.binlog
+            tokio::spawn(Arc::clone(&instance.binlog).run(VERSION, ended.clone()));
+            if (instance.config.binlog || value_by_name(&instance.globals(), "rutile_binlog").is_on())
                 && !instance.catalog.snapshot().binlog_enabled()
                 && let Err(error) = instance.binlog.enable().await
             {

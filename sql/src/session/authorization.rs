@@ -229,6 +229,7 @@ impl PrivilegeChecker<'_> {
             Statement::Bind(bind) if bind.global => {
                 self.access.check_global("SUPER or SYSTEM_VARIABLES_ADMIN")
             }
+            Statement::ResetPersist { .. } => self.access.check_global("SUPER or SYSTEM_VARIABLES_ADMIN"),
             Statement::Show(show) => self.show(&show.target),
             _ => Ok(()),
         }

@@ -248,7 +248,10 @@ impl Session {
             },
             Statement::Xa(xa) => return Box::pin(self.xa(xa, ctx)).await,
             Statement::Set(items) => self.set(items, ctx).await?,
-            Statement::SetTransaction(set) => self.set_transaction(set)?,
+            Statement::SetTransaction(set) => self.set_transaction(set, ctx).await?,
+            Statement::ResetPersist { if_exists, name } => {
+                Box::pin(self.reset_persist(name.as_deref(), *if_exists, ctx)).await?
+            }
             Statement::Use(name) => self.use_database(name).await?,
             Statement::Prepare { name, source } => self.prepare_named(name, source)?,
             Statement::Deallocate { name } => {

@@ -1,5 +1,5 @@
 //! Records finished statements in the status counters, the statement summary, the audit log and the slow-query
-//! log, and configures the slow-query log.
+//! log.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -7,13 +7,11 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
-use rutile_expr::context::WarningLevel;
 use rutile_expr::{IoTarget, TableIo};
 
 use super::{Session, StatementRequest};
 use crate::instance::now_micros;
 use crate::runner::StatementState;
-use crate::variables::{VariableValue, lookup, value_in};
 use rutile_catalog::model::TableId;
 use rutile_error::{Error, Result};
 use rutile_monitor::statements::Summary;
@@ -236,43 +234,7 @@ fn plan_outline(plan: &Plan) -> String {
     text
 }
 
-/// Variables that configure the slow-query log.
-const LOG_VARIABLES: &[&str] = &[
-    "log_output",
-    "log_queries_not_using_indexes",
-    "log_slow_admin_statements",
-    "log_slow_extra",
-    "log_throttle_queries_not_using_indexes",
-    "log_timestamps",
-    "slow_query_log",
-    "slow_query_log_file",
-];
-
 impl Session {
-    /// Sets a global variable. If the new value cannot be applied, fails and restores the old one.
-    pub(super) fn set_global(&self, name: &'static str, value: VariableValue) -> Result<()> {
-        if !LOG_VARIABLES.contains(&name) {
-            self.instance.set_global(name, value);
-            return Ok(());
-        }
-        let old_value = value_in(&self.instance.globals(), lookup(name)?);
-        self.instance.set_global(name, value.clone());
-        let Err(error) = self.instance.configure_slow_log() else { return Ok(()) };
-        let path = match name {
-            "slow_query_log_file" => value.as_str().to_owned(),
-            _ => value_in(&self.instance.globals(), lookup("slow_query_log_file")?).as_str().to_owned(),
-        };
-        self.instance.set_global(name, old_value);
-        // The old configuration either worked, or its error has already been logged.
-        let _ = self.instance.configure_slow_log();
-        let write_error = Error::CantWriteSlowLog { path: path.clone(), reason: error.to_string() };
-        if name != "slow_query_log_file" {
-            return Err(write_error);
-        }
-        self.frame.warnings.push(WarningLevel::Warning, write_error.code(), write_error.to_string());
-        Err(Error::WrongValueForVariable { name: name.to_owned(), value: path })
-    }
-
     /// Runs `FLUSH SLOW LOGS`.
     pub(super) async fn reopen_slow_log(&self) -> Result<()> {
         let reopened = self.instance.slow_log.reopen().await;

@@ -100,6 +100,26 @@ pub struct Variable {
     pub read_only: bool,
 }
 
+impl Variable {
+    /// Returns whether each server has its own global value, because it is a path or a memory size. Addresses are
+    /// read-only.
+    pub fn is_per_node(&self) -> bool {
+        const SUFFIXES: [&str; 6] =
+            ["_file", "_tmpdir", "_buffer_size", "_mem_size", "_block_size", "_prealloc_size"];
+        const NAMES: [&str; 8] = [
+            "binlog_cache_size",
+            "binlog_stmt_cache_size",
+            "max_heap_table_size",
+            "mhnsw_max_cache_size",
+            "rutile_mem_quota_query",
+            "temptable_max_mmap",
+            "temptable_max_ram",
+            "tmp_table_size",
+        ];
+        SUFFIXES.iter().any(|suffix| self.name.ends_with(suffix)) || NAMES.contains(&self.name)
+    }
+}
+
 const fn both(name: &'static str, kind: VariableKind, default: &'static str) -> Variable {
     Variable { name, scopes: Scopes::Both, kind, default, read_only: false }
 }
@@ -231,7 +251,7 @@ pub const VARIABLES: &[Variable] = &[
     session("identity", ANY, "0"),
     session("immediate_server_version", UInt(0, 999_999), "999999"),
     both("information_schema_stats_expiry", UInt(0, YEAR_SECONDS), "86400"),
-    global("init_connect", FixedText, ""),
+    global("init_connect", Text, ""),
     fixed("init_file", Text, ""),
     global("innodb_adaptive_hash_index", Bool, "OFF"),
     fixed("innodb_autoinc_lock_mode", ANY, "2"),
@@ -353,7 +373,7 @@ pub const VARIABLES: &[Variable] = &[
     both("net_retry_count", ANY, "10"),
     both("net_write_timeout", UInt(1, YEAR_SECONDS), "60"),
     global("ngram_token_size", UInt(1, 10), "2"),
-    global("offline_mode", FixedBool, "OFF"),
+    global("offline_mode", Bool, "OFF"),
     both("old_alter_table", Bool, "OFF"),
     fixed("open_files_limit", ANY, "1048576"),
     both("optimizer_max_subgraph_pairs", UInt(1, 2_147_483_647), "100000"),
@@ -394,7 +414,7 @@ pub const VARIABLES: &[Variable] = &[
     both("range_alloc_block_size", ANY, "4096"),
     both("range_optimizer_max_mem_size", ANY, "8388608"),
     both("read_buffer_size", ANY, "131072"),
-    global("read_only", FixedBool, "OFF"),
+    global("read_only", Bool, "OFF"),
     both("read_rnd_buffer_size", ANY, "262144"),
     global("regexp_stack_limit", ANY, "8000000"),
     global("regexp_time_limit", ANY, "32"),
@@ -486,7 +506,7 @@ pub const VARIABLES: &[Variable] = &[
     fixed("ssl_key", Text, ""),
     global("stored_program_cache", ANY, "256"),
     global("stored_program_definition_cache", UInt(256, 524_288), "256"),
-    global("super_read_only", FixedBool, "OFF"),
+    global("super_read_only", Bool, "OFF"),
     fixed("sync_binlog", ANY, "1"),
     fixed("system_time_zone", Text, "UTC"),
     global("table_definition_cache", ANY, "2000"),

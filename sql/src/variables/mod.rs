@@ -2,6 +2,7 @@
 //! statement reads.
 
 pub mod definitions;
+pub mod layers;
 
 use std::sync::Arc;
 
@@ -111,6 +112,11 @@ fn default_of(variable: &Variable) -> VariableValue {
 /// Returns the variable's value in `values`, or its default.
 pub fn value_in(values: &VariableValues, variable: &'static Variable) -> VariableValue {
     values.get(variable.name).cloned().unwrap_or_else(|| default_of(variable))
+}
+
+/// Returns the value in `values`, or the default, of a variable that is known to exist.
+pub fn value_by_name(values: &VariableValues, name: &'static str) -> VariableValue {
+    value_in(values, lookup(name).expect("variable is defined in the variable table"))
 }
 
 fn format_datum(datum: &Datum) -> String {
@@ -470,9 +476,7 @@ pub struct SessionSettings {
 impl SessionVariables {
     /// Creates the variables of a new session.
     pub fn new(globals: Arc<VariableValues>) -> SessionVariables {
-        let derived = Arc::new(derive_settings(&|name| {
-            value_in(&globals, lookup(name).expect("variable is defined in the variable table"))
-        }));
+        let derived = Arc::new(derive_settings(&|name| value_by_name(&globals, name)));
         SessionVariables { globals, overrides: VariableValues::default(), derived }
     }
 
@@ -511,9 +515,46 @@ impl SessionVariables {
     }
 }
 
-/// Returns the compiled-in default, which `SET GLOBAL x = DEFAULT` restores.
-pub fn compiled_default(variable: &'static Variable) -> VariableValue {
-    default_of(variable)
+/// Maps a legacy variable alias to its current name.
+pub fn canonical_name(name: &'static str) -> &'static str {
+    match name {
+        "tx_isolation" => "transaction_isolation",
+        "tx_read_only" => "transaction_read_only",
+        _ => name,
+    }
+}
+
+/// Returns the assignment together with those of the variables that change with it.
+pub fn with_dependents(name: &'static str, value: VariableValue) -> Vec<(&'static str, VariableValue)> {
+    let collation_of =
+        |value: &VariableValue| Charset::from_name(value.as_str()).map(Charset::default_collation);
+    let charset_of = |value: &VariableValue| Collation::from_name(value.as_str()).map(Collation::charset);
+    let mut values = vec![(name, value.clone())];
+    match name {
+        "transaction_isolation" => values.push(("tx_isolation", value)),
+        "tx_isolation" => values.push(("transaction_isolation", value)),
+        "transaction_read_only" => values.push(("tx_read_only", value)),
+        "tx_read_only" => values.push(("transaction_read_only", value)),
+        "character_set_connection" => {
+            values.extend(
+                collation_of(&value).map(|c| ("collation_connection", VariableValue::text(c.name()))),
+            );
+        }
+        "collation_connection" => {
+            values.extend(
+                charset_of(&value).map(|c| ("character_set_connection", VariableValue::text(c.name()))),
+            );
+        }
+        "character_set_server" => {
+            values.extend(collation_of(&value).map(|c| ("collation_server", VariableValue::text(c.name()))));
+        }
+        "collation_server" => {
+            values
+                .extend(charset_of(&value).map(|c| ("character_set_server", VariableValue::text(c.name()))));
+        }
+        _ => {}
+    }
+    values
 }
 
 fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettings {

@@ -13,6 +13,8 @@
 //! m/a                       last schema version that changed accounts, decimal
 //! m/b                       Bindings as JSON: global plan bindings
 //! m/q                       SpatialSystems as JSON: created and dropped spatial reference systems
+//! m/f                       StoredVariables as JSON: the values of SET GLOBAL and SET PERSIST
+//! m/w                       the RSA private key for password exchange, PEM in a JSON string
 //! m/c version               SchemaDiff as JSON, for recent schema versions
 //! m/j job_id                DdlJob as JSON: a running or finished DDL job
 //! m/p job_id                JobProgress as JSON
@@ -49,6 +51,7 @@ use super::model::{CatalogChange, DatabaseId, DatabaseInfo, ProgramKey, StoredPr
 use crate::metadata_lock::VersionsInUse;
 use crate::model::binding::Bindings;
 use crate::model::job::{ControlRequest, DdlJob, JobId, JobProgress, Subtasks};
+use crate::model::variables::StoredVariables;
 use crate::privilege::{Account, AccountName, AccountSet};
 use rutile_error::{Error, Result};
 
@@ -61,6 +64,9 @@ const VERSION_SUFFIX: &str = " (needs Rutile 0.5 or later)";
 const LAST_ID_KEY: &[u8] = b"m/n";
 const BINDINGS_KEY: &[u8] = b"m/b";
 const SPATIAL_SYSTEMS_KEY: &[u8] = b"m/q";
+const VARIABLES_KEY: &[u8] = b"m/f";
+/// Key of the RSA private key for password exchange.
+pub const RSA_KEY: &[u8] = b"m/w";
 const DATABASE_PREFIX: &[u8] = b"m/d";
 const TABLE_PREFIX: &[u8] = b"m/t";
 const PROGRAM_PREFIX: &[u8] = b"m/r";
@@ -439,6 +445,16 @@ pub async fn spatial_systems(snapshot: &Snapshot) -> Result<SpatialSystems> {
     stored.map_or_else(|| Ok(SpatialSystems::default()), |value| decode(SPATIAL_SYSTEMS_KEY, &value))
 }
 
+/// Loads the stored values of global variables.
+///
+/// # Errors
+///
+/// Fails if the read fails or the record is corrupt.
+pub async fn variables(snapshot: &Snapshot) -> Result<Arc<StoredVariables>> {
+    let stored = snapshot.get(VARIABLES_KEY).await?;
+    stored.map_or_else(|| Ok(Arc::default()), |value| decode(VARIABLES_KEY, &value).map(Arc::new))
+}
+
 fn account_key(name: &AccountName) -> Vec<u8> {
     [ACCOUNT_PREFIX, name.user.as_bytes(), b"\0", name.host.as_bytes()].concat()
 }
@@ -579,6 +595,13 @@ impl<'a> Meta<'a> {
     /// Fails if the transaction rejects the write.
     pub fn put_spatial_systems(&self, systems: &SpatialSystems) -> Result<()> {
         Ok(self.txn.put(SPATIAL_SYSTEMS_KEY.to_vec(), encode(systems)?)?)
+    }
+
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
+    pub fn put_variables(&self, variables: &StoredVariables) -> Result<()> {
+        Ok(self.txn.put(VARIABLES_KEY.to_vec(), encode(variables)?)?)
     }
 
     /// Enables or disables the binary log.

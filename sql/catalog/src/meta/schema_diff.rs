@@ -25,6 +25,8 @@ pub struct SchemaDiff {
     programs: BTreeSet<ProgramKey>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     spatial_systems: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    variables: bool,
     /// Set if this version enables or disables the binary log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub binlog: Option<bool>,
@@ -52,6 +54,7 @@ impl SchemaDiff {
                 }
                 CatalogChange::DropProgram(key) => drop(diff.programs.insert(key.clone())),
                 CatalogChange::PutSpatialSystems(_) => diff.spatial_systems = true,
+                CatalogChange::PutVariables(_) => diff.variables = true,
                 CatalogChange::Log(statement) => diff.logged.push(LoggedStatement::clone(statement)),
                 CatalogChange::SetBinlog(enabled) => diff.binlog = Some(*enabled),
                 CatalogChange::PutAccount(_)
@@ -110,6 +113,9 @@ pub async fn changes_since(
     }
     if versions.iter().any(|diff| diff.spatial_systems) {
         puts.push(CatalogChange::PutSpatialSystems(meta::spatial_systems(snapshot).await?));
+    }
+    if versions.iter().any(|diff| diff.variables) {
+        puts.push(CatalogChange::PutVariables(meta::variables(snapshot).await?));
     }
     // Apply removals first, because a name may have moved from one object to another.
     changes.extend(puts);

@@ -13,6 +13,7 @@ pub mod partition;
 pub mod program;
 pub mod references;
 mod schema;
+pub mod variables;
 pub(crate) mod view;
 
 use std::sync::Arc;

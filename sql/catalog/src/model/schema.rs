@@ -12,6 +12,7 @@ use super::{
 };
 use crate::model::binding::Bindings;
 use crate::model::job::DdlJob;
+use crate::model::variables::StoredVariables;
 use crate::privilege::{Account, AccountName, AccountSet};
 
 /// One difference between two schema versions.
@@ -45,6 +46,8 @@ pub enum CatalogChange {
     PutBindings(Arc<Bindings>),
     /// Replaces the spatial reference systems.
     PutSpatialSystems(SpatialSystems),
+    /// Replaces the stored values of global variables.
+    PutVariables(Arc<StoredVariables>),
     /// Creates or updates a DDL job record.
     PutJob(Arc<DdlJob>),
     /// Enables or disables the binary log.
@@ -83,6 +86,7 @@ pub struct InfoSchema {
     /// Global plan bindings.
     bindings: Arc<Bindings>,
     spatial_systems: SpatialSystems,
+    variables: Arc<StoredVariables>,
     binlog_enabled: bool,
     /// Foreign keys by parent table, computed on first use.
     pub(crate) referrers: OnceLock<Arc<AHashMap<TableId, Vec<Referrer>>>>,
@@ -178,6 +182,17 @@ impl InfoSchema {
         &self.spatial_systems
     }
 
+    /// Returns this snapshot with its stored variables replaced.
+    #[must_use]
+    pub fn with_variables(self, variables: Arc<StoredVariables>) -> Self {
+        Self { variables, ..self }
+    }
+
+    /// Returns the stored values of global variables.
+    pub fn variables(&self) -> &Arc<StoredVariables> {
+        &self.variables
+    }
+
     /// Returns this snapshot with the binary log enabled or disabled.
     #[must_use]
     pub fn with_binlog(self, binlog_enabled: bool) -> Self {
@@ -247,6 +262,7 @@ impl InfoSchema {
             }
             CatalogChange::PutBindings(bindings) => self.bindings = Arc::clone(bindings),
             CatalogChange::PutSpatialSystems(systems) => self.spatial_systems = systems.clone(),
+            CatalogChange::PutVariables(variables) => self.variables = Arc::clone(variables),
             CatalogChange::SetBinlog(enabled) => self.binlog_enabled = *enabled,
             CatalogChange::DropIndexData(..)
             | CatalogChange::DropData(_)

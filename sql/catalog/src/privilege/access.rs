@@ -206,6 +206,11 @@ impl SecurityContext {
         }
     }
 
+    /// Returns whether the account is exempt from `read_only`, `offline_mode` and `init_connect`.
+    pub fn is_connection_admin(&self) -> bool {
+        self.has_global(Privileges::SUPER) || self.grants.dynamic.contains_key("CONNECTION_ADMIN")
+    }
+
     /// Returns whether the account has the SYSTEM_USER privilege.
     pub fn is_system_user(&self) -> bool {
         self.grants.dynamic.contains_key(SYSTEM_USER)

@@ -16,8 +16,8 @@ pub(crate) mod servers;
 pub(crate) mod write;
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
@@ -41,6 +41,7 @@ use crate::meta::schema_diff::SchemaDiff;
 use crate::metadata_lock::{MetadataLocks, SchemaPin, TransactionSchema};
 use crate::model::binding::Bindings;
 use crate::model::job::{DdlJob, JobId};
+use crate::model::variables::StoredVariables;
 use crate::peers::Peers;
 use crate::privilege::AccountSet;
 use crate::table::index_kind::vector::VectorIndexes;
@@ -94,6 +95,8 @@ impl IdAllocator {
     }
 }
 
+type VariablesObserver = Box<dyn Fn(&Arc<StoredVariables>) + Send + Sync>;
+
 /// One SQL server's view of the catalog.
 pub struct Catalog {
     client: Client,
@@ -108,6 +111,7 @@ pub struct Catalog {
     installed_at: Mutex<Instant>,
     /// Version of the accounts in `current`.
     accounts_version: AtomicI64,
+    variables_observer: OnceLock<VariablesObserver>,
     /// Serializes schema changes within this server. Changes from other servers are serialized by write
     /// conflicts.
     change_lock: tokio::sync::Mutex<()>,
@@ -131,6 +135,7 @@ impl Catalog {
             current: RwLock::new(SchemaPin::new(Arc::new(InfoSchema::default()))),
             installed_at: Mutex::new(Instant::now()),
             accounts_version: AtomicI64::new(0),
+            variables_observer: OnceLock::new(),
             metadata_locks: Arc::default(),
             next_job: AtomicU64::new(1),
             active_changes: ActiveChanges::default(),
@@ -267,6 +272,7 @@ impl Catalog {
         let schema = InfoSchema::new(loaded.version, system_schema::databases().chain(stored));
         let schema = schema.with_binlog(meta::binlog::is_enabled(&snapshot).await?);
         let schema = schema.with_spatial_systems(meta::spatial_systems(&snapshot).await?);
+        let schema = schema.with_variables(meta::variables(&snapshot).await?);
         let (bindings, programs) = (meta::bindings(&snapshot).await?, meta::programs(&snapshot).await?);
         self.install(schema.with_accounts(accounts).with_bindings(bindings).with_programs(programs));
         Ok(())
@@ -281,9 +287,44 @@ impl Catalog {
         if schema.version() > current.schema.version() {
             *self.installed_at.lock() = Instant::now();
         }
+        if schema.variables().revision != current.schema.variables().revision
+            && let Some(observer) = self.variables_observer.get()
+        {
+            observer(schema.variables());
+        }
         self.accounts_version.store(schema.accounts().version(), Ordering::Relaxed);
         let old = std::mem::replace(&mut *current, SchemaPin::new(Arc::new(schema)));
         self.metadata_locks.retire(&old);
+    }
+
+    /// Passes the stored variables to `observer`, now and before each snapshot that changes them becomes current.
+    /// The observer must neither block nor use the catalog.
+    ///
+    /// # Panics
+    ///
+    /// Panics if there is an observer already.
+    pub fn observe_variables(&self, observer: impl Fn(&Arc<StoredVariables>) + Send + Sync + 'static) {
+        let current = self.current.write();
+        observer(current.schema.variables());
+        assert!(self.variables_observer.set(Box::new(observer)).is_ok(), "the variables have one observer");
+    }
+
+    /// Changes the stored variables and waits until all servers have loaded the change.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `change`, or fails if the catalog change cannot be committed.
+    pub async fn change_variables(
+        &self,
+        mut change: impl FnMut(&mut StoredVariables) -> Result<()>,
+    ) -> Result<()> {
+        self.change_and_sync(|schema| {
+            let mut variables = StoredVariables::clone(schema.variables());
+            variables.revision += 1;
+            change(&mut variables)?;
+            Ok(vec![CatalogChange::PutVariables(Arc::new(variables))])
+        })
+        .await
     }
 
     /// Returns the latest accounts version. Privileges computed from an older version must be recomputed.

@@ -76,6 +76,7 @@ pub fn write(meta: &Meta<'_>, schema: &InfoSchema, changes: &[CatalogChange]) ->
             CatalogChange::DropAccount(name) => meta.delete_account(name)?,
             CatalogChange::PutBindings(bindings) => meta.put_bindings(bindings)?,
             CatalogChange::PutSpatialSystems(systems) => meta.put_spatial_systems(systems)?,
+            CatalogChange::PutVariables(variables) => meta.put_variables(variables)?,
             CatalogChange::SetBinlog(enabled) => meta.set_binlog(*enabled)?,
             // The statement is stored in the schema diff.
             CatalogChange::Log(_) => {}

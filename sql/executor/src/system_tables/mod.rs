@@ -111,8 +111,9 @@ pub async fn read(
         "ROLE_ROUTINE_GRANTS" => accounts::role_routine_grants(ctx),
         "ROLE_COLUMN_GRANTS" => accounts::role_grants(true, ctx),
         "global_variables" | "session_variables" | "global_status" | "session_status" => {
-            processes::variables(ctx, &info.name)
+            processes::variables(ctx, &info.name).await
         }
+        "persisted_variables" => processes::persisted_variables(ctx),
         name if database.eq_ignore_ascii_case("mysql") => accounts::mysql(name, ctx),
         _ => monitoring::rows(info, ctx).await?,
     };

@@ -1,5 +1,8 @@
 //! System tables for the process list, the optimizer trace, and system and status variables.
 
+use std::sync::Arc;
+
+use rutile_catalog::model::variables::StoredVariable;
 use rutile_expr::types::Datum;
 
 use super::{Row, opt_string, string, uint};
@@ -31,7 +34,10 @@ pub fn optimizer_trace(ctx: &StatementContext) -> Vec<Row> {
 }
 
 /// Returns the rows of a `performance_schema` variables or status table.
-pub fn variables(ctx: &StatementContext, table: &str) -> Vec<Row> {
+pub async fn variables(ctx: &StatementContext, table: &str) -> Vec<Row> {
+    if table.ends_with("_status") {
+        ctx.environment.load_status().await;
+    }
     let pairs = match table {
         "global_variables" => ctx.environment.variables(VariableScope::Global),
         "session_variables" => ctx.environment.variables(VariableScope::Session),
@@ -39,4 +45,13 @@ pub fn variables(ctx: &StatementContext, table: &str) -> Vec<Row> {
         _ => ctx.environment.status(VariableScope::Session),
     };
     pairs.into_iter().map(|(name, value)| vec![string(name), string(value)]).collect()
+}
+
+/// Returns the rows of `performance_schema.persisted_variables`.
+pub fn persisted_variables(ctx: &StatementContext) -> Vec<Row> {
+    let schema = ctx.catalog.as_ref().map_or_else(|| Arc::clone(&ctx.schema), |catalog| catalog.snapshot());
+    let row = |stored: &StoredVariable| {
+        vec![string(stored.name.as_str()), stored.value.as_deref().map_or(Datum::Null, string)]
+    };
+    schema.variables().persisted().map(row).collect()
 }

@@ -79,6 +79,7 @@ pub fn command_counter(statement: &Statement) -> Option<Counter> {
         S::LockTables(_) => ComLockTables,
         S::UnlockTables => ComUnlockTables,
         S::Set(_) | S::SetTransaction(_) => ComSetOption,
+        S::ResetPersist { .. } => ComReset,
         S::SetPassword(_) => ComSetPassword,
         S::Use(_) => ComChangeDb,
         S::Show(show) => return show_counter(&show.target),

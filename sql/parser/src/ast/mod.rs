@@ -128,6 +128,11 @@ pub enum Statement {
 
     Set(Vec<SetItem>),
     SetTransaction(SetTransaction),
+    /// `RESET PERSIST [[IF EXISTS] name]`
+    ResetPersist {
+        if_exists: bool,
+        name: Option<Ident>,
+    },
     SetPassword(SetPassword),
     Use(Ident),
     Show(Show),
@@ -270,6 +275,7 @@ impl Statement {
             | S::LockInstance { .. }
             | S::Set(_)
             | S::SetTransaction(_)
+            | S::ResetPersist { .. }
             | S::Use(_)
             | S::Show(_)
             | S::Explain(_)

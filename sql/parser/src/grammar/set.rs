@@ -49,7 +49,8 @@ impl Parser<'_> {
             return self.set_transaction(scope);
         }
         self.reset(mark);
-        Ok(Statement::Set(self.comma_list(Self::set_item)?))
+        let mut inherited = None;
+        Ok(Statement::Set(self.comma_list(|p| p.set_item(&mut inherited))?))
     }
 
     /// Parses the rest of MariaDB's `SET STATEMENT name = value, … FOR statement`, which means SET_VAR hints.
@@ -82,7 +83,8 @@ impl Parser<'_> {
         })
     }
 
-    pub(super) fn set_item(&mut self) -> Result<SetItem> {
+    /// Parses one assignment. `inherited` is the last scope keyword of its SET statement.
+    pub(super) fn set_item(&mut self, inherited: &mut Option<VarScope>) -> Result<SetItem> {
         if self.is(Tok::UserVar) {
             let token = self.bump();
             let name = self.user_var_name(token)?;
@@ -109,9 +111,10 @@ impl Parser<'_> {
                 scope
             }
         } else if matches!(self.peek().kind, Tok::Eq | Tok::Assign | Tok::Dot) {
-            None
+            *inherited
         } else {
-            self.var_scope()
+            *inherited = self.var_scope().or(*inherited);
+            *inherited
         };
         let mut name = self.ident()?;
         while self.eat(Tok::Dot) {

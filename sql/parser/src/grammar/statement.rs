@@ -124,6 +124,7 @@ impl Parser<'_> {
             "SIGNAL" | "RESIGNAL" => self.signal(word == "RESIGNAL"),
             "GET" => self.get_diagnostics(),
             "PURGE" => self.purge_binary_logs(),
+            "RESET" if self.next_is("PERSIST") => self.reset_persist(),
             "RESET" => self.reset_binary_logs(),
             "HANDLER" => self.table_handler(),
             "INSTALL" | "UNINSTALL" | "CHANGE" | "STOP" | "BINLOG" | "CLONE" | "IMPORT" | "RESTART" => {
@@ -288,6 +289,14 @@ impl Parser<'_> {
             None => return Err(self.error()),
         };
         Ok(Statement::Binlog(Box::new(purge)))
+    }
+
+    /// `RESET PERSIST [[IF EXISTS] name]`
+    fn reset_persist(&mut self) -> Result<Statement> {
+        self.expect_kws(&["RESET", "PERSIST"])?;
+        let if_exists = self.eat_if_exists()?;
+        let name = if if_exists || self.is_ident() { Some(self.ident()?) } else { None };
+        Ok(Statement::ResetPersist { if_exists, name })
     }
 
     /// `RESET [REPLICA,] {BINARY LOGS AND GTIDS | MASTER} [TO number]`

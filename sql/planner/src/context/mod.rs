@@ -16,6 +16,7 @@ use std::sync::{Arc, OnceLock};
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use parking_lot::Mutex;
 use rutile_client::Client;
@@ -331,6 +332,10 @@ pub trait Environment: Send + Sync {
     fn variable(&self, scope: Option<VariableScope>, name: &str) -> Result<(Datum, FieldType)>;
     /// Returns all variables of a scope, sorted by name and formatted as in SHOW VARIABLES.
     fn variables(&self, scope: VariableScope) -> Vec<(String, String)>;
+    /// Loads the status variables that are stored in the cluster. They are empty until this has succeeded.
+    fn load_status(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
     /// Returns all status counters, sorted by name and formatted as in SHOW STATUS.
     fn status(&self, scope: VariableScope) -> Vec<(String, String)>;
     /// Returns the process list.

@@ -1,4 +1,4 @@
-//! Statements on the binary log: SHOW, PURGE, RESET and SET GLOBAL. Also the settings of a dump.
+//! Statements on the binary log: SHOW, PURGE and RESET. Also the settings of a dump.
 
 use std::time::Duration;
 
@@ -11,10 +11,9 @@ use rutile_planner::context::StatementContext;
 
 use crate::binlog::{FIRST_OFFSET, Purge};
 use crate::instance::replicas::ReplicaRegistration;
-use crate::runner::binlog::{GTID_EXECUTED, binlog_variable};
+use crate::runner::binlog::GTID_EXECUTED;
 use crate::session::Session;
 use crate::transaction::OpenTransaction;
-use crate::variables::VariableValue;
 
 type Row = Vec<Datum>;
 
@@ -68,38 +67,18 @@ impl Session {
                 ts => Purge::Before(ts?.physical_ms()),
             },
             BinlogStatement::Reset { first_number } => {
-                self.instance.set_global("gtid_purged", VariableValue::text(""));
+                let catalog = &self.instance.catalog;
+                if catalog.snapshot().variables().persisted().any(|stored| stored.name == "gtid_purged") {
+                    let removed = catalog.change_variables(|stored| {
+                        stored.remove("gtid_purged");
+                        Ok(())
+                    });
+                    removed.await?;
+                }
                 return self.instance.binlog.reset(*first_number).await;
             }
         };
         self.instance.binlog.purge(purge).await
-    }
-
-    /// Applies SET GLOBAL to the cluster's log if the variable belongs to it. Returns whether this server must
-    /// store the value too.
-    pub(crate) async fn set_binlog_variable(
-        &mut self,
-        name: &'static str,
-        value: &VariableValue,
-    ) -> Result<bool> {
-        let binlog = &self.instance.binlog;
-        match name {
-            "rutile_binlog" if self.is_in_transaction() || self.frame.invocation.is_some() => {
-                Err(Error::VariableNotSettableInTransaction { name: name.to_owned() })
-            }
-            "rutile_binlog" if value.is_on() => binlog.enable().await.map(|()| false),
-            "rutile_binlog" => binlog.disable().await.map(|()| false),
-            // These follow `rutile_binlog`.
-            "gtid_mode" | "enforce_gtid_consistency" => {
-                match binlog_variable(&self.instance, name).unwrap_or_else(|| VariableValue::text("OFF"))
-                    == *value
-                {
-                    true => Ok(false),
-                    false => Err(Error::not_supported(format!("SET {name} = {}", value.show()))),
-                }
-            }
-            _ => binlog.configure(name, value.as_u64()).await.map(|()| true),
-        }
     }
 
     /// Completes the filtered rows of SHOW VARIABLES with the statement's value of `gtid_executed`. A list of all

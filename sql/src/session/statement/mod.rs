@@ -6,6 +6,7 @@ pub(crate) mod analyze;
 pub(crate) mod bindings;
 pub(crate) mod binlog;
 pub(crate) mod create_select;
+pub(crate) mod globals;
 pub(crate) mod handler;
 pub(crate) mod maintenance;
 pub(crate) mod set;

@@ -11,8 +11,9 @@ use rutile_expr::types::{Charset, Collation, Datum, FieldType};
 use crate::ddl::stopwords;
 use crate::session::{Session, StateChange};
 use crate::variables::definitions::{Scopes, Variable, VariableKind};
+use crate::variables::layers::Assignment;
 use crate::variables::{
-    SessionVariables, VariableValue, check_client_charset, coerce, compiled_default, lookup, value_in,
+    SessionVariables, VariableValue, check_client_charset, coerce, lookup, value_in, with_dependents,
 };
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
@@ -36,7 +37,7 @@ pub(crate) fn set_names(variables: &mut SessionVariables, collation: Collation) 
 enum VariableChange {
     User(String, Datum, FieldType),
     Session(Vec<(&'static str, VariableValue)>),
-    Global(&'static str, VariableValue),
+    Global(Assignment),
 }
 
 /// The work of checking or assigning one variable, in the units of [`checkpoint`].
@@ -85,6 +86,14 @@ impl Session {
                 SetItem::CharacterSet(charset) => self.character_set_change(charset.as_deref())?,
             });
         }
+        let global = |change: &VariableChange| match change {
+            VariableChange::Global(assignment) => Some(assignment.clone()),
+            _ => None,
+        };
+        let assignments: Vec<_> = changes.iter().filter_map(global).collect();
+        if !assignments.is_empty() {
+            Box::pin(self.set_globals(assignments, ctx)).await?;
+        }
         // Each call of `assign` derives all settings again, so session values are collected.
         let mut pending = Vec::new();
         for change in changes {
@@ -93,11 +102,7 @@ impl Session {
                 VariableChange::User(name, datum, field_type) => {
                     self.frame.user_vars.set(&name, datum, field_type)
                 }
-                VariableChange::Global(name, value) => {
-                    if Box::pin(self.set_binlog_variable(name, &value)).await? {
-                        self.set_global(name, value)?;
-                    }
-                }
+                VariableChange::Global(_) => {}
                 VariableChange::Session(values) => {
                     let may_commit = values.iter().any(|(name, _)| *name == "autocommit");
                     pending.extend(values);
@@ -146,24 +151,18 @@ impl Session {
             (false, Scopes::Global) => return Err(Error::GlobalVariable { name: variable.name.to_owned() }),
             _ => {}
         }
-        if global {
-            self.frame.state.security_context().check_global("SUPER or SYSTEM_VARIABLES_ADMIN")?;
-        } else {
-            self.check_session_variable(variable.name)?;
+        if let Some(scope) = scope.filter(|_| global) {
+            return self.global_assignment(scope, variable, value).map(VariableChange::Global);
         }
-        if matches!(scope, Some(VarScope::Persist | VarScope::PersistOnly)) {
-            return Err(Error::not_supported("SET PERSIST"));
-        }
-        if let Some(datum) = &value {
-            self.warn_if_deprecated(variable, datum);
-        }
+        self.check_session_variable(variable.name)?;
         let value = match value {
-            Some(datum) => self.variable_value(variable, global, &datum)?,
-            None if global => compiled_default(variable),
+            Some(datum) => {
+                self.warn_if_deprecated(variable, &datum);
+                self.variable_value(variable, false, &datum)?
+            }
             None => self.frame.state.variables.read().default_value(variable, &self.instance.globals()),
         };
         match variable.name {
-            _ if global => {}
             // Enabling autocommit would commit.
             "autocommit" if value.is_on() && !self.settings().autocommit => self.txn.check_no_xa()?,
             "sql_log_bin" if self.frame.invocation.is_some() => return Err(Error::SqlLogBinInStoredFunction),
@@ -175,14 +174,11 @@ impl Session {
             }
             _ => {}
         }
-        match global {
-            true => Ok(VariableChange::Global(canonical_name(variable.name), value)),
-            false => Ok(VariableChange::Session(with_dependents(variable.name, value))),
-        }
+        Ok(VariableChange::Session(with_dependents(variable.name, value)))
     }
 
     /// Warns about deprecated values and variables.
-    fn warn_if_deprecated(&self, variable: &'static Variable, value: &Datum) {
+    pub(super) fn warn_if_deprecated(&self, variable: &'static Variable, value: &Datum) {
         let warn = |code, message: String| self.frame.warnings.push(WarningLevel::Warning, code, message);
         let word = value.as_str().unwrap_or_default().to_ascii_lowercase();
         let warning = match variable.kind {
@@ -264,7 +260,11 @@ impl Session {
     }
 
     /// Runs `SET [GLOBAL | SESSION] TRANSACTION …`.
-    pub(crate) fn set_transaction(&mut self, statement: &SetTransaction) -> Result<()> {
+    pub(crate) async fn set_transaction(
+        &mut self,
+        statement: &SetTransaction,
+        ctx: &StatementContext,
+    ) -> Result<()> {
         let mut values = Vec::new();
         if let Some(isolation) = statement.isolation {
             values.extend(with_dependents("transaction_isolation", VariableValue::text(isolation.name())));
@@ -280,12 +280,12 @@ impl Session {
                 self.txn.next = (statement.isolation.map(isolation_of), statement.read_only);
             }
             Some(VarScope::Session) => self.frame.state.variables.write().set(values),
-            Some(VarScope::Global) => {
-                self.frame.state.security_context().check_global("SUPER or SYSTEM_VARIABLES_ADMIN")?;
-                values.into_iter().for_each(|(name, value)| self.instance.set_global(name, value));
-            }
-            Some(VarScope::Persist | VarScope::PersistOnly) => {
-                return Err(Error::not_supported("SET PERSIST TRANSACTION"));
+            Some(scope) => {
+                let assignment = |(name, value): (&str, VariableValue)| {
+                    self.global_assignment(scope, lookup(name)?, Some(value.datum().0))
+                };
+                let assignments = values.into_iter().map(assignment).collect::<Result<_>>()?;
+                Box::pin(self.set_globals(assignments, ctx)).await?;
             }
         }
         Ok(())
@@ -327,48 +327,6 @@ fn simple_literal(literal: &Literal, collation: Collation) -> Option<(Datum, Fie
         }
         _ => None,
     }
-}
-
-/// Maps a legacy variable alias to its current name.
-fn canonical_name(name: &'static str) -> &'static str {
-    match name {
-        "tx_isolation" => "transaction_isolation",
-        "tx_read_only" => "transaction_read_only",
-        _ => name,
-    }
-}
-
-/// Returns the assignment together with those of the variables that change with it.
-fn with_dependents(name: &'static str, value: VariableValue) -> Vec<(&'static str, VariableValue)> {
-    let collation_of =
-        |value: &VariableValue| Charset::from_name(value.as_str()).map(Charset::default_collation);
-    let charset_of = |value: &VariableValue| Collation::from_name(value.as_str()).map(Collation::charset);
-    let mut values = vec![(name, value.clone())];
-    match name {
-        "transaction_isolation" => values.push(("tx_isolation", value)),
-        "tx_isolation" => values.push(("transaction_isolation", value)),
-        "transaction_read_only" => values.push(("tx_read_only", value)),
-        "tx_read_only" => values.push(("transaction_read_only", value)),
-        "character_set_connection" => {
-            values.extend(
-                collation_of(&value).map(|c| ("collation_connection", VariableValue::text(c.name()))),
-            );
-        }
-        "collation_connection" => {
-            values.extend(
-                charset_of(&value).map(|c| ("character_set_connection", VariableValue::text(c.name()))),
-            );
-        }
-        "character_set_server" => {
-            values.extend(collation_of(&value).map(|c| ("collation_server", VariableValue::text(c.name()))));
-        }
-        "collation_server" => {
-            values
-                .extend(charset_of(&value).map(|c| ("character_set_server", VariableValue::text(c.name()))));
-        }
-        _ => {}
-    }
-    values
 }
 
 fn names_change(charset: Option<&str>, collate: Option<&str>) -> Result<VariableChange> {

@@ -6,8 +6,8 @@ use rutile_error::{Error, Result};
 
 use super::builder::{Declarations, Label};
 use crate::ast::{
-    BodyKind, ConditionValue, Expr, Fragment, Handler, HandlerScope, Literal, Operation, SetItem, Statement,
-    VarScope, Variable, VariableKind,
+    BodyKind, ConditionValue, Expr, Fragment, Handler, HandlerScope, Literal, Operation, Statement, Variable,
+    VariableKind,
 };
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
@@ -392,23 +392,12 @@ impl Parser<'_> {
                     }
                     Operation::Set { slot, fragment: Some(p.expr_fragment()?) }
                 }
-                None => p.execution(|p| p.set_in_scope(&mut scope))?,
+                None => p.execution(|p| Ok(Statement::Set(vec![p.set_item(&mut scope)?])))?,
             };
             p.builder().emit(operation);
             Ok(())
         })?;
         Ok(())
-    }
-
-    /// Parses one assignment of a user or system variable. `inherited` is the last scope keyword of its SET statement.
-    fn set_in_scope(&mut self, inherited: &mut Option<VarScope>) -> Result<Statement> {
-        let has_prefix = self.is(Tok::AtAt);
-        let mut item = self.set_item()?;
-        if let (SetItem::System { scope, .. }, false) = (&mut item, has_prefix) {
-            *scope = scope.or(*inherited);
-            *inherited = *scope;
-        }
-        Ok(Statement::Set(vec![item]))
     }
 
     /// Consumes the left side of an assignment if it is a variable of the program, and returns its slot.

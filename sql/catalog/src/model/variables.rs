@@ -1,0 +1,50 @@
+//! The stored values of global variables. The catalog treats them as text; the SQL server interprets them.
+
+use serde::{Deserialize, Serialize};
+
+/// The value that SET has stored for one variable.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredVariable {
+    pub name: String,
+    /// The value as in SHOW VARIABLES, or `None` for NULL.
+    pub value: Option<String>,
+    /// The [revision](StoredVariables::revision) that stored the value.
+    pub revision: u64,
+}
+
+/// The cluster's values of global variables. Both lists are in the order of assignment, and name a variable once.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredVariables {
+    /// The number of changes so far.
+    pub revision: u64,
+    /// The values in effect.
+    pub active: Vec<StoredVariable>,
+    /// The values of SET PERSIST_ONLY, which await the next start of a server.
+    pub pending: Vec<StoredVariable>,
+}
+
+impl StoredVariables {
+    /// Puts a value into effect.
+    pub fn set(&mut self, name: &str, value: Option<String>) {
+        self.remove(name);
+        self.active.push(StoredVariable { name: name.to_owned(), value, revision: self.revision });
+    }
+
+    /// Stores a value without putting it into effect.
+    pub fn set_pending(&mut self, name: &str, value: Option<String>) {
+        self.pending.retain(|stored| stored.name != name);
+        self.pending.push(StoredVariable { name: name.to_owned(), value, revision: self.revision });
+    }
+
+    /// Removes the values of a variable.
+    pub fn remove(&mut self, name: &str) {
+        self.active.retain(|stored| stored.name != name);
+        self.pending.retain(|stored| stored.name != name);
+    }
+
+    /// Returns the values that hold after the next start of a server.
+    pub fn persisted(&self) -> impl Iterator<Item = &StoredVariable> {
+        let is_kept = |active: &&StoredVariable| self.pending.iter().all(|next| next.name != active.name);
+        self.active.iter().filter(is_kept).chain(&self.pending)
+    }
+}
