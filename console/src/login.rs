@@ -82,11 +82,12 @@ fn find_login_account(console: &Console, user: &str, host: &str) -> Option<(Arc<
     let requires_tls = account.options.tls == Tls::Ssl
         || globals.get("require_secure_transport").is_some_and(|value| value.is_on());
     let lifetime_days = globals.get("default_password_lifetime").map_or(0, |days| days.as_u64());
+    let access = schema.accounts().security_context(&account.name);
     let is_denied = account.locked
+        || console.instance.modes().offline && !access.is_connection_admin()
         || requires_tls && !tls::is_enabled()
         || account.options.is_expired(lifetime_days, now_ms() as i64);
-    (!is_denied && schema.accounts().allows_login_from(account, host))
-        .then(|| (Arc::clone(account), schema.accounts().security_context(&account.name)))
+    (!is_denied && schema.accounts().allows_login_from(account, host)).then(|| (Arc::clone(account), access))
 }
 
 /// Authenticates a request by its session cookie.

@@ -1,8 +1,9 @@
 //! The event scheduler.
 //!
-//! Every SQL server has a timer for each enabled event. When a run is due, the servers whose `event_scheduler` is
-//! ON try to claim it (see [`event_runs`]), and the one that succeeds starts it in a session of its own. A run
-//! is not repeated if its server fails. Of the runs that were missed, only the last can still start.
+//! Every SQL server has a timer for each enabled event. When a run is due, `event_scheduler` is ON and
+//! `super_read_only` is OFF, the servers try to claim it (see [`event_runs`]), and the one that succeeds starts it in
+//! a session of its own. A run is not repeated if its server fails. Of the runs that were missed, only the last can
+//! still start.
 
 mod schedule;
 
@@ -15,8 +16,8 @@ use rutile_catalog::model::event::{EventInfo, EventStatus, Schedule};
 use rutile_catalog::model::program::ProgramDetail;
 use rutile_catalog::model::{CatalogChange, InfoSchema, ProgramKey, ProgramKind, StoredProgram};
 use rutile_catalog::service::now_ms;
-use rutile_error::Result;
 use rutile_error::panic::catch_panic;
+use rutile_error::{Error, Result};
 use rutile_expr::TimeZone;
 use rutile_expr::checkpoint::preemptible;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -118,7 +119,9 @@ impl Timer {
 
     /// Starts the run that is due, if any. Returns when to check again, or `None` if the event has expired.
     async fn start_due_run(&self, now_s: i64) -> Result<Option<i64>> {
-        if value_in(&self.instance.globals(), lookup("event_scheduler")?).as_str() != "ON" {
+        if value_in(&self.instance.globals(), lookup("event_scheduler")?).as_str() != "ON"
+            || self.instance.modes().super_read_only
+        {
             return Ok(Some(now_s + 1));
         }
         let zone = TimeZone::parse(&self.info.time_zone)?;
@@ -142,6 +145,11 @@ impl Timer {
             self.instance
                 .catalog
                 .change(|schema, _| {
+                    if self.instance.modes().super_read_only {
+                        return Err(Error::OptionPreventsStatement {
+                            option: "--super-read-only".to_owned(),
+                        });
+                    }
                     Ok(match self.expiration(schema) {
                         Some(dropped @ CatalogChange::DropProgram(_)) => {
                             logging::with_server_definitions(vec![dropped], schema)

@@ -47,6 +47,10 @@ pub struct ConnectionHandle {
     /// The session had the SYSTEM_USER privilege at login or at its last SET ROLE. Only accounts that have it too
     /// may kill the connection.
     pub(crate) is_system_session: AtomicBool,
+    /// The session had the CONNECTION_ADMIN or SUPER privilege at login or at its last SET ROLE.
+    pub(crate) is_admin_session: AtomicBool,
+    /// A client has logged in on the connection.
+    pub(crate) is_client: AtomicBool,
     /// The client disconnected or the server is shutting down.
     pub(crate) disconnected: AtomicBool,
     pub(crate) activity: Mutex<ConnectionActivity>,
@@ -157,6 +161,11 @@ impl ConnectionHandle {
     /// Returns whether SYSTEM_USER protects the connection from being killed by an account.
     pub fn is_protected_from(&self, by_system_user: bool) -> bool {
         !by_system_user && self.is_system_session.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the connection belongs to a client to which `offline_mode` and `init_connect` apply.
+    pub fn is_ordinary_client(&self) -> bool {
+        self.is_client.load(Ordering::Relaxed) && !self.is_admin_session.load(Ordering::Relaxed)
     }
 
     /// Stops the running statement.

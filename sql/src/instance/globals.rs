@@ -17,11 +17,35 @@ use crate::config::Config;
 use crate::variables::layers::{Assignment, Layers, activate_pending, configured_values};
 use crate::variables::{VariableValue, VariableValues, value_by_name};
 
+/// The global variables that restrict writes and logins.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Modes {
+    /// `read_only`
+    pub read_only: bool,
+    /// `super_read_only`, which implies `read_only`.
+    pub super_read_only: bool,
+    /// `offline_mode`
+    pub offline: bool,
+}
+
+impl Modes {
+    /// Extracts the modes from the global variables.
+    pub fn of(globals: &VariableValues) -> Modes {
+        let is_on = |name| value_by_name(globals, name).is_on();
+        Modes {
+            read_only: is_on("read_only"),
+            super_read_only: is_on("super_read_only"),
+            offline: is_on("offline_mode"),
+        }
+    }
+}
+
 /// The global variables of one server.
 pub(super) struct Globals {
     /// Locked while the values are computed and applied.
     layers: Mutex<Layers>,
     values: RwLock<Arc<VariableValues>>,
+    modes: RwLock<Modes>,
 }
 
 impl Globals {
@@ -29,7 +53,11 @@ impl Globals {
         let stored = Arc::clone(catalog.snapshot().variables());
         let ignored_revision = if config.ignore_stored_variables { stored.revision } else { 0 };
         let layers = Layers { configured: configured(config), stored, ignored_revision, ..Layers::default() };
-        Globals { values: RwLock::new(Arc::new(layers.resolve())), layers: Mutex::new(layers) }
+        Globals {
+            values: RwLock::new(Arc::new(layers.resolve())),
+            layers: Mutex::new(layers),
+            modes: RwLock::default(),
+        }
     }
 }
 
@@ -37,6 +65,11 @@ impl Instance {
     /// Returns the global variables that differ from their compiled-in defaults.
     pub fn globals(&self) -> Arc<VariableValues> {
         self.globals.values.read().clone()
+    }
+
+    /// Returns the current modes.
+    pub fn modes(&self) -> Modes {
+        *self.globals.modes.read()
     }
 
     /// Applies the stored variables, now and whenever they change.
@@ -113,6 +146,13 @@ impl Instance {
         *self.globals.values.write() = Arc::clone(&values);
         self.slow_log.configure(slow_log_settings(&values));
         self.binlog.configure(binlog::Settings::new(|name| values.get(name).map(VariableValue::as_u64)));
+        let modes = Modes::of(&values);
+        *self.globals.modes.write() = modes;
+        // A login marks its connection before it reads the modes, so it is either refused or found here.
+        for connection in self.connections.iter().filter(|entry| modes.offline && entry.is_ordinary_client())
+        {
+            connection.kill();
+        }
     }
 }
 

@@ -23,6 +23,7 @@ use self::account_usage::AccountLimiter;
 use self::connection::ConnectionActivity;
 use self::connection::ConnectionHandle;
 use self::globals::Globals;
+pub use self::globals::Modes;
 use self::named_locks::NamedLockManager;
 use self::status::RetiredStatus;
 use super::variables::VariableValue;
@@ -208,6 +209,8 @@ impl Instance {
             status: Mutex::default(),
             compression: OnceLock::new(),
             is_system_session: AtomicBool::new(false),
+            is_admin_session: AtomicBool::new(false),
+            is_client: AtomicBool::new(false),
             disconnected: AtomicBool::new(false),
             activity: Mutex::new(activity),
             leased_locks: Arc::default(),

@@ -22,6 +22,7 @@ const LOCK_PRIVILEGES: Privileges = Privileges::UPDATE.or(Privileges::DELETE).or
 /// Fails as [`check_privileges`] does, if the session's own LOCK TABLES or XA state does not allow the plan, or
 /// with `TableChanging` if the plan must wait for another session's table lock or schema change.
 pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<()> {
+    frame.state.check_plan_writable(plan)?;
     check_privileges(plan, frame)?;
     if let Some(branch) = txn.xa.as_ref().filter(|_| !plan.uses.is_empty()) {
         branch.check_table_access(plan.uses.iter().any(|used| used.table.id.is_temporary()))?;

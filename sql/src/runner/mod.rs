@@ -28,6 +28,7 @@ mod plan_counters;
 pub mod planning;
 pub mod point_read;
 pub mod program_plan;
+mod read_only;
 mod select_into;
 pub mod short_uuid;
 pub mod state;
@@ -606,6 +607,12 @@ impl Runner<'_> {
     /// Fails if the commit fails, which ends the transaction too.
     pub async fn commit_open(&mut self) -> Result<()> {
         let Some(open) = self.txn.open.take() else { return Ok(()) };
+        if let Some(txn) = open.started_transaction()
+            && let Err(error) = self.frame.state.check_commit_writable(txn)
+        {
+            open.abort().await?;
+            return Err(error);
+        }
         let instance = self.frame.instance();
         let gate = open.gate(&instance.catalog, &self.frame.state.connection.leased_locks);
         if let Some(gate) = &gate

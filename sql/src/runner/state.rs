@@ -123,7 +123,9 @@ impl SessionState {
         if !self.instance.config.skip_grant_tables {
             self.reload_access();
         }
-        self.connection.is_system_session.store(self.security_context().is_system_user(), Ordering::Relaxed);
+        let access = self.security_context();
+        self.connection.is_system_session.store(access.is_system_user(), Ordering::Relaxed);
+        self.connection.is_admin_session.store(access.is_connection_admin(), Ordering::Relaxed);
     }
 
     /// Sets the account at login and activates its initial roles.

@@ -378,7 +378,7 @@ impl Conn {
             Ok(logged_in) => {
                 self.statements.clear();
                 match self.session.change_user(logged_in.login).await {
-                    Ok(()) => self.session.use_initial_database(logged_in.database).await,
+                    Ok(()) => self.session.admit(logged_in.database).await,
                     failure => failure,
                 }
             }

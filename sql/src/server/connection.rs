@@ -112,13 +112,17 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
     let session = Session::new(Arc::clone(&shared.instance), connection, logged_in.login);
     let capabilities = logged_in.capabilities;
     let mut conn = Conn { shared, io, session, capabilities, host, statements: AHashMap::new() };
-    match conn.session.use_initial_database(logged_in.database).await {
+    let locks = Arc::clone(&conn.session.connection().leased_locks);
+    let catalog = Arc::clone(&conn.shared.instance.catalog);
+    let admitted = async {
+        conn.session.admit(logged_in.database).await?;
+        conn.session.run_init_connect().await
+    };
+    match locks.fence(&catalog, admitted).await {
         Ok(()) => {
             let ok = conn.session.command_ok();
             write_ok(&mut conn.io, capabilities, 0, &ok);
             if conn.finish_login(logged_in.compression).await.is_ok() {
-                let locks = Arc::clone(&conn.session.connection().leased_locks);
-                let catalog = Arc::clone(&conn.shared.instance.catalog);
                 locks.fence(&catalog, conn.run()).await;
             }
         }

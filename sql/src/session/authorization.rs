@@ -8,7 +8,7 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast::{
     Admin, AlterAction, AlterTable, BackupAction, BinlogStatement, ColumnDef, ColumnOption, CreateTable,
     FlushTarget, MaintenanceOp, ObjectName, PartitionAction, ProgramKind, Reference, ShowTarget, Statement,
-    TableConstraint, ViewAction,
+    TableConstraint, TableLockType, ViewAction,
 };
 use rutile_planner::plan::needs_privileges;
 
@@ -53,11 +53,15 @@ impl Session {
         self.frame.state.security_context().check_global("REPLICATION SLAVE")
     }
 
-    /// Checks the privileges for a statement that has no plan.
+    /// Checks the privileges for a statement that has no plan, and that `read_only` allows it.
     pub(super) fn check_statement(&self, statement: &Statement) -> Result<()> {
         let access = self.frame.state.security_context();
         let schema = self.frame.temporary.overlay(self.instance.catalog.snapshot());
-        PrivilegeChecker { access: &access, database: self.database(), schema: &schema }.statement(statement)
+        let checker = PrivilegeChecker { access: &access, database: self.database(), schema: &schema };
+        if checker.writes(statement) {
+            self.frame.state.check_writable()?;
+        }
+        checker.statement(statement)
     }
 }
 
@@ -79,6 +83,34 @@ impl PrivilegeChecker<'_> {
         self.schema
             .temporary(database, &name.name)
             .is_some_and(|(_, table)| !needs_privileges(database, table))
+    }
+
+    /// Returns whether `read_only` forbids a statement that has no plan.
+    fn writes(&self, statement: &Statement) -> bool {
+        use Statement as S;
+        let is_permanent = |name: &ObjectName| !self.is_temporary(name);
+        match statement {
+            S::CreateTable(create) => !create.temporary,
+            S::DropTable(drop) => !drop.temporary && drop.names.iter().any(is_permanent),
+            S::AlterTable(alter) => is_permanent(&alter.table),
+            S::TruncateTable(name) => is_permanent(name),
+            S::CreateIndex(create) => is_permanent(&create.table),
+            S::DropIndex(drop) => is_permanent(&drop.table),
+            S::Analyze(analyze) => analyze.tables.iter().any(is_permanent),
+            S::TableMaintenance { verb, tables } => {
+                matches!(verb, MaintenanceOp::Optimize | MaintenanceOp::Repair)
+                    && tables.iter().any(is_permanent)
+            }
+            S::LockTables(tables) => {
+                tables.iter().any(|(name, _, lock)| *lock == TableLockType::Write && is_permanent(name))
+            }
+            S::Begin(begin) => begin.read_only == Some(false),
+            S::Backup(backup) => matches!(backup.action, BackupAction::Restore { .. }),
+            S::Bind(bind) => bind.global,
+            S::UnlockTables | S::Flush { .. } | S::Binlog(_) | S::Admin(_) => false,
+            // The remaining statements that commit implicitly change definitions or accounts.
+            _ => statement.commits_implicitly(),
+        }
     }
 
     /// Checks the permanent table or view with this name, even if a temporary table hides it.

@@ -75,6 +75,7 @@ impl Session {
             }
         }
         if mysql_tables::writes_mysql_tables(&statement, self.frame.database.as_deref()) {
+            self.frame.state.check_writable()?;
             mysql_tables::shadow(&statement, &self.statement_context(&request, false, cancel.clone()));
         }
         match &*statement {

@@ -5,6 +5,7 @@
 //! a result set. Rows are computed as they are sent, so a statement with a result set ends, and commits if it
 //! is an autocommit statement, in [`Session::finish_rows`].
 
+mod admission;
 mod authorization;
 mod dispatch;
 mod event;
@@ -482,18 +483,6 @@ impl Session {
         self.check_statement(&Statement::Describe { table: ObjectName::bare(name.as_str()), column: None })?;
         let table = self.frame.schema(&self.txn).table(db, &name).cloned();
         table.ok_or_else(|| Error::NoSuchTable { db: db.to_owned(), table: name })
-    }
-
-    /// Selects the database that the client named at login, if any.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the database does not exist or the account has no access to it.
-    pub async fn use_initial_database(&mut self, database: Option<String>) -> Result<()> {
-        match database {
-            Some(name) => self.use_database(&name).await,
-            None => Ok(()),
-        }
     }
 
     /// Handles USE and COM_INIT_DB.

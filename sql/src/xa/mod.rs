@@ -88,6 +88,13 @@ pub struct AttachedBranch {
     _claim: Claim<u64>,
 }
 
+impl AttachedBranch {
+    /// Returns whether the branch has written or locked rows of permanent tables.
+    pub fn has_writes(&self) -> bool {
+        self.record.parts > 0
+    }
+}
+
 impl XaManager {
     /// Creates the resource manager.
     pub fn new(catalog: Arc<Catalog>, statistics: Arc<Statistics>) -> Arc<XaManager> {
@@ -253,6 +260,15 @@ impl XaManager {
             }
         }
         Ok(xids)
+    }
+
+    /// Finishes the branches that have been decided.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cluster is unavailable.
+    pub async fn finish_decided(&self) -> Result<()> {
+        self.list().await.map(drop)
     }
 
     /// Returns the record with an XID's key, unless it has been decided. In that case the branch is finished.

@@ -7,6 +7,7 @@ use rutile_parser::ast::VarScope;
 use rutile_planner::context::StatementContext;
 
 use crate::binlog::DERIVED_VARIABLES;
+use crate::instance::Modes;
 use crate::session::Session;
 use crate::variables::definitions::{Variable, find};
 use crate::variables::layers::Assignment;
@@ -40,7 +41,18 @@ impl Session {
             self.warn_if_deprecated(variable, datum);
         }
         let value = value.map(|datum| self.variable_value(variable, true, &datum)).transpose()?;
+        let is_busy =
+            self.is_in_transaction() || self.has_named_tables_locked() || self.frame.invocation.is_some();
+        let is_on = value.as_ref().is_some_and(VariableValue::is_on);
         match name {
+            "offline_mode" if !access.is_connection_admin() => {
+                let privilege = "SYSTEM_VARIABLES_ADMIN plus CONNECTION_ADMIN or SUPER".to_owned();
+                return Err(Error::SpecificAccessDenied { privilege });
+            }
+            "super_read_only" if is_on == self.instance.modes().super_read_only => {}
+            "read_only" | "super_read_only" if is_busy && !is_deferred => {
+                return Err(Error::LockOrActiveTransaction);
+            }
             BINLOG_SWITCH if is_deferred => {
                 return Err(Error::not_supported("SET PERSIST_ONLY rutile_binlog"));
             }
@@ -71,12 +83,31 @@ impl Session {
         });
         let globals = self.instance.globals_after(&assignments);
         self.check_slow_log(&globals)?;
-        if assignments.iter().any(|assignment| !assignment.variable.is_per_node()) {
-            let stored = self.instance.catalog.change_variables(|stored| {
+        let (before, after) = (self.instance.modes(), Modes::of(&globals));
+        // Repeating a statement must fence again, because the first may have failed halfway.
+        let turns_on = |name, was_on: bool, is_on: bool| {
+            let is_assigned = |assignment: &Assignment| {
+                let is_set = assignment.value.as_ref().is_some_and(VariableValue::is_on);
+                assignment.variable.name == name && is_set && !assignment.is_deferred
+            };
+            is_on && (!was_on || assignments.iter().any(is_assigned))
+        };
+        let stops_writes = turns_on("read_only", before.read_only, after.read_only)
+            || turns_on("super_read_only", before.super_read_only, after.super_read_only);
+        let store = || {
+            self.instance.catalog.change_variables(|stored| {
                 assignments.iter().for_each(|assignment| assignment.store(stored));
                 Ok(())
-            });
-            stored.await?;
+            })
+        };
+        if stops_writes {
+            self.with_writes_paused(store(), ctx).await?;
+        } else if assignments.iter().any(|assignment| !assignment.variable.is_per_node()) {
+            store().await?;
+            if turns_on("offline_mode", before.offline, after.offline) {
+                // The servers have interrupted the clients' statements, but some may still be committing.
+                self.with_writes_paused(async { Ok(()) }, ctx).await?;
+            }
         }
         self.instance.assign_locally(&assignments);
         match enables_binlog {
@@ -84,6 +115,17 @@ impl Session {
             Some(false) => self.instance.binlog.disable().await,
             None => Ok(()),
         }
+    }
+
+    /// Waits for the running writes and commits of all servers, and runs `work` while new ones wait.
+    async fn with_writes_paused(
+        &self,
+        work: impl Future<Output = Result<()>>,
+        _ctx: &StatementContext,
+    ) -> Result<()> {
+        // A server may have failed after it recorded an XA COMMIT.
+        self.instance.xa.finish_decided().await?;
+        work.await
     }
 
     /// Runs RESET PERSIST, which returns one or all stored variables to their defaults at once.

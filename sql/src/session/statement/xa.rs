@@ -96,6 +96,9 @@ impl Session {
             return Err(Error::XaUnknownXid);
         }
         self.instance.xa.check_supported()?;
+        if let Some(txn) = self.txn.open.as_ref().and_then(OpenTransaction::started_transaction) {
+            self.frame.state.check_commit_writable(txn)?;
+        }
         if let Some(txn) = self.txn.open.as_ref().and_then(OpenTransaction::started_transaction)
             && self.frame.skips_binlog()
         {
@@ -177,6 +180,9 @@ impl Session {
     }
 
     async fn decide(&self, prepared: AttachedBranch, commit: bool, ctx: &StatementContext) -> Result<()> {
+        if commit && prepared.has_writes() {
+            self.frame.state.check_writable()?;
+        }
         self.instance.xa.decide(prepared, commit, &ctx.cancel).await
     }
 

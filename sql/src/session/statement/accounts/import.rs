@@ -91,6 +91,7 @@ impl Session {
         };
         let ctx = self.statement_context(&Default::default(), false, Default::default());
         let committed = self.instance.catalog.change_and_sync(|schema| {
+            self.frame.state.check_writable()?;
             Ok(logging::with_definitions(account_changes(schema, change)?, schema, &ctx))
         });
         committed.await

@@ -77,6 +77,7 @@ impl Session {
         let ctx =
             STATEMENT.try_with(Arc::clone).map_err(|_| Error::internal("no account statement is running"))?;
         let committed = self.instance.catalog.change_and_sync(|schema| {
+            self.frame.state.check_writable()?;
             logging::with_account_statement(account_changes(schema, &mut change)?, schema, &ctx)
         });
         committed.await
