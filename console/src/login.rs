@@ -5,7 +5,6 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
 
 use axum::http::{HeaderMap, header};
 use ring::hmac;
@@ -142,8 +141,7 @@ pub async fn log_in(
             verify_password(login_account.as_ref().map(|(account, _)| Arc::clone(account)), input_password)
                 .await;
         let Some((account, access)) = login_account else { return Err(denied) };
-        console.instance.account_limiter.check_blocked(&account, &host, Instant::now())?;
-        console.instance.account_limiter.record_login_attempt(&account, is_verified, Instant::now());
+        console.instance.failed_logins.record(&account.name, &host, is_verified).await?;
         if !is_verified {
             return Err(denied);
         }

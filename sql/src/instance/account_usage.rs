@@ -1,5 +1,4 @@
-//! Account resource limits and failed-login tracking. Counters are local to each server and are reset when it
-//! restarts.
+//! Account resource limits. Counters are local to each server and are reset when it restarts.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,13 +9,11 @@ use rutile_catalog::privilege::{Account, AccountName, AccountOptions};
 use rutile_error::{Error, Result};
 
 const HOUR: Duration = Duration::from_secs(3600);
-const DAY: Duration = Duration::from_secs(86_400);
 
-/// Resource usage and failed logins of all accounts on this server.
+/// Resource usage of all accounts on this server.
 #[derive(Default)]
 pub struct AccountLimiter {
     usage: DashMap<AccountName, AccountUsage>,
-    failures: DashMap<AccountName, LoginFailures>,
 }
 
 /// Resource usage of one account.
@@ -27,14 +24,6 @@ struct AccountUsage {
     questions: u64,
     updates: u64,
     logins: u64,
-}
-
-/// Consecutive failed logins of one account.
-struct LoginFailures {
-    /// The account definition at the time of the failures. Altering the account unblocks it.
-    account: Arc<Account>,
-    count: u64,
-    last: Instant,
 }
 
 /// Counts a connection against its account's limit until it is dropped.
@@ -109,53 +98,6 @@ impl AccountLimiter {
             }
         })
     }
-
-    /// Checks that the account is not blocked after too many failed logins.
-    ///
-    /// # Errors
-    ///
-    /// Fails with error 3955 while the account is blocked.
-    pub fn check_blocked(&self, account: &Arc<Account>, host: &str, now: Instant) -> Result<()> {
-        let options = &account.options;
-        if options.failed_logins == 0 || options.lock_days == 0 {
-            return Ok(());
-        }
-        let Some(failures) = self.failures.get(&account.name).filter(|known| known.account == *account)
-        else {
-            return Ok(());
-        };
-        let elapsed_days = now.duration_since(failures.last).as_secs() / DAY.as_secs();
-        let remaining_days = options.lock_days - elapsed_days as i64;
-        if failures.count < options.failed_logins || (options.lock_days > 0 && remaining_days <= 0) {
-            return Ok(());
-        }
-        let days = |days: i64| if options.lock_days < 0 { "unlimited".to_owned() } else { days.to_string() };
-        Err(Error::AccountBlockedByPasswordLock {
-            user: account.name.user.clone(),
-            host: host.to_owned(),
-            days: days(options.lock_days),
-            remaining: days(remaining_days),
-            failures: failures.count,
-        })
-    }
-
-    /// Records the result of a password check.
-    pub fn record_login_attempt(&self, account: &Arc<Account>, succeeded: bool, now: Instant) {
-        if account.options.failed_logins == 0 {
-            return;
-        }
-        if succeeded {
-            self.failures.remove(&account.name);
-            return;
-        }
-        let fresh = || LoginFailures { account: Arc::clone(account), count: 0, last: now };
-        let mut failures = self.failures.entry(account.name.clone()).or_insert_with(fresh);
-        if failures.account != *account {
-            *failures = fresh();
-        }
-        failures.count += 1;
-        failures.last = now;
-    }
 }
 
 #[cfg(test)]
@@ -193,23 +135,5 @@ mod tests {
         assert!(first.is_ok() && limiter.connect(&account, now).is_err());
         drop(first);
         assert!(limiter.connect(&account, now).is_ok());
-    }
-
-    #[test]
-    fn failed_logins_block_until_lock_expires_or_account_changes() {
-        let limiter = AccountLimiter::default();
-        let blocked = account(|options| (options.failed_logins, options.lock_days) = (2, 3));
-        let now = Instant::now();
-        let is_open = |account: &Arc<Account>, now| limiter.check_blocked(account, "localhost", now).is_ok();
-        limiter.record_login_attempt(&blocked, false, now);
-        assert!(is_open(&blocked, now));
-        limiter.record_login_attempt(&blocked, false, now);
-        assert!(!is_open(&blocked, now + DAY) && is_open(&blocked, now + 3 * DAY));
-        let mut changed = Account::clone(&blocked);
-        changed.auth = vec![1];
-        let changed = Arc::new(changed);
-        assert!(is_open(&changed, now));
-        limiter.record_login_attempt(&blocked, true, now);
-        assert!(is_open(&blocked, now));
     }
 }

@@ -3,10 +3,12 @@
 
 pub mod account_usage;
 pub mod connection;
+pub mod failed_logins;
 pub(crate) mod gc;
 mod globals;
 pub mod named_locks;
 pub mod replicas;
+pub mod rsa_key;
 mod status;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,9 +24,11 @@ use tokio_util::sync::CancellationToken;
 use self::account_usage::AccountLimiter;
 use self::connection::ConnectionActivity;
 use self::connection::ConnectionHandle;
+use self::failed_logins::FailedLogins;
 use self::globals::Globals;
 pub use self::globals::Modes;
 use self::named_locks::NamedLockManager;
+use self::rsa_key::RsaKey;
 use self::status::RetiredStatus;
 use super::variables::VariableValue;
 use crate::binlog::Binlog;
@@ -67,6 +71,10 @@ pub struct Instance {
     pub config: Config,
     /// Resource usage of accounts that have limits.
     pub account_limiter: Arc<AccountLimiter>,
+    /// Blocks accounts after failed logins.
+    pub failed_logins: Arc<FailedLogins>,
+    /// The key pair for password exchange.
+    pub rsa_key: Arc<RsaKey>,
     /// Counters for SHOW STATUS.
     pub counters: Counters,
     /// Statement summaries by digest.
@@ -124,6 +132,8 @@ impl Instance {
         let globals = Globals::new(&config, &catalog);
         let statistics = Arc::<Statistics>::default();
         let instance = Arc::new(Instance {
+            rsa_key: RsaKey::new(client.clone()),
+            failed_logins: FailedLogins::new(&catalog),
             client,
             named_locks: NamedLockManager::new(Arc::clone(&catalog)),
             xa: XaManager::new(Arc::clone(&catalog), Arc::clone(&statistics)),

@@ -5,7 +5,9 @@ use std::fmt::Write;
 use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use rutile_expr::context::ServerContext;
 use rutile_expr::context::{Warning, WarningLevel};
@@ -14,7 +16,7 @@ use rutile_expr::types::{Datum, FieldType};
 use super::binlog::{GTID_EXECUTED, GtidExecuted, binlog_variable};
 use super::short_uuid::TimestampUuids;
 use crate::instance::connection::ConnectionHandle;
-use crate::instance::{Instance, now_micros};
+use crate::instance::{Instance, now_micros, rsa_key};
 use crate::variables;
 use crate::variables::definitions::{Scopes, Variable};
 use crate::variables::{SessionVariables, VariableValue, lookup, value_in};
@@ -27,6 +29,9 @@ use rutile_monitor::statements::StatementSummaries;
 use rutile_monitor::status::{self, TableIoCounts, UserTotals};
 use rutile_planner::context::{Environment, ProcessInfo, SessionInfo, VariableScope};
 use rutile_planner::plan::Plan;
+
+/// Maximum time that the status variables wait for the RSA key.
+const RSA_KEY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// State that a session shares with its running statement.
 pub struct SessionState {
@@ -227,10 +232,21 @@ impl Environment for SessionState {
         }
     }
 
+    fn load_status(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            // The other status variables must be available without the cluster.
+            if self.instance.catalog.has_lease() {
+                let _ = tokio::time::timeout(RSA_KEY_TIMEOUT, self.instance.rsa_key.get()).await;
+            }
+        })
+    }
+
     fn status(&self, scope: VariableScope) -> Vec<(String, String)> {
         let mut status: Vec<_> =
             status::not_applicable().map(|name| (name.to_owned(), "0".to_owned())).collect();
         status.extend(self.instance.status());
+        let public_key = self.instance.rsa_key.cached_public_pem();
+        status.extend(rsa_key::STATUS_VARIABLES.map(|name| (name.to_owned(), public_key.clone())));
         if let Ok(page_size) = self.value(None, "innodb_page_size") {
             status.push(("Innodb_page_size".to_owned(), page_size.as_u64().to_string()));
         }

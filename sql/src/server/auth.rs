@@ -1,10 +1,7 @@
-//! Password authentication: scramble verification, and the digest cache and RSA key of
+//! Password authentication: scramble verification, password decryption and the digest cache of
 //! `caching_sha2_password`. Stored password hashes are in `rutile_catalog::privilege::password`.
 
-use std::sync::{Arc, OnceLock};
-
 use dashmap::DashMap;
-use rsa::pkcs8::{EncodePublicKey, LineEnding};
 use rsa::{Oaep, RsaPrivateKey};
 use sha1::Sha1;
 use sha2::{Digest, Sha256};
@@ -14,7 +11,6 @@ use rutile_error::{Error, Result};
 
 /// Bytes of the random challenge.
 pub const NONCE_BYTES: usize = 20;
-const RSA_BITS: usize = 2048;
 
 /// Generates the challenge for one connection. Its bytes are printable, so none is NUL.
 pub fn random_nonce() -> [u8; NONCE_BYTES] {
@@ -64,7 +60,6 @@ pub struct AuthState {
     /// Maps a stored hash to SHA256(SHA256(password)) after a full authentication. A changed password has a
     /// different hash, so entries never need to be invalidated.
     digests: DashMap<Vec<u8>, [u8; 32]>,
-    rsa: OnceLock<(RsaPrivateKey, String)>,
 }
 
 /// Maximum number of cached digests. When it is reached the cache is cleared, forcing full authentication.
@@ -90,40 +85,17 @@ impl AuthState {
         }
         matches
     }
+}
 
-    /// Returns the RSA public key in PEM format. The key pair is generated on first use, which is slow.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the key pair cannot be generated or encoded.
-    pub fn public_key_pem(self: &Arc<Self>) -> Result<String> {
-        Ok(self.rsa()?.1.clone())
-    }
-
-    fn rsa(&self) -> Result<&(RsaPrivateKey, String)> {
-        if let Some(pair) = self.rsa.get() {
-            return Ok(pair);
-        }
-        let private = RsaPrivateKey::new(&mut rsa::rand_core::OsRng, RSA_BITS)
-            .map_err(|e| Error::internal(format!("cannot generate an RSA key: {e}")))?;
-        let pem = private
-            .to_public_key()
-            .to_public_key_pem(LineEnding::LF)
-            .map_err(|e| Error::internal(format!("cannot encode the RSA key: {e}")))?;
-        Ok(self.rsa.get_or_init(|| (private, pem)))
-    }
-
-    /// Decrypts the password sent by a client without TLS: the password XOR the challenge, encrypted with
-    /// RSA-OAEP.
-    ///
-    /// # Errors
-    ///
-    /// Returns `MalformedPacket` if decryption fails.
-    pub fn decrypt_password(&self, nonce: &[u8], encrypted: &[u8]) -> Result<Vec<u8>> {
-        let plain =
-            self.rsa()?.0.decrypt(Oaep::new::<Sha1>(), encrypted).map_err(|_| Error::MalformedPacket)?;
-        Ok(plain.iter().zip(nonce.iter().cycle()).map(|(a, b)| a ^ b).collect())
-    }
+/// Decrypts the password sent by a client without TLS: the password XOR the challenge, encrypted with RSA-OAEP.
+///
+/// # Errors
+///
+/// Returns `MalformedPacket` if decryption fails.
+pub fn decrypt_password(key: &RsaPrivateKey, nonce: &[u8], encrypted: &[u8]) -> Result<Vec<u8>> {
+    let plain = key.decrypt_blinded(&mut rsa::rand_core::OsRng, Oaep::new::<Sha1>(), encrypted);
+    let plain = plain.map_err(|_| Error::MalformedPacket)?;
+    Ok(plain.iter().zip(nonce.iter().cycle()).map(|(a, b)| a ^ b).collect())
 }
 
 #[cfg(test)]
@@ -171,13 +143,11 @@ mod tests {
 
     #[test]
     fn rsa_encrypted_password_is_decrypted() {
-        let state = Arc::new(AuthState::default());
-        let pem = state.public_key_pem().unwrap();
-        assert!(pem.starts_with("-----BEGIN PUBLIC KEY-----"));
-        let key = state.rsa().unwrap().0.to_public_key();
+        let private = RsaPrivateKey::new(&mut rsa::rand_core::OsRng, 1024).unwrap();
+        let key = private.to_public_key();
         let masked: Vec<u8> = b"secret\0".iter().zip(NONCE.iter().cycle()).map(|(a, b)| a ^ b).collect();
         let encrypted = key.encrypt(&mut rsa::rand_core::OsRng, Oaep::new::<Sha1>(), &masked).unwrap();
-        assert_eq!(state.decrypt_password(NONCE, &encrypted).unwrap(), b"secret\0");
-        assert_eq!(state.decrypt_password(NONCE, b"junk"), Err(Error::MalformedPacket));
+        assert_eq!(decrypt_password(&private, NONCE, &encrypted).unwrap(), b"secret\0");
+        assert_eq!(decrypt_password(&private, NONCE, b"junk"), Err(Error::MalformedPacket));
     }
 }

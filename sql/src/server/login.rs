@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mysql_common::constants::CapabilityFlags;
 
 use super::Shared;
-use super::auth::{NONCE_BYTES, native_verify, random_nonce};
+use super::auth::{NONCE_BYTES, decrypt_password, native_verify, random_nonce};
 use super::compression::Algorithm;
 use super::handshake::{HandshakeResponse, SERVER_CAPABILITIES, greeting};
 use super::packet::{PacketError, PacketIo};
@@ -228,6 +228,7 @@ async fn challenge(
     let is_known_plugin = AuthPlugin::from_name(client_plugin).is_ok();
     let empty = response.auth.is_empty() || response.auth == [0];
     if account.auth.is_empty() && is_known_plugin && nonce.is_some() {
+        shared.instance.failed_logins.record(&account.name, host, empty).await?;
         return match empty {
             true => admit(shared, &account, response, host, io.is_tls()),
             false => Err(access_denied(&response.auth).into()),
@@ -243,15 +244,10 @@ async fn challenge(
     };
     let verified = verify_password(shared, io, &account, &nonce, &auth_data).await?;
     let Some(account) = matched else { return Err(access_denied(&auth_data).into()) };
-    let (limiter, now) = (&shared.instance.account_limiter, Instant::now());
-    if !verified && limiter.check_blocked(account, host, now).is_ok() {
-        limiter.record_login_attempt(account, false, now);
-    }
-    limiter.check_blocked(account, host, now)?;
+    shared.instance.failed_logins.record(&account.name, host, verified).await?;
     if !verified {
         return Err(access_denied(&auth_data).into());
     }
-    limiter.record_login_attempt(account, true, now);
     admit(shared, account, response, host, io.is_tls())
 }
 
@@ -369,18 +365,21 @@ async fn cleartext_password(
     mut data: Vec<u8>,
 ) -> Result<Vec<u8>, LoginError> {
     if !io.is_tls() {
-        if data == [REQUEST_PUBLIC_KEY] || data == [REQUEST_PUBLIC_KEY_SHA256] {
-            let auth = Arc::clone(&shared.auth);
-            let pem = run_blocking(move || auth.public_key_pem()).await??;
+        let requests_key = data == [REQUEST_PUBLIC_KEY] || data == [REQUEST_PUBLIC_KEY_SHA256];
+        let key = match requests_key {
+            true => shared.instance.rsa_key.get_or_substitute(shared.instance.catalog.is_current()).await?,
+            false => shared.instance.rsa_key.get().await?,
+        };
+        if requests_key {
             let out = io.begin_packet();
             out.push(1);
-            out.extend_from_slice(pem.as_bytes());
+            out.extend_from_slice(key.public_pem.as_bytes());
             io.end_packet();
             io.flush().await?;
             data = io.read().await?.to_vec();
         }
-        let (auth, nonce) = (Arc::clone(&shared.auth), *nonce);
-        data = run_blocking(move || auth.decrypt_password(&nonce, &data)).await??;
+        let nonce = *nonce;
+        data = run_blocking(move || decrypt_password(&key.private, &nonce, &data)).await??;
     }
     if data.last() == Some(&0) {
         data.pop();

@@ -138,6 +138,7 @@ impl Server {
                 tokio::spawn(crate::events::run(Arc::clone(&shared.instance), connections.clone())),
                 tokio::spawn(Arc::clone(&shared.instance).disconnect_former_lock_holders()),
                 tokio::spawn(poll_cluster_version(shared.instance.client.clone())),
+                tokio::spawn(Arc::clone(&shared.instance.rsa_key).preload()),
                 tokio::spawn(Arc::clone(&shared.instance.xa).run_recovery()),
                 tokio::spawn(crate::backup::log::run(
                     Arc::clone(&shared.instance.catalog),

@@ -12,9 +12,12 @@ mod statistics;
 mod tables;
 pub mod tasks;
 
+use rutile_catalog::privilege::pattern;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{ObjectName, ProgramKind, ShowFilter, ShowTarget, Statement, VarScope};
 use rutile_planner::context::{StatementContext, VariableScope};
+
+use crate::instance::rsa_key;
 
 pub use result::ShowResult;
 
@@ -78,7 +81,17 @@ async fn rows(target: &ShowTarget, pattern: Option<String>, ctx: &StatementConte
         W::Events { schema } => programs::events(schema.as_ref(), ctx).await,
         W::CreateUser(user) => server::create_user(user.as_ref(), ctx),
         W::Variables { scope } => Ok(server::pairs(ctx.environment.variables(scope_of(*scope)))),
-        W::Status { scope } => Ok(server::pairs(ctx.environment.status(scope_of(*scope)))),
+        W::Status { scope } => {
+            let shows = |name: &&str| {
+                pattern
+                    .as_ref()
+                    .is_none_or(|like| pattern::matches(&like.to_lowercase(), &name.to_lowercase()))
+            };
+            if rsa_key::STATUS_VARIABLES.iter().any(shows) {
+                ctx.environment.load_status().await;
+            }
+            Ok(server::pairs(ctx.environment.status(scope_of(*scope))))
+        }
         W::Warnings { count, limit } => Ok(server::warnings(*count, *limit, false, ctx)),
         W::Errors { count, limit } => Ok(server::warnings(*count, *limit, true, ctx)),
         W::ProcessList { full } => Ok(server::process_list(*full, ctx)),

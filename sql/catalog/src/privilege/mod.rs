@@ -11,7 +11,7 @@ mod account_set;
 mod dynamic;
 mod options;
 pub mod password;
-mod pattern;
+pub mod pattern;
 mod privileges;
 mod routine;
 mod show;

@@ -53,8 +53,11 @@ pub struct AccountOptions {
     pub failed_logins: u64,
     /// PASSWORD_LOCK_TIME; -1 is UNBOUNDED.
     pub lock_days: i64,
-    /// Time of the last ACCOUNT UNLOCK, which lifts a lock caused by failed logins.
-    pub unlocked_ms: i64,
+    /// When failed logins blocked the account, in milliseconds since the Unix epoch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub blocked_ms: Option<i64>,
+    /// Incremented whenever the count of failed logins starts again.
+    pub login_epoch: u64,
     /// The passwords that must not be reused, newest first.
     pub past: Vec<PastPassword>,
     /// COMMENT and ATTRIBUTE.
@@ -66,6 +69,17 @@ impl AccountOptions {
     pub fn has_limits(&self) -> bool {
         [self.queries_per_hour, self.updates_per_hour, self.connections_per_hour, self.connections_max]
             != [0; 4]
+    }
+
+    /// Returns whether failed logins can block the account.
+    pub fn tracks_failed_logins(&self) -> bool {
+        self.failed_logins > 0 && self.lock_days != 0
+    }
+
+    /// Forgets the failed logins, and blocks the account from `blocked_ms` or unblocks it.
+    pub fn reset_failed_logins(&mut self, blocked_ms: Option<i64>) {
+        self.blocked_ms = blocked_ms;
+        self.login_epoch += 1;
     }
 
     /// Returns whether the password has expired at `now_ms`, in milliseconds since the Unix epoch.

@@ -74,6 +74,7 @@ impl Session {
         }
         if targets.contains(&FlushTarget::Privileges) {
             self.import_accounts().await?;
+            self.instance.failed_logins.reset_all().await?;
         }
         let flushes = |logs: &str| {
             targets

@@ -134,8 +134,12 @@ impl Session {
                 generated.extend(apply_auth(account, option, false, policy)?);
                 account.options = apply_account_options(std::mem::take(&mut account.options), alter)?;
                 account.locked = alter.account_locked.unwrap_or(account.locked);
-                if alter.account_locked == Some(false) {
-                    account.options.unlocked_ms = now_micros() / 1000;
+                let concerns_blocking = |option: &PasswordOption| {
+                    matches!(option, PasswordOption::FailedLogins(_) | PasswordOption::LockDays(_))
+                };
+                if alter.account_locked == Some(false) || alter.password_options.iter().any(concerns_blocking)
+                {
+                    account.options.reset_failed_logins(None);
                 }
             }
             match missing.is_empty() || alter.if_clause {
