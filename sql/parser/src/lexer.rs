@@ -149,9 +149,8 @@ impl<'a> Lexer<'a> {
     /// Skips the comment at `/*`, or only its opening if it is a `/*!` comment with a supported version or
     /// TiDB's comment for a supported feature.
     fn skip_comment(&mut self) -> bool {
-        const AUTO_ID_CACHE: &[u8] = b"/*T![auto_id_cache]";
-        if self.src[self.pos..].starts_with(AUTO_ID_CACHE) && !self.in_version_comment {
-            self.pos += AUTO_ID_CACHE.len();
+        if self.src[self.pos..].starts_with(FEATURE_COMMENT) && !self.in_version_comment {
+            self.pos += FEATURE_COMMENT.len();
             self.in_version_comment = true;
             return true;
         }
@@ -437,6 +436,9 @@ pub fn unescape(text: &[u8], quote: u8, backslash_escapes: bool) -> Vec<u8> {
     out
 }
 
+/// Opens the comment in which TiDB writes the table option `AUTO_ID_CACHE`. It is read like a version comment.
+const FEATURE_COMMENT: &[u8] = b"/*T![auto_id_cache]";
+
 /// Returns the length and the value of the version number that follows `/*!`, or zeros if there is none. It has five
 /// digits, or six if whitespace follows them (MySQL manual, "Comments").
 fn comment_version(text: &[u8]) -> (usize, u64) {
@@ -461,6 +463,7 @@ pub fn without_version_markers(text: &[u8], options: crate::ParseOptions) -> Vec
                 (digits, ..=VERSION_NUMBER) => (3 + digits, false),
                 _ => (through(rest, 3, b"*/"), false),
             },
+            _ if rest.starts_with(FEATURE_COMMENT) => (FEATURE_COMMENT.len(), false),
             [b'/', b'*', ..] => (through(rest, 2, b"*/"), true),
             // In `2*/* comment */3`, the slash belongs to the comment.
             [b'*', b'/', after @ ..] if after.first() != Some(&b'*') => (2, false),

@@ -117,7 +117,9 @@ pub async fn alter(
         }
         let next_auto_id = match requested {
             Some(_) => auto_increment::raised(&table, copied.next_auto_id),
-            None => auto_increment::after_rebuild(old, &table, copied.next_auto_id, &ctx.client).await?,
+            None => {
+                auto_increment::after_rebuild(old, &table, copied.next_auto_id, ctx.server_catalog()?).await?
+            }
         };
         Ok::<_, Error>((copied.rows, next_auto_id))
     };

@@ -9,6 +9,7 @@ use crate::model::partition::PartitionInput;
 use crate::model::{
     ColumnDefault, ColumnInfo, IndexColumnInfo, IndexInfo, IndexKind, Partitioning, TableInfo,
 };
+use crate::table::auto_id::CACHE_OPTION;
 
 /// Returns the bare type name, such as `int` or `varchar`.
 pub fn data_type(ty: &FieldType) -> &'static str {
@@ -198,6 +199,11 @@ pub fn table_options(table: &TableInfo) -> String {
     if !table.options.iter().any(|(name, _)| name == "CONNECTION") {
         text += &comment_option(table);
     }
+    // As in TiDB, the comment lets MySQL load a dump.
+    text.extend(
+        options_in(table, &[CACHE_OPTION])
+            .map(|(name, value)| format!(" /*T![auto_id_cache] {name}={value} */")),
+    );
     text
 }
 

@@ -22,6 +22,7 @@
 //! m/l job_id                the job's rate limit in rows per second, decimal
 //! m/h job_id                Subtasks as JSON: backfill work assigned to other servers
 //! m/g table_id              DroppedTable as JSON: data awaiting deletion
+//! m/i                       the leader of the AUTO_INCREMENT counters as JSON; see `auto_increment`
 //! m/o, m/u                  whether the binary log is enabled; unlogged transactions; see `binlog`
 //! m/x, m/y, m/z             prepared XA transactions; see `prepared`
 //! ```

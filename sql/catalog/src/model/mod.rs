@@ -165,7 +165,7 @@ pub struct TableInfo {
     pub auto_increment_epoch: u32,
     pub checks: Vec<CheckInfo>,
     pub foreign_keys: Vec<ForeignKeyInfo>,
-    /// Options that have no effect but are shown by SHOW CREATE TABLE, such as `ROW_FORMAT`.
+    /// Options that SHOW CREATE TABLE shows, such as `ROW_FORMAT`. Only `AUTO_ID_CACHE` has an effect.
     pub options: Vec<(String, String)>,
     /// The view definition. The table's columns are those of the view's query.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -36,6 +36,7 @@ use super::model::{
     CatalogChange, InfoSchema, LockHolder, TableAccess, TableChange, TableId, TableInfo, TableLockInfo,
 };
 use super::{foreign_data, system_schema};
+use crate::auto_increment::Counters;
 use crate::meta::schema_diff;
 use crate::meta::schema_diff::SchemaDiff;
 use crate::metadata_lock::{MetadataLocks, SchemaPin, TransactionSchema};
@@ -105,6 +106,7 @@ pub struct Catalog {
     membership: Membership,
     next_job: AtomicU64,
     active_changes: ActiveChanges,
+    pub(crate) counters: Arc<Counters>,
     pub job_counters: JobCounters,
     pub vector_indexes: VectorIndexes,
     /// When the version of `current` was installed.
@@ -130,6 +132,7 @@ impl Catalog {
     /// Fails if the lease thread cannot start, or if registration or bootstrap fails.
     pub async fn start(client: Client, lease_file: Option<&Path>, peers: Arc<Peers>) -> Result<Arc<Catalog>> {
         let catalog = Arc::new(Catalog {
+            counters: Counters::new(client.clone(), Arc::clone(&peers)),
             membership: Membership::new(client.clone(), peers),
             client,
             current: RwLock::new(SchemaPin::new(Arc::new(InfoSchema::default()))),
@@ -154,6 +157,7 @@ impl Catalog {
         }
         tokio::spawn(Arc::clone(&catalog).recover());
         tokio::spawn(Arc::clone(&catalog).maintain_vector_indexes());
+        tokio::spawn(Arc::clone(&catalog.counters).maintain(Arc::clone(&catalog)));
         Ok(catalog)
     }
 
@@ -167,6 +171,7 @@ impl Catalog {
 
     /// Stops the background tasks and deregisters the server.
     pub async fn stop(&self) {
+        let _ = tokio::time::timeout(DEREGISTER_TIMEOUT, self.counters.resign()).await;
         self.stop.cancel();
         let _ = tokio::time::timeout(DEREGISTER_TIMEOUT, self.deregistered.cancelled()).await;
         self.peers().broadcast_registry_change().await;

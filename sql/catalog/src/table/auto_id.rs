@@ -1,32 +1,39 @@
-//! Allocation of AUTO_INCREMENT values and hidden row ids. Each server reserves ranges in the key-value store
-//! and allocates from them in memory.
+//! Allocation of AUTO_INCREMENT values and hidden row ids.
 //!
-//! For each table and sequence, the store holds the last number reserved by any server, under `m ‖ auto ‖
-//! table_id (8 B) ‖ kind [‖ epoch (4 B)]`. The unused part of a range is lost when a server stops, which only
-//! leaves a gap.
+//! | Values | Source |
+//! |---|---|
+//! | AUTO_INCREMENT | The table's [counter](crate::auto_increment) |
+//! | with `AUTO_ID_CACHE = n` | A range on each server, which takes `n` values at a time from that counter |
+//! | Hidden row ids, whose order does not matter | A range on each server, reserved directly in the store |
+//! | Both kinds in a temporary table | An unbounded range |
 //!
-//! A stored counter never decreases. Lowering a table's AUTO_INCREMENT starts a new epoch instead, which has its
-//! own counter, so the ranges that servers have cached for the previous epoch are never used again.
+//! For each table and sequence, the store holds an upper bound of the values in use, under `m ‖ auto ‖ table_id (8 B)
+//! ‖ kind [‖ epoch (4 B)]`. It never decreases. The unused part of a range is lost when a server stops.
 
 use std::ops::RangeInclusive;
 use std::sync::{Arc, LazyLock};
 
+use bytes::Bytes;
 use dashmap::DashMap;
 use futures::future::BoxFuture;
-use rutile_client::{Client, TxnOptions};
+use rutile_client::{Client, Transaction, TxnOptions};
 use rutile_expr::{Datum, FieldType};
 use rutile_proto::codec;
 use rutile_proto::ids::ClusterId;
 use tokio::sync::Mutex;
 
+use crate::Catalog;
+use crate::auto_increment::{CounterId, Demand, Series, try_commit};
 use crate::model::{TableId, TableInfo};
 use rutile_error::{Error, Result};
 
 /// Key prefix of all sequences.
 pub const KEY_PREFIX: &[u8] = rutile_proto::reserved::AUTO_IDS;
-/// Size of the first range. Each further range is twice as large, up to `RANGE_MAX`.
-const RANGE_MIN: u64 = 16;
-const RANGE_MAX: u64 = 8192;
+/// The name of the table option with the size of each server's range. It is stored only if that is above 1.
+pub const CACHE_OPTION: &str = "AUTO_ID_CACHE";
+/// Size of the first range of row ids. Each further range is twice as large, up to `ROW_IDS_MAX`.
+const ROW_IDS_MIN: u64 = 16;
+const ROW_IDS_MAX: u64 = 8192;
 /// Maximum number of attempts to reserve a range when other servers conflict.
 const ATTEMPTS_MAX: usize = 50;
 
@@ -46,51 +53,15 @@ impl Sequence {
     }
 }
 
-/// The values that a session generates: `auto_increment_offset` plus a multiple of `auto_increment_increment`.
-#[derive(Debug, Clone, Copy)]
-pub struct Series {
-    increment: u64,
-    offset: u64,
-}
-
-impl Series {
-    /// Creates a series. As in MySQL, an offset above the increment is ignored.
-    pub fn new(increment: u64, offset: u64) -> Series {
-        let increment = increment.max(1);
-        Series { increment, offset: if offset > increment { 1 } else { offset } }
-    }
-
-    /// Returns the smallest value of the series that is at least `value`, or `u64::MAX` if there is none.
-    pub fn align(self, value: u64) -> u64 {
-        if self.increment == 1 {
-            return value;
-        }
-        let steps = value.saturating_sub(self.offset).div_ceil(self.increment);
-        steps.saturating_mul(self.increment).saturating_add(self.offset)
-    }
-}
-
 /// The numbers that this process may allocate: `next..=last`.
 #[derive(Default)]
 struct IdRange {
     next: u64,
     last: u64,
+    /// The size of the last range of row ids.
     size: u64,
-}
-
-impl IdRange {
-    /// Returns the range that follows this one, given the last number that any server has reserved. If that is
-    /// the end of this range, the range is extended, so that a single server leaves no gaps.
-    fn refilled(&self, reserved: u64, demand: Demand) -> IdRange {
-        let size = (self.size * 2).clamp(RANGE_MIN, RANGE_MAX);
-        let base = reserved.max(demand.above);
-        let last = base.saturating_add(size.max(demand.count).saturating_mul(demand.increment));
-        let next = match reserved == self.last {
-            true => self.next.max(demand.above.saturating_add(1)),
-            false => base.saturating_add(1),
-        };
-        IdRange { next, last, size }
-    }
+    /// The version of the table for which AUTO_INCREMENT values were cached.
+    version: i64,
 }
 
 type Ranges = DashMap<(ClusterId, TableId, Sequence), Arc<Mutex<IdRange>>>;
@@ -125,38 +96,116 @@ pub fn remove_table(cluster: ClusterId, table: TableId) {
     }
 }
 
-/// Allocates `count` consecutive values of a series, and returns the interval that contains them. They are at
-/// least `min` and the table's `AUTO_INCREMENT = n` option. There are fewer if the sequence ends first.
+/// Encodes the stored bound of a sequence.
+pub(crate) fn encode_bound(bound: u64) -> Vec<u8> {
+    let mut value = Vec::with_capacity(8);
+    codec::encode_u64(&mut value, bound);
+    value
+}
+
+/// Decodes the stored bound of a sequence, which is 0 if there is none.
 ///
 /// # Errors
 ///
-/// Fails with `AutoIncrementFailed` if the sequence is exhausted or every attempt conflicts, or on a storage
-/// error.
+/// Fails if the value is corrupt.
+pub(crate) fn decode_bound(value: Option<&Bytes>) -> Result<u64> {
+    let bound = value.map_or(Ok(0), |value| codec::decode_u64(&mut &value[..]));
+    bound.map_err(|error| Error::internal(format!("stored AUTO_INCREMENT value: {error}")))
+}
+
+fn cache_size(table: &TableInfo) -> Option<u64> {
+    table.options.iter().find(|(name, _)| name == CACHE_OPTION)?.1.parse().ok()
+}
+
+fn type_max(table: &TableInfo) -> u64 {
+    table.auto_column().map_or(u64::MAX, |(_, column)| max_value(&column.ty))
+}
+
+/// Returns an operation on a table's counter, which also raises it to the table's `AUTO_INCREMENT = n` option.
+fn demand(table: &TableInfo, min: u64, count: u64, series: Series) -> Demand {
+    Demand { min: min.max(table.auto_increment).max(1), count, series, type_max: type_max(table) }
+}
+
+/// Allocates `count` consecutive values of a series, and returns the interval that contains them. They are at
+/// least `min` and the table's `AUTO_INCREMENT = n` option. There are fewer if the sequence ends first.
+///
+/// If `txn` has no start timestamp yet, it may get one, in the same round trip.
+///
+/// # Errors
+///
+/// Fails with `AutoIncrementFailed` if the sequence is exhausted or has no leader, or on a storage error.
 pub async fn allocate(
-    client: &Client,
+    catalog: &Catalog,
+    txn: Option<&Transaction>,
     table: &TableInfo,
     series: Series,
     min: u64,
     count: u64,
 ) -> Result<RangeInclusive<u64>> {
-    let sequence = Sequence::increment(table);
-    let shared = cached_range(client, table.id, sequence);
-    let mut range = shared.lock().await;
-    let min = min.max(table.auto_increment).max(1);
-    loop {
-        let first = series.align(range.next.max(min));
-        if first == u64::MAX {
-            return Err(Error::AutoIncrementFailed);
-        }
-        let span = count.saturating_sub(1).saturating_mul(series.increment);
-        let last = first.saturating_add(span).min(u64::MAX - 1);
-        if last <= range.last {
-            range.next = last + 1;
-            return Ok(first..=last);
-        }
-        let demand = Demand { above: first - 1, count, increment: series.increment };
-        refill(client, table.id, sequence, &mut range, demand).await?;
+    let demand = demand(table, min, count, series);
+    let values = match table.id.is_temporary() || cache_size(table).is_some() {
+        true => apply_to_range(catalog, table, demand).await?,
+        false => catalog.counters.apply(CounterId::of(table), demand, txn).await?,
+    };
+    if values.is_empty() { Err(Error::AutoIncrementFailed) } else { Ok(values.start..=values.end - 1) }
+}
+
+/// Records that an explicit value was stored, so that values generated later are larger. `txn` is as in [`allocate`].
+///
+/// # Errors
+///
+/// Fails with `AutoIncrementFailed` if the counter has no leader, or on a storage error.
+pub async fn rebase(
+    catalog: &Catalog,
+    txn: Option<&Transaction>,
+    table: &TableInfo,
+    value: u64,
+) -> Result<()> {
+    let (id, demand) = (CounterId::of(table), demand(table, value.saturating_add(1), 0, Series::ALL));
+    if table.id.is_temporary() || cache_size(table).is_some() {
+        apply_to_range(catalog, table, demand).await?;
+    } else if !catalog.counters.has_passed(id, demand.min - 1) {
+        catalog.counters.apply(id, demand, txn).await?;
     }
+    Ok(())
+}
+
+/// Applies an operation to this server's range of a table's AUTO_INCREMENT values.
+fn apply_to_range<'a>(
+    catalog: &'a Catalog,
+    table: &'a TableInfo,
+    demand: Demand,
+) -> BoxFuture<'a, Result<std::ops::Range<u64>>> {
+    Box::pin(async move {
+        let shared = cached_range(catalog.client(), table.id, Sequence::increment(table));
+        let mut range = shared.lock().await;
+        if table.id.is_temporary() {
+            return Ok(demand.apply(&mut range.next));
+        }
+        // A change of the option also applies to transactions that use an older definition.
+        let schema = catalog.snapshot();
+        let latest = schema.table_by_id(table.id).map_or(table, |(_, latest)| &**latest);
+        let size = cache_size(latest).unwrap_or(0);
+        if range.version != latest.version || size == 0 {
+            *range = IdRange { version: latest.version, ..IdRange::default() };
+        }
+        let mut next = range.next;
+        let values = demand.apply(&mut next);
+        if range.last > 0 && next - 1 <= range.last {
+            range.next = next;
+            return Ok(values);
+        }
+        let refill = Demand { count: demand.count.max(size), ..demand };
+        let taken = catalog.counters.apply(CounterId::of(table), refill, None).await?;
+        // Extending the range spares a single server the gap.
+        if taken.is_empty() || taken.start != range.last + 1 {
+            range.next = taken.start;
+        }
+        range.last = taken.end - 1;
+        let values = demand.apply(&mut range.next);
+        assert!(range.next <= taken.end, "the new range covers the operation");
+        Ok(values)
+    })
 }
 
 /// Allocates a hidden row id.
@@ -169,7 +218,7 @@ pub async fn next_row_id(client: &Client, table: TableId) -> Result<i64> {
     let shared = cached_range(client, table, Sequence::RowId);
     let mut range = shared.lock().await;
     if range.next == 0 || range.next > range.last {
-        refill(client, table, Sequence::RowId, &mut range, Demand::above(0)).await?;
+        reserve_row_ids(client, table, &mut range, 0).await?;
     }
     let value = i64::try_from(range.next).map_err(|_| Error::AutoIncrementFailed)?;
     range.next += 1;
@@ -182,13 +231,8 @@ pub async fn next_row_id(client: &Client, table: TableId) -> Result<i64> {
 ///
 /// Fails if the stored value cannot be read or is corrupt.
 pub async fn last_row_id(client: &Client, table: TableId) -> Result<u64> {
-    last_reserved(client, table, Sequence::RowId).await
-}
-
-/// Returns the highest number that any server has reserved, or 0 if there is none.
-async fn last_reserved(client: &Client, table: TableId, sequence: Sequence) -> Result<u64> {
-    let stored = client.snapshot(client.timestamp().await?).get(&key(table, sequence)).await?;
-    stored.map_or(Ok(0), |value| codec::decode_u64(&mut &value[..])).map_err(corrupt)
+    let snapshot = client.snapshot(client.timestamp().await?);
+    decode_bound(snapshot.get(&key(table, Sequence::RowId)).await?.as_ref())
 }
 
 /// Makes a table that is not in use yet allocate hidden row ids above `last`.
@@ -199,28 +243,37 @@ async fn last_reserved(client: &Client, table: TableId, sequence: Sequence) -> R
 pub async fn rebase_row_id(client: &Client, table: TableId, last: u64) -> Result<()> {
     let shared = cached_range(client, table, Sequence::RowId);
     let mut range = shared.lock().await;
-    refill(client, table, Sequence::RowId, &mut range, Demand::above(last)).await
+    reserve_row_ids(client, table, &mut range, last).await
 }
 
-/// Records that an explicit value was stored, so that values generated later are larger.
-///
-/// # Errors
-///
-/// Fails if a new range is needed and cannot be reserved.
-pub async fn rebase(client: &Client, table: &TableInfo, value: u64) -> Result<()> {
-    // A `next` of `u64::MAX` marks an exhausted sequence.
-    let (sequence, value) = (Sequence::increment(table), value.min(u64::MAX - 1));
-    let shared = cached_range(client, table.id, sequence);
-    let mut range = shared.lock().await;
-    if value < range.next {
-        return Ok(());
-    }
-    if value <= range.last {
-        range.next = value + 1;
-        return Ok(());
-    }
-    // Reserve a range beyond the value, so that ascending explicit values do not each need a store request.
-    refill(client, table.id, sequence, &mut range, Demand::above(value)).await
+/// Replaces `range` with row ids above `above` and all reserved ones. This is rare, so the future is boxed to keep the
+/// per-row callers' futures small.
+fn reserve_row_ids<'a>(
+    client: &'a Client,
+    table: TableId,
+    range: &'a mut IdRange,
+    above: u64,
+) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        if table.is_temporary() {
+            // No other session allocates from a temporary table.
+            (range.next, range.last) = (range.next.max(above.saturating_add(1)), u64::MAX);
+            return Ok(());
+        }
+        let (key, size) = (key(table, Sequence::RowId), (range.size * 2).clamp(ROW_IDS_MIN, ROW_IDS_MAX));
+        for _ in 0..ATTEMPTS_MAX {
+            let options = TxnOptions { autocommit: true, waits_for_locks: true, ..TxnOptions::default() };
+            let txn = client.begin(options).await?;
+            let base = decode_bound(txn.get(&key).await?.as_ref())?.max(above);
+            let last = base.saturating_add(size);
+            txn.put(key.clone(), encode_bound(last))?;
+            if try_commit(&txn).await? {
+                (range.next, range.last, range.size) = (base.saturating_add(1), last, size);
+                return Ok(());
+            }
+        }
+        Err(Error::AutoIncrementFailed)
+    })
 }
 
 /// Returns an AUTO_INCREMENT column's value as an integer, or `None` for NULL.
@@ -261,25 +314,13 @@ pub fn max_value(ty: &FieldType) -> u64 {
     }
 }
 
-/// Returns the next value that would be generated, for SHOW CREATE TABLE; 0 if the sequence was never used or
-/// set.
+/// Returns the next value that would be generated, for SHOW CREATE TABLE.
 ///
 /// # Errors
 ///
-/// Fails if the stored value cannot be read or is corrupt.
-pub async fn peek(client: &Client, table: &TableInfo) -> Result<u64> {
-    let type_max = table.auto_column().map_or(u64::MAX, |(_, column)| max_value(&column.ty));
-    Ok(peek_uncapped(client, table).await?.min(type_max.max(table.auto_increment)))
-}
-
-async fn peek_uncapped(client: &Client, table: &TableInfo) -> Result<u64> {
-    let shared = cached_range(client, table.id, Sequence::increment(table));
-    let range = shared.lock().await;
-    if range.next > 0 || table.id.is_temporary() {
-        return Ok(range.next.max(table.auto_increment));
-    }
-    let last = last_reserved(client, table.id, Sequence::increment(table)).await?;
-    Ok(if last == 0 { table.auto_increment } else { last.saturating_add(1).max(table.auto_increment) })
+/// Fails as [`next_unused`] does.
+pub async fn peek(catalog: &Catalog, table: &TableInfo) -> Result<u64> {
+    Ok(next_unused(catalog, table).await?.min(type_max(table).max(table.auto_increment)))
 }
 
 /// Returns a value above all AUTO_INCREMENT values that any server has generated or stored so far. A table that
@@ -287,108 +328,14 @@ async fn peek_uncapped(client: &Client, table: &TableInfo) -> Result<u64> {
 ///
 /// # Errors
 ///
-/// Fails if the stored value cannot be read or is corrupt.
-pub async fn next_unused(client: &Client, table: &TableInfo) -> Result<u64> {
-    let shared = cached_range(client, table.id, Sequence::increment(table));
-    let range = shared.lock().await;
-    let reserved = match table.id.is_temporary() {
-        true => range.last,
-        false => last_reserved(client, table.id, Sequence::increment(table)).await?,
+/// Fails with `AutoIncrementFailed` if the counter has no leader, or on a storage error.
+pub async fn next_unused(catalog: &Catalog, table: &TableInfo) -> Result<u64> {
+    let next = if table.auto_column().is_none() {
+        0
+    } else if table.id.is_temporary() {
+        apply_to_range(catalog, table, Demand::READ).await?.end
+    } else {
+        Box::pin(catalog.counters.apply(CounterId::of(table), Demand::READ, None)).await?.end
     };
-    // If this server reserved the latest range, the ranges of all other servers are below it.
-    let next = if range.last == reserved { range.next } else { reserved.saturating_add(1) };
     Ok(next.max(table.auto_increment).max(1))
-}
-
-/// The minimum that a new range must provide: `count` numbers greater than `above`, `increment` apart.
-#[derive(Clone, Copy)]
-struct Demand {
-    above: u64,
-    count: u64,
-    increment: u64,
-}
-
-impl Demand {
-    fn above(above: u64) -> Demand {
-        Demand { above, count: 1, increment: 1 }
-    }
-}
-
-/// Reserves more numbers, above all reserved ones. This is rare, so the future is boxed to keep the per-row
-/// callers' futures small.
-fn refill<'a>(
-    client: &'a Client,
-    table: TableId,
-    sequence: Sequence,
-    range: &'a mut IdRange,
-    demand: Demand,
-) -> BoxFuture<'a, Result<()>> {
-    Box::pin(reserve_range(client, table, sequence, range, demand))
-}
-
-async fn reserve_range(
-    client: &Client,
-    table: TableId,
-    sequence: Sequence,
-    range: &mut IdRange,
-    demand: Demand,
-) -> Result<()> {
-    if table.is_temporary() {
-        // No other session allocates from a temporary table.
-        *range = IdRange { next: range.next.max(demand.above.saturating_add(1)), last: u64::MAX, size: 0 };
-        return Ok(());
-    }
-    let key = key(table, sequence);
-    for _ in 0..ATTEMPTS_MAX {
-        let txn = client
-            .begin(TxnOptions { autocommit: true, waits_for_locks: true, ..TxnOptions::default() })
-            .await?;
-        let stored = txn.get(&key).await?;
-        let reserved = stored.map_or(Ok(0), |v| codec::decode_u64(&mut &v[..])).map_err(corrupt)?;
-        let refilled = range.refilled(reserved, demand);
-        let mut value = Vec::with_capacity(8);
-        codec::encode_u64(&mut value, refilled.last);
-        txn.put(key.clone(), value)?;
-        match txn.commit().await {
-            Ok(_) => {
-                *range = refilled;
-                return Ok(());
-            }
-            Err(error) if error.is_retryable_transaction() => {}
-            // The range may have been reserved. The next attempt rereads the counter, so at worst a range is
-            // lost.
-            Err(rutile_client::Error::ResultUndetermined(_)) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Err(Error::AutoIncrementFailed)
-}
-
-fn corrupt<E: std::fmt::Display>(error: E) -> Error {
-    Error::internal(format!("stored AUTO_INCREMENT value: {error}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn values_are_aligned_to_offset_and_increment() {
-        let aligned: Vec<u64> = (1..=9).map(|v| Series::new(3, 2).align(v)).collect();
-        assert_eq!(aligned, [2, 2, 5, 5, 5, 8, 8, 8, 11]);
-        assert_eq!(Series::new(1, 1).align(7), 7);
-        assert_eq!(Series::new(10, 1).align(u64::MAX), u64::MAX);
-    }
-
-    #[test]
-    fn range_is_extended_unless_another_server_reserved_after_it() {
-        let range = IdRange { next: 15, last: 16, size: 16 };
-        let refilled = |reserved| {
-            let range = range.refilled(reserved, Demand { above: 14, count: 100, increment: 1 });
-            (range.next, range.last)
-        };
-        assert_eq!(refilled(16), (15, 116));
-        assert_eq!(refilled(32), (33, 132));
-        assert_eq!(refilled(u64::MAX), (u64::MAX, u64::MAX));
-    }
 }

@@ -160,9 +160,9 @@ pub async fn end_transaction(ctx: &StatementContext) -> Result<()> {
 /// Carries the AUTO_INCREMENT and row ID counters over to the staging table, so that values in use are not
 /// allocated again.
 async fn rebase_auto_ids(table: &TableInfo, staging: &TableInfo, ctx: &StatementContext) -> Result<()> {
-    let next = auto_id::next_unused(&ctx.client, table).await?;
+    let next = auto_id::next_unused(ctx.server_catalog()?, table).await?;
     if table.auto_column().is_some() && next > 1 {
-        auto_id::rebase(&ctx.client, staging, next - 1).await?;
+        auto_id::rebase(ctx.server_catalog()?, None, staging, next - 1).await?;
     }
     let last = auto_id::last_row_id(&ctx.client, table.id).await?;
     if last > 0 {

@@ -304,7 +304,7 @@ impl<'a> TableWriter<'a> {
         let changed = changes.iter().filter(|change| change.old[offset] != change.new[offset]);
         match changed.map(|change| auto_id::to_counter(&change.new[offset])).max() {
             Some(largest) if largest > 0 => {
-                Box::pin(auto_id::rebase(&self.ctx.client, self.table, largest)).await
+                Box::pin(auto_id::rebase(self.ctx.server_catalog()?, None, self.table, largest)).await
             }
             _ => Ok(()),
         }

@@ -125,9 +125,16 @@ impl StatementContext {
     ///
     /// Fails if the statement does not run in a server.
     pub fn vector_index(&self, table: &TableInfo, index: &IndexInfo) -> Result<Arc<VectorIndex>> {
-        let catalog =
-            self.catalog.as_ref().ok_or_else(|| Error::internal("a vector index needs a server"))?;
-        Ok(catalog.vector_indexes.get(table, index))
+        Ok(self.server_catalog()?.vector_indexes.get(table, index))
+    }
+
+    /// Returns the server-wide catalog.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the statement does not run in a server.
+    pub fn server_catalog(&self) -> Result<&Catalog> {
+        self.catalog.as_deref().ok_or_else(|| Error::internal("the statement needs a server"))
     }
 
     /// Returns the types of the parameters.

@@ -277,6 +277,25 @@ impl StatementTxn {
         Box::pin(self.txn.get_or_try_init(begin)).await
     }
 
+    /// Begins the transaction of an autocommit statement, but leaves its start timestamp to the first step that needs it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transaction cannot begin.
+    pub async fn begin_lazily(&self) -> Result<()> {
+        if !self.explicit && self.txn.get().is_none() {
+            let begin = || self.client.begin(TxnOptions { lazy: true, ..self.options.clone() });
+            Box::pin(self.txn.get_or_try_init(begin)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the transaction if it has begun and may get its start timestamp early, because that does not fix the
+    /// snapshot of later statements.
+    pub fn startable(&self) -> Option<&Transaction> {
+        self.txn.get().filter(|_| !self.explicit || self.is_pessimistic())
+    }
+
     /// Returns the transaction if it has begun.
     pub fn active_transaction(&self) -> Option<&Transaction> {
         self.txn.get()

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rutile_client::{Client, ScanOptions};
+use rutile_client::ScanOptions;
 
 use rutile_catalog::model::{CatalogChange, InfoSchema, TableAccess, TableInfo};
 use rutile_catalog::service::Catalog;
@@ -43,9 +43,9 @@ pub async fn after_rebuild(
     old: &TableInfo,
     new: &TableInfo,
     copied_next: u64,
-    client: &Client,
+    catalog: &Catalog,
 ) -> Result<u64> {
-    let carried = if keeps_counter(old, new) { auto_id::next_unused(client, old).await? } else { 0 };
+    let carried = if keeps_counter(old, new) { auto_id::next_unused(catalog, old).await? } else { 0 };
     Ok(raised(new, carried.max(copied_next)))
 }
 
@@ -74,8 +74,7 @@ pub async fn lower(
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<()> {
-    let client = catalog.client();
-    if auto_id::next_unused(client, table).await? <= requested.max(1) {
+    if auto_id::next_unused(catalog, table).await? <= requested.max(1) {
         return Ok(());
     }
     let find = |schema: &InfoSchema| Ok(vec![lookup_table(schema, database, &table.name, ctx)?]);

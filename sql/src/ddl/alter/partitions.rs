@@ -360,7 +360,7 @@ async fn exchange(
         last_row_id = auto_id::last_row_id(client, table.id).await?;
         last_row_id = last_row_id.max(auto_id::last_row_id(client, other.id).await?);
         for side in [table, other] {
-            next_auto_id.fetch_max(auto_id::next_unused(client, side).await?, Ordering::Relaxed);
+            next_auto_id.fetch_max(auto_id::next_unused(catalog, side).await?, Ordering::Relaxed);
         }
         Ok(())
     };

@@ -4,6 +4,7 @@ use rutile_expr::SqlMode;
 use rutile_expr::context::WarningLevel;
 
 use rutile_catalog::model::engine;
+use rutile_catalog::table::auto_id;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{CreateTable, TableOption};
 use rutile_planner::context::{StatementContext, VariableScope};
@@ -15,12 +16,12 @@ pub struct TableOptions {
     pub collate: Option<String>,
     pub comment: Option<String>,
     pub auto_increment: Option<u64>,
-    /// Display-only options as (uppercase name, value). A value of `None` removes the option.
+    /// The options that are stored as text, as (uppercase name, value). A value of `None` removes the option.
     pub display_options: Vec<(String, Option<String>)>,
 }
 
 impl TableOptions {
-    /// Merges the display-only options into a table's option list.
+    /// Merges the options that are stored as text into a table's option list.
     pub fn merge_into(self, options: &mut Vec<(String, String)>) {
         for (name, value) in self.display_options {
             options.retain(|(other, _)| *other != name);
@@ -68,7 +69,7 @@ pub fn read(list: &[TableOption], table: &str) -> Result<TableOptions> {
     Ok(options)
 }
 
-/// Normalizes a display-only option for SHOW CREATE TABLE. Returns `None` if it is never shown.
+/// Normalizes such an option for SHOW CREATE TABLE. Returns `None` if it is never shown.
 fn display_option(name: &str, value: &str, table: &str) -> Result<Option<(String, Option<String>)>> {
     let text = value.trim_matches(['\'', '"', '`']);
     let number = || text.parse::<u64>().unwrap_or(u64::MAX).min(u64::from(u32::MAX));
@@ -76,6 +77,7 @@ fn display_option(name: &str, value: &str, table: &str) -> Result<Option<(String
         "MIN_ROWS" | "MAX_ROWS" | "AVG_ROW_LENGTH" | "KEY_BLOCK_SIZE" | "STATS_SAMPLE_PAGES" => {
             (!text.eq_ignore_ascii_case("default") && number() > 0).then(|| number().to_string())
         }
+        auto_id::CACHE_OPTION => (number() > 1).then(|| number().to_string()),
         "PACK_KEYS" | "STATS_PERSISTENT" | "STATS_AUTO_RECALC" => {
             (!text.eq_ignore_ascii_case("default")).then(|| text.to_owned())
         }

@@ -275,8 +275,7 @@ impl Runner {
                     }
                 };
                 let (old, target) = (&work.old, &work.target);
-                let next =
-                    auto_increment::after_rebuild(old, target, copied.next_auto_id, catalog.client()).await?;
+                let next = auto_increment::after_rebuild(old, target, copied.next_auto_id, &catalog).await?;
                 self.edit(|work| Arc::make_mut(&mut work.target).auto_increment = next);
                 if work.algorithm == DdlAlgorithm::Copy {
                     self.outcome.affected_rows = copied.rows;

@@ -152,6 +152,7 @@ fn statement_text(schema: &InfoSchema, ctx: &StatementContext) -> StatementText 
     let mut text = StatementText::new(&ctx.text, ParseOptions::from_sql_mode(ctx.eval.sql_mode));
     text.use_stored_names(schema, ctx.database.as_deref());
     text.relax_algorithm_and_lock();
+    text.omit_auto_id_cache();
     text
 }
 

@@ -61,6 +61,21 @@ fn vector_indexes_are_omitted() {
 }
 
 #[test]
+fn auto_id_cache_is_omitted() {
+    for (sql, expected) in [
+        (
+            "CREATE TABLE t (a INT CHECK (auto_id_cache = 1)) /*T![auto_id_cache] AUTO_ID_CACHE=100 */",
+            "CREATE TABLE t (a INT CHECK (auto_id_cache = 1)) INSERT_METHOD=NO",
+        ),
+        ("ALTER TABLE t auto_id_cache 1, ADD a INT", "ALTER TABLE t INSERT_METHOD=NO, ADD a INT"),
+    ] {
+        let mut text = text(sql.as_bytes());
+        text.omit_auto_id_cache();
+        assert_eq!(text.finish().split_whitespace().collect::<Vec<_>>().join(" "), expected);
+    }
+}
+
+#[test]
 fn conditions_are_resolved() {
     for (sql, outcomes, expected) in [
         ("CREATE INDEX IF NOT EXISTS i ON t (a)", &[true][..], "CREATE INDEX i ON t (a)"),

@@ -157,6 +157,21 @@ impl StatementText {
         }
     }
 
+    /// Replaces the table option `AUTO_ID_CACHE`, which MySQL cannot parse, with one that InnoDB ignores.
+    pub fn omit_auto_id_cache(&mut self) {
+        if !matches!(self.verb_and_object(), ("CREATE" | "ALTER", "TABLE")) {
+            return;
+        }
+        let mut depth = 0;
+        for at in 1..self.tokens.len() {
+            depth += i32::from(self.is(at, Tok::LParen)) - i32::from(self.is(at, Tok::RParen));
+            let value = at + 1 + usize::from(self.is(at + 1, Tok::Eq));
+            if depth == 0 && self.is_word(at, "AUTO_ID_CACHE") && self.is(value, Tok::Int) {
+                self.replace(at..value + 1, "INSERT_METHOD=NO".to_owned());
+            }
+        }
+    }
+
     /// Removes `IF [NOT] EXISTS` from the clauses for columns and indexes, because MySQL cannot parse it there. A
     /// clause whose outcome is false is removed as a whole.
     pub fn resolve_conditions(&mut self, outcomes: impl Iterator<Item = bool>) {

@@ -1,6 +1,7 @@
 //! SQL features that need a running server, several sessions or several servers.
 
 mod accounts;
+mod auto_increment;
 mod bindings;
 mod bulk_load;
 mod coprocessor;

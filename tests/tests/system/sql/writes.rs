@@ -45,7 +45,7 @@ async fn ids_of_one_insert_are_consecutive_on_all_servers() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lowering_auto_increment_discards_the_ranges_of_all_servers() -> Result<()> {
+async fn lowering_auto_increment_applies_to_all_servers() -> Result<()> {
     let mut db = Playground::start()?;
     let second = SqlServer::start(&db)?;
     let mut conn = db.connect("").await?;
@@ -57,7 +57,7 @@ async fn lowering_auto_increment_discards_the_ranges_of_all_servers() -> Result<
     let id = insert_id(&mut other, "INSERT INTO t VALUES (NULL)").await?;
     ensure!(id == 3, "the other server generated {id}");
     let id = insert_id(&mut conn, "INSERT INTO t VALUES (NULL)").await?;
-    ensure!((4..100).contains(&id), "the altering server generated {id}");
+    ensure!(id == 4, "the altering server generated {id}");
     drop(second);
     db.stop()
 }

@@ -11,23 +11,20 @@
 
 use std::collections::BTreeSet;
 
-use rutile_client::Client;
 use rutile_expr::{Datum, SqlMode};
 
+use rutile_catalog::auto_increment::Series;
 use rutile_catalog::model::TableInfo;
 use rutile_catalog::table::auto_id;
-use rutile_catalog::table::auto_id::Series;
 use rutile_error::{Error, Result};
-use rutile_planner::context::{Effects, Environment, StatementContext};
+use rutile_planner::context::StatementContext;
 
 /// Largest interval that is allocated for an unknown number of rows.
 const INTERVAL_VALUES_MAX: u64 = 65_535;
 
 /// The AUTO_INCREMENT values of one statement.
 pub(super) struct IdGenerator<'a> {
-    client: &'a Client,
-    effects: &'a Effects,
-    environment: &'a dyn Environment,
+    ctx: &'a StatementContext,
     table: &'a TableInfo,
     /// Offset of the AUTO_INCREMENT column.
     pub offset: usize,
@@ -57,9 +54,7 @@ impl<'a> IdGenerator<'a> {
         let (offset, _) = table.auto_column()?;
         let (increment, series_offset) = ctx.settings.auto_increment;
         Some(IdGenerator {
-            client: &ctx.client,
-            effects: &ctx.effects,
-            environment: &*ctx.environment,
+            ctx,
             table,
             offset,
             series: Series::new(increment, series_offset),
@@ -108,20 +103,23 @@ impl<'a> IdGenerator<'a> {
                 rows => rows,
             };
             // An earlier attempt of the statement may have allocated the values.
-            let interval = match self.effects.reserved_ids().filter(|_| self.intervals == 0) {
+            let interval = match self.ctx.effects.reserved_ids().filter(|_| self.intervals == 0) {
                 Some((table, interval)) if table == self.table.id && *interval.start() >= id => interval,
-                _ => match self.environment.take_insert_id() {
+                _ => match self.ctx.environment.take_insert_id() {
                     Some(first) => first..=u64::MAX,
-                    None => auto_id::allocate(self.client, self.table, self.series, id, count).await?,
+                    None => {
+                        let (catalog, txn) = (self.ctx.server_catalog()?, self.ctx.txn.startable());
+                        auto_id::allocate(catalog, txn, self.table, self.series, id, count).await?
+                    }
                 },
             };
-            match self.effects.reserved_ids() {
-                _ if self.intervals == 0 => self.effects.reserve_ids(self.table.id, interval.clone()),
+            match self.ctx.effects.reserved_ids() {
+                _ if self.intervals == 0 => self.ctx.effects.reserve_ids(self.table.id, interval.clone()),
                 // The next attempt gets all values that are consecutive.
                 Some((table, reserved))
                     if self.series.align(reserved.end().saturating_add(1)) == *interval.start() =>
                 {
-                    self.effects.reserve_ids(table, *reserved.start()..=*interval.end());
+                    self.ctx.effects.reserve_ids(table, *reserved.start()..=*interval.end());
                 }
                 _ => {}
             }
@@ -193,11 +191,11 @@ impl<'a> IdGenerator<'a> {
     ///
     /// # Errors
     ///
-    /// Fails if a new range is needed and cannot be reserved.
+    /// Fails if the counter cannot be reached.
     pub async fn advance_counter(&mut self) -> Result<()> {
         match std::mem::take(&mut self.stored_max) {
             0 => Ok(()),
-            id => auto_id::rebase(self.client, self.table, id).await,
+            id => auto_id::rebase(self.ctx.server_catalog()?, self.ctx.txn.startable(), self.table, id).await,
         }
     }
 }

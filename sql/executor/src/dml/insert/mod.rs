@@ -142,6 +142,10 @@ impl<'a> Inserter<'a> {
         eval: &'a EvalContext,
     ) -> Result<Self> {
         let ctx = &exec.statement;
+        if matches!(plan.source, InsertSource::Values(_)) && plan.table.auto_column().is_some() {
+            // The timestamp is then requested together with the AUTO_INCREMENT values.
+            ctx.txn.begin_lazily().await?;
+        }
         let writer =
             TableWriter::new(ctx, eval, &plan.table).await?.with_partitions(plan.partitions.as_deref());
         let defaults = vec![None; plan.table.columns.len()];
