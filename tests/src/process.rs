@@ -422,11 +422,30 @@ impl SqlServer {
     ///
     /// Fails if it exits or is not ready in time.
     pub fn start(cluster: &Playground) -> Result<SqlServer> {
+        Self::start_with(cluster, &[])
+    }
+
+    /// Like [`SqlServer::start`], with further command-line arguments.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it exits or is not ready in time.
+    pub fn start_with(cluster: &Playground, extra_args: &[&str]) -> Result<SqlServer> {
         let [port, status] = ports::free()?;
         let [addr, status, pd] = [port, status, cluster.ports.pd].map(|port| localhost(port).to_string());
         let args = words(&["sql", "--addr", &addr, "--status-addr", &status, "--pd", &pd]);
+        let args = [args, words(extra_args)].concat();
         let process = ServerProcess::start(cluster.temp.path(), &format!("sql-{port}"), port, args)?;
         Ok(SqlServer { port, process })
+    }
+
+    /// Stops the server gracefully.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it does not exit cleanly.
+    pub fn stop(&mut self) -> Result<()> {
+        self.process.stop()
     }
 
     /// Returns the process id.

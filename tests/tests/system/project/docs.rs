@@ -36,6 +36,7 @@ const PLAYGROUND_PAGES: &[(&str, &[&str])] = &[
     ("docs/operations/schema-changes.md", &["chocolate"]),
     ("docs/operations/security.md", &["tls.key", "GRANT SELECT, INSERT, UPDATE, DELETE"]),
     ("docs/operations/tuning.md", &["Bind_sql", "memory_quota_total_bytes", "Rutile_memory"]),
+    ("docs/operations/variables.md", &["time_zone\t+05:00"]),
 ];
 /// Pages whose `# on machine` examples run, in this order, on one cluster.
 const CLUSTER_PAGES: &[&str] = &["docs/operations/cluster.md", "docs/operations/backup.md"];

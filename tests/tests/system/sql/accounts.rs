@@ -4,20 +4,66 @@
 use anyhow::{Result, ensure};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, OptsBuilder};
-use rutile_tests::process::{Playground, SqlServer};
+use rutile_tests::process::{Playground, SqlServer, connect};
 
-async fn connect_as(port: u16, user: &str) -> Result<Conn> {
+pub(super) async fn connect_as(port: u16, user: &str) -> Result<Conn> {
     let options = OptsBuilder::default().ip_or_hostname("127.0.0.1").tcp_port(port).user(Some(user));
     Ok(Conn::new(options.prefer_socket(Some(false))).await?)
 }
 
 /// Returns a statement's error number, or 0 if it succeeds.
-async fn error_code(conn: &mut Conn, sql: &str) -> Result<u16> {
+pub(super) async fn error_code(conn: &mut Conn, sql: &str) -> Result<u16> {
     match conn.query_drop(sql).await {
         Ok(()) => Ok(0),
         Err(mysql_async::Error::Server(error)) => Ok(error.code),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Returns the error number of a login, or 0 if it succeeds.
+pub(super) async fn login_code(port: u16, user: &str, password: &str) -> Result<u16> {
+    let options =
+        OptsBuilder::default().ip_or_hostname("127.0.0.1").tcp_port(port).prefer_socket(Some(false));
+    match Conn::new(options.user(Some(user)).pass(Some(password))).await {
+        Ok(_) => Ok(0),
+        Err(mysql_async::Error::Server(error)) => Ok(error.code),
+        Err(error) => Err(error.into()),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_logins_and_the_rsa_key_are_shared() -> Result<()> {
+    const KEY: &str = "SELECT variable_value FROM performance_schema.global_status \
+                       WHERE variable_name = 'Caching_sha2_password_rsa_public_key'";
+    let mut db = Playground::start()?;
+    let second = SqlServer::start(&db)?;
+    let (a, b) = (db.ports.sql, second.port);
+    let (mut root, mut remote) = (db.connect("").await?, connect(b, "").await?);
+    // Both servers generate a key, and one of them wins.
+    let (key, shown) = tokio::try_join!(
+        root.query_first::<String, _>(KEY),
+        remote.query_first::<(String, String), _>("SHOW STATUS LIKE 'caching_sha2%'")
+    )?;
+    ensure!(key.as_ref().is_some_and(|key| key.starts_with("-----BEGIN PUBLIC KEY-----")), "{key:?}");
+    ensure!(shown.map(|(_, value)| value) == key);
+
+    root.query_drop("CREATE USER app IDENTIFIED BY 'p' FAILED_LOGIN_ATTEMPTS 3 PASSWORD_LOCK_TIME 1").await?;
+    let failures = [(a, "x", 1045), (b, "x", 1045), (a, "x", 3955), (b, "p", 3955)];
+    let interrupted = [(a, "x", 1045), (a, "x", 1045), (b, "p", 0)];
+    for unblock in ["ALTER USER app ACCOUNT UNLOCK", "FLUSH PRIVILEGES", "DO 0"] {
+        for (step, (port, password, expected)) in interrupted.into_iter().chain(failures).enumerate() {
+            let code = login_code(port, "app", password).await?;
+            ensure!(code == expected, "step {step} before {unblock}: {code}");
+        }
+        root.query_drop(unblock).await?;
+    }
+    root.query_drop("GRANT SELECT ON test.* TO app").await?;
+    drop(second);
+    db.kill()?;
+    db.spawn()?;
+    ensure!(login_code(a, "app", "p").await? == 3955);
+    ensure!(db.connect("").await?.query_first::<String, _>(KEY).await? == key);
+    db.stop()
 }
 
 /// A GRANT or REVOKE takes effect on every server by the time it returns, including in existing sessions.

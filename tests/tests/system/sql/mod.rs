@@ -6,6 +6,7 @@ mod bindings;
 mod bulk_load;
 mod coprocessor;
 mod full_text;
+mod globals;
 mod limits;
 mod monitoring;
 mod pipeline;

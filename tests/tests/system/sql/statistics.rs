@@ -52,7 +52,6 @@ async fn skewed_values_get_different_plans_on_all_servers() -> Result<()> {
     conn.query_drop("SET GLOBAL rutile_auto_analyze = OFF").await?;
     let other = SqlServer::start(&db)?;
     let mut remote_conn = connect(other.port, "").await?;
-    remote_conn.query_drop("SET GLOBAL rutile_auto_analyze = OFF").await?;
     fill(&mut conn).await?;
     // Without statistics, every value uses the index.
     ensure!(uses_index(&plan(&mut conn, COMMON).await?));
