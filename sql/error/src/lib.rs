@@ -611,9 +611,8 @@ errors! {
     RowTooLargeForStore { bytes: u64 } => 8025u16, "HY000", "Row is too large for the store: {bytes} bytes exceed its maximum Raft entry size";
     /// A primary key or an index entry exceeds TiKV's `storage.max-key-size`.
     KeyTooLargeForStore { bytes: u64, limit_bytes: u64 } => 1071u16, "42000", "Specified key was too long for the store: it is {bytes} bytes when encoded, and max-key-size is {limit_bytes} bytes";
-    /// This server's schema lease expired and could not be renewed, so the schema may have changed without
-    /// it.
-    SchemaOutOfDate => 8027u16, "HY000", "Information schema is out of date: the schema lease expired and could not be renewed";
+    /// This server has no schema lease or cannot load the catalog, so the schema may have changed without it.
+    SchemaOutOfDate => 8027u16, "HY000", "Information schema is out of date: this server could not renew its schema lease or load the catalog";
     /// The table's definition changed during the transaction, which must be retried.
     TableDefinitionChanged => 1412u16, "HY000", "Table definition has changed, please retry transaction";
     TableChanging => 1205u16, "HY000", "Lock wait timeout exceeded; try restarting transaction";

@@ -94,6 +94,8 @@ pub struct StatementState {
     pub text: Bytes,
     /// The summary that accumulates executions with the same digest, once it is known.
     pub summary: Option<Arc<Summary>>,
+    /// The statement runs even if the server's catalog is not current.
+    pub(crate) accepts_outdated_catalog: bool,
     /// The point in the open transaction to which a failure rolls back.
     pub(super) savepoint: Option<Savepoint>,
     pub(super) time_limit: Option<TimeLimit>,

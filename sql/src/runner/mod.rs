@@ -275,8 +275,9 @@ impl Runner<'_> {
         let mut autocommit = (IsolationLevel::RepeatableRead, false);
         if source.may_use_tables() {
             let catalog = &self.frame.instance().catalog;
-            if !catalog.has_lease() {
-                Box::pin(catalog.catch_up()).await;
+            if !catalog.is_current() && !self.frame.statement.accepts_outdated_catalog {
+                let current = Box::pin(cancel.run_until_cancelled(catalog.await_current())).await;
+                current.ok_or(Error::QueryInterrupted)??;
             }
             self.txn.open_implicitly(&self.frame.settings());
             if self.txn.open.is_none() {

@@ -74,7 +74,10 @@ impl Conn {
             COM_STMT_FETCH => Box::pin(self.fetch(&body)).await?,
             COM_CHANGE_USER => return Box::pin(self.change_user(&body)).await,
             COM_BINLOG_DUMP | COM_BINLOG_DUMP_GTID => {
-                Box::pin(self.dump(&body, command == COM_BINLOG_DUMP_GTID)).await?;
+                match self.session.admit_command().await {
+                    Ok(()) => Box::pin(self.dump(&body, command == COM_BINLOG_DUMP_GTID)).await?,
+                    Err(error) => self.send_final_error(&error).await,
+                }
                 return Ok(AfterCommand::Close);
             }
             COM_PROCESS_INFO => {
@@ -119,6 +122,7 @@ impl Conn {
             COM_PING => Ok(()),
             COM_INIT_DB => {
                 let name = decode_name(body, self.session.settings().client_charset);
+                self.session.admit_command().await?;
                 self.session.use_database(&name).await
             }
             COM_RESET_CONNECTION => {
@@ -139,7 +143,7 @@ impl Conn {
                 let id = u64::from(PayloadReader::new(body).u32()?);
                 self.session.kill_connection(id, false)
             }
-            COM_FIELD_LIST => self.field_list(body),
+            COM_FIELD_LIST => self.session.admit_command().await.and_then(|()| self.field_list(body)),
             COM_REGISTER_REPLICA => self.register_replica(body),
             COM_DEBUG => Ok(()),
             _ => Err(Error::UnknownCommand),
@@ -253,6 +257,9 @@ impl Conn {
     }
 
     async fn prepare(&mut self, text: Bytes) {
+        if let Err(error) = self.session.admit_command().await {
+            return self.error(&error);
+        }
         let id = match self.session.prepare(self.client_text(text)).await {
             Ok(id) => id,
             Err(error) => return self.error(&error),
@@ -377,6 +384,7 @@ impl Conn {
         let result = match changed {
             Ok(logged_in) => {
                 self.statements.clear();
+                self.session.set_exemption(logged_in.exemption);
                 match self.session.change_user(logged_in.login).await {
                     Ok(()) => self.session.admit(logged_in.database).await,
                     failure => failure,

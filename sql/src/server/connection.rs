@@ -109,7 +109,8 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
             return;
         }
     };
-    let session = Session::new(Arc::clone(&shared.instance), connection, logged_in.login);
+    let mut session = Session::new(Arc::clone(&shared.instance), connection, logged_in.login);
+    session.set_exemption(logged_in.exemption);
     let capabilities = logged_in.capabilities;
     let mut conn = Conn { shared, io, session, capabilities, host, statements: AHashMap::new() };
     let locks = Arc::clone(&conn.session.connection().leased_locks);
@@ -215,7 +216,7 @@ impl Conn {
         }
     }
 
-    async fn send_final_error(&mut self, error: &Error) {
+    pub(super) async fn send_final_error(&mut self, error: &Error) {
         self.error(error);
         let _ = self.io.flush().await;
     }

@@ -15,6 +15,7 @@ use super::response::write_error;
 use crate::instance::account_usage::ConnectionGuard;
 use crate::instance::{VERSION, now_micros};
 use crate::session::Login;
+use crate::session::outage::Exemption;
 use crate::variables::{lookup, value_in};
 use rutile_catalog::privilege::password::verify;
 use rutile_catalog::privilege::{Account, AccountName, AuthPlugin, Tls};
@@ -69,6 +70,8 @@ pub struct LoggedIn {
     pub capabilities: CapabilityFlags,
     /// The login details for the session.
     pub login: Login,
+    /// Whether the login was checked against outdated accounts.
+    pub exemption: Exemption,
     /// The initial database.
     pub database: Option<String>,
     /// The compression that starts after the response to a new connection's login.
@@ -90,7 +93,11 @@ pub async fn log_in(
 ) -> Result<LoggedIn, LoginError> {
     let seconds = shared.instance.globals().get("connect_timeout").map_or(10, |value| value.as_u64());
     let login = log_in_untimed(shared, io, id, host, charset);
-    tokio::time::timeout(Duration::from_secs(seconds), login).await.unwrap_or(Err(LoginError::Disconnected))
+    match tokio::time::timeout(Duration::from_secs(seconds), login).await {
+        Ok(result) => result,
+        Err(_) if shared.instance.catalog.is_current() => Err(LoginError::Disconnected),
+        Err(_) => Err(Error::SchemaOutOfDate.into()),
+    }
 }
 
 async fn log_in_untimed(
@@ -124,8 +131,9 @@ async fn log_in_untimed(
     }
     let capabilities = response.capabilities & offered;
     let compression = Algorithm::negotiate(algorithms, response.capabilities, response.zstd_level)?;
+    let exemption = Exemption::of_login(&shared.instance.catalog, &response.user, host).await?;
     let authenticated = authenticate(shared, io, &response, host, Some(nonce)).await?;
-    Ok(LoggedIn { compression, ..logged_in(io, response, authenticated, capabilities, host) })
+    Ok(LoggedIn { compression, exemption, ..logged_in(io, response, authenticated, capabilities, host) })
 }
 
 fn logged_in(
@@ -147,7 +155,13 @@ fn logged_in(
         interactive: capabilities.contains(CapabilityFlags::CLIENT_INTERACTIVE),
         tls: io.tls_details(),
     };
-    LoggedIn { capabilities, login, database: response.database, compression: None }
+    LoggedIn {
+        capabilities,
+        login,
+        exemption: Exemption::default(),
+        database: response.database,
+        compression: None,
+    }
 }
 
 /// Authenticates COM_CHANGE_USER. The client's response is for the original challenge, which is not retained,
@@ -163,8 +177,9 @@ pub async fn change_user(
     host: &str,
 ) -> Result<LoggedIn, LoginError> {
     let capabilities = response.capabilities;
+    let exemption = Exemption::of_login(&shared.instance.catalog, &response.user, host).await?;
     let authenticated = authenticate(shared, io, &response, host, None).await?;
-    Ok(logged_in(io, response, authenticated, capabilities, host))
+    Ok(LoggedIn { exemption, ..logged_in(io, response, authenticated, capabilities, host) })
 }
 
 /// Runs `challenge` and records the result in the audit log.

@@ -11,6 +11,7 @@ mod dispatch;
 mod event;
 mod monitoring;
 mod named_locks;
+pub mod outage;
 mod outcome;
 mod plan_cache;
 pub mod point_read;
@@ -73,6 +74,7 @@ pub struct Session {
     /// The password has expired and must be changed before any other statement runs.
     password_expired: bool,
     connection_guard: Option<ConnectionGuard>,
+    exemption: outage::Exemption,
     state_changes: Vec<StateChange>,
     tracker: tracking::SessionTracker,
     /// The packet that ends a result set can carry session state changes (CLIENT_DEPRECATE_EOF).
@@ -200,6 +202,7 @@ impl Session {
             user,
             password_expired: false,
             connection_guard: None,
+            exemption: outage::Exemption::default(),
             state_changes: Vec::new(),
             tracker: tracking::SessionTracker::default(),
             deprecate_eof: false,
@@ -342,6 +345,12 @@ impl Session {
         }
         for Warning { level, code, message } in &request.warnings {
             self.frame.warnings.push(*level, *code, message.clone());
+        }
+        if !self.is_admitted()
+            && let Err(error) = Box::pin(self.admit_statement(&statement, &cancel)).await
+        {
+            self.fail(&error);
+            return Err(error);
         }
         if self.connection_guard.is_some()
             && let Err(error) = self.check_resource_limits(&statement)

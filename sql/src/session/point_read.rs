@@ -36,7 +36,7 @@ impl Session {
         if !cached.entry.has_point_read() || self.password_expired || self.connection_guard.is_some() {
             return None;
         }
-        if self.prepared_in_other_database(prepared).is_some() {
+        if self.prepared_in_other_database(prepared).is_some() || !self.is_admitted() {
             return None;
         }
         let start = Instant::now();

@@ -66,8 +66,9 @@ const FAST_REFRESH_PERIOD: Duration = Duration::from_secs(3);
 const RECOVER_MS: u64 = 1_000;
 /// Interval between checks for vector indexes that need maintenance.
 const VECTOR_MAINTENANCE_MS: u64 = 100;
-/// Maximum time that a statement waits for an expired schema lease to be renewed.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time that a client waits for the catalog to become current. A read retries as long, which outlasts a
+/// failover.
+const CURRENT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for deregistering the server at shutdown.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -208,8 +209,13 @@ impl Catalog {
     }
 
     async fn refresh_with(&self, client: &Client) -> Result<()> {
+        let started = Instant::now();
         let latest = meta::latest_version(&client.snapshot(Timestamp::MAX)).await?;
-        if latest != self.snapshot().version() { self.reload(client).await } else { Ok(()) }
+        if latest != self.snapshot().version() {
+            self.reload(client).await?;
+        }
+        self.membership.record_load(started);
+        Ok(())
     }
 
     /// Calls [`Catalog::refresh`] and returns whether the schema is then newer than `version`, whichever task
@@ -524,12 +530,20 @@ impl Catalog {
         self.membership.id()
     }
 
-    /// If the lease has expired, waits briefly for its renewal, so that a stalled server sees the latest
-    /// schema.
-    pub async fn catch_up(&self) {
-        if !self.has_lease() {
-            let _ = self.await_lease(Timestamp::ZERO, CATCH_UP_TIMEOUT).await;
-        }
+    /// Returns whether the cached catalog may serve clients: the lease is valid, and the last successful check for
+    /// changes is no older than a lease.
+    pub fn is_current(&self) -> bool {
+        self.membership.is_current()
+    }
+
+    /// Waits until [`Catalog::is_current`].
+    ///
+    /// # Errors
+    ///
+    /// Returns `SchemaOutOfDate` if that takes longer than any ordinary failover.
+    pub async fn await_current(&self) -> Result<()> {
+        let current = tokio::time::timeout(CURRENT_TIMEOUT, self.membership.until_current());
+        current.await.map_err(|_| Error::SchemaOutOfDate)
     }
 
     /// Returns the IDs of the servers with a valid lease.
@@ -664,7 +678,9 @@ impl Catalog {
         let in_use = self.metadata_locks.in_use(&self.snapshot());
         let Some(renewal) = self.membership.announce(client, in_use).await? else { return Ok(()) };
         if renewal.expired {
+            let started = Instant::now();
             self.reload(client).await?;
+            self.membership.record_load(started);
         }
         self.membership.activate(renewal);
         Ok(())

@@ -7,6 +7,9 @@
 //! timestamps pass the lease, however slow or isolated its holder is. After its lease expires, a server
 //! commits nothing until it has rewritten its entry and reloaded the schema.
 //!
+//! A server's catalog is *current* while its lease is valid and it has loaded every change that was committed more than
+//! `LEASE_MS` ago. Only then does it serve clients, so a change need not wait longer than that for any server.
+//!
 //! An expired entry is deleted once the server's [liveness lease](super::liveness) has ended too.
 //!
 //! A server that has recently missed renewals is *unresponsive*: other servers take over its work, in
@@ -66,12 +69,22 @@ pub struct Membership {
 pub struct SchemaLease {
     /// Expiration in milliseconds since server start, for checks that have no timestamp.
     ends_ms: u64,
+    /// The start of the last successful check for catalog changes plus `LEASE_MS`, on the clock of `ends_ms`.
+    loaded_until_ms: u64,
     /// The last timestamp at which this server may commit.
     pub until: Timestamp,
     /// Number of times the lease has expired, allowing other servers to change the schema without waiting.
     pub expirations: u64,
     /// Number of times that other servers have deleted the entry, which ends the named locks and table locks.
     pub generation: u64,
+}
+
+impl SchemaLease {
+    /// Returns when the catalog stops being current, in milliseconds since server start. The value does not change
+    /// while the server fails to recover.
+    pub fn current_until_ms(&self) -> u64 {
+        self.ends_ms.min(self.loaded_until_ms)
+    }
 }
 
 /// An entry that has been written to the registry.
@@ -121,6 +134,23 @@ impl Membership {
     /// Returns whether the lease is valid according to the local clock.
     pub fn has_lease(&self) -> bool {
         self.elapsed_ms() < self.lease().ends_ms
+    }
+
+    /// Returns whether the catalog is current according to the local clock.
+    pub fn is_current(&self) -> bool {
+        self.elapsed_ms() < self.lease().current_until_ms()
+    }
+
+    /// Waits until the catalog is current.
+    pub async fn until_current(&self) {
+        let mut lease = self.lease.subscribe();
+        let _ = lease.wait_for(|lease| self.elapsed_ms() < lease.current_until_ms()).await;
+    }
+
+    /// Records that the catalog has all changes that were committed before `time`.
+    pub fn record_load(&self, time: Instant) {
+        let until_ms = time.saturating_duration_since(self.started).as_millis() as u64 + LEASE_MS;
+        self.lease.send_modify(|lease| lease.loaded_until_ms = lease.loaded_until_ms.max(until_ms));
     }
 
     /// Waits until the lease covers a commit at `ts`.
