@@ -12,8 +12,10 @@ ENV CARGO_TARGET_DIR=/target ROCKSDB_COMPILE=1
 RUN cargo build --profile dist --locked --workspace --bin rutile
 
 FROM debian:bookworm-slim
-# CA certificates for object storage.
-COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+# CA certificates for object storage, and curl for health checks.
+RUN apt-get update \
+ && apt-get install -y --no-install-recommends ca-certificates curl \
+ && rm -rf /var/lib/apt/lists/*
 RUN useradd --system --uid 999 --create-home --home-dir /var/lib/rutile rutile
 COPY --from=build /target/dist/rutile /usr/local/bin/rutile
 USER rutile

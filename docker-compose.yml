@@ -9,10 +9,10 @@ x-node: &node
   image: rutile
   build: .
   restart: unless-stopped
-  stop_grace_period: 30s
+  stop_grace_period: 60s
   environment: { RUTILE_ROOT_PASSWORD: "${RUTILE_ROOT_PASSWORD:-}" }
   healthcheck:
-    test: ["CMD", "rutile", "ctl", "tso"]
+    test: ["CMD", "curl", "-fsS", "http://127.0.0.1:10080/ready"]
     interval: 2s
     timeout: 5s
     retries: 30

@@ -74,7 +74,8 @@ spec:
             - { name: RUTILE_ROOT_PASSWORD, valueFrom: { secretKeyRef: { name: root, key: password } } }
           resources: { requests: { cpu: "2", memory: 12Gi }, limits: { memory: 12Gi } }
           startupProbe: { tcpSocket: { port: 4000 }, periodSeconds: 5, failureThreshold: 360 }
-          readinessProbe: { httpGet: { scheme: HTTPS, port: 10080, path: /status }, periodSeconds: 5, timeoutSeconds: 3 }
+          readinessProbe: { httpGet: { scheme: HTTPS, port: 10080, path: /ready }, periodSeconds: 2, timeoutSeconds: 3 }
+          # Not /ready, or the loss of a quorum would restart every node.
           livenessProbe: { httpGet: { scheme: HTTPS, port: 10080, path: /status }, timeoutSeconds: 10, failureThreshold: 6 }
           volumeMounts:
             - { name: certs, mountPath: /etc/rutile, readOnly: true }

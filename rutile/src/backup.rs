@@ -157,7 +157,7 @@ async fn verify(url: &str, args: &TransferArgs) -> Result<()> {
         );
         let has_checksum = tokio::select! {
             checked = restore_and_check(&server, &statement) => checked,
-            () = signals.wait() => Err(Error::Ctl("interrupted".to_owned())),
+            _ = signals.wait() => Err(Error::Ctl("interrupted".to_owned())),
         };
         playground.shutdown().await;
         if has_checksum? {

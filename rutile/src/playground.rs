@@ -19,6 +19,7 @@ use crate::error::{Error, Result};
 use crate::local_pd::LocalPd;
 use crate::local_transport::LocalTransport;
 use crate::ports::{self, Port};
+use crate::signals::StopMode;
 
 /// A running playground.
 pub struct Playground {
@@ -64,7 +65,11 @@ impl SqlServer {
 
     /// Stops the server. Waits up to two seconds for the console to record its last sample, in case the
     /// cluster is already down.
-    pub async fn shutdown(mut self) {
+    pub async fn shutdown(mut self, mode: StopMode) {
+        match mode {
+            StopMode::Drain => self.sql.drain().await,
+            StopMode::Quick => self.sql.disconnect().await,
+        }
         let _ = tokio::join!(
             self.sql.shutdown(),
             tokio::time::timeout(std::time::Duration::from_secs(2), &mut self.console)
@@ -196,9 +201,9 @@ impl Playground {
         )
     }
 
-    /// Shuts down all components gracefully.
+    /// Shuts down all components gracefully. There is no drain, because clients have no other server to move to.
     pub async fn shutdown(self) {
-        self.sql.shutdown().await;
+        self.sql.shutdown(StopMode::Quick).await;
         join_all(self.stores.iter().map(StoreNode::shutdown)).await;
         self.pd.shutdown().await;
     }

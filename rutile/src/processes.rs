@@ -35,7 +35,7 @@ pub async fn playground(args: &PlaygroundArgs) -> Result<()> {
     let playground = Playground::start(config).await?;
     println!("{}", playground.banner());
     let failure = tokio::select! {
-        () = signals.wait() => None,
+        _ = signals.wait() => None,
         reason = playground.failed() => Some(reason),
     };
     signals.stop(playground.shutdown()).await;
@@ -108,7 +108,7 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
     }
     tracing::info!(%address, store = %store.store_id(), cluster = store.cluster_id(), "the store is ready");
     let failure = tokio::select! {
-        () = signals.wait() => None,
+        _ = signals.wait() => None,
         reason = store.failed() => Some(reason),
     };
     let stopping = async {
@@ -174,8 +174,8 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
         println!("{}", root_password_notice(password));
     }
     tracing::info!(address = %server.sql.local_addr(), console = %server.console_url, "the SQL server is ready");
-    signals.wait().await;
-    signals.stop(server.shutdown()).await;
+    let mode = signals.wait().await;
+    signals.stop(server.shutdown(mode)).await;
     Ok(())
 }
 

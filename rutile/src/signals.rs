@@ -4,6 +4,15 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::error::{Error, Result};
 
+/// How a SQL server treats its clients when it stops.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StopMode {
+    /// Clients get time to finish their transactions and to move to other servers.
+    Drain,
+    /// Only running statements may finish.
+    Quick,
+}
+
 /// Listens for SIGINT (Ctrl-C), SIGTERM and SIGHUP.
 pub struct StopSignals {
     interrupt: tokio::signal::unix::Signal,
@@ -27,12 +36,12 @@ impl StopSignals {
         })
     }
 
-    /// Waits for the next signal.
-    pub async fn wait(&mut self) {
+    /// Waits for the next signal. Only SIGTERM, which service managers send, asks for a drain.
+    pub async fn wait(&mut self) -> StopMode {
         tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-            _ = self.hang_up.recv() => {}
+            _ = self.interrupt.recv() => StopMode::Quick,
+            _ = self.terminate.recv() => StopMode::Drain,
+            _ = self.hang_up.recv() => StopMode::Quick,
         }
     }
 
@@ -40,7 +49,7 @@ impl StopSignals {
     pub async fn stop(mut self, stop: impl Future<Output = ()>) {
         tokio::select! {
             () = stop => {}
-            () = self.wait() => {
+            _ = self.wait() => {
                 eprintln!("rutile: exiting immediately; recovery runs at the next start");
                 crate::exit::now(1);
             }

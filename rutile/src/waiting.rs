@@ -1,9 +1,10 @@
 //! Waits for a process's dependencies at startup, so that the processes of a cluster can start in any order.
-//! While it waits, the process logs the reason, serves `/status` and retries.
+//! While it waits, the process logs the reason, serves `/status`, fails `/ready` and retries.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
 use parking_lot::Mutex;
@@ -52,7 +53,7 @@ pub async fn during<T>(
     let status_task = status.map(|listener| serve_status(listener, reporter.clone())).transpose()?;
     let result = tokio::select! {
         value = work(reporter) => Some(value),
-        () = signals.wait() => None,
+        _ = signals.wait() => None,
     };
     if let Some(server_task) = status_task {
         server_task.abort();
@@ -99,7 +100,8 @@ fn serve_status(
         });
         async { Json(body) }
     };
-    let router = Router::new().route("/status", get(status));
+    let ready = async || (StatusCode::SERVICE_UNAVAILABLE, Json(serde_json::json!({ "state": "waiting" })));
+    let router = Router::new().route("/status", get(status)).route("/ready", get(ready));
     Ok(tokio::spawn(rutile_net::serve(
         copy,
         router,

@@ -23,7 +23,11 @@ pub struct Config {
     pub memory_quota_query_bytes: usize,
     /// Memory quota of all statements together. 0 means half of the machine's or container's memory.
     pub memory_quota_total_bytes: usize,
-    /// Maximum time that a graceful shutdown waits for running transactions, in seconds.
+    /// Time for which a server keeps accepting connections after SIGTERM while `/ready` fails, in seconds. It is
+    /// skipped if no client is connected and no load balancer checks `/ready`.
+    pub shutdown_delay_seconds: u64,
+    /// Maximum time that a shutdown then waits for open transactions, in seconds. A playground and Ctrl-C wait only
+    /// for running statements.
     pub graceful_shutdown_seconds: u64,
     /// Minimum retention of old row versions in seconds. Running transactions extend it.
     pub gc_life_time_seconds: u64,
@@ -88,6 +92,7 @@ impl Default for Config {
             max_connections: 4096,
             memory_quota_query_bytes: 1 << 30,
             memory_quota_total_bytes: 0,
+            shutdown_delay_seconds: 5,
             graceful_shutdown_seconds: 10,
             gc_life_time_seconds: 600,
             secure_file_priv: None,

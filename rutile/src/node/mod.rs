@@ -27,7 +27,7 @@ use crate::error::{Error, Result};
 use crate::local_transport::{LocalTransport, RequestCounts};
 use crate::playground::{self, SqlServer, join_host_port, root_password_notice, store_error};
 use crate::ports::{self, Port};
-use crate::signals::StopSignals;
+use crate::signals::{StopMode, StopSignals};
 use crate::waiting::{self, WaitReporter};
 use crate::{logging, runtime, security};
 
@@ -138,18 +138,18 @@ impl Node {
 
     /// Runs until a stop signal, a failure of the store or the node's removal, and then shuts down.
     async fn serve(mut self, mut signals: StopSignals) -> Result<()> {
-        let failure = tokio::select! {
-            () = signals.wait() => None,
-            reason = self.store.failed() => Some(reason),
+        let (mode, failure) = tokio::select! {
+            mode = signals.wait() => (mode, None),
+            reason = self.store.failed() => (StopMode::Quick, Some(reason)),
             removed = &mut self.heartbeats => {
                 tracing::warn!("stopping: {}", removed.map_or_else(|error| error.to_string(), |error| error.to_string()));
-                None
+                (StopMode::Drain, None)
             }
         };
         // Without heartbeats, PD no longer moves leaders here.
         self.heartbeats.abort();
         let stopping = async {
-            self.sql.shutdown().await;
+            self.sql.shutdown(mode).await;
             if failure.is_none() {
                 self.store.transfer_leaders().await;
             }

@@ -62,7 +62,7 @@ pub(crate) async fn run(instance: Arc<Instance>, connections: TaskTracker) {
                         event: Arc::clone(event),
                         info: info.clone(),
                     };
-                    let stop = instance.shutdown.child_token();
+                    let stop = instance.drain.closing.child_token();
                     tokio::spawn(timer.run(stop.clone()));
                     (Arc::clone(event), stop.drop_guard())
                 });
@@ -96,7 +96,7 @@ impl Timer {
         while !stop.is_cancelled() {
             let now_s = now_ms() / 1000;
             let result = tokio::select! {
-                () = self.instance.shutdown.cancelled() => return,
+                () = self.instance.drain.closing.cancelled() => return,
                 result = catch_panic("event scheduler", self.start_due_run(now_s)) => result,
             };
             let wake_s = match result {

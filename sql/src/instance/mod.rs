@@ -3,6 +3,7 @@
 
 pub mod account_usage;
 pub mod connection;
+pub mod drain;
 pub mod failed_logins;
 pub(crate) mod gc;
 mod globals;
@@ -94,7 +95,9 @@ pub struct Instance {
     connections: DashMap<u64, Arc<ConnectionHandle>>,
     next_connection_id: AtomicU64,
     started: Instant,
-    /// Cancelled when the server stops. No new statements are accepted afterwards.
+    /// The progress of closing the connections before the server stops.
+    pub drain: drain::Drain,
+    /// Cancelled when the server stops, after its last connection has closed.
     pub shutdown: CancellationToken,
 }
 
@@ -155,6 +158,7 @@ impl Instance {
             connections: DashMap::new(),
             next_connection_id: AtomicU64::new(1),
             started: Instant::now(),
+            drain: drain::Drain::default(),
             shutdown: CancellationToken::new(),
         });
         instance.follow_stored_variables();

@@ -43,6 +43,8 @@ const COM_STMT_FETCH: u8 = 28;
 const COM_BINLOG_DUMP_GTID: u8 = 30;
 const COM_RESET_CONNECTION: u8 = 31;
 
+const VALIDATION_QUERIES: [&str; 4] = ["SELECT 1", "SELECT 1 FROM DUAL", "SELECT 'x'", "DO 1"];
+
 type CommandResult<T = AfterCommand> = std::result::Result<T, ConnectionError>;
 
 impl Conn {
@@ -444,6 +446,24 @@ impl Conn {
     pub(super) fn with_more(mut ok: OkInfo, more: bool) -> OkInfo {
         ok.status.set(StatusFlags::SERVER_MORE_RESULTS_EXISTS, more);
         ok
+    }
+}
+
+/// Returns whether a command is one with which pools test a connection before they hand it out.
+pub(super) fn is_validation(payload: &[u8]) -> bool {
+    match payload {
+        [COM_PING] => true,
+        // The optional prefix is an empty list of query attributes.
+        [COM_QUERY, 0, 1, text @ ..] | [COM_QUERY, text @ ..] => {
+            let text = match memchr::memmem::find(text, b"*/") {
+                Some(end) if text.starts_with(b"/*") => &text[end + 2..],
+                _ => text,
+            };
+            let text = text.trim_ascii();
+            let text = text.strip_suffix(b";").unwrap_or(text);
+            VALIDATION_QUERIES.iter().any(|query| text.eq_ignore_ascii_case(query.as_bytes()))
+        }
+        _ => false,
     }
 }
 

@@ -17,12 +17,14 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::Shared;
+use super::command::is_validation;
 use super::compression::Algorithm;
 use super::login::{LOGIN_PAYLOAD_BYTES_MAX, LoginError, log_in, reject};
 use super::packet::{PacketError, PacketIo};
 use super::params::BoundTypes;
 use super::response::write_ok;
 use crate::instance::Counters;
+use crate::instance::drain::Phase;
 use crate::session::Session;
 use rutile_error::Error;
 use rutile_error::panic::panic_error;
@@ -144,23 +146,41 @@ impl Conn {
 
     async fn run(&mut self) {
         let ended = self.session.connection().ended.clone();
-        let shutdown = self.shared.instance.shutdown.clone();
+        let instance = Arc::clone(&self.shared.instance);
+        let drain = &instance.drain;
         // These futures outlive the commands, so that a command does not register and deregister them.
-        let (mut on_end, mut on_shutdown) = (pin!(ended.cancelled()), pin!(shutdown.cancelled()));
+        let (mut on_end, mut on_closing) = (pin!(ended.cancelled()), pin!(drain.closing.cancelled()));
         let mut idle = pin!(tokio::time::sleep(Duration::ZERO));
         loop {
             let settings = self.session.settings();
             self.io.begin_command();
             self.io.set_payload_bytes_max(settings.max_allowed_packet as usize);
             idle.as_mut().reset(Instant::now() + Duration::from_secs(settings.wait_timeout_s));
+            let (session, statements) = (&self.session, &self.statements);
+            let has_unfinished_work =
+                || session.holds_resources() || statements.values().any(|state| state.cursor.is_some());
+            let drained = async {
+                on_closing.as_mut().await;
+                if !drain.has_reached(Phase::Aborting) && has_unfinished_work() {
+                    std::future::pending::<()>().await;
+                }
+            };
             let payload = tokio::select! {
                 biased;
                 payload = self.io.read() => payload,
                 () = &mut idle => Err(PacketError::TimedOut),
                 () = &mut on_end => return,
-                () = &mut on_shutdown => return self.send_final_error(&Error::ServerShutdown).await,
+                // No error is sent: pools recognize a closed connection, but pass error 1053 on.
+                () = drained => return,
             };
             let outcome = match payload {
+                Ok(payload)
+                    if drain.has_reached(Phase::Handover)
+                        && is_validation(&payload)
+                        && !has_unfinished_work() =>
+                {
+                    return;
+                }
                 // After a stall, a command can arrive before the server has noticed the loss.
                 Ok(_) if self.session.has_lost_locks().await => return,
                 Ok(payload) => {

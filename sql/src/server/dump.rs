@@ -112,7 +112,7 @@ impl Conn {
     /// Handles COM_BINLOG_DUMP, or COM_BINLOG_DUMP_GTID if `has_gtids` is set. The caller must close the connection.
     pub(super) async fn dump(&mut self, body: &[u8], has_gtids: bool) -> Result<(), ConnectionError> {
         let connection = Arc::clone(self.session.connection());
-        let shutdown = self.shared.instance.shutdown.clone();
+        let shutdown = self.shared.instance.drain.closing.clone();
         let cancel = connection.begin(if has_gtids { "Binlog Dump GTID" } else { "Binlog Dump" }, None);
         let result = tokio::select! {
             biased;

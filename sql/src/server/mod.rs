@@ -35,12 +35,12 @@ use rutile_proto::release::Release;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::Config;
 use crate::ddl::job::context::JobHost;
 use crate::ddl::job::failover;
+use crate::instance::drain::{HANDOVER, Phase};
 use crate::instance::gc::GcWorker;
 use crate::instance::{Instance, VERSION};
 use crate::variables::value_by_name;
@@ -49,6 +49,9 @@ use futures::future::BoxFuture;
 use rutile_catalog::Catalog;
 use rutile_catalog::peers::Peers;
 use rutile_catalog::statistics::worker::StatsWorker;
+
+/// Time for killed connections to roll back.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A startup error, as a one-line message for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -66,13 +69,11 @@ pub(crate) struct Shared {
 pub struct Server {
     shared: Arc<Shared>,
     local_addr: SocketAddr,
-
+    acceptor: JoinHandle<()>,
     tasks: Vec<JoinHandle<()>>,
     connections: TaskTracker,
     gc_worker: JoinHandle<()>,
     statistics: JoinHandle<()>,
-    /// Stops the background tasks that must run until the last connection has closed.
-    ended: CancellationToken,
     /// The password generated for root at this startup, if any.
     root_password: Option<String>,
 }
@@ -123,7 +124,7 @@ impl Server {
             let root_password = instance.secure_root(configured_password, is_exposed).await;
             let root_password =
                 root_password.map_err(|e| StartError(format!("cannot set the root password: {e}")))?;
-            let ended = CancellationToken::new();
+            let ended = instance.shutdown.clone();
             tokio::spawn(Arc::clone(&instance.binlog).run(VERSION, ended.clone()));
             if (instance.config.binlog || value_by_name(&instance.globals(), "rutile_binlog").is_on())
                 && !instance.catalog.snapshot().binlog_enabled()
@@ -133,8 +134,8 @@ impl Server {
             }
             let shared = Arc::new(Shared { instance, tls, auth: Arc::default() });
             let connections = TaskTracker::new();
+            let acceptor = tokio::spawn(accept(Arc::clone(&shared), listener, connections.clone()));
             let tasks = vec![
-                tokio::spawn(accept(Arc::clone(&shared), listener, connections.clone())),
                 tokio::spawn(crate::events::run(Arc::clone(&shared.instance), connections.clone())),
                 tokio::spawn(Arc::clone(&shared.instance).disconnect_former_lock_holders()),
                 tokio::spawn(poll_cluster_version(shared.instance.client.clone())),
@@ -149,7 +150,7 @@ impl Server {
             let life_time = Duration::from_secs(instance.config.gc_life_time_seconds);
             let gc_worker =
                 GcWorker::new(Arc::clone(&instance.catalog), Arc::clone(&instance.named_locks), life_time);
-            let gc_worker = tokio::spawn(gc_worker.run(instance.shutdown.clone()));
+            let gc_worker = tokio::spawn(gc_worker.run(ended.clone()));
             let worker = StatsWorker {
                 client: instance.client.clone(),
                 catalog: Arc::clone(&instance.catalog),
@@ -164,8 +165,17 @@ impl Server {
             };
             tokio::spawn(failover::run(jobs, ended.clone()));
             let settings = Arc::clone(instance);
-            let statistics = tokio::spawn(worker.run(move || settings.auto_analyze(), ended.clone()));
-            Ok(Server { shared, local_addr, tasks, connections, gc_worker, statistics, ended, root_password })
+            let statistics = tokio::spawn(worker.run(move || settings.auto_analyze(), ended));
+            Ok(Server {
+                shared,
+                local_addr,
+                acceptor,
+                tasks,
+                connections,
+                gc_worker,
+                statistics,
+                root_password,
+            })
         })
     }
 
@@ -184,24 +194,54 @@ impl Server {
         &self.shared.instance
     }
 
-    /// Shuts down gracefully: stops accepting connections and statements, waits for running statements up to
-    /// the configured timeout, then kills them.
-    pub async fn shutdown(self) {
+    /// Lets the clients move to other servers, and closes their connections; see [`crate::instance::drain`].
+    pub async fn drain(&self) {
         let instance = &self.shared.instance;
-        instance.shutdown.cancel();
-        self.tasks.iter().for_each(JoinHandle::abort);
+        tracing::info!(connections = instance.connection_count(), "draining");
+        instance.drain.advance(Phase::Unready);
+        self.connections.close();
+        let unused = async {
+            self.connections.wait().await;
+            if instance.drain.is_watched() {
+                std::future::pending::<()>().await;
+            }
+        };
+        let _ =
+            tokio::time::timeout(Duration::from_secs(instance.config.shutdown_delay_seconds), unused).await;
+        self.acceptor.abort();
+        instance.drain.advance(Phase::Handover);
+        let _ = tokio::time::timeout(HANDOVER, self.connections.wait()).await;
+        self.close_connections(Phase::Closing).await;
+    }
+
+    /// Closes each connection as soon as it runs no statement, and rolls back its transaction.
+    pub async fn disconnect(&self) {
+        self.close_connections(Phase::Aborting).await;
+    }
+
+    /// Enters a phase in which connections close, and kills those that remain at the deadline.
+    async fn close_connections(&self, phase: Phase) {
+        let instance = &self.shared.instance;
+        self.acceptor.abort();
+        instance.drain.advance(phase);
         self.connections.close();
         let timeout = Duration::from_secs(instance.config.graceful_shutdown_seconds);
         if tokio::time::timeout(timeout, self.connections.wait()).await.is_err() {
-            tracing::info!(
+            tracing::warn!(
                 connections = instance.connection_count(),
                 "killing connections that are still busy"
             );
             instance.kill_all();
-            let _ = tokio::time::timeout(Duration::from_secs(2), self.connections.wait()).await;
+            let _ = tokio::time::timeout(KILL_TIMEOUT, self.connections.wait()).await;
         }
+    }
+
+    /// Stops the background tasks and leaves the cluster. Call [`Server::drain`] or [`Server::disconnect`] first.
+    pub async fn shutdown(self) {
+        let instance = &self.shared.instance;
+        instance.shutdown.cancel();
+        self.tasks.iter().for_each(JoinHandle::abort);
         let _ = self.gc_worker.await;
-        self.ended.cancel();
         let _ = self.statistics.await;
         instance.catalog.stop().await;
     }

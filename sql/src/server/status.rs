@@ -1,4 +1,4 @@
-//! HTTP status port: serves `/status` as JSON and `/metrics` for Prometheus.
+//! HTTP status port: serves `/status` (liveness) and `/ready` (readiness) as JSON, and `/metrics` for Prometheus.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -6,12 +6,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::http::header;
+use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::{Json, Router};
 
 use crate::backup::log::LogBackup;
+use crate::instance::drain::Phase;
 use crate::instance::{Instance, VERSION};
 use rutile_catalog::JobTotals;
 use rutile_monitor::statements::{BUCKET_ENDS, BUCKETS};
@@ -22,11 +23,12 @@ const BUCKETS_MERGED: usize = 10;
 const BUCKETS_EXPORTED: usize = 351;
 const PICOS_PER_SECOND: f64 = 1e12;
 
-/// Returns the router for `/status` and `/metrics`. `extra_metrics` supplies the metrics of other components
-/// in the process.
+/// Returns the router for `/status`, `/ready` and `/metrics`. `extra_metrics` supplies the metrics of other
+/// components in the process.
 pub fn router(instance: Arc<Instance>, extra_metrics: fn() -> String) -> Router {
     Router::new()
         .route("/status", get(status))
+        .route("/ready", get(ready))
         .route("/metrics", get(move |state| metrics(state, extra_metrics)))
         .with_state(instance)
 }
@@ -81,10 +83,26 @@ fn binlog_metrics(instance: &Instance, text: &mut String) {
     }
 }
 
+/// Returns the name of the state that keeps the server from taking new clients, if any.
+fn unready_state(instance: &Instance) -> Option<&'static str> {
+    if instance.drain.has_reached(Phase::Unready) {
+        return Some("draining");
+    }
+    // Renewing the lease takes a timestamp and a write, so it also fails without a quorum.
+    (!instance.catalog.is_current()).then_some("unavailable")
+}
+
+async fn ready(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
+    instance.drain.record_check();
+    let state = unready_state(&instance);
+    let code = if state.is_some() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
+    (code, Json(serde_json::json!({ "state": state.unwrap_or("ready") })))
+}
+
 async fn status(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
     Json(serde_json::json!({
         "version": VERSION,
-        "state": "ready",
+        "state": unready_state(&instance).unwrap_or("ready"),
         "connections": instance.connection_count(),
         "schema_version": instance.catalog.snapshot().version(),
         "uptime_seconds": instance.uptime_seconds(),

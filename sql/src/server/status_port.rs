@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tower::ServiceExt;
 
-/// A status port whose pages do not exist yet. Requests for them wait.
+/// A status port whose pages do not exist yet. Requests for them wait, but `/ready` fails at once.
 pub struct StatusPort {
     pages: watch::Sender<Option<Router>>,
 }
@@ -25,6 +25,9 @@ impl StatusPort {
         let page = move |request: Request| {
             let mut installed = installed.clone();
             async move {
+                if request.uri().path() == "/ready" && installed.borrow().is_none() {
+                    return StatusCode::SERVICE_UNAVAILABLE.into_response();
+                }
                 let pages = installed.wait_for(Option::is_some).await.ok().and_then(|pages| pages.clone());
                 match pages {
                     Some(pages) => pages.oneshot(request).await.into_response(),

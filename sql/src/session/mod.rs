@@ -232,6 +232,13 @@ impl Session {
         self.released || self.txn.is_undetermined
     }
 
+    /// Returns whether closing the connection would roll back a transaction, or release a table lock or a named lock.
+    pub fn holds_resources(&self) -> bool {
+        self.txn.open.as_ref().is_some_and(OpenTransaction::is_visible)
+            || self.txn.xa.is_some()
+            || self.connection.leased_locks.generation().is_some()
+    }
+
     /// Returns whether the session may have lost a named lock or a table lock, in which case it must not run another
     /// command.
     pub fn has_lost_locks(&self) -> impl Future<Output = bool> + '_ {

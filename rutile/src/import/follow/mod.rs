@@ -77,7 +77,7 @@ pub async fn run(url: &str, args: &ImportArgs) -> Result<()> {
             Ok(replay) => {
                 return tokio::select! {
                     result = migration.cut_over(replay) => result,
-                    () = signals.wait() => Err(Error::Import("interrupted; rerun the command to resume".to_owned())),
+                    _ = signals.wait() => Err(Error::Import("interrupted; rerun the command to resume".to_owned())),
                 };
             }
             Err(Error::Connection(reason)) if connected.elapsed() < RECONNECT_TIMEOUT => {
