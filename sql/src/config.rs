@@ -1,7 +1,7 @@
 //! SQL server configuration, from the TOML file and the command line.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -54,6 +54,9 @@ pub struct Config {
     /// variable `RUTILE_ROOT_PASSWORD`. If neither is set, a new cluster's server that listens on a
     /// non-loopback address generates a password.
     pub root_password_file: Option<PathBuf>,
+    /// Networks of the load balancers that may pass on a client's address with the PROXY protocol, such as
+    /// `["10.42.0.0/24"]`.
+    pub proxy_protocol_networks: Vec<Network>,
     /// Disables authentication: every user is logged in as root. Intended for testing protocol proxies.
     pub skip_grant_tables: bool,
     /// Ignores the values that SET GLOBAL and SET PERSIST stored before this start, including `read_only`.
@@ -83,6 +86,47 @@ pub struct TlsConfig {
     pub require: bool,
 }
 
+/// A network in CIDR notation, or a single address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Network {
+    address: IpAddr,
+    prefix_bits: u32,
+}
+
+impl Network {
+    /// Returns whether the network contains `address`. An IPv4-mapped address counts as IPv4.
+    pub fn contains(&self, address: IpAddr) -> bool {
+        let common_bits = match (self.address, address.to_canonical()) {
+            (IpAddr::V4(a), IpAddr::V4(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
+            (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
+            _ => return false,
+        };
+        common_bits >= self.prefix_bits
+    }
+}
+
+impl TryFrom<String> for Network {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Network, String> {
+        let parse = || {
+            let (address, prefix) = text.split_once('/').map_or((text.as_str(), None), |(a, p)| (a, Some(p)));
+            let address: IpAddr = address.parse().ok()?;
+            let address_bits = if address.is_ipv4() { 32 } else { 128 };
+            let prefix_bits = prefix.map_or(Ok(address_bits), str::parse::<u32>).ok()?;
+            (prefix_bits <= address_bits).then_some(Network { address, prefix_bits })
+        };
+        parse().ok_or_else(|| format!("\"{text}\" is not a network such as 10.42.0.0/24"))
+    }
+}
+
+impl From<Network> for String {
+    fn from(network: Network) -> String {
+        format!("{}/{}", network.address, network.prefix_bits)
+    }
+}
+
 impl Default for Config {
     fn default() -> Self {
         Config {
@@ -103,6 +147,7 @@ impl Default for Config {
             long_query_time_seconds: 10.0,
             audit_log_file: None,
             root_password_file: None,
+            proxy_protocol_networks: Vec::new(),
             skip_grant_tables: false,
             ignore_stored_variables: false,
             lease_file: None,
@@ -186,6 +231,17 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn networks() {
+        let network = |text: &str| Network::try_from(text.to_owned());
+        let contains = |text, address: &str| network(text).unwrap().contains(address.parse().unwrap());
+        assert!(contains("10.0.0.0/23", "10.0.1.255") && !contains("10.0.0.0/23", "10.0.2.0"));
+        assert!(contains("10.0.0.1", "::ffff:10.0.0.1") && !contains("10.0.0.1", "10.0.0.0"));
+        assert!(contains("0.0.0.0/0", "192.0.2.7") && !contains("::/0", "192.0.2.7"));
+        assert!(contains("2001:db8::/32", "2001:db8::7") && !contains("2001:db8::/32", "2001:db9::"));
+        assert!(["10.0.0.0/33", "10.0.0.0/", "proxy", ""].iter().all(|text| network(text).is_err()));
+    }
 
     #[test]
     fn defaults_are_valid_and_errors_name_the_key() {

@@ -32,8 +32,10 @@ pub(super) const UNAUTHENTICATED: &str = "unauthenticated user";
 pub struct ConnectionHandle {
     /// Value of `CONNECTION_ID()`.
     pub id: u64,
-    /// `host:port` of the client.
-    pub host: String,
+    /// `host:port` of the other end of the connection, which may be a proxy.
+    pub(super) peer: String,
+    /// `host:port` of the client, once the login has determined it.
+    pub(super) client: OnceLock<String>,
     /// Cancelled to close the connection.
     pub ended: CancellationToken,
     /// Kill flag that expression evaluation polls.
@@ -137,6 +139,16 @@ impl ConnectionHandle {
         (now.saturating_duration_since(start), activity.plan.take())
     }
 
+    /// Returns `host:port` of the client.
+    pub fn host(&self) -> &str {
+        self.client.get().unwrap_or(&self.peer)
+    }
+
+    /// Records `host:port` of the client. Only the first call has an effect.
+    pub fn set_host(&self, host: String) {
+        let _ = self.client.set(host);
+    }
+
     /// Records the user name after login.
     pub fn set_user(&self, user: &str) {
         self.activity.lock().user = user.to_owned();
@@ -154,7 +166,7 @@ impl ConnectionHandle {
 
     /// Returns the user name and the client's host, once the client has logged in.
     pub(super) fn account(&self) -> Option<(String, &str)> {
-        let host = self.host.rsplit_once(':').map_or(self.host.as_str(), |(host, _)| host);
+        let host = self.host().rsplit_once(':').map_or(self.host(), |(host, _)| host);
         Some((self.user(), host)).filter(|(user, _)| user != UNAUTHENTICATED)
     }
 
@@ -220,7 +232,7 @@ impl ConnectionHandle {
         ProcessInfo {
             id: self.id,
             user: activity.user.clone(),
-            host: self.host.clone(),
+            host: self.host().to_owned(),
             database: activity.database.clone(),
             command: activity.command,
             seconds: activity.since.elapsed().as_secs(),

@@ -216,7 +216,8 @@ impl Instance {
         };
         let connection = Arc::new(ConnectionHandle {
             id,
-            host,
+            peer: host,
+            client: OnceLock::new(),
             ended,
             killed: Arc::new(AtomicBool::new(false)),
             stage: Arc::default(),

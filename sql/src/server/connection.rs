@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::Shared;
 use super::command::is_validation;
 use super::compression::Algorithm;
-use super::login::{LOGIN_PAYLOAD_BYTES_MAX, LoginError, log_in, reject};
+use super::login::{LOGIN_PAYLOAD_BYTES_MAX, LoginError, host_name, log_in, reject};
 use super::packet::{PacketError, PacketIo};
 use super::params::BoundTypes;
 use super::response::write_ok;
@@ -87,12 +87,8 @@ pub(super) enum ConnectionError {
 pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAddr) {
     let _ = stream.set_nodelay(true);
     let mut io = PacketIo::new(stream, LOGIN_PAYLOAD_BYTES_MAX);
-    let host = match peer.ip().to_canonical() {
-        ip if ip.is_loopback() => "localhost".to_owned(),
-        ip => ip.to_string(),
-    };
     let counters = &shared.instance.counters;
-    let connection = match shared.instance.connect(format!("{host}:{}", peer.port())) {
+    let connection = match shared.instance.connect(format!("{}:{}", host_name(peer), peer.port())) {
         Ok(connection) => connection,
         Err(error) => {
             Counters::increment(&counters.aborted_connects);
@@ -100,7 +96,7 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
         }
     };
     let mut charset = Charset::Utf8mb4;
-    let logged_in = match log_in(&shared, &mut io, connection.id, &host, &mut charset).await {
+    let logged_in = match log_in(&shared, &mut io, &connection, peer, &mut charset).await {
         Ok(logged_in) => logged_in,
         Err(reason) => {
             Counters::increment(&counters.aborted_connects);
@@ -111,6 +107,7 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
             return;
         }
     };
+    let host = logged_in.login.host.clone();
     let mut session = Session::new(Arc::clone(&shared.instance), connection, logged_in.login);
     session.set_exemption(logged_in.exemption);
     let capabilities = logged_in.capabilities;

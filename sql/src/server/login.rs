@@ -1,5 +1,6 @@
 //! Login: the handshake, TLS and the authentication exchange, for new connections and COM_CHANGE_USER.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,8 +12,10 @@ use super::auth::{NONCE_BYTES, decrypt_password, native_verify, random_nonce};
 use super::compression::Algorithm;
 use super::handshake::{HandshakeResponse, SERVER_CAPABILITIES, greeting};
 use super::packet::{PacketError, PacketIo};
+use super::proxy_protocol;
 use super::response::write_error;
 use crate::instance::account_usage::ConnectionGuard;
+use crate::instance::connection::ConnectionHandle;
 use crate::instance::{VERSION, now_micros};
 use crate::session::Login;
 use crate::session::outage::Exemption;
@@ -87,12 +90,12 @@ pub struct LoggedIn {
 pub async fn log_in(
     shared: &Shared,
     io: &mut PacketIo,
-    id: u64,
-    host: &str,
+    connection: &ConnectionHandle,
+    peer: SocketAddr,
     charset: &mut Charset,
 ) -> Result<LoggedIn, LoginError> {
     let seconds = shared.instance.globals().get("connect_timeout").map_or(10, |value| value.as_u64());
-    let login = log_in_untimed(shared, io, id, host, charset);
+    let login = log_in_untimed(shared, io, connection, peer, charset);
     match tokio::time::timeout(Duration::from_secs(seconds), login).await {
         Ok(result) => result,
         Err(_) if shared.instance.catalog.is_current() => Err(LoginError::Disconnected),
@@ -103,8 +106,8 @@ pub async fn log_in(
 async fn log_in_untimed(
     shared: &Shared,
     io: &mut PacketIo,
-    id: u64,
-    host: &str,
+    connection: &ConnectionHandle,
+    peer: SocketAddr,
     charset: &mut Charset,
 ) -> Result<LoggedIn, LoginError> {
     let nonce = random_nonce();
@@ -112,8 +115,11 @@ async fn log_in_untimed(
     let algorithms = algorithms.as_str();
     let mut offered = SERVER_CAPABILITIES | Algorithm::capabilities(algorithms);
     offered.set(CapabilityFlags::CLIENT_SSL, shared.tls.is_some());
-    io.write(&greeting(VERSION, id, &nonce, DEFAULT_PLUGIN, offered));
+    io.write(&greeting(VERSION, connection.id, &nonce, DEFAULT_PLUGIN, offered));
     io.flush().await?;
+    let client = client_address(shared, io, peer).await?;
+    let host = &host_name(client);
+    connection.set_host(format!("{host}:{}", client.port()));
     let mut response = HandshakeResponse::decode(&io.read().await?)?;
     if response.wants_tls {
         let Some(acceptor) = &shared.tls else { return Err(Error::BadHandshake.into()) };
@@ -134,6 +140,27 @@ async fn log_in_untimed(
     let exemption = Exemption::of_login(&shared.instance.catalog, &response.user, host).await?;
     let authenticated = authenticate(shared, io, &response, host, Some(nonce)).await?;
     Ok(LoggedIn { compression, exemption, ..logged_in(io, response, authenticated, capabilities, host) })
+}
+
+/// Returns the client's address, which a trusted proxy may send before the first packet.
+async fn client_address(shared: &Shared, io: &mut PacketIo, peer: SocketAddr) -> std::io::Result<SocketAddr> {
+    if !shared.instance.config.proxy_protocol_networks.iter().any(|network| network.contains(peer.ip())) {
+        return Ok(peer);
+    }
+    let source = io.read_proxy_header().await.inspect_err(|error| {
+        if error.kind() == std::io::ErrorKind::InvalidData {
+            tracing::warn!(%peer, %error, "connection rejected");
+        }
+    })?;
+    Ok(source.map_or(peer, |source| proxy_protocol::client_address(peer, source)))
+}
+
+/// Returns the host by which accounts match a client.
+pub fn host_name(client: SocketAddr) -> String {
+    match client.ip().to_canonical() {
+        ip if ip.is_loopback() => "localhost".to_owned(),
+        ip => ip.to_string(),
+    }
 }
 
 fn logged_in(

@@ -15,6 +15,7 @@ mod login;
 mod packet;
 mod params;
 mod point_read;
+mod proxy_protocol;
 mod response;
 mod resultset;
 mod run;

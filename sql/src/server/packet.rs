@@ -6,6 +6,7 @@
 //! [`super::compression`].
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -15,6 +16,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::compression::{Algorithm, FRAME_DATA_BYTES_MAX, FRAME_HEADER_BYTES, FrameCodec, FrameHeader};
+use super::proxy_protocol;
 
 /// The longest payload one packet carries; a packet of exactly this length is continued by the next.
 pub const PACKET_PAYLOAD_BYTES_MAX: usize = 0xff_ffff;
@@ -232,6 +234,23 @@ impl PacketIo {
                 frames.input = BytesMut::new();
             }
         }
+    }
+
+    /// Reads the PROXY protocol header that may precede the first packet, and returns the client's address if there is
+    /// one. Not cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails on an I/O error or a malformed header.
+    pub async fn read_proxy_header(&mut self) -> io::Result<Option<SocketAddr>> {
+        let Stream::Plain(stream) = &mut self.stream else { return Ok(None) };
+        let mut start = [0; 4];
+        stream.read_exact(&mut start).await?;
+        if proxy_protocol::begins_header(&start) {
+            return proxy_protocol::read_header(start, stream).await;
+        }
+        self.input.extend_from_slice(&start);
+        Ok(None)
     }
 
     /// Like [`Self::read`], with a timeout. Not cancel-safe.

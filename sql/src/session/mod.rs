@@ -258,8 +258,7 @@ impl Session {
 
     fn refresh_connection_info(&mut self) {
         let account = self.frame.state.account.read();
-        let host =
-            self.connection.host.rsplit_once(':').map_or(self.connection.host.as_str(), |(host, _)| host);
+        let host = self.connection.host().rsplit_once(':').map_or(self.connection.host(), |(host, _)| host);
         self.frame.info = Arc::new(ConnectionInfo {
             connection_id: self.connection.id,
             user: format!("{}@{host}", self.user),

@@ -204,8 +204,8 @@ impl Session {
         let text = secrets::redact(text);
         let text = text.trim_ascii_end().strip_suffix(b";").unwrap_or(&text).trim_ascii();
         let account = &self.frame.state.account.read().user;
-        let host = &self.connection.host;
-        let host = host.rsplit_once(':').map_or(host.as_str(), |(host, _)| host);
+        let host = self.connection.host();
+        let host = host.rsplit_once(':').map_or(host, |(host, _)| host);
         let (host, address) = if host.parse::<IpAddr>().is_ok() { ("", host) } else { (host, "") };
         let entry = slow_log::SlowLogEntry {
             started: end_micros - execution.elapsed.as_micros() as i64,
