@@ -73,6 +73,29 @@ pub struct SessionState {
     pub previous_warnings: Mutex<Vec<Warning>>,
     /// Number of the previous statement's warnings that were dropped because of `max_error_count`.
     pub dropped_warnings: AtomicU64,
+    /// The changes that have yet to be reported to the client.
+    pub changes: Mutex<SessionChanges>,
+}
+
+/// Changes to a session, for session state tracking.
+#[derive(Default)]
+pub struct SessionChanges {
+    /// The system variables that were assigned.
+    pub variables: Vec<&'static str>,
+    /// The new current database, which is empty if it was dropped.
+    pub database: Option<String>,
+    /// Variables, the current database, prepared statements, bindings or temporary tables have changed.
+    pub has_changed: bool,
+}
+
+impl SessionChanges {
+    /// Records the assignment of a system variable.
+    pub fn add_variable(&mut self, name: &'static str) {
+        self.has_changed |= name != "session_track_state_change";
+        if !self.variables.contains(&name) {
+            self.variables.push(name);
+        }
+    }
 }
 
 impl SessionState {

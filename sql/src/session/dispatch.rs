@@ -8,7 +8,7 @@ use rutile_expr::types::{Datum, FieldType};
 use tokio_util::sync::CancellationToken;
 
 use super::tracking;
-use super::{OkInfo, QueryResult, Session, StateChange, StatementRequest};
+use super::{OkInfo, QueryResult, Session, StatementRequest};
 use crate::ddl::mysql_tables;
 use crate::runner::{Outcome, authorize, planning};
 use crate::transaction::{OpenTransaction, no_savepoint};
@@ -226,8 +226,6 @@ impl Session {
     ) -> Result<QueryResult> {
         self.check_statement(statement)?;
         self.handlers.release_for(statement, self.frame.database.as_deref());
-        self.tracker.changed |=
-            matches!(statement, Statement::Set(_) | Statement::Prepare { .. } | Statement::Deallocate { .. });
         match statement {
             Statement::Begin(begin) => self.begin(begin, ctx).await?,
             Statement::Commit(end) => self.end_transaction(*end, true).await?,
@@ -314,6 +312,7 @@ impl Session {
             | Statement::DropView(_) => return Box::pin(self.execute_ddl(statement, ctx)).await,
             other => return Err(Error::not_supported(statement_name(other))),
         }
+        self.track_statement(statement);
         Ok(QueryResult::Ok(self.ok()))
     }
 
@@ -330,7 +329,7 @@ impl Session {
     pub(super) fn record_temporary_table_change(&mut self, statement: &Statement) {
         let created = matches!(statement, Statement::CreateTable(create) if create.temporary);
         let dropped = matches!(statement, Statement::DropTable(drop) if drop.temporary);
-        self.tracker.changed |= created || dropped;
+        self.frame.state.changes.lock().has_changed |= created || dropped;
         if let Some(open) = &mut self.txn.open {
             open.changed_temporary.0 |= created;
             open.changed_temporary.1 |= dropped;
@@ -360,7 +359,7 @@ impl Session {
             self.frame.database = None;
             self.connection.set_database(None);
             self.refresh_connection_info();
-            self.state_changes.push(StateChange::Schema(String::new()));
+            self.frame.state.changes.lock().database = Some(String::new());
         }
         let affected_rows = ctx.effects.affected_rows();
         Ok(QueryResult::Ok(OkInfo { affected_rows, info: ctx.effects.info(), ..self.ok() }))

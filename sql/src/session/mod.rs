@@ -75,7 +75,6 @@ pub struct Session {
     password_expired: bool,
     connection_guard: Option<ConnectionGuard>,
     exemption: outage::Exemption,
-    state_changes: Vec<StateChange>,
     tracker: tracking::SessionTracker,
     /// The packet that ends a result set can carry session state changes (CLIENT_DEPRECATE_EOF).
     deprecate_eof: bool,
@@ -141,6 +140,7 @@ impl Session {
             last_plan_from_binding: AtomicBool::new(false),
             previous_warnings: Mutex::new(Vec::new()),
             dropped_warnings: AtomicU64::new(0),
+            changes: Mutex::default(),
         });
         state.set_account(login.account);
         let named_locks = Arc::new(SessionLocks::new(&instance, Arc::clone(&connection)));
@@ -203,7 +203,6 @@ impl Session {
             password_expired: false,
             connection_guard: None,
             exemption: outage::Exemption::default(),
-            state_changes: Vec::new(),
             tracker: tracking::SessionTracker::default(),
             deprecate_eof: false,
             running: None,
@@ -286,14 +285,18 @@ impl Session {
     }
 
     /// Builds the OK response for a statement that affects no rows.
-    fn ok(&mut self) -> OkInfo {
-        self.track();
-        OkInfo {
-            status: self.status(),
-            warnings: self.warning_count(),
-            state_changes: std::mem::take(&mut self.state_changes),
-            ..OkInfo::default()
+    fn ok(&self) -> OkInfo {
+        OkInfo { status: self.status(), warnings: self.warning_count(), ..OkInfo::default() }
+    }
+
+    /// Builds the contents of the packet that ends a result set. An EOF packet cannot carry state changes, so they are
+    /// then left for the next response.
+    fn end_of_rows(&mut self) -> OkInfo {
+        if let Some(open) = &mut self.txn.open {
+            open.activity.sent_result_set = true;
         }
+        let state_changes = if self.deprecate_eof { self.take_state_changes() } else { Vec::new() };
+        OkInfo { state_changes, ..self.ok() }
     }
 
     /// Builds the OK response for a statement that changed rows.
@@ -317,7 +320,7 @@ impl Session {
 
     /// Builds the OK response for a protocol command that is not a statement.
     pub fn command_ok(&mut self) -> OkInfo {
-        OkInfo { warnings: 0, ..self.ok() }
+        OkInfo { warnings: 0, state_changes: self.take_state_changes(), ..self.ok() }
     }
 
     /// Returns the number of warnings that the current statement raised. Those that SHOW WARNINGS lists are not
@@ -374,7 +377,7 @@ impl Session {
                     self.frame.row_count = ok.affected_rows as i64;
                 }
                 self.end_statement(Execution { rows_affected: ok.affected_rows, ..Execution::default() });
-                Ok(QueryResult::Ok(ok))
+                Ok(QueryResult::Ok(OkInfo { state_changes: self.take_state_changes(), ..ok }))
             }
             Ok(rows) => Ok(rows),
             Err(error) => {
@@ -422,7 +425,6 @@ impl Session {
     fn fail(&mut self, error: &Error) {
         Counters::increment(&self.instance.counters.errors);
         self.add_error(error);
-        self.state_changes.clear();
         let is_lock_lost = *error == Error::LockLost;
         self.end_statement(Execution { error: error.code(), is_lock_lost, ..Execution::default() });
     }
@@ -467,16 +469,7 @@ impl Session {
         self.frame.row_count = -1;
         match result {
             Ok(()) => {
-                if let Some(open) = &mut self.txn.open {
-                    open.activity.sent_result_set = true;
-                }
-                let ok = match self.deprecate_eof {
-                    true => self.ok(),
-                    // State changes are reported with the next response.
-                    false => {
-                        OkInfo { status: self.status(), warnings: self.warning_count(), ..OkInfo::default() }
-                    }
-                };
+                let ok = self.end_of_rows();
                 self.end_statement(Execution { rows_sent: rows, ..Execution::default() });
                 Ok(ok)
             }
@@ -529,10 +522,8 @@ impl Session {
             ("collation_database", VariableValue::text(collation.name())),
         ]);
         self.refresh_connection_info();
-        self.tracker.changed = true;
-        if self.settings().track_schema {
-            self.state_changes.push(StateChange::Schema(name.to_owned()));
-        }
+        let mut changes = self.frame.state.changes.lock();
+        (changes.database, changes.has_changed) = (Some(name.to_owned()), true);
         Ok(())
     }
 
@@ -552,6 +543,8 @@ impl Session {
         let closed = self.prepared.clear() as u64;
         self.instance.counters.prepared.fetch_sub(closed, Ordering::Relaxed);
         *self.frame.state.variables.write() = SessionVariables::new(self.instance.globals());
+        self.tracker = tracking::SessionTracker::default();
+        *self.frame.state.changes.lock() = Default::default();
         self.handlers = OpenHandlers::default();
         self.frame.user_vars = Arc::default();
         self.connection.activity.lock().user_vars = Arc::downgrade(&self.frame.user_vars);

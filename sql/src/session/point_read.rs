@@ -68,6 +68,6 @@ impl Session {
         self.frame.found_rows = rows;
         self.frame.row_count = -1;
         self.connection.end(now);
-        PointReadResult { read, row, ok: self.ok() }
+        PointReadResult { read, row, ok: self.end_of_rows() }
     }
 }

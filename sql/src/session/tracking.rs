@@ -1,47 +1,79 @@
 //! Session state tracking: reports the transaction state and other session changes to the client in OK
-//! packets.
+//! packets. MySQL Router uses them to restore a session on another connection, so no change may go unreported: changes
+//! accumulate, across errors and stored programs, until a response can carry them.
+//!
+//! No GTIDs are reported, because the binary log assigns them after the commit has returned.
 
+use crate::runner::state::SessionChanges;
 use crate::session::{Session, StateChange};
 use crate::transaction::{OpenTransaction, TransactionActivity};
-use crate::variables::TrackTransaction;
-use rutile_parser::ast::Begin;
+use crate::variables::{TrackTransaction, lookup};
+use rutile_parser::ast::{Begin, SetItem, Statement, VarScope, Xid};
 use rutile_planner::context::IsolationLevel;
 
-/// The session state that was last reported to the client.
+/// The variables that SET NAMES and SET CHARACTER SET report.
+const CHARSET_VARIABLES: [&str; 3] =
+    ["character_set_client", "character_set_connection", "character_set_results"];
+
+/// The transaction state that was last reported to the client.
 #[derive(Default)]
 pub struct SessionTracker {
     state: Option<String>,
-    characteristics: String,
-    /// Variables, the current database, prepared statements or temporary tables have changed since the last
-    /// response.
-    pub changed: bool,
+    characteristics: Option<String>,
 }
 
 impl Session {
-    /// Queues the state changes since the last response for the next one.
-    pub(crate) fn track(&mut self) {
-        let settings = self.settings();
-        if std::mem::take(&mut self.tracker.changed) && settings.track_state_change {
-            self.state_changes.push(StateChange::Session);
-        }
-        if settings.track_transaction == TrackTransaction::Off {
-            self.tracker.state = None;
-            return;
-        }
-        let state = self.transaction_state();
-        if self.tracker.state.as_ref().is_some_and(|reported| *reported != state) {
-            self.state_changes.push(StateChange::Transaction(state.clone()));
-        }
-        self.tracker.state = Some(state);
-        if settings.track_transaction == TrackTransaction::Characteristics {
-            let text = match &self.txn.open {
-                Some(open) => open.characteristics().to_owned(),
-                None => next_transaction(self.txn.next),
-            };
-            if self.tracker.characteristics != text {
-                self.state_changes.push(StateChange::Characteristics(text.clone()));
-                self.tracker.characteristics = text;
+    /// Records the changes of a successful statement that has no plan.
+    pub(super) fn track_statement(&self, statement: &Statement) {
+        let mut changes = self.frame.state.changes.lock();
+        match statement {
+            Statement::Set(items) => items.iter().for_each(|item| track_assignment(&mut changes, item)),
+            Statement::SetTransaction(set) if set.scope == Some(VarScope::Session) => {
+                let isolation = set.isolation.map(|_| "transaction_isolation");
+                let read_only = set.read_only.map(|_| "transaction_read_only");
+                isolation.into_iter().chain(read_only).for_each(|name| changes.add_variable(name));
             }
+            Statement::Prepare { .. } | Statement::Deallocate { .. } => changes.has_changed = true,
+            Statement::Bind(bind) => changes.has_changed |= !bind.global,
+            _ => {}
+        }
+    }
+
+    /// Returns the changes since the last call that the client tracks.
+    pub(super) fn take_state_changes(&mut self) -> Vec<StateChange> {
+        let settings = self.settings();
+        let changes = std::mem::take(&mut *self.frame.state.changes.lock());
+        let mut reports = Vec::new();
+        for name in changes.variables {
+            let names = |tracked: &str| tracked == "*" || tracked.eq_ignore_ascii_case(name);
+            if settings.track_variables.split(',').map(str::trim).any(names) {
+                let value = self.frame.state.variables.read().get_by_name(name).show();
+                reports.push(StateChange::Variable { name, value });
+            }
+        }
+        reports.extend(changes.database.filter(|_| settings.track_schema).map(StateChange::Schema));
+        if changes.has_changed && settings.track_state_change {
+            reports.push(StateChange::Session);
+        }
+        let state = (settings.track_transaction != TrackTransaction::Off).then(|| self.transaction_state());
+        if self.tracker.state.is_some() && self.tracker.state != state {
+            reports.extend(state.clone().map(StateChange::Transaction));
+        }
+        let characteristics = (settings.track_transaction == TrackTransaction::Characteristics)
+            .then(|| self.transaction_characteristics());
+        if self.tracker.characteristics != characteristics {
+            reports.extend(characteristics.clone().map(StateChange::Characteristics));
+        }
+        self.tracker = SessionTracker { state, characteristics };
+        reports
+    }
+
+    /// Returns the statements that restore the characteristics of the open or the next transaction.
+    fn transaction_characteristics(&self) -> String {
+        match (&self.txn.xa, &self.txn.open) {
+            (Some(branch), _) => xa_start(&branch.xid),
+            (None, Some(open)) => open.characteristics().to_owned(),
+            (None, None) => next_transaction(self.txn.next),
         }
     }
 
@@ -62,6 +94,35 @@ impl Session {
         let result_set = letter(activity.sent_result_set, 'S');
         let locked = letter(self.txn.locked_tables.is_some(), 'L');
         [kind, '_', read, '_', wrote, '_', result_set, locked].iter().collect()
+    }
+}
+
+/// Records the variable that an assignment names, but like MySQL, not those that change with it.
+fn track_assignment(changes: &mut SessionChanges, item: &SetItem) {
+    match item {
+        SetItem::User { .. } => changes.has_changed = true,
+        SetItem::System { scope: None | Some(VarScope::Session), name, .. } => {
+            if let Ok(variable) = lookup(name) {
+                changes.add_variable(variable.name);
+            }
+        }
+        SetItem::System { .. } => {}
+        SetItem::Names { .. } | SetItem::CharacterSet(_) => {
+            CHARSET_VARIABLES.into_iter().for_each(|name| changes.add_variable(name));
+        }
+    }
+}
+
+fn xa_start(xid: &Xid) -> String {
+    let quoted = |part: &[u8]| match std::str::from_utf8(part) {
+        Ok(text) if !text.contains(['\'', '\\']) => format!("'{text}'"),
+        _ => format!("X'{}'", hex::encode(part)),
+    };
+    let (gtrid, bqual) = (quoted(&xid.gtrid), quoted(&xid.bqual));
+    match xid.format_id {
+        1 if xid.bqual.is_empty() => format!("XA START {gtrid};"),
+        1 => format!("XA START {gtrid},{bqual};"),
+        format_id => format!("XA START {gtrid},{bqual},{format_id};"),
     }
 }
 

@@ -420,7 +420,8 @@ impl OpenTransaction {
     /// Returns the transaction that AND CHAIN starts, with the same characteristics.
     pub fn chained(&self) -> OpenTransaction {
         let optimistic = self.options.mode == TxnMode::Optimistic;
-        let next = OpenTransaction::new(optimistic, self.isolation, self.read_only, true);
+        let mut next = OpenTransaction::new(optimistic, self.isolation, self.read_only, true);
+        next.characteristics.clone_from(&self.characteristics);
         match self.options.read_from {
             // The chained transaction reads current data.
             ReadFrom::Stale => next,

@@ -461,7 +461,7 @@ pub const VARIABLES: &[Variable] = &[
     global("server_id", UInt(1, 4_294_967_295), "1000004000"),
     fixed("server_id_bits", ANY, "32"),
     fixed("server_uuid", Text, "00000000-0000-0000-0000-000000000000"),
-    both("session_track_gtids", FixedText, "OFF"),
+    both("session_track_gtids", Enum(&["OFF", "OWN_GTID"]), "OFF"),
     both("session_track_schema", Bool, "ON"),
     both("session_track_state_change", Bool, "OFF"),
     both(

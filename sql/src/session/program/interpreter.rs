@@ -500,10 +500,7 @@ impl Session {
             std::mem::replace(&mut self.frame.statement, StatementState::new(request.text.clone(), None));
         let outer_variables = self.saved_variables.take();
         let result = match self.dispatch(Arc::clone(statement), request, activation.cancel.clone()).await {
-            Ok(QueryResult::Ok(ok)) => {
-                self.state_changes = ok.state_changes;
-                Ok(ok.affected_rows as i64)
-            }
+            Ok(QueryResult::Ok(ok)) => Ok(ok.affected_rows as i64),
             Ok(QueryResult::Rows(result)) => self.send_result(result, activation.compiled).await.map(|()| -1),
             Err(error) => Err(error),
         };

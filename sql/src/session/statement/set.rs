@@ -9,7 +9,7 @@ use rutile_expr::types::Decimal;
 use rutile_expr::types::{Charset, Collation, Datum, FieldType};
 
 use crate::ddl::stopwords;
-use crate::session::{Session, StateChange};
+use crate::session::Session;
 use crate::variables::definitions::{Scopes, Variable, VariableKind};
 use crate::variables::layers::Assignment;
 use crate::variables::{
@@ -117,12 +117,7 @@ impl Session {
 
     async fn assign(&mut self, values: Vec<(&'static str, VariableValue)>) -> Result<()> {
         let old_settings = self.settings();
-        let tracked = old_settings.track_variables.clone();
         for (name, value) in &values {
-            let is_tracked = &*tracked == "*" || tracked.split(',').any(|other| other.trim() == *name);
-            if is_tracked {
-                self.state_changes.push(StateChange::Variable { name, value: value.show() });
-            }
             if matches!(*name, "last_insert_id" | "identity") {
                 self.frame.state.last_insert_id.store(value.as_u64(), std::sync::atomic::Ordering::Relaxed);
             }
@@ -169,7 +164,9 @@ impl Session {
             "sql_log_bin" if self.txn.xa.is_some() || self.is_in_transaction() => {
                 return Err(Error::SqlLogBinInTransaction);
             }
-            "xa_detach_on_prepare" if self.txn.xa.is_some() || self.is_in_transaction() => {
+            "xa_detach_on_prepare" | "session_track_gtids"
+                if self.txn.xa.is_some() || self.is_in_transaction() =>
+            {
                 return Err(Error::VariableNotSettableInTransaction { name: variable.name.to_owned() });
             }
             _ => {}
@@ -277,7 +274,9 @@ impl Session {
                 if self.txn.open.as_ref().is_some_and(|open| open.is_explicit()) {
                     return Err(Error::TransactionInProgress);
                 }
-                self.txn.next = (statement.isolation.map(isolation_of), statement.read_only);
+                let (isolation, read_only) = self.txn.next;
+                self.txn.next =
+                    (statement.isolation.map(isolation_of).or(isolation), statement.read_only.or(read_only));
             }
             Some(VarScope::Session) => self.frame.state.variables.write().set(values),
             Some(scope) => {
