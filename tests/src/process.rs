@@ -146,10 +146,14 @@ impl ServerProcess {
     ///
     /// Fails if it does not exit cleanly.
     pub fn stop(&mut self) -> Result<()> {
-        self.signal(Signal::SIGTERM)?;
+        self.stop_with(Signal::SIGTERM)
+    }
+
+    fn stop_with(&mut self, signal: Signal) -> Result<()> {
+        self.signal(signal)?;
         let mut child = self.child().take().with_context(|| format!("{} is not running", self.name))?;
         let status = child.wait()?;
-        ensure!(status.success(), "{} exited with {status} after SIGTERM:\n{}", self.name, self.log());
+        ensure!(status.success(), "{} exited with {status} after {signal}:\n{}", self.name, self.log());
         Ok(())
     }
 
@@ -439,13 +443,13 @@ impl SqlServer {
         Ok(SqlServer { port, process })
     }
 
-    /// Stops the server gracefully.
+    /// Stops the server gracefully, but without draining its connections.
     ///
     /// # Errors
     ///
     /// Fails if it does not exit cleanly.
     pub fn stop(&mut self) -> Result<()> {
-        self.process.stop()
+        self.process.stop_with(Signal::SIGINT)
     }
 
     /// Returns the process id.

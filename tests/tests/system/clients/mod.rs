@@ -4,4 +4,5 @@ mod drivers;
 mod dumps;
 mod frameworks;
 mod protocol;
+mod proxies;
 mod tikv_client;

@@ -200,6 +200,7 @@ fn processes_start_in_any_order() {
     let pd_args = ["pd", "--data-dir", &data("pd"), "--client-addr", &pd_addr, "--peer-addr", &address(peer)];
     let _pd = spawn(dir.path(), pd, &[&pd_args[..], &["--initial-cluster", &peer_url]].concat());
     wait_for_page(sql_status, "/status", "first store");
+    wait_for_page(sql_status, "/ready", "503 Service Unavailable");
     assert!(
         TcpStream::connect(("127.0.0.1", sql)).is_err(),
         "no connection is accepted before a store exists"

@@ -10,6 +10,7 @@ mod late_commit;
 mod machines;
 mod maintenance;
 mod port_fuzz;
+mod readiness;
 mod releases;
 mod reserved_keys;
 mod rolling_upgrade;
