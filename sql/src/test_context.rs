@@ -134,7 +134,7 @@ pub fn context(tables: &[Arc<TableInfo>]) -> StatementContext {
         statistics: Arc::default(),
         statistics_override: Mutex::default(),
         write_reservation: Mutex::default(),
-        metadata_locks: OnceLock::new(),
+        definitions: OnceLock::new(),
         rules: std::sync::OnceLock::new(),
         stopwords: std::sync::OnceLock::new(),
         variable_types: None,

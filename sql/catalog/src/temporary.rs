@@ -16,7 +16,7 @@ use rutile_proto::ids::ClusterId;
 
 use super::meta::DroppedTable;
 use super::model::{DatabaseInfo, InfoSchema, TableId, TableInfo};
-use crate::metadata_lock::private_version;
+use crate::schema_use::private_version;
 use crate::table::auto_id;
 
 /// The next temporary table ID in this process.

@@ -55,7 +55,7 @@ pub async fn exclusively_after(
     let changed = async {
         if !blocked.is_empty() {
             tokio::select! {
-                waited = catalog.wait_for_metadata_locks(&blocked, timeout, &ctx.eval.stage) => waited?,
+                waited = catalog.wait_for_older_users(&blocked, timeout, &ctx.eval.stage) => waited?,
                 () = ctx.cancel.cancelled() => return Err(Error::QueryInterrupted),
             }
         }

@@ -189,7 +189,7 @@ async fn publish_child_table(
     catalog: &Catalog,
 ) -> Result<()> {
     let timeout = Duration::from_millis(ctx.settings.table_wait_timeout_ms);
-    match catalog.wait_for_metadata_locks(parents, timeout, &ctx.eval.stage).await {
+    match catalog.wait_for_older_users(parents, timeout, &ctx.eval.stage).await {
         Ok(()) => {
             let publish = catalog.change(|schema, _| {
                 Ok(logging::with_statement(publishing_changes(schema, table_change)?, schema, ctx))

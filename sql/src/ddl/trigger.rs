@@ -180,7 +180,7 @@ async fn change(
     let (old, is_logged) = replaced.ok_or(Error::SchemaChanged)?;
     let (tables, timeout) = ([old.id], Duration::from_millis(ctx.settings.table_wait_timeout_ms));
     let waited = tokio::select! {
-        waited = catalog.wait_for_metadata_locks(&tables, timeout, &ctx.eval.stage) => waited,
+        waited = catalog.wait_for_older_users(&tables, timeout, &ctx.eval.stage) => waited,
         () = ctx.cancel.cancelled() => Err(Error::QueryInterrupted),
     };
     // A change that is in the binary log cannot be undone.

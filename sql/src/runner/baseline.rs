@@ -131,7 +131,7 @@ impl Runner<'_> {
         }
         let txn_schema = self.frame.instance().catalog.begin_transaction(self.frame.state.connection.id);
         txn_schema.touch(plan.tables());
-        ctx.hold_metadata_locks(txn_schema);
+        ctx.hold_definitions(txn_schema);
         let ctx = Arc::new(ctx);
         let instance = Arc::clone(self.frame.instance());
         let limit = execution.elapsed.max(VERIFICATION_TIMEOUT_MIN);

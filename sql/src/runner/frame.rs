@@ -268,7 +268,7 @@ impl Frame {
             statistics: Arc::clone(&self.instance().statistics),
             statistics_override: Mutex::default(),
             write_reservation: Mutex::default(),
-            metadata_locks: OnceLock::new(),
+            definitions: OnceLock::new(),
             rules: OnceLock::new(),
             stopwords: OnceLock::new(),
             variable_types: request.variable_types.clone(),

@@ -54,8 +54,8 @@ use crate::instance::Counters;
 use crate::plan_cache::CachedStatement;
 use crate::transaction::{OpenTransaction, TransactionScope, TransactionState, commit_error};
 use rutile_catalog::meta::binlog::mark_unlogged;
-use rutile_catalog::metadata_lock::SchemaPin;
 use rutile_catalog::model::{TableAccess, TableId, TableInfo};
+use rutile_catalog::schema_use::SchemaPin;
 use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_error::{Error, Result};
 use rutile_expr::checkpoint::THREAD_STACK_BYTES;
@@ -574,7 +574,7 @@ impl Runner<'_> {
                 let txn_schema =
                     self.frame.instance().catalog.begin_transaction(self.frame.state.connection.id);
                 txn_schema.touch(tables);
-                ctx.hold_metadata_locks(txn_schema);
+                ctx.hold_definitions(txn_schema);
             }
         }
         drop(pin);

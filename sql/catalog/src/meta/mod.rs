@@ -49,11 +49,11 @@ use serde_json::Value;
 
 use self::schema_diff::{SchemaDiff, VERSIONS_MAX};
 use super::model::{CatalogChange, DatabaseId, DatabaseInfo, ProgramKey, StoredProgram, TableId, TableInfo};
-use crate::metadata_lock::VersionsInUse;
 use crate::model::binding::Bindings;
 use crate::model::job::{ControlRequest, DdlJob, JobId, JobProgress, Subtasks};
 use crate::model::variables::StoredVariables;
 use crate::privilege::{Account, AccountName, AccountSet};
+use crate::schema_use::VersionsInUse;
 use rutile_error::{Error, Result};
 
 const UPDATE_RETRIES_MAX: u32 = 10;

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::Catalog;
 use super::liveness::LeasedLocks;
 use super::servers::{RENEWAL_WAIT, SchemaLease};
-use crate::metadata_lock::TouchedTables;
+use crate::schema_use::TouchedTables;
 use rutile_error::{Error, Result};
 
 /// The schema validator of one transaction.

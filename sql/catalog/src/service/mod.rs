@@ -39,12 +39,12 @@ use super::{foreign_data, system_schema};
 use crate::auto_increment::Counters;
 use crate::meta::schema_diff;
 use crate::meta::schema_diff::SchemaDiff;
-use crate::metadata_lock::{MetadataLocks, SchemaPin, TransactionSchema};
 use crate::model::binding::Bindings;
 use crate::model::job::{DdlJob, JobId};
 use crate::model::variables::StoredVariables;
 use crate::peers::Peers;
 use crate::privilege::AccountSet;
+use crate::schema_use::{SchemaPin, SchemaUsers, TransactionSchema};
 use crate::table::index_kind::vector::VectorIndexes;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
@@ -103,7 +103,7 @@ type VariablesObserver = Box<dyn Fn(&Arc<StoredVariables>) + Send + Sync>;
 pub struct Catalog {
     client: Client,
     current: RwLock<SchemaPin>,
-    metadata_locks: Arc<MetadataLocks>,
+    schema_users: Arc<SchemaUsers>,
     membership: Membership,
     next_job: AtomicU64,
     active_changes: ActiveChanges,
@@ -140,7 +140,7 @@ impl Catalog {
             installed_at: Mutex::new(Instant::now()),
             accounts_version: AtomicI64::new(0),
             variables_observer: OnceLock::new(),
-            metadata_locks: Arc::default(),
+            schema_users: Arc::default(),
             next_job: AtomicU64::new(1),
             active_changes: ActiveChanges::default(),
             job_counters: JobCounters::default(),
@@ -253,7 +253,7 @@ impl Catalog {
             (info, tables.into_iter().filter(exists).map(unblocked).collect())
         });
         let databases = system_schema::databases().chain(stored);
-        let schema = InfoSchema::new(crate::metadata_lock::private_version(), databases);
+        let schema = InfoSchema::new(crate::schema_use::private_version(), databases);
         let schema = schema.with_programs(meta::programs(&snapshot).await?);
         Ok(Arc::new(schema.with_accounts(Arc::clone(current.accounts()))))
     }
@@ -305,7 +305,7 @@ impl Catalog {
         }
         self.accounts_version.store(schema.accounts().version(), Ordering::Relaxed);
         let old = std::mem::replace(&mut *current, SchemaPin::new(Arc::new(schema)));
-        self.metadata_locks.retire(&old);
+        self.schema_users.retire(&old);
     }
 
     /// Passes the stored variables to `observer`, now and before each snapshot that changes them becomes current.
@@ -383,7 +383,7 @@ impl Catalog {
             let limit = Duration::from_millis(LEASE_MS);
             if let Err(error) = self
                 .membership
-                .wait_for(&self.metadata_locks, &[], version, limit, &ExecutionStage::default())
+                .wait_for(&self.schema_users, &[], version, limit, &ExecutionStage::default())
                 .await
             {
                 tracing::warn!(%error, "not all servers have loaded the catalog change yet");
@@ -489,12 +489,12 @@ impl Catalog {
 
     /// Returns the tables that this server's transactions hold metadata locks on, each with the connection.
     pub fn tables_in_use(&self) -> Vec<(u64, TableId)> {
-        self.metadata_locks.list()
+        self.schema_users.list()
     }
 
     /// Starts tracking the metadata locks of a transaction or autocommit statement.
     pub fn begin_transaction(&self, connection: u64) -> TransactionSchema {
-        self.metadata_locks.begin(self.snapshot(), connection)
+        self.schema_users.begin(self.snapshot(), connection)
     }
 
     /// Returns this server's schema lease.
@@ -646,7 +646,7 @@ impl Catalog {
     /// # Errors
     ///
     /// Returns `LockWaitTimeout` after `timeout`, or `SchemaChanged` if none of the tables exists.
-    pub async fn wait_for_metadata_locks(
+    pub async fn wait_for_older_users(
         &self,
         tables: &[TableId],
         timeout: Duration,
@@ -670,12 +670,12 @@ impl Catalog {
         timeout: Duration,
         stage: &ExecutionStage,
     ) -> Result<()> {
-        self.membership.wait_for(&self.metadata_locks, tables, version, timeout, stage).await
+        self.membership.wait_for(&self.schema_users, tables, version, timeout, stage).await
     }
 
     /// Renews the lease and publishes the oldest definitions in use on this server.
     async fn announce(&self, client: &Client) -> Result<()> {
-        let in_use = self.metadata_locks.in_use(&self.snapshot());
+        let in_use = self.schema_users.in_use(&self.snapshot());
         let Some(renewal) = self.membership.announce(client, in_use).await? else { return Ok(()) };
         if renewal.expired {
             let started = Instant::now();

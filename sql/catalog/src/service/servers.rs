@@ -29,9 +29,9 @@ use tokio::sync::watch;
 
 use crate::meta;
 use crate::meta::{Meta, ServerEntry};
-use crate::metadata_lock::{MetadataLocks, VersionsInUse};
 use crate::model::TableId;
 use crate::peers::Peers;
+use crate::schema_use::{SchemaUsers, VersionsInUse};
 use rutile_error::{Error, Result};
 
 /// Duration of the schema lease.
@@ -326,7 +326,7 @@ impl Membership {
     /// Returns `LockWaitTimeout` after `timeout`, or fails if the registry cannot be read.
     pub async fn wait_for(
         &self,
-        locks: &Arc<MetadataLocks>,
+        locks: &Arc<SchemaUsers>,
         tables: &[TableId],
         version: i64,
         timeout: Duration,

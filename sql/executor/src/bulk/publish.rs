@@ -72,7 +72,7 @@ pub async fn replace(
     let replaced = replace_blocked(table, staging, *table_change, timeout, ctx, catalog).await;
     if !matches!(replaced, Ok(true)) {
         // The table is unchanged. Reacquire its metadata lock before other sessions can alter it.
-        if let Some(locks) = ctx.metadata_locks.get() {
+        if let Some(locks) = ctx.definitions.get() {
             locks.touch([table]);
         }
         catalog.unblock_tables(*table_change).await?;
@@ -105,12 +105,12 @@ async fn replace_blocked(
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<bool> {
-    if let Some(locks) = ctx.metadata_locks.get() {
+    if let Some(locks) = ctx.definitions.get() {
         locks.release(table.id);
     }
     let tables = [table.id];
     let waited = tokio::select! {
-        waited = catalog.wait_for_metadata_locks(&tables, timeout, &ctx.eval.stage) => waited,
+        waited = catalog.wait_for_older_users(&tables, timeout, &ctx.eval.stage) => waited,
         () = ctx.cancel.cancelled() => return Err(Error::QueryInterrupted),
     };
     match waited {

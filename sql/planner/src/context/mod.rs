@@ -33,11 +33,11 @@ pub use self::sessions::{MetadataLockRequest, SessionInfo, TransactionProperties
 pub use self::txn::{IsolationLevel, SharedReads, StatementTxn};
 use crate::plan::{Plan, SchemaRef};
 use rutile_catalog::Catalog;
-use rutile_catalog::metadata_lock::TransactionSchema;
 use rutile_catalog::model::binding::Bindings;
 use rutile_catalog::model::partition::router::Router;
 use rutile_catalog::model::{IndexInfo, InfoSchema, LockHolder, TableId, TableInfo};
 use rutile_catalog::privilege::{AccountName, SecurityContext};
+use rutile_catalog::schema_use::TransactionSchema;
 use rutile_catalog::statistics::{Statistics, TableStats};
 use rutile_catalog::table::index_kind::vector::VectorIndex;
 use rutile_catalog::temporary::TemporaryTables;
@@ -91,8 +91,8 @@ pub struct StatementContext {
     pub local_files: Option<LocalFiles>,
     /// Memory charged to the statement for the transaction's buffered writes.
     pub write_reservation: Mutex<Option<Reservation>>,
-    /// Metadata locks of an autocommit statement, held until it ends.
-    pub metadata_locks: OnceLock<TransactionSchema>,
+    /// The table definitions that an autocommit statement holds until it ends.
+    pub definitions: OnceLock<TransactionSchema>,
     /// Row rules of the tables that the statement may modify. Tables without rules are omitted.
     pub rules: OnceLock<TableRules>,
     /// The words of the session's stopword table, if it has one and the statement may create a FULLTEXT index.
@@ -446,9 +446,9 @@ pub enum Output {
 }
 
 impl StatementContext {
-    /// Holds the metadata locks in `tables` until the statement ends.
-    pub fn hold_metadata_locks(&self, tables: TransactionSchema) {
-        let _ = self.metadata_locks.set(tables);
+    /// Holds the definitions in `tables` until the statement ends.
+    pub fn hold_definitions(&self, tables: TransactionSchema) {
+        let _ = self.definitions.set(tables);
     }
 
     /// Charges the transaction's buffered writes and the statement's locks to the statement's memory quota.

@@ -89,7 +89,7 @@ impl JobHost {
             local_files: None,
             statistics_override: Mutex::default(),
             write_reservation: Mutex::default(),
-            metadata_locks: OnceLock::new(),
+            definitions: OnceLock::new(),
             rules: OnceLock::new(),
             stopwords: OnceLock::new(),
             variable_types: None,

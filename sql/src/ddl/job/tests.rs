@@ -13,9 +13,9 @@ use crate::ddl::alter;
 use crate::ddl::definition::create_table;
 use crate::ddl::definition::foreign_key::ForeignKeyContext;
 use crate::test_context;
-use rutile_catalog::metadata_lock::MetadataLocks;
 use rutile_catalog::model::job::{JobStage, JobWork};
 use rutile_catalog::model::{ColumnDefault, ColumnId, IndexId, TableId, TableInfo};
+use rutile_catalog::schema_use::SchemaUsers;
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::Statement;
 use rutile_parser::parse_one;
@@ -58,7 +58,7 @@ fn transaction_reports_oldest_definition_in_use() {
     let schema = |version| {
         Arc::new(test_context::context(&[Arc::new(table_at(version))]).schema.with_changes(version, &[]))
     };
-    let usage = Arc::new(MetadataLocks::default());
+    let usage = Arc::new(SchemaUsers::default());
     let transaction = usage.begin(schema(5), 1);
     transaction.touch([&Arc::new(table_at(5))]);
     let table = [table_at(5).id];

@@ -1,4 +1,4 @@
-//! Metadata locks: tracks which table definitions are in use on this server.
+//! Tracks which versions of table definitions are in use on this server, for online schema changes.
 //!
 //! A statement pins the whole schema during name resolution and planning, and afterwards only the tables that
 //! it references. A transaction holds every table that it has accessed until it ends. A schema change takes
@@ -74,9 +74,9 @@ impl VersionsInUse {
     }
 }
 
-/// The metadata locks of all statements and transactions on one server.
+/// The definitions that the statements and transactions of one server use.
 #[derive(Default)]
-pub struct MetadataLocks {
+pub struct SchemaUsers {
     /// Superseded schema versions, each with a weak reference to its pins.
     superseded: Mutex<Vec<(i64, Weak<()>)>>,
     transactions: DashMap<u64, Arc<AccessedTables>>,
@@ -96,7 +96,7 @@ impl AccessedTables {
     }
 }
 
-impl MetadataLocks {
+impl SchemaUsers {
     /// Records that a snapshot has been superseded.
     pub fn retire(&self, pin: &SchemaPin) {
         let mut superseded = self.superseded.lock();
@@ -168,7 +168,7 @@ impl MetadataLocks {
         self.transactions.insert(id, Arc::clone(&touched));
         let (start_version, view) = (start_schema.version(), Mutex::new(None));
         TransactionSchema {
-            locks: Arc::clone(self),
+            users: Arc::clone(self),
             id,
             touched,
             start_version,
@@ -197,10 +197,9 @@ impl TouchedTables {
     }
 }
 
-/// The schema view and metadata locks of a transaction or autocommit statement. Dropping it releases the
-/// locks.
+/// The schema view of a transaction or autocommit statement. Dropping it releases the definitions that it holds.
 pub struct TransactionSchema {
-    locks: Arc<MetadataLocks>,
+    users: Arc<SchemaUsers>,
     id: u64,
     touched: Arc<AccessedTables>,
     /// The schema version at the start of the transaction.
@@ -233,13 +232,13 @@ impl TransactionSchema {
         }
     }
 
-    /// Returns whether [`TransactionSchema::touch`] would take no new metadata lock for these tables.
+    /// Returns whether [`TransactionSchema::touch`] would hold no new definition.
     pub fn holds<'a>(&self, tables: impl IntoIterator<Item = &'a Arc<TableInfo>>) -> bool {
         let touched = self.touched.tables.lock();
         !tables.into_iter().any(|table| needs_lock(table, &touched))
     }
 
-    /// Releases the metadata lock on a table.
+    /// Releases the definition of a table.
     pub fn release(&self, table: TableId) {
         self.touched.tables.lock().retain(|used| used.id != table);
     }
@@ -321,7 +320,7 @@ impl TransactionSchema {
 
 impl Drop for TransactionSchema {
     fn drop(&mut self) {
-        self.locks.transactions.remove(&self.id);
+        self.users.transactions.remove(&self.id);
     }
 }
 
