@@ -74,7 +74,6 @@ fn table(name: &str, names: &str, types: Vec<FieldType>, key: &[(usize, Option<u
         create_time_ms: 0,
         version: 0,
         change: None,
-        locks: vec![],
         triggers: vec![],
     }
 }

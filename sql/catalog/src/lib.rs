@@ -9,6 +9,7 @@ pub mod display;
 pub mod foreign_data;
 pub mod gc;
 pub mod meta;
+pub mod metadata_lock;
 pub mod model;
 pub mod peers;
 pub mod privilege;

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::model::{
-    CatalogChange, IndexId, IndexInfo, InfoSchema, SchemaState, TableId, TableInfo, TableKind,
+    CatalogChange, IndexId, IndexInfo, InfoSchema, SchemaState, TableChange, TableId, TableInfo, TableKind,
 };
 
 /// Version counter for private snapshots. Versions are negative, so plans built on them are never reused
@@ -150,17 +150,6 @@ impl SchemaUsers {
         connections
     }
 
-    /// Returns each table in use, with the connection that uses it.
-    pub fn list(&self) -> Vec<(u64, TableId)> {
-        let mut locks = Vec::new();
-        for transaction in &self.transactions {
-            locks.extend(transaction.tables.lock().iter().map(|table| (transaction.connection, table.id)));
-        }
-        locks.sort_unstable();
-        locks.dedup();
-        locks
-    }
-
     /// Starts tracking a transaction or autocommit statement.
     pub fn begin(self: &Arc<Self>, start_schema: Arc<InfoSchema>, connection: u64) -> TransactionSchema {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
@@ -186,6 +175,27 @@ impl TouchedTables {
     /// Returns each table with the version of the definition in use.
     pub fn versions(&self) -> Vec<(TableId, i64)> {
         self.0.tables.lock().iter().map(|used| (used.id, used.version)).collect()
+    }
+
+    /// Returns the changes that cannot take their next step in `current` until the transaction has ended.
+    pub fn delayed_changes(&self, current: &InfoSchema) -> Vec<TableChange> {
+        let mut changes = Vec::new();
+        for used in self.0.tables.lock().iter() {
+            match current.table_by_id(used.id) {
+                Some((_, latest)) if latest.version == used.version => {}
+                Some((_, latest)) => {
+                    // A change that adds a foreign key also waits for the users of the parent.
+                    let keys = current.referrers(used.id).iter();
+                    let added = keys.filter(|child| !child.foreign_key().state.is_public());
+                    changes.extend(
+                        latest.change.into_iter().chain(added.filter_map(|child| child.table.change)),
+                    );
+                }
+                // The table was rebuilt under a new ID.
+                None => changes.extend(used.change),
+            }
+        }
+        changes
     }
 
     /// Returns whether all of the tables are unchanged in `schema`.
@@ -243,6 +253,17 @@ impl TransactionSchema {
         self.touched.tables.lock().retain(|used| used.id != table);
     }
 
+    /// Returns the number of definitions held.
+    pub fn count(&self) -> usize {
+        self.touched.tables.lock().len()
+    }
+
+    /// Releases all but the first `count` definitions.
+    pub fn truncate(&self, count: usize) {
+        self.touched.tables.lock().truncate(count);
+        *self.view.lock() = None;
+    }
+
     /// Returns the latest schema from before the transaction's snapshot.
     pub fn snapshot_schema(&self) -> &Arc<InfoSchema> {
         &self.snapshot_schema
@@ -262,17 +283,8 @@ impl TransactionSchema {
     }
 
     /// Returns whether the transaction has accessed any table.
-    pub fn has_tables(&self) -> bool {
+    fn has_tables(&self) -> bool {
         !self.touched.tables.lock().is_empty()
-    }
-
-    /// Returns whether a schema change is waiting for this transaction to end.
-    pub fn blocks_ddl(&self, current: &InfoSchema) -> bool {
-        self.touched.tables.lock().iter().any(|used| match current.table_by_id(used.id) {
-            Some((_, latest)) => latest.version != used.version && latest.change.is_some(),
-            // The table was rebuilt under a new ID.
-            None => used.change.is_some(),
-        })
     }
 
     /// Returns a live handle to the tables that the transaction has accessed.

@@ -97,7 +97,6 @@ fn empty_table(id: TableId, name: &str) -> TableInfo {
         create_time_ms: 0,
         version: 0,
         change: None,
-        locks: Vec::new(),
         triggers: Vec::new(),
     }
 }

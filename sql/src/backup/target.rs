@@ -79,7 +79,7 @@ impl RestoreTarget {
             target.databases.push(DatabaseInfo { name, ..DatabaseInfo::clone(&entry.info) });
             for old in entry.tables.values().filter(|table| scope.has_table(&entry.info.name, table)) {
                 let (database, name) = renamed(&entry.info.name, &old.name);
-                let mut new = TableInfo { name, locks: Vec::new(), ..public_definition(old) };
+                let mut new = TableInfo { name, ..public_definition(old) };
                 let dropped =
                     new.foreign_keys.extract_if(.., |key| !is_restored(&key.parent_database, &key.parent));
                 target

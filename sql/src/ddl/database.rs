@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rutile_catalog::model::{CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, TableAccess, TableId};
+use rutile_catalog::model::{CatalogChange, DatabaseId, DatabaseInfo, TableId};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_expr::types::Collation;
@@ -10,7 +10,6 @@ use rutile_parser::ast::{AlterDatabase, CreateDatabase, DatabaseOptions, DropDat
 use rutile_planner::context::StatementContext;
 
 use super::definition::foreign_key;
-use super::exclusive::exclusively;
 use super::{job, note, program, types, writable_database};
 
 fn reject_unsupported(options: &DatabaseOptions) -> Result<()> {
@@ -101,47 +100,33 @@ pub async fn alter(alter: &AlterDatabase, ctx: &StatementContext, catalog: &Cata
 ///
 /// # Errors
 ///
-/// Fails if the database is missing, is a system database, or has tables referenced from outside. Also fails
-/// on a metadata lock timeout.
+/// Fails if the database is missing, is a system database, or has tables referenced from outside.
 pub async fn drop(drop: &DropDatabase, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     if drop.name.eq_ignore_ascii_case("mysql") {
         return Err(Error::NoSystemSchemaAccess);
     }
     let mut tables = None;
-    let find_tables = |schema: &InfoSchema| {
-        if schema.database(&drop.name).is_none() {
-            return Ok(Vec::new());
-        }
-        let entry = writable_database(schema, &drop.name, ctx)?;
-        if ctx.settings.foreign_key_checks {
-            let ids: Vec<TableId> = entry.tables.values().map(|table| table.id).collect();
-            foreign_key::check_unreferenced(&ids, schema)?;
-        }
-        Ok(entry.tables.values().map(|table| (entry.info.id, Arc::clone(table))).collect())
-    };
-    exclusively(ctx, catalog, find_tables, |schema, _| {
-        tables = None;
-        let Some(entry) = schema.database(&drop.name) else {
-            return match drop.if_exists {
-                true => Ok(Vec::new()),
-                false => Err(Error::DbDropExists { db: drop.name.clone() }),
-            };
-        };
-        if entry
-            .tables
-            .values()
-            .any(|table| table.change.is_none_or(|change| change.access != TableAccess::None))
-        {
-            // A table was created while waiting for the metadata locks of the others.
-            return Err(Error::SchemaChanged);
-        }
-        tables = Some(entry.tables.len() as u64);
-        let mut changes =
-            program::revoke(schema, &entry.info.name, schema.programs(entry.info.id).map(Arc::as_ref));
-        changes.push(CatalogChange::DropDatabase(entry.info.id));
-        Ok(job::with_history(changes, "drop schema", (&drop.name, ""), schema, ctx, catalog))
-    })
-    .await?;
+    catalog
+        .change(|schema, _| {
+            tables = None;
+            if schema.database(&drop.name).is_none() {
+                return match drop.if_exists {
+                    true => Ok(Vec::new()),
+                    false => Err(Error::DbDropExists { db: drop.name.clone() }),
+                };
+            }
+            let entry = writable_database(schema, &drop.name, ctx)?;
+            if ctx.settings.foreign_key_checks {
+                let ids: Vec<TableId> = entry.tables.values().map(|table| table.id).collect();
+                foreign_key::check_unreferenced(&ids, schema)?;
+            }
+            tables = Some(entry.tables.len() as u64);
+            let mut changes =
+                program::revoke(schema, &entry.info.name, schema.programs(entry.info.id).map(Arc::as_ref));
+            changes.push(CatalogChange::DropDatabase(entry.info.id));
+            Ok(job::with_history(changes, "drop schema", (&drop.name, ""), schema, ctx, catalog))
+        })
+        .await?;
     match tables {
         Some(tables) => ctx.effects.add_affected(tables),
         None => note(ctx, &Error::DbDropExists { db: drop.name.clone() }),

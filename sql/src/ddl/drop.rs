@@ -10,15 +10,13 @@ use rutile_parser::ast::{DropTable, ObjectName};
 use rutile_planner::context::StatementContext;
 
 use super::definition::foreign_key;
-use super::exclusive::{ResolvedTable, exclusively};
-use super::{access_denied, database_name, find_table, job, mysql_tables, note, temporary};
+use super::{ResolvedTable, access_denied, database_name, find_table, job, mysql_tables, note, temporary};
 
 /// Executes DROP TABLE atomically: if any table is missing, none is dropped.
 ///
 /// # Errors
 ///
-/// Returns `BadTable` or `NonUniqTable`, or fails if a table is referenced by a foreign key or its metadata
-/// lock times out.
+/// Returns `BadTable` or `NonUniqTable`, or fails if a table is referenced by a foreign key.
 pub async fn drop_tables(drop: &DropTable, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     let mut names = Vec::with_capacity(drop.names.len());
     let mut seen = std::collections::HashSet::new();
@@ -52,24 +50,15 @@ async fn drop_permanent(
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<()> {
-    let resolve = |schema: &InfoSchema| resolve_tables(schema, names, drop.if_exists, ctx);
-    let check = |tables: &[ResolvedTable], schema: &InfoSchema| {
-        let ids: Vec<TableId> = tables.iter().map(|(_, table)| table.id).collect();
-        if ctx.settings.foreign_key_checks { foreign_key::check_unreferenced(&ids, schema) } else { Ok(()) }
-    };
     let mut absent = Vec::new();
-    exclusively(
-        ctx,
-        catalog,
-        |schema| {
-            let (tables, _) = resolve(schema)?;
-            check(&tables, schema)?;
-            Ok(tables)
-        },
-        |schema, _| {
-            let (tables, missing) = resolve(schema)?;
+    catalog
+        .change(|schema, _| {
+            let (tables, missing) = resolve_tables(schema, names, drop.if_exists, ctx)?;
             absent = missing;
-            check(&tables, schema)?;
+            if ctx.settings.foreign_key_checks {
+                let ids: Vec<TableId> = tables.iter().map(|(_, table)| table.id).collect();
+                foreign_key::check_unreferenced(&ids, schema)?;
+            }
             let dropped: Vec<&str> = tables.iter().map(|(_, table)| table.name.as_str()).collect();
             let (database, dropped) =
                 (names.first().map_or("", |(database, _)| database), dropped.join(", "));
@@ -78,9 +67,8 @@ async fn drop_permanent(
                 .map(|(database, table)| CatalogChange::DropTable(*database, table.id))
                 .collect();
             Ok(job::with_history(changes, "drop table", (database, &dropped), schema, ctx, catalog))
-        },
-    )
-    .await?;
+        })
+        .await?;
     report_missing(drop, absent, ctx)
 }
 
@@ -138,8 +126,7 @@ pub fn report_missing(drop: &DropTable, absent: Vec<String>, ctx: &StatementCont
 ///
 /// # Errors
 ///
-/// Fails if the table is missing, is a view or system table, is referenced by a foreign key, or its metadata
-/// lock times out.
+/// Fails if the table is missing, is a view or system table, or is referenced by a foreign key.
 pub async fn truncate(name: &ObjectName, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     if let Some(temporary_table) = temporary::find(name, ctx)? {
         temporary::truncate(temporary_table, ctx);
@@ -149,7 +136,7 @@ pub async fn truncate(name: &ObjectName, ctx: &StatementContext, catalog: &Catal
     if system_tables::truncate(&database, &name.name, ctx) {
         return Ok(());
     }
-    let find = |schema: &InfoSchema| {
+    let change = catalog.change(|schema, ids| {
         let table = find_table(schema, &database, &name.name)?;
         if table.kind == TableKind::System {
             return Err(access_denied(&database, ctx));
@@ -161,19 +148,14 @@ pub async fn truncate(name: &ObjectName, ctx: &StatementContext, catalog: &Catal
             foreign_key::check_truncate(table.id, schema)?;
         }
         let entry = schema.database(&database).ok_or_else(|| Error::BadDb { db: database.clone() })?;
-        Ok(vec![(entry.info.id, Arc::clone(table))])
-    };
-    exclusively(ctx, catalog, find, |schema, ids| {
-        let mut changes = Vec::new();
-        for (database, table) in find(schema)? {
-            let mut fresh = TableInfo::clone(&table);
-            fresh.renumber(ids.allocate_for(&fresh));
-            fresh.auto_increment = 0;
-            fresh.change = None;
-            changes.push(CatalogChange::DropTable(database, table.id));
-            changes.push(CatalogChange::PutTable(database, Arc::new(fresh)));
-        }
+        let mut fresh = TableInfo::clone(table);
+        fresh.renumber(ids.allocate_for(&fresh));
+        fresh.auto_increment = 0;
+        let changes = vec![
+            CatalogChange::DropTable(entry.info.id, table.id),
+            CatalogChange::PutTable(entry.info.id, Arc::new(fresh)),
+        ];
         Ok(job::with_history(changes, "truncate table", (&database, &name.name), schema, ctx, catalog))
-    })
-    .await
+    });
+    change.await.map(drop)
 }

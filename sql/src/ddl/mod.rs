@@ -2,7 +2,7 @@
 //!
 //! Pure functions turn the AST and a schema snapshot into a list of catalog changes, which `Catalog::change`
 //! commits as the next schema version. Online changes take several consecutive versions and run as jobs (see
-//! `job`).
+//! `job`). The session has taken the statement's metadata `locks` before.
 
 mod alter;
 pub mod backfill;
@@ -11,18 +11,16 @@ mod database;
 pub mod definition;
 mod drop;
 mod event;
-mod exclusive;
 pub mod job;
+pub(crate) mod locks;
 pub(crate) mod logging;
 pub mod mysql_tables;
-mod prepared;
 pub(crate) mod program;
 mod rebuild;
 mod recover;
 mod rename;
 mod spatial_system;
 pub(crate) mod stopwords;
-pub mod table_locks;
 mod temporary;
 #[cfg(test)]
 mod tests;
@@ -33,7 +31,6 @@ pub use rutile_catalog::types;
 pub use view::{definer as view_definer, refresh as refresh_views};
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use rutile_expr::context::WarningLevel;
 
@@ -44,16 +41,14 @@ use self::definition::foreign_key;
 use self::definition::foreign_key::ForeignKeyContext;
 use self::definition::partition;
 use self::definition::table_options;
-use rutile_catalog::model::{
-    CatalogChange, DatabaseEntry, InfoSchema, TableAccess, TableChange, TableId, TableInfo, TableKind,
-};
-use rutile_catalog::service::{Catalog, publishing_changes};
+use rutile_catalog::model::{CatalogChange, DatabaseEntry, DatabaseId, InfoSchema, TableInfo, TableKind};
+use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{CreateTable, ObjectName, ProgramKind, Statement};
 use rutile_planner::context::StatementContext;
 
-/// Maximum time for which CREATE TABLE waits for an expired schema lease before it starts over.
-const LEASE_RENEWAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// A table and its database.
+type ResolvedTable = (DatabaseId, Arc<TableInfo>);
 
 /// Executes a DDL statement.
 ///
@@ -72,15 +67,8 @@ pub async fn execute(statement: &Statement, ctx: &StatementContext, catalog: &Ar
         Statement::DropTable(drop) => drop::drop_tables(drop, ctx, catalog).await,
         Statement::RecoverTable(table) => recover::recover(table, ctx, catalog).await,
         Statement::TruncateTable(name) => drop::truncate(name, ctx, catalog).await,
-        Statement::RenameTable(pairs) => {
-            let names: Vec<&ObjectName> = pairs.iter().map(|(from, _)| from).collect();
-            prepared::wait_for_users(&names, ctx, catalog).await?;
-            rename::rename_tables(pairs, ctx, catalog).await
-        }
-        Statement::AlterTable(alter) => {
-            prepared::wait_for_users(&[&alter.table], ctx, catalog).await?;
-            alter::execute(alter, ctx, catalog).await
-        }
+        Statement::RenameTable(pairs) => rename::rename_tables(pairs, ctx, catalog).await,
+        Statement::AlterTable(alter) => alter::execute(alter, ctx, catalog).await,
         Statement::CreateIndex(create) => alter::create_index(create, ctx, catalog).await,
         Statement::DropIndex(drop) => alter::drop_index(drop, ctx, catalog).await,
         Statement::CreateView(create) => view::create(create, ctx, catalog).await,
@@ -108,19 +96,7 @@ pub async fn execute(statement: &Statement, ctx: &StatementContext, catalog: &Ar
     }
 }
 
-/// Creates a table, and starts over if another server has rolled back the first step while this one had no lease.
 async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
-    loop {
-        match try_create_table(create, ctx, catalog).await {
-            Err(Error::SchemaOutOfDate) => {
-                catalog.await_lease(rutile_client::Timestamp::ZERO, LEASE_RENEWAL_TIMEOUT).await?;
-            }
-            result => return result,
-        }
-    }
-}
-
-async fn try_create_table(create: &CreateTable, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     if mysql_tables::is_mysql_table(&create.name, ctx) {
         return temporary::create(&mysql_tables::without_tablespace(create), &[], ctx).map(drop);
     }
@@ -129,14 +105,10 @@ async fn try_create_table(create: &CreateTable, ctx: &StatementContext, catalog:
     }
     let database = database_name(&create.name, ctx)?;
     table_options::check_engines(&create.options, Some(create), ctx)?;
-    let guard = catalog.new_change(TableAccess::None);
     let mut existed = false;
-    let mut table_id = TableId(0);
-    let mut parents = Vec::new();
     catalog
         .change(|schema, ids| {
             existed = false;
-            parents.clear();
             let entry = writable_database(schema, &database, ctx)?;
             if schema.table(&database, &create.name.name).is_some() {
                 if create.if_not_exists {
@@ -159,12 +131,8 @@ async fn try_create_table(create: &CreateTable, ctx: &StatementContext, catalog:
             };
             spatial_system::check_references(&table, schema)?;
             table.renumber(ids.allocate_for(&table));
-            table_id = table.id;
             let mut changes = foreign_key::propagate(None, &mut table, &database, fk_context)?;
-            parents = foreign_key::parents(&table.foreign_keys, table_id, schema);
-            if !parents.is_empty() {
-                table.change = Some(TableChange { creates: true, ..*guard });
-            }
+            let parents = foreign_key::parents(&table.foreign_keys, table.id, schema);
             changes.extend(foreign_key::bump_versions(&parents, schema));
             changes.push(CatalogChange::PutTable(entry.info.id, Arc::new(table)));
             let name = (database.as_str(), create.name.name.as_str());
@@ -174,42 +142,7 @@ async fn try_create_table(create: &CreateTable, ctx: &StatementContext, catalog:
     if existed {
         note(ctx, &Error::TableExists { table: create.name.name.clone() });
     }
-    match parents.is_empty() {
-        true => Ok(()),
-        false => publish_child_table(*guard, table_id, &parents, ctx, catalog).await,
-    }
-}
-
-/// Makes a new child table accessible once all writers of its parent tables know about its foreign keys.
-async fn publish_child_table(
-    table_change: TableChange,
-    table: TableId,
-    parents: &[TableId],
-    ctx: &StatementContext,
-    catalog: &Catalog,
-) -> Result<()> {
-    let timeout = Duration::from_millis(ctx.settings.table_wait_timeout_ms);
-    match catalog.wait_for_older_users(parents, timeout, &ctx.eval.stage).await {
-        Ok(()) => {
-            let publish = catalog.change(|schema, _| {
-                Ok(logging::with_statement(publishing_changes(schema, table_change)?, schema, ctx))
-            });
-            publish.await.map(drop)
-        }
-        Err(error) => {
-            let database_id =
-                |schema: &InfoSchema| schema.table_by_id(table).map(|(database, _)| database.id);
-            catalog
-                .change(|schema, _| {
-                    Ok(database_id(schema)
-                        .map(|id| CatalogChange::DropTable(id, table))
-                        .into_iter()
-                        .collect())
-                })
-                .await?;
-            Err(error)
-        }
-    }
+    Ok(())
 }
 
 /// Implements CREATE TABLE … LIKE: copies the definition without foreign keys and triggers, and resets
@@ -230,7 +163,6 @@ fn table_like(
     }
     let mut table = columns::public_definition(source);
     table.foreign_keys.clear();
-    table.locks.clear();
     table.triggers.clear();
     table.name = create.name.name.clone();
     check::regenerate_names(&mut table)?;

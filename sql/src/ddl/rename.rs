@@ -11,14 +11,14 @@ use rutile_planner::context::StatementContext;
 use super::definition::create_table;
 use super::definition::foreign_key;
 use super::definition::foreign_key::ForeignKeyContext;
-use super::{access_denied, database_name, exclusive, find_table, job, writable_database};
+use super::{access_denied, database_name, find_table, job, writable_database};
 
 /// Executes RENAME TABLE atomically. Renames apply in order, so two tables can be swapped through a third
 /// name.
 ///
 /// # Errors
 ///
-/// Fails if a rename is invalid (see [`rename`]) or a metadata lock times out.
+/// Fails if a rename is invalid (see [`rename`]).
 pub async fn rename_tables(
     pairs: &[(ObjectName, ObjectName)],
     ctx: &StatementContext,
@@ -28,8 +28,8 @@ pub async fn rename_tables(
     for (from, to) in pairs {
         names.push((database_name(from, ctx)?, from.name.clone(), database_name(to, ctx)?, to.name.clone()));
     }
-    exclusive::retry_while_busy(ctx, catalog, || {
-        catalog.change(|schema, _| {
+    catalog
+        .change(|schema, _| {
             let mut current = schema.clone();
             let mut all_changes = Vec::new();
             for (from_db, from, to_db, to) in &names {
@@ -40,16 +40,15 @@ pub async fn rename_tables(
             let Some((database, table, ..)) = names.first() else { return Ok(all_changes) };
             Ok(job::with_history(all_changes, "rename table", (database, table), schema, ctx, catalog))
         })
-    })
-    .await
-    .map(drop)
+        .await
+        .map(drop)
 }
 
 /// Returns the changes for one rename.
 ///
 /// # Errors
 ///
-/// Fails if the source is missing, busy or a system table, the target exists, or a view (1450) or a table with
+/// Fails if the source is missing or a system table, the target exists, or a view (1450) or a table with
 /// triggers (1435) would change databases.
 pub fn rename(
     schema: &InfoSchema,
@@ -60,9 +59,6 @@ pub fn rename(
     let table = find_table(schema, from.0, from.1)?;
     if table.id.0 < 0 {
         return Err(access_denied(from.0, ctx));
-    }
-    if table.change.is_some() || table.is_locked_by_others(ctx.locks) {
-        return Err(Error::TableChanging);
     }
     create_table::check_table_name(to.1)?;
     let target = writable_database(schema, to.0, ctx)?;

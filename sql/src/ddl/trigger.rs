@@ -1,23 +1,16 @@
 //! CREATE TRIGGER and DROP TRIGGER. Triggers are part of their table's definition.
-//!
-//! The table stays readable and writable. The statement waits for its open transactions, publishes the new
-//! definition, and returns once no transaction that began with the old one is left.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use rutile_catalog::model::program::{ProgramDetail, TriggerInfo};
-use rutile_catalog::model::{
-    CatalogChange, DatabaseId, InfoSchema, StoredProgram, TableAccess, TableInfo, TableKind,
-};
+use rutile_catalog::model::{CatalogChange, DatabaseId, InfoSchema, StoredProgram, TableInfo, TableKind};
 use rutile_catalog::privilege::Privileges;
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{CreateTrigger, ObjectName, VariableKind};
 use rutile_planner::context::StatementContext;
 
-use super::exclusive::exclusively_after;
-use super::{database_name, find_table, job, logging, note, program};
+use super::{database_name, find_table, job, note, program};
 
 /// A table with the triggers that it is to have.
 struct TriggerChange {
@@ -40,8 +33,7 @@ pub(crate) fn table_of<'a>(schema: &'a InfoSchema, database: &str, name: &str) -
 ///
 /// # Errors
 ///
-/// Fails if the table cannot have triggers, the name is taken, the definition is invalid, or a metadata lock
-/// times out.
+/// Fails if the table cannot have triggers, the name is taken, or the definition is invalid.
 pub(super) async fn create(create: &CreateTrigger, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     let (database, name) = (database_name(&create.name, ctx)?, &create.name.name);
     program::check_name(name)?;
@@ -129,8 +121,7 @@ fn with_trigger(
 ///
 /// # Errors
 ///
-/// Fails if the trigger does not exist, the session lacks the TRIGGER privilege on its table, or a metadata
-/// lock times out.
+/// Fails if the trigger does not exist, or the session lacks the TRIGGER privilege on its table.
 pub(super) async fn drop(
     name: &ObjectName,
     if_exists: bool,
@@ -155,7 +146,7 @@ pub(super) async fn drop(
     Ok(())
 }
 
-/// Replaces the triggers of a table as `plan` decides. On failure the table keeps its old triggers.
+/// Replaces the triggers of a table as `plan` decides.
 async fn change(
     kind: &str,
     database: &str,
@@ -163,40 +154,13 @@ async fn change(
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<()> {
-    // The marker keeps other schema changes away until the end. The first wait precedes the change, so that a
-    // timeout on a long transaction has no effect.
-    let guard = catalog.new_change(TableAccess::All);
-    let find = |schema: &InfoSchema| plan(schema).map(|planned| vec![(planned.database, planned.table)]);
-    let mut replaced = None;
-    exclusively_after(*guard, ctx, catalog, find, async { Ok(()) }, |schema, _| {
+    let change = catalog.change(|schema, _| {
         let TriggerChange { database: id, table, triggers } = plan(schema)?;
         let changes =
             vec![CatalogChange::PutTable(id, Arc::new(TableInfo { triggers, ..TableInfo::clone(&table) }))];
-        let changes = job::with_history(changes, kind, (database, &table.name), schema, ctx, catalog);
-        replaced = Some((table, logging::is_enabled(schema, ctx)));
-        Ok(changes)
-    })
-    .await?;
-    let (old, is_logged) = replaced.ok_or(Error::SchemaChanged)?;
-    let (tables, timeout) = ([old.id], Duration::from_millis(ctx.settings.table_wait_timeout_ms));
-    let waited = tokio::select! {
-        waited = catalog.wait_for_older_users(&tables, timeout, &ctx.eval.stage) => waited,
-        () = ctx.cancel.cancelled() => Err(Error::QueryInterrupted),
-    };
-    // A change that is in the binary log cannot be undone.
-    let waited = if is_logged { Ok(()) } else { waited };
-    catalog
-        .change(|schema, _| {
-            let entry = schema.table_by_id(old.id);
-            let owned =
-                entry.filter(|(_, table)| table.change.is_some_and(|change| change.is_same_change(*guard)));
-            let Some((info, table)) = owned else { return Ok(Vec::new()) };
-            let triggers = if waited.is_ok() { &table.triggers } else { &old.triggers };
-            let table = TableInfo { change: None, triggers: triggers.clone(), ..TableInfo::clone(table) };
-            Ok(vec![CatalogChange::PutTable(info.id, Arc::new(table))])
-        })
-        .await?;
-    waited
+        Ok(job::with_history(changes, kind, (database, &table.name), schema, ctx, catalog))
+    });
+    change.await.map(|_| ())
 }
 
 /// Removes the triggers whose names are taken in `database` from a table that is being restored there. Returns

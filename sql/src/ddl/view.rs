@@ -226,7 +226,6 @@ fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementConte
         create_time_ms: now_ms(),
         version: 0,
         change: None,
-        locks: Vec::new(),
         triggers: Vec::new(),
     })
 }

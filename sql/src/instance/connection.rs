@@ -17,12 +17,11 @@ use rutile_expr::context::UserVars;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
-use rutile_catalog::model::LockHolder;
 use rutile_catalog::service::liveness::LeasedLocks;
 use rutile_monitor::secrets;
 use rutile_monitor::status::StatusCounters;
 use rutile_planner::context::ProcessInfo;
-use rutile_planner::context::{MetadataLockRequest, SessionInfo, StatementTxn, TransactionProperties};
+use rutile_planner::context::{SessionInfo, StatementTxn, TransactionProperties};
 use rutile_planner::plan::Plan;
 
 /// The user name of a connection that has not logged in.
@@ -74,9 +73,6 @@ pub(crate) struct ConnectionActivity {
     pub(crate) transaction: Weak<OnceCell<Transaction>>,
     pub(crate) properties: TransactionProperties,
     pub(crate) user_vars: Weak<UserVars>,
-    pub(crate) lock_holder: Option<LockHolder>,
-    /// The metadata locks for which the running statement may have to wait.
-    pub(crate) lock_requests: Vec<MetadataLockRequest>,
 }
 
 impl ConnectionActivity {
@@ -135,7 +131,6 @@ impl ConnectionHandle {
         }
         let start = std::mem::replace(&mut activity.since, now);
         activity.statement = None;
-        activity.lock_requests.clear();
         (now.saturating_duration_since(start), activity.plan.take())
     }
 
@@ -221,8 +216,6 @@ impl ConnectionHandle {
             transaction: transaction.filter(|txn| txn.try_start_ts().is_some() && !txn.is_ended()),
             properties: activity.properties,
             user_vars: activity.user_vars.upgrade(),
-            lock_holder: activity.lock_holder,
-            lock_requests: activity.lock_requests.clone(),
         }
     }
 

@@ -209,8 +209,6 @@ impl Instance {
             transaction: Weak::new(),
             properties: Default::default(),
             user_vars: Weak::new(),
-            lock_holder: None,
-            lock_requests: Vec::new(),
             plan: None,
             cancel: ended.child_token(),
         };

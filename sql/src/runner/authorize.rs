@@ -1,7 +1,7 @@
 //! The authorization step: checks a plan's privileges and table locks. It runs before every execution, wherever
 //! the plan came from, because cached plans are shared between accounts and outlive changes of roles and locks.
 
-use rutile_catalog::model::{TableAccess, TableKind};
+use rutile_catalog::model::TableKind;
 use rutile_catalog::privilege::{AccountName, Privileges, SecurityContext};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::{Plan, PlanBody, RoutineUse, TableUse, needs_privileges};
@@ -19,8 +19,7 @@ const LOCK_PRIVILEGES: Privileges = Privileges::UPDATE.or(Privileges::DELETE).or
 ///
 /// # Errors
 ///
-/// Fails as [`check_privileges`] does, if the session's own LOCK TABLES or XA state does not allow the plan, or
-/// with `TableChanging` if the plan must wait for another session's table lock or schema change.
+/// Fails as [`check_privileges`] does, or if the session's own LOCK TABLES or XA state does not allow the plan.
 pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<()> {
     frame.state.check_plan_writable(plan)?;
     check_privileges(plan, frame)?;
@@ -38,12 +37,7 @@ pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<(
             && used.table.kind == TableKind::Base
             && !used.table.id.is_temporary()
         {
-            locked.scope.check(&used.db, &used.table.name, used.writes)?;
-        }
-        match used.table.access(txn.lock_holder()) {
-            TableAccess::All => {}
-            TableAccess::Read if !(used.writes && plan.properties.writes) => {}
-            TableAccess::Read | TableAccess::None => return Err(Error::TableChanging),
+            locked.check_table(&used.db, &used.table.name, used.writes || used.locks_exclusively)?;
         }
     }
     Ok(())

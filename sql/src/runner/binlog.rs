@@ -89,12 +89,12 @@ impl Runner<'_> {
         if !schema.binlog_enabled() {
             return Ok(None);
         }
-        if self.txn.locked_tables.is_some() {
+        if self.txn.has_locked_tables() {
             self.txn.open_implicitly(&self.frame.settings());
             if let Some(open) = &mut self.txn.open
                 && open.isolation() == IsolationLevel::RepeatableRead
             {
-                open.pin(&instance.catalog, &schema, self.frame.state.connection.id);
+                open.pin(&instance.catalog, &schema, &self.frame.locks);
                 open.take_snapshot(&self.frame.client).await?;
                 (open.activity.read, open.activity.uses_storage) = (true, true);
             }

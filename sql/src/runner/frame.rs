@@ -10,14 +10,15 @@ use rutile_expr::{EvalContext, MemoryTracker, OnBadValue};
 use tokio_util::sync::CancellationToken;
 
 use super::baseline::PlanVerification;
+use super::locks::Blocker;
 use super::state::SessionState;
 use super::{StatementRequest, TimeLimit};
 use crate::instance::{Instance, now_micros};
 use crate::transaction::TransactionState;
 use crate::variables::SessionSettings;
+use rutile_catalog::metadata_lock::LockOwner;
 use rutile_catalog::model::{InfoSchema, StoredProgram, TableId};
 use rutile_catalog::temporary::TemporaryTables;
-use rutile_error::Error;
 use rutile_expr::types::{Datum, FieldType};
 use rutile_monitor::statements::Summary;
 use rutile_parser::ast::{AssignmentTarget, BodyKind};
@@ -40,6 +41,8 @@ pub struct Frame {
     pub client: Client,
     pub temporary: Arc<TemporaryTables>,
     pub named_locks: Arc<dyn NamedLocks>,
+    /// The owner of the session's metadata locks.
+    pub locks: Arc<LockOwner>,
     /// Reports matched rows instead of changed rows (CLIENT_FOUND_ROWS).
     pub client_found_rows: bool,
 
@@ -99,6 +102,8 @@ pub struct StatementState {
     /// The point in the open transaction to which a failure rolls back.
     pub(super) savepoint: Option<Savepoint>,
     pub(super) time_limit: Option<TimeLimit>,
+    /// What the last attempt has to wait for, if it ended with `TableChanging`.
+    pub(super) blocker: Option<Blocker>,
     /// Plan verification to start in the background when the statement ends.
     pub(crate) verification: Option<PlanVerification>,
 }
@@ -129,6 +134,7 @@ impl Frame {
             client: self.client.clone(),
             temporary: Arc::clone(&self.temporary),
             named_locks: Arc::clone(&self.named_locks),
+            locks: Arc::clone(&self.locks),
             warnings: Arc::new(Warnings::new(settings.max_error_count, settings.notes)),
             statement: StatementState::default(),
             programs: Arc::clone(&self.programs),
@@ -172,30 +178,6 @@ impl Frame {
     /// Returns the summary that accumulates the executions of `text`. This computes its digest.
     pub fn summary(&self, text: &[u8]) -> Arc<Summary> {
         self.instance().statements.summary(text, self.settings().parse, self.database.as_deref())
-    }
-
-    /// Returns the version of this server's cached schema.
-    pub fn schema_version(&self) -> i64 {
-        self.instance().catalog.snapshot().version()
-    }
-
-    /// Reloads the schema if `error` reports a missing database, table or column, and returns whether it is newer
-    /// than `version`. This makes a table created through one server usable through any other immediately.
-    ///
-    /// `version` must have been read before the failed attempt, because the lease thread may load the new schema
-    /// at any time.
-    pub async fn reload_schema_if_missing(&self, error: &Error, version: i64) -> bool {
-        let missing = matches!(
-            error,
-            Error::BadDb { .. }
-                | Error::NoSuchTable { .. }
-                | Error::BadField { .. }
-                | Error::UnknownTable { .. }
-                | Error::DoesNotExist { kind: "FUNCTION" | "PROCEDURE", .. }
-                | Error::TrgDoesNotExist
-                | Error::EventDoesNotExist { .. }
-        );
-        missing && Box::pin(self.instance().catalog.has_changed_since(version)).await.unwrap_or(false)
     }
 
     /// Creates the context for one execution of a statement.
@@ -252,7 +234,7 @@ impl Frame {
             client: self.client.clone(),
             catalog: Some(Arc::clone(&self.instance().catalog)),
             temporary: Arc::clone(&self.temporary),
-            locks: session_txn.lock_holder(),
+            locks: None,
             lease_expirations: self.instance().catalog.lease().expirations,
             schema,
             database: self.database.clone(),

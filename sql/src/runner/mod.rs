@@ -4,7 +4,7 @@
 //!
 //! 1. Plan: reuse a cached plan, or bind and optimize (`planning`).
 //! 2. Choose the transaction mode from the plan's properties, and set the statement's savepoint.
-//! 3. Authorize: check privileges and table locks (`authorize`), then take metadata locks.
+//! 3. Authorize: check privileges (`authorize`), then take metadata locks (`locks`).
 //! 4. Execute, on a dedicated thread if the plan may block.
 //! 5. Finish: commit an autocommit statement. After an error, roll back to the savepoint and, if the error was
 //!    a conflict of an autocommit statement, start again at step 1.
@@ -24,6 +24,7 @@ pub(crate) mod baseline;
 pub mod binlog;
 mod deferral;
 mod frame;
+mod locks;
 mod plan_counters;
 pub mod planning;
 pub mod point_read;
@@ -35,7 +36,7 @@ pub mod state;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
@@ -49,12 +50,14 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 pub use self::frame::{Frame, ProgramHost, StatementState};
+use self::locks::StatementLocks;
 use self::program_plan::ProgramPlan;
 use crate::instance::Counters;
 use crate::plan_cache::CachedStatement;
 use crate::transaction::{OpenTransaction, TransactionScope, TransactionState, commit_error};
 use rutile_catalog::meta::binlog::mark_unlogged;
-use rutile_catalog::model::{TableAccess, TableId, TableInfo};
+use rutile_catalog::metadata_lock::LockSet;
+use rutile_catalog::model::{TableId, TableInfo};
 use rutile_catalog::schema_use::SchemaPin;
 use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_error::{Error, Result};
@@ -62,16 +65,13 @@ use rutile_expr::checkpoint::THREAD_STACK_BYTES;
 use rutile_parser::ast::{Expr, LoadConflict, SetExpr, SetVar, Statement};
 use rutile_planner::binder::{bind_all_rules, is_aggregate};
 use rutile_planner::context::{
-    IsolationLevel, LocalFiles, MetadataLockRequest, Output, ResultRows, StatementContext, StatementTxn,
+    IsolationLevel, LocalFiles, Output, ResultRows, StatementContext, StatementTxn,
 };
 use rutile_planner::plan::logical::LockClause;
 use rutile_planner::plan::{Plan, PlanBody, PlanProperties, SchemaRef};
 
 /// Maximum number of attempts for a statement that conflicts with other transactions.
 const ATTEMPTS_MAX: u32 = 30;
-/// A transaction that waits this long for a schema change, while a schema change waits for it, is treated as
-/// deadlocked.
-const DDL_DEADLOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The text, parameters and other inputs that accompany a parsed statement.
 #[derive(Default)]
@@ -284,22 +284,22 @@ impl Runner<'_> {
                 autocommit = self.take_autocommit_characteristics();
             }
         }
-        let start = Instant::now();
+        // The metadata locks last through all attempts.
+        let locks = Arc::new(self.frame.locks.new_set());
         let mut attempts = 1;
-        let mut schema_reloaded = false;
         let mut reserved_ids = None;
         // Whether the optimistic attempt has just met another writer, which suggests a hot row.
         let mut is_contended = false;
         loop {
             // Pin the schema so that DDL can see that this statement may be using it.
             let pin = self.frame.instance().catalog.pin();
-            let version = pin.schema.version();
             if let Some(open) = &mut self.txn.open {
-                open.pin(&self.frame.instance().catalog, &pin.schema, self.frame.state.connection.id);
+                open.pin(&self.frame.instance().catalog, &pin.schema, &self.frame.locks);
             }
             let (ctx, mut plan, properties) = {
                 let txn = self.txn.for_metadata(&self.frame.client);
                 let mut ctx = self.frame.context(self.txn, txn, request, source.is_strict(), cancel.clone());
+                ctx.locks = Some(Arc::clone(&locks));
                 let plan = self.plan(source, request, &mut ctx);
                 let properties =
                     plan.as_ref().map_or_else(|_| PlanProperties::default(), |plan| plan.properties);
@@ -315,7 +315,7 @@ impl Runner<'_> {
                         .txn
                         .open
                         .get_or_insert_with(|| OpenTransaction::for_statement(autocommit, may_defer_locks));
-                    open.pin(&self.frame.instance().catalog, &pin.schema, self.frame.state.connection.id);
+                    open.pin(&self.frame.instance().catalog, &pin.schema, &self.frame.locks);
                 }
                 let first_attempt = plan.as_ref().ok().filter(|_| self.txn.open.is_none() && attempts == 1);
                 let mut is_optimistic = first_attempt.is_some_and(|plan| starts_optimistic(plan, &ctx));
@@ -357,9 +357,8 @@ impl Runner<'_> {
             let mut variables = properties.assigns_variables.then(|| {
                 (self.frame.user_vars.snapshot(), self.frame.state.last_insert_id.load(Ordering::Relaxed))
             });
-            let attempted = plan.as_ref().ok().cloned();
             let owns_transaction = self.txn.scope() == Some(TransactionScope::Statement);
-            let error = match self.attempt(source, plan, request, &ctx, pin).await {
+            let error = match self.attempt(source, plan, request, &ctx, &locks, pin).await {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => planning::with_slot_values(error, request.params.len(), &ctx),
             };
@@ -377,7 +376,7 @@ impl Runner<'_> {
             let is_retryable = (is_retryable(&error, &ctx.txn) || (owns_transaction && is_conflict))
                 && properties.may_retry();
             let allocated_ids = ctx.effects.reserved_ids();
-            // Release the statement's metadata locks before waiting.
+            // Release the statement's definitions before waiting.
             drop(ctx);
             let mut restore_variables = |frame: &mut Frame| {
                 if let Some((user_vars, last_insert_id)) = variables.take() {
@@ -390,22 +389,13 @@ impl Runner<'_> {
                 restore_variables(self.frame);
                 self.reset_warnings(request);
             }
+            let blocker = self.frame.statement.blocker.take();
             if cancel.is_cancelled() {
                 // A client would otherwise see a conflict that only asks for another attempt.
-                return Err(if is_retryable && is_conflict { Error::QueryInterrupted } else { error });
-            } else if error == Error::TableChanging {
-                if let Some(plan) = &attempted {
-                    self.frame.state.connection.activity.lock().lock_requests = lock_requests(plan);
-                }
-                match Box::pin(self.await_schema(version, start, &cancel)).await {
-                    Err(Error::Deadlock) => return Err(Box::pin(self.abort_on_deadlock()).await),
-                    result => result?,
-                }
-            } else if !schema_reloaded
-                && properties.may_retry()
-                && self.frame.reload_schema_if_missing(&error, version).await
-            {
-                schema_reloaded = true;
+                let would_retry = is_retryable && is_conflict || blocker.is_some();
+                return Err(if would_retry { Error::QueryInterrupted } else { error });
+            } else if let Some(blocker) = blocker {
+                Box::pin(self.await_blocker(blocker, &locks, &cancel)).await?;
             } else if is_retryable && attempts < ATTEMPTS_MAX {
                 Counters::increment(&self.frame.instance().counters.retries);
                 if !was_optimistic {
@@ -427,35 +417,6 @@ impl Runner<'_> {
         for Warning { level, code, message } in &request.warnings {
             self.frame.warnings.push(*level, *code, message.clone());
         }
-    }
-
-    /// Waits for the next schema version. A transaction that holds metadata locks waits no longer than the
-    /// row lock timeout, because others may be waiting for it.
-    async fn await_schema(&self, version: i64, start: Instant, cancel: &CancellationToken) -> Result<()> {
-        let settings = self.frame.settings();
-        let limit = Duration::from_millis(match &self.txn.open {
-            Some(open) if open.holds_metadata_locks() => settings.lock_wait_timeout_ms,
-            _ => settings.table_wait_timeout_ms,
-        });
-        let _stage = self.frame.state.connection.stage.enter("Waiting for table metadata lock");
-        while self.frame.instance().catalog.snapshot().version() == version {
-            if start.elapsed() > limit {
-                return Err(Error::TableChanging);
-            }
-            if start.elapsed() > DDL_DEADLOCK_TIMEOUT && self.blocks_ddl() {
-                return Err(Error::Deadlock);
-            }
-            if cancel.is_cancelled() {
-                return Err(Error::QueryInterrupted);
-            }
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-        Ok(())
-    }
-
-    /// Returns whether a schema change is waiting for the open transaction.
-    fn blocks_ddl(&self) -> bool {
-        self.txn.open.as_ref().is_some_and(|open| open.blocks_ddl(&self.frame.instance().catalog.snapshot()))
     }
 
     /// Returns the isolation level and READ ONLY mode of an autocommit statement. Consumes the settings that SET
@@ -497,13 +458,24 @@ impl Runner<'_> {
         plan: Result<Arc<Plan>>,
         request: &StatementRequest,
         ctx: &Arc<StatementContext>,
+        locks: &LockSet,
         pin: SchemaPin,
     ) -> Result<Outcome> {
         self.frame.statement.savepoint = None;
-        let plan = plan?;
-        authorize::authorize(&plan, self.frame, self.txn)?;
-        let related: Vec<_> =
-            plan.changed_tables().flat_map(|table| ctx.schema.related_tables(table)).collect();
+        let locks = StatementLocks { set: locks, frame: self.frame, txn: self.txn, pinned: &pin.schema };
+        let locked = match plan {
+            Ok(plan) => {
+                authorize::authorize(&plan, self.frame, self.txn)?;
+                locks.try_lock(&plan, &ctx.schema).map(|related| (plan, related))
+            }
+            Err(error) => Err(locks.blocker_of(&error, source.is_write()).ok_or(error)?),
+        };
+        let (plan, related) = locked.map_err(|blocker| {
+            self.frame.statement.blocker = Some(blocker);
+            Error::TableChanging
+        })?;
+        // The cluster may have become read-only just before the locks were granted.
+        self.frame.state.check_plan_writable(&plan)?;
         if let Some(open) = &mut self.txn.open {
             if plan.properties.writes || plan.properties.locks_rows || plan.properties.runs_programs {
                 self.frame.statement.savepoint = Some(open.begin_statement(&self.frame.client).await?);
@@ -524,9 +496,11 @@ impl Runner<'_> {
             }
             open.activity.add(&plan);
         }
-        self.acquire_metadata_locks(plan.tables().chain(&related), ctx, pin)?;
+        self.hold_definitions(plan.tables().chain(&related), ctx, pin);
         // A cached plan brings its rules along.
         if plan.properties.writes && ctx.rules.get().is_none() {
+            let related: Vec<_> =
+                plan.changed_tables().flat_map(|table| ctx.schema.related_tables(table)).collect();
             let _ = ctx.rules.set(bind_all_rules(plan.changed_tables().chain(&related), ctx)?);
         }
         if self.frame.settings().traces_plans && matches!(source, Source::Statement(_)) {
@@ -558,16 +532,13 @@ impl Runner<'_> {
         Ok(Outcome::Done(Arc::clone(ctx)))
     }
 
-    /// Takes metadata locks on the statement's tables and releases the pin on the whole schema.
-    fn acquire_metadata_locks<'t>(
+    /// Holds the definitions of the statement's tables and releases the pin on the whole schema.
+    fn hold_definitions<'t>(
         &self,
-        tables: impl Iterator<Item = &'t Arc<TableInfo>> + Clone,
+        tables: impl Iterator<Item = &'t Arc<TableInfo>>,
         ctx: &StatementContext,
         pin: SchemaPin,
-    ) -> Result<()> {
-        if tables.clone().any(|table| table.access(ctx.locks) == TableAccess::None) {
-            return Err(Error::TableChanging);
-        }
+    ) {
         match &self.txn.open {
             Some(open) => open.touch(tables),
             None => {
@@ -578,7 +549,6 @@ impl Runner<'_> {
             }
         }
         drop(pin);
-        Ok(())
     }
 
     /// Finishes a successful statement, and commits it if it is an autocommit statement.
@@ -607,21 +577,27 @@ impl Runner<'_> {
     ///
     /// Fails if the commit fails, which ends the transaction too.
     pub async fn commit_open(&mut self) -> Result<()> {
+        let is_session_transaction = self.txn.scope() == Some(TransactionScope::Session);
         let Some(open) = self.txn.open.take() else { return Ok(()) };
-        if let Some(txn) = open.started_transaction()
-            && let Err(error) = self.frame.state.check_commit_writable(txn)
-        {
-            open.abort().await?;
-            return Err(error);
-        }
         let instance = self.frame.instance();
         let gate = open.gate(&instance.catalog, &self.frame.state.connection.leased_locks);
-        if let Some(gate) = &gate
-            && let Err(error) = gate.wait().await
-        {
-            open.abort().await?;
-            return Err(error);
-        }
+        let admission = async {
+            let Some((gate, txn)) = gate.as_ref().zip(open.started_transaction()) else { return Ok(None) };
+            // An autocommit statement still holds its global lock.
+            let lock = match is_session_transaction && open.has_write_locks() {
+                true => Some(self.frame.lock_commit(open.definitions()).await?),
+                false => None,
+            };
+            self.frame.state.check_commit_writable(txn)?;
+            gate.wait().await.map(|()| lock)
+        };
+        let _lock = match admission.await {
+            Ok(lock) => lock,
+            Err(error) => {
+                open.abort().await?;
+                return Err(error);
+            }
+        };
         if let Some(txn) = open.started_transaction().filter(|_| self.frame.skips_binlog())
             && let Err(error) = Box::pin(mark_unlogged(txn)).await
         {
@@ -812,16 +788,6 @@ async fn execute_on_thread(plan: Arc<Plan>, ctx: Arc<StatementContext>) -> Resul
     receiver.await.unwrap_or_else(|_| Err(Error::internal("the statement's thread panicked")))
 }
 
-/// Returns the metadata locks that a plan needs.
-fn lock_requests(plan: &Plan) -> Vec<MetadataLockRequest> {
-    let request = |used: &rutile_planner::plan::TableUse| MetadataLockRequest {
-        database: used.db.clone(),
-        table: used.table.name.clone(),
-        lock_type: if used.writes { "SHARED_WRITE" } else { "SHARED_READ" },
-    };
-    plan.uses.iter().map(request).collect()
-}
-
 /// Returns error 1114 for a temporary table that exceeds the server's memory quota.
 fn table_full(table: TableId, ctx: &StatementContext) -> Error {
     let name = ctx.schema.table_by_id(table).map_or("", |(_, table)| &table.name);
@@ -875,6 +841,11 @@ impl Source<'_> {
             Source::Statement(_) => true,
             Source::Filter { condition, .. } => condition.any(is_subquery),
         }
+    }
+
+    fn is_write(self) -> bool {
+        use Statement as S;
+        matches!(self, Source::Statement(S::Insert(_) | S::Update(_) | S::Delete(_) | S::LoadData(_)))
     }
 
     /// Returns whether strict `sql_mode` turns invalid values into errors. It does for data-changing statements

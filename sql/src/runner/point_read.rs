@@ -11,6 +11,7 @@ use rutile_planner::context::IsolationLevel;
 
 use super::Frame;
 use super::authorize::authorize;
+use super::locks::StatementLocks;
 use crate::plan_cache::CachedStatement;
 use crate::plan_cache::cached_plan::CachedPlan;
 use crate::plan_cache::dependencies::Conditions;
@@ -60,6 +61,8 @@ pub fn try_read(
     let text = ShapedText { shape: &cached.shape, text };
     let (found, read, values) = cached.entry.find_point_read(&conditions, text, params)?;
     authorize(&found.plan, frame, txn).ok()?;
+    let set = frame.locks.new_set();
+    StatementLocks { set: &set, frame, txn, pinned: &schema }.try_lock(&found.plan, &schema).ok()?;
     if let Some(open) = &txn.open {
         open.touch(found.plan.tables());
     }

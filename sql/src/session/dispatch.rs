@@ -14,6 +14,7 @@ use crate::runner::{Outcome, authorize, planning};
 use crate::transaction::{OpenTransaction, no_savepoint};
 use crate::variables::TrackTransaction;
 use rutile_catalog::privilege::{AccountName, Privileges};
+use rutile_catalog::service::liveness;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_parser::ast::{Begin, EndTransaction, Statement};
@@ -40,6 +41,7 @@ impl Session {
             return Box::pin(self.dispatch_in_database(database, statement, request, cancel)).await;
         }
         self.count_statement(&statement);
+        self.handlers.yield_locks();
         // Only a statement that is one plan may keep it. The others plan several.
         let is_one_plan = matches!(
             *statement,
@@ -126,16 +128,9 @@ impl Session {
                 Box::pin(self.create_table_select(create, request, cancel)).await
             }
             _ => {
-                let version = self.frame.schema_version();
-                let ctx = self.statement_context(&request, false, cancel);
-                let result = Box::pin(self.execute_unplanned(&statement, &ctx)).await;
-                match &result {
-                    Err(error) if self.frame.reload_schema_if_missing(error, version).await => {
-                        let ctx = self.statement_context(&request, false, ctx.cancel.clone());
-                        Box::pin(self.execute_unplanned(&statement, &ctx)).await
-                    }
-                    _ => result,
-                }
+                self.check_statement(&statement)?;
+                let (ctx, _fence) = Box::pin(self.lock_for(&statement, &request, cancel)).await?;
+                Box::pin(self.execute_unplanned(&statement, &ctx)).await
             }
         }
     }
@@ -190,17 +185,8 @@ impl Session {
         cancel: CancellationToken,
     ) -> Result<QueryResult> {
         self.check_statement(statement)?;
-        let version = self.frame.schema_version();
-        let mut ctx = self.statement_context(request, false, cancel.clone());
-        let mut result = crate::show::execute(statement, &ctx).await;
-        if let Err(error) = &result
-            && self.frame.reload_schema_if_missing(error, version).await
-        {
-            self.check_statement(statement)?;
-            ctx = self.statement_context(request, false, cancel.clone());
-            result = crate::show::execute(statement, &ctx).await;
-        }
-        let mut result = result?;
+        let ctx = self.statement_context(request, false, cancel.clone());
+        let mut result = crate::show::execute(statement, &ctx).await?;
         if let Statement::Show(show) = statement
             && let Some(rows) = self.binlog_rows(&show.target, &ctx).await?
         {
@@ -224,7 +210,6 @@ impl Session {
         statement: &Statement,
         ctx: &Arc<StatementContext>,
     ) -> Result<QueryResult> {
-        self.check_statement(statement)?;
         self.handlers.release_for(statement, self.frame.database.as_deref());
         match statement {
             Statement::Begin(begin) => self.begin(begin, ctx).await?,
@@ -261,9 +246,9 @@ impl Session {
             Statement::Empty => {}
             Statement::Signal(signal) => self.signal(signal, ctx).await?,
             Statement::GetDiagnostics(get) => self.get_diagnostics(get, ctx).await?,
-            Statement::UnlockTables => self.unlock_tables().await?,
+            Statement::UnlockTables => self.unlock_tables().await,
             Statement::LockInstance { lock: true } => self.lock_instance(ctx).await?,
-            Statement::LockInstance { lock: false } => self.unlock_instance().await?,
+            Statement::LockInstance { lock: false } => self.unlock_instance().await,
             Statement::Flush { .. } => self.flush(statement, ctx).await?,
             Statement::LockTables(tables) => self.lock_tables(tables, ctx).await?,
             Statement::SetPassword(_)
@@ -342,17 +327,16 @@ impl Session {
         ctx: &Arc<StatementContext>,
     ) -> Result<QueryResult> {
         self.check_schema_change()?;
-        self.check_locks_for_ddl(statement, ctx).await?;
         if let Statement::CreateView(create) = statement {
             self.check_view(create, ctx)?;
         }
-        crate::ddl::execute(statement, ctx, &self.instance.catalog).await?;
+        self.lock_new_names(statement, ctx).await?;
+        let executed = crate::ddl::execute(statement, ctx, &self.instance.catalog).await;
+        self.unlock_unused_names();
+        executed?;
         self.record_temporary_table_change(statement);
-        self.rename_locked_tables(statement);
-        if let Statement::DropTable(drop) = statement {
-            self.unlock_dropped_tables(&drop.names).await?;
-        }
-        self.refresh_views(statement, ctx).await?;
+        // The statement has taken effect, even if it has lost its locks since.
+        liveness::unfenced(self.refresh_views(statement, ctx)).await?;
         if let Statement::DropDatabase(drop) = statement
             && self.frame.database.as_ref().is_some_and(|current| current.eq_ignore_ascii_case(&drop.name))
         {
@@ -414,7 +398,7 @@ impl Session {
     // Transactions.
 
     async fn begin(&mut self, begin: &Begin, ctx: &StatementContext) -> Result<()> {
-        self.unlock_named_tables().await?;
+        self.unlock_named_tables().await;
         if let Some(expr) = &begin.as_of {
             self.txn.next = (None, None);
             let ts = self.stale_read_timestamp(expr, ctx).await?;
@@ -432,7 +416,7 @@ impl Session {
         if begin.consistent_snapshot {
             // As in InnoDB, no other isolation level keeps a snapshot.
             if isolation == IsolationLevel::RepeatableRead {
-                open.pin(&self.instance.catalog, &self.instance.catalog.snapshot(), self.connection.id);
+                open.pin(&self.instance.catalog, &self.instance.catalog.snapshot(), &self.frame.locks);
                 open.take_snapshot(&self.frame.client).await?;
             }
             (open.activity.read, open.activity.uses_storage) = (true, true);

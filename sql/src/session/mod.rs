@@ -154,6 +154,7 @@ impl Session {
             client,
             temporary,
             named_locks: Arc::clone(&named_locks) as _,
+            locks: instance.catalog.metadata_locks().new_owner(connection.id),
             client_found_rows: login.client_found_rows,
             warnings: Arc::default(),
             found_rows: 0,
@@ -368,6 +369,10 @@ impl Session {
             return Err(error);
         }
         let dispatched = self.dispatch(statement, request, cancel).await;
+        // The client's next statement may reach any server.
+        if self.connection.leased_locks.take_catalog_change() {
+            Box::pin(self.instance.catalog.sync()).await;
+        }
         if let (true, Ok(QueryResult::Rows(result_set))) = (diagnostic, &dispatched) {
             result_set.context.effects.set_found_rows(self.frame.found_rows);
         }
@@ -504,16 +509,8 @@ impl Session {
         if !access.can_use_database(name) {
             return Err(access.denied_database(name));
         }
-        let mut schema = self.instance.catalog.snapshot();
-        let missing = Error::BadDb { db: name.to_owned() };
-        if schema.database(name).is_none()
-            && self.frame.reload_schema_if_missing(&missing, schema.version()).await
-        {
-            schema = self.instance.catalog.snapshot();
-        }
-        let Some(entry) = schema.database(name) else {
-            return Err(missing);
-        };
+        let schema = self.instance.catalog.snapshot();
+        let entry = schema.database(name).ok_or_else(|| Error::BadDb { db: name.to_owned() })?;
         let collation = entry.info.collation;
         self.frame.database = Some(entry.info.name.clone());
         self.connection.set_database(Some(&entry.info.name));
@@ -532,12 +529,12 @@ impl Session {
     ///
     /// # Errors
     ///
-    /// Fails if the open transaction cannot be rolled back or table locks cannot be released.
+    /// Fails if the open transaction cannot be rolled back.
     pub async fn reset(&mut self) -> Result<()> {
         self.txn.xa = None;
         self.txn.rollback().await?;
-        self.unlock_tables().await?;
-        self.unlock_instance().await?;
+        self.unlock_tables().await;
+        self.unlock_instance().await;
         self.frame.temporary.clear();
         self.named_locks.reset().await;
         let closed = self.prepared.clear() as u64;
@@ -582,9 +579,7 @@ impl Session {
         if let Err(error) = self.txn.rollback().await {
             tracing::debug!(connection = self.connection.id, %error, "rollback on disconnect failed");
         }
-        if let Err(error) = self.unlock_tables().await.and(self.unlock_instance().await) {
-            tracing::warn!(connection = self.connection.id, %error, "failed to release table locks; they are held until this server stops");
-        }
+        (self.txn, self.handlers) = Default::default();
         self.frame.temporary.clear();
         self.named_locks.reset().await;
         let closed = self.prepared.clear() as u64;

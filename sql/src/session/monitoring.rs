@@ -17,8 +17,7 @@ use rutile_error::{Error, Result};
 use rutile_monitor::statements::Summary;
 use rutile_monitor::status::{Counter, command_counter};
 use rutile_monitor::{Execution, audit, secrets, slow_log};
-use rutile_parser::ast::{ObjectName, Statement};
-use rutile_planner::context::MetadataLockRequest;
+use rutile_parser::ast::Statement;
 use rutile_planner::plan::Plan;
 use rutile_planner::plan::explain::describe;
 
@@ -62,23 +61,9 @@ impl Session {
             Some(RunningStatement { is_admin, audit_text: self.audit_text(statement, &request.text) });
     }
 
-    /// Counts a statement of the client or of a stored program, and publishes the tables that DDL must lock.
+    /// Counts a statement of the client or of a stored program.
     pub(super) fn count_statement(&self, statement: &Statement) {
         self.connection.status.lock().count_command(command_counter(statement));
-        let tables: Vec<&ObjectName> = match statement {
-            Statement::AlterTable(alter) => vec![&alter.table],
-            Statement::CreateIndex(create) => vec![&create.table],
-            Statement::DropIndex(drop) => vec![&drop.table],
-            Statement::TruncateTable(table) => vec![table],
-            Statement::DropTable(drop) => drop.names.iter().collect(),
-            Statement::RenameTable(renames) => renames.iter().map(|(from, _)| from).collect(),
-            _ => return,
-        };
-        let request = |name: &ObjectName| {
-            let database = name.schema.as_deref().or(self.database())?.to_owned();
-            Some(MetadataLockRequest { database, table: name.name.clone(), lock_type: "EXCLUSIVE" })
-        };
-        self.connection.activity.lock().lock_requests = tables.into_iter().filter_map(request).collect();
     }
 
     /// Adds a finished statement to the status counters, and publishes what the session still holds.
@@ -87,11 +72,10 @@ impl Session {
         counters.count_execution(execution, plan.is_some_and(|plan| !plan.uses.is_empty()));
         counters.collect(&self.connection.stage);
         drop(counters);
-        if self.txn.open.is_some() || self.txn.locked_tables.is_some() {
+        if self.txn.open.is_some() {
             let changes = self.txn.open.iter().flat_map(|open| open.changes());
             let mut activity = self.connection.activity.lock();
             activity.properties.rows_modified = changes.map(|change| change.modified).sum();
-            activity.lock_holder = self.txn.lock_holder();
         }
     }
 

@@ -215,13 +215,7 @@ impl Session {
         self.clear_warnings();
         // Preparing plans the statement, so it is shown in the process list and can be killed.
         self.connection.begin("Prepare", Some(text.clone()));
-        let version = self.frame.schema_version();
-        let mut prepared = self.make_prepared(text.clone());
-        if let Err(error) = &prepared
-            && self.frame.reload_schema_if_missing(error, version).await
-        {
-            prepared = self.make_prepared(text);
-        }
+        let prepared = self.make_prepared(text);
         self.connection.end(Instant::now());
         let prepared = prepared?;
         self.count_prepared()?;

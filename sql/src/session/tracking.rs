@@ -92,7 +92,7 @@ impl Session {
         let read = letter(activity.read, 'R');
         let wrote = letter(activity.wrote, 'W');
         let result_set = letter(activity.sent_result_set, 'S');
-        let locked = letter(self.txn.locked_tables.is_some(), 'L');
+        let locked = letter(self.txn.has_locked_tables(), 'L');
         [kind, '_', read, '_', wrote, '_', result_set, locked].iter().collect()
     }
 }

@@ -1,7 +1,7 @@
 //! A session's transaction state: the open transaction with its savepoints, the view that each statement gets
-//! of it, its XA state, and the locks of LOCK TABLES.
+//! of it, its XA state, and the locks that outlast it.
 
-pub(crate) mod locked_tables;
+pub(crate) mod explicit_locks;
 pub(crate) mod xa;
 
 use std::sync::Arc;
@@ -11,15 +11,16 @@ use rutile_expr::EvalContext;
 use rutile_expr::{MemoryBudget, MemoryTracker, Reservation};
 use tokio::sync::OnceCell;
 
-use self::locked_tables::LockedTables;
+use self::explicit_locks::ExplicitLocks;
 use self::xa::{XaBranch, XaState};
 use crate::variables::SessionSettings;
 use crate::xa::BranchWork;
 use rutile_catalog::Catalog;
-use rutile_catalog::model::{InfoSchema, LockHolder, TableInfo, TableKind};
+use rutile_catalog::metadata_lock::{LockMode, LockOwner, LockSet};
+use rutile_catalog::model::{InfoSchema, TableInfo, TableKind};
 use rutile_catalog::schema_use::{TouchedTables, TransactionSchema};
 use rutile_catalog::service::commit_gate::SchemaGate;
-use rutile_catalog::service::liveness::{LeasedLock, LeasedLocks};
+use rutile_catalog::service::liveness::LeasedLocks;
 use rutile_catalog::statistics::TableDelta;
 use rutile_error::{Error, Result};
 use rutile_executor::writer::duplicate_key_error;
@@ -40,15 +41,15 @@ pub struct TransactionState {
     pub next: (Option<IsolationLevel>, Option<bool>),
     /// The XA transaction branch that XA START has begun.
     pub xa: Option<XaBranch>,
-    /// The locks of LOCK TABLES or FLUSH TABLES WITH READ LOCK.
-    pub locked_tables: Option<LockedTables>,
-    /// The holder of the lock of LOCK INSTANCE FOR BACKUP.
-    pub backup_lock: Option<(LockHolder, LeasedLock)>,
+    /// The locks of LOCK TABLES.
+    pub locked_tables: Option<ExplicitLocks>,
+    /// The locks of FLUSH TABLES WITH READ LOCK.
+    pub global_read_lock: Option<ExplicitLocks>,
+    /// The lock of LOCK INSTANCE FOR BACKUP.
+    pub backup_lock: Option<ExplicitLocks>,
     /// The result of a commit is unknown. The connection must be closed, so that the client does not assume a
     /// rollback.
     pub is_undetermined: bool,
-    /// In a nested session, the id under which the client's session holds its table locks.
-    outer_lock_holder: Option<LockHolder>,
 }
 
 impl TransactionState {
@@ -61,12 +62,13 @@ impl TransactionState {
             scope: TransactionScope::Nested,
             shared_reads: invoker.shared_reads(),
             schema: outer.schema.clone(),
+            locks: outer.locks.clone(),
             historical_schema: outer.historical_schema.clone(),
             // No savepoint of a program may release the locks of the whole transaction.
             activity: TransactionActivity { uses_storage: true, ..outer.activity },
             ..OpenTransaction::new(false, outer.isolation, outer.read_only, true)
         });
-        TransactionState { open, outer_lock_holder: self.lock_holder(), ..TransactionState::default() }
+        TransactionState { open, ..TransactionState::default() }
     }
 
     /// Returns the scope of the open transaction.
@@ -93,9 +95,9 @@ impl TransactionState {
         }
     }
 
-    /// Returns the id under which the session holds its table locks.
-    pub fn lock_holder(&self) -> Option<LockHolder> {
-        self.locked_tables.as_ref().map(|locked| locked.holder).or(self.outer_lock_holder)
+    /// Returns whether the session holds LOCK TABLES or FLUSH TABLES WITH READ LOCK.
+    pub fn has_locked_tables(&self) -> bool {
+        self.locked_tables.is_some() || self.global_read_lock.is_some()
     }
 
     /// Checks that the session has no XA transaction, which only XA statements may end.
@@ -154,6 +156,13 @@ pub enum TransactionScope {
     Nested,
 }
 
+/// The numbers of metadata locks and of definitions that a transaction held at some point.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct TablesInUse {
+    locks: usize,
+    definitions: usize,
+}
+
 /// A transaction that spans several statements.
 pub struct OpenTransaction {
     /// KV transaction, created when the first statement needs it. Its start timestamp is fetched later still.
@@ -168,6 +177,8 @@ pub struct OpenTransaction {
     shared_reads: Option<Arc<SharedReads>>,
     /// The transaction's view of the schema, set by its first statement. Nested sessions share it.
     schema: Option<Arc<TransactionSchema>>,
+    /// The metadata locks on the tables that the statements have used. Nested sessions share them.
+    locks: Option<Arc<LockSet>>,
     /// Number of times this server's schema lease had lapsed when the first statement started.
     lease_lapses: u64,
     /// Historical schema of an `AS OF` transaction.
@@ -177,7 +188,7 @@ pub struct OpenTransaction {
     /// Memory reservation for the buffered writes.
     reservation: Option<Reservation>,
     /// Savepoints with lowercase names, oldest first. `None` marks one that precedes every use of a table.
-    savepoints: Vec<(String, Option<Savepoint>)>,
+    savepoints: Vec<(String, Option<Savepoint>, TablesInUse)>,
     /// Reads and writes so far, for session state tracking.
     pub activity: TransactionActivity,
     /// Flags for whether temporary tables were created and dropped, in that order.
@@ -204,6 +215,7 @@ impl OpenTransaction {
             scope: TransactionScope::Session,
             shared_reads: None,
             schema: None,
+            locks: None,
             lease_lapses: 0,
             historical_schema: None,
             changes: Vec::new(),
@@ -264,11 +276,12 @@ impl OpenTransaction {
 
     /// Prepares the transaction's view of the schema for a statement. Until the snapshot is taken, the view
     /// follows `current`.
-    pub fn pin(&mut self, catalog: &Catalog, current: &Arc<InfoSchema>, connection: u64) {
+    pub fn pin(&mut self, catalog: &Catalog, current: &Arc<InfoSchema>, owner: &Arc<LockOwner>) {
         let has_snapshot = self.has_snapshot();
+        self.locks.get_or_insert_with(|| Arc::new(owner.new_set()));
         let schema = self.schema.get_or_insert_with(|| {
             self.lease_lapses = catalog.lease().expirations;
-            Arc::new(catalog.begin_transaction(connection))
+            Arc::new(catalog.begin_transaction(owner.connection()))
         });
         if let Some(schema) = Arc::get_mut(schema).filter(|_| !has_snapshot) {
             schema.advance_snapshot(current);
@@ -309,28 +322,61 @@ impl OpenTransaction {
         Ok(())
     }
 
-    /// Returns whether the transaction holds metadata locks.
-    pub fn holds_metadata_locks(&self) -> bool {
-        self.schema.as_deref().is_some_and(TransactionSchema::has_tables)
+    /// Returns whether this is an `AS OF` transaction, which takes no metadata locks.
+    pub fn is_historical(&self) -> bool {
+        self.historical_schema.is_some()
     }
 
-    /// Returns whether a schema change is waiting for the transaction.
-    pub fn blocks_ddl(&self, current: &InfoSchema) -> bool {
-        self.schema.as_ref().is_some_and(|schema| schema.blocks_ddl(current))
+    /// Keeps a statement's metadata locks on tables until the transaction ends.
+    pub fn adopt_locks(&self, statement: &LockSet) {
+        self.locks.iter().for_each(|locks| statement.move_table_locks(locks));
+    }
+
+    /// Returns whether a statement has changed a shared table or locked its rows for update.
+    pub fn has_write_locks(&self) -> bool {
+        self.locks.as_ref().is_some_and(|locks| locks.count(|lock| lock.mode == LockMode::SharedWrite) > 0)
+    }
+
+    /// Returns whether the transaction has used a table.
+    pub fn has_definitions(&self) -> bool {
+        self.tables_in_use().definitions > 0
+    }
+
+    /// Returns the definitions that the transaction holds.
+    pub fn definitions(&self) -> Option<TouchedTables> {
+        self.schema.as_deref().map(TransactionSchema::tables)
+    }
+
+    /// Returns the point to which [`OpenTransaction::release_tables`] goes back.
+    pub fn tables_in_use(&self) -> TablesInUse {
+        TablesInUse {
+            locks: self.locks.as_ref().map_or(0, |locks| locks.count(|_| true)),
+            definitions: self.schema.as_ref().map_or(0, |schema| schema.count()),
+        }
+    }
+
+    /// Releases the tables that were first used after `kept`. The transaction must have no writes in them.
+    pub fn release_tables(&self, kept: TablesInUse) {
+        if let Some((schema, locks)) = self.schema.as_ref().zip(self.locks.as_ref())
+            && self.scope == TransactionScope::Session
+        {
+            schema.truncate(kept.definitions);
+            let mut positions = 0..;
+            locks.release(|_| positions.next() >= Some(kept.locks));
+        }
     }
 
     /// Returns the schema check that must pass at commit, or `None` if nothing was written.
     pub fn gate(&self, catalog: &Arc<Catalog>, locks: &LeasedLocks) -> Option<Arc<SchemaGate>> {
         let is_dirty = self.started_transaction().is_some_and(Transaction::is_dirty);
-        let tables = self.schema.as_deref().map(TransactionSchema::tables);
-        tables
+        self.definitions()
             .filter(|_| is_dirty)
             .map(|tables| SchemaGate::new(catalog, self.lease_lapses, locks, Some(tables), None))
     }
 
     /// Returns what XA PREPARE must store.
     pub fn branch_work(&self, catalog: &Arc<Catalog>, locks: &LeasedLocks) -> BranchWork<'_> {
-        let tables = self.schema.as_deref().map(TransactionSchema::tables);
+        let tables = self.definitions();
         BranchWork {
             txn: self.started_transaction(),
             tables: tables.as_ref().map(TouchedTables::versions).unwrap_or_default(),
@@ -348,7 +394,7 @@ impl OpenTransaction {
         }
     }
 
-    /// Takes metadata locks on the tables until the transaction ends.
+    /// Holds the definitions of the tables until the transaction ends.
     pub fn touch<'a>(&self, tables: impl IntoIterator<Item = &'a Arc<TableInfo>>) {
         if let Some(schema) = &self.schema
             && self.historical_schema.is_none()
@@ -412,7 +458,7 @@ impl OpenTransaction {
         self.started_transaction().is_some_and(Transaction::is_batching_write_locks)
     }
 
-    /// Returns whether the transaction already has the metadata locks of these tables.
+    /// Returns whether the transaction already holds the definitions of these tables.
     pub fn has_touched<'a>(&self, tables: impl IntoIterator<Item = &'a Arc<TableInfo>>) -> bool {
         self.schema.as_ref().is_some_and(|schema| schema.holds(tables))
     }
@@ -487,19 +533,20 @@ impl OpenTransaction {
     pub async fn add_savepoint(&mut self, client: &Client, name: &str) -> Result<()> {
         let savepoint = self.transaction(client).await?.savepoint();
         let name = name.to_lowercase();
-        self.savepoints.retain(|(other, _)| *other != name);
-        self.savepoints.push((name, self.activity.uses_storage.then_some(savepoint)));
+        self.savepoints.retain(|(other, ..)| *other != name);
+        self.savepoints.push((name, self.activity.uses_storage.then_some(savepoint), self.tables_in_use()));
         Ok(())
     }
 
     fn position(&self, name: &str) -> Result<usize> {
         let lower = name.to_lowercase();
-        let position = self.savepoints.iter().position(|(other, _)| *other == lower);
+        let position = self.savepoints.iter().position(|(other, ..)| *other == lower);
         position.ok_or_else(|| no_savepoint(name))
     }
 
     /// Runs `ROLLBACK TO name`. Later savepoints are removed. As in MySQL, a savepoint that precedes every use of
-    /// a table also releases all row locks and the snapshot.
+    /// a table also releases all row locks and the snapshot. Later metadata locks are released then, or if the transaction
+    /// has only read, which `mysqldump --single-transaction` relies on.
     ///
     /// # Errors
     ///
@@ -507,11 +554,16 @@ impl OpenTransaction {
     pub async fn rollback_to(&mut self, client: &Client, name: &str) -> Result<()> {
         let position = self.position(name)?;
         self.savepoints.truncate(position + 1);
-        if let Some(savepoint) = self.savepoints[position].1 {
+        let (_, savepoint, tables) = self.savepoints[position];
+        if let Some(savepoint) = savepoint {
             self.undo_statement(savepoint).await;
+            if !self.has_write_locks() {
+                self.release_tables(tables);
+            }
             return Ok(());
         }
         let aborted = self.abort().await;
+        self.release_tables(tables);
         (self.cell, self.activity.uses_storage) = (Arc::default(), false);
         self.transaction(client).await?;
         aborted

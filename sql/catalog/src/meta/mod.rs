@@ -124,6 +124,12 @@ pub struct ServerEntry {
     /// The server's liveness lease. There is none on TiKV.
     #[serde(default)]
     pub liveness: Option<rutile_client::LeaseId>,
+    /// The liveness lease of the previous process on the server's data directory, which is certainly dead.
+    #[serde(default)]
+    pub predecessor: Option<rutile_client::LeaseId>,
+    /// The metadata locks that concern other servers.
+    #[serde(default)]
+    pub locks: crate::metadata_lock::ServerLocks,
     /// How to call the server. Releases up to 0.4 do not write it.
     #[serde(default)]
     pub endpoint: Option<crate::peers::PeerEndpoint>,

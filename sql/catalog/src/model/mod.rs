@@ -6,8 +6,10 @@
 pub mod binding;
 pub mod engine;
 pub mod event;
+pub(crate) mod implied_locks;
 mod index;
 pub mod job;
+pub(crate) mod lock;
 mod logged_statement;
 pub mod partition;
 pub mod program;
@@ -182,33 +184,9 @@ pub struct TableInfo {
     /// The multi-step change in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<TableChange>,
-    /// Locks held through LOCK TABLES.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub locks: Vec<TableLockInfo>,
     /// The triggers. Those for the same occasion fire in this order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub triggers: Vec<Arc<StoredProgram>>,
-}
-
-/// The identity of a session that holds table locks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LockHolder {
-    /// The session's server. Other servers release the lock once this server has left the registry.
-    pub server: u64,
-    /// Distinguishes lock holders on the same server.
-    pub job: u64,
-}
-
-/// A table lock held by a session.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TableLockInfo {
-    pub holder: LockHolder,
-    /// The access that remains for other sessions.
-    #[serde(rename = "leaves")]
-    pub allowed_access: TableAccess,
-    /// Whether the lock was taken on all tables, in which case it also blocks the creation of objects.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_global: bool,
 }
 
 /// A multi-step change of a table. A table has at most one, run by one server.
@@ -236,36 +214,20 @@ impl TableChange {
     }
 }
 
-/// The access allowed to a table that is being changed or is locked. Statements that need more access wait.
+/// The access allowed to a table that is being changed. Statements that need more access wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TableAccess {
     All,
     /// Read-only, for example while a change depends on whether the table has rows.
     Read,
-    /// No access, for example because the table is about to be dropped.
+    /// No access, for example because the table is still being filled.
     None,
 }
 
 impl TableInfo {
-    /// Returns the access that `session` currently has to the table.
-    pub fn access(&self, session: Option<LockHolder>) -> TableAccess {
-        let from_locks =
-            self.locks.iter().filter(|lock| Some(lock.holder) != session).map(|lock| lock.allowed_access);
-        let from_change = self.change.map(|change| change.access);
-        from_locks.chain(from_change).max().unwrap_or(TableAccess::All)
-    }
-
-    /// Returns a copy of the table without the locks that match `is_released`.
-    #[must_use]
-    pub fn without_locks(&self, is_released: impl Fn(&TableLockInfo) -> bool) -> TableInfo {
-        let mut table = self.clone();
-        table.locks.retain(|lock| !is_released(lock));
-        table
-    }
-
-    /// Returns whether another session holds a lock on the table, which blocks schema changes.
-    pub fn is_locked_by_others(&self, session: Option<LockHolder>) -> bool {
-        self.locks.iter().any(|lock| Some(lock.holder) != session)
+    /// Returns the access that the change in progress leaves to statements.
+    pub fn access(&self) -> TableAccess {
+        self.change.map_or(TableAccess::All, |change| change.access)
     }
 
     /// Returns the offset of the column with this name. Prefers the public column if a schema change is

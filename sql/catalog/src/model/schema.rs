@@ -11,6 +11,7 @@ use super::{
     StoredProgram, TableId, TableInfo, lower_eq,
 };
 use crate::model::binding::Bindings;
+use crate::model::implied_locks::ImpliedLocks;
 use crate::model::job::DdlJob;
 use crate::model::variables::StoredVariables;
 use crate::privilege::{Account, AccountName, AccountSet};
@@ -90,6 +91,8 @@ pub struct InfoSchema {
     binlog_enabled: bool,
     /// Foreign keys by parent table, computed on first use.
     pub(crate) referrers: OnceLock<Arc<AHashMap<TableId, Vec<Referrer>>>>,
+    /// The metadata locks that tables and functions imply, computed on first use.
+    pub(crate) implied_locks: Arc<ImpliedLocks>,
 }
 
 impl InfoSchema {
@@ -206,7 +209,8 @@ impl InfoSchema {
 
     /// This snapshot with changes applied.
     pub fn with_changes(&self, version: i64, changes: &[CatalogChange]) -> Self {
-        let mut schema = Self { version, referrers: OnceLock::new(), ..self.clone() };
+        let mut schema =
+            Self { version, referrers: OnceLock::new(), implied_locks: Arc::default(), ..self.clone() };
         for change in changes {
             schema.apply(change);
         }

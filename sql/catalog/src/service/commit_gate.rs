@@ -3,7 +3,7 @@
 //!
 //! The commit timestamp must lie within this server's schema lease. If the lease expired during the
 //! transaction, other servers may have changed the schema without waiting. The commit then waits for a new
-//! lease and fails if any table it used has changed, or if its session has lost a named lock or a table lock.
+//! lease and fails if any table it used has changed, or if the server has lost its metadata locks and named locks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -50,6 +50,18 @@ impl SchemaGate {
         })
     }
 
+    /// Creates the validator of a catalog change that depends on locks from `generation`.
+    pub(super) fn for_generation(catalog: &Arc<Catalog>, generation: u64) -> Arc<SchemaGate> {
+        let (expirations, generation) = (AtomicU64::new(catalog.lease().expirations), Some(generation));
+        Arc::new(SchemaGate {
+            catalog: Arc::clone(catalog),
+            expirations,
+            generation,
+            tables: None,
+            cancel: None,
+        })
+    }
+
     /// Waits until the commit is likely to be admitted. Waiting here avoids waiting after prewrite, while
     /// holding locks.
     ///
@@ -79,6 +91,9 @@ impl SchemaGate {
             return Err(Error::LockLost);
         }
         if lease.expirations != self.expirations.load(Ordering::Relaxed) {
+            if self.tables.is_some() && self.expirations.load(Ordering::Relaxed) < lease.generation_began {
+                return Err(Error::LockLost);
+            }
             let schema = self.catalog.snapshot();
             if !self.tables.as_ref().is_some_and(|tables| tables.are_current(&schema)) {
                 return Err(Error::SchemaChanged);

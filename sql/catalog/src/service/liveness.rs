@@ -1,12 +1,13 @@
 //! The server's liveness lease, and the locks of sessions that depend on it.
 //!
-//! Row locks name the lease, and a commit checks them itself. Named locks and table locks name the server instead, and
+//! Row locks name the lease, and a commit checks them itself. Named locks and metadata locks name the server instead, and
 //! last as long as its entry in the [registry](super::servers). Others delete that entry only when the lease has ended
 //! and their timestamps have passed the last one at which the server may commit. A server that finds its entry deleted
 //! starts a new *generation*, in which the sessions that held such locks commit nothing.
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use rutile_client::{Client, CommitGate, LeaseId};
@@ -21,18 +22,20 @@ tokio::task_local! {
     static SESSION: Option<(Arc<Catalog>, Arc<LeasedLocks>)>;
 }
 
-/// Returns the gate for a catalog change by the current task, if its session holds named locks or table locks.
+/// Returns the gate for a catalog change by the current task, if its session or its statement holds locks.
 ///
 /// # Errors
 ///
 /// See [`LeasedLocks::confirm`].
 pub(super) async fn session_gate() -> Result<Option<Arc<dyn CommitGate>>> {
-    let session = SESSION.try_with(Clone::clone).ok().flatten();
-    let Some((catalog, locks)) = session.filter(|(_, locks)| locks.generation().is_some()) else {
-        return Ok(None);
-    };
-    locks.confirm(&catalog).await?;
-    Ok(Some(SchemaGate::new(&catalog, catalog.lease().expirations, &locks, None, None)))
+    let Some((catalog, locks)) = SESSION.try_with(Clone::clone).ok().flatten() else { return Ok(None) };
+    locks.has_changed_catalog.store(true, Ordering::Relaxed);
+    let Some(generation) = locks.generation().or(*locks.statement.lock()) else { return Ok(None) };
+    catalog.membership.await_recent_renewal().await?;
+    if generation != catalog.lease().generation {
+        return Err(Error::LockLost);
+    }
+    Ok(Some(SchemaGate::for_generation(&catalog, generation)))
 }
 
 /// Runs `cleanup`, whose catalog changes commit even if the session has lost its locks.
@@ -43,10 +46,14 @@ pub async fn unfenced<T>(cleanup: impl Future<Output = T>) -> T {
 /// Takes the client's liveness lease, if the cluster has such leases, and renews it on a thread until `stop`.
 ///
 /// The lease's id is saved in `file`, and the lease that the file named before ends at once. The caller must therefore
-/// hold the lock on the file's directory, which proves that the previous process is dead.
-pub(super) async fn start(client: &Client, file: Option<&Path>, stop: CancellationToken) -> Result<()> {
+/// hold the lock on the file's directory, which proves that the previous process is dead. Returns that earlier lease.
+pub(super) async fn start(
+    client: &Client,
+    file: Option<&Path>,
+    stop: CancellationToken,
+) -> Result<Option<LeaseId>> {
     let predecessor = file.and_then(|file| std::fs::read_to_string(file).ok()?.parse::<LeaseId>().ok());
-    let Some(lease) = client.take_lease(predecessor).await? else { return Ok(()) };
+    let Some(lease) = client.take_lease(predecessor).await? else { return Ok(None) };
     if let Some(file) = file
         && let Err(error) = std::fs::write(file, lease.id().to_string())
     {
@@ -54,12 +61,28 @@ pub(super) async fn start(client: &Client, file: Option<&Path>, stop: Cancellati
     }
     super::spawn_thread("rutile-liveness", async move {
         stop.run_until_cancelled(lease.keep_alive()).await;
-    })
+    })?;
+    Ok(predecessor)
 }
 
 /// Tracks the generation in which one session has taken its named locks and table locks.
 #[derive(Debug, Default)]
-pub struct LeasedLocks(Mutex<Option<Held>>);
+pub struct LeasedLocks {
+    held: Mutex<Option<Held>>,
+    /// The generation in which the running statement has taken its metadata locks, if it may change the catalog.
+    statement: Mutex<Option<u64>>,
+    /// Whether the session has tried to change the catalog since [`LeasedLocks::take_catalog_change`].
+    has_changed_catalog: AtomicBool,
+}
+
+/// Makes the catalog changes of a session depend on its statement's metadata locks, until it is dropped.
+pub struct StatementFence(Arc<LeasedLocks>);
+
+impl Drop for StatementFence {
+    fn drop(&mut self) {
+        *self.0.statement.lock() = None;
+    }
+}
 
 #[derive(Debug)]
 struct Held {
@@ -78,8 +101,20 @@ impl LeasedLocks {
     /// Adds a lock, before it is requested.
     pub fn add(self: &Arc<Self>, catalog: &Arc<Catalog>) -> LeasedLock {
         let generation = catalog.lease().generation;
-        self.0.lock().get_or_insert(Held { count: 0, generation }).count += 1;
+        self.held.lock().get_or_insert(Held { count: 0, generation }).count += 1;
         LeasedLock { locks: Arc::clone(self), catalog: Arc::clone(catalog) }
+    }
+
+    /// Fences a statement, before it requests its locks. Unlike with [`LeasedLocks::add`], only the statement fails if
+    /// they are lost.
+    pub fn fence_statement(self: &Arc<Self>, catalog: &Catalog) -> StatementFence {
+        *self.statement.lock() = Some(catalog.lease().generation);
+        StatementFence(Arc::clone(self))
+    }
+
+    /// Returns whether the session has tried to change the catalog since the last call.
+    pub fn take_catalog_change(&self) -> bool {
+        self.has_changed_catalog.swap(false, Ordering::Relaxed)
     }
 
     /// Runs the session's `work`, whose catalog changes fail with `LockLost` once the session has lost a lock.
@@ -93,7 +128,7 @@ impl LeasedLocks {
 
     /// Returns the generation on which the session depends, if it holds any lock.
     pub fn generation(&self) -> Option<u64> {
-        self.0.lock().as_ref().map(|held| held.generation)
+        self.held.lock().as_ref().map(|held| held.generation)
     }
 
     /// Returns whether the server knows that the session has lost a lock.
@@ -117,7 +152,7 @@ impl LeasedLocks {
 impl Drop for LeasedLock {
     fn drop(&mut self) {
         let generation = self.catalog.lease().generation;
-        self.locks.0.lock().take_if(|held| {
+        self.locks.held.lock().take_if(|held| {
             held.count -= 1;
             held.count == 0 && held.generation == generation
         });

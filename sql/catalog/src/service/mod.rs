@@ -3,13 +3,13 @@
 //! A schema change is a pure function from the current snapshot to a list of `CatalogChange`s, which are
 //! written in one optimistic transaction together with the next schema version. Every change writes the
 //! version key, so changes are serialized: the later one gets a write conflict, reloads the schema and is
-//! recomputed. Each server polls the version every `REFRESH_MS`, and more often during an online schema
-//! change, because each step waits for all servers to catch up (see `servers`).
+//! recomputed. The server that commits a change notifies the others, which also poll the version (see `lease_thread`).
 
 pub mod active_changes;
 pub(crate) mod bootstrap;
 pub mod commit_gate;
 pub(crate) mod job_counters;
+mod lease_thread;
 pub mod liveness;
 pub mod release;
 pub(crate) mod servers;
@@ -24,21 +24,19 @@ use parking_lot::{Mutex, RwLock};
 use rutile_client::{Client, Timestamp, TxnOptions};
 use rutile_expr::ExecutionStage;
 use rutile_proto::release::{Feature, Release};
-use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use self::active_changes::{ActiveChanges, ChangeGuard};
 use self::job_counters::JobCounters;
-use self::servers::{LEASE_MS, Membership, SchemaLease};
+use self::servers::{LEASE_MS, Membership, RENEWAL_WAIT, SchemaLease};
 use self::write::{stamp, write};
 use super::meta::{self, Meta};
-use super::model::{
-    CatalogChange, InfoSchema, LockHolder, TableAccess, TableChange, TableId, TableInfo, TableLockInfo,
-};
+use super::model::{CatalogChange, InfoSchema, TableAccess, TableChange, TableId, TableInfo};
 use super::{foreign_data, system_schema};
 use crate::auto_increment::Counters;
 use crate::meta::schema_diff;
 use crate::meta::schema_diff::SchemaDiff;
+use crate::metadata_lock::LockManager;
 use crate::model::binding::Bindings;
 use crate::model::job::{DdlJob, JobId};
 use crate::model::variables::StoredVariables;
@@ -49,8 +47,6 @@ use crate::table::index_kind::vector::VectorIndexes;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 
-/// Interval at which a server polls the schema version.
-const REFRESH_MS: u64 = 100;
 /// Time limit for retrying a schema change after write conflicts.
 const CONFLICT_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Minimum number of attempts regardless of the timeout, which may have elapsed while this server or the
@@ -58,11 +54,7 @@ const CONFLICT_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const ATTEMPTS_MIN: u32 = 20;
 /// Maximum random backoff between attempts, so that every server gets a turn.
 const CONFLICT_BACKOFF_MS_MAX: u64 = 8;
-/// Polling interval during and shortly after a schema change. Schema changes tend to come in bursts.
-const REFRESH_CHANGING_MS: u64 = 10;
-/// Duration of fast polling after a schema change.
-const FAST_REFRESH_PERIOD: Duration = Duration::from_secs(3);
-/// Interval between checks for schema changes and table locks abandoned by dead servers.
+/// Interval between checks for schema changes abandoned by dead servers.
 const RECOVER_MS: u64 = 1_000;
 /// Interval between checks for vector indexes that need maintenance.
 const VECTOR_MAINTENANCE_MS: u64 = 100;
@@ -104,6 +96,7 @@ pub struct Catalog {
     client: Client,
     current: RwLock<SchemaPin>,
     schema_users: Arc<SchemaUsers>,
+    metadata_locks: Arc<LockManager>,
     membership: Membership,
     next_job: AtomicU64,
     active_changes: ActiveChanges,
@@ -132,9 +125,13 @@ impl Catalog {
     ///
     /// Fails if the lease thread cannot start, or if registration or bootstrap fails.
     pub async fn start(client: Client, lease_file: Option<&Path>, peers: Arc<Peers>) -> Result<Arc<Catalog>> {
+        let stop = CancellationToken::new();
+        let predecessor = liveness::start(&client, lease_file, stop.clone()).await?;
+        let may_be_alone = lease_file.is_some() && client.lease_id().is_some();
         let catalog = Arc::new(Catalog {
             counters: Counters::new(client.clone(), Arc::clone(&peers)),
-            membership: Membership::new(client.clone(), peers),
+            metadata_locks: LockManager::new(client.clone(), peers.id(), may_be_alone),
+            membership: Membership::new(client.clone(), peers, predecessor),
             client,
             current: RwLock::new(SchemaPin::new(Arc::new(InfoSchema::default()))),
             installed_at: Mutex::new(Instant::now()),
@@ -146,12 +143,10 @@ impl Catalog {
             job_counters: JobCounters::default(),
             vector_indexes: VectorIndexes::default(),
             change_lock: tokio::sync::Mutex::new(()),
-            stop: CancellationToken::new(),
+            stop,
             deregistered: CancellationToken::new(),
         });
-        liveness::start(&catalog.client, lease_file, catalog.stop.clone()).await?;
         catalog.start_lease_thread().await?;
-        catalog.peers().refresh().await?;
         catalog.peers().broadcast_registry_change().await;
         if catalog.snapshot().version() == 0 {
             bootstrap::create(&catalog).await?;
@@ -160,14 +155,6 @@ impl Catalog {
         tokio::spawn(Arc::clone(&catalog).maintain_vector_indexes());
         tokio::spawn(Arc::clone(&catalog.counters).maintain(Arc::clone(&catalog)));
         Ok(catalog)
-    }
-
-    /// Starts the thread that renews the lease and reloads the schema. From then on, schema changes wait for
-    /// this server.
-    async fn start_lease_thread(self: &Arc<Self>) -> Result<()> {
-        let (ready, started) = oneshot::channel();
-        spawn_thread("rutile-lease", Arc::clone(self).run_lease_loop(ready))?;
-        started.await.unwrap_or_else(|_| Err(Error::internal("the schema lease thread has exited")))
     }
 
     /// Stops the background tasks and deregisters the server.
@@ -218,19 +205,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// Calls [`Catalog::refresh`] and returns whether the schema is then newer than `version`, whichever task
-    /// loaded it.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the catalog cannot be read or decoded.
-    pub async fn has_changed_since(&self, version: i64) -> Result<bool> {
-        self.refresh().await?;
-        Ok(self.snapshot().version() > version)
-    }
-
     /// Returns the schema as of `ts`, limited to tables that still exist, because the data of other tables is
-    /// not retained. No table is locked or being changed, because that would never end in this schema.
+    /// not retained. No table is being changed, because that would never end in this schema.
     ///
     /// # Errors
     ///
@@ -239,7 +215,7 @@ impl Catalog {
         let snapshot = self.client.snapshot(ts);
         let current = self.snapshot();
         if meta::latest_version(&snapshot).await? == current.version()
-            && current.all_tables().all(|(_, table)| table.access(None) == TableAccess::All)
+            && current.all_tables().all(|(_, table)| table.access() == TableAccess::All)
         {
             return Ok(current);
         }
@@ -248,8 +224,7 @@ impl Catalog {
             let exists = |table: &TableInfo| {
                 current.table_by_id(table.id).is_some() && !table.change.is_some_and(|change| change.creates)
             };
-            let unblocked =
-                |table: TableInfo| Arc::new(TableInfo { change: None, locks: Vec::new(), ..table });
+            let unblocked = |table: TableInfo| Arc::new(TableInfo { change: None, ..table });
             (info, tables.into_iter().filter(exists).map(unblocked).collect())
         });
         let databases = system_schema::databases().chain(stored);
@@ -297,6 +272,7 @@ impl Catalog {
         }
         if schema.version() > current.schema.version() {
             *self.installed_at.lock() = Instant::now();
+            self.metadata_locks.outdated().notify_one();
         }
         if schema.variables().revision != current.schema.variables().revision
             && let Some(observer) = self.variables_observer.get()
@@ -306,6 +282,31 @@ impl Catalog {
         self.accounts_version.store(schema.accounts().version(), Ordering::Relaxed);
         let old = std::mem::replace(&mut *current, SchemaPin::new(Arc::new(schema)));
         self.schema_users.retire(&old);
+        self.metadata_locks.set_schema(Arc::clone(&current.schema));
+    }
+
+    /// Waits until every live server has loaded this server's catalog version and knows which metadata locks it has
+    /// released. A server that cannot be reached loses its lease, and catches up before it is used again.
+    pub async fn sync(&self) {
+        let synced = async {
+            if self.peers().others().is_empty() {
+                // A server that registers after this read loads everything afterwards.
+                self.peers().refresh().await?;
+            }
+            if !self.peers().others().is_empty() {
+                self.metadata_locks.await_acknowledgement().await;
+            }
+            Ok(())
+        };
+        let synced = self.stop.run_until_cancelled(tokio::time::timeout(RENEWAL_WAIT, synced)).await;
+        if let Some(Err(error)) = synced.map(|synced| synced.unwrap_or(Err(Error::SchemaOutOfDate))) {
+            tracing::warn!(%error, "not all servers have confirmed the catalog change");
+        }
+    }
+
+    /// Returns this server's metadata locks.
+    pub fn metadata_locks(&self) -> &Arc<LockManager> {
+        &self.metadata_locks
     }
 
     /// Passes the stored variables to `observer`, now and before each snapshot that changes them becomes current.
@@ -487,12 +488,7 @@ impl Catalog {
         Err(Error::SchemaChanged)
     }
 
-    /// Returns the tables that this server's transactions hold metadata locks on, each with the connection.
-    pub fn tables_in_use(&self) -> Vec<(u64, TableId)> {
-        self.schema_users.list()
-    }
-
-    /// Starts tracking the metadata locks of a transaction or autocommit statement.
+    /// Starts tracking the definitions that a transaction or autocommit statement uses.
     pub fn begin_transaction(&self, connection: u64) -> TransactionSchema {
         self.schema_users.begin(self.snapshot(), connection)
     }
@@ -555,7 +551,7 @@ impl Catalog {
         Ok(self.membership.live().await?.into_iter().map(|(id, _)| id).collect())
     }
 
-    /// Returns the IDs of the servers whose named locks and table locks are valid.
+    /// Returns the IDs of the servers whose named locks are valid.
     ///
     /// # Errors
     ///
@@ -617,11 +613,6 @@ impl Catalog {
         self.stop.cancelled().await;
     }
 
-    /// Creates the identity of a session for LOCK TABLES.
-    pub fn new_lock_holder(&self) -> LockHolder {
-        LockHolder { server: self.membership.id(), job: self.next_job.fetch_add(1, Ordering::Relaxed) }
-    }
-
     /// Starts a table change that has no job record. Whatever remains of it when the guard is dropped is
     /// rolled back.
     pub fn new_change(&self, access: TableAccess) -> ChangeGuard {
@@ -673,54 +664,8 @@ impl Catalog {
         self.membership.wait_for(&self.schema_users, tables, version, timeout, stage).await
     }
 
-    /// Renews the lease and publishes the oldest definitions in use on this server.
-    async fn announce(&self, client: &Client) -> Result<()> {
-        let in_use = self.schema_users.in_use(&self.snapshot());
-        let Some(renewal) = self.membership.announce(client, in_use).await? else { return Ok(()) };
-        if renewal.expired {
-            let started = Instant::now();
-            self.reload(client).await?;
-            self.membership.record_load(started);
-        }
-        self.membership.activate(renewal);
-        Ok(())
-    }
-
-    /// Runs one iteration of the lease loop. The lease is renewed first because a reload can be slow; the
-    /// second announcement publishes the new version.
-    async fn tick(&self, client: &Client) -> Result<()> {
-        self.announce(client).await?;
-        self.refresh_with(client).await?;
-        self.announce(client).await
-    }
-
     fn is_changing(&self) -> bool {
         self.snapshot().all_tables().any(|(_, table)| table.change.is_some())
-    }
-
-    /// The lease loop. It has its own thread and connections, so that statements cannot delay it.
-    async fn run_lease_loop(self: Arc<Self>, ready: oneshot::Sender<Result<()>>) {
-        let client = self.client.with_dedicated_connections();
-        let first = self.announce(&client).await;
-        let failed = first.is_err();
-        if ready.send(first).is_err() || failed {
-            return;
-        }
-        loop {
-            let is_changing = self.unchanged_for() < FAST_REFRESH_PERIOD || self.is_changing();
-            let interval_ms = if is_changing { REFRESH_CHANGING_MS } else { REFRESH_MS };
-            tokio::select! {
-                () = self.stop.cancelled() => break,
-                () = tokio::time::sleep(Duration::from_millis(interval_ms)) => {}
-            }
-            if let Err(error) = catch_panic("lease", self.tick(&client)).await {
-                tracing::warn!(%error, "failed to renew the schema lease or reload the schema");
-            }
-        }
-        if let Err(error) = self.membership.deregister(&client).await {
-            tracing::debug!(%error, "failed to deregister; the server entry will expire with its lease");
-        }
-        self.deregistered.cancel();
     }
 
     /// Periodically rolls back the unfinished changes of dead servers.
@@ -730,8 +675,7 @@ impl Catalog {
                 () = self.stop.cancelled() => return,
                 () = tokio::time::sleep(Duration::from_millis(RECOVER_MS)) => {}
             }
-            let is_locked = || self.snapshot().all_tables().any(|(_, table)| !table.locks.is_empty());
-            if (self.is_changing() || is_locked())
+            if self.is_changing()
                 && let Err(error) = catch_panic("recovery", self.undo_abandoned()).await
             {
                 tracing::warn!(%error, "failed to roll back an abandoned schema change");
@@ -747,32 +691,22 @@ impl Catalog {
         }
     }
 
-    /// Rolls back the table changes and locks of dead servers, and changes abandoned on this server.
+    /// Rolls back the table changes of dead servers, and changes abandoned on this server.
     async fn undo_abandoned(&self) -> Result<()> {
         let checked = self.snapshot();
         let live = self.membership.live().await?;
         let is_dead = |server: u64| live.iter().all(|(id, _)| *id != server);
-        let registered = self.membership.registered().await?;
-        let is_lost = |lock: &TableLockInfo| !registered.contains(&lock.holder.server);
         let is_orphaned =
             |change: TableChange| !change.recorded && (is_dead(change.server) || self.is_abandoned(&change));
-        let needs_rollback = |table: &TableInfo| table.change.is_some_and(is_orphaned);
-        let abandoned = |table: &TableInfo| needs_rollback(table) || table.locks.iter().any(is_lost);
         // A later change may belong to a server that joined after `live` was read.
-        let abandoned = |table: &TableInfo| table.version <= checked.version() && abandoned(table);
+        let abandoned =
+            |table: &TableInfo| table.version <= checked.version() && table.change.is_some_and(is_orphaned);
         if !checked.all_tables().any(|(_, table)| abandoned(table)) {
             return Ok(());
         }
         self.change(|schema, _| {
-            let mut changes = Vec::new();
-            for (database, table) in schema.all_tables().filter(|(_, table)| abandoned(table)) {
-                let unlocked = table.without_locks(is_lost);
-                changes.push(match needs_rollback(table) {
-                    true => unlocked.undo_change(database.id),
-                    false => CatalogChange::PutTable(database.id, Arc::new(unlocked)),
-                });
-            }
-            Ok(changes)
+            let tables = schema.all_tables().filter(|(_, table)| abandoned(table));
+            Ok(tables.map(|(database, table)| table.undo_change(database.id)).collect())
         })
         .await?;
         Ok(())

@@ -1,5 +1,5 @@
-//! The SQL server registry: each server's schema lease and the oldest table definitions that it may still
-//! use.
+//! The SQL server registry: each server's schema lease, the oldest table definitions that it may still use, and its
+//! [metadata locks](crate::metadata_lock).
 //!
 //! A server writes its entry at startup, whenever the entry changes, and once a second, from a dedicated
 //! thread that statements cannot delay. The lease is measured in cluster timestamps, and every commit
@@ -10,7 +10,8 @@
 //! A server's catalog is *current* while its lease is valid and it has loaded every change that was committed more than
 //! `LEASE_MS` ago. Only then does it serve clients, so a change need not wait longer than that for any server.
 //!
-//! An expired entry is deleted once the server's [liveness lease](super::liveness) has ended too.
+//! An expired entry is deleted once the server's [liveness lease](super::liveness) has ended too, or once others
+//! have been able to renew theirs for `GRACE_MS` while it could not, because strong metadata locks wait for it.
 //!
 //! A server that has recently missed renewals is *unresponsive*: other servers take over its work, in
 //! particular its DDL jobs.
@@ -22,13 +23,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use rutile_client::{Client, Timestamp, TxnMode, TxnOptions};
+use rutile_client::{Client, LeaseId, Timestamp, TxnMode, TxnOptions};
 use rutile_expr::{ExecutionStage, StageGuard};
 use rutile_proto::release::Release;
 use tokio::sync::watch;
 
 use crate::meta;
 use crate::meta::{Meta, ServerEntry};
+use crate::metadata_lock::{RegisteredServer, ServerLocks};
 use crate::model::TableId;
 use crate::peers::Peers;
 use crate::schema_use::{SchemaUsers, VersionsInUse};
@@ -36,7 +38,7 @@ use rutile_error::{Error, Result};
 
 /// Duration of the schema lease.
 pub const LEASE_MS: u64 = 6_000;
-/// Time for which an expired entry is kept if there are no liveness leases. It outlasts the restart of a store.
+/// Time for which an expired entry is kept unless its liveness lease has ended. It outlasts the restart of a store.
 const GRACE_MS: u64 = 14_000;
 /// Maximum time that a commit or the holder of a lock waits for the schema lease to be renewed.
 pub(super) const RENEWAL_WAIT: Duration = Duration::from_secs(50);
@@ -56,6 +58,8 @@ pub struct Membership {
     client: Client,
     id: u64,
     pub(super) peers: Arc<Peers>,
+    /// See [`ServerEntry::predecessor`].
+    predecessor: Option<LeaseId>,
     started: Instant,
     lease: watch::Sender<SchemaLease>,
     /// The last entry written.
@@ -69,14 +73,18 @@ pub struct Membership {
 pub struct SchemaLease {
     /// Expiration in milliseconds since server start, for checks that have no timestamp.
     ends_ms: u64,
+    /// Since when the lease has been valid without a break, on the clock of `ends_ms`.
+    began_ms: u64,
     /// The start of the last successful check for catalog changes plus `LEASE_MS`, on the clock of `ends_ms`.
     loaded_until_ms: u64,
     /// The last timestamp at which this server may commit.
     pub until: Timestamp,
     /// Number of times the lease has expired, allowing other servers to change the schema without waiting.
     pub expirations: u64,
-    /// Number of times that other servers have deleted the entry, which ends the named locks and table locks.
+    /// Number of times that other servers have deleted the entry, which ends the named locks and metadata locks.
     pub generation: u64,
+    /// The value of `expirations` at the start of the generation.
+    pub generation_began: u64,
 }
 
 impl SchemaLease {
@@ -101,15 +109,20 @@ pub struct Renewal {
     written: PublishedEntry,
     /// Whether the previous lease was missing or expired, in which case the cached schema may be outdated.
     pub expired: bool,
+    /// Whether other servers have deleted the previous entry.
+    pub was_deleted: bool,
+    /// Whether the entry has changed beyond its lease.
+    pub has_news: bool,
 }
 
 impl Membership {
     /// Creates the membership of a server that has not registered yet.
-    pub fn new(client: Client, peers: Arc<Peers>) -> Membership {
+    pub fn new(client: Client, peers: Arc<Peers>, predecessor: Option<LeaseId>) -> Membership {
         Membership {
             client,
             id: peers.id(),
             peers,
+            predecessor,
             started: Instant::now(),
             lease: watch::Sender::new(SchemaLease::default()),
             written: parking_lot::Mutex::new(None),
@@ -189,19 +202,26 @@ impl Membership {
     /// # Errors
     ///
     /// Fails if a timestamp cannot be obtained or the entry cannot be committed.
-    pub async fn announce(&self, client: &Client, in_use: VersionsInUse) -> Result<Option<Renewal>> {
+    pub async fn announce(
+        &self,
+        client: &Client,
+        in_use: VersionsInUse,
+        locks: ServerLocks,
+    ) -> Result<Option<Renewal>> {
         let now_ms = self.elapsed_ms();
         let previous = self.written.lock().clone();
-        if let Some(written) = &previous
-            && written.entry.in_use.has_same_versions(&in_use)
-            && now_ms < written.at_ms + RENEW_MS
-        {
+        let unchanged = previous
+            .as_ref()
+            .filter(|before| before.entry.in_use.has_same_versions(&in_use) && before.entry.locks == locks);
+        let has_news = unchanged.is_none();
+        if unchanged.is_some_and(|before| now_ms < before.at_ms + RENEW_MS) {
             return Ok(None);
         }
         let until_ms = client.timestamp().await?.physical_ms() + LEASE_MS;
         let release = Some(Release::current().to_string());
         let endpoint = Some(self.peers.endpoint().clone());
-        let entry = ServerEntry { until_ms, in_use, release, liveness: self.client.lease_id(), endpoint };
+        let (liveness, predecessor) = (self.client.lease_id(), self.predecessor);
+        let entry = ServerEntry { until_ms, in_use, release, liveness, predecessor, locks, endpoint };
         let txn = client.begin(optimistic()).await?;
         let (meta, now) = (Meta::new(&txn).await?, txn.start_ts().await?);
         // A deletion starts after the lease, so it conflicts with a renewal that starts within it.
@@ -216,7 +236,8 @@ impl Membership {
             committed.is_some_and(|committed| committed.physical_ms() <= before.entry.until_ms)
         };
         let expired = !previous.is_some_and(was_valid);
-        Ok(Some(Renewal { written: PublishedEntry { at_ms: now_ms, entry }, expired }))
+        let was_deleted = self.was_deleted.load(Ordering::Relaxed);
+        Ok(Some(Renewal { written: PublishedEntry { at_ms: now_ms, entry }, expired, was_deleted, has_news }))
     }
 
     /// Activates a renewed lease. After an expiration, the caller must have reloaded the schema first.
@@ -225,8 +246,12 @@ impl Membership {
         self.lease.send_modify(|lease| {
             lease.ends_ms = renewal.written.at_ms + LEASE_MS;
             lease.until = Timestamp::compose(renewal.written.entry.until_ms, 0);
-            lease.expirations += u64::from(renewal.expired);
-            lease.generation += u64::from(self.was_deleted.swap(false, Ordering::Relaxed));
+            if renewal.expired {
+                (lease.expirations, lease.began_ms) = (lease.expirations + 1, self.elapsed_ms());
+            }
+            if self.was_deleted.swap(false, Ordering::Relaxed) {
+                (lease.generation, lease.generation_began) = (lease.generation + 1, lease.expirations);
+            }
         });
     }
 
@@ -249,37 +274,58 @@ impl Membership {
     ///
     /// Fails if the registry cannot be read or updated.
     pub async fn live(&self) -> Result<Vec<(u64, ServerEntry)>> {
-        let read_at = Instant::now();
-        let ts = self.client.timestamp().await?;
-        let mut servers = self.registered_at(ts).await?;
-        self.peers.update(read_at, &servers);
+        let (ts, mut servers) = self.read(&self.client).await?;
         servers.retain(|(id, entry)| *id == self.id || entry.until_ms >= ts.physical_ms());
         Ok(servers)
     }
 
-    /// Returns the IDs of the servers whose named locks and table locks are valid.
+    /// Returns the IDs of the servers whose named locks are valid.
     ///
     /// # Errors
     ///
     /// Fails if the registry cannot be read or updated.
     pub async fn registered(&self) -> Result<Vec<u64>> {
-        let servers = self.registered_at(self.client.timestamp().await?).await?;
+        let (_, servers) = self.read(&self.client).await?;
         Ok(servers.into_iter().map(|(id, _)| id).collect())
     }
 
-    /// Deletes the entries of the servers that have failed by `ts`, and returns the others.
-    async fn registered_at(&self, ts: Timestamp) -> Result<Vec<(u64, ServerEntry)>> {
-        let has_failed = |entry: &ServerEntry| match entry.liveness {
-            Some(lease) => entry.until_ms < ts.physical_ms() && self.client.has_lease_ended(lease),
-            None => entry.until_ms + GRACE_MS < ts.physical_ms(),
+    /// Returns the servers whose metadata locks are valid, and the timestamp at which they were read.
+    pub(super) async fn lock_servers(&self, client: &Client) -> Result<(Timestamp, Vec<RegisteredServer>)> {
+        let (ts, servers) = self.read(client).await?;
+        // The entry of a dead process stays for the commits that it may have sent, but it has no sessions.
+        let dead: Vec<LeaseId> = servers.iter().filter_map(|(_, entry)| entry.predecessor).collect();
+        let servers = servers
+            .into_iter()
+            .filter(|(_, entry)| entry.liveness.is_none_or(|lease| !dead.contains(&lease)));
+        let servers = servers.map(|(id, entry)| RegisteredServer {
+            id,
+            is_live: entry.until_ms >= ts.physical_ms(),
+            locks: entry.locks,
+        });
+        Ok((ts, servers.collect()))
+    }
+
+    /// Reads the registry at a new timestamp. Deletes the entries of the servers that have failed, and returns the others.
+    async fn read(&self, client: &Client) -> Result<(Timestamp, Vec<(u64, ServerEntry)>)> {
+        let read_at = Instant::now();
+        let ts = client.timestamp().await?;
+        let has_been_writable = self.has_lease() && self.lease().began_ms + GRACE_MS < self.elapsed_ms();
+        let has_failed = |entry: &ServerEntry| {
+            let is_overdue = entry.until_ms + GRACE_MS < ts.physical_ms();
+            match entry.liveness {
+                Some(lease) if self.client.has_lease_ended(lease) => entry.until_ms < ts.physical_ms(),
+                Some(_) => is_overdue && has_been_writable,
+                None => is_overdue,
+            }
         };
         let mut registered = Vec::new();
-        for (id, entry) in meta::servers(&self.client.snapshot(ts)).await? {
+        for (id, entry) in meta::servers(&client.snapshot(ts)).await? {
             if id == self.id || !has_failed(&entry) || !self.delete(id, ts).await? {
                 registered.push((id, entry));
             }
         }
-        Ok(registered)
+        self.peers.update(read_at, &registered);
+        Ok((ts, registered))
     }
 
     /// Deletes a server's entry, unless it has been written since `read_ts`. Returns whether it did.

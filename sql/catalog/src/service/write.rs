@@ -34,7 +34,7 @@ fn dropped_table(schema: &InfoSchema, id: TableId) -> Vec<DroppedTable> {
     let recoverable = schema.table_by_id(id).filter(|(_, table)| is_recoverable(table));
     let definition = recoverable.map(|(database, table)| DroppedDefinition {
         database: database.name.clone(),
-        table: Arc::new(TableInfo { change: None, locks: Vec::new(), ..TableInfo::clone(table) }),
+        table: Arc::new(TableInfo { change: None, ..TableInfo::clone(table) }),
         version: schema.version() + 1,
     });
     let parts = physical_ids(schema, id).into_iter().filter(|part| *part != id);

@@ -13,6 +13,7 @@ use super::build::{self, HistogramRequests};
 use super::cache::Statistics;
 use super::sample;
 use super::store::{self, StoredStats, TableCounts};
+use crate::metadata_lock::LockKey;
 use crate::model::{ColumnId, TableAccess, TableId, TableInfo, TableKind};
 use crate::service::Catalog;
 use rutile_error::panic::catch_panic;
@@ -235,7 +236,10 @@ impl StatsWorker {
         let stats = self.statistics.table_stats(table);
         let rows = stats.analyzed_rows.max(counts.rows as f64);
         // A dump is loaded under LOCK TABLES … WRITE, and statistics of a part of it would soon be outdated.
-        if rows < settings.rows_min as f64 || table.access(None) == TableAccess::None {
+        let is_loading = self.catalog.snapshot().table_by_id(table.id).is_some_and(|(database, _)| {
+            self.catalog.metadata_locks().is_write_locked(&LockKey::table(&database.name, &table.name))
+        });
+        if rows < settings.rows_min as f64 || is_loading || table.access() == TableAccess::None {
             return false;
         }
         let has_new_index = table

@@ -319,7 +319,6 @@ fn is_eligible(table: &TableInfo, ctx: &StatementContext) -> bool {
         && table.kind == TableKind::Base
         && !table.id.is_temporary()
         && table.change.is_none()
-        && table.locks.is_empty()
         && table.indexes.iter().all(|index| index.state.is_public())
         && table.columns.iter().all(|column| column.state.is_public())
         // A row's parent must not be among the loaded rows.

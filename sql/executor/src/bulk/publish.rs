@@ -71,7 +71,7 @@ pub async fn replace(
     }
     let replaced = replace_blocked(table, staging, *table_change, timeout, ctx, catalog).await;
     if !matches!(replaced, Ok(true)) {
-        // The table is unchanged. Reacquire its metadata lock before other sessions can alter it.
+        // The table is unchanged. Hold its definition again before other sessions can alter it.
         if let Some(locks) = ctx.definitions.get() {
             locks.touch([table]);
         }
@@ -86,7 +86,7 @@ async fn block_access(table: &TableInfo, table_change: TableChange, catalog: &Ca
         .change(|schema, _| {
             is_blocked = false;
             let Some((database, current)) = schema.table_by_id(table.id) else { return Ok(Vec::new()) };
-            if current.version != table.version || current.change.is_some() || !current.locks.is_empty() {
+            if current.version != table.version || current.change.is_some() {
                 return Ok(Vec::new());
             }
             is_blocked = true;

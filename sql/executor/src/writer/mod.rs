@@ -82,7 +82,7 @@ impl<'a> TableWriter<'a> {
     ///
     /// Returns `TableChanging` if the table is not writable, or fails if the transaction cannot be started.
     pub async fn new(ctx: &'a StatementContext, eval: &'a EvalContext, table: &'a TableInfo) -> Result<Self> {
-        if table.access(ctx.locks) != TableAccess::All {
+        if table.access() != TableAccess::All {
             return Err(Error::TableChanging);
         }
         let txn = ctx.txn.transaction_for(table.id).await?;

@@ -29,13 +29,14 @@ use tokio_util::sync::CancellationToken;
 pub use self::effects::{Effects, RowCounts};
 pub use self::local_file::{LocalFileReader, LocalFileRequest, LocalFiles};
 pub use self::programs::Programs;
-pub use self::sessions::{MetadataLockRequest, SessionInfo, TransactionProperties};
+pub use self::sessions::{SessionInfo, TransactionProperties};
 pub use self::txn::{IsolationLevel, SharedReads, StatementTxn};
 use crate::plan::{Plan, SchemaRef};
 use rutile_catalog::Catalog;
+use rutile_catalog::metadata_lock::{LockSet, LockWait};
 use rutile_catalog::model::binding::Bindings;
 use rutile_catalog::model::partition::router::Router;
-use rutile_catalog::model::{IndexInfo, InfoSchema, LockHolder, TableId, TableInfo};
+use rutile_catalog::model::{IndexInfo, InfoSchema, TableId, TableInfo};
 use rutile_catalog::privilege::{AccountName, SecurityContext};
 use rutile_catalog::schema_use::TransactionSchema;
 use rutile_catalog::statistics::{Statistics, TableStats};
@@ -69,8 +70,8 @@ pub struct StatementContext {
     pub txn: StatementTxn,
     /// The session's temporary tables. They are also visible in `schema`.
     pub temporary: Arc<TemporaryTables>,
-    /// Identifies the session as a LOCK TABLES holder.
-    pub locks: Option<LockHolder>,
+    /// The metadata locks that end with the statement.
+    pub locks: Option<Arc<LockSet>>,
     /// Optimizer statistics.
     pub statistics: Arc<Statistics>,
     /// Older statistics that override `statistics` while a baseline plan is being built.
@@ -446,6 +447,12 @@ pub enum Output {
 }
 
 impl StatementContext {
+    /// Returns the terms on which the statement waits for metadata locks, outside a transaction.
+    pub fn lock_wait(&self) -> LockWait<'_> {
+        let timeout = std::time::Duration::from_millis(self.settings.table_wait_timeout_ms);
+        LockWait { timeout, cancel: &self.cancel, stage: &self.eval.stage, uses: None, runs: None }
+    }
+
     /// Holds the definitions in `tables` until the statement ends.
     pub fn hold_definitions(&self, tables: TransactionSchema) {
         let _ = self.definitions.set(tables);

@@ -6,7 +6,6 @@ use rutile_client::Transaction;
 use rutile_expr::context::UserVars;
 
 use super::{IsolationLevel, ProcessInfo};
-use rutile_catalog::model::LockHolder;
 
 /// The state of one session.
 pub struct SessionInfo {
@@ -18,10 +17,6 @@ pub struct SessionInfo {
     pub properties: TransactionProperties,
     /// The user variables, once the client has logged in.
     pub user_vars: Option<Arc<UserVars>>,
-    /// The id under which the session holds table locks, or last held them.
-    pub lock_holder: Option<LockHolder>,
-    /// The metadata locks for which the running statement may have to wait.
-    pub lock_requests: Vec<MetadataLockRequest>,
 }
 
 /// The properties of a transaction that only the SQL layer knows.
@@ -46,13 +41,4 @@ impl Default for TransactionProperties {
             rows_modified: 0,
         }
     }
-}
-
-/// A request for the metadata lock on a table.
-#[derive(Debug, Clone)]
-pub struct MetadataLockRequest {
-    pub database: String,
-    pub table: String,
-    /// The `LOCK_TYPE` in `performance_schema.metadata_locks`.
-    pub lock_type: &'static str,
 }

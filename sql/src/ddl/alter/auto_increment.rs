@@ -5,11 +5,11 @@
 //! value, so it is a separate step during which writers wait.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use rutile_client::ScanOptions;
 
-use rutile_catalog::model::{CatalogChange, InfoSchema, TableAccess, TableInfo};
+use rutile_catalog::metadata_lock::{LockMode, LockRequest};
+use rutile_catalog::model::{CatalogChange, TableInfo};
 use rutile_catalog::service::Catalog;
 use rutile_catalog::table::{auto_id, index, row};
 use rutile_error::{Error, Result};
@@ -17,7 +17,7 @@ use rutile_parser::ast::{AlterAction, TableOption};
 use rutile_planner::context::StatementContext;
 
 use super::partitions::lookup_table;
-use crate::ddl::exclusive::exclusively_after;
+use crate::ddl::locks;
 
 /// Returns the value of the statement's last `AUTO_INCREMENT = n` option.
 pub fn requested(actions: &[AlterAction]) -> Option<u64> {
@@ -77,22 +77,18 @@ pub async fn lower(
     if auto_id::next_unused(catalog, table).await? <= requested.max(1) {
         return Ok(());
     }
-    let find = |schema: &InfoSchema| Ok(vec![lookup_table(schema, database, &table.name, ctx)?]);
-    let largest = AtomicU64::new(0);
-    let read_largest = async {
-        let (_, current) = lookup_table(&catalog.snapshot(), database, &table.name, ctx)?;
-        largest.store(largest_value(&current, ctx).await?, Ordering::Relaxed);
-        Ok(())
-    };
-    let guard = catalog.new_change(TableAccess::Read);
-    exclusively_after(*guard, ctx, catalog, find, read_largest, |schema, _| {
+    let lock = locks::new_set(ctx)?;
+    lock.acquire(&[LockRequest::table(database, &table.name, LockMode::Exclusive)], ctx.lock_wait()).await?;
+    let (_, current) = lookup_table(&catalog.snapshot(), database, &table.name, ctx)?;
+    let largest = largest_value(&current, ctx).await?;
+    let change = catalog.change(|schema, _| {
         let (database_id, current) = lookup_table(schema, database, &table.name, ctx)?;
-        let mut lowered = TableInfo { change: None, ..TableInfo::clone(&current) };
+        let mut lowered = TableInfo::clone(&current);
         restart(&mut lowered, requested);
-        lowered.auto_increment = raised(&lowered, largest.load(Ordering::Relaxed).saturating_add(1));
+        lowered.auto_increment = raised(&lowered, largest.saturating_add(1));
         Ok(vec![CatalogChange::PutTable(database_id, Arc::new(lowered))])
-    })
-    .await
+    });
+    change.await.map(drop)
 }
 
 /// Returns the largest value of the AUTO_INCREMENT column, or 0 if none is positive. It is at one end of an index

@@ -14,12 +14,12 @@ pub(crate) mod references;
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
+use rutile_catalog::metadata_lock::{LockMode, LockRequest};
+use rutile_catalog::model::job::DdlJob;
 use rutile_catalog::model::{
     ColumnId, ForeignKeyInfo, IndexId, InfoSchema, SchemaState, TableInfo, TableKind,
 };
-use rutile_catalog::service::{Catalog, IdAllocator};
+use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
     AlterAction, AlterTable, ColumnPosition, CreateIndex, DropIndex, IndexDef, KeyKind, ObjectName,
@@ -37,11 +37,10 @@ use super::definition::foreign_key::{ForeignKeyContext, ForeignKeyDef};
 use super::definition::{
     check, comment, create_table, generated_key, index, index_kind, key_expr, partition, table_options,
 };
-use super::exclusive::retry_while_busy_unless;
 use super::job::{TableSize, queue};
 use super::rebuild::Copier;
 use super::{
-    access_denied, database_name, find_table, job, logging, note, temporary, types, writable_database,
+    access_denied, database_name, find_table, job, locks, logging, note, temporary, types, writable_database,
 };
 
 /// MySQL's reason for requiring ALGORITHM=COPY for a type change.
@@ -207,43 +206,16 @@ async fn run(
     {
         auto_increment::lower(&database, &table, requested, ctx, catalog).await?;
     }
-    let started_job = Mutex::new(None);
     let queue = queue::QueueEntry::new(ctx, catalog);
-    let start_job = retry_while_busy_unless(
-        || queue.is_cancelled(),
-        ctx,
-        catalog,
-        async || {
-            let queued = queue.job();
-            let decide = |schema: &InfoSchema, ids: &mut IdAllocator| {
-                let table = base_table(schema, &database, &name.name, ctx)?;
-                if table.change.is_some() || table.is_locked_by_others(ctx.locks) {
-                    return Err(Error::TableChanging);
-                }
-                let altered =
-                    alter_table(&table, actions, ForeignKeyContext::new(schema, &database, ctx), ctx)?;
-                let rebuild = (altered.needs_rebuild || altered.adds_indexes() && rows == TableSize::Empty)
-                    .then_some(rows);
-                let conditions = altered.conditions.clone();
-                let (job, changes) =
-                    job::begin(altered, queued.clone(), rebuild, actions, schema, ids, ctx, catalog)?;
-                *started_job.lock() = Some((job, conditions));
-                Ok(changes)
-            };
-            let result = catalog.change(decide).await;
-            if matches!(result, Err(Error::TableChanging)) {
-                queue.enqueue(&database, &table, actions).await?;
-            }
-            result
-        },
-    );
-    if let Err(error) = start_job.await {
-        queue.leave(&error).await?;
-        return Err(error);
-    }
-    if let Some((job, conditions)) = started_job.into_inner() {
-        conditions.report(ctx);
-        job::finish(job, ctx, catalog).await?;
+    match start_job((&database, &name.name), actions, rows, &queue, ctx, catalog).await {
+        Ok((job, conditions)) => {
+            conditions.report(ctx);
+            job::finish(job, ctx, catalog).await?;
+        }
+        Err(error) => {
+            queue.leave(&error).await?;
+            return Err(error);
+        }
     }
     // A new or rebuilt vector index is correct already, but would be slow until its entries are clustered.
     let altered = catalog.snapshot().table(&database, &name.name).cloned();
@@ -253,6 +225,44 @@ async fn run(
     let copied = ctx.effects.affected_rows();
     ctx.effects.set_info(format!("Records: {copied}  Duplicates: 0  Warnings: 0"));
     Ok(())
+}
+
+/// Commits the first step of a job under a metadata lock. From then on, the job's marker in the table is its lock.
+async fn start_job(
+    (database, name): (&str, &str),
+    actions: &[AlterAction],
+    rows: TableSize,
+    queue: &queue::QueueEntry<'_>,
+    ctx: &StatementContext,
+    catalog: &Catalog,
+) -> Result<(DdlJob, Conditions)> {
+    let lock = locks::new_set(ctx)?;
+    let mut requests = vec![LockRequest::table(database, name, LockMode::SharedUpgradable)];
+    queue.await_turn(database, name, actions, &lock).await?;
+    loop {
+        queue.unless_cancelled(lock.acquire(&requests, ctx.lock_wait())).await?;
+        let mut started = None;
+        let change = catalog.change(|schema, ids| {
+            started = None;
+            let table = base_table(schema, database, name, ctx)?;
+            let altered = alter_table(&table, actions, ForeignKeyContext::new(schema, database, ctx), ctx)?;
+            let rebuild =
+                (altered.needs_rebuild || altered.adds_indexes() && rows == TableSize::Empty).then_some(rows);
+            let conditions = altered.conditions.clone();
+            let job = job::create(altered, queue.job(), rebuild, actions, schema, ids, ctx, catalog)?;
+            requests = job::locks_for_next_step(&job, schema);
+            if !requests.iter().all(|request| lock.owner().holds(request)) {
+                return Ok(Vec::new());
+            }
+            let (job, changes) = job::first_step(&job, schema)?;
+            started = Some((job, conditions));
+            Ok(changes)
+        });
+        change.await?;
+        if let Some(started) = started {
+            return Ok(started);
+        }
+    }
 }
 
 /// Looks up a base table that may be altered.

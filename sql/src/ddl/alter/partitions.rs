@@ -5,14 +5,14 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use rutile_client::{Client, ScanOptions};
 
+use rutile_catalog::metadata_lock::{LockMode, LockRequest};
 use rutile_catalog::model::partition::{
     PartitionDeclaration, PartitionInfo, PartitionMethod, PartitionValues, Partitioning,
 };
-use rutile_catalog::model::{CatalogChange, InfoSchema, TableAccess, TableId, TableInfo};
+use rutile_catalog::model::{CatalogChange, InfoSchema, TableId, TableInfo};
 use rutile_catalog::service::{Catalog, IdAllocator};
 use rutile_catalog::table::index::restored_parts;
 use rutile_catalog::table::{auto_id, row};
@@ -24,7 +24,7 @@ use rutile_planner::context::StatementContext;
 use super::algorithm::DdlAlgorithm;
 use super::{AlteredTable, auto_increment, base_table};
 use crate::ddl::definition::partition;
-use crate::ddl::exclusive::{ResolvedTable, exclusively, exclusively_after};
+use crate::ddl::{ResolvedTable, locks};
 use crate::ddl::{database_name, find_table, job};
 
 fn not_partitioned() -> Error {
@@ -227,15 +227,15 @@ pub async fn execute(
     if let PartitionAction::Exchange { partition, table, .. } = action {
         return exchange((&database, &name.name), partition, table, ctx, catalog).await;
     }
-    let find = |schema: &InfoSchema| Ok(vec![lookup_table(schema, &database, &name.name, ctx)?]);
     // Validate the statement before blocking other sessions.
-    edit(&find(&catalog.snapshot())?[0].1, action, None, ctx)?;
+    edit(&lookup_table(&catalog.snapshot(), &database, &name.name, ctx)?.1, action, None, ctx)?;
+    let lock = locks::new_set(ctx)?;
+    lock.acquire(&[LockRequest::table(&database, &name.name, LockMode::Exclusive)], ctx.lock_wait()).await?;
     let names = (database.clone(), name.name.as_str());
     let restarts_counter = matches!(action, PartitionAction::Truncate(PartitionNames::All));
-    exclusively(ctx, catalog, find, |schema, ids| {
+    let change = catalog.change(|schema, ids| {
         let (database, table) = lookup_table(schema, &database, &name.name, ctx)?;
         let (mut table, dropped) = edit(&table, action, Some(ids), ctx)?;
-        table.change = None;
         if restarts_counter {
             auto_increment::restart(&mut table, 0);
         }
@@ -243,8 +243,8 @@ pub async fn execute(
         changes.extend(dropped.into_iter().map(CatalogChange::DropData));
         let names = (names.0.as_str(), names.1);
         Ok(job::with_history(changes, "alter table partition", names, schema, ctx, catalog))
-    })
-    .await
+    });
+    change.await.map(drop)
 }
 
 pub(super) fn lookup_table(
@@ -338,7 +338,7 @@ async fn exchange(
     if ctx.schema.temporary(&other_database, &other.name).is_some() {
         return Err(Error::PartitionExchangeTempTable { table: other.name.clone() });
     }
-    let find = |schema: &InfoSchema| {
+    let find = |schema: &InfoSchema| -> Result<Vec<ResolvedTable>> {
         find_table(schema, &other_database, &other.name)?;
         let tables = [
             lookup_table(schema, database, name, ctx)?,
@@ -349,50 +349,50 @@ async fn exchange(
     };
     let client = catalog.client();
     let mut ids = (TableId(0), TableId(0));
-    let guard = catalog.new_change(TableAccess::None);
-    let mut last_row_id = 0;
-    let next_auto_id = AtomicU64::new(0);
-    let validate = async {
-        let schema = catalog.snapshot();
-        let tables = find(&schema)?;
-        let (table, other) = (&tables[0].1, &tables[1].1);
-        check_rows(table, partition, other, ctx, client).await?;
-        last_row_id = auto_id::last_row_id(client, table.id).await?;
-        last_row_id = last_row_id.max(auto_id::last_row_id(client, other.id).await?);
-        for side in [table, other] {
-            next_auto_id.fetch_max(auto_id::next_unused(catalog, side).await?, Ordering::Relaxed);
-        }
-        Ok(())
-    };
-    exclusively_after(*guard, ctx, catalog, find, validate, |schema, allocator| {
-        let [(database, table), (other_database, other)] = &find(schema)?[..] else {
-            return Err(Error::SchemaChanged);
-        };
-        let (mut table, mut other) = (TableInfo::clone(table), TableInfo::clone(other));
-        let changes = vec![
-            CatalogChange::DetachTable(*database, table.id),
-            CatalogChange::DetachTable(*other_database, other.id),
-        ];
-        let partitioning = table.partitioning.as_mut().ok_or_else(not_partitioned)?;
-        let position = single_position(partitioning, partition).ok_or(Error::SchemaChanged)?;
-        std::mem::swap(&mut partitioning.at_mut(position).id, &mut other.id);
-        // Use new IDs, for which no server has cached row IDs.
-        table.id = TableId(allocator.next_id());
-        ids = (table.id, other.id);
-        for side in [&mut table, &mut other] {
-            side.auto_increment = auto_increment::raised(side, next_auto_id.load(Ordering::Relaxed));
-        }
-        let puts = [(*database, table), (*other_database, other)];
-        let changes =
-            changes.into_iter().chain(puts.map(|(id, table)| CatalogChange::PutTable(id, Arc::new(table))));
-        let kind = "exchange partition";
-        Ok(job::with_history(changes.collect(), kind, names, schema, ctx, catalog))
-    })
-    .await?;
+    let mut requests = [(database, name), (other_database.as_str(), other.name.as_str())]
+        .map(|(database, table)| LockRequest::table(database, table, LockMode::Exclusive));
+    requests.sort();
+    let lock = locks::new_set(ctx)?;
+    lock.acquire(&requests, ctx.lock_wait()).await?;
+    let tables = find(&catalog.snapshot())?;
+    let (table, other) = (&tables[0].1, &tables[1].1);
+    check_rows(table, partition, other, ctx, client).await?;
+    let (mut last_row_id, mut next_auto_id) = (0, 0);
+    for side in [table, other] {
+        last_row_id = last_row_id.max(auto_id::last_row_id(client, side.id).await?);
+        next_auto_id = next_auto_id.max(auto_id::next_unused(catalog, side).await?);
+    }
+    catalog
+        .change(|schema, allocator| {
+            let [(database, table), (other_database, other)] = &find(schema)?[..] else {
+                return Err(Error::SchemaChanged);
+            };
+            let (mut table, mut other) = (TableInfo::clone(table), TableInfo::clone(other));
+            let changes = vec![
+                CatalogChange::DetachTable(*database, table.id),
+                CatalogChange::DetachTable(*other_database, other.id),
+            ];
+            let partitioning = table.partitioning.as_mut().ok_or_else(not_partitioned)?;
+            let position = single_position(partitioning, partition).ok_or(Error::SchemaChanged)?;
+            std::mem::swap(&mut partitioning.at_mut(position).id, &mut other.id);
+            // Use new IDs, for which no server has cached row IDs.
+            table.id = TableId(allocator.next_id());
+            ids = (table.id, other.id);
+            for side in [&mut table, &mut other] {
+                side.auto_increment = auto_increment::raised(side, next_auto_id);
+            }
+            let puts = [(*database, table), (*other_database, other)];
+            let changes = changes
+                .into_iter()
+                .chain(puts.map(|(id, table)| CatalogChange::PutTable(id, Arc::new(table))));
+            let kind = "exchange partition";
+            Ok(job::with_history(changes.collect(), kind, names, schema, ctx, catalog))
+        })
+        .await?;
     for id in [ids.0, ids.1] {
         auto_id::rebase_row_id(client, id, last_row_id).await?;
     }
-    catalog.unblock_tables(*guard).await
+    Ok(())
 }
 
 fn single_position(partitioning: &Partitioning, name: &str) -> Option<usize> {

@@ -114,7 +114,6 @@ pub fn build_with(
         create_time_ms: now_ms(),
         version: 0,
         change: None,
-        locks: Vec::new(),
         triggers: Vec::new(),
     };
     options.merge_into(&mut table.options);

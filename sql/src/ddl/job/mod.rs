@@ -28,7 +28,8 @@ use rutile_expr::context::WarningLevel;
 
 use rutile_catalog::Catalog;
 use rutile_catalog::meta;
-use rutile_catalog::model::job::{DdlJob, JobId, JobStage, JobState, JobWork};
+use rutile_catalog::metadata_lock::{LockMode, LockRequest};
+use rutile_catalog::model::job::{DdlAlgorithm, DdlJob, JobId, JobStage, JobState, JobWork};
 use rutile_catalog::model::{CatalogChange, InfoSchema, SchemaState, TableId, TableInfo};
 use rutile_catalog::service::{IdAllocator, now_ms};
 use rutile_catalog::table::row;
@@ -37,7 +38,7 @@ use rutile_parser::ast::AlterAction;
 use rutile_planner::context::StatementContext;
 
 use super::alter::AlteredTable;
-use super::logging;
+use super::{locks, logging};
 use context::JobHost;
 use progress::StopReason;
 use run::{Runner, is_outage};
@@ -90,13 +91,12 @@ impl TableSize {
     }
 }
 
-/// Creates the job of an ALTER TABLE and computes its first step, which completes a metadata-only change.
-/// `queued` is the job's record if it had to wait. `rebuild` is the table's size class if it must be rebuilt.
+/// Creates the job of an ALTER TABLE. `queued` is the job's record if it had to wait. `rebuild` is the table's size class if it must be rebuilt.
 ///
 /// # Errors
 ///
-/// Returns `SchemaChanged` if the table no longer exists, or fails if the first step is invalid.
-pub fn begin(
+/// Returns `SchemaChanged` if the table no longer exists.
+pub fn create(
     altered: AlteredTable,
     queued: Option<DdlJob>,
     rebuild: Option<TableSize>,
@@ -105,7 +105,7 @@ pub fn begin(
     ids: &mut IdAllocator,
     ctx: &StatementContext,
     catalog: &Catalog,
-) -> Result<(DdlJob, Vec<CatalogChange>)> {
+) -> Result<DdlJob> {
     let (database, _) = schema.table_by_id(altered.old.id).ok_or(Error::SchemaChanged)?;
     let mut target = altered.table;
     if rebuild.is_some() {
@@ -135,10 +135,39 @@ pub fn begin(
     let mut job = queued.unwrap_or_else(|| record(kind::for_alter(actions), schema, ctx, catalog));
     (job.database_id, job.database) = (database.id.0, database.name.clone());
     (job.table_id, job.table) = (work.old.id, work.old.name.clone());
-    let to = stages::next(&work);
     (job.state, job.ended_ms) = (JobState::Running, None);
     job.work = Some(Arc::new(work));
-    step::step(&job, to, schema)
+    Ok(job)
+}
+
+/// Computes the first step of a new job, which completes a metadata-only change.
+///
+/// # Errors
+///
+/// Fails if the step is invalid.
+pub fn first_step(job: &DdlJob, schema: &InfoSchema) -> Result<(DdlJob, Vec<CatalogChange>)> {
+    step::step(job, stages::next(job.work.as_ref().ok_or(Error::SchemaChanged)?), schema)
+}
+
+/// Returns the metadata locks under which a job takes its next step.
+pub fn locks_for_next_step(job: &DdlJob, schema: &InfoSchema) -> Vec<LockRequest> {
+    let Some(work) = job.work.as_deref() else { return Vec::new() };
+    let names = [
+        (job.database.as_str(), work.old.name.as_str()),
+        (work.database.as_str(), work.target.name.as_str()),
+    ];
+    let switches = !stages::shows_target(work, work.stage) && stages::shows_target(work, stages::next(work));
+    if !switches || names[0] == names[1] && stages::definitions_coexist(work) {
+        return Vec::new();
+    }
+    // The job's marker stands for the locks on wider scopes.
+    let mut requests = locks::exclusive_with_related(&names, schema);
+    requests.retain(|request| request.key.table_name().is_some());
+    // MySQL admits readers while it waits for the writers of a table that it is going to copy.
+    if work.algorithm == DdlAlgorithm::Copy {
+        requests.insert(0, LockRequest::table(names[0].0, names[0].1, LockMode::SharedNoWrite));
+    }
+    requests
 }
 
 /// Appends a finished job record and the binary log entry to the changes of a single-step statement. A statement
@@ -217,7 +246,8 @@ pub async fn finish(job: DdlJob, ctx: &StatementContext, catalog: &Arc<Catalog>)
     let (id, kind) = (job.id, job.kind.clone());
     // If this server stalled after the first step, its failover task may already have resumed the job.
     let Some(guard) = catalog.register_job(id) else { return wait_for_remote(id, ctx, catalog).await };
-    let (progress, mut running) = Runner::new(job, host).start(guard);
+    let (progress, mut running) =
+        Runner::new(job, host, Arc::clone(locks::new_set(ctx)?.owner())).start(guard);
     let mut killed = false;
     let mut stage_guard = None;
     let done = loop {

@@ -5,17 +5,18 @@
 //! its server goes away.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rutile_client::Timestamp;
 use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 
 use super::run::cancelled;
 use super::{kind, record};
 use rutile_catalog::Catalog;
 use rutile_catalog::meta;
+use rutile_catalog::metadata_lock::{LockSet, LockWait};
 use rutile_catalog::model::job::{ControlRequest, DdlJob, JobError, JobState};
 use rutile_catalog::model::{CatalogChange, SchemaState, TableInfo};
 use rutile_catalog::service::now_ms;
@@ -31,7 +32,7 @@ pub struct QueueEntry<'a> {
     ctx: &'a StatementContext,
     catalog: &'a Arc<Catalog>,
     job: Mutex<Option<DdlJob>>,
-    is_cancelled: Arc<AtomicBool>,
+    cancel: CancellationToken,
     watcher: Mutex<JoinSet<()>>,
 }
 
@@ -42,7 +43,7 @@ impl<'a> QueueEntry<'a> {
             ctx,
             catalog,
             job: Mutex::default(),
-            is_cancelled: Arc::default(),
+            cancel: CancellationToken::new(),
             watcher: Mutex::default(),
         }
     }
@@ -52,15 +53,43 @@ impl<'a> QueueEntry<'a> {
         self.job.lock().clone()
     }
 
-    /// Records the statement as a queued job because its table is busy. Does nothing if it is already queued.
+    /// Waits until no change to the table is in progress. Unlike a request for a lock, this holds up nobody else.
     ///
     /// # Errors
     ///
-    /// Returns error 8214 if the job has been cancelled, or fails if the record cannot be written.
-    pub async fn enqueue(&self, database: &str, table: &TableInfo, actions: &[AlterAction]) -> Result<()> {
-        if self.is_cancelled.load(Ordering::Relaxed) {
-            return Err(cancelled());
+    /// Returns error 8214 if the job is cancelled, or fails as a wait for a metadata lock does.
+    pub async fn await_turn(
+        &self,
+        database: &str,
+        name: &str,
+        actions: &[AlterAction],
+        locks: &LockSet,
+    ) -> Result<()> {
+        let deadline = Instant::now() + self.ctx.lock_wait().timeout;
+        loop {
+            let schema = self.catalog.snapshot();
+            let Some(table) = schema.permanent(database, name) else { return Ok(()) };
+            let Some(change) = table.change else { return Ok(()) };
+            self.enqueue(database, table, actions).await?;
+            let wait = LockWait {
+                timeout: deadline.saturating_duration_since(Instant::now()),
+                ..self.ctx.lock_wait()
+            };
+            self.unless_cancelled(locks.await_step(change, schema.version(), wait)).await?;
         }
+    }
+
+    /// Runs a wait that ends if the user cancels the queued job.
+    ///
+    /// # Errors
+    ///
+    /// Returns error 8214 in that case, and otherwise the error of `wait`.
+    pub async fn unless_cancelled(&self, wait: impl Future<Output = Result<()>>) -> Result<()> {
+        self.cancel.run_until_cancelled(wait).await.unwrap_or_else(|| Err(cancelled()))
+    }
+
+    /// Records the statement as a queued job. Does nothing if it is already queued.
+    async fn enqueue(&self, database: &str, table: &TableInfo, actions: &[AlterAction]) -> Result<()> {
         if self.job.lock().is_some() {
             return Ok(());
         }
@@ -77,7 +106,7 @@ impl<'a> QueueEntry<'a> {
             .await?;
         if let Some(job) = &queued {
             let (client, id) = (self.catalog.client().clone(), job.id);
-            let is_cancelled = Arc::clone(&self.is_cancelled);
+            let cancel = self.cancel.clone();
             self.watcher.lock().spawn(async move {
                 while !matches!(
                     meta::control_request(&client.snapshot(Timestamp::MAX), id).await,
@@ -85,16 +114,11 @@ impl<'a> QueueEntry<'a> {
                 ) {
                     tokio::time::sleep(TICK).await;
                 }
-                is_cancelled.store(true, Ordering::Relaxed);
+                cancel.cancel();
             });
         }
         *self.job.lock() = queued;
         Ok(())
-    }
-
-    /// Returns whether the user has cancelled the queued job.
-    pub fn is_cancelled(&self) -> bool {
-        self.is_cancelled.load(Ordering::Relaxed)
     }
 
     /// Marks the queued job, if any, as cancelled with `error`.

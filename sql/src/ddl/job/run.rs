@@ -6,24 +6,28 @@ use std::time::Duration;
 use rutile_client::Timestamp;
 use rutile_expr::context::Warning;
 use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
 
 use super::context::JobHost;
 use super::ownership::JobOwnership;
 use super::progress::{ProgressTracker, StopReason};
 use super::stages::{self, has_work};
-use super::{report, step, validate};
+use super::{locks_for_next_step, report, step, validate};
 use crate::ddl::alter::auto_increment;
 use crate::ddl::backfill;
 use crate::ddl::definition::foreign_key;
+use crate::ddl::locks;
 use crate::ddl::rebuild;
 use crate::ddl::rebuild::Copier;
 use crate::ddl::rebuild::online;
 use crate::ddl::rebuild::online::OnlineRebuild;
 use rutile_catalog::meta;
+use rutile_catalog::metadata_lock::{LockOwner, LockWait};
 use rutile_catalog::model::job::{DdlAlgorithm, DdlJob, JobError, JobStage, JobState, JobWork};
-use rutile_catalog::model::{CatalogChange, InfoSchema};
+use rutile_catalog::model::{CatalogChange, InfoSchema, TableAccess};
 use rutile_catalog::service::IdAllocator;
 use rutile_catalog::service::active_changes::ChangeGuard;
+use rutile_catalog::service::liveness::LeasedLocks;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 
@@ -53,6 +57,8 @@ enum RecordState {
 pub struct Runner {
     host: JobHost,
     job: DdlJob,
+    /// The session that has submitted the job, if it is on this server, because it may hold LOCK TABLES.
+    lock_owner: Arc<LockOwner>,
     progress: Arc<ProgressTracker>,
     outcome: JobOutcome,
     /// Whether the rebuild target may already contain rows.
@@ -63,9 +69,9 @@ pub struct Runner {
 
 impl Runner {
     /// Creates the runner of a job that has just started on this server.
-    pub fn new(job: DdlJob, host: JobHost) -> Runner {
+    pub fn new(job: DdlJob, host: JobHost, lock_owner: Arc<LockOwner>) -> Runner {
         let (progress, outcome) = (Arc::default(), JobOutcome::default());
-        Runner { host, job, progress, outcome, has_copied: false, online_rebuild: None }
+        Runner { host, job, lock_owner, progress, outcome, has_copied: false, online_rebuild: None }
     }
 
     /// Creates the runner of a job taken over from another server.
@@ -73,7 +79,8 @@ impl Runner {
         if job.state == JobState::Paused {
             progress.stop(StopReason::Paused);
         }
-        Runner { progress: Arc::new(progress), has_copied: true, ..Runner::new(job, host) }
+        let lock_owner = host.catalog.metadata_locks().new_owner(0);
+        Runner { progress: Arc::new(progress), has_copied: true, ..Runner::new(job, host, lock_owner) }
     }
 
     /// Spawns the runner as a task.
@@ -186,11 +193,30 @@ impl Runner {
                 self.process_rows(&work).await?;
             }
             let to = stages::next(&*self.work()?);
-            self.step(to).await?;
+            match locks_for_next_step(&self.job, &self.host.catalog.snapshot()).is_empty() {
+                true => self.step(to).await?,
+                false => Box::pin(self.step_exclusively(to)).await?,
+            }
             if to == JobStage::Done {
                 return Ok(());
             }
         }
+    }
+
+    /// Takes a step under exclusive metadata locks.
+    async fn step_exclusively(&mut self, to: JobStage) -> Result<()> {
+        let (catalog, leased) = (Arc::clone(&self.host.catalog), Arc::new(LeasedLocks::default()));
+        let (_fence, set) = (leased.fence_statement(&catalog), self.lock_owner.new_set());
+        let (timeout, cancel) =
+            (Duration::from_millis(self.work()?.settings.wait_ms), CancellationToken::new());
+        let runs = Some(step::table_change(&self.job, TableAccess::All));
+        let wait = || LockWait { timeout, cancel: &cancel, stage: self.progress.stage(), uses: None, runs };
+        tokio::select! {
+            biased;
+            () = self.progress.wait_until(|reason| reason.is_some()) => return Err(Error::QueryInterrupted),
+            locked = locks::acquire(&set, &catalog, wait, |schema| locks_for_next_step(&self.job, schema)) => locked?,
+        }
+        leased.fence(&catalog, self.step(to)).await
     }
 
     /// Waits until no session uses a definition from before the current stage.

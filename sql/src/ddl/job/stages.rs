@@ -85,6 +85,29 @@ pub fn shows_target(work: &JobWork, stage: JobStage) -> bool {
     stage >= if work.rebuild { JobStage::Validating } else { JobStage::Public }
 }
 
+/// Returns whether a transaction with the old definition can neither misread nor damage the rows that others write with the
+/// target. It could if a column gets a wider type, for example, or a cascading foreign key is dropped.
+pub fn definitions_coexist(work: &JobWork) -> bool {
+    let (old, target) = (&work.old, &work.target);
+    let is_compatible = |old: &ColumnInfo| {
+        target.columns.iter().find(|new| new.id == old.id).is_none_or(|new| {
+            let (default, comment) = (old.default.clone(), old.comment.clone());
+            *old == ColumnInfo {
+                default,
+                utc_default: old.utc_default,
+                comment,
+                invisible: old.invisible,
+                ..new.clone()
+            }
+        })
+    };
+    // A rebuilt table is not written until the old one is out of use.
+    work.rebuild
+        || old.columns.iter().all(is_compatible)
+            && old.foreign_keys.iter().all(|key| target.foreign_keys.contains(key))
+            && old.checks == target.checks
+}
+
 /// Returns the indexes that only the target has.
 pub fn added_indexes(work: &JobWork) -> impl Iterator<Item = &Arc<IndexInfo>> {
     missing_indexes(&work.target, &work.old)

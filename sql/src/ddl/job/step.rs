@@ -80,7 +80,6 @@ pub fn step(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Result<(DdlJob, 
     }
     let is_end = matches!(to, JobStage::Initial | JobStage::Done);
     let mut table = definition(&work, to);
-    table.locks.clone_from(&current.locks);
     table.change = (!is_end).then(|| table_change(job, access(&work, to)));
     if to == JobStage::Initial {
         // Never reuse IDs, because data may remain under them.

@@ -69,14 +69,7 @@ impl Session {
         request: &StatementRequest,
         cancel: CancellationToken,
     ) -> Result<QueryResult> {
-        let version = self.frame.schema_version();
-        let mut resolved = self.resolve_procedure(call);
-        if let Err(error) = &resolved
-            && self.frame.reload_schema_if_missing(error, version).await
-        {
-            resolved = self.resolve_procedure(call);
-        }
-        let (database, procedure) = resolved?;
+        let (database, procedure) = self.resolve_procedure(call)?;
         let compiled = self.programs.cache.get(&database, &procedure, None)?;
         let parameters = procedure.parameters();
         // The OUT and INOUT parameters. Those without a target are returned to the client.

@@ -25,8 +25,7 @@ impl Session {
         let statement = Statement::CreateTable(Box::new(create.clone()));
         self.check_statement(&statement)?;
         self.check_schema_change()?;
-        let ctx = self.statement_context(&request, false, cancel.clone());
-        self.check_locks_for_ddl(&statement, &ctx).await?;
+        let (ctx, _fence) = self.lock_for(&statement, &request, cancel.clone()).await?;
         if create_select::exists(create, &ctx)? {
             return Ok(QueryResult::Ok(self.ok()));
         }

@@ -1,5 +1,6 @@
 //! SET GLOBAL, SET PERSIST, SET PERSIST_ONLY and RESET PERSIST.
 
+use rutile_catalog::metadata_lock::LockRequest;
 use rutile_error::{Error, Result};
 use rutile_expr::context::WarningLevel;
 use rutile_expr::types::Datum;
@@ -121,8 +122,9 @@ impl Session {
     async fn with_writes_paused(
         &self,
         work: impl Future<Output = Result<()>>,
-        _ctx: &StatementContext,
+        ctx: &StatementContext,
     ) -> Result<()> {
+        let _locks = self.lock_explicitly(ctx, |_| LockRequest::GLOBAL_READ.to_vec()).await?;
         // A server may have failed after it recorded an XA COMMIT.
         self.instance.xa.finish_decided().await?;
         work.await

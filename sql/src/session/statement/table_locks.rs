@@ -1,56 +1,121 @@
-//! LOCK TABLES, FLUSH TABLES WITH READ LOCK and LOCK INSTANCE FOR BACKUP, and the restrictions on a session that
-//! holds these locks.
+//! LOCK TABLES, FLUSH TABLES WITH READ LOCK and LOCK INSTANCE FOR BACKUP, the restrictions on a session that
+//! holds these locks, and the metadata locks of statements that have no plan.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use crate::ddl::table_locks::{self, LockRequest};
+use tokio_util::sync::CancellationToken;
+
+use crate::ddl::locks;
 use crate::runner::{authorize, planning};
-use crate::session::Session;
-use crate::transaction::locked_tables::{LockScope, LockedTable, LockedTables};
-use rutile_catalog::model::{InfoSchema, LockHolder, TableAccess, TableKind};
+use crate::session::{Session, StatementRequest};
+use crate::transaction::explicit_locks::ExplicitLocks;
+use rutile_catalog::metadata_lock::{LockKey, LockMode, LockRequest, RowChanges};
+use rutile_catalog::model::{InfoSchema, TableKind};
 use rutile_catalog::privilege::Privileges;
-use rutile_catalog::service::liveness::LeasedLock;
+use rutile_catalog::service::liveness::StatementFence;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
-    AlterAction, FlushTarget, Ident, ObjectName, ObjectReference, Query, SetExpr, Statement, TableLockType,
+    AlterAction, FlushTarget, Ident, ObjectName, Query, SetExpr, Statement, TableLockType,
 };
 use rutile_planner::context::StatementContext;
 
 impl Session {
+    /// Takes the metadata locks of a statement that has no plan. Returns its context, which holds them and has the schema
+    /// from after the wait, and the fence that keeps the statement from changing the catalog once they are lost.
+    pub(crate) async fn lock_for(
+        &self,
+        statement: &Statement,
+        request: &StatementRequest,
+        cancel: CancellationToken,
+    ) -> Result<(Arc<StatementContext>, Option<StatementFence>)> {
+        let (ctx, catalog) = (self.statement_context(request, false, cancel.clone()), &self.instance.catalog);
+        if let Some(locked) = &self.txn.locked_tables {
+            check_ddl(locked, statement, &ctx)?;
+        }
+        let requests = |schema: &InfoSchema| locks::for_statement(statement, schema, &ctx);
+        let needed = requests(&catalog.snapshot());
+        if needed.is_empty() {
+            return Ok((ctx, None));
+        }
+        self.check_no_global_read_lock(&needed)?;
+        let (fence, set) = loop {
+            let fence = self.connection.leased_locks.fence_statement(catalog);
+            let set = self.frame.locks.new_set();
+            match locks::acquire(&set, catalog, || ctx.lock_wait(), requests).await {
+                // The server has stalled, but the statement has done nothing yet.
+                Err(Error::LockLost) => {}
+                locked => break locked.map(|()| (fence, set))?,
+            }
+        };
+        // The cluster may have become read-only meanwhile.
+        self.check_statement(statement)?;
+        let txn = self.txn.for_metadata(&self.frame.client);
+        let ctx = StatementContext {
+            locks: Some(Arc::new(set)),
+            ..self.frame.context(&self.txn, txn, request, false, cancel)
+        };
+        Ok((Arc::new(ctx), Some(fence)))
+    }
+
+    fn check_no_global_read_lock(&self, requests: &[LockRequest]) -> Result<()> {
+        match self.txn.global_read_lock.is_some() && requests.contains(&LockRequest::WRITE) {
+            true => Err(Error::CantUpdateWithReadlock),
+            false => Ok(()),
+        }
+    }
+
+    /// Takes locks that the caller may keep beyond the statement.
+    pub(super) async fn lock_explicitly(
+        &self,
+        ctx: &StatementContext,
+        requests: impl Fn(&InfoSchema) -> Vec<LockRequest>,
+    ) -> Result<ExplicitLocks> {
+        let catalog = &self.instance.catalog;
+        let locked = ExplicitLocks {
+            _lease: self.connection.leased_locks.add(catalog),
+            set: self.frame.locks.new_set(),
+        };
+        locks::acquire(&locked.set, catalog, || ctx.lock_wait(), requests).await?;
+        Ok(locked)
+    }
+
     /// Runs `LOCK TABLES …`, releasing any tables that were locked before.
     pub(crate) async fn lock_tables(
         &mut self,
         tables: &[(ObjectName, Option<Ident>, TableLockType)],
         ctx: &Arc<StatementContext>,
     ) -> Result<()> {
-        self.unlock_tables().await?;
+        self.unlock_named_tables().await;
         let mut named = Vec::with_capacity(tables.len());
         for (name, _, lock) in tables {
             let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
-            if ctx.schema.temporary(database, &name.name).is_none() {
-                if ctx.schema.permanent(database, &name.name).is_some_and(|table| table.view.is_some()) {
-                    self.check_view_lock(name, ctx)?;
+            let is_write = *lock == TableLockType::Write;
+            match ctx.schema.table(database, &name.name) {
+                Some(table) if table.kind == TableKind::System && is_write => {
+                    return Err(ctx.environment.security_context().denied_database(database));
                 }
-                let (database, table) = (database.to_lowercase(), name.name.to_lowercase());
-                named.push(LockedTable { database, table, writable: *lock == TableLockType::Write });
+                // No other session writes these.
+                Some(table) if table.kind == TableKind::System || table.id.is_temporary() => continue,
+                Some(table) if table.view.is_some() => self.check_view_lock(name, ctx)?,
+                _ => {}
             }
+            named.push((database, name.name.as_str(), is_write));
         }
-        if self.txn.backup_lock.is_some() && named.iter().any(|table| table.writable) {
-            return Err(Error::CantUpdateWithReadlock);
+        let requests = |schema: &InfoSchema| table_locks(&named, schema, ctx.settings.foreign_key_checks);
+        self.check_no_global_read_lock(&requests(&ctx.schema))?;
+        let locked = self.lock_explicitly(ctx, requests).await?;
+        if named.iter().any(|(_, _, is_write)| *is_write) {
+            self.frame.state.check_writable()?;
         }
-        add_dependencies(&mut named, &ctx.schema)?;
-        let find = |schema: &InfoSchema| lock_requests_for_named(&named, schema, ctx);
-        let (holder, lease) = self.new_lock_holder();
-        table_locks::lock(holder, ctx, &self.instance.catalog, find).await?;
-        self.txn.locked_tables = Some(LockedTables { holder, scope: LockScope::Named(named), _lease: lease });
+        let schema = self.instance.catalog.snapshot();
+        for (database, table, _) in &named {
+            schema.database(database).ok_or_else(|| Error::BadDb { db: database.to_lowercase() })?;
+            let missing = || Error::NoSuchTable { db: database.to_lowercase(), table: table.to_lowercase() };
+            schema.permanent(database, table).ok_or_else(missing)?;
+        }
+        self.txn.locked_tables = Some(locked);
         Ok(())
-    }
-
-    /// Returns the identity for a lock request, and the guard that makes the session depend on the server's lease.
-    fn new_lock_holder(&self) -> (LockHolder, LeasedLock) {
-        let catalog = &self.instance.catalog;
-        (catalog.new_lock_holder(), self.connection.leased_locks.add(catalog))
     }
 
     /// Locking a view locks its tables, so the account that the view runs as needs SELECT and LOCK TABLES on
@@ -94,10 +159,13 @@ impl Session {
                     names.iter().map(|name| (name.clone(), None, TableLockType::Read)).collect();
                 return self.lock_tables(&tables, ctx).await;
             }
-            self.unlock_tables().await?;
-            let (holder, lease) = self.new_lock_holder();
-            table_locks::lock_globally(holder, TableAccess::Read, ctx, &self.instance.catalog).await?;
-            self.txn.locked_tables = Some(LockedTables { holder, scope: LockScope::All, _lease: lease });
+            if self.has_named_tables_locked() {
+                return Err(Error::LockOrActiveTransaction);
+            }
+            if self.txn.global_read_lock.is_none() {
+                self.txn.global_read_lock =
+                    Some(self.lock_explicitly(ctx, |_| LockRequest::GLOBAL_READ.to_vec()).await?);
+            }
         }
         Ok(())
     }
@@ -107,114 +175,85 @@ impl Session {
         if self.frame.invocation.is_some() {
             return Err(Error::not_supported("LOCK INSTANCE in a stored function or trigger"));
         }
-        // The statement would wait for the session's own write lock.
-        if let Some(LockedTables { scope: LockScope::Named(tables), .. }) = &self.txn.locked_tables
-            && tables.iter().any(|table| table.writable)
-        {
-            return Err(Error::LockOrActiveTransaction);
-        }
         if self.txn.backup_lock.is_none() {
-            let (holder, lease) = self.new_lock_holder();
-            table_locks::lock_globally(holder, TableAccess::All, ctx, &self.instance.catalog).await?;
-            self.txn.backup_lock = Some((holder, lease));
+            self.txn.backup_lock = Some(self.lock_explicitly(ctx, |_| vec![LockRequest::BACKUP]).await?);
         }
         Ok(())
     }
 
     /// Runs `UNLOCK INSTANCE`.
-    pub(crate) async fn unlock_instance(&mut self) -> Result<()> {
-        match self.txn.backup_lock.take() {
-            Some((holder, _lease)) => table_locks::unlock(holder, &self.instance.catalog).await,
-            None => Ok(()),
+    pub(crate) async fn unlock_instance(&mut self) {
+        if self.txn.backup_lock.take().is_some() {
+            self.instance.catalog.sync().await;
         }
     }
 
-    /// Releases all table locks, for `UNLOCK TABLES` and statements that unlock implicitly.
-    pub(crate) async fn unlock_tables(&mut self) -> Result<()> {
-        match self.txn.locked_tables.take() {
-            Some(locked) => table_locks::unlock(locked.holder, &self.instance.catalog).await,
-            None => Ok(()),
-        }
-    }
-
-    /// Removes dropped tables from the locked set. Dropping the last one ends LOCK TABLES mode.
-    pub(crate) async fn unlock_dropped_tables(&mut self, dropped: &[ObjectName]) -> Result<()> {
-        let Some(LockedTables { scope: LockScope::Named(tables), .. }) = &mut self.txn.locked_tables else {
-            return Ok(());
-        };
-        let current = self.frame.database.as_deref().unwrap_or_default().to_lowercase();
-        for name in dropped {
-            let database = name.schema.as_deref().map_or_else(|| current.clone(), str::to_lowercase);
-            let table = name.name.to_lowercase();
-            tables.retain(|locked| locked.database != database || locked.table != table);
-        }
-        if tables.is_empty() { self.unlock_tables().await } else { Ok(()) }
-    }
-
-    /// Updates the names of locked tables after a rename.
-    pub(crate) fn rename_locked_tables(&mut self, statement: &Statement) {
-        let Some(LockedTables { scope: LockScope::Named(tables), .. }) = &mut self.txn.locked_tables else {
-            return;
-        };
-        let pairs: Vec<(&ObjectName, &ObjectName)> = match statement {
-            Statement::RenameTable(pairs) => pairs.iter().map(|(from, to)| (from, to)).collect(),
-            Statement::AlterTable(alter) => {
-                let new = alter.actions.iter().filter_map(|action| match action {
-                    AlterAction::RenameTable(to) => Some((&alter.table, to)),
-                    _ => None,
-                });
-                new.collect()
-            }
-            _ => return,
-        };
-        let current = self.frame.database.as_deref().unwrap_or_default();
-        let qualified = |name: &ObjectName| {
-            (name.schema.as_deref().unwrap_or(current).to_lowercase(), name.name.to_lowercase())
-        };
-        for (from, to) in pairs {
-            let (from, to) = (qualified(from), qualified(to));
-            for locked in tables.iter_mut().filter(|own| own.database == from.0 && own.table == from.1) {
-                (locked.database, locked.table) = to.clone();
-            }
+    /// Runs `UNLOCK TABLES`. It returns when the statements that waited on any server have had their turn.
+    pub(crate) async fn unlock_tables(&mut self) {
+        if self.txn.has_locked_tables() {
+            (self.txn.locked_tables, self.txn.global_read_lock) = (None, None);
+            self.instance.catalog.sync().await;
         }
     }
 
     /// Returns whether the session is in LOCK TABLES mode.
     pub(crate) fn has_named_tables_locked(&self) -> bool {
-        matches!(self.txn.locked_tables, Some(LockedTables { scope: LockScope::Named(_), .. }))
+        self.txn.locked_tables.is_some()
     }
 
     /// Ends LOCK TABLES mode, as starting a transaction does.
-    pub(crate) async fn unlock_named_tables(&mut self) -> Result<()> {
-        if self.has_named_tables_locked() { self.unlock_tables().await } else { Ok(()) }
+    pub(crate) async fn unlock_named_tables(&mut self) {
+        if self.txn.locked_tables.take().is_some() {
+            self.instance.catalog.sync().await;
+        }
     }
 
-    /// Checks that the session's own locks allow a DDL statement, and waits for the global locks of others.
-    pub(crate) async fn check_locks_for_ddl(
-        &mut self,
-        statement: &Statement,
-        ctx: &StatementContext,
-    ) -> Result<()> {
-        if let Some(locked) = &self.txn.locked_tables {
-            check_ddl(&locked.scope, statement, ctx)?;
+    /// Extends LOCK TABLES to the names that a statement is about to give to locked tables.
+    pub(crate) async fn lock_new_names(&self, statement: &Statement, ctx: &StatementContext) -> Result<()> {
+        let Some(locked) = &self.txn.locked_tables else { return Ok(()) };
+        let names: Vec<&ObjectName> = match statement {
+            Statement::RenameTable(pairs) => pairs.iter().map(|(_, to)| to).collect(),
+            Statement::AlterTable(alter) if ctx.locks.is_some() => {
+                let new = alter.actions.iter().filter_map(|action| match action {
+                    AlterAction::RenameTable(to) => Some(to),
+                    _ => None,
+                });
+                new.collect()
+            }
+            _ => return Ok(()),
+        };
+        let mut requests = Vec::new();
+        for name in names {
+            let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+            if ctx.schema.permanent(database, &name.name).is_none() {
+                requests.push(LockRequest::table(database, &name.name, LockMode::SharedNoReadWrite));
+            }
         }
-        // A global lock allows only changes to temporary tables.
-        match check_ddl(&LockScope::All, statement, ctx) {
-            Ok(()) => Ok(()),
-            Err(conflict) if self.txn.backup_lock.is_some() => Err(conflict),
-            Err(_) => table_locks::wait_for_global_locks(ctx, &self.instance.catalog).await,
-        }
+        locked.set.acquire(&requests, ctx.lock_wait()).await
+    }
+
+    /// Releases the locks of LOCK TABLES on names that no table has any longer. The last one ends LOCK TABLES mode.
+    pub(crate) fn unlock_unused_names(&mut self) {
+        let schema = self.instance.catalog.snapshot();
+        self.txn.locked_tables.take_if(|locked| {
+            let tables = || locked.set.count(|lock| lock.key.table_name().is_some());
+            let had_tables = tables() > 0;
+            locked.set.release(|lock| {
+                lock.key.table_name().is_some_and(|(db, name)| schema.permanent(db, name).is_none())
+            });
+            had_tables && tables() == 0
+        });
     }
 }
 
-/// Checks that a session that holds the `locked` tables may run a DDL statement.
-fn check_ddl(locked: &LockScope, statement: &Statement, ctx: &StatementContext) -> Result<()> {
+/// Checks that a session in LOCK TABLES mode may run a statement that has no plan.
+fn check_ddl(locked: &ExplicitLocks, statement: &Statement, ctx: &StatementContext) -> Result<()> {
     let names: Vec<&ObjectName> = match statement {
         Statement::CreateTable(create) if create.temporary => return Ok(()),
         Statement::DropTable(drop) if drop.temporary => return Ok(()),
         Statement::CreateTable(create) => vec![&create.name],
         Statement::DropTable(drop) => drop.names.iter().collect(),
-        Statement::AlterTable(alter) => vec![&alter.table],
+        Statement::AlterTable(alter) if alter.partition_maintenance().is_none() => vec![&alter.table],
         Statement::TruncateTable(name) => vec![name],
         // A name introduced by an earlier pair is locked under its old name.
         Statement::RenameTable(pairs) => {
@@ -226,100 +265,70 @@ fn check_ddl(locked: &LockScope, statement: &Statement, ctx: &StatementContext) 
         Statement::DropIndex(drop) => vec![&drop.table],
         Statement::CreateTrigger(create) => {
             let database = create.table.schema.as_deref().or(create.name.schema.as_deref());
-            locked.check(database.map_or_else(|| ctx.current_database(), Ok)?, &create.table.name, true)?;
+            locked.check_table(
+                database.map_or_else(|| ctx.current_database(), Ok)?,
+                &create.table.name,
+                true,
+            )?;
             return Ok(());
         }
         Statement::DropProgram { kind: rutile_catalog::model::ProgramKind::Trigger, name, .. } => {
             let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
             if let Some(table) = crate::ddl::trigger::table_of(&ctx.schema, database, &name.name) {
-                locked.check(database, &table.name, true)?;
+                locked.check_table(database, &table.name, true)?;
             }
             return Ok(());
         }
-        _ if matches!(locked, LockScope::All) => return Err(Error::CantUpdateWithReadlock),
-        _ => {
-            return Err(Error::LockOrActiveTransaction);
-        }
+        Statement::CreateDatabase(_)
+        | Statement::AlterDatabase(_)
+        | Statement::DropDatabase(_)
+        | Statement::RecoverTable(_)
+        | Statement::CreateView(_)
+        | Statement::DropView(_)
+        | Statement::CreateRoutine(_)
+        | Statement::AlterRoutine { .. }
+        | Statement::CreateEvent(_)
+        | Statement::AlterEvent(_)
+        | Statement::DropProgram { .. }
+        | Statement::SpatialSystem(_) => return Err(Error::LockOrActiveTransaction),
+        _ => return Ok(()),
     };
     for name in names {
         let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
         if ctx.schema.temporary(database, &name.name).is_none() {
-            locked.check(database, &name.name, true)?;
+            locked.check_table(database, &name.name, true)?;
         }
     }
     Ok(())
 }
 
-/// Adds the tables that are locked implicitly: those of locked views, and those that the triggers of write-locked
-/// tables use, also through routines.
-fn add_dependencies(named: &mut Vec<LockedTable>, schema: &InfoSchema) -> Result<()> {
-    let mut seen_routines = HashSet::new();
-    let mut next = 0;
-    while let Some(locked) = named.get(next) {
-        next += 1;
-        let Some(table) = schema.permanent(&locked.database, &locked.table) else { continue };
-        let of_view = table.view.iter().flat_map(|view| &view.tables);
-        let mut used: Vec<_> =
-            of_view.map(|(db, name)| (db.clone(), name.clone(), locked.writable)).collect();
-        let triggers = table.triggers.iter().filter(|_| locked.writable);
-        let mut programs: Vec<_> = triggers.map(|trigger| (locked.database.clone(), trigger)).collect();
-        while let Some((database, program)) = programs.pop() {
-            let database_of = |name: &ObjectName| name.schema.as_ref().unwrap_or(&database).to_lowercase();
-            for reference in program.parse()?.fragments.iter().flat_map(|part| part.statement.references()) {
-                match reference {
-                    ObjectReference::Table { name, may_write } => {
-                        let database = database_of(&name);
-                        if schema
-                            .permanent(&database, &name.name)
-                            .is_some_and(|t| t.kind != TableKind::System)
-                        {
-                            used.push((database, name.name, may_write));
-                        }
-                    }
-                    ObjectReference::Routine(kind, name) => {
-                        let routine = schema.program(&database_of(&name), kind, &name.name);
-                        let unseen =
-                            routine.filter(|(_, routine)| seen_routines.insert(Arc::as_ptr(*routine)));
-                        programs.extend(unseen.map(|(database, routine)| (database.name.clone(), routine)));
-                    }
-                }
-            }
-        }
-        for (database, table, writable) in used {
-            let (database, table) = (database.to_lowercase(), table.to_lowercase());
-            let covers = |other: &LockedTable| {
-                other.database == database && other.table == table && (other.writable || !writable)
-            };
-            if !named.iter().any(covers) {
-                named.push(LockedTable { database, table, writable });
-            }
-        }
-    }
-    Ok(())
-}
-
-fn lock_requests_for_named(
-    named: &[LockedTable],
+/// Returns the locks of LOCK TABLES in MySQL's order: the named tables by name, and then those that statements on them may
+/// reach. `named` has each table with its database, and whether it is locked for writing.
+fn table_locks(
+    named: &[(&str, &str, bool)],
     schema: &InfoSchema,
-    ctx: &StatementContext,
-) -> Result<Vec<LockRequest>> {
-    let mut requests: Vec<LockRequest> = Vec::with_capacity(named.len());
-    for LockedTable { database, table, writable } in named {
-        let entry = schema.database(database).ok_or_else(|| Error::BadDb { db: database.clone() })?;
-        let info = schema.table(database, table);
-        let info = info.ok_or_else(|| Error::NoSuchTable { db: database.clone(), table: table.clone() })?;
-        if info.kind == TableKind::System && !writable {
-            // System tables are never written, so a read lock is unnecessary.
-            continue;
+    foreign_key_checks: bool,
+) -> Vec<LockRequest> {
+    let mode = |is_write| if is_write { LockMode::SharedNoReadWrite } else { LockMode::SharedReadOnly };
+    let (mut requests, mut implied) = (Vec::new(), Vec::new());
+    for &(database, name, is_write) in named {
+        requests.push(LockRequest::table(database, name, mode(is_write)));
+        if is_write {
+            let database = LockRequest { key: LockKey::schema(database), mode: LockMode::IntentionExclusive };
+            requests.extend([LockRequest::WRITE, database]);
         }
-        if info.kind == TableKind::System {
-            return Err(ctx.environment.security_context().denied_database(database));
-        }
-        let access_for_others = if *writable { TableAccess::None } else { TableAccess::Read };
-        match requests.iter_mut().find(|(_, other, _)| other.id == info.id) {
-            Some((_, _, existing)) => *existing = access_for_others.max(*existing),
-            None => requests.push((entry.info.id, Arc::clone(info), access_for_others)),
+        let changes = if is_write { RowChanges::ALL } else { RowChanges::NONE };
+        let table = schema.permanent(database, name);
+        let reached = table
+            .and_then(|table| schema.locks_implied_by_table(database, table, changes, foreign_key_checks));
+        for lock in reached.as_deref().unwrap_or_default() {
+            implied
+                .push(LockRequest { key: lock.key.clone(), mode: mode(lock.mode == LockMode::SharedWrite) });
         }
     }
-    Ok(requests)
+    requests.sort_unstable_by(|a, b| a.key.cmp(&b.key).then(b.mode.cmp(&a.mode)));
+    requests.dedup_by(|later, earlier| later.key == earlier.key);
+    let mut seen: HashSet<LockRequest> = requests.iter().cloned().collect();
+    requests.extend(implied.into_iter().filter(|lock| seen.insert(lock.clone())));
+    requests
 }

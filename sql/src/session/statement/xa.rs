@@ -96,6 +96,8 @@ impl Session {
             return Err(Error::XaUnknownXid);
         }
         self.instance.xa.check_supported()?;
+        let _lock =
+            self.frame.lock_commit(self.txn.open.as_ref().and_then(OpenTransaction::definitions)).await?;
         if let Some(txn) = self.txn.open.as_ref().and_then(OpenTransaction::started_transaction) {
             self.frame.state.check_commit_writable(txn)?;
         }
@@ -180,6 +182,7 @@ impl Session {
     }
 
     async fn decide(&self, prepared: AttachedBranch, commit: bool, ctx: &StatementContext) -> Result<()> {
+        let _lock = self.frame.lock_commit(None).await?;
         if commit && prepared.has_writes() {
             self.frame.state.check_writable()?;
         }

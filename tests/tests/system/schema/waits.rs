@@ -112,38 +112,10 @@ async fn waiting_ddl_respects_lock_wait_timeout() -> Result<()> {
     db.stop()
 }
 
-/// A table with a foreign key stays hidden until the users of its parent are done. Other servers drop it if its
-/// creator loses its lease meanwhile.
+/// The request of a stalled server ends with its lease. Afterwards it queues again, behind the transactions that have
+/// begun meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn child_table_is_created_although_its_server_stalls() -> Result<()> {
-    let mut db = Playground::start()?;
-    let mut conn = create_two_tables(&db).await?;
-    let second = SqlServer::start(&db)?;
-    let pid = Pid::from_raw(second.pid() as i32);
-    let mut holder = begin(&db, USE).await?;
-    let mut creator = rutile_tests::process::connect(second.port, "").await?;
-    let create = "CREATE TABLE s.child (parent INT, FOREIGN KEY (parent) REFERENCES t (id))";
-    let creation = tokio::spawn(async move { creator.query_drop(create).await });
-    let waiting =
-        "SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE '%of another SQL server'";
-    wait_until(&mut rutile_tests::process::connect(second.port, "").await?, waiting, 1).await?;
-
-    kill(pid, Signal::SIGSTOP)?;
-    let is_name_free = async || Ok(conn.query_drop("CREATE TABLE s.child (id INT)").await.is_ok());
-    until_async("the hidden table is dropped", is_name_free).await?;
-    holder.query_drop("COMMIT").await?;
-    conn.query_drop("DROP TABLE s.child").await?;
-    kill(pid, Signal::SIGCONT)?;
-
-    creation.await??;
-    conn.query_drop("INSERT INTO s.child (parent) VALUES (1)").await?;
-    drop(second);
-    db.stop()
-}
-
-/// Other servers unblock a table if the server that has blocked it loses its lease. New transactions may then use it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn truncate_fails_if_its_server_stalls() -> Result<()> {
+async fn truncate_waits_again_after_its_server_has_stalled() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = create_two_tables(&db).await?;
     let second = SqlServer::start(&db)?;
@@ -151,19 +123,21 @@ async fn truncate_fails_if_its_server_stalls() -> Result<()> {
     let mut holder = begin(&db, USE).await?;
     let mut truncator = rutile_tests::process::connect(second.port, "").await?;
     let truncation = tokio::spawn(async move { truncator.query_drop("TRUNCATE s.t").await });
-    let waiting =
-        "SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE '%of another SQL server'";
-    wait_until(&mut rutile_tests::process::connect(second.port, "").await?, waiting, 1).await?;
+    let mut observer = rutile_tests::process::connect(second.port, "").await?;
+    let waiting = "SELECT COUNT(*) FROM performance_schema.metadata_locks WHERE lock_status = 'PENDING'";
+    wait_until(&mut observer, waiting, 1).await?;
 
     kill(pid, Signal::SIGSTOP)?;
     holder.query_drop("COMMIT").await?;
     let mut writer = begin(&db, "INSERT INTO s.t (id) VALUES (77)").await?;
     kill(pid, Signal::SIGCONT)?;
 
-    let error = truncation.await?.expect_err("the table is in use again");
-    ensure!(error.to_string().contains("8027"), "{error}");
+    wait_until(&mut observer, waiting, 1).await?;
+    wait_until(&mut writer, "SELECT COUNT(*) FROM s.t", 2).await?;
+    ensure!(!truncation.is_finished());
     writer.query_drop("COMMIT").await?;
-    wait_until(&mut conn, "SELECT COUNT(*) FROM s.t WHERE id = 77", 1).await?;
+    truncation.await??;
+    wait_until(&mut conn, "SELECT COUNT(*) FROM s.t", 0).await?;
     drop(second);
     db.stop()
 }

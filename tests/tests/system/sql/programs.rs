@@ -211,9 +211,9 @@ async fn insert_loop_does_not_run_ahead_of_a_lock_wait() -> Result<()> {
     db.stop()
 }
 
-/// Under READ COMMITTED, a function can read a table that was truncated after its statement took the snapshot.
+/// Under READ COMMITTED, a function can read a table that was created after its statement took the snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn function_reads_a_table_truncated_during_its_statement() -> Result<()> {
+async fn function_reads_a_table_created_during_its_statement() -> Result<()> {
     let mut db = Playground::start()?;
     let (mut holder, mut reader) = (db.connect("").await?, db.connect("").await?);
     let mut admin = db.connect("").await?;
@@ -221,7 +221,6 @@ async fn function_reads_a_table_truncated_during_its_statement() -> Result<()> {
         "CREATE DATABASE p",
         "CREATE TABLE p.gate (id INT PRIMARY KEY)",
         "INSERT INTO p.gate VALUES (1)",
-        "CREATE TABLE p.totals (n INT)",
         "CREATE FUNCTION p.total() RETURNS INT READS SQL DATA BEGIN
            DECLARE k INT;
            SELECT id INTO k FROM p.gate;
@@ -236,7 +235,7 @@ async fn function_reads_a_table_truncated_during_its_statement() -> Result<()> {
     let running = tokio::spawn(async move { value(&mut reader, "COALESCE(p.total(), 0)").await });
     let waits = "COUNT(*) FROM performance_schema.data_lock_waits";
     until_async("the function waits", async || Ok(value(&mut admin, waits).await? > 0)).await?;
-    run_all(&mut admin, &["TRUNCATE p.totals", "INSERT INTO p.totals VALUES (5)"]).await?;
+    run_all(&mut admin, &["CREATE TABLE p.totals (n INT)", "INSERT INTO p.totals VALUES (5)"]).await?;
     holder.query_drop("COMMIT").await?;
     ensure!(running.await?? == 5);
     db.stop()

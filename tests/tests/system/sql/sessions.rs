@@ -121,7 +121,6 @@ async fn locked_tables_are_locked_on_every_server() -> Result<()> {
 /// Global locks block all schema changes on every server. The backup lock does not block or wait for transactions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn global_locks_block_schema_changes() -> Result<()> {
-    const CONFLICTING_READ_LOCK: u16 = 1223;
     let mut db = Playground::start()?;
     let second = SqlServer::start(&db)?;
     let (mut owner, mut observer) = (db.connect("").await?, connect(second.port, "").await?);
@@ -134,15 +133,15 @@ async fn global_locks_block_schema_changes() -> Result<()> {
     other.query_drop("COMMIT").await?;
     other.query_drop("INSERT INTO t VALUES (2)").await?;
     other.query_drop("CREATE TEMPORARY TABLE scratch (a INT)").await?;
-    ensure!(error_code(&mut owner, "DROP TABLE l.t").await? == CONFLICTING_READ_LOCK);
-    for (lock, change, unlock) in [
-        ("LOCK INSTANCE FOR BACKUP", "ALTER TABLE t ADD b INT", "UNLOCK INSTANCE"),
-        ("LOCK INSTANCE FOR BACKUP", "CREATE DATABASE created", "UNLOCK INSTANCE"),
-        ("FLUSH TABLES WITH READ LOCK", "CREATE TABLE created (a INT)", "UNLOCK TABLES"),
+    owner.query_drop("CREATE TABLE l.own (a INT)").await?;
+    for (lock, change, scope, unlock) in [
+        ("LOCK INSTANCE FOR BACKUP", "ALTER TABLE t ADD b INT", "backup", "UNLOCK INSTANCE"),
+        ("LOCK INSTANCE FOR BACKUP", "CREATE DATABASE created", "backup", "UNLOCK INSTANCE"),
+        ("FLUSH TABLES WITH READ LOCK", "CREATE TABLE created (a INT)", "global read", "UNLOCK TABLES"),
     ] {
         owner.query_drop(lock).await?;
         let waiting = tokio::spawn(async move { other.query_drop(change).await.map(|()| other) });
-        wait_for_state(&mut observer, "Waiting for table metadata lock", 1).await?;
+        wait_for_state(&mut observer, &format!("Waiting for {scope} lock"), 1).await?;
         owner.query_drop(unlock).await?;
         other = waiting.await??;
     }

@@ -106,7 +106,7 @@ async fn stale_read_does_not_wait_for_table_locks_or_schema_changes() -> Result<
     let mut dropper = db.connect("").await?;
     let dropped = tokio::spawn(async move { dropper.query_drop("DROP DATABASE s").await });
     let waits =
-        "SELECT 1 FROM information_schema.processlist WHERE state LIKE 'waiting for the transaction%'";
+        "SELECT 1 FROM information_schema.processlist WHERE state = 'Waiting for table metadata lock'";
     until_async("DROP DATABASE waits", async || Ok(reader.query_first::<i64, _>(waits).await?.is_some()))
         .await?;
     begin_as_of_now(&mut reader).await?;

@@ -12,7 +12,8 @@ use super::sessions::isolation_name;
 use super::{NamedRow, age_ms, now_ms};
 use crate::system_tables::{datetime_from_ms, opt_string, opt_uint, string, uint};
 use crate::writer::decode_index_id;
-use rutile_catalog::model::{HandleKind, TableAccess, TableId, TableInfo};
+use rutile_catalog::metadata_lock::{ListedLock, LockKey};
+use rutile_catalog::model::{HandleKind, TableId, TableInfo};
 use rutile_catalog::table::row::{PREFIX_LEN, handle_of_row_key, table_of_key};
 use rutile_error::Result;
 use rutile_planner::context::{SessionInfo, StatementContext};
@@ -303,49 +304,28 @@ impl<'a> Snapshot<'a> {
     }
 }
 
-/// Returns the rows of `metadata_locks`: the tables that this server's transactions use, the table locks of the
-/// cluster, and the requests of this server's waiting statements.
+/// Returns the rows of `metadata_locks`.
 pub fn metadata_locks(ctx: &StatementContext) -> Vec<NamedRow> {
     let Some(catalog) = &ctx.catalog else { return Vec::new() };
-    let (schema, sessions, mut rows) = (catalog.snapshot(), ctx.environment.sessions(), Vec::new());
-    let mut push = |database: &str, table: &str, lock_type: &str, status: &str, owner: Option<u64>| {
-        rows.push(vec![
-            ("OBJECT_TYPE", string("TABLE")),
-            ("OBJECT_SCHEMA", string(database)),
-            ("OBJECT_NAME", string(table)),
-            ("LOCK_TYPE", string(lock_type)),
-            ("LOCK_DURATION", string("TRANSACTION")),
-            ("LOCK_STATUS", string(status)),
-            ("OWNER_THREAD_ID", opt_uint(owner)),
-        ]);
+    let schema = catalog.snapshot();
+    let row = |ListedLock { connection, request, is_granted }| {
+        // Keys are in lowercase.
+        let (database, name) = match &request.key {
+            LockKey::Schema(database) => (Some(&**database), None),
+            key => key.table_name().unzip(),
+        };
+        let table = database.zip(name).and_then(|(database, name)| schema.permanent(database, name));
+        let name = table.map(|table| table.name.as_str()).or(name);
+        let database = database.map(|name| schema.database(name).map_or(name, |entry| &entry.info.name));
+        vec![
+            ("OBJECT_TYPE", string(request.key.object_type())),
+            ("OBJECT_SCHEMA", database.map_or(Datum::Null, string)),
+            ("OBJECT_NAME", name.map_or(Datum::Null, string)),
+            ("LOCK_TYPE", string(request.mode.name())),
+            ("LOCK_DURATION", string(request.duration())),
+            ("LOCK_STATUS", string(if is_granted { "GRANTED" } else { "PENDING" })),
+            ("OWNER_THREAD_ID", opt_uint(Some(connection).filter(|id| *id != 0))),
+        ]
     };
-    let mut written = AHashSet::new();
-    for session in &sessions {
-        let locks = session.transaction.iter().flat_map(|txn| txn.granted_locks(LOCKS_MAX));
-        written.extend(
-            locks.filter(|lock| !lock.shared).map(|lock| (session.process.id, table_of_key(&lock.key))),
-        );
-    }
-    for (connection, id) in catalog.tables_in_use() {
-        let Some((database, table)) = schema.table_by_id(id) else { continue };
-        let writes = table.physical_ids().into_iter().any(|id| written.contains(&(connection, id)));
-        let lock_type = if writes { "SHARED_WRITE" } else { "SHARED_READ" };
-        push(&database.name, &table.name, lock_type, "GRANTED", Some(connection));
-    }
-    for (database, table) in schema.all_tables() {
-        for lock in table.locks.iter().filter(|lock| lock.allowed_access != TableAccess::All) {
-            let owner = sessions.iter().find(|session| session.lock_holder == Some(lock.holder));
-            let is_write = lock.allowed_access == TableAccess::None;
-            let lock_type = if is_write { "SHARED_NO_READ_WRITE" } else { "SHARED_READ_ONLY" };
-            push(&database.name, &table.name, lock_type, "GRANTED", owner.map(|owner| owner.process.id));
-        }
-    }
-    for SessionInfo { process, lock_requests, .. } in &sessions {
-        if process.state.to_ascii_lowercase().contains("waiting for") {
-            for request in lock_requests {
-                push(&request.database, &request.table, request.lock_type, "PENDING", Some(process.id));
-            }
-        }
-    }
-    rows
+    catalog.metadata_locks().list().into_iter().map(row).collect()
 }

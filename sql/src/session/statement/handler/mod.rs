@@ -1,7 +1,7 @@
 //! HANDLER: cursors over the indexes of a table (MySQL manual, "HANDLER Statement").
 //!
-//! A handler holds only a table name and a position. Each read is a SELECT that the statement runner plans,
-//! authorizes and executes, so a handler blocks no schema change and keeps no snapshot.
+//! A handler holds only a table name, a position and a metadata lock, which it gives up at the session's next statement
+//! if another session waits for it. Each read is a SELECT that the statement runner plans, authorizes and executes.
 
 mod cursor;
 
@@ -16,6 +16,8 @@ use tokio_util::sync::CancellationToken;
 use self::cursor::{Position, RowOrder, Scan};
 use crate::runner::{authorize, planning};
 use crate::session::{QueryResult, Session, StatementRequest};
+use crate::transaction::OpenTransaction;
+use rutile_catalog::metadata_lock::{LockMode, LockRequest, LockSet};
 use rutile_catalog::model::{IndexInfo, TableInfo, TableKind};
 use rutile_catalog::table::constraint::{self, ColumnSlot};
 use rutile_error::{Error, Result};
@@ -36,9 +38,19 @@ struct OpenHandler {
     table: String,
     /// The end of the last read. It is disregarded when another order is read, also after a schema change.
     cursor: Option<(RowOrder, Position)>,
+    lock: Option<LockSet>,
 }
 
 impl OpenHandlers {
+    /// Releases the metadata locks that other sessions wait for. Their handlers start over at their next read.
+    pub fn yield_locks(&mut self) {
+        for handler in self.0.values_mut() {
+            if handler.lock.take_if(|lock| lock.is_contested()).is_some() {
+                handler.cursor = None;
+            }
+        }
+    }
+
     /// Closes the handlers of the tables that a statement of the session is about to redefine, and rewinds those
     /// that it flushes.
     pub fn release_for(&mut self, statement: &Statement, current_database: Option<&str>) {
@@ -102,7 +114,22 @@ impl Session {
         }
         let ctx = self.statement_context(request, false, cancel);
         match handler {
-            TableHandler::Read(read) => return self.read_handler(read, ctx).await,
+            TableHandler::Read(read) => {
+                let handler = self.handlers.get(&read.name)?;
+                if handler.lock.is_none() {
+                    let (database, table) = (handler.database.clone(), handler.table.clone());
+                    let lock = self.lock_handler(&database, &table, &ctx).await?;
+                    self.handlers.get(&read.name)?.lock = Some(lock);
+                }
+                let ctx = self.statement_context(request, false, ctx.cancel.clone());
+                // The lock for reading ends with the statement, also in a transaction.
+                let in_use = self.txn.open.as_ref().map(OpenTransaction::tables_in_use).unwrap_or_default();
+                let result = self.read_handler(read, ctx).await;
+                if let Some(open) = self.txn.open.as_ref().filter(|open| !open.has_write_locks()) {
+                    open.release_tables(in_use);
+                }
+                return result;
+            }
             TableHandler::Open { table, alias } => {
                 let name = alias.as_ref().unwrap_or(&table.name);
                 if self.handlers.get(name).is_ok() {
@@ -110,10 +137,12 @@ impl Session {
                 }
                 let database = table.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
                 self.handler_table(database, &table.name, &ctx)?;
+                let lock = Some(self.lock_handler(database, &table.name, &ctx).await?);
                 let handler = OpenHandler {
                     database: database.to_lowercase(),
                     table: table.name.clone(),
                     cursor: None,
+                    lock,
                 };
                 self.handlers.0.insert(name.to_lowercase(), handler);
             }
@@ -123,6 +152,20 @@ impl Session {
             }
         }
         Ok(QueryResult::Ok(self.ok()))
+    }
+
+    /// Takes the metadata lock of a handler, and checks that the table still exists.
+    async fn lock_handler(&mut self, database: &str, table: &str, ctx: &StatementContext) -> Result<LockSet> {
+        let lock = self.frame.locks.new_set();
+        if ctx.schema.temporary(database, table).is_none() {
+            self.runner()
+                .acquire(&lock, vec![LockRequest::table(database, table, LockMode::Shared)], &ctx.cancel)
+                .await?;
+        }
+        match self.frame.schema(&self.txn).table(database, table) {
+            Some(_) => Ok(lock),
+            None => Err(Error::NoSuchTable { db: database.to_owned(), table: table.to_owned() }),
+        }
     }
 
     /// Resolves the table of a handler. The privileges come first, so that no other error reveals its definition.

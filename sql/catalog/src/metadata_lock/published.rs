@@ -1,0 +1,89 @@
+//! The part of a server's lock state that it writes into its registry entry, and the view of all entries.
+
+use std::collections::BTreeMap;
+
+use rutile_client::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::LockRequest;
+use crate::model::{TableChange, TableId};
+
+/// The locks and waits of one server that concern the others.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServerLocks {
+    /// Increases whenever the server needs the others to acknowledge its entry.
+    pub(super) sequence: u64,
+    /// Whether the server has seen no other one, and therefore does not list its locks.
+    pub(super) is_alone: bool,
+    /// For each other server, the `sequence` of the last entry that has taken effect on this one.
+    pub(super) acknowledged: BTreeMap<u64, u64>,
+    /// All strong locks, all waiting requests, and the weak locks for which a strong request waits.
+    pub(super) tickets: Vec<Ticket>,
+    pub(super) waits: Vec<Wait>,
+}
+
+/// A lock that is held or requested.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Ticket {
+    pub owner: u64,
+    /// Tells successive tickets of one owner apart.
+    pub serial: u64,
+    pub request: LockRequest,
+    pub state: TicketState,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum TicketState {
+    /// The request waits for other locks.
+    Pending,
+    /// The strong request, made at this timestamp, waits for the acknowledgements of all servers.
+    Claimed(u64),
+    Granted,
+}
+
+/// What deadlock detection needs to know about a waiting owner besides its tickets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Wait {
+    pub owner: u64,
+    /// The timestamp at which the wait began.
+    pub since: u64,
+    /// The schema change that the owner waits for, if it does not wait for a lock.
+    pub change: Option<ChangeId>,
+    /// The schema change on whose behalf the owner waits.
+    pub runs: Option<ChangeId>,
+    /// The schema changes that cannot continue while the owner waits.
+    pub delays: Vec<ChangeId>,
+}
+
+/// The identity of a [`TableChange`], which stays the same when another server takes over its job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct ChangeId(Option<u64>, u64);
+
+impl From<TableChange> for ChangeId {
+    fn from(change: TableChange) -> ChangeId {
+        ChangeId((!change.recorded).then_some(change.server), change.job)
+    }
+}
+
+/// The registry as of one timestamp.
+#[derive(Debug, Default)]
+pub struct ClusterView {
+    pub ts: Timestamp,
+    /// This server's sequence number before the read.
+    pub sequence: u64,
+    /// The servers whose locks are valid, including this one.
+    pub servers: Vec<RegisteredServer>,
+    /// The tables of prepared XA transactions. They must be read after the registry, because a session releases its
+    /// locks after it has stored its branch. They are needed only while this server has a strong request.
+    pub prepared: Vec<TableId>,
+}
+
+/// One server in a [`ClusterView`].
+#[derive(Debug)]
+pub struct RegisteredServer {
+    pub id: u64,
+    /// Whether its schema lease is valid.
+    pub is_live: bool,
+    pub locks: ServerLocks,
+}

@@ -1,0 +1,283 @@
+//! Runs several queues against a registry whose reads and writes are scheduled by the test.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use rutile_client::Timestamp;
+use tokio::sync::watch;
+
+use super::LockMode::*;
+use super::queue::{CLAIM_PATIENCE, Goal, Holder, Progress, Queue, Step, Waiter};
+use super::{ClusterView, LockMode, LockRequest, RegisteredServer, ServerLocks};
+
+const SERVERS: usize = 3;
+
+struct Cluster {
+    queues: Vec<Queue>,
+    /// A server that has no entry yet takes no locks.
+    registry: Vec<Option<ServerLocks>>,
+    /// The read of the registry on which each server has yet to act.
+    reads: Vec<Option<ClusterView>>,
+    has_read: Vec<bool>,
+    sessions: Vec<Session>,
+    ts: u64,
+    now: Instant,
+}
+
+struct Session {
+    holder: Arc<Holder>,
+    progress: watch::Receiver<Progress>,
+}
+
+fn lock(table: &str, mode: LockMode) -> LockRequest {
+    LockRequest::table("db", table, mode)
+}
+
+impl Cluster {
+    /// Session `i` is on server `i % SERVERS`.
+    fn new(sessions: u64) -> Cluster {
+        let mut queues: Vec<Queue> = (0..SERVERS as u64).map(|server| Queue::new(server, true)).collect();
+        let session = |id| {
+            let holder = Arc::new(Holder { id, connection: id, locks: Default::default() });
+            queues[id as usize % SERVERS].register(Arc::clone(&holder));
+            Session { holder, progress: watch::channel(Progress::Granted).1 }
+        };
+        let sessions = (0..sessions).map(session).collect();
+        let (registry, reads) = (vec![None; SERVERS], (0..SERVERS).map(|_| None).collect());
+        Cluster {
+            queues,
+            registry,
+            reads,
+            has_read: vec![false; SERVERS],
+            sessions,
+            ts: 0,
+            now: Instant::now(),
+        }
+    }
+
+    fn write(&mut self, server: usize) {
+        self.registry[server] = Some(self.queues[server].published());
+    }
+
+    fn read(&mut self, server: usize) {
+        self.ts += 1;
+        let entry = |(id, locks): (u64, &Option<ServerLocks>)| {
+            Some(RegisteredServer { id, is_live: true, locks: locks.clone()? })
+        };
+        let servers = (0..).zip(&self.registry).filter_map(entry).collect();
+        let view = ClusterView {
+            ts: Timestamp(self.ts),
+            sequence: self.queues[server].sequence(),
+            servers,
+            prepared: Vec::new(),
+        };
+        self.reads[server] = self.registry[server].is_some().then_some(view);
+    }
+
+    fn act(&mut self, server: usize) {
+        if let Some(view) = self.reads[server].take() {
+            self.queues[server].set_view(view);
+            self.queues[server].advance(self.now);
+            self.has_read[server] = true;
+        }
+    }
+
+    /// Lets all servers exchange their entries a few times, without time passing.
+    fn exchange(&mut self, rounds: usize) {
+        for server in (0..SERVERS).cycle().take(rounds * SERVERS) {
+            self.write(server);
+            self.read(server);
+            self.act(server);
+        }
+    }
+
+    fn settle(&mut self) {
+        for _ in 0..6 {
+            self.exchange(3);
+            self.now += CLAIM_PATIENCE;
+        }
+    }
+
+    fn request(&mut self, session: usize, requests: &[LockRequest]) {
+        self.ts += 1;
+        let (queue, session) = (&mut self.queues[session % SERVERS], &mut self.sessions[session]);
+        let (holder, set) = (Arc::clone(&session.holder), self.ts);
+        if requests.iter().all(|request| !request.mode.is_strong() && queue.try_grant(&holder, set, request))
+        {
+            return;
+        }
+        let goal = Goal::Locks(requests.iter().map(|request| (request.clone(), Step::Unsent)).collect());
+        let progress;
+        (progress, session.progress) = watch::channel(Progress::Announcing);
+        queue.enqueue(Waiter {
+            holder,
+            set,
+            goal,
+            since: self.ts,
+            runs: None,
+            uses: None,
+            sequence: None,
+            progress,
+        });
+        queue.advance(self.now);
+    }
+
+    fn release(&mut self, session: usize) {
+        self.sessions[session].holder.locks.lock().clear();
+        self.sessions[session].progress = watch::channel(Progress::Granted).1;
+        self.queues[session % SERVERS].advance(self.now);
+    }
+
+    fn progress(&self, session: usize) -> Progress {
+        *self.sessions[session].progress.borrow()
+    }
+
+    fn is_waiting(&self, session: usize) -> bool {
+        matches!(self.progress(session), Progress::Announcing | Progress::Queued(_))
+    }
+
+    /// Runs requests one after another, and returns the sessions that wait in the end.
+    fn run(&mut self, steps: &[(usize, &[LockRequest])]) -> Vec<usize> {
+        self.settle();
+        for (session, requests) in steps {
+            if requests.is_empty() {
+                self.release(*session)
+            } else {
+                self.request(*session, requests)
+            }
+            self.settle();
+        }
+        (0..self.sessions.len()).filter(|session| self.is_waiting(*session)).collect()
+    }
+
+    fn find_conflict(&self) -> Option<(LockRequest, LockRequest)> {
+        let held = |session: &Session| -> Vec<_> {
+            session.holder.locks.lock().iter().map(|held| (session.holder.id, held.request.clone())).collect()
+        };
+        let held: Vec<_> = self.sessions.iter().flat_map(held).collect();
+        let mut pairs = held.iter().flat_map(|a| held.iter().map(move |b| (a, b)));
+        let found =
+            pairs.find(|(a, b)| a.0 != b.0 && a.1.key == b.1.key && a.1.mode.conflicts_with(b.1.mode));
+        found.map(|(a, b)| (a.1.clone(), b.1.clone()))
+    }
+}
+
+#[test]
+fn conflicts_are_symmetric_and_a_request_yields_only_to_a_conflict() {
+    for (a, b) in LockMode::ALL.into_iter().flat_map(|a| LockMode::ALL.map(|b| (a, b))) {
+        assert_eq!(a.conflicts_with(b), b.conflicts_with(a), "{a:?} {b:?}");
+        assert!(!a.yields_to(b) || a.conflicts_with(b) && !b.yields_to(a), "{a:?} {b:?}");
+    }
+}
+
+#[test]
+fn rename_goes_before_the_writes_that_waited_longer() {
+    let mut cluster = Cluster::new(3);
+    let steps: [(usize, &[LockRequest]); 4] = [
+        (0, &[lock("t", SharedNoReadWrite)]),
+        (1, &[lock("t", SharedWrite)]),
+        (2, &[lock("t", Exclusive)]),
+        (0, &[]),
+    ];
+    assert_eq!(cluster.run(&steps), [1]);
+}
+
+#[test]
+fn equal_requests_are_granted_in_order_although_a_later_one_learns_first_of_the_release() {
+    let (mut cluster, drop) = (Cluster::new(4), [lock("t", Exclusive)]);
+    assert_eq!(cluster.run(&[(0, &[lock("t", SharedRead)]), (1, &drop), (3, &drop), (0, &[])]), [3]);
+}
+
+#[test]
+fn writers_overtake_a_read_lock_but_do_not_starve_it() {
+    let mut cluster = Cluster::new(3);
+    let write = [lock("t", SharedWrite)];
+    assert_eq!(cluster.run(&[(0, &write), (1, &[lock("t", SharedReadOnly)]), (2, &write)]), [1]);
+    // One of the two writers always holds or requests its lock.
+    for writer in [0, 2, 0, 2] {
+        if !cluster.is_waiting(writer) {
+            cluster.release(writer);
+            cluster.request(writer, &write);
+        }
+        cluster.exchange(3);
+    }
+    assert_eq!(cluster.run(&[]), [0, 2]);
+}
+
+#[test]
+fn transaction_is_the_victim_of_a_deadlock_with_a_schema_change() {
+    let (read, write, drop) = ([lock("t", SharedRead)], [lock("t", SharedWrite)], [lock("t", Exclusive)]);
+    let mut cluster = Cluster::new(2);
+    assert_eq!(cluster.run(&[(0, &read), (1, &drop), (0, &write)]), [1]);
+    assert_eq!(cluster.progress(0), Progress::Deadlock);
+
+    // The schema change closes the cycle.
+    let mut cluster = Cluster::new(3);
+    let both = [lock("a", Exclusive), lock("b", Exclusive), lock("t", Exclusive)];
+    let steps: [(usize, &[LockRequest]); 5] =
+        [(0, &read), (2, &[lock("b", SharedRead)]), (1, &both), (0, &[lock("a", SharedRead)]), (2, &[])];
+    assert_eq!(cluster.run(&steps), [1]);
+    assert_eq!(cluster.progress(0), Progress::Deadlock);
+}
+
+/// Servers join, write, read and act at arbitrary times. No two conflicting locks are ever held, and every wait ends once
+/// the sessions that do not wait have released their locks.
+#[test]
+fn random_schedules_exclude_conflicts_and_end() {
+    const SESSIONS: usize = 6;
+    let modes = [
+        Shared,
+        SharedRead,
+        SharedWrite,
+        SharedUpgradable,
+        SharedReadOnly,
+        SharedNoWrite,
+        SharedNoReadWrite,
+        Exclusive,
+    ];
+    let (mut strong_grants, mut victims) = (0, 0);
+    for seed in 0..300 {
+        let (mut rng, mut cluster) = (StdRng::seed_from_u64(seed), Cluster::new(SESSIONS as u64));
+        // The first server is alone for a while.
+        let join_step = rng.random_range(0..300);
+        for step in 0..600 {
+            let servers = if step < join_step { 1 } else { SERVERS };
+            let (server, session) = (rng.random_range(0..servers), rng.random_range(0..SESSIONS));
+            match rng.random_range(0..12) {
+                0..3 => cluster.write(server),
+                3..6 => cluster.read(server),
+                6..9 => cluster.act(server),
+                9 => cluster.now += CLAIM_PATIENCE / 4,
+                _ if cluster.is_waiting(session) || !cluster.has_read[session % SERVERS] => {}
+                10 if cluster.progress(session) == Progress::Granted => {
+                    let count = rng.random_range(1..3);
+                    let request = |_| {
+                        lock(["a", "b", "c"][rng.random_range(0..3)], modes[rng.random_range(0..modes.len())])
+                    };
+                    let requests: Vec<_> = (0..count).map(request).collect();
+                    cluster.request(session, &requests);
+                }
+                _ => {
+                    victims += usize::from(cluster.progress(session) == Progress::Deadlock);
+                    let locks = &cluster.sessions[session].holder.locks;
+                    strong_grants += locks.lock().iter().filter(|held| held.request.mode.is_strong()).count();
+                    cluster.release(session);
+                }
+            }
+            assert_eq!(cluster.find_conflict(), None, "seed {seed}");
+        }
+        for _ in 0..=SESSIONS {
+            for session in 0..SESSIONS {
+                if !cluster.is_waiting(session) {
+                    cluster.release(session);
+                }
+            }
+            cluster.settle();
+            assert_eq!(cluster.find_conflict(), None, "seed {seed}");
+        }
+        assert!((0..SESSIONS).all(|session| !cluster.is_waiting(session)), "seed {seed}");
+    }
+    assert!(strong_grants > 300 && victims > 10, "{strong_grants} strong locks, {victims} victims");
+}

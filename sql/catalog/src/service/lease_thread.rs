@@ -1,0 +1,122 @@
+//! The thread that keeps a server in touch with the others. It has its own connections, so that statements cannot delay it.
+//!
+//! One loop writes the server's [registry](super::servers) entry, and another reads the registry and the catalog, so that a
+//! slow read does not cost the lease. Whoever writes an entry with news notifies all readers. They also poll, in case a
+//! notification is lost.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rutile_client::Client;
+use rutile_error::panic::catch_panic;
+use rutile_error::{Error, Result};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, oneshot};
+
+use super::{Catalog, spawn_thread};
+use crate::meta::prepared;
+use crate::metadata_lock::ClusterView;
+use crate::peers::PeerRequest;
+
+/// Polling interval of both loops.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Polling interval while a schema change or a lock request waits for transactions, whose end is not notified.
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Time without a successful read after which the lease is no longer renewed.
+const VIEW_AGE_MAX: Duration = Duration::from_secs(15);
+
+/// Prompts a server to read the registry and the catalog.
+#[derive(Clone, Serialize, Deserialize)]
+struct EntryWritten;
+
+impl PeerRequest for EntryWritten {
+    const METHOD: &'static str = "EntryWritten";
+    type Response = ();
+}
+
+impl Catalog {
+    /// Registers the server and starts the thread. From then on, schema changes and locks wait for this server.
+    pub(super) async fn start_lease_thread(self: &Arc<Self>) -> Result<()> {
+        let catalog = Arc::clone(self);
+        self.peers().handle(move |EntryWritten| {
+            catalog.metadata_locks.has_news().notify_one();
+            async {}
+        });
+        let (ready, started) = oneshot::channel();
+        spawn_thread("rutile-lease", Arc::clone(self).keep_in_touch(ready))?;
+        started.await.unwrap_or_else(|_| Err(Error::internal("the schema lease thread has exited")))
+    }
+
+    async fn keep_in_touch(self: Arc<Self>, ready: oneshot::Sender<Result<()>>) {
+        let client = self.client.with_dedicated_connections();
+        let first = self.announce(&client).await;
+        let failed = first.is_err();
+        if ready.send(first).is_err() || failed {
+            return;
+        }
+        let writing = async {
+            while self.pause(self.metadata_locks.outdated(), self.is_changing()).await {
+                // A server that cannot follow the others lets its lease expire, so that they stop waiting for it.
+                if self.metadata_locks.view_age() < VIEW_AGE_MAX
+                    && let Err(error) = catch_panic("lease", self.announce(&client)).await
+                {
+                    tracing::warn!(%error, "failed to renew the schema lease");
+                }
+            }
+        };
+        let reading = async {
+            while self.pause(self.metadata_locks.has_news(), self.metadata_locks.has_strong_request()).await {
+                if let Err(error) = catch_panic("lease", self.follow(&client)).await {
+                    tracing::warn!(%error, "failed to read the server registry or reload the schema");
+                }
+            }
+        };
+        tokio::join!(writing, self.stop.run_until_cancelled(reading));
+        if let Err(error) = self.membership.deregister(&client).await {
+            tracing::debug!(%error, "failed to deregister; the server entry will expire with its lease");
+        }
+        self.deregistered.cancel();
+    }
+
+    /// Waits for `signal` or for the next poll. Returns false if the server is stopping.
+    async fn pause(&self, signal: &Notify, is_busy: bool) -> bool {
+        let interval = if is_busy { BUSY_POLL_INTERVAL } else { POLL_INTERVAL };
+        self.stop.run_until_cancelled(tokio::time::timeout(interval, signal.notified())).await.is_some()
+    }
+
+    /// Writes the registry entry if it has changed or the lease is due for renewal.
+    async fn announce(self: &Arc<Self>, client: &Client) -> Result<()> {
+        let locks = self.metadata_locks.published();
+        let in_use = self.schema_users.in_use(&self.snapshot());
+        let Some(renewal) = self.membership.announce(client, in_use, locks).await? else { return Ok(()) };
+        if renewal.expired {
+            self.reload(client).await?;
+            self.follow(client).await?;
+        }
+        if renewal.was_deleted {
+            self.metadata_locks.lose_all();
+        }
+        if renewal.has_news {
+            self.metadata_locks.has_news().notify_one();
+            let catalog = Arc::clone(self);
+            tokio::spawn(async move { catalog.peers().call_others(EntryWritten, POLL_INTERVAL).await });
+        }
+        self.membership.activate(renewal);
+        Ok(())
+    }
+
+    /// Reads the registry, loads the catalog, and only then acts on the metadata locks in the registry.
+    async fn follow(&self, client: &Client) -> Result<()> {
+        let sequence = self.metadata_locks.sequence();
+        let (ts, servers) = self.membership.lock_servers(client).await?;
+        let mut view = ClusterView { ts, sequence, servers, prepared: Vec::new() };
+        if self.metadata_locks.has_strong_request() {
+            let branches = prepared::branches(client).await?;
+            view.prepared =
+                branches.iter().flat_map(|branch| &branch.tables).map(|(table, _)| *table).collect();
+        }
+        self.refresh_with(client).await?;
+        self.metadata_locks.set_view(view);
+        Ok(())
+    }
+}

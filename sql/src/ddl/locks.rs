@@ -1,0 +1,252 @@
+//! The metadata locks of statements that have no plan, in MySQL's order: the global lock, the backup lock, the databases,
+//! the named tables by name, and then the tables that foreign keys relate to those.
+
+use rutile_catalog::metadata_lock::{LockKey, LockMode, LockRequest, LockSet, LockWait};
+use rutile_catalog::model::{InfoSchema, ProgramKind, TableKind};
+use rutile_catalog::service::Catalog;
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{
+    BackupAction, ColumnOption, CreateTable, MaintenanceOp, ObjectName, Statement, TableConstraint,
+    ViewAction,
+};
+use rutile_planner::context::StatementContext;
+
+use super::{mysql_tables, trigger};
+
+/// Takes the locks that `requests` derives from the schema. They are derived again after every wait, until that adds none.
+///
+/// # Errors
+///
+/// Fails as [`LockSet::acquire`] does.
+pub async fn acquire<'a>(
+    locks: &LockSet,
+    catalog: &Catalog,
+    wait: impl Fn() -> LockWait<'a>,
+    requests: impl Fn(&InfoSchema) -> Vec<LockRequest>,
+) -> Result<()> {
+    let mut held = Vec::new();
+    loop {
+        let mut missing = requests(&catalog.snapshot());
+        missing.retain(|request| held.binary_search(request).is_err());
+        if missing.is_empty() {
+            return Ok(());
+        }
+        locks.acquire(&missing, wait()).await?;
+        held.append(&mut missing);
+        held.sort_unstable();
+    }
+}
+
+/// Returns an empty set of locks of the statement's session.
+///
+/// # Errors
+///
+/// Fails if the statement does not run in a session.
+pub fn new_set(ctx: &StatementContext) -> Result<LockSet> {
+    let statement =
+        ctx.locks.as_ref().ok_or_else(|| Error::internal("the statement has no metadata locks"))?;
+    Ok(statement.owner().new_set())
+}
+
+/// Returns exclusive locks on the names of a table, and on its parents and children, whose definitions refer to them.
+pub fn exclusive_with_related(names: &[(&str, &str)], schema: &InfoSchema) -> Vec<LockRequest> {
+    let mut locks = Locks::default();
+    names.iter().for_each(|(database, table)| locks.redefine(database, table, schema));
+    locks.named_then_related()
+}
+
+/// Returns the locks that a statement holds from start to end. ALTER TABLE locks its table by itself.
+pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &StatementContext) -> Vec<LockRequest> {
+    use LockMode::{Exclusive, IntentionExclusive, Shared, SharedRead};
+    use Statement as S;
+    let qualify =
+        |name: &ObjectName| Some((name.schema.clone().or_else(|| ctx.database.clone())?, name.name.clone()));
+    // Temporary tables and system tables need no locks.
+    let shared = |name: &ObjectName| {
+        qualify(name).filter(|(database, table)| {
+            ctx.schema.temporary(database, table).is_none()
+                && schema.permanent(database, table).is_none_or(|table| table.kind != TableKind::System)
+        })
+    };
+    let mut locks = Locks::default();
+    match statement {
+        S::CreateTable(create) if create.temporary || mysql_tables::is_mysql_table(&create.name, ctx) => {}
+        S::DropTable(drop) if drop.temporary => {}
+        S::CreateTable(create) => {
+            let Some((database, table)) = qualify(&create.name) else { return Vec::new() };
+            if schema.permanent(&database, &table).is_some() {
+                // The statement changes nothing, so it does not wait for the users of the table.
+                locks.change(&database, &table, Shared);
+            } else {
+                locks.redefine(&database, &table, schema);
+                let source = create.like.as_ref().and_then(shared);
+                locks.related.extend(
+                    source.map(|(database, table)| LockRequest::table(&database, &table, SharedRead)),
+                );
+                for parent in parents(create) {
+                    let database = parent.schema.as_ref().unwrap_or(&database);
+                    locks.related.push(LockRequest::table(database, &parent.name, Exclusive));
+                }
+            }
+        }
+        S::DropTable(drop) => {
+            drop.names
+                .iter()
+                .filter_map(shared)
+                .for_each(|(database, table)| locks.redefine(&database, &table, schema));
+        }
+        S::RenameTable(pairs) => {
+            let names = pairs.iter().flat_map(|(from, to)| [from, to]).filter_map(qualify);
+            names.for_each(|(database, table)| locks.redefine(&database, &table, schema));
+        }
+        S::TruncateTable(name) => {
+            shared(name).inspect(|(database, table)| locks.change(database, table, Exclusive));
+        }
+        S::AlterTable(alter) => locks.alter(shared(&alter.table)),
+        S::CreateIndex(create) => locks.alter(shared(&create.table)),
+        S::DropIndex(drop) => locks.alter(shared(&drop.table)),
+        S::CreateView(create) => {
+            if let Some((database, view)) = qualify(&create.name) {
+                let is_kept = matches!(create.action, ViewAction::Create | ViewAction::CreateIfNotExists)
+                    && schema.permanent(&database, &view).is_some();
+                locks.change(&database, &view, if is_kept { Shared } else { Exclusive });
+            }
+        }
+        S::DropView(drop) => {
+            drop.names
+                .iter()
+                .filter_map(qualify)
+                .for_each(|(database, view)| locks.change(&database, &view, Exclusive));
+        }
+        S::CreateTrigger(create) => {
+            let schema = create.table.schema.clone().or_else(|| create.name.schema.clone());
+            let table = shared(&ObjectName { schema, name: create.table.name.clone() });
+            table.inspect(|(database, table)| locks.change_triggers(database, table));
+        }
+        S::DropProgram { kind: ProgramKind::Trigger, name, .. } => {
+            if let Some((database, name)) = qualify(name) {
+                locks.database(&database, IntentionExclusive);
+                trigger::table_of(schema, &database, &name)
+                    .inspect(|table| locks.change_triggers(&database, &table.name));
+            }
+        }
+        S::CreateDatabase(create) => locks.database(&create.name, Exclusive),
+        S::DropDatabase(drop) => {
+            locks.database(&drop.name, Exclusive);
+            for table in schema.database(&drop.name).iter().flat_map(|entry| entry.tables.values()) {
+                if table.id.0 > 0 {
+                    locks.redefine(&drop.name, &table.name, schema);
+                }
+            }
+        }
+        S::Analyze(_) | S::TableMaintenance { .. } => {
+            let (tables, verb) = match statement {
+                S::Analyze(analyze) => (&analyze.tables[..], None),
+                S::TableMaintenance { verb, tables } => (&tables[..], Some(*verb)),
+                _ => (&[][..], None),
+            };
+            let tables = tables.iter().filter_map(shared);
+            locks
+                .related
+                .extend(tables.map(|(database, table)| LockRequest::table(&database, &table, SharedRead)));
+            if verb == Some(MaintenanceOp::Optimize) && !locks.related.is_empty() {
+                locks.define();
+            }
+        }
+        S::Backup(backup) if matches!(backup.action, BackupAction::Restore { .. }) => locks.define(),
+        S::AlterDatabase(_)
+        | S::RecoverTable(_)
+        | S::SpatialSystem(_)
+        | S::CreateRoutine(_)
+        | S::AlterRoutine { .. }
+        | S::CreateEvent(_)
+        | S::AlterEvent(_)
+        | S::DropProgram { .. }
+        | S::SetPassword(_)
+        | S::CreateUser(_)
+        | S::AlterUser(_)
+        | S::DropUser { .. }
+        | S::RenameUser(_)
+        | S::Grant(_)
+        | S::Revoke(_)
+        | S::CreateRole { .. }
+        | S::DropRole { .. }
+        | S::GrantRoles { .. }
+        | S::RevokeRoles { .. }
+        | S::SetDefaultRole { .. } => locks.define(),
+        _ => {}
+    }
+    locks.named_then_related()
+}
+
+/// Returns the tables that the foreign keys of a new table refer to.
+fn parents(create: &CreateTable) -> impl Iterator<Item = &ObjectName> {
+    let of_columns =
+        create.columns.iter().flat_map(|column| &column.options).filter_map(|option| match option {
+            ColumnOption::References(reference) => Some(&reference.table),
+            _ => None,
+        });
+    of_columns.chain(create.constraints.iter().filter_map(|constraint| match constraint {
+        TableConstraint::ForeignKey { reference, .. } => Some(&reference.table),
+        _ => None,
+    }))
+}
+
+#[derive(Default)]
+struct Locks {
+    named: Vec<LockRequest>,
+    related: Vec<LockRequest>,
+}
+
+impl Locks {
+    fn define(&mut self) {
+        self.named.extend([LockRequest::WRITE, LockRequest::DEFINE]);
+    }
+
+    fn database(&mut self, database: &str, mode: LockMode) {
+        self.define();
+        self.named.push(LockRequest { key: LockKey::schema(database), mode });
+    }
+
+    fn alter(&mut self, table: Option<(String, String)>) {
+        table.inspect(|(database, _)| self.database(database, LockMode::IntentionExclusive));
+    }
+
+    fn change(&mut self, database: &str, table: &str, mode: LockMode) {
+        self.database(database, LockMode::IntentionExclusive);
+        self.named.push(LockRequest::table(database, table, mode));
+    }
+
+    fn change_triggers(&mut self, database: &str, table: &str) {
+        self.change(database, table, LockMode::SharedNoWrite);
+        self.related.push(LockRequest::table(database, table, LockMode::Exclusive));
+    }
+
+    /// Adds a name that gains or loses its table.
+    fn redefine(&mut self, database: &str, name: &str, schema: &InfoSchema) {
+        self.change(database, name, LockMode::Exclusive);
+        let exclusive =
+            |database: &str, table: &str| LockRequest::table(database, table, LockMode::Exclusive);
+        let children = match schema.permanent(database, name) {
+            Some(table) => {
+                self.related.extend(
+                    table.foreign_keys.iter().map(|key| exclusive(&key.parent_database, &key.parent)),
+                );
+                schema.referrers(table.id).to_vec()
+            }
+            None => schema.referrers_by_name(database, name),
+        };
+        self.related.extend(children.iter().map(|child| exclusive(&child.database.name, &child.table.name)));
+    }
+
+    fn named_then_related(mut self) -> Vec<LockRequest> {
+        // Of the requests for one key, the strongest stays.
+        for requests in [&mut self.named, &mut self.related] {
+            requests.sort_unstable_by(|a, b| a.key.cmp(&b.key).then(b.mode.cmp(&a.mode)));
+            requests.dedup_by(|later, earlier| later.key == earlier.key);
+        }
+        self.related.retain(|related| self.named.binary_search(related).is_err());
+        self.named.append(&mut self.related);
+        self.named
+    }
+}

@@ -1,0 +1,223 @@
+//! The metadata locks of statements that have a plan. They are all weak, and so are taken in local memory.
+//!
+//! The locks follow from the plan, but the plan is valid only under the locks. A statement that has to wait, or whose
+//! tables have changed before it got the locks, therefore resolves its names again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rutile_catalog::metadata_lock::{LockMode, LockRequest, LockSet, LockWait, RowChanges};
+use rutile_catalog::model::{InfoSchema, TableAccess, TableChange, TableInfo};
+use rutile_catalog::schema_use::TouchedTables;
+use rutile_error::{Error, Result};
+use rutile_planner::plan::{Plan, PlanBody};
+use tokio_util::sync::CancellationToken;
+
+use super::{Frame, Runner};
+use crate::transaction::{OpenTransaction, TransactionState};
+
+/// The reason why a statement cannot run yet.
+pub(super) enum Blocker {
+    Locks(Vec<LockRequest>),
+    /// A schema change denies the access to a table in this schema version.
+    Change(TableChange, i64),
+    /// The statement can never run in its transaction.
+    Failed(Error),
+}
+
+/// The locks of one attempt to run a statement.
+pub(super) struct StatementLocks<'a> {
+    pub set: &'a LockSet,
+    pub frame: &'a Frame,
+    pub txn: &'a TransactionState,
+    /// The shared schema from before the statement was planned.
+    pub pinned: &'a InfoSchema,
+}
+
+impl StatementLocks<'_> {
+    /// Takes the locks of a plan that was made in `schema`, and hands those on tables over to the open transaction. Returns
+    /// the tables that the plan may reach without naming them.
+    pub fn try_lock(&self, plan: &Plan, schema: &InfoSchema) -> Result<Vec<Arc<TableInfo>>, Blocker> {
+        let (requests, named) = requests(plan, self.pinned, self.frame.settings().foreign_key_checks);
+        if requests.is_empty() || self.txn.open.as_ref().is_some_and(OpenTransaction::is_historical) {
+            return Ok(Vec::new());
+        }
+        if self.txn.global_read_lock.is_some() && requests.contains(&LockRequest::WRITE) {
+            return Err(Blocker::Failed(Error::CantUpdateWithReadlock));
+        }
+        if !self.try_acquire(&requests) {
+            return Err(Blocker::Locks(requests));
+        }
+        for used in &plan.uses {
+            self.check_access(&used.table, used.writes && plan.properties.writes)?;
+        }
+        let mut implied = Vec::new();
+        for request in &requests[named..] {
+            if let Some(table) =
+                request.key.table_name().and_then(|(database, name)| schema.permanent(database, name))
+            {
+                self.check_access(table, request.mode == LockMode::SharedWrite)?;
+                implied.push(Arc::clone(table));
+            }
+        }
+        if let Some(open) = &self.txn.open {
+            open.adopt_locks(self.set);
+        }
+        Ok(implied)
+    }
+
+    /// Returns what a statement that could not be planned must wait for: the missing table may be about to appear.
+    pub fn blocker_of(&self, error: &Error, writes: bool) -> Option<Blocker> {
+        let Error::NoSuchTable { db, table } = error else { return None };
+        if writes && self.txn.global_read_lock.is_some() {
+            return Some(Blocker::Failed(Error::CantUpdateWithReadlock));
+        }
+        let mut requests = Vec::from_iter(writes.then_some(LockRequest::WRITE));
+        requests.push(LockRequest::table(
+            db,
+            table,
+            if writes { LockMode::SharedWrite } else { LockMode::SharedRead },
+        ));
+        (self.txn.locked_tables.is_none() && !self.try_acquire(&requests)).then_some(Blocker::Locks(requests))
+    }
+
+    /// Takes locks, and returns whether their tables are still as they were before planning.
+    fn try_acquire(&self, requests: &[LockRequest]) -> bool {
+        if !self.set.try_acquire(requests) {
+            return false;
+        }
+        let current = self.frame.instance().catalog.snapshot();
+        let version = |schema: &InfoSchema, (database, name)| Some(schema.permanent(database, name)?.version);
+        let mut names = requests.iter().filter_map(|request| request.key.table_name());
+        current.version() == self.pinned.version()
+            || names.all(|name| version(&current, name) == version(self.pinned, name))
+    }
+
+    fn check_access(&self, table: &TableInfo, writes: bool) -> Result<(), Blocker> {
+        let Some(change) = table.change else { return Ok(()) };
+        if change.access == TableAccess::All || change.access == TableAccess::Read && !writes {
+            return Ok(());
+        }
+        let latest = self.pinned.table_by_id(table.id).and_then(|(_, latest)| latest.change);
+        Err(match latest {
+            Some(latest) => Blocker::Change(latest, self.pinned.version()),
+            // The change has been rolled back, but the transaction keeps its definition until it ends.
+            None => Blocker::Failed(Error::Deadlock),
+        })
+    }
+}
+
+/// Returns the locks of a plan in MySQL's order, and the position of the first one that the statement does not name.
+fn requests(plan: &Plan, schema: &InfoSchema, foreign_key_checks: bool) -> (Vec<LockRequest>, usize) {
+    let changes = row_changes(plan);
+    let shared = || plan.uses.iter().filter(|used| used.table.id.0 > 0 && !used.table.id.is_temporary());
+    let mut requests = Vec::new();
+    for used in shared() {
+        let writes = used.writes && plan.properties.writes || used.locks_exclusively;
+        let mode = if writes { LockMode::SharedWrite } else { LockMode::SharedRead };
+        requests.push(LockRequest::table(&used.db, &used.table.name, mode));
+    }
+    let mut named = requests.len();
+    // The plan names the tables of its views itself.
+    for used in shared().filter(|used| used.writes && plan.properties.writes && used.table.view.is_none()) {
+        let Some((_, table)) = schema.table_by_id(used.table.id) else { continue };
+        if let Some(implied) = schema.locks_implied_by_table(&used.db, table, changes, foreign_key_checks) {
+            requests.extend_from_slice(&implied);
+        }
+    }
+    for used in plan.routines.iter().filter(|used| used.slot.is_some()) {
+        requests.extend_from_slice(&schema.locks_implied_by_function(
+            &used.db,
+            &used.routine.name,
+            foreign_key_checks,
+        ));
+    }
+    if let Some(first_write) = requests.iter().position(|request| request.mode == LockMode::SharedWrite) {
+        requests.insert(first_write, LockRequest::WRITE);
+        named += usize::from(first_write < named);
+    }
+    (requests, named)
+}
+
+fn row_changes(plan: &Plan) -> RowChanges {
+    match &plan.body {
+        PlanBody::Insert(insert) => RowChanges {
+            inserts: true,
+            updates: insert.replace || !insert.on_duplicate.is_empty(),
+            deletes: insert.replace,
+        },
+        PlanBody::Update(_) => RowChanges { updates: true, ..RowChanges::NONE },
+        PlanBody::Delete(_) => RowChanges { deletes: true, ..RowChanges::NONE },
+        PlanBody::Explain(explain) => row_changes(&explain.target),
+        PlanBody::Query(_) => RowChanges::NONE,
+    }
+}
+
+impl Runner<'_> {
+    /// Takes weak locks on behalf of a statement that has no plan.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`LockSet::acquire`] does. A deadlock rolls back the transaction.
+    pub async fn acquire(
+        &mut self,
+        locks: &LockSet,
+        requests: Vec<LockRequest>,
+        cancel: &CancellationToken,
+    ) -> Result<()> {
+        while !locks.try_acquire(&requests) {
+            self.await_blocker(Blocker::Locks(requests.clone()), locks, cancel).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until a blocked statement may try again. As in MySQL, so does the victim of a deadlock, unless it had locks
+    /// before the statement.
+    pub(super) async fn await_blocker(
+        &mut self,
+        blocker: Blocker,
+        locks: &LockSet,
+        cancel: &CancellationToken,
+    ) -> Result<()> {
+        let wait =
+            self.frame.lock_wait(self.txn.open.as_ref().and_then(OpenTransaction::definitions), cancel);
+        let waited = match blocker {
+            Blocker::Locks(requests) => locks.acquire(&requests, wait).await,
+            Blocker::Change(change, version) => {
+                locks.release(|_| true);
+                locks.await_step(change, version, wait).await
+            }
+            Blocker::Failed(error) => Err(error),
+        };
+        if matches!(waited, Err(Error::Deadlock | Error::LockLost)) {
+            locks.release(|_| true);
+            let has_definitions = self.txn.open.as_ref().is_some_and(OpenTransaction::has_definitions);
+            if locks.is_alone() && !has_definitions && self.frame.invocation.is_none() {
+                return Ok(());
+            }
+            self.abort_on_deadlock().await;
+        }
+        waited
+    }
+}
+
+impl Frame {
+    /// Takes the lock under which a transaction that has written is committed or prepared.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`LockSet::acquire`] does.
+    pub async fn lock_commit(&self, uses: Option<TouchedTables>) -> Result<LockSet> {
+        let locks = self.locks.new_set();
+        if !locks.try_acquire(&[LockRequest::COMMIT]) {
+            let cancel = self.state.connection.activity.lock().cancel.clone();
+            locks.acquire(&[LockRequest::COMMIT], self.lock_wait(uses, &cancel)).await?;
+        }
+        Ok(locks)
+    }
+
+    fn lock_wait<'a>(&'a self, uses: Option<TouchedTables>, cancel: &'a CancellationToken) -> LockWait<'a> {
+        let timeout = Duration::from_millis(self.settings().table_wait_timeout_ms);
+        LockWait { timeout, cancel, stage: &self.state.connection.stage, uses, runs: None }
+    }
+}
