@@ -106,6 +106,8 @@ soak: build ## Run the randomized tests for hours. docs/testing.md lists the opt
 	SPATIAL_FUZZ_SECONDS=$${SPATIAL_FUZZ_SECONDS:-3600} cargo test --release --locked -p rutile-spatial --lib -- fuzz::
 	FULLTEXT_FUZZ_SECONDS=$${FULLTEXT_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --lib -- fulltext::tests::fuzz
 	VECTOR_FUZZ_SECONDS=$${VECTOR_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --lib -- vector::tests::fuzz vector::keys::tests::fuzz
+	CLUSTER_SHARE=all cargo test --release --locked --workspace --test slt -- cluster_ --nocapture
+	CLUSTER_SHARE=all cargo test --release --locked --workspace --test system -- clients::cluster:: --nocapture
 	SLT_TIKV_FILTER=.slt cargo test --release --locked --workspace --test slt -- cases_against_tikv
 	COMMIT_ROUNDS=$${ROUNDS:-200} cargo test --release --locked --workspace --test integration -- multi_region_commits
 	LINEAR_SEEDS=$$(seq -s, 1 $${SEEDS:-100}) cargo test --release --locked --workspace --test integration -- linearizability:: --nocapture

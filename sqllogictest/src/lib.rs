@@ -11,11 +11,13 @@ pub mod plans;
 pub mod schedules;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::Context;
 use mysql_async::consts::ColumnType as MysqlColumnType;
 use mysql_async::prelude::*;
 use mysql_async::{Conn, OptsBuilder, Row, Value};
+use rutile_tests::deployment::Splitter;
 use rutile_tests::tikv::{self, TikvStandIn};
 use sqllogictest::{AsyncDB, DBOutput, DefaultColumnType};
 
@@ -53,6 +55,8 @@ pub struct SltConnection {
     address: (String, u16),
     conn: Option<Conn>,
     verbose_errors: bool,
+    /// Splits the tables after each statement that may have filled one.
+    splitter: Option<Arc<Splitter>>,
 }
 
 impl SltConnection {
@@ -65,7 +69,7 @@ impl SltConnection {
         let address = (host.to_owned(), port);
         let conn = log_in(&address, "root", None, database).await?;
         let verbose_errors = std::env::var_os("SLT_VERBOSE").is_some();
-        Ok(SltConnection { address, conn: Some(conn), verbose_errors })
+        Ok(SltConnection { address, conn: Some(conn), verbose_errors, splitter: None })
     }
 
     fn conn(&mut self) -> &mut Conn {
@@ -141,6 +145,10 @@ impl AsyncDB for SltConnection {
         let Some(columns) = columns else {
             let affected = result.affected_rows();
             result.drop_result().await?;
+            let may_add_keys = ["ALTER ", "CREATE INDEX ", "COMMIT"].iter().any(|verb| sql.starts_with(verb));
+            if let Some(splitter) = self.splitter.as_ref().filter(|_| affected > 0 || may_add_keys) {
+                splitter.split_new_tables().await;
+            }
             return Ok(DBOutput::StatementComplete(affected));
         };
         let types = columns.iter().map(|c| column_type(c.column_type())).collect();
@@ -234,6 +242,25 @@ pub enum Mode {
 /// Fails if the server is unreachable or a record differs. The error identifies the record and the
 /// difference.
 pub async fn run_file(host: &str, port: u16, file: &Path, mode: Mode) -> anyhow::Result<()> {
+    run_records(host, port, file, mode, None).await
+}
+
+/// Checks one file against the local cluster behind `port`, and splits its tables between its statements.
+///
+/// # Errors
+///
+/// Fails like [`run_file`].
+pub async fn run_file_on_cluster(port: u16, file: &Path, splitter: &Arc<Splitter>) -> anyhow::Result<()> {
+    run_records("127.0.0.1", port, file, Mode::Check, Some(Arc::clone(splitter))).await
+}
+
+async fn run_records(
+    host: &str,
+    port: u16,
+    file: &Path,
+    mode: Mode,
+    splitter: Option<Arc<Splitter>>,
+) -> anyhow::Result<()> {
     let stem = file.file_stem().and_then(|s| s.to_str()).unwrap_or("case");
     let database = format!("slt_{stem}");
     let mut admin = SltConnection::open(host, port, None).await?;
@@ -244,8 +271,11 @@ pub async fn run_file(host: &str, port: u16, file: &Path, mode: Mode) -> anyhow:
     }
     let (host, db) = (host.to_string(), database.clone());
     let mut runner = sqllogictest::Runner::new(move || {
-        let (host, db) = (host.clone(), db.clone());
-        async move { SltConnection::open(&host, port, Some(&db)).await }
+        let (host, db, splitter) = (host.clone(), db.clone(), splitter.clone());
+        async move {
+            let conn = SltConnection::open(&host, port, Some(&db)).await;
+            conn.map(|conn| SltConnection { splitter, ..conn })
+        }
     });
     let outcome = match mode {
         Mode::Check => runner.run_file_async(file).await.map_err(|e| anyhow::anyhow!("{e}")),

@@ -1,14 +1,22 @@
-//! Runs every `.slt` case and the fuzzers against a playground with one store.
+//! Runs every `.slt` case and the fuzzers against a playground with one store, and a share of the cases on a cluster.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use rutile_slt::fuzz::{Corpus, FuzzTarget, Limits, fuzz_mutations, partition};
 use rutile_slt::plans::{self, Session};
 use rutile_slt::schedules::{Case, Engine, Server, Verdict, case_files, replay};
-use rutile_slt::{Mode, cases_dir, files, run_file, run_file_on_tikv};
+use rutile_slt::{Mode, cases_dir, files, run_file, run_file_on_cluster, run_file_on_tikv};
+use rutile_tests::deployment::{BalancedCluster, Share, Splitter};
 use rutile_tests::process::Playground;
+
+const SETTINGS: &str = "[sql]\nsecure_file_priv = \"\"\n";
+/// Number of shares into which the SQL cases and the schedules of row locks are dealt for the cluster.
+const SHARES: usize = 24;
+/// Number of files after which a new cluster is started, because every table leaves regions behind.
+const FILES_PER_CLUSTER: usize = 12;
 
 /// Runs every `step`th file from `first` on, one at a time, and returns the failures.
 async fn run_shard(db: &Playground, files: &[PathBuf], first: usize, step: usize) -> Vec<String> {
@@ -32,7 +40,7 @@ async fn cases_against_one_store() -> Result<()> {
         files.retain(|file| file.to_string_lossy().contains(&filter));
     }
     ensure!(!files.is_empty(), "no cases found");
-    let start = || Playground::start_configured("[sql]\nsecure_file_priv = \"\"\n");
+    let start = || Playground::start_configured(SETTINGS);
     let mut dbs = [start()?, start()?, start()?];
     let shard = |index: usize| run_shard(&dbs[index], &files, index, dbs.len());
     let failures = <[_; 3]>::from(tokio::join!(shard(0), shard(1), shard(2))).concat();
@@ -44,6 +52,37 @@ async fn cases_against_one_store() -> Result<()> {
         failures.join("\n\n")
     );
     dbs.iter_mut().try_for_each(Playground::stop)
+}
+
+/// Runs a share of the cases through a load balancer, with every table and index split. `SLT_CLUSTER_FILTER` selects
+/// the files whose path contains it instead.
+#[tokio::test]
+async fn cluster_runs_cases() -> Result<()> {
+    let mut files = files(&cases_dir())?;
+    match std::env::var("SLT_CLUSTER_FILTER") {
+        Ok(filter) => files.retain(|file| file.to_string_lossy().contains(&filter)),
+        Err(_) => files = Share::current().select(files, SHARES),
+    }
+    let (mut failures, mut split_count) = (vec![], 0);
+    for files in files.chunks(FILES_PER_CLUSTER) {
+        let nodes = BalancedCluster::start(SETTINGS)?;
+        let splitter = Arc::new(Splitter::connect(&nodes.cluster.pd_endpoints()).await?);
+        for file in files {
+            match run_file_on_cluster(nodes.port, file, &splitter).await {
+                Ok(()) => println!("ok    {}", file.display()),
+                Err(e) => {
+                    println!("FAIL  {}\n{e}", file.display());
+                    failures.push(file.display().to_string());
+                }
+            }
+        }
+        failures.extend(nodes.check().err().map(|error| error.to_string()));
+        split_count += splitter.split_count().await;
+    }
+    ensure!(failures.is_empty(), "{} files differ:\n{}", failures.len(), failures.join("\n"));
+    ensure!(split_count > 0, "no table was split");
+    println!("{} files, {split_count} splits", files.len());
+    Ok(())
 }
 
 /// Runs cases against the TiKV stand-in, with every table split into several regions. `SLT_TIKV_FILTER` selects

@@ -1,6 +1,7 @@
 //! Shared support for end-to-end tests: Rutile processes and the client programs that drive them.
 
 pub mod cluster;
+pub mod deployment;
 pub mod limiter;
 pub mod network;
 pub mod ports;

@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result, bail};
 
@@ -57,9 +56,9 @@ pub fn run(command: &mut Command) -> Result<String> {
 ///
 /// Fails if Maven or `javac` fails.
 pub fn build_java(project: &str, source: &str, target: &Path) -> Result<String> {
-    // Maven does not lock its local repository against concurrent builds.
-    static MAVEN: Mutex<()> = Mutex::new(());
-    let _maven = MAVEN.lock().unwrap_or_else(PoisonError::into_inner);
+    // Maven does not lock its local repository against concurrent builds, which may be in other test processes.
+    let maven = std::fs::File::open(clients_dir())?;
+    maven.lock()?;
     let project = clients_dir().join(project);
     let jars = target.join("classpath");
     run(Command::new("mvn")

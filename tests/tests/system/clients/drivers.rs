@@ -1,15 +1,15 @@
-//! Unmodified client programs and drivers, each against its own playground.
+//! Unmodified client programs and drivers, each against its own servers.
 
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use rutile_tests::deployment::Deployment;
 use rutile_tests::limiter::{Permit, Weight};
-use rutile_tests::process::Playground;
 use rutile_tests::tools::{build_java, clients_dir, have, python, run};
 
 fn python_client(client: &str) -> Result<()> {
     ensure!(python().exists(), "{} is missing: run `make setup`", python().display());
-    let mut db = Playground::start()?;
+    let mut db = Deployment::start()?;
     let script = clients_dir().join("python/work.py");
     run(Command::new(python()).arg(script).arg(client).arg(db.ports.sql.to_string()))?;
     db.stop()
@@ -38,7 +38,7 @@ fn sqlalchemy() -> Result<()> {
 #[test]
 fn tikv_client_python() -> Result<()> {
     ensure!(python().exists(), "{} is missing: run `make setup`", python().display());
-    let mut db = Playground::start()?;
+    let mut db = Deployment::start()?;
     let script = clients_dir().join("python/tikv_work.py");
     run(Command::new(python()).arg(script).arg(format!("127.0.0.1:{}", db.ports.pd)))?;
     db.stop()
@@ -52,13 +52,13 @@ fn connector_j() -> Result<()> {
     }
     let target = tempfile::tempdir()?;
     let class_path = build_java("jdbc", "Work.java", target.path())?;
-    let mut db = Playground::start()?;
+    let mut db = Deployment::start()?;
     run(Command::new("java").args(["-cp", &class_path, "rutile.Work"]).arg(db.ports.sql.to_string()))?;
     db.stop()
 }
 
 /// Runs `tests/clients/sql/tour.sql` through a command-line client and compares what it prints.
-fn command_line(program: &str, db: &Playground) -> Result<()> {
+fn command_line(program: &str, db: &Deployment) -> Result<()> {
     let tour = std::fs::File::open(clients_dir().join("sql/tour.sql"))?;
     let expected = std::fs::read_to_string(clients_dir().join("sql/tour.out"))?;
     let printed = run(Command::new(program)
@@ -74,7 +74,7 @@ fn mysql_command_line() -> Result<()> {
     if !have("mysql") {
         return Ok(());
     }
-    let mut db = Playground::start()?;
+    let mut db = Deployment::start()?;
     command_line("mysql", &db)?;
     // Optionally test another client, such as MySQL's own.
     if let Ok(program) = std::env::var("MYSQL_CLIENT") {
@@ -96,7 +96,7 @@ fn load_data_local() -> Result<()> {
     if !have("mysql") {
         return Ok(());
     }
-    let mut db = Playground::start()?;
+    let mut db = Deployment::start()?;
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("rows.csv");
     let rows: String = (0..5000).map(|i| format!("{i},\"name, {i}\",\\N\n")).collect();
@@ -120,7 +120,7 @@ fn sysbench_read_write() -> Result<()> {
     if !have("sysbench") {
         return Ok(());
     }
-    let mut db = Playground::start()?;
+    let mut db = Deployment::start()?;
     run(Command::new("mysql")
         .args(["-h", "127.0.0.1", "-u", "root", "-e", "CREATE DATABASE sbtest"])
         .arg(format!("-P{}", db.ports.sql)))?;

@@ -6,23 +6,24 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use rutile_tests::process::{Playground, binary};
+use rutile_tests::deployment::Deployment;
+use rutile_tests::process::binary;
 use rutile_tests::tools::{clients_dir, have, run};
 
-fn client(program: &str, db: &Playground) -> Command {
+fn client(program: &str, db: &Deployment) -> Command {
     let mut command = Command::new(program);
     command.args(["-h127.0.0.1", "-uroot", &format!("-P{}", db.ports.sql)]);
     command
 }
 
-fn load(db: &Playground, database: &str, file: &Path) -> Result<()> {
+fn load(db: &Deployment, database: &str, file: &Path) -> Result<()> {
     run(client("mysql", db).args(["-e", &format!("CREATE DATABASE {database}")]))?;
     let file = File::open(file)?;
     run(client("mysql", db).args(["--default-character-set=utf8mb4", database]).stdin(file)).map(drop)
 }
 
 /// Runs `rutile import` with the given checkpoint file.
-fn import(db: &Playground, checkpoint: &Path, args: &[&str]) -> Result<String> {
+fn import(db: &Deployment, checkpoint: &Path, args: &[&str]) -> Result<String> {
     let server = format!("127.0.0.1:{}", db.ports.sql);
     run(Command::new(binary()?)
         .args(["import", "--server", &server, "--checkpoint", &checkpoint.to_string_lossy()])
@@ -35,7 +36,7 @@ fn programs() -> Vec<String> {
 }
 
 /// Dumps to a file and returns its bytes, which need not be valid UTF-8.
-fn dump(program: &str, db: &Playground, args: &[&str], to: &Path) -> Result<Vec<u8>> {
+fn dump(program: &str, db: &Deployment, args: &[&str], to: &Path) -> Result<Vec<u8>> {
     let out = File::create(to)?;
     let output = client(program, db).args(["--skip-comments"]).args(args).stdout(out).output()?;
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -44,7 +45,7 @@ fn dump(program: &str, db: &Playground, args: &[&str], to: &Path) -> Result<Vec<
 }
 
 /// Runs the routines and triggers of `all_there_is.sql` in a copy of its database, and checks that it has the events.
-fn check_programs(db: &Playground, database: &str) -> Result<()> {
+fn check_programs(db: &Deployment, database: &str) -> Result<()> {
     let statements = "INSERT INTO stock VALUES (2, -1); SET @added = 1; CALL restock(3, @added, @note);
         SELECT @added, @note;
         SELECT * FROM calls_function ORDER BY id;
@@ -64,7 +65,7 @@ fn dumps_round_trip() -> Result<()> {
     if !have("mysqldump") || !have("mysql") {
         return Ok(());
     }
-    let mut db = Playground::start()?;
+    let mut db = Deployment::start()?;
     let dir = tempfile::tempdir()?;
     let (first, second) = (dir.path().join("first.sql"), dir.path().join("second.sql"));
     load(&db, "all_there_is", &clients_dir().join("sql/all_there_is.sql"))?;
@@ -105,7 +106,7 @@ fn import_resumes_from_checkpoint() -> Result<()> {
     if !have("mysql") {
         return Ok(());
     }
-    let mut db = Playground::start()?;
+    let mut db = Deployment::start()?;
     let dir = tempfile::tempdir()?;
     let (file, checkpoint) = (dir.path().join("dump.sql"), dir.path().join("checkpoint"));
     let query = |statement: &str| run(client("mysql", &db).args(["-N", "-e", statement]));
@@ -145,7 +146,7 @@ fn imports_stored_programs() -> Result<()> {
     if !have("mysql") {
         return Ok(());
     }
-    let mut db = Playground::start()?;
+    let mut db = Deployment::start()?;
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("dump.sql");
     let text = "CREATE DATABASE shop; USE shop; CREATE TABLE item (id INT); CREATE TABLE audit (id INT);\n\
@@ -167,7 +168,7 @@ fn imports_csv_and_parquet() -> Result<()> {
     if !have("mysql") || !have("gzip") {
         return Ok(());
     }
-    let mut db = Playground::start()?;
+    let mut db = Deployment::start()?;
     let dir = tempfile::tempdir()?;
     let checkpoint = dir.path().join("checkpoint");
     let query = |statement: &str| run(client("mysql", &db).args(["-N", "-e", statement]));
@@ -215,7 +216,7 @@ fn imports_postgres_and_sqlite_dumps() -> Result<()> {
     if !have("mysql") {
         return Ok(());
     }
-    let mut db = Playground::start()?;
+    let mut db = Deployment::start()?;
     let dir = tempfile::tempdir()?;
     let query = |statement: &str| run(client("mysql", &db).args(["-N", "-e", statement]));
     for dialect in ["postgres", "sqlite"] {
@@ -263,7 +264,7 @@ fn full_dump_imports_accounts() -> Result<()> {
     if !have("mysql") {
         return Ok(());
     }
-    let mut db = Playground::start()?;
+    let mut db = Deployment::start()?;
     let query =
         |user: &[&str], statement: &str| run(client("mysql", &db).args(user).args(["-N", "-e", statement]));
     query(&[], "CREATE DATABASE shop; CREATE TABLE shop.item (id INT, name VARCHAR(5))")?;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use rutile_tests::deployment::Deployment;
 use rutile_tests::limiter::{Permit, Weight};
-use rutile_tests::process::Playground;
 use rutile_tests::tools::{build_go, build_java, clients_dir, have, python, run};
 
 /// Runs a program with the server's port as its last argument. Uses the port in `MYSQL_PEER` instead if that
@@ -18,7 +18,7 @@ fn run_application(program: impl Into<PathBuf>, args: &[String]) -> Result<()> {
         let port = peer.rsplit(':').next().unwrap_or(&peer).to_owned();
         return run(command.arg(port)).map(drop);
     }
-    let mut db = Playground::start()?;
+    let mut db = Deployment::start()?;
     run(command.arg(db.ports.sql.to_string()))?;
     db.stop()
 }

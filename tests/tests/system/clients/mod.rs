@@ -1,5 +1,6 @@
 //! MySQL and TiKV drivers, frameworks and tools, and the wire protocol.
 
+mod cluster;
 mod drivers;
 mod dumps;
 mod frameworks;

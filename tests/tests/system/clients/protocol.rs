@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::Queryable;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use rutile_tests::process::Playground;
+use rutile_tests::deployment::Deployment;
 use rutile_tests::wait::wait_until;
 
 /// CLIENT_PROTOCOL_41, SECURE_CONNECTION, PLUGIN_AUTH, TRANSACTIONS, MULTI_RESULTS, LOCAL_FILES.
@@ -19,8 +19,8 @@ struct RawConn {
 }
 
 impl RawConn {
-    fn connect(playground: &Playground) -> Result<RawConn> {
-        let stream = TcpStream::connect(("127.0.0.1", playground.ports.sql))?;
+    fn connect(db: &Deployment) -> Result<RawConn> {
+        let stream = TcpStream::connect(("127.0.0.1", db.ports.sql))?;
         stream.set_read_timeout(Some(Duration::from_secs(20)))?;
         Ok(RawConn { stream })
     }
@@ -41,8 +41,8 @@ impl RawConn {
         Ok(self.stream.write_all(&packet)?)
     }
 
-    fn log_in(playground: &Playground) -> Result<RawConn> {
-        let mut raw = RawConn::connect(playground)?;
+    fn log_in(db: &Deployment) -> Result<RawConn> {
+        let mut raw = RawConn::connect(db)?;
         let greeting = raw.read()?;
         ensure!(greeting[0] == 10, "protocol version {}", greeting[0]);
         let mut response = CAPABILITIES.to_le_bytes().to_vec();
@@ -113,15 +113,15 @@ impl RawConn {
 
 #[test]
 fn commands_succeed_or_fail_with_mysql_error_codes() -> Result<()> {
-    let playground = Playground::start()?;
-    let mut raw = RawConn::log_in(&playground)?;
+    let db = Deployment::start()?;
+    let mut raw = RawConn::log_in(&db)?;
     ensure!(raw.command(&[14])?[0] == 0, "COM_PING");
     ensure!(raw.command(&[31])?[0] == 0, "COM_RESET_CONNECTION");
     ensure!(raw.command(&[9])?.starts_with(b"Uptime"), "COM_STATISTICS");
     ensure!(raw.command(&[27, 1, 0])?[0] == 0xfe, "COM_SET_OPTION: several statements off");
     ensure!(raw.error_code(&[21, 0, 0, 0, 0])? == 1835, "truncated COM_REGISTER_REPLICA");
     let dump = [18, 4, 0, 0, 0, 0, 0, 7, 0, 0, 0];
-    ensure!(RawConn::log_in(&playground)?.error_code(&dump)? == 1236, "COM_BINLOG_DUMP without a log");
+    ensure!(RawConn::log_in(&db)?.error_code(&dump)? == 1236, "COM_BINLOG_DUMP without a log");
     // COM_SLEEP and an unknown command byte.
     for command in [0, 200] {
         ensure!(raw.error_code(&[command, 0, 0, 0, 0])? == 1047, "command {command}");
@@ -137,8 +137,8 @@ fn commands_succeed_or_fail_with_mysql_error_codes() -> Result<()> {
 
 #[test]
 fn bound_parameter_types_persist_across_executions() -> Result<()> {
-    let playground = Playground::start()?;
-    let mut raw = RawConn::log_in(&playground)?;
+    let db = Deployment::start()?;
+    let mut raw = RawConn::log_in(&db)?;
     let prepared = raw.command(b"\x16SELECT ? + 1")?;
     ensure!(prepared[0] == 0, "prepare returned {prepared:?}");
     let id = &prepared[1..5];
@@ -161,8 +161,8 @@ fn bound_parameter_types_persist_across_executions() -> Result<()> {
 
 #[test]
 fn show_warnings_reports_no_warnings_of_its_own() -> Result<()> {
-    let playground = Playground::start()?;
-    let mut raw = RawConn::log_in(&playground)?;
+    let db = Deployment::start()?;
+    let mut raw = RawConn::log_in(&db)?;
     let ok = raw.command(b"\x03DO 1 / 0")?;
     ensure!(ok == [0, 0, 0, 2, 0, 1, 0], "{ok:?}");
     for _ in 0..2 {
@@ -177,8 +177,8 @@ fn show_warnings_reports_no_warnings_of_its_own() -> Result<()> {
 
 #[test]
 fn trailing_nul_is_ignored() -> Result<()> {
-    let playground = Playground::start()?;
-    let mut raw = RawConn::log_in(&playground)?;
+    let db = Deployment::start()?;
+    let mut raw = RawConn::log_in(&db)?;
     ensure!(raw.value("SELECT 7\0")? == "7");
     ensure!(raw.value("SELECT 'a\0'")? == "a\0");
     ensure!(raw.error_code(b"\x03SELECT 7\0 + 1")? == 1064);
@@ -187,8 +187,8 @@ fn trailing_nul_is_ignored() -> Result<()> {
 
 #[test]
 fn names_and_errors_are_in_the_character_set_of_the_client() -> Result<()> {
-    let playground = Playground::start()?;
-    let mut raw = RawConn::log_in(&playground)?;
+    let db = Deployment::start()?;
+    let mut raw = RawConn::log_in(&db)?;
     raw.run("CREATE DATABASE é")?;
     raw.run("SET character_set_results = latin1")?;
     let error = raw.command("\x03SELECT `é日`".as_bytes())?;
@@ -205,8 +205,8 @@ fn names_and_errors_are_in_the_character_set_of_the_client() -> Result<()> {
 fn parameters_are_described_by_their_context() -> Result<()> {
     const UNSIGNED_FLAG: u8 = 0x20;
     let (bigint, unsigned, date, varchar) = ((8, false), (8, true), (10, false), (253, false));
-    let playground = Playground::start()?;
-    let mut raw = RawConn::log_in(&playground)?;
+    let db = Deployment::start()?;
+    let mut raw = RawConn::log_in(&db)?;
     raw.run("CREATE DATABASE d")?;
     raw.run("CREATE TABLE d.t (u BIGINT UNSIGNED, i INT, day DATE, s CHAR(5))")?;
     for (sql, expected) in [
@@ -234,14 +234,14 @@ fn parameters_are_described_by_their_context() -> Result<()> {
 
 #[test]
 fn interrupted_local_load_stores_nothing() -> Result<()> {
-    let playground = Playground::start()?;
-    let mut root = RawConn::log_in(&playground)?;
+    let db = Deployment::start()?;
+    let mut root = RawConn::log_in(&db)?;
     root.run("CREATE DATABASE d")?;
     root.run("CREATE TABLE d.t (id INT PRIMARY KEY)")?;
     let lines: String = (0..10_000).map(|id| format!("{id}\n")).collect();
     let running = "SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'LOAD%'";
     for kill in [None, Some("CONNECTION"), Some("QUERY")] {
-        let mut loader = RawConn::log_in(&playground)?;
+        let mut loader = RawConn::log_in(&db)?;
         let id = loader.value("SELECT CONNECTION_ID()")?;
         loader.start_load(&lines)?;
         match kill {
@@ -266,8 +266,8 @@ fn interrupted_local_load_stores_nothing() -> Result<()> {
 
 #[test]
 fn local_load_restarts_after_a_conflict() -> Result<()> {
-    let playground = Playground::start()?;
-    let mut root = RawConn::log_in(&playground)?;
+    let db = Deployment::start()?;
+    let mut root = RawConn::log_in(&db)?;
     root.run("CREATE DATABASE d")?;
     root.run("CREATE TABLE d.t (id INT PRIMARY KEY, v INT)")?;
     root.run("INSERT INTO d.t VALUES (0, 0)")?;
@@ -275,7 +275,7 @@ fn local_load_restarts_after_a_conflict() -> Result<()> {
     for in_transaction in [false, true] {
         root.run("BEGIN")?;
         root.run("UPDATE d.t SET v = 9")?;
-        let mut loader = RawConn::log_in(&playground)?;
+        let mut loader = RawConn::log_in(&db)?;
         if in_transaction {
             loader.run("BEGIN")?;
         }
@@ -296,14 +296,14 @@ fn local_load_restarts_after_a_conflict() -> Result<()> {
 
 #[test]
 fn kill_ends_the_lock_wait_of_an_autocommit_load() -> Result<()> {
-    let playground = Playground::start()?;
-    let mut root = RawConn::log_in(&playground)?;
+    let db = Deployment::start()?;
+    let mut root = RawConn::log_in(&db)?;
     root.run("CREATE DATABASE d")?;
     root.run("CREATE TABLE d.t (id INT PRIMARY KEY, v INT)")?;
     root.run("INSERT INTO d.t VALUES (0, 0)")?;
     root.run("BEGIN")?;
     root.run("UPDATE d.t SET v = 9")?;
-    let mut loader = RawConn::log_in(&playground)?;
+    let mut loader = RawConn::log_in(&db)?;
     let id = loader.value("SELECT CONNECTION_ID()")?;
     loader.start_load("0\t1\n")?;
     loader.write(3, b"")?;
@@ -319,10 +319,10 @@ fn kill_ends_the_lock_wait_of_an_autocommit_load() -> Result<()> {
 
 #[tokio::test]
 async fn compression_is_negotiated() -> Result<()> {
-    let playground = Playground::start()?;
+    let db = Deployment::start()?;
     let options = mysql_async::OptsBuilder::default()
         .ip_or_hostname("127.0.0.1")
-        .tcp_port(playground.ports.sql)
+        .tcp_port(db.ports.sql)
         .user(Some("root"))
         .compression(mysql_async::Compression::default());
     let status = "SHOW SESSION STATUS LIKE 'Compression_algorithm'";
@@ -340,27 +340,27 @@ async fn compression_is_negotiated() -> Result<()> {
 
 #[test]
 fn misbehaving_client_does_not_affect_others() -> Result<()> {
-    let playground = Playground::start()?;
-    let mut bystander = RawConn::log_in(&playground)?;
+    let db = Deployment::start()?;
+    let mut bystander = RawConn::log_in(&db)?;
     // A packet that exceeds the size limit before login.
-    let mut raw = RawConn::connect(&playground)?;
+    let mut raw = RawConn::connect(&db)?;
     raw.read()?;
     raw.stream.write_all(&[0xff, 0xff, 0xff, 1])?;
     let response = raw.read()?;
     ensure!(response[0] == 0xff && u16::from_le_bytes([response[1], response[2]]) == 1153, "{response:?}");
     // A wrong sequence number, junk instead of a handshake, and a truncated packet.
-    let mut raw = RawConn::log_in(&playground)?;
+    let mut raw = RawConn::log_in(&db)?;
     raw.write(9, &[14])?;
     ensure!(u16::from_le_bytes(raw.read()?[1..3].try_into()?) == 1156, "sequence");
-    let mut raw = RawConn::connect(&playground)?;
+    let mut raw = RawConn::connect(&db)?;
     raw.read()?;
     raw.write(1, &[0xff; 64])?;
     ensure!(raw.read()?[0] == 0xff, "junk");
-    let mut raw = RawConn::log_in(&playground)?;
+    let mut raw = RawConn::log_in(&db)?;
     raw.stream.write_all(&[100, 0, 0, 0, 3, b'S'])?;
     drop(raw);
     // Two pipelined commands, and a client that disconnects during a query.
-    let mut raw = RawConn::log_in(&playground)?;
+    let mut raw = RawConn::log_in(&db)?;
     raw.stream.write_all(b"\x01\0\0\0\x0e\x01\0\0\0\x0e")?;
     ensure!(raw.read()?[0] == 0 && raw.read()?[0] == 0, "pipelined pings");
     raw.write(0, b"\x03SELECT SLEEP(100)")?;
@@ -371,14 +371,14 @@ fn misbehaving_client_does_not_affect_others() -> Result<()> {
 
 #[tokio::test]
 async fn authentication_initial_database_and_kill_query() -> Result<()> {
-    let playground = Playground::start()?;
-    let mut root = playground.connect("").await?;
+    let db = Deployment::start()?;
+    let mut root = db.connect("").await?;
     root.query_drop("CREATE USER app IDENTIFIED BY 'secret'").await?;
     root.query_drop("CREATE USER old IDENTIFIED WITH mysql_native_password BY 'secret'").await?;
     let options = |user: &str, password: &str, database: Option<&str>| {
         mysql_async::OptsBuilder::default()
             .ip_or_hostname("127.0.0.1")
-            .tcp_port(playground.ports.sql)
+            .tcp_port(db.ports.sql)
             .user(Some(user))
             .pass(Some(password))
             .db_name(database)
@@ -398,7 +398,7 @@ async fn authentication_initial_database_and_kill_query() -> Result<()> {
     }
     let denied = mysql_async::Conn::new(options("root", "", Some("nowhere"))).await;
     ensure!(denied.map_err(code).err() == Some(1049), "unknown database");
-    let mut victim = playground.connect("").await?;
+    let mut victim = db.connect("").await?;
     let id = victim.id();
     let sleeping = tokio::spawn(async move { victim.query_drop("SELECT SLEEP(100)").await });
     let running = "SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'SELECT SLEEP%'";
@@ -434,8 +434,8 @@ fn mutate_packet(rng: &mut StdRng, packet: &[u8]) -> Vec<u8> {
 /// Whatever a client sends, it gets a response or is disconnected, and the server never panics.
 #[test]
 fn server_survives_mutated_packets() -> Result<()> {
-    let playground = Playground::start()?;
-    let mut bystander = RawConn::log_in(&playground)?;
+    let db = Deployment::start()?;
+    let mut bystander = RawConn::log_in(&db)?;
     let execute = [
         b"\x17\x01\0\0\0\0\x01\0\0\0\0\0\0\x01\x08\0\x05\0\xfd\0\x0c\0\x0b\0\xf6\0".as_slice(),
         &41i64.to_le_bytes(),
@@ -457,7 +457,7 @@ fn server_survives_mutated_packets() -> Result<()> {
     ];
     for seed in 0..1500 {
         let mut rng = StdRng::seed_from_u64(seed);
-        let mut raw = RawConn::log_in(&playground)?;
+        let mut raw = RawConn::log_in(&db)?;
         raw.stream.set_read_timeout(Some(Duration::from_millis(2)))?;
         raw.command(b"\x16SELECT ?, ?, ?, ?, ?, ?").ok();
         for _ in 0..4 {
@@ -470,7 +470,7 @@ fn server_survives_mutated_packets() -> Result<()> {
         }
     }
     ensure!(bystander.rows("SELECT 1")? == [vec![1, b'1']], "the other connection still works");
-    let log = playground.log();
+    let log = db.log();
     ensure!(!log.contains("panic"), "{log}");
     Ok(())
 }

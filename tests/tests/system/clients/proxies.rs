@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use anyhow::{Result, ensure};
-use rutile_tests::process::Playground;
+use rutile_tests::deployment::Deployment;
 
 /// CLIENT_PROTOCOL_41, SECURE_CONNECTION, PLUGIN_AUTH, MULTI_RESULTS, SESSION_TRACK, DEPRECATE_EOF.
 const CAPABILITIES: u32 = 0x200 | 0x8000 | 0x8_0000 | 0x2_0000 | 0x80_0000 | 0x100_0000;
@@ -15,7 +15,7 @@ struct Client(TcpStream);
 
 impl Client {
     /// Sends `header`, and logs in without a password. Returns the error number, or 0.
-    fn log_in(db: &Playground, header: &[u8], user: &str) -> Result<(Client, u16)> {
+    fn log_in(db: &Deployment, header: &[u8], user: &str) -> Result<(Client, u16)> {
         let mut client = Client(TcpStream::connect(("127.0.0.1", db.ports.sql))?);
         client.read()?;
         let options = [&CAPABILITIES.to_le_bytes()[..], &[0, 0, 0, 1, 255], &[0; 23]].concat();
@@ -80,7 +80,7 @@ fn take_string<'a>(bytes: &mut &'a [u8]) -> &'a [u8] {
 
 #[test]
 fn only_trusted_proxies_pass_on_the_client_address() -> Result<()> {
-    let db = Playground::start_configured("[sql]\nproxy_protocol_networks = ['127.0.0.0/8']")?;
+    let db = Deployment::start_configured("[sql]\nproxy_protocol_networks = ['127.0.0.0/8']")?;
     let (mut root, code) = Client::log_in(&db, b"", "root")?;
     ensure!(code == 0, "the header is optional");
     root.run("CREATE USER app@'192.0.2.%'")?;
@@ -95,7 +95,7 @@ fn only_trusted_proxies_pass_on_the_client_address() -> Result<()> {
     }
     drop(db);
 
-    let db = Playground::start_configured("[sql]\nproxy_protocol_networks = ['10.42.0.0/24']")?;
+    let db = Deployment::start_configured("[sql]\nproxy_protocol_networks = ['10.42.0.0/24']")?;
     Client::log_in(&db, b"", "root")?.0.run("CREATE USER app")?;
     ensure!(Client::log_in(&db, b"", "app")?.1 == 0);
     for header in [V1, V2] {
@@ -107,7 +107,7 @@ fn only_trusted_proxies_pass_on_the_client_address() -> Result<()> {
 /// The expected changes are MySQL's, without its `statement_id` and GTIDs.
 #[test]
 fn trackers_report_what_a_router_must_restore() -> Result<()> {
-    let db = Playground::start()?;
+    let db = Deployment::start()?;
     let (mut client, _) = Client::log_in(&db, b"", "root")?;
     for (sql, expected) in [
         ("USE test", "[test]"),

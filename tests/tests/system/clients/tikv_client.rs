@@ -3,18 +3,18 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use rutile_tests::deployment::Deployment;
 use rutile_tests::limiter::{Permit, Weight};
-use rutile_tests::process::Playground;
 use rutile_tests::tools::{build_go, build_java, have, run};
 use tikv_client::{RawClient, TransactionClient, TransactionOptions};
 
-fn pd(db: &Playground) -> Vec<String> {
+fn pd(db: &Deployment) -> Vec<String> {
     vec![format!("127.0.0.1:{}", db.ports.pd)]
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn raw() -> Result<()> {
-    let mut db = Playground::start()?;
+    let mut db = Deployment::start()?;
     let client = RawClient::new(pd(&db)).await?;
     client.put("k1".to_owned(), "v1".to_owned()).await?;
     client.batch_put(vec![("k2".to_owned(), "v2".to_owned()), ("k3".to_owned(), "v3".to_owned())]).await?;
@@ -65,7 +65,7 @@ async fn transfer(client: &TransactionClient, options: TransactionOptions) -> Re
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions() -> Result<()> {
-    let mut db = Playground::start()?;
+    let mut db = Deployment::start()?;
     let client = TransactionClient::new(pd(&db)).await?;
     for options in [
         TransactionOptions::new_optimistic(),
@@ -83,7 +83,7 @@ async fn transactions() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn conflicting_writers() -> Result<()> {
-    let mut db = Playground::start()?;
+    let mut db = Deployment::start()?;
     let client = TransactionClient::new(pd(&db)).await?;
     let mut first = client.begin_optimistic().await?;
     let mut second = client.begin_optimistic().await?;
@@ -106,7 +106,7 @@ fn go_client() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let program = build_go("go/tikv", dir.path())?;
     // The program waits until the store has polled the GC safe point.
-    let mut db = Playground::start_configured("[kv.gc]\npoll-interval = '50ms'\n")?;
+    let mut db = Deployment::start_configured("[kv.gc]\npoll-interval = '50ms'\n")?;
     let printed = run(Command::new(&program).arg(format!("127.0.0.1:{}", db.ports.pd)))?;
     ensure!(printed.contains("garbage ok"), "{printed}");
     db.stop()
@@ -120,7 +120,7 @@ fn java_client() -> Result<()> {
     }
     let target = tempfile::tempdir()?;
     let class_path = build_java("tikv-java", "TikvWork.java", target.path())?;
-    let mut db = Playground::start()?;
+    let mut db = Deployment::start()?;
     let printed = run(Command::new("java")
         .args(["-cp", &class_path, "rutile.TikvWork"])
         .arg(format!("127.0.0.1:{}", db.ports.pd)))?;
