@@ -221,9 +221,17 @@ pub fn number_from_env(name: &str, default: u64) -> anyhow::Result<u64> {
 /// Fails if the value is not `host:port`.
 pub fn address_from_env(name: &str) -> anyhow::Result<Option<(String, u16)>> {
     let Ok(address) = std::env::var(name) else { return Ok(None) };
-    let (host, port) = address.rsplit_once(':').with_context(|| format!("{name} is not host:port"))?;
-    let port: u16 = port.parse().with_context(|| format!("{name}'s port is not a number"))?;
-    Ok(Some((host.to_owned(), port)))
+    parse_address(&address).map(Some).context(name.to_owned())
+}
+
+/// Parses `host:port`.
+///
+/// # Errors
+///
+/// Fails if the port is missing or is not a number.
+pub fn parse_address(address: &str) -> anyhow::Result<(String, u16)> {
+    let (host, port) = address.rsplit_once(':').with_context(|| format!("{address} is not host:port"))?;
+    Ok((host.to_owned(), port.parse().with_context(|| format!("{port} is not a port"))?))
 }
 
 /// Selects how a file's expected results are used.

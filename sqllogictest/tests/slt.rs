@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use rutile_slt::fuzz::{Corpus, FuzzTarget, Limits, fuzz_mutations, partition};
 use rutile_slt::plans::{self, Session};
 use rutile_slt::schedules::{Case, Engine, Server, Verdict, case_files, replay};
@@ -113,19 +113,25 @@ async fn cases_against_tikv() -> Result<()> {
     Ok(())
 }
 
-/// Replays the schedules that were recorded on MySQL. None may be cut short by another deadlock victim, except
-/// where its title says so.
-#[tokio::test]
-async fn recorded_schedules_have_mysqls_outcomes() -> Result<()> {
-    let mut db = Playground::start()?;
-    let mut server = Server::connect(&("127.0.0.1".to_owned(), db.ports.sql), Engine::Rutile).await?;
-    let (mut cases, mut failures) = (Vec::new(), Vec::new());
+/// Returns the recorded schedules of the files whose name `is_selected` accepts.
+fn recorded_schedules(is_selected: impl Fn(&str) -> bool) -> Result<Vec<Case>> {
+    let mut cases = Vec::new();
     for file in case_files()? {
-        cases.extend(Case::parse_all(&std::fs::read_to_string(file)?)?);
+        if is_selected(&file.file_name().unwrap_or_default().to_string_lossy()) {
+            cases.extend(Case::parse_all(&std::fs::read_to_string(file)?)?);
+        }
     }
     ensure!(!cases.is_empty(), "no schedules found");
-    for case in &cases {
-        match replay(&mut server, case).await? {
+    Ok(cases)
+}
+
+/// Replays schedules that were recorded on MySQL. None may be cut short by another deadlock victim, except where its
+/// title says so.
+async fn replay_all(addresses: &[(String, u16)], cases: &[Case]) -> Result<()> {
+    let mut server = Server::connect(addresses, Engine::Rutile).await?;
+    let mut failures = Vec::new();
+    for case in cases {
+        match replay(&mut server, case).await.with_context(|| case.title.clone())? {
             Verdict::Agrees => {}
             Verdict::OtherVictim if case.title.ends_with("(any victim)") => {}
             Verdict::OtherVictim => failures.push(format!("{}: another deadlock victim", case.title)),
@@ -136,8 +142,25 @@ async fn recorded_schedules_have_mysqls_outcomes() -> Result<()> {
         }
     }
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
-    drop(server);
+    Ok(())
+}
+
+#[tokio::test]
+async fn recorded_schedules_have_mysqls_outcomes() -> Result<()> {
+    let mut db = Playground::start()?;
+    replay_all(&[("127.0.0.1".to_owned(), db.ports.sql)], &recorded_schedules(|_| true)?).await?;
     db.stop()
+}
+
+/// Replays all schedules of metadata locks, and a share of the others, with their sessions on different nodes.
+#[tokio::test]
+async fn cluster_replays_recorded_schedules() -> Result<()> {
+    let is_metadata = |name: &str| name.starts_with("metadata_");
+    let mut cases = recorded_schedules(is_metadata)?;
+    cases.extend(Share::current().select(recorded_schedules(|name| !is_metadata(name))?, SHARES));
+    let nodes = BalancedCluster::start("")?;
+    replay_all(&nodes.servers(), &cases).await?;
+    nodes.check()
 }
 
 /// Plans use an index wherever MySQL does, and examine few rows.

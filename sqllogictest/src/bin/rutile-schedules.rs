@@ -7,19 +7,23 @@
 //! | Variable | Meaning | Default |
 //! |---|---|---|
 //! | `SCHEDULES` | Number of generated schedules | 1000 |
+//! | `SCHEDULE_MIX` | `rows` or `metadata`: the locks that the schedules are about | `rows` for even seeds |
 //! | `FUZZ_SEED` | Seed of the first schedule | The current time |
 //! | `FUZZ_SECONDS`, `FUZZ_FINDINGS` | No schedule starts after this time or number of findings | Unlimited, 10 |
 //! | `FUZZ_CASES` | Directory for the shrunk findings | `fuzz-cases` |
-//! | `RUTILE_SERVER` | `host:port` of a running Rutile server | A new playground |
+//! | `FUZZ_SHRINK` | `0` saves findings as they are | 1 |
+//! | `RUTILE_SERVER` | `host:port` of each node of a running cluster, separated by commas | Three new nodes |
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail};
-use rutile_slt::schedules::{Case, Checker, Engine, Recorder, Server, Tally, Verdict, case_files, replay};
-use rutile_slt::{address_from_env, number_from_env};
-use rutile_tests::process::Playground;
+use rutile_slt::schedules::{
+    Case, Checker, Engine, Mix, Recorder, Server, Tally, Verdict, case_files, replay,
+};
+use rutile_slt::{address_from_env, number_from_env, parse_address};
+use rutile_tests::deployment::BalancedCluster;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<ExitCode> {
@@ -39,14 +43,15 @@ async fn connect_peer() -> Result<Recorder> {
     Recorder::connect(&address_from_env("MYSQL_PEER")?.context("set MYSQL_PEER=host:port")?).await
 }
 
-/// Connects to Rutile. The playground, if one is started, must outlive the connections.
-async fn connect_subject() -> Result<(Server, Option<Playground>)> {
-    if let Some(address) = address_from_env("RUTILE_SERVER")? {
-        return Ok((Server::connect(&address, Engine::Rutile).await?, None));
+/// Connects to Rutile. The cluster, if one is started, must outlive the connections.
+async fn connect_subject() -> Result<(Server, Option<BalancedCluster>)> {
+    if let Ok(list) = std::env::var("RUTILE_SERVER") {
+        let addresses =
+            list.split(',').map(parse_address).collect::<Result<Vec<_>>>().context("RUTILE_SERVER")?;
+        return Ok((Server::connect(&addresses, Engine::Rutile).await?, None));
     }
-    let playground = Playground::start()?;
-    let address = ("127.0.0.1".to_owned(), playground.ports.sql);
-    Ok((Server::connect(&address, Engine::Rutile).await?, Some(playground)))
+    let cluster = BalancedCluster::start("")?;
+    Ok((Server::connect(&cluster.servers(), Engine::Rutile).await?, Some(cluster)))
 }
 
 /// Returns the number of findings.
@@ -56,15 +61,23 @@ async fn fuzz() -> Result<usize> {
         (number_from_env("SCHEDULES", 1000)?, number_from_env("FUZZ_SECONDS", u64::MAX)?);
     let findings_max = number_from_env("FUZZ_FINDINGS", 10)?;
     let output_dir = PathBuf::from(std::env::var_os("FUZZ_CASES").unwrap_or_else(|| "fuzz-cases".into()));
+    let mixes = match std::env::var("SCHEDULE_MIX").as_deref() {
+        Err(_) => [Mix::Rows, Mix::Metadata],
+        Ok("rows") => [Mix::Rows; 2],
+        Ok("metadata") => [Mix::Metadata; 2],
+        Ok(other) => bail!("SCHEDULE_MIX is {other}, not rows or metadata"),
+    };
+    let shrinks = number_from_env("FUZZ_SHRINK", 1)? != 0;
     let peer = connect_peer().await?;
-    let (subject, _playground) = connect_subject().await?;
-    let mut checker = Checker { subject, peer, tally: Tally::default() };
+    let (subject, cluster) = connect_subject().await?;
+    let mut checker = Checker { subject, peer, tally: Tally::default(), shrinks };
     let (start, mut next) = (Instant::now(), first);
     while next - first < schedules
         && start.elapsed().as_secs() < seconds
         && (checker.tally.findings as u64) < findings_max
     {
-        if let Some(case) = checker.check(next).await.with_context(|| format!("seed {next}"))? {
+        let mix = mixes[usize::from(next % 2 == 1)];
+        if let Some(case) = checker.check(mix, next).await.with_context(|| format!("seed {next}"))? {
             std::fs::create_dir_all(&output_dir)?;
             std::fs::write(output_dir.join(format!("schedule_{next}.txt")), case.to_string())?;
             println!("{case}");
@@ -74,6 +87,7 @@ async fn fuzz() -> Result<usize> {
     println!("{} schedules from seed {first} in {:.0?}\n{}", next - first, start.elapsed(), checker.tally);
     checker.subject.drop_databases().await?;
     checker.peer.close().await?;
+    cluster.as_ref().map(BalancedCluster::check).transpose()?;
     Ok(checker.tally.findings)
 }
 
@@ -83,7 +97,7 @@ fn read_cases(file: &Path) -> Result<Vec<Case>> {
 
 /// Returns the number of cases that differ.
 async fn check(files: &[PathBuf]) -> Result<usize> {
-    let (mut subject, _playground) = connect_subject().await?;
+    let (mut subject, _cluster) = connect_subject().await?;
     let (mut passed, mut failed) = (0, 0);
     for file in files {
         for case in read_cases(file)? {

@@ -17,6 +17,7 @@
 //! > error 1317
 //! a: COMMIT
 //! b> affected 1                                   a waiting statement ends during this step
+//! c: AWAIT DROP TABLE t                           runs to its end even if it waits, as for a timeout
 //! ```
 
 use std::collections::BTreeMap;
@@ -30,6 +31,8 @@ pub const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 pub const SETUP: usize = NAMES.len();
 /// The pseudo-statement that interrupts the session's waiting statement.
 pub const CANCEL: &str = "CANCEL";
+/// The prefix of a statement whose step lasts until it has ended.
+pub const AWAIT: &str = "AWAIT ";
 
 /// The outcome of a statement that succeeds without a result set or affected rows.
 pub const OK: &str = "ok";
@@ -61,6 +64,18 @@ pub struct Case {
 }
 
 impl Step {
+    /// Returns whether some session gets further than in `other`, where it waits or is a deadlock victim.
+    pub(super) fn waits_less_than(&self, other: &Step) -> bool {
+        let is_held_up = |step: &Step, session: &usize| {
+            step.outcomes.get(session).is_none_or(|outcome| [WAITS, DEADLOCK].contains(&outcome.as_str()))
+        };
+        let is_victim = |step: &Step, session: &usize| {
+            step.outcomes.get(session).is_some_and(|outcome| outcome == DEADLOCK)
+        };
+        self.outcomes.keys().any(|session| !is_held_up(self, session) && is_held_up(other, session))
+            || other.outcomes.keys().any(|session| is_victim(other, session) && !is_victim(self, session))
+    }
+
     /// Creates a step that expects success without affected rows.
     #[must_use]
     pub fn new(session: usize, sql: &str) -> Step {
@@ -111,7 +126,9 @@ impl Case {
     #[must_use]
     pub fn is_repeatable(&self) -> bool {
         let schema = self.schema();
-        let is_ddl = |step: &Step| ["CREATE", "ALTER", "DROP"].iter().any(|verb| step.sql.starts_with(verb));
+        let is_ddl = |step: &Step| {
+            ["CREATE", "ALTER", "DROP", "RENAME", AWAIT].iter().any(|verb| step.sql.starts_with(verb))
+        };
         !schema.iter().any(|sql| sql.contains("AUTO_INCREMENT"))
             && !self.steps[schema.len()..].iter().any(is_ddl)
     }

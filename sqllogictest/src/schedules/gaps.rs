@@ -17,6 +17,12 @@ pub enum Exemption {
     DeleteMarkedRecord,
     /// Several statements resume at once, so that the outcome depends on their timing.
     Race,
+    /// An `ALTER TABLE` waits, or holds others up, which an online or instant change need not do.
+    OnlineChange,
+    /// A statement waits for MySQL to close the tables in its cache.
+    TableFlush,
+    /// MySQL refuses a table whose definition is newer than the snapshot.
+    OlderSnapshot,
 }
 
 /// A version of a row: its table and the values of its indexed columns.

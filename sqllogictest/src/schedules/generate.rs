@@ -1,12 +1,12 @@
-//! Random schedules. All keys come from a handful of values, so that sessions conflict often.
+//! Random schedules of row locks. All keys come from a handful of values, so that sessions conflict often.
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
 use super::plan::{
-    CHILD, COLUMNS, ID, InitialRow, Kind, NON_UNIQUE, NULL, PARENT, Plan, READ_COMMITTED, READ_UNCOMMITTED,
-    REPEATABLE_READ, SERIALIZABLE, Search, Settings, Statement, UNIQUE, index_name,
+    CHILD, COLUMNS, ID, InitialRow, Kind, Mix, NON_UNIQUE, NULL, PARENT, Plan, READ_COMMITTED,
+    READ_UNCOMMITTED, REPEATABLE_READ, SERIALIZABLE, Search, Settings, Statement, UNIQUE, index_name,
 };
 
 const KEY_MAX: i32 = 7;
@@ -42,7 +42,8 @@ pub fn generate(seed: u64) -> Plan {
         sessions.push(Settings { isolation, autocommit: generator.chance(80) });
     }
     let statements = generator.statements(&sessions);
-    Plan { schema, rows, sessions, statements }
+    let tables: &[&str] = if schema.len() == 1 { &[PARENT] } else { &[PARENT, CHILD] };
+    Plan { mix: Mix::Rows, tables, schema, rows, sessions, statements }
 }
 
 struct Generator {

@@ -58,6 +58,8 @@ pub enum Kind {
     Locking,
     NoWait,
     SkipLocked,
+    /// A statement in a schedule of metadata locks, whose row locks are not analyzed.
+    Unclassified,
 }
 
 #[derive(Debug, Clone)]
@@ -120,9 +122,21 @@ pub struct InitialRow {
     pub values: String,
 }
 
+/// The statements that a generated schedule consists of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mix {
+    /// Reads and writes through all kinds of indexes, which meet in row locks and range locks.
+    Rows,
+    /// Schema changes and table locks among simple transactions, which meet in metadata locks.
+    Metadata,
+}
+
 /// A schedule without outcomes. The statements of a blocked session are postponed.
 #[derive(Debug, Clone)]
 pub struct Plan {
+    pub mix: Mix,
+    /// The tables that `schema` creates.
+    pub tables: &'static [&'static str],
     pub schema: Vec<String>,
     pub rows: Vec<InitialRow>,
     pub sessions: Vec<Settings>,
@@ -130,14 +144,10 @@ pub struct Plan {
 }
 
 impl Plan {
-    pub fn tables(&self) -> &'static [&'static str] {
-        if self.schema.len() == 1 { &[PARENT] } else { &[PARENT, CHILD] }
-    }
-
     /// Returns the statements that insert the initial rows.
     pub fn inserts(&self) -> Vec<String> {
         let mut inserts = Vec::new();
-        for table in self.tables() {
+        for table in self.tables {
             let rows = self.rows.iter().filter(|row| row.table == *table);
             let values: Vec<&str> = rows.map(|row| row.values.as_str()).collect();
             if !values.is_empty() {
@@ -150,7 +160,7 @@ impl Plan {
     /// Returns the queries that read the final tables through each index.
     pub fn final_reads(&self) -> Vec<String> {
         let mut reads = vec!["SELECT id, u FROM p FORCE INDEX (u) WHERE u >= 0".to_owned()];
-        for table in self.tables() {
+        for table in self.tables {
             reads.push(format!("SELECT id, k FROM {table} FORCE INDEX (k) WHERE k >= 0"));
             reads.push(format!("SELECT * FROM {table}"));
         }
@@ -173,7 +183,7 @@ impl Plan {
         for index in (0..self.statements.len()).rev() {
             add(&|plan| drop(plan.statements.remove(index)));
         }
-        for index in (0..self.rows.len()).rev() {
+        for index in (0..self.rows.len()).rev().filter(|_| self.mix == Mix::Rows) {
             add(&|plan| drop(plan.rows.remove(index)));
         }
         for (index, settings) in self.sessions.iter().enumerate() {

@@ -13,8 +13,9 @@ use mysql_async::prelude::Queryable;
 
 use super::case::{CANCEL, Case, DEADLOCK, HANGS, Outcomes, SETUP, Step, WAITS};
 use super::gaps::{Exemption, RowVersion, Rows, Transaction, covers_record};
-use super::plan::{Kind, NULL, Plan, READ_COMMITTED, READ_UNCOMMITTED, SERIALIZABLE, Statement};
-use super::server::{Engine, Server, Wait};
+use super::metadata;
+use super::plan::{Kind, Mix, NULL, Plan, READ_COMMITTED, READ_UNCOMMITTED, SERIALIZABLE, Statement};
+use super::server::{Awaited, Engine, Server, Wait};
 use crate::log_in;
 
 /// The outcome of a `NOWAIT` statement that meets a lock.
@@ -29,9 +30,25 @@ pub struct Mark {
     pub exemption: Exemption,
 }
 
+impl Mark {
+    /// Returns whether the mark accounts for a first difference at `position`.
+    pub(super) fn excuses(&self, position: usize, expected: &Step, actual: &Step) -> bool {
+        match self.exemption {
+            Exemption::OnlineChange | Exemption::TableFlush => {
+                self.step == position && actual.waits_less_than(expected)
+            }
+            Exemption::OlderSnapshot => self.step == position,
+            Exemption::WiderGap
+            | Exemption::RecordPastRange
+            | Exemption::DeleteMarkedRecord
+            | Exemption::Race => self.step <= position,
+        }
+    }
+}
+
 /// Connections to the MySQL server that provides the expected outcomes.
 pub struct Recorder {
-    server: Server,
+    pub(super) server: Server,
     /// Holds a snapshot during each schedule.
     purge_blocker: Conn,
     /// Reads uncommitted rows.
@@ -47,7 +64,7 @@ impl Recorder {
     ///
     /// Fails if the server is unreachable or is not MySQL.
     pub async fn connect(address: &(String, u16)) -> Result<Recorder> {
-        let mut server = Server::connect(address, Engine::InnoDb).await?;
+        let mut server = Server::connect(std::slice::from_ref(address), Engine::InnoDb).await?;
         let purge_blocker = log_in(address, "root", None, None).await?;
         let mut dirty_reader = log_in(address, "root", None, None).await?;
         dirty_reader.query_drop(format!("SET transaction_isolation = '{READ_UNCOMMITTED}'")).await?;
@@ -86,17 +103,23 @@ impl Recorder {
     pub(super) async fn record(&mut self, plan: &Plan) -> Result<(Case, Vec<Mark>)> {
         self.detect_deadlocks(false).await?;
         self.begin(&plan.schema).await?;
-        let mut recording = Recording {
-            recorder: &mut *self,
-            plan,
-            sessions: plan.sessions.iter().map(|_| Session::default()).collect(),
-            steps: plan.schema.iter().map(|sql| Step::new(SETUP, sql)).collect(),
-            marks: Vec::new(),
+        let (steps, marks) = match plan.mix {
+            Mix::Rows => {
+                let mut recording = Recording {
+                    recorder: &mut *self,
+                    plan,
+                    sessions: plan.sessions.iter().map(|_| Session::default()).collect(),
+                    steps: plan.schema.iter().map(|sql| Step::new(SETUP, sql)).collect(),
+                    marks: Vec::new(),
+                };
+                recording.run_plan().await?;
+                (recording.steps, recording.marks)
+            }
+            Mix::Metadata => metadata::record::record(self, plan).await?,
         };
-        recording.run_plan().await?;
-        let Recording { steps, marks, .. } = recording;
-        self.end(true).await?;
-        Ok((Case { steps, ..Case::default() }, marks))
+        let case = Case { steps, ..Case::default() };
+        self.end(case.is_repeatable()).await?;
+        Ok((case, marks))
     }
 
     async fn detect_deadlocks(&mut self, detect: bool) -> Result<()> {
@@ -119,12 +142,20 @@ impl Recorder {
     }
 
     /// Runs one statement. Rutile treats READ UNCOMMITTED as READ COMMITTED, so MySQL is given that level.
-    async fn run(&mut self, session: usize, sql: &str) -> Result<Outcomes> {
+    pub(super) async fn run(&mut self, session: usize, sql: &str) -> Result<Outcomes> {
         let waiters = self.server.waiters().len();
         let outcomes =
             self.server.run(session, &sql.replace(READ_UNCOMMITTED, READ_COMMITTED), waiters).await?;
         ensure!(outcomes.values().all(|outcome| outcome != HANGS), "MySQL hangs after: {sql}");
         Ok(outcomes)
+    }
+
+    /// Returns the session that closed a cycle of waits for rows: the one whose wait is not among the `known` ones.
+    pub(super) fn deadlock_victim(&self, known: &[Wait]) -> Option<usize> {
+        let is_deadlocked =
+            |wait: &&Wait| self.server.is_on_cycle(wait.waiter, |awaited| *awaited == Awaited::Row);
+        let is_known = |wait: &&Wait| known.iter().any(|other| other.requested == wait.requested);
+        self.server.waits.iter().filter(is_deadlocked).min_by_key(is_known).map(|wait| wait.waiter)
     }
 }
 
@@ -205,7 +236,7 @@ impl<'a> Recording<'a> {
         state.is_in_transaction |=
             statement.kind == Kind::Begin || (statement.kind != Kind::End && !settings.autocommit);
         state.is_locking = match statement.kind {
-            Kind::Begin | Kind::End | Kind::Savepoint => false,
+            Kind::Begin | Kind::End | Kind::Savepoint | Kind::Unclassified => false,
             Kind::PlainRead => settings.isolation == SERIALIZABLE,
             Kind::Locking | Kind::NoWait | Kind::SkipLocked => true,
         };
@@ -243,7 +274,7 @@ impl<'a> Recording<'a> {
         loop {
             self.note_successes(&outcomes);
             self.mark_waits(step).await?;
-            let Some(victim) = self.deadlock_victim(&known) else { break };
+            let Some(victim) = self.recorder.deadlock_victim(&known) else { break };
             known.clone_from(&self.recorder.server.waits);
             outcomes.extend(self.recorder.run(victim, CANCEL).await?);
             outcomes.extend(self.recorder.run(victim, "ROLLBACK").await?);
@@ -265,14 +296,6 @@ impl<'a> Recording<'a> {
                 *succeeded = !outcome.starts_with("error");
             }
         }
-    }
-
-    /// Returns the session that closed a cycle of waits: the one whose wait is not among the `known` ones.
-    fn deadlock_victim(&self, known: &[Wait]) -> Option<usize> {
-        let server = &self.recorder.server;
-        let deadlocked = server.waits.iter().filter(|wait| server.is_deadlocked(wait.waiter));
-        let is_known = |wait: &&Wait| known.iter().any(|other| other.requested == wait.requested);
-        deadlocked.min_by_key(is_known).map(|wait| wait.waiter)
     }
 
     /// Returns the latest waiter if one release could resume two statements at once. A third waiter is never kept,
@@ -384,7 +407,7 @@ impl<'a> Recording<'a> {
     }
 
     async fn rows(&mut self) -> Result<Rows> {
-        let (tables, database) = (self.plan.tables(), self.recorder.server.database().to_owned());
+        let (tables, database) = (self.plan.tables, self.recorder.server.database().to_owned());
         Ok(Rows {
             initial: self.plan.rows.iter().map(|row| (row.table, row.keys)).collect(),
             committed: read_rows(&mut self.recorder.server.monitor, &database, tables).await?,

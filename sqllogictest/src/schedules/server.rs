@@ -1,7 +1,9 @@
-//! The sessions of one server. After each statement, the server runs until every session is idle or blocked.
+//! The sessions of one server or cluster. After each statement, it runs until every session is idle or blocked.
 //!
-//! A session counts as blocked only if `performance_schema.data_lock_waits` lists it behind another session.
-//! Pauses merely decide how often that table is read.
+//! A session counts as blocked if `data_lock_waits` or `metadata_locks` in `performance_schema` lists it behind another
+//! session. Pauses merely decide how often those tables are read. Only a wait without such a blocker, as for MySQL's
+//! table cache, for a prepared XA transaction or by an online schema change, is recognized by a state that lasts in
+//! the process list.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -12,7 +14,8 @@ use mysql_async::{Conn, Row};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::case::{CANCEL, HANGS, OK, Outcomes, SETUP, WAITS};
+use super::case::{AWAIT, CANCEL, HANGS, OK, Outcomes, SETUP, WAITS};
+use super::lock_modes::MetadataLock;
 use crate::{cell, log_in};
 
 /// Pause between two readings of the lock waits.
@@ -21,6 +24,10 @@ const POLL_PAUSE: Duration = Duration::from_millis(2);
 const UNKNOWN_RESULT_PAUSE: Duration = Duration::from_millis(8);
 /// Pause before the lock waits of Rutile are read if a statement is expected to end.
 const RESULT_PAUSE: Duration = Duration::from_millis(50);
+/// Time for which a wait without a known blocker must last.
+const STATE_DURATION: Duration = Duration::from_millis(150);
+/// The same on Rutile if the statement is expected to end. A slow node may be all that it waits for.
+const UNEXPECTED_STATE_DURATION: Duration = Duration::from_secs(15);
 /// Time after which a statement that neither ends nor is blocked is reported. It is below the lock wait timeout.
 const HANG_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of schedules after which MySQL's tables are used again, so that their deleted rows have been purged.
@@ -28,8 +35,8 @@ const PURGE_SCHEDULES: usize = 4;
 
 /// Restores the settings that a schedule may change. `COM_RESET_CONNECTION` would also make MySQL 9.7 switch to
 /// InnoDB's own foreign key checks, which take other locks.
-const RESET_SESSION: &str =
-    "ROLLBACK; SET autocommit = 1, transaction_isolation = 'REPEATABLE-READ', foreign_key_checks = 1";
+const RESET_SESSION: &str = "ROLLBACK; UNLOCK TABLES; UNLOCK INSTANCE; SET autocommit = 1, foreign_key_checks = 1, \
+                             transaction_isolation = 'REPEATABLE-READ', lock_wait_timeout = 3600";
 
 /// The kind of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,16 +45,36 @@ pub enum Engine {
     InnoDb,
 }
 
+/// What a session waits for.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Awaited {
+    /// A row lock or a range lock.
+    Row,
+    Metadata(MetadataLock),
+    /// That other sessions close the tables in MySQL's cache.
+    TableFlush,
+    /// A metadata lock that no other session is listed with.
+    Unlisted,
+}
+
 /// A session that waits for a lock of another session.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Wait {
     pub waiter: usize,
-    /// `None` if the lock belongs to a transaction that has ended.
+    pub awaited: Awaited,
+    /// `None` if it is not known, or if a row lock belongs to a transaction that has ended.
     pub blocker: Option<usize>,
     /// The id of the requested lock.
     pub requested: String,
     /// The id of the blocking lock.
     pub held: String,
+}
+
+impl Wait {
+    /// Returns whether only the process list shows the wait.
+    fn is_known_by_state(&self) -> bool {
+        matches!(self.awaited, Awaited::TableFlush | Awaited::Unlisted)
+    }
 }
 
 /// A record lock of InnoDB, granted or waiting, as `performance_schema.data_locks` describes it.
@@ -69,7 +96,7 @@ struct Database {
     free_from: usize,
 }
 
-/// Connections to one server, which run one schedule after another.
+/// Connections to one server or cluster, which run one schedule after another.
 pub struct Server {
     engine: Engine,
     /// Reads the lock state and manages the databases.
@@ -81,10 +108,12 @@ pub struct Server {
     thread_ids: Vec<u64>,
     /// The sessions that the current schedule has used.
     used: BTreeSet<usize>,
+    /// The handlers that the current schedule has opened, with their sessions.
+    handlers: BTreeSet<(usize, String)>,
     databases: Vec<Database>,
     current: usize,
     schedules: usize,
-    /// Whether a cycle of waits ends without help.
+    /// Whether a cycle of waits for rows ends without help.
     pub(super) detects_deadlocks: bool,
     /// The waits after the last statement.
     pub(super) waits: Vec<Wait>,
@@ -93,15 +122,16 @@ pub struct Server {
 }
 
 impl Server {
-    /// Connects as root without a password.
+    /// Connects as root without a password, and spreads the sessions over the nodes at `addresses`.
     ///
     /// # Errors
     ///
-    /// Fails if the server is unreachable.
-    pub async fn connect(address: &(String, u16), engine: Engine) -> Result<Server> {
+    /// Fails if a node is unreachable.
+    pub async fn connect(addresses: &[(String, u16)], engine: Engine) -> Result<Server> {
         let (mut idle, mut connection_ids, mut thread_ids) = (Vec::new(), Vec::new(), Vec::new());
-        for _ in 0..=SETUP {
+        for address in addresses.iter().cycle().take(SETUP + 1) {
             let mut conn = log_in(address, "root", None, None).await?;
+            conn.query_drop(RESET_SESSION).await?;
             let thread_id: Option<u64> = match engine {
                 Engine::Rutile => conn.query_first("SELECT CONNECTION_ID()").await?,
                 Engine::InnoDb => conn.query_first("SELECT PS_CURRENT_THREAD_ID()").await?,
@@ -110,8 +140,8 @@ impl Server {
             connection_ids.push(conn.id());
             idle.push(Some(conn));
         }
-        let mut monitor = log_in(address, "root", None, None).await?;
-        monitor.query_drop("SET foreign_key_checks = 0").await?;
+        let mut monitor = log_in(addresses.last().context("no address")?, "root", None, None).await?;
+        monitor.query_drop("SET foreign_key_checks = 0, lock_wait_timeout = 60").await?;
         Ok(Server {
             engine,
             monitor,
@@ -120,6 +150,7 @@ impl Server {
             connection_ids,
             thread_ids,
             used: BTreeSet::new(),
+            handlers: BTreeSet::new(),
             databases: Vec::new(),
             current: 0,
             schedules: 0,
@@ -151,7 +182,7 @@ impl Server {
             return Ok(());
         }
         self.current = self.databases.len();
-        let name = format!("schedules_{}_{}", self.connection_ids[0], self.current);
+        let name = format!("schedules_{}_{}", self.connection_ids[0], self.schedules);
         let create = format!("DROP DATABASE IF EXISTS {name}; CREATE DATABASE {name}; USE {name}");
         for sql in create.split("; ").chain(schema.iter().map(String::as_str)) {
             self.monitor.query_drop(sql).await.with_context(|| sql.to_owned())?;
@@ -160,22 +191,26 @@ impl Server {
         Ok(())
     }
 
-    /// Ends a schedule at any step and resets its sessions. If `reuse` is set, empties its tables for a later one.
+    /// Ends a schedule at any step and resets its sessions. If `reuse` is set, empties its tables for a later one;
+    /// otherwise drops them.
     pub(super) async fn end(&mut self, reuse: bool) -> Result<()> {
         for session in 0..=SETUP {
             if self.is_running(session) {
                 self.kill_query(session).await?;
             }
         }
-        while !self.running.is_empty() {
+        // An interrupted schema change may need the locks of the other sessions to undo its work.
+        loop {
+            for session in 0..=SETUP {
+                self.reset(session).await?;
+            }
+            if self.running.is_empty() {
+                break;
+            }
             ensure!(
                 self.collect(HANG_TIMEOUT, &mut Outcomes::new()).await?,
                 "a statement ignores KILL QUERY"
             );
-        }
-        for session in std::mem::take(&mut self.used) {
-            let conn = self.idle[session].as_mut().context("a connection was lost")?;
-            conn.query_drop(RESET_SESSION).await?;
         }
         self.waits.clear();
         if reuse {
@@ -186,6 +221,23 @@ impl Server {
             }
             database.free_from =
                 self.schedules + if self.engine == Engine::InnoDb { PURGE_SCHEDULES } else { 0 };
+        } else {
+            let database = self.databases.swap_remove(self.current);
+            self.monitor.query_drop(format!("DROP DATABASE IF EXISTS {}", database.name)).await?;
+        }
+        Ok(())
+    }
+
+    /// Releases the locks of a session that the schedule has used, unless it is running a statement.
+    async fn reset(&mut self, session: usize) -> Result<()> {
+        let Some(conn) = self.idle[session].as_mut() else { return Ok(()) };
+        if self.used.remove(&session) {
+            conn.query_drop(RESET_SESSION).await?;
+            for (_, table) in self.handlers.extract_if(.., |(owner, _)| *owner == session).collect::<Vec<_>>()
+            {
+                // The schedule may have closed it.
+                conn.query_drop(format!("HANDLER {table} CLOSE")).await.ok();
+            }
         }
         Ok(())
     }
@@ -215,21 +267,39 @@ impl Server {
         if sql == CANCEL {
             ensure!(self.is_running(session), "CANCEL in a session that does not wait");
             self.kill_query(session).await?;
-            while self.is_running(session) {
-                ensure!(self.collect(HANG_TIMEOUT, &mut outcomes).await?, "a statement ignores KILL QUERY");
-            }
         } else {
             let mut conn = self.idle[session].take().with_context(|| format!("session is blocked: {sql}"))?;
             if self.used.insert(session) {
                 conn.query_drop(format!("USE {}", self.database())).await?;
             }
-            let sql = sql.to_owned();
+            if let ["HANDLER", table, "OPEN"] = sql.split(' ').collect::<Vec<_>>()[..] {
+                self.handlers.insert((session, table.to_owned()));
+            }
+            let sql = sql.trim_start_matches(AWAIT).to_owned();
             self.running.spawn(async move {
                 let outcome = execute(&mut conn, &sql).await;
                 (session, conn, outcome)
             });
         }
+        while (sql == CANCEL || sql.starts_with(AWAIT)) && self.is_running(session) {
+            if !self.collect(HANG_TIMEOUT, &mut outcomes).await? {
+                outcomes.insert(session, HANGS.to_owned());
+                return Ok(outcomes);
+            }
+        }
         self.settle(expected_waiters, &mut outcomes).await?;
+        Ok(outcomes)
+    }
+
+    /// Lets the blocked statements run until one ends. If none does, they all hang.
+    pub(super) async fn run_until_any_ends(&mut self) -> Result<Outcomes> {
+        let mut outcomes = Outcomes::new();
+        if self.collect(HANG_TIMEOUT, &mut outcomes).await? {
+            self.settle(SETUP, &mut outcomes).await?;
+        } else {
+            let blocked = (0..=SETUP).filter(|session| self.is_running(*session));
+            outcomes.extend(blocked.map(|session| (session, HANGS.to_owned())));
+        }
         Ok(outcomes)
     }
 
@@ -253,7 +323,7 @@ impl Server {
     /// Returns once nothing can change without another statement.
     async fn settle(&mut self, expected_waiters: usize, outcomes: &mut Outcomes) -> Result<()> {
         let deadline = Instant::now() + HANG_TIMEOUT;
-        let (mut must_pause, mut was_blocked) = (true, false);
+        let (mut must_pause, mut was_blocked, mut unchanged_since) = (true, false, Instant::now());
         while !self.running.is_empty() || !self.waits.is_empty() {
             let is_expected = self.running.len() <= expected_waiters;
             let pause = match self.engine {
@@ -271,7 +341,15 @@ impl Server {
             // A reading is not atomic, so several waits, or an unexpected one, need a second reading.
             let is_certain =
                 (is_expected && self.running.len() <= 1) || (was_blocked && previous == self.waits);
-            if is_blocked && is_certain {
+            if !was_blocked || previous != self.waits {
+                unchanged_since = Instant::now();
+            }
+            let duration = match self.engine {
+                _ if self.waits.iter().all(|wait| !wait.is_known_by_state()) => Duration::ZERO,
+                Engine::Rutile if !is_expected => UNEXPECTED_STATE_DURATION,
+                _ => STATE_DURATION,
+            };
+            if is_blocked && is_certain && unchanged_since.elapsed() >= duration {
                 break;
             }
             if Instant::now() > deadline {
@@ -290,14 +368,16 @@ impl Server {
         if !self.is_running(session) {
             return waits.next().is_none();
         }
-        waits.any(|wait| wait.blocker.is_some()) && !(self.detects_deadlocks && self.is_deadlocked(session))
+        waits.any(|wait| wait.blocker.is_some() || wait.is_known_by_state())
+            && !(self.detects_deadlocks && self.is_on_cycle(session, |awaited| *awaited == Awaited::Row))
+            && !self.is_on_cycle(session, |awaited| *awaited != Awaited::Row)
     }
 
-    /// Returns whether a session is on a cycle of waits.
-    pub(super) fn is_deadlocked(&self, session: usize) -> bool {
+    /// Returns whether a session is on a cycle of the waits that `is_included` selects.
+    pub(super) fn is_on_cycle(&self, session: usize, is_included: impl Fn(&Awaited) -> bool) -> bool {
         let mut reached = BTreeSet::<usize>::new();
         for _ in 0..=SETUP {
-            for wait in &self.waits {
+            for wait in self.waits.iter().filter(|wait| is_included(&wait.awaited)) {
                 if wait.waiter == session || reached.contains(&wait.waiter) {
                     reached.extend(wait.blocker);
                 }
@@ -310,7 +390,69 @@ impl Server {
         self.thread_ids.iter().position(|id| Some(*id) == thread)
     }
 
+    /// Reads only as many tables as it takes to explain every running statement.
     async fn read_waits(&mut self) -> Result<Vec<Wait>> {
+        let mut waits = self.read_row_waits().await?;
+        let is_complete = |this: &Server, waits: &[Wait]| {
+            (0..=SETUP)
+                .all(|session| !this.is_running(session) || waits.iter().any(|wait| wait.waiter == session))
+        };
+        if !is_complete(self, &waits) {
+            waits.extend(self.read_metadata_waits().await?);
+        }
+        if !is_complete(self, &waits) {
+            let mut states = self.read_waiting_states().await?;
+            states.retain(|state| waits.iter().all(|wait| wait.waiter != state.waiter));
+            waits.extend(states);
+        }
+        waits.sort();
+        Ok(waits)
+    }
+
+    async fn read_metadata_waits(&mut self) -> Result<Vec<Wait>> {
+        let sql = "SELECT OWNER_THREAD_ID, OBJECT_TYPE, OBJECT_SCHEMA, OBJECT_NAME, LOCK_TYPE, LOCK_STATUS \
+                   FROM performance_schema.metadata_locks";
+        let rows: Vec<(Option<u64>, String, Option<String>, Option<String>, String, String)> =
+            self.monitor.query(sql).await?;
+        let mut locks = Vec::new();
+        for (thread, kind, schema, name, mode, status) in rows {
+            let lock = MetadataLock::new([kind, schema.unwrap_or_default(), name.unwrap_or_default()], &mode);
+            locks.extend(self.session_of(thread).map(|session| (session, lock, status)));
+        }
+        let mut waits = Vec::new();
+        for (waiter, request, _) in locks.iter().filter(|(.., status)| status == "PENDING") {
+            for (blocker, lock, status) in locks.iter().filter(|(session, ..)| session != waiter) {
+                if (status == "GRANTED" && request.conflicts_with_granted(lock))
+                    || (status == "PENDING" && request.yields_to_pending(lock))
+                {
+                    waits.push(Wait {
+                        waiter: *waiter,
+                        awaited: Awaited::Metadata(request.clone()),
+                        blocker: Some(*blocker),
+                        requested: format!("{waiter} {request:?}"),
+                        held: format!("{blocker} {lock:?}"),
+                    });
+                }
+            }
+        }
+        Ok(waits)
+    }
+
+    async fn read_waiting_states(&mut self) -> Result<Vec<Wait>> {
+        let sql = "SELECT ID, STATE FROM performance_schema.processlist \
+                   WHERE STATE LIKE 'Waiting for %lock' OR STATE = 'Waiting for table flush' \
+                   OR STATE LIKE '%waiting for %transaction%'";
+        let rows: Vec<(u32, String)> = self.monitor.query(sql).await?;
+        let wait = |(id, state): (u32, String)| {
+            let waiter = self.connection_ids.iter().position(|known| *known == id)?;
+            let awaited = if state.ends_with("flush") { Awaited::TableFlush } else { Awaited::Unlisted };
+            let requested = format!("{waiter} {awaited:?}");
+            Some(Wait { waiter, awaited, blocker: None, requested, held: String::new() })
+        };
+        Ok(rows.into_iter().filter_map(wait).collect())
+    }
+
+    async fn read_row_waits(&mut self) -> Result<Vec<Wait>> {
         let sql = "SELECT REQUESTING_ENGINE_LOCK_ID, REQUESTING_THREAD_ID, BLOCKING_ENGINE_LOCK_ID, \
                    BLOCKING_THREAD_ID FROM performance_schema.data_lock_waits";
         let rows: Vec<(String, Option<u64>, String, Option<u64>)> = self.monitor.query(sql).await?;
@@ -328,10 +470,10 @@ impl Server {
         let mut waits = Vec::new();
         for (requested, requesting_thread, held, blocking_thread) in rows {
             if let Some(waiter) = owner(&requested, requesting_thread) {
-                waits.push(Wait { waiter, blocker: owner(&held, blocking_thread), requested, held });
+                let blocker = owner(&held, blocking_thread);
+                waits.push(Wait { waiter, awaited: Awaited::Row, blocker, requested, held });
             }
         }
-        waits.sort();
         Ok(waits)
     }
 
@@ -374,7 +516,8 @@ impl Server {
 async fn execute(conn: &mut Conn, sql: &str) -> mysql_async::Result<String> {
     let mut result = conn.query_iter(sql).await?;
     if result.columns().is_none_or(|columns| columns.is_empty()) {
-        let affected = result.affected_rows();
+        // The count of an `ALTER TABLE` only tells whether the server has copied the table.
+        let affected = if sql.starts_with("ALTER") { 0 } else { result.affected_rows() };
         result.drop_result().await?;
         return Ok(if affected == 0 { OK.to_owned() } else { format!("affected {affected}") });
     }
