@@ -58,7 +58,7 @@ fuzz-sql: build ## Run random statements, compared with MYSQL_PEER=host:port if 
 fuzz-plans: build ## Compare chosen plans with forced ones. Options: PLAN_ROWS, PLAN_QUERIES, FUZZ_ROUNDS, FUZZ_SEED.
 	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile $(CARGO_TARGET_DIR)/release/rutile-plans
 
-fuzz-schedules: ## Compare concurrent schedules with MYSQL_PEER=host:port. Options: SCHEDULES, FUZZ_SEED.
+fuzz-schedules: ## Compare concurrent schedules on three nodes with MYSQL_PEER=host:port. Options: SCHEDULES, SCHEDULE_MIX, FUZZ_SEED.
 	@[ -n "$(MYSQL_PEER)" ] || { echo "name a disposable MySQL server: make fuzz-schedules MYSQL_PEER=host:port"; exit 2; }
 	$(MAKE) build
 	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile $(CARGO_TARGET_DIR)/release/rutile-schedules fuzz
