@@ -121,6 +121,7 @@ impl Timer {
     async fn start_due_run(&self, now_s: i64) -> Result<Option<i64>> {
         if value_in(&self.instance.globals(), lookup("event_scheduler")?).as_str() != "ON"
             || self.instance.modes().super_read_only
+            || !self.instance.catalog.is_current()
         {
             return Ok(Some(now_s + 1));
         }

@@ -462,6 +462,10 @@ impl Runner<'_> {
         pin: SchemaPin,
     ) -> Result<Outcome> {
         self.frame.statement.savepoint = None;
+        // A bulk load publishes its rows with a catalog change instead of a commit.
+        let may_bulk_load = self.txn.open.is_none() && plan.as_ref().is_ok_and(|plan| plan.properties.writes);
+        let leased = &self.frame.state.connection.leased_locks;
+        let _fence = may_bulk_load.then(|| leased.fence_outermost(&self.frame.instance().catalog));
         let locks = StatementLocks { set: locks, frame: self.frame, txn: self.txn, pinned: &pin.schema };
         let locked = match plan {
             Ok(plan) => {

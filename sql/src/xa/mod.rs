@@ -204,8 +204,7 @@ impl XaManager {
         Ok(AttachedBranch { record, temporary: PrivateWrites::default(), _claim: claim })
     }
 
-    /// Records the decision for a branch and carries it out. Once it is recorded, this waits for unavailable
-    /// stores until `cancel` is cancelled.
+    /// Records the decision for a branch, if `gate` allows it. [`XaManager::carry_out`] must follow.
     ///
     /// # Errors
     ///
@@ -213,30 +212,40 @@ impl XaManager {
     /// decision may be recorded but is left to the recovery. After any other error, the branch is still prepared.
     pub async fn decide(
         &self,
-        branch: AttachedBranch,
+        branch: &mut AttachedBranch,
         commit: bool,
-        cancel: &CancellationToken,
+        gate: Option<Arc<SchemaGate>>,
     ) -> Result<()> {
         let state = match (commit, branch.record.state) {
             (true, BranchState::Prepared) => BranchState::Committing(self.client().timestamp().await?.0),
             (true, _) => return Err(Error::XaUnknownXid),
             (false, _) => BranchState::RollingBack,
         };
-        let Some(record) = self.advance(&branch.record, state, None).await? else {
+        let Some(record) = self.advance(&branch.record, state, gate.map(|gate| gate as _)).await? else {
             // The other session's decision must be visible when this one learns that the branch is gone.
             return Err(match self.undecided(&branch.record.xid()).await? {
                 Some(record) if record.id == branch.record.id => Error::XaRetry,
                 _ => Error::XaUnknownXid,
             });
         };
-        while let Err(error) = self.finish(&record).await {
+        branch.record = record;
+        Ok(())
+    }
+
+    /// Commits or rolls back a decided branch. It waits for unavailable stores until `cancel` is cancelled.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `ResultUndetermined` if the work is left to the recovery.
+    pub async fn carry_out(&self, branch: AttachedBranch, cancel: &CancellationToken) -> Result<()> {
+        while let Err(error) = self.finish(&branch.record).await {
             tracing::warn!(%error, "failed to finish a decided XA transaction");
             let is_transient = matches!(error, Error::PdUnavailable { .. } | Error::RegionUnavailable { .. });
             if !is_transient || cancel.run_until_cancelled(tokio::time::sleep(RETRY_DELAY)).await.is_none() {
                 return Err(Error::ResultUndetermined);
             }
         }
-        if commit {
+        if matches!(branch.record.state, BranchState::Committing(_)) {
             branch.temporary.apply();
         }
         Ok(())

@@ -112,6 +112,12 @@ impl LeasedLocks {
         StatementFence(Arc::clone(self))
     }
 
+    /// Like [`LeasedLocks::fence_statement`], unless an enclosing statement is fenced already.
+    pub fn fence_outermost(self: &Arc<Self>, catalog: &Catalog) -> Option<StatementFence> {
+        let is_fenced = self.statement.lock().is_some();
+        (!is_fenced).then(|| self.fence_statement(catalog))
+    }
+
     /// Returns whether the session has tried to change the catalog since the last call.
     pub fn take_catalog_change(&self) -> bool {
         self.has_changed_catalog.swap(false, Ordering::Relaxed)

@@ -43,7 +43,9 @@ impl Session {
             Ok(())
         };
         if bind.global {
-            return self.instance.catalog.change_bindings(change).await;
+            let checked =
+                |bindings: &mut Bindings| self.frame.state.check_writable().and_then(|()| change(bindings));
+            return self.instance.catalog.change_bindings(checked).await;
         }
         let mut session_bindings = Bindings::clone(&self.frame.state.bindings.read());
         change(&mut session_bindings)?;

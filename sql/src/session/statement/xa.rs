@@ -11,6 +11,7 @@ use crate::transaction::OpenTransaction;
 use crate::transaction::xa::{XaBranch, XaState};
 use crate::xa::AttachedBranch;
 use rutile_catalog::meta::binlog::mark_unlogged;
+use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_catalog::system_schema::text;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{Xa, XaStartOption, Xid};
@@ -181,12 +182,24 @@ impl Session {
         }
     }
 
-    async fn decide(&self, prepared: AttachedBranch, commit: bool, ctx: &StatementContext) -> Result<()> {
-        let _lock = self.frame.lock_commit(None).await?;
-        if commit && prepared.has_writes() {
-            self.frame.state.check_writable()?;
+    async fn decide(&self, mut prepared: AttachedBranch, commit: bool, ctx: &StatementContext) -> Result<()> {
+        let (catalog, xa) = (&self.instance.catalog, &self.instance.xa);
+        loop {
+            let expirations = catalog.lease().expirations;
+            let _lock = self.frame.lock_commit(None).await?;
+            let mut gate = None;
+            if commit && prepared.has_writes() {
+                self.frame.state.check_writable()?;
+                gate = Some(SchemaGate::new(catalog, expirations, &self.connection.leased_locks, None, None));
+            }
+            match xa.decide(&mut prepared, commit, gate).await {
+                Ok(()) => return xa.carry_out(prepared, &ctx.cancel).await,
+                // The lease has lapsed, so the commit lock may have been lost and the cluster made read-only.
+                Err(Error::SchemaChanged) if catalog.lease().expirations != expirations => {}
+                Err(Error::SchemaChanged) => return Err(Error::XaRetry),
+                Err(error) => return Err(error),
+            }
         }
-        self.instance.xa.decide(prepared, commit, &ctx.cancel).await
     }
 
     async fn xa_recover(&mut self, convert_xid: bool, ctx: &Arc<StatementContext>) -> Result<QueryResult> {
