@@ -205,6 +205,20 @@ impl Statistics {
         self.load_counts(client).await.map(|_| ())
     }
 
+    /// Loads the statistics and counts of one table from the cluster.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a read from the cluster fails or stored statistics are corrupt.
+    pub async fn load_table(&self, client: &Client, table: TableId) -> Result<()> {
+        let snapshot = client.snapshot(client.timestamp().await?);
+        if let Some((stored, counts)) = store::table(&snapshot, table).await? {
+            self.tables.entry(table).or_default().counts = Some(counts);
+            self.replace(table, stored);
+        }
+        Ok(())
+    }
+
     /// Reloads the statistics if any server has analyzed a table since the last load.
     ///
     /// # Errors

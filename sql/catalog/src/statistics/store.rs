@@ -315,6 +315,17 @@ pub async fn counts(snapshot: &Snapshot) -> Result<Vec<(TableId, TableCounts)>> 
     scan_all(snapshot, COUNTS_PREFIX).await
 }
 
+/// Reads the last analysis and the counts of one table, if it has both.
+///
+/// # Errors
+///
+/// Fails if the read fails or a stored value is corrupt.
+pub async fn table(snapshot: &Snapshot, table: TableId) -> Result<Option<(StoredStats, TableCounts)>> {
+    let Some(stats) = snapshot.get(&id_key(TABLE_PREFIX, table)).await? else { return Ok(None) };
+    let Some(counts) = snapshot.get(&id_key(COUNTS_PREFIX, table)).await? else { return Ok(None) };
+    Ok(Some((decode(&stats)?, decode(&counts)?)))
+}
+
 /// A statistics update that is written in one transaction.
 enum StatsWrite<'a> {
     Analysis { table: TableId, stats: &'a StoredStats, recount: bool },

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use rutile_client::Client;
 use rutile_expr::{MemoryBudget, MemoryTracker, background};
+use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use super::build::{self, HistogramRequests};
@@ -15,6 +16,7 @@ use super::sample;
 use super::store::{self, StoredStats, TableCounts};
 use crate::metadata_lock::LockKey;
 use crate::model::{ColumnId, TableAccess, TableId, TableInfo, TableKind};
+use crate::peers::PeerRequest;
 use crate::service::Catalog;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
@@ -31,6 +33,8 @@ const AUTO_ANALYZE_INTERVAL_MIN: Duration = Duration::from_secs(60);
 const AUTO_ANALYZE_PAUSE_FACTOR: u32 = 10;
 /// Timeout of the final flush at shutdown.
 const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for which a statement waits for another server to load its statistics.
+const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Settings of auto-analyze.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -101,6 +105,21 @@ pub async fn drop_histograms(
     Ok(dropped)
 }
 
+/// Asks a server to load the statistics of a table.
+#[derive(Clone, Serialize, Deserialize)]
+struct LoadStatistics(TableId);
+
+impl PeerRequest for LoadStatistics {
+    const METHOD: &'static str = "load_statistics";
+    type Response = ();
+}
+
+/// Returns when the other servers have the statistics that a statement has stored. One that fails to load them now does so
+/// on a later tick.
+pub async fn announce(catalog: &Catalog, table: TableId) {
+    catalog.peers().call_others(LoadStatistics(table), ANNOUNCEMENT_TIMEOUT).await;
+}
+
 /// The background task that maintains statistics.
 pub struct StatsWorker {
     pub client: Client,
@@ -135,6 +154,11 @@ impl LastAnalysis {
 impl StatsWorker {
     /// Runs until `stop` fires, then flushes the pending counts.
     pub async fn run(mut self, settings: impl Fn() -> AutoAnalyze, stop: CancellationToken) {
+        let (client, statistics) = (self.client.clone(), Arc::clone(&self.statistics));
+        self.catalog.peers().handle(move |LoadStatistics(table)| {
+            let (client, statistics) = (client.clone(), Arc::clone(&statistics));
+            async move { drop(statistics.load_table(&client, table).await) }
+        });
         let mut tick = 0u32;
         loop {
             tokio::select! {

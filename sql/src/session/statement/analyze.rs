@@ -107,9 +107,11 @@ impl Session {
     ) -> Result<()> {
         let statistics = &self.instance.statistics;
         tokio::select! {
-            done = worker::analyze(&self.instance.client, statistics, table, histograms, &ctx.memory, false) => done,
-            () = ctx.cancel.cancelled() => Err(rutile_error::Error::QueryInterrupted),
+            done = worker::analyze(&self.instance.client, statistics, table, histograms, &ctx.memory, false) => done?,
+            () = ctx.cancel.cancelled() => return Err(rutile_error::Error::QueryInterrupted),
         }
+        worker::announce(&self.instance.catalog, table.id).await;
+        Ok(())
     }
 
     async fn histogram(
@@ -156,6 +158,7 @@ impl Session {
                 let statistics = &self.instance.statistics;
                 let dropped =
                     worker::drop_histograms(&self.instance.client, statistics, &table, &ids).await?;
+                worker::announce(&self.instance.catalog, table.id).await;
                 for (name, id) in &columns {
                     match dropped.contains(id) {
                         true => messages

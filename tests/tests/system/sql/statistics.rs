@@ -64,8 +64,7 @@ async fn skewed_values_get_different_plans_on_all_servers() -> Result<()> {
         "{result:?}"
     );
     ensure!(plans_differ(&mut conn).await?, "{}", plan(&mut conn, COMMON).await?);
-    until_async("the other server has loaded the statistics", async || plans_differ(&mut remote_conn).await)
-        .await?;
+    ensure!(plans_differ(&mut remote_conn).await?, "the other server has not loaded the statistics");
 
     let cardinality = "SELECT index_name, seq_in_index, cardinality FROM information_schema.statistics \
                        WHERE table_schema = 'd' ORDER BY 1, 2";
