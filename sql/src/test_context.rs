@@ -35,7 +35,6 @@ use rutile_error::Result;
 use rutile_planner::context::Effects;
 use rutile_planner::context::Environment;
 use rutile_planner::context::ExecutionSettings;
-use rutile_planner::context::ProcessInfo;
 use rutile_planner::context::StatementContext;
 use rutile_planner::context::StatementTxn;
 use rutile_planner::context::VariableScope;
@@ -82,10 +81,6 @@ impl Environment for NoServer {
     }
 
     fn status(&self, _: VariableScope) -> Vec<(String, String)> {
-        Vec::new()
-    }
-
-    fn processes(&self) -> Vec<ProcessInfo> {
         Vec::new()
     }
 

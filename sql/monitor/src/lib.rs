@@ -12,7 +12,7 @@ pub mod status;
 use std::time::Duration;
 
 /// Statistics of one statement execution.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, serde::Serialize, serde::Deserialize)]
 pub struct Execution {
     /// Time from the start until the last row was written to the connection.
     pub elapsed: Duration,

@@ -52,7 +52,7 @@ pub struct SlowLogSettings {
 }
 
 /// A slow log entry.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, serde::Serialize, serde::Deserialize)]
 pub struct SlowLogEntry {
     /// Start time in microseconds since the Unix epoch. `ended` uses the same unit.
     pub started: i64,

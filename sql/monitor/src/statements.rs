@@ -4,11 +4,13 @@
 //! lock. There are at most `SUMMARIES_MAX` summaries. As in MySQL, further statements are aggregated in one
 //! summary without a digest.
 
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use super::{Execution, secrets};
 use rutile_parser::Digest;
@@ -57,8 +59,16 @@ pub struct Summary {
     totals: Mutex<Totals>,
 }
 
+/// A copy of a [`Summary`], or the sum of those of several servers.
+#[derive(Serialize, Deserialize)]
+pub struct SummaryReport {
+    pub database: Option<Box<str>>,
+    pub digest: Option<([u8; 32], String)>,
+    pub totals: Totals,
+}
+
 /// Aggregated statistics of one digest. Times are in picoseconds.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Totals {
     pub count: u64,
     pub time: u64,
@@ -71,18 +81,22 @@ pub struct Totals {
     pub rows_examined: u64,
     /// Number of executions with a full table scan.
     pub scans: u64,
+    #[serde(with = "age")]
     pub first_seen: Instant,
+    #[serde(with = "age")]
     pub last_seen: Instant,
     pub sample: Option<QuerySample>,
     /// The most recent distinct plans among the sampled executions.
+    #[serde(skip)]
     pub plans: Vec<PlanSample>,
     /// Execution time since the last plan sample.
+    #[serde(skip)]
     time_since_plan_sample: Duration,
     buckets: Box<[u32]>,
 }
 
 /// A plan and the sampled executions that used it.
-#[derive(Clone, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct PlanSample {
     pub outline: Arc<str>,
     pub count: u64,
@@ -91,11 +105,28 @@ pub struct PlanSample {
 }
 
 /// A sample execution.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct QuerySample {
     pub text: Box<[u8]>,
+    #[serde(with = "age")]
     pub seen: Instant,
     pub time: u64,
+}
+
+/// Serializes an instant as the time that has elapsed since, which does not depend on the server's clock.
+mod age {
+    use std::time::{Duration, Instant};
+
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub fn serialize<S: Serializer>(instant: &Instant, serializer: S) -> Result<S::Ok, S::Error> {
+        instant.elapsed().serialize(serializer)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Instant, D::Error> {
+        let (age, now) = (Duration::deserialize(deserializer)?, Instant::now());
+        Ok(now.checked_sub(age).unwrap_or(now))
+    }
 }
 
 impl Default for Totals {
@@ -137,6 +168,46 @@ impl Totals {
     /// Returns the number of executions in each bucket.
     pub fn buckets(&self) -> impl Iterator<Item = u64> {
         self.buckets.iter().map(|count| u64::from(*count))
+    }
+
+    /// Adds the executions of another server, except for their plans. Both must have at least one.
+    fn merge(&mut self, other: Totals) {
+        self.count += other.count;
+        self.time = self.time.wrapping_add(other.time);
+        self.time_min = self.time_min.min(other.time_min);
+        self.time_max = self.time_max.max(other.time_max);
+        self.errors += other.errors;
+        self.warnings += other.warnings;
+        self.rows_affected += other.rows_affected;
+        self.rows_sent += other.rows_sent;
+        self.rows_examined += other.rows_examined;
+        self.scans += other.scans;
+        self.first_seen = self.first_seen.min(other.first_seen);
+        self.last_seen = self.last_seen.max(other.last_seen);
+        for (total, count) in self.buckets.iter_mut().zip(&other.buckets) {
+            *total = total.saturating_add(*count);
+        }
+        let last_seen = self.last_seen;
+        let is_recent =
+            |sample: &QuerySample| last_seen.saturating_duration_since(sample.seen) <= SAMPLE_AGE_MAX;
+        let samples = self.sample.take().into_iter().chain(other.sample);
+        self.sample = samples.max_by_key(|sample| (is_recent(sample), sample.time));
+    }
+}
+
+impl SummaryReport {
+    /// Sums the reports that have the same database and digest.
+    pub fn merge(reports: Vec<SummaryReport>) -> Vec<SummaryReport> {
+        let mut merged = BTreeMap::<_, SummaryReport>::new();
+        for report in reports {
+            match merged.entry((report.database.clone(), report.digest.as_ref().map(|(hash, _)| *hash))) {
+                Entry::Vacant(entry) => {
+                    entry.insert(report);
+                }
+                Entry::Occupied(entry) => entry.into_mut().totals.merge(report.totals),
+            }
+        }
+        merged.into_values().collect()
     }
 }
 
@@ -222,6 +293,16 @@ impl StatementSummaries {
         summaries.into_iter().filter_map(|summary| summary.totals().map(|totals| (summary, totals))).collect()
     }
 
+    /// Returns copies of all summaries that have at least one execution.
+    pub fn report(&self) -> Vec<SummaryReport> {
+        let report = |(summary, totals): (Arc<Summary>, Totals)| SummaryReport {
+            database: summary.database.clone(),
+            digest: summary.digest.clone(),
+            totals,
+        };
+        self.list().into_iter().map(report).collect()
+    }
+
     /// Resets all summaries.
     pub fn clear(&self) {
         *self.overflow.totals.lock() = Totals::default();
@@ -242,6 +323,27 @@ pub fn unix_micros(instant: Instant) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reports_of_several_servers_are_summed() {
+        let report = |text: &str, millis| {
+            let statements = StatementSummaries::default();
+            let execution = Execution { elapsed: Duration::from_millis(millis), ..Execution::default() };
+            let summary = statements.summary(text.as_bytes(), ParseOptions::default(), None);
+            summary.add(&execution, Instant::now(), text.as_bytes());
+            let sent = serde_json::to_vec(&statements.report()[0]).unwrap();
+            serde_json::from_slice::<SummaryReport>(&sent).unwrap()
+        };
+        let merged = SummaryReport::merge(vec![report("DO 1", 1), report("DO 2", 9), report("DO 3", 2)]);
+        let [SummaryReport { totals, .. }] = &merged[..] else { panic!("{} summaries", merged.len()) };
+        assert_eq!((totals.count, totals.buckets().sum::<u64>()), (3, 3));
+        assert_eq!(
+            [totals.time_min, totals.time_max, totals.time].map(|time| time / 1_000_000_000),
+            [1, 9, 12]
+        );
+        assert_eq!(&*totals.sample.as_ref().unwrap().text, b"DO 2");
+        assert_eq!(SummaryReport::merge(vec![report("DO 1", 1), report("SELECT 1", 1)]).len(), 2);
+    }
 
     #[test]
     fn executions_are_aggregated_by_digest_and_database() {

@@ -133,7 +133,7 @@ pub async fn truncate(name: &ObjectName, ctx: &StatementContext, catalog: &Catal
         return Ok(());
     }
     let database = database_name(name, ctx)?;
-    if system_tables::truncate(&database, &name.name, ctx) {
+    if system_tables::truncate(&database, &name.name, ctx).await {
         return Ok(());
     }
     let change = catalog.change(|schema, ids| {

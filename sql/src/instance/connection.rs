@@ -12,20 +12,27 @@ use std::time::Instant;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rutile_client::Transaction;
+use rutile_client::txn::GrantedLock;
+use rutile_executor::system_tables::cluster::ListSessions;
 use rutile_expr::ExecutionStage;
 use rutile_expr::context::UserVars;
+use rutile_expr::types::format;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
 use rutile_catalog::service::liveness::LeasedLocks;
 use rutile_monitor::secrets;
 use rutile_monitor::status::StatusCounters;
-use rutile_planner::context::ProcessInfo;
+use rutile_planner::context::{ProcessInfo, RowLockInfo, TransactionInfo};
 use rutile_planner::context::{SessionInfo, StatementTxn, TransactionProperties};
 use rutile_planner::plan::Plan;
 
 /// The user name of a connection that has not logged in.
 pub(super) const UNAUTHENTICATED: &str = "unauthenticated user";
+/// Maximum number of locks that are listed for one transaction.
+const LOCKS_MAX: usize = 10_000;
+/// Maximum length of a statement in the process list.
+const INFO_BYTES_MAX: usize = 1 << 20;
 
 /// A connection's entry in the registry, through which other sessions inspect or kill it.
 pub struct ConnectionHandle {
@@ -207,16 +214,44 @@ impl ConnectionHandle {
         self.activity.lock().command != "Sleep"
     }
 
-    pub(super) fn session(&self) -> SessionInfo {
-        let process = self.process();
-        let activity = self.activity.lock();
-        let transaction = activity.transaction.upgrade().and_then(|cell| cell.get().cloned());
-        SessionInfo {
-            process,
-            transaction: transaction.filter(|txn| txn.try_start_ts().is_some() && !txn.is_ended()),
-            properties: activity.properties,
-            user_vars: activity.user_vars.upgrade(),
+    /// Returns the session's transaction, from when it has a start timestamp until it ends.
+    fn transaction(&self) -> Option<Transaction> {
+        let transaction = self.activity.lock().transaction.upgrade()?.get().cloned();
+        transaction.filter(|txn| txn.try_start_ts().is_some() && !txn.is_ended())
+    }
+
+    /// Describes the session, if `request` selects it.
+    pub(super) fn session(&self, request: &ListSessions) -> Option<SessionInfo> {
+        let transaction = self.transaction().and_then(|txn| Some((txn.try_start_ts()?.0, txn)));
+        if let Some(selected) = &request.transactions
+            && !selected.contains(&transaction.as_ref()?.0)
+        {
+            return None;
         }
+        let lock = |lock: GrantedLock| RowLockInfo {
+            key: lock.key.to_vec(),
+            end: lock.end.map(|end| end.to_vec()),
+            shared: lock.shared,
+        };
+        let transaction = transaction.map(|(id, txn)| TransactionInfo {
+            id,
+            has_writes: !txn.is_read_only(),
+            requests_shared_lock: txn.requests_shared_lock(),
+            lock_count: txn.lock_count() as u64,
+            locks: match request.with_locks {
+                true => txn.granted_locks(LOCKS_MAX).into_iter().map(lock).collect(),
+                false => Vec::new(),
+            },
+        });
+        let (properties, variables) = {
+            let activity = self.activity.lock();
+            (activity.properties, activity.user_vars.upgrade().filter(|_| request.with_user_variables))
+        };
+        let variables = variables.iter().flat_map(|variables| variables.list());
+        let user_variables = variables
+            .map(|(name, (value, ty))| (name, (!value.is_null()).then(|| format::to_bytes(&value, &ty))))
+            .collect();
+        Some(SessionInfo { process: self.process(), transaction, properties, user_variables })
     }
 
     pub(crate) fn process(&self) -> ProcessInfo {
@@ -227,17 +262,17 @@ impl ConnectionHandle {
             user: activity.user.clone(),
             host: self.host().to_owned(),
             database: activity.database.clone(),
-            command: activity.command,
+            command: activity.command.into(),
             seconds: activity.since.elapsed().as_secs(),
             state: match self.stage.text() {
                 _ if !busy => "".into(),
                 stage if stage.is_empty() => "executing".into(),
                 stage => stage,
             },
-            info: activity
-                .statement
-                .as_ref()
-                .map(|text| String::from_utf8_lossy(&secrets::redact(text)).into_owned()),
+            info: activity.statement.as_ref().map(|text| {
+                let text = secrets::redact(text);
+                String::from_utf8_lossy(&text[..text.len().min(INFO_BYTES_MAX)]).into_owned()
+            }),
             transaction: activity.transaction.upgrade().and_then(|cell| Some(cell.get()?.try_start_ts()?.0)),
         }
     }

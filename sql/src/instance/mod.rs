@@ -3,10 +3,13 @@
 
 pub mod account_usage;
 pub mod connection;
+mod connection_ids;
 pub mod drain;
 pub mod failed_logins;
 pub(crate) mod gc;
 mod globals;
+mod handlers;
+pub mod kill;
 pub mod named_locks;
 pub mod replicas;
 pub mod rsa_key;
@@ -25,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 use self::account_usage::AccountLimiter;
 use self::connection::ConnectionActivity;
 use self::connection::ConnectionHandle;
+use self::connection_ids::ConnectionIds;
 use self::failed_logins::FailedLogins;
 use self::globals::Globals;
 pub use self::globals::Modes;
@@ -39,13 +43,16 @@ use crate::plan_cache::baseline::PlanBaselines;
 use crate::xa::XaManager;
 use rutile_catalog::Catalog;
 use rutile_catalog::model::job::JobState;
+use rutile_catalog::privilege::SecurityContext;
 use rutile_catalog::statistics::Statistics;
 use rutile_catalog::statistics::worker::AutoAnalyze;
 use rutile_error::{Error, Result};
+use rutile_executor::system_tables::cluster::DeadlockReport;
 use rutile_monitor::audit::AuditLog;
 use rutile_monitor::slow_log::SlowLog;
 use rutile_monitor::statements::StatementSummaries;
-use rutile_planner::context::{ProcessInfo, SessionInfo};
+use rutile_planner::context::ProcessInfo;
+use rutile_planner::plan::Plan;
 
 /// Server version string: the compatible MySQL version followed by the Rutile version.
 pub const VERSION: &str = concat!("8.4.6-rutile-", env!("CARGO_PKG_VERSION"));
@@ -89,11 +96,11 @@ pub struct Instance {
     /// Memory quota shared by all statements.
     pub memory: Arc<MemoryBudget>,
     /// Description of the last deadlock whose victim ran on this server.
-    pub last_deadlock: Mutex<Option<String>>,
+    pub last_deadlock: Mutex<Option<DeadlockReport>>,
     retired: Mutex<RetiredStatus>,
     globals: Globals,
     connections: DashMap<u64, Arc<ConnectionHandle>>,
-    next_connection_id: AtomicU64,
+    connection_ids: ConnectionIds,
     started: Instant,
     /// The progress of closing the connections before the server stops.
     pub drain: drain::Drain,
@@ -140,6 +147,7 @@ impl Instance {
             client,
             named_locks: NamedLockManager::new(Arc::clone(&catalog)),
             xa: XaManager::new(Arc::clone(&catalog), Arc::clone(&statistics)),
+            connection_ids: ConnectionIds::new(catalog.peers().number()),
             binlog: Binlog::new(Arc::clone(&catalog)),
             catalog,
             statistics,
@@ -156,11 +164,11 @@ impl Instance {
             retired: Mutex::default(),
             globals,
             connections: DashMap::new(),
-            next_connection_id: AtomicU64::new(1),
             started: Instant::now(),
             drain: drain::Drain::default(),
             shutdown: CancellationToken::new(),
         });
+        instance.register_handlers();
         instance.follow_stored_variables();
         instance
     }
@@ -199,7 +207,10 @@ impl Instance {
             return Err(Error::TooManyConnections);
         }
         let ended = CancellationToken::new();
-        let id = self.next_connection_id.fetch_add(1, Ordering::Relaxed);
+        let id = self
+            .connection_ids
+            .next(|id| self.connections.contains_key(&id))
+            .ok_or(Error::TooManyConnections)?;
         let activity = ConnectionActivity {
             user: connection::UNAUTHENTICATED.to_owned(),
             database: None,
@@ -239,6 +250,16 @@ impl Instance {
         self.connections.get(&id).map(|entry| Arc::clone(&entry))
     }
 
+    /// Returns the text and plan of the statement that a connection of this server runs, for EXPLAIN FOR CONNECTION.
+    pub(crate) fn running_plan(&self, id: u64, access: &SecurityContext) -> Result<(String, Arc<Plan>)> {
+        let target = self.connection(id).ok_or(Error::NoSuchThread { id })?;
+        if target.user() != access.account.user {
+            access.check_global("PROCESS")?;
+        }
+        let plan = target.plan().ok_or(Error::ExplainNotSupported)?;
+        Ok((target.statement().unwrap_or_default(), plan))
+    }
+
     /// Returns the number of connections.
     pub fn connection_count(&self) -> usize {
         self.connections.len()
@@ -271,18 +292,11 @@ impl Instance {
         }
     }
 
-    /// Returns the rows of SHOW PROCESSLIST, ordered by id.
+    /// Returns this server's rows of SHOW PROCESSLIST, ordered by id.
     pub fn processes(&self) -> Vec<ProcessInfo> {
         let mut processes: Vec<_> = self.connections.iter().map(|entry| entry.process()).collect();
         processes.sort_by_key(|process| process.id);
         processes
-    }
-
-    /// Returns the state of all sessions, ordered by id.
-    pub fn sessions(&self) -> Vec<SessionInfo> {
-        let mut sessions: Vec<_> = self.connections.iter().map(|entry| entry.session()).collect();
-        sessions.sort_by_key(|session| session.process.id);
-        sessions
     }
 
     /// Seconds since the server started.

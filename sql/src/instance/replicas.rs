@@ -1,12 +1,15 @@
-//! The replicas that read the binary log from this server. Other servers do not know them.
+//! The replicas that read the binary log. A replica may connect to any server, but has only one dump at a time.
 
-use rutile_error::Error;
+use rutile_catalog::peers::PeerRequest;
+use rutile_error::{Error, Result};
+use rutile_executor::system_tables::cluster;
+use serde::{Deserialize, Serialize};
 
 use super::Instance;
 use super::connection::ConnectionHandle;
 
 /// The address that a replica reports with COM_REGISTER_REPLICA.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaRegistration {
     pub server_id: u32,
     pub host: String,
@@ -21,6 +24,8 @@ pub struct ReplicaState {
     uuid: String,
     /// The `server_id` of the connection's dump command.
     dump_server_id: Option<u32>,
+    /// The timestamp at which the dump started.
+    dump_ts: u64,
     /// Whether this replica has started a newer dump on another connection.
     is_replaced: bool,
 }
@@ -49,30 +54,69 @@ impl ReplicaState {
     }
 }
 
+/// Lists the registered replicas and their UUIDs.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ListReplicas;
+
+impl PeerRequest for ListReplicas {
+    const METHOD: &'static str = "list_replicas";
+    type Response = Vec<(ReplicaRegistration, String)>;
+}
+
+/// Ends the dumps of a replica that started before a timestamp. A late request therefore spares newer ones.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct EndDumps {
+    server_id: u32,
+    uuid: String,
+    before_ts: u64,
+}
+
+impl PeerRequest for EndDumps {
+    const METHOD: &'static str = "end_dumps";
+    type Response = ();
+}
+
 impl Instance {
-    /// Records the start of a dump, and ends earlier dumps of the same replica.
-    pub fn begin_dump(&self, connection: &ConnectionHandle, server_id: u32, uuid: String) {
-        for other in &self.connections {
-            let mut replica = other.replica.lock();
-            if replica.is_dump_of(server_id, &uuid) {
-                (replica.is_replaced, replica.registration) = (true, None);
-                drop(replica);
-                other.kill_query();
-            }
+    /// Records the start of a dump, and ends earlier dumps of the same replica on the servers that can be reached.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a timestamp cannot be obtained.
+    pub async fn begin_dump(
+        &self,
+        connection: &ConnectionHandle,
+        server_id: u32,
+        uuid: String,
+    ) -> Result<()> {
+        let ts = self.client.timestamp().await?.0;
+        let request = EndDumps { server_id, uuid: uuid.clone(), before_ts: ts };
+        {
+            let mut replica = connection.replica.lock();
+            (replica.dump_server_id, replica.dump_ts, replica.uuid) = (Some(server_id), ts, uuid);
         }
-        let mut replica = connection.replica.lock();
-        (replica.dump_server_id, replica.uuid) = (Some(server_id), uuid);
+        self.end_dumps(&request);
+        self.catalog.peers().call_others(request, cluster::TIMEOUT).await;
+        Ok(())
     }
 
-    /// Returns the registered replicas and their UUIDs, ordered by server ID.
-    pub fn replicas(&self) -> Vec<(ReplicaRegistration, String)> {
+    pub(super) fn end_dumps(&self, request: &EndDumps) {
+        for connection in &self.connections {
+            let mut replica = connection.replica.lock();
+            if replica.is_dump_of(request.server_id, &request.uuid) && replica.dump_ts < request.before_ts {
+                (replica.is_replaced, replica.registration) = (true, None);
+                drop(replica);
+                connection.kill_query();
+            }
+        }
+    }
+
+    /// Returns the replicas that have registered with this server, and their UUIDs.
+    pub(super) fn replicas(&self) -> Vec<(ReplicaRegistration, String)> {
         let registered = self.connections.iter().filter_map(|connection| {
             let replica = connection.replica.lock();
             Some((replica.registration.clone()?, replica.uuid.clone()))
         });
-        let mut replicas: Vec<_> = registered.collect();
-        replicas.sort_by_key(|(registration, _)| registration.server_id);
-        replicas
+        registered.collect()
     }
 }
 

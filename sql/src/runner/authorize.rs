@@ -7,6 +7,7 @@ use rutile_error::{Error, Result};
 use rutile_planner::plan::{Plan, PlanBody, RoutineUse, TableUse, needs_privileges};
 
 use super::Frame;
+use crate::instance::Instance;
 use crate::transaction::TransactionState;
 
 /// Privileges that allow any use of a table when they are granted globally.
@@ -54,39 +55,54 @@ pub fn check_privileges(plan: &Plan, frame: &Frame) -> Result<()> {
     if plan.properties.accesses_files && !access.has_global(Privileges::FILE) {
         return Err(frame.state.access_denied_error());
     }
+    check_objects(plan, matches!(plan.body, PlanBody::Explain(_)), &access, frame.instance())
+}
+
+/// Checks the privileges on the plan's tables, views and routines.
+pub(crate) fn check_objects(
+    plan: &Plan,
+    is_explained: bool,
+    access: &SecurityContext,
+    instance: &Instance,
+) -> Result<()> {
     let named = || plan.uses.iter().filter(|used| used.view.is_none());
     if !access.has_global(DML_PRIVILEGES) {
-        named().try_for_each(|used| check_table(&access, used))?;
-        named().try_for_each(|used| check_columns(&access, used))?;
+        named().try_for_each(|used| check_table(access, used))?;
+        named().try_for_each(|used| check_columns(access, used))?;
     }
-    if matches!(plan.body, PlanBody::Explain(_)) {
-        check_explain(&access, plan)?;
+    if is_explained {
+        check_explain(access, plan)?;
     }
     for used in &plan.uses {
         let Some(view) = used.view.map(|index| &plan.uses[index]) else { continue };
-        let definer = used.definer.as_deref().map(|definer| definer_access(definer, frame));
-        let principal = definer.as_ref().unwrap_or(&access);
+        let definer = used.definer.as_deref().map(|definer| definer_access(definer, instance));
+        let principal = definer.as_ref().unwrap_or(access);
         if check_table(principal, used).and_then(|()| check_columns(principal, used)).is_err() {
             // The error must not reveal what the view refers to.
             return Err(Error::ViewInvalid { view: format!("{}.{}", view.db, view.table.name) });
         }
     }
-    plan.routines.iter().try_for_each(|used| check_routine(used, plan, &access, frame))
+    plan.routines.iter().try_for_each(|used| check_routine(used, plan, access, instance))
 }
 
-fn definer_access((user, host): &(String, String), frame: &Frame) -> SecurityContext {
-    let (schema, name) = (frame.instance().catalog.snapshot(), AccountName::new(user, host));
+fn definer_access((user, host): &(String, String), instance: &Instance) -> SecurityContext {
+    let (schema, name) = (instance.catalog.snapshot(), AccountName::new(user, host));
     let account = schema.accounts().resolve_definer(&name);
     schema.accounts().security_context(account.map_or(&name, |account| &account.name))
 }
 
 /// Checks that the caller of a stored function may execute it, and so may the definer of one that is inlined.
-fn check_routine(used: &RoutineUse, plan: &Plan, access: &SecurityContext, frame: &Frame) -> Result<()> {
+fn check_routine(
+    used: &RoutineUse,
+    plan: &Plan,
+    access: &SecurityContext,
+    instance: &Instance,
+) -> Result<()> {
     let routine = &used.routine;
     let check = |access: &SecurityContext| {
         access.check_routine(Privileges::EXECUTE, routine.kind(), &used.db, &routine.name)
     };
-    let definer = used.definer.as_deref().map(|definer| definer_access(definer, frame));
+    let definer = used.definer.as_deref().map(|definer| definer_access(definer, instance));
     check(definer.as_ref().unwrap_or(access)).map_err(|error| {
         match used.view.map(|index| &plan.uses[index]) {
             Some(view) => Error::ViewInvalid { view: format!("{}.{}", view.db, view.table.name) },
@@ -96,11 +112,11 @@ fn check_routine(used: &RoutineUse, plan: &Plan, access: &SecurityContext, frame
     let ((user, host), by_invoker) =
         (&routine.definer, routine.routine().is_some_and(|info| info.by_invoker));
     let is_caller = used.definer.is_none() && (&access.account.user, &access.account.host) == (user, host);
-    if used.slot.is_some() || by_invoker || is_caller || frame.instance().config.skip_grant_tables {
+    if used.slot.is_some() || by_invoker || is_caller || instance.config.skip_grant_tables {
         return Ok(());
     }
-    match frame.instance().catalog.snapshot().accounts().resolve_definer(&AccountName::new(user, host)) {
-        Some(_) => check(&definer_access(&routine.definer, frame)),
+    match instance.catalog.snapshot().accounts().resolve_definer(&AccountName::new(user, host)) {
+        Some(_) => check(&definer_access(&routine.definer, instance)),
         None => Err(Error::NoSuchDefiner { user: user.clone(), host: host.clone() }),
     }
 }

@@ -685,7 +685,7 @@ impl Runner<'_> {
     /// the whole transaction.
     pub async fn abort(&mut self, ctx: &StatementContext, error: &Error) {
         if *error == Error::Deadlock
-            && let Some(report) = rutile_executor::system_tables::deadlock_report(ctx)
+            && let Some(report) = rutile_executor::system_tables::deadlock_report(ctx).await
         {
             *self.frame.instance().last_deadlock.lock() = Some(report);
         }

@@ -24,10 +24,8 @@ use rutile_catalog::model::binding::Bindings;
 use rutile_catalog::privilege::{AccountName, Privileges, SecurityContext};
 use rutile_error::{Error, Result};
 use rutile_executor::into_file;
-use rutile_monitor::slow_log::SlowLog;
-use rutile_monitor::statements::StatementSummaries;
-use rutile_monitor::status::{self, TableIoCounts, UserTotals};
-use rutile_planner::context::{Environment, ProcessInfo, SessionInfo, VariableScope};
+use rutile_monitor::status;
+use rutile_planner::context::{Environment, VariableScope};
 use rutile_planner::plan::Plan;
 
 /// Maximum time that the status variables wait for the RSA key.
@@ -296,31 +294,6 @@ impl Environment for SessionState {
         sorted.into_iter().collect()
     }
 
-    fn sessions(&self) -> Vec<SessionInfo> {
-        self.instance.sessions()
-    }
-
-    fn table_io(&self) -> TableIoCounts {
-        self.instance.table_io()
-    }
-
-    fn user_totals(&self) -> Vec<(String, UserTotals)> {
-        self.instance.user_totals()
-    }
-
-    fn last_deadlock(&self) -> Option<String> {
-        self.instance.last_deadlock.lock().clone()
-    }
-
-    fn processes(&self) -> Vec<ProcessInfo> {
-        let mut processes = self.instance.processes();
-        let access = SessionState::security_context(self);
-        if !access.has_global(Privileges::PROCESS) {
-            processes.retain(|process| process.user == access.account.user);
-        }
-        processes
-    }
-
     fn optimizer_trace(&self) -> Option<(String, String)> {
         self.optimizer_trace.lock().clone()
     }
@@ -334,14 +307,10 @@ impl Environment for SessionState {
     }
 
     fn connection_plan(&self, connection: u64) -> Result<(String, Arc<Plan>)> {
-        let target = self.instance.connection(connection).ok_or(Error::NoSuchThread { id: connection })?;
-        let access = SessionState::security_context(self);
-        if target.user() != access.account.user {
-            access.check_global("PROCESS")?;
+        if connection == self.connection.id {
+            return Err(Error::ExplainNotSupported);
         }
-        let plan = target.plan().filter(|_| connection != self.connection.id);
-        let plan = plan.ok_or(Error::ExplainNotSupported)?;
-        Ok((target.statement().unwrap_or_default(), plan))
+        self.instance.running_plan(connection, &SessionState::security_context(self))
     }
 
     fn take_insert_id(&self) -> Option<u64> {
@@ -354,14 +323,6 @@ impl Environment for SessionState {
 
     fn bindings(&self) -> Arc<Bindings> {
         Arc::clone(&self.bindings.read())
-    }
-
-    fn statements(&self) -> Arc<StatementSummaries> {
-        Arc::clone(&self.instance.statements)
-    }
-
-    fn slow_log(&self) -> Arc<SlowLog> {
-        Arc::clone(&self.instance.slow_log)
     }
 
     fn is_client_disconnected(&self) -> bool {
@@ -406,7 +367,8 @@ impl ServerContext for SessionState {
     }
 
     fn is_connected(&self, connection: u64) -> bool {
-        self.instance.processes().iter().any(|process| process.id == connection)
+        // An expression cannot wait for another server.
+        self.instance.connection(connection).is_some() || self.instance.is_remote(connection)
     }
 
     fn digest(&self, statement: &str) -> rutile_expr::Result<([u8; 32], String)> {

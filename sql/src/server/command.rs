@@ -143,7 +143,7 @@ impl Conn {
             }
             COM_PROCESS_KILL => {
                 let id = u64::from(PayloadReader::new(body).u32()?);
-                self.session.kill_connection(id, false)
+                self.session.kill_connection(id, false).await
             }
             COM_FIELD_LIST => self.session.admit_command().await.and_then(|()| self.field_list(body)),
             COM_REGISTER_REPLICA => self.register_replica(body),

@@ -147,7 +147,7 @@ impl Conn {
         let has_checksum = has_checksum.ok_or_else(|| {
             read_error("Replica can not handle replication events with the checksum that source is configured to log")
         })?;
-        instance.begin_dump(&connection, request.server_id, uuid);
+        instance.begin_dump(&connection, request.server_id, uuid).await?;
         let _sending = connection.stage.enter(SENDING);
         let binlog = &instance.binlog;
         if !request.is_blocking() {

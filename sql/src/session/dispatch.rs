@@ -81,6 +81,10 @@ impl Session {
             mysql_tables::shadow(&statement, &self.statement_context(&request, false, cancel.clone()));
         }
         match &*statement {
+            Statement::Explain(explain) if let Some(id) = self.remote_connection(explain) => {
+                let ctx = self.statement_context(&request, false, cancel);
+                Box::pin(self.explain_remote(id, explain, ctx)).await
+            }
             Statement::Query(_)
             | Statement::Insert(_)
             | Statement::Update(_)

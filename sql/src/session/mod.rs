@@ -9,6 +9,7 @@ mod admission;
 mod authorization;
 mod dispatch;
 mod event;
+pub(crate) mod explain_connection;
 mod monitoring;
 mod named_locks;
 pub mod outage;

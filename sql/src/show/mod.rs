@@ -94,9 +94,9 @@ async fn rows(target: &ShowTarget, pattern: Option<String>, ctx: &StatementConte
         }
         W::Warnings { count, limit } => Ok(server::warnings(*count, *limit, false, ctx)),
         W::Errors { count, limit } => Ok(server::warnings(*count, *limit, true, ctx)),
-        W::ProcessList { full } => Ok(server::process_list(*full, ctx)),
+        W::ProcessList { full } => Ok(server::process_list(*full, ctx).await),
         W::Grants { user, using } => server::grants(user.as_ref(), using, ctx),
-        W::Engine { name, option } => server::engine(name, option, ctx),
+        W::Engine { name, option } => server::engine(name, option, ctx).await,
         W::CharacterSet | W::Collation | W::Engines | W::Plugins | W::Privileges => Ok(server::list(target)),
         W::Tasks { kind } => tasks::tasks(kind, ctx).await,
         W::DdlJobs { limit } => jobs::jobs(*limit, ctx).await,

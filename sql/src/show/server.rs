@@ -7,7 +7,7 @@ use super::result::ShowResult;
 use rutile_catalog::privilege::{AccountName, Privileges, SecurityContext};
 use rutile_catalog::system_schema::text;
 use rutile_error::{Error, Result};
-use rutile_executor::system_tables::{opt_string, server, string, uint};
+use rutile_executor::system_tables::{cluster, opt_string, server, string, uint};
 use rutile_parser::ast::{AccountRef, ShowTarget};
 use rutile_planner::context::StatementContext;
 
@@ -52,8 +52,8 @@ pub fn warnings(
 }
 
 /// Lists the connections, for SHOW PROCESSLIST.
-pub fn process_list(full: bool, ctx: &StatementContext) -> ShowResult {
-    let rows = ctx.environment.processes().into_iter().map(|process| {
+pub async fn process_list(full: bool, ctx: &StatementContext) -> ShowResult {
+    let rows = cluster::processes(ctx).await.into_iter().map(|process| {
         let info = process.info.map(|info| match full {
             true => info,
             false => info.chars().take(INFO_LENGTH_MAX).collect(),
@@ -135,7 +135,7 @@ fn resolve_account(user: Option<&AccountRef>, access: &SecurityContext) -> Accou
 /// # Errors
 ///
 /// Fails with `UnknownStorageEngine` for any engine other than InnoDB.
-pub fn engine(name: &str, option: &str, ctx: &StatementContext) -> Result<ShowResult> {
+pub async fn engine(name: &str, option: &str, ctx: &StatementContext) -> Result<ShowResult> {
     if !name.eq_ignore_ascii_case("innodb") {
         return Err(Error::UnknownStorageEngine { engine: name.into() });
     }
@@ -143,7 +143,7 @@ pub fn engine(name: &str, option: &str, ctx: &StatementContext) -> Result<ShowRe
         "STATUS" => vec![vec![
             string("InnoDB"),
             string(""),
-            string(rutile_executor::system_tables::engine_status(ctx)),
+            string(rutile_executor::system_tables::engine_status(ctx).await),
         ]],
         _ => Vec::new(),
     };

@@ -435,6 +435,8 @@ pub const VARIABLES: &[Variable] = &[
     both("rutile_coprocessor", Bool, "ON"),
     // Plan baselines: after ANALYZE, a SELECT keeps its plan until the new one is verified to be faster.
     both("rutile_keep_plans", Bool, "ON"),
+    // Limits the process list and the monitoring tables to the sessions and the work of this SQL server.
+    both("rutile_local_monitoring", Bool, "OFF"),
     // Memory quota of one statement, in bytes.
     both("rutile_mem_quota_query", UInt(1 << 20, u64::MAX), "1073741824"),
     // Staleness in seconds. A SELECT outside a transaction may read data this old from any replica. 0

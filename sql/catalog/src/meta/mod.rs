@@ -10,6 +10,7 @@
 //! m/r database_id kind name  StoredProgram as JSON: a procedure, function or event
 //! m/e created_ms            scheduled time of an event's last run, decimal; see `event_runs`
 //! m/s server_id             ServerEntry as JSON: an SQL server and the definitions it may use
+//! m/N                       the claimed server numbers as JSON; see `peers`
 //! m/a                       last schema version that changed accounts, decimal
 //! m/b                       Bindings as JSON: global plan bindings
 //! m/q                       SpatialSystems as JSON: created and dropped spatial reference systems
@@ -31,6 +32,7 @@
 //! the other modules.
 
 pub mod binlog;
+pub mod endpoint;
 pub mod event_runs;
 pub mod prepared;
 pub(crate) mod schema_diff;
@@ -132,7 +134,7 @@ pub struct ServerEntry {
     pub locks: crate::metadata_lock::ServerLocks,
     /// How to call the server. Releases up to 0.4 do not write it.
     #[serde(default)]
-    pub endpoint: Option<crate::peers::PeerEndpoint>,
+    pub endpoint: Option<endpoint::PeerEndpoint>,
 }
 
 /// A dropped table or index whose data has not been deleted yet.

@@ -17,7 +17,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use ring::{digest, hmac};
-use serde::{Deserialize, Serialize};
+
+use crate::meta::endpoint::Secret;
 
 /// Number of later requests from the same sender that may overtake a request.
 const REPLAY_WINDOW: usize = 4096;
@@ -25,26 +26,6 @@ const REPLAY_WINDOW: usize = 4096;
 const SHRINK_INTERVAL_SENDERS: usize = 256;
 const DIGEST_BYTES: usize = 32;
 const TICKET_BYTES: usize = 16 + 2 * DIGEST_BYTES;
-
-/// The key that authenticates the calls to one process.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Secret(String);
-
-impl Secret {
-    pub(super) fn random() -> Secret {
-        Secret(hex::encode(rand::random::<[u8; 32]>()))
-    }
-
-    pub(super) fn key(&self) -> hmac::Key {
-        hmac::Key::new(hmac::HMAC_SHA256, self.0.as_bytes())
-    }
-}
-
-impl std::fmt::Debug for Secret {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("Secret")
-    }
-}
 
 /// The proof that a request comes from an SQL server of this cluster.
 pub(super) struct Ticket([u8; TICKET_BYTES]);

@@ -12,11 +12,12 @@
 //!   to this one. It can lack a server that could not reach this one, until the next [`Peers::update`].
 
 mod auth;
+mod number;
 mod transport;
 
 use std::any::Any;
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -28,8 +29,10 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use self::auth::{Credentials, Secret};
+use self::auth::Credentials;
+pub use self::number::SERVER_NUMBERS;
 use self::transport::Peer;
+use crate::meta::endpoint::{PeerEndpoint, Secret};
 use crate::meta::{self, ServerEntry};
 
 /// Time for which a server that starts or stops waits for the others to take notice.
@@ -63,14 +66,6 @@ impl PeerError {
     fn failed(error: impl std::error::Error) -> PeerError {
         PeerError::Failed(rutile_net::root_cause(&error))
     }
-}
-
-/// What another server needs to call a server.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PeerEndpoint {
-    /// The status port, as `host:port`.
-    pub address: String,
-    secret: Secret,
 }
 
 type TypedHandler<R> = Box<dyn Fn(R) -> BoxFuture<'static, <R as PeerRequest>::Response> + Send + Sync>;
@@ -107,7 +102,9 @@ impl PeerRequest for RegistryChanged {
 pub struct Peers {
     client: Client,
     id: u64,
-    endpoint: PeerEndpoint,
+    address: String,
+    secret: Secret,
+    number: OnceLock<u32>,
     credentials: Credentials,
     handlers: RwLock<HashMap<&'static str, Arc<dyn Handler>>>,
     directory: RwLock<Directory>,
@@ -125,7 +122,9 @@ impl Peers {
             client,
             id,
             credentials: Credentials::new(id, &secret),
-            endpoint: PeerEndpoint { address, secret },
+            address,
+            secret,
+            number: OnceLock::new(),
             handlers: RwLock::default(),
             directory: RwLock::new(Directory { read_at: Instant::now(), servers: HashMap::new() }),
             runtime: Handle::current(),
@@ -149,14 +148,14 @@ impl Peers {
     }
 
     /// Returns this server's endpoint, for its registry entry.
-    pub fn endpoint(&self) -> &PeerEndpoint {
-        &self.endpoint
+    pub fn endpoint(&self) -> PeerEndpoint {
+        PeerEndpoint { address: self.address.clone(), secret: self.secret.clone(), number: self.number() }
     }
 
     /// Returns the address of this server or of one in the cached registry.
     pub fn address_of(&self, server: u64) -> Option<String> {
         match server == self.id {
-            true => Some(self.endpoint.address.clone()),
+            true => Some(self.address.clone()),
             false => self.cached(server).map(|peer| peer.address().to_owned()),
         }
     }

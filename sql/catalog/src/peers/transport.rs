@@ -16,7 +16,8 @@ use rutile_net::Dial;
 use tonic::transport::Channel;
 use tower::ServiceExt;
 
-use super::{PeerEndpoint, PeerError, Peers};
+use super::{PeerError, Peers};
+use crate::meta::endpoint::PeerEndpoint;
 
 const PATH: &str = "/rpc";
 const METHOD_HEADER: &str = "rutile-method";
@@ -32,6 +33,7 @@ const CONNECTION_AGE_MAX: Duration = Duration::from_secs(120);
 /// The client for one other server.
 pub(super) struct Peer {
     address: String,
+    number: u32,
     key: hmac::Key,
     /// The connection, which is restored after a failure, and the time of its creation.
     channel: Mutex<Option<(Channel, Instant)>>,
@@ -39,11 +41,20 @@ pub(super) struct Peer {
 
 impl Peer {
     pub(super) fn new(endpoint: &PeerEndpoint) -> Peer {
-        Peer { address: endpoint.address.clone(), key: endpoint.secret.key(), channel: Mutex::new(None) }
+        Peer {
+            address: endpoint.address.clone(),
+            number: endpoint.number,
+            key: endpoint.secret.key(),
+            channel: Mutex::new(None),
+        }
     }
 
     pub(super) fn address(&self) -> &str {
         &self.address
+    }
+
+    pub(super) fn number(&self) -> u32 {
+        self.number
     }
 
     fn channel(&self, peers: &Peers) -> Result<Channel, PeerError> {

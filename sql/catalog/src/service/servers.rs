@@ -219,7 +219,7 @@ impl Membership {
         }
         let until_ms = client.timestamp().await?.physical_ms() + LEASE_MS;
         let release = Some(Release::current().to_string());
-        let endpoint = Some(self.peers.endpoint().clone());
+        let endpoint = Some(self.peers.endpoint());
         let (liveness, predecessor) = (self.client.lease_id(), self.predecessor);
         let entry = ServerEntry { until_ms, in_use, release, liveness, predecessor, locks, endpoint };
         let txn = client.begin(optimistic()).await?;

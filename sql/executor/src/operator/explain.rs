@@ -12,6 +12,8 @@ use super::scan::partitions;
 use super::{ExecContext, RowStream, prepare};
 use crate::operator;
 use rutile_error::Result;
+use rutile_expr::EvalContext;
+use rutile_expr::types::Datum;
 use rutile_planner::context::{Output, ResultRows};
 use rutile_planner::plan::explain::RuntimeStats;
 use rutile_planner::plan::physical::TableAccess;
@@ -173,9 +175,7 @@ pub(crate) async fn run(explain: &ExplainPlan, ctx: ExecContext) -> Result<Outpu
             text: stats.text(),
         })
     };
-    let partitions = |access: &TableAccess| partitions::names(access, &eval);
-    let describe = || -> Result<_> { Ok(explain.format.rows(explain, &runtime_stats, &partitions)) };
-    let lines = eval.interruptible(describe)?;
+    let lines = rows(explain, &runtime_stats, &eval)?;
     let schema = Arc::clone(&explain.schema);
     let mut builders: Vec<_> = schema
         .columns
@@ -190,6 +190,20 @@ pub(crate) async fn run(explain: &ExplainPlan, ctx: ExecContext) -> Result<Outpu
     let arrays = builders.iter_mut().map(rutile_expr::array::ColumnBuilder::finish).collect();
     let batch = filter::batch(&schema.arrow(), arrays, lines.len())?;
     Ok(Output::Rows { schema, rows: ResultRows::Batches(vec![batch]) })
+}
+
+/// Returns the result rows of an EXPLAIN statement.
+///
+/// # Errors
+///
+/// Fails if the statement is killed or exceeds its memory quota.
+pub fn rows(
+    explain: &ExplainPlan,
+    runtime_stats: &dyn Fn(&PhysicalPlan) -> Option<RuntimeStats>,
+    eval: &EvalContext,
+) -> Result<Vec<Vec<Datum>>> {
+    let partitions = |access: &TableAccess| partitions::names(access, eval);
+    eval.interruptible(|| Ok(explain.format.rows(explain, runtime_stats, &partitions)))
 }
 
 /// Runs a query, discarding its rows, and returns its runtime statistics.

@@ -5,6 +5,7 @@
 //! Rutile has no such objects.
 
 mod accounts;
+pub mod cluster;
 mod databases;
 mod monitoring;
 mod partitions;
@@ -94,10 +95,10 @@ pub async fn read(
         "KEYWORDS" => server::keywords(),
         "time_zone" => server::time_zones(),
         "time_zone_name" => server::time_zone_names(),
-        "PROCESSLIST" => processes::process_list(ctx),
-        "events_statements_summary_by_digest" => statements::by_digest(ctx),
-        "events_statements_histogram_by_digest" => statements::histograms(ctx),
-        "slow_log" => statements::slow_log(ctx),
+        "PROCESSLIST" => processes::process_list(ctx).await,
+        "events_statements_summary_by_digest" => statements::by_digest(ctx).await,
+        "events_statements_histogram_by_digest" => statements::histograms(ctx).await,
+        "slow_log" => statements::slow_log(ctx).await,
         "OPTIMIZER_TRACE" => processes::optimizer_trace(ctx),
         "USER_PRIVILEGES" => accounts::user_privileges(ctx),
         "SCHEMA_PRIVILEGES" => accounts::schema_privileges(ctx),
@@ -176,18 +177,17 @@ fn timestamp_from_micros(micros: i64) -> Datum {
     rutile_expr::TimeZone::utc().from_unix_micros(micros).into()
 }
 
-/// Truncates a system table that accumulates rows. Returns `false` for any other table.
-pub fn truncate(database: &str, table: &str, ctx: &StatementContext) -> bool {
-    match (database.to_lowercase().as_str(), table.to_lowercase().as_str()) {
+/// Truncates a system table that accumulates rows, on all servers. Returns `false` for any other table.
+pub async fn truncate(database: &str, table: &str, ctx: &StatementContext) -> bool {
+    let request = match (database.to_lowercase().as_str(), table.to_lowercase().as_str()) {
         (
             "performance_schema",
             "events_statements_summary_by_digest" | "events_statements_histogram_by_digest",
-        ) => {
-            ctx.environment.statements().clear();
-        }
-        ("mysql", "slow_log") => ctx.environment.slow_log().clear_table(),
+        ) => cluster::Truncate::Statements,
+        ("mysql", "slow_log") => cluster::Truncate::SlowQueries,
         _ => return false,
-    }
+    };
+    cluster::ask_all(request, ctx).await;
     true
 }
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use rutile_catalog::model::variables::StoredVariable;
 use rutile_expr::types::Datum;
 
-use super::{Row, opt_string, string, uint};
+use super::{Row, cluster, opt_string, string, uint};
 use rutile_planner::context::{StatementContext, VariableScope};
 
-pub fn process_list(ctx: &StatementContext) -> Vec<Row> {
+pub async fn process_list(ctx: &StatementContext) -> Vec<Row> {
     let row = |process: rutile_planner::context::ProcessInfo| {
         vec![
             uint(process.id),
@@ -21,7 +21,7 @@ pub fn process_list(ctx: &StatementContext) -> Vec<Row> {
             opt_string(process.info),
         ]
     };
-    ctx.environment.processes().into_iter().map(row).collect()
+    cluster::processes(ctx).await.into_iter().map(row).collect()
 }
 
 /// Returns the rows of `OPTIMIZER_TRACE`: the plan of the last traced statement.

@@ -2,19 +2,25 @@
 
 use rutile_expr::types::{Datum, Duration};
 
+use super::cluster::{self, ListSlowQueries, ListStatements};
 use super::{Row, opt_string, string, timestamp_from_micros, uint};
 use rutile_monitor::slow_log::SlowLogEntry;
-use rutile_monitor::statements::{BUCKET_ENDS, Summary, Totals, unix_micros};
+use rutile_monitor::statements::{BUCKET_ENDS, SummaryReport, unix_micros};
 use rutile_planner::context::StatementContext;
 
-fn names(summary: &Summary) -> [Datum; 2] {
+async fn summaries(ctx: &StatementContext) -> Vec<SummaryReport> {
+    SummaryReport::merge(cluster::list_all(ListStatements, ctx).await)
+}
+
+fn names(summary: &SummaryReport) -> [Datum; 2] {
     let digest = summary.digest.as_ref().map(|(hash, _)| hex::encode(hash));
     [opt_string(summary.database.as_deref()), opt_string(digest)]
 }
 
 /// Returns the rows of `events_statements_summary_by_digest`.
-pub fn by_digest(ctx: &StatementContext) -> Vec<Row> {
-    let row = |(summary, totals): (std::sync::Arc<Summary>, Totals)| {
+pub async fn by_digest(ctx: &StatementContext) -> Vec<Row> {
+    let row = |summary: SummaryReport| {
+        let totals = &summary.totals;
         let mut row = Row::from(names(&summary));
         row.push(opt_string(summary.digest.as_ref().map(|(_, text)| text.as_str())));
         let zero = uint(0);
@@ -49,13 +55,14 @@ pub fn by_digest(ctx: &StatementContext) -> Vec<Row> {
         row.push(uint(sample.map_or(0, |sample| sample.time)));
         row
     };
-    ctx.environment.statements().list().into_iter().map(row).collect()
+    summaries(ctx).await.into_iter().map(row).collect()
 }
 
 /// Returns the rows of `events_statements_histogram_by_digest`.
-pub fn histograms(ctx: &StatementContext) -> Vec<Row> {
+pub async fn histograms(ctx: &StatementContext) -> Vec<Row> {
     let mut rows = Vec::new();
-    for (summary, totals) in ctx.environment.statements().list() {
+    for summary in summaries(ctx).await {
+        let totals = &summary.totals;
         let (mut low, mut cumulative) = (0, 0);
         for (number, (count, end)) in totals.buckets().zip(BUCKET_ENDS.iter()).enumerate() {
             cumulative += count;
@@ -70,7 +77,7 @@ pub fn histograms(ctx: &StatementContext) -> Vec<Row> {
 }
 
 /// Returns the rows of `mysql.slow_log`.
-pub fn slow_log(ctx: &StatementContext) -> Vec<Row> {
+pub async fn slow_log(ctx: &StatementContext) -> Vec<Row> {
     let row = |entry: SlowLogEntry| {
         let seconds = Duration(entry.execution.elapsed.as_micros() as i64);
         vec![
@@ -88,5 +95,7 @@ pub fn slow_log(ctx: &StatementContext) -> Vec<Row> {
             uint(entry.connection),
         ]
     };
-    ctx.environment.slow_log().table().into_iter().map(row).collect()
+    let mut entries = cluster::list_all(ListSlowQueries, ctx).await;
+    entries.sort_by_key(|entry| entry.ended);
+    entries.into_iter().map(row).collect()
 }

@@ -171,7 +171,7 @@ impl StatusCounters {
 }
 
 /// The activity of all sessions of one user name.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, serde::Serialize, serde::Deserialize)]
 pub struct UserTotals {
     pub statements: u64,
     pub statement_time: Duration,
@@ -183,6 +183,16 @@ pub struct UserTotals {
 }
 
 impl UserTotals {
+    /// Adds the user's activity on another server.
+    pub fn merge(&mut self, other: UserTotals) {
+        self.statements += other.statements;
+        self.statement_time += other.statement_time;
+        self.table_scans += other.table_scans;
+        self.current_connections += other.current_connections;
+        self.ended_connections += other.ended_connections;
+        self.hosts.extend(other.hosts);
+    }
+
     /// Adds the counters of a session from `host`.
     pub fn add(&mut self, host: &str, counters: &StatusCounters) {
         self.statements += counters[Counter::Questions];

@@ -83,23 +83,7 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
         }
         return Ok(plan);
     };
-    let variable = |name| Ok::<_, Error>(ctx.statement.environment.variable(None, name)?.0);
-    let format = match &explain.format {
-        Some(name) => name.clone(),
-        None => variable("explain_format")?.as_str().unwrap_or_default().to_owned(),
-    };
-    let format = match Format::parse(&format).ok_or(Error::UnknownExplainFormat { name: format })? {
-        // Only version 2 of the JSON format can show execution statistics.
-        Format::Json(_) if !explain.analyze => {
-            Format::Json(variable("explain_json_format_version")?.as_i64().unwrap_or(1) as u8)
-        }
-        // The default format cannot show execution statistics.
-        Format::Traditional if explain.analyze && explain.format.is_none() => Format::Row,
-        Format::Traditional if explain.analyze => {
-            return Err(Error::not_supported("EXPLAIN ANALYZE with TRADITIONAL format"));
-        }
-        format => format,
-    };
+    let format = explain_format(explain, ctx.statement)?;
     let (text, target) = match &explain.target {
         ast::ExplainTarget::Statement(target) => {
             let text = ctx.statement.text.get(explain.statement_offset..).unwrap_or_default();
@@ -130,6 +114,31 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
         uses,
         routines,
         properties,
+    })
+}
+
+/// Returns the format of an EXPLAIN statement.
+///
+/// # Errors
+///
+/// Fails if the format is unknown or cannot be used with ANALYZE.
+pub fn explain_format(explain: &ast::Explain, ctx: &StatementContext) -> Result<Format> {
+    let variable = |name| Ok::<_, Error>(ctx.environment.variable(None, name)?.0);
+    let format = match &explain.format {
+        Some(name) => name.clone(),
+        None => variable("explain_format")?.as_str().unwrap_or_default().to_owned(),
+    };
+    Ok(match Format::parse(&format).ok_or(Error::UnknownExplainFormat { name: format })? {
+        // Only version 2 of the JSON format can show execution statistics.
+        Format::Json(_) if !explain.analyze => {
+            Format::Json(variable("explain_json_format_version")?.as_i64().unwrap_or(1) as u8)
+        }
+        // The default format cannot show execution statistics.
+        Format::Traditional if explain.analyze && explain.format.is_none() => Format::Row,
+        Format::Traditional if explain.analyze => {
+            return Err(Error::not_supported("EXPLAIN ANALYZE with TRADITIONAL format"));
+        }
+        format => format,
     })
 }
 

@@ -21,6 +21,8 @@ pub struct Effects {
     changes: Mutex<Vec<TableDelta>>,
     /// The first AUTO_INCREMENT values that the statement allocated. A retry uses them again.
     reserved_ids: Mutex<Option<(TableId, RangeInclusive<u64>)>>,
+    /// The SQL servers that have not answered a request of the statement.
+    unreachable_servers: Mutex<Vec<u64>>,
 }
 
 /// The affected rows and table changes of a statement at some point of its execution.
@@ -31,6 +33,19 @@ pub struct RowCounts {
 }
 
 impl Effects {
+    /// Returns whether a server has not answered an earlier request of the statement.
+    pub fn is_unreachable(&self, server: u64) -> bool {
+        self.unreachable_servers.lock().contains(&server)
+    }
+
+    /// Records that a server has not answered. Returns whether this is the first time.
+    pub fn mark_unreachable(&self, server: u64) -> bool {
+        let mut servers = self.unreachable_servers.lock();
+        let is_new = !servers.contains(&server);
+        servers.extend(is_new.then_some(server));
+        is_new
+    }
+
     /// Adds to the number of affected rows, following MySQL's counting rules.
     pub fn add_affected(&self, rows: u64) {
         self.affected_rows.fetch_add(rows, Ordering::Relaxed);

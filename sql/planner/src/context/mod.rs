@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::effects::{Effects, RowCounts};
 pub use self::local_file::{LocalFileReader, LocalFileRequest, LocalFiles};
 pub use self::programs::Programs;
-pub use self::sessions::{SessionInfo, TransactionProperties};
+pub use self::sessions::{RowLockInfo, SessionInfo, TransactionInfo, TransactionProperties};
 pub use self::txn::{IsolationLevel, SharedReads, StatementTxn};
 use crate::plan::{Plan, SchemaRef};
 use rutile_catalog::Catalog;
@@ -43,9 +43,6 @@ use rutile_catalog::statistics::{Statistics, TableStats};
 use rutile_catalog::table::index_kind::vector::VectorIndex;
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::{Error, Result};
-use rutile_monitor::slow_log::SlowLog;
-use rutile_monitor::statements::StatementSummaries;
-use rutile_monitor::status::{TableIoCounts, UserTotals};
 
 /// The state of one statement execution.
 pub struct StatementContext {
@@ -307,7 +304,7 @@ pub enum VariableScope {
 }
 
 /// One row of SHOW PROCESSLIST.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct ProcessInfo {
     /// Connection id.
     pub id: u64,
@@ -318,7 +315,7 @@ pub struct ProcessInfo {
     /// Current database.
     pub database: Option<String>,
     /// The `Command` column: `Sleep`, `Query`, `Execute`, …
-    pub command: &'static str,
+    pub command: Cow<'static, str>,
     /// Seconds in this state.
     pub seconds: u64,
     /// The `State` column.
@@ -346,8 +343,6 @@ pub trait Environment: Send + Sync {
     }
     /// Returns all status counters, sorted by name and formatted as in SHOW STATUS.
     fn status(&self, scope: VariableScope) -> Vec<(String, String)>;
-    /// Returns the process list.
-    fn processes(&self) -> Vec<ProcessInfo>;
     /// Returns the text and plan of the last statement run with `optimizer_trace` enabled.
     fn optimizer_trace(&self) -> Option<(String, String)>;
     /// Returns the warnings of the previous statement.
@@ -372,30 +367,6 @@ pub trait Environment: Send + Sync {
     }
     /// Returns the session-scoped plan bindings.
     fn bindings(&self) -> Arc<Bindings> {
-        Arc::default()
-    }
-    /// Returns the server's statement summary by digest.
-    fn statements(&self) -> Arc<StatementSummaries> {
-        Arc::default()
-    }
-    /// Returns all sessions of the server, ordered by id, regardless of the account's privileges.
-    fn sessions(&self) -> Vec<SessionInfo> {
-        Vec::new()
-    }
-    /// Returns the operation counts of the tables and indexes that the server has used.
-    fn table_io(&self) -> TableIoCounts {
-        TableIoCounts::default()
-    }
-    /// Returns the activity of each user name on the server.
-    fn user_totals(&self) -> Vec<(String, UserTotals)> {
-        Vec::new()
-    }
-    /// Returns the description of the last deadlock whose victim ran on this server.
-    fn last_deadlock(&self) -> Option<String> {
-        None
-    }
-    /// The server's slow-query log.
-    fn slow_log(&self) -> Arc<SlowLog> {
         Arc::default()
     }
 }

@@ -1,26 +1,47 @@
 //! Snapshots of a server's sessions, for the tables of `performance_schema`.
 
-use std::sync::Arc;
-
-use rutile_client::Transaction;
-use rutile_expr::context::UserVars;
+use serde::{Deserialize, Serialize};
 
 use super::{IsolationLevel, ProcessInfo};
 
 /// The state of one session.
+#[derive(Serialize, Deserialize)]
 pub struct SessionInfo {
     /// The session's row in the process list.
     pub process: ProcessInfo,
     /// The transaction, from when it has a start timestamp until it ends.
-    pub transaction: Option<Transaction>,
+    pub transaction: Option<TransactionInfo>,
     /// Properties of the current or the last transaction.
     pub properties: TransactionProperties,
-    /// The user variables, once the client has logged in.
-    pub user_vars: Option<Arc<UserVars>>,
+    /// The names and formatted values of the user variables, if they were requested.
+    pub user_variables: Vec<(String, Option<Vec<u8>>)>,
+}
+
+/// The state of a transaction in the key-value client.
+#[derive(Serialize, Deserialize)]
+pub struct TransactionInfo {
+    /// The start timestamp.
+    pub id: u64,
+    pub has_writes: bool,
+    /// Whether the last lock request asked for a shared lock.
+    pub requests_shared_lock: bool,
+    pub lock_count: u64,
+    /// A limited number of the locks, if they were requested.
+    pub locks: Vec<RowLockInfo>,
+}
+
+/// A key lock or range lock that a transaction holds.
+#[derive(Serialize, Deserialize)]
+pub struct RowLockInfo {
+    /// The locked key, or the start of the locked range.
+    pub key: Vec<u8>,
+    /// The exclusive end of a locked range.
+    pub end: Option<Vec<u8>>,
+    pub shared: bool,
 }
 
 /// The properties of a transaction that only the SQL layer knows.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct TransactionProperties {
     pub isolation: IsolationLevel,
     pub is_read_only: bool,

@@ -11,7 +11,7 @@ use rutile_catalog::model::TableId;
 use rutile_error::{Error, Result};
 
 /// Supported transaction isolation levels.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum IsolationLevel {
     /// Each statement reads the data committed before it starts.
     ReadCommitted,

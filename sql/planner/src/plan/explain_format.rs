@@ -12,7 +12,7 @@ use super::explain_tree::{ExplainStep, build_tree};
 use super::{ExplainPlan, PlanBody, explain_table, query_block};
 
 /// `EXPLAIN FORMAT = …`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Format {
     /// One row per plan node.
     Row,

@@ -18,8 +18,7 @@ use rutile_catalog::statistics::Statistics;
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::{Error, Result};
 use rutile_planner::context::{
-    Effects, Environment, ExecutionSettings, PlanSettings, ProcessInfo, StatementContext, StatementTxn,
-    VariableScope,
+    Effects, Environment, ExecutionSettings, PlanSettings, StatementContext, StatementTxn, VariableScope,
 };
 
 /// The server resources that jobs use.
@@ -111,10 +110,6 @@ impl Environment for NoSession {
     }
 
     fn status(&self, _: VariableScope) -> Vec<(String, String)> {
-        Vec::new()
-    }
-
-    fn processes(&self) -> Vec<ProcessInfo> {
         Vec::new()
     }
 

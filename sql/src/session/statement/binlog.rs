@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use rutile_binlog::Event;
 use rutile_error::{Error, Result};
-use rutile_executor::system_tables::{string, uint};
+use rutile_executor::system_tables::{cluster, string, uint};
 use rutile_expr::types::Datum;
 use rutile_parser::ast::{BinlogStatement, Show, ShowTarget};
 use rutile_planner::context::StatementContext;
 
 use crate::binlog::{FIRST_OFFSET, Purge};
-use crate::instance::replicas::ReplicaRegistration;
+use crate::instance::replicas::{ListReplicas, ReplicaRegistration};
 use crate::runner::binlog::GTID_EXECUTED;
 use crate::session::Session;
 use crate::transaction::OpenTransaction;
@@ -138,7 +138,9 @@ impl Session {
                         string(uuid),
                     ]
                 };
-                self.instance.replicas().into_iter().map(row).collect()
+                let mut replicas = cluster::list_all(ListReplicas, ctx).await;
+                replicas.sort_by_key(|(replica, _)| replica.server_id);
+                replicas.into_iter().map(row).collect()
             }
             _ => return Ok(None),
         }))

@@ -15,6 +15,7 @@ mod privileges;
 mod programs;
 mod result_metadata;
 mod rows_examined;
+mod servers;
 mod sessions;
 mod statistics;
 mod timestamps;

@@ -2,25 +2,47 @@
 //!
 //! Programs parse this text, so it keeps InnoDB's layout. Page numbers, OS thread handles and query ids are 0.
 
+use std::time::Duration;
+
 use rutile_expr::types::{FieldType, format};
 
 use super::locks::{Snapshot, key_owner};
 use super::{age_ms, host_of};
+use crate::system_tables::cluster::{self, DeadlockReport, LastDeadlock, ListSessions};
 use crate::system_tables::datetime_from_ms;
-use rutile_planner::context::StatementContext;
+use rutile_planner::context::{SessionInfo, StatementContext};
 
 /// Maximum length of a statement in the text, in bytes.
 const STATEMENT_BYTES_MAX: usize = 3000;
+/// Time for which the victim of a deadlock keeps its locks while it waits for the other servers' sessions.
+const DEADLOCK_REPORT_TIMEOUT: Duration = Duration::from_millis(250);
 
 fn heading(title: &str) -> String {
     let rule = "-".repeat(title.len());
     format!("{rule}\n{title}\n{rule}\n")
 }
 
-/// Returns the current time in the session's time zone.
-fn now(ctx: &StatementContext) -> String {
-    let since_epoch = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
-    format::to_text(&datetime_from_ms(since_epoch.as_millis() as i64, ctx), &FieldType::datetime(0))
+fn clock_ms() -> u64 {
+    std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}
+
+/// Formats Unix milliseconds in the session's time zone.
+fn time(ms: u64, ctx: &StatementContext) -> String {
+    format::to_text(&datetime_from_ms(ms as i64, ctx), &FieldType::datetime(0))
+}
+
+/// Returns the sessions of some transactions. It asks the other servers only if they are not all on this one.
+async fn sessions_of(transactions: Vec<u64>, ctx: &StatementContext) -> Vec<SessionInfo> {
+    let Some(peers) = ctx.catalog.as_ref().map(|catalog| catalog.peers()) else { return Vec::new() };
+    let count = transactions.len();
+    let request = ListSessions { transactions: Some(transactions), ..ListSessions::default() };
+    let mut sessions =
+        peers.call(peers.id(), request.clone(), DEADLOCK_REPORT_TIMEOUT).await.unwrap_or_default();
+    if sessions.len() < count {
+        let answers = peers.call_others(request, DEADLOCK_REPORT_TIMEOUT).await;
+        sessions.extend(answers.into_iter().flat_map(|(_, answer)| answer.unwrap_or_default()));
+    }
+    sessions
 }
 
 /// Describes a transaction, its connection and its running statement.
@@ -30,7 +52,7 @@ fn transaction(id: u64, snapshot: &Snapshot<'_>, ctx: &StatementContext) -> Stri
             let client = format!("{} {} {}", host_of(&process.host), process.user, process.state);
             (process.id, client, process.info.as_deref().unwrap_or_default())
         }
-        None => (0, "unknown unknown".to_owned(), "/* runs on another SQL server */"),
+        None => (0, "unknown unknown".to_owned(), "/* unknown */"),
     };
     format!(
         "TRANSACTION {id}, ACTIVE {} sec\nMySQL thread id {thread}, OS thread handle 0, query id 0 {}\n{}\n",
@@ -42,12 +64,13 @@ fn transaction(id: u64, snapshot: &Snapshot<'_>, ctx: &StatementContext) -> Stri
 
 /// Describes the deadlock of which the statement's transaction is the victim, if any. It must be called before the
 /// transaction is rolled back, while the other statements are still waiting.
-pub fn deadlock_report(ctx: &StatementContext) -> Option<String> {
+pub async fn deadlock_report(ctx: &StatementContext) -> Option<DeadlockReport> {
     let cycle = ctx.txn.active_transaction()?.take_deadlock();
     if cycle.is_empty() {
         return None;
     }
-    let (snapshot, mut text) = (Snapshot::with_waits(Vec::new(), ctx), now(ctx) + "\n");
+    let sessions = sessions_of(cycle.iter().map(|wait| wait.txn).collect(), ctx).await;
+    let (snapshot, mut text) = (Snapshot::new(Vec::new(), sessions, ctx), String::new());
     for (number, wait) in (1..).zip(&cycle) {
         let (index, database, table) = key_owner(&wait.key, ctx)
             .map_or(("?", "?", "?"), |owner| (owner.index, owner.database, owner.table.name.as_str()));
@@ -59,18 +82,22 @@ pub fn deadlock_report(ctx: &StatementContext) -> Option<String> {
             snapshot.requested_mode(wait.txn),
         );
     }
-    Some(format!("{text}*** WE ROLL BACK TRANSACTION ({})\n", cycle.len()))
+    Some(DeadlockReport {
+        at_ms: clock_ms(),
+        text: format!("{text}*** WE ROLL BACK TRANSACTION ({})\n", cycle.len()),
+    })
 }
 
 /// Returns the `Status` column of SHOW ENGINE INNODB STATUS.
-pub fn engine_status(ctx: &StatementContext) -> String {
+pub async fn engine_status(ctx: &StatementContext) -> String {
     let rule = "=".repeat(37);
-    let mut text = format!("\n{rule}\n{} INNODB MONITOR OUTPUT\n{rule}\n", now(ctx));
-    if let Some(deadlock) = ctx.environment.last_deadlock() {
-        text.extend([heading("LATEST DETECTED DEADLOCK"), deadlock]);
+    let mut text = format!("\n{rule}\n{} INNODB MONITOR OUTPUT\n{rule}\n", time(clock_ms(), ctx));
+    let deadlocks = cluster::ask_all(LastDeadlock, ctx).await;
+    if let Some(last) = deadlocks.into_iter().flatten().max_by_key(|deadlock| deadlock.at_ms) {
+        text.extend([heading("LATEST DETECTED DEADLOCK"), time(last.at_ms, ctx) + "\n", last.text]);
     }
     text.extend([heading("TRANSACTIONS"), "LIST OF TRANSACTIONS FOR EACH SESSION:\n".to_owned()]);
-    let snapshot = Snapshot::with_waits(Vec::new(), ctx);
+    let snapshot = Snapshot::new(Vec::new(), cluster::sessions(ListSessions::default(), ctx).await, ctx);
     text.extend(snapshot.active().map(|(_, id, _)| format!("---{}", transaction(id, &snapshot, ctx))));
     text.push_str(&heading("END OF INNODB MONITOR OUTPUT"));
     text

@@ -3,26 +3,24 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use ahash::{AHashMap, AHashSet};
-use rutile_client::txn::GrantedLock;
-use rutile_client::{Timestamp, Transaction};
+use rutile_client::Timestamp;
 use rutile_expr::types::{Datum, Duration};
 use rutile_proto::kvrpcpb::WaitForEntry;
 
 use super::sessions::isolation_name;
 use super::{NamedRow, age_ms, now_ms};
+use crate::system_tables::cluster::{self, ListMetadataLocks, ListSessions};
 use crate::system_tables::{datetime_from_ms, opt_string, opt_uint, string, uint};
 use crate::writer::decode_index_id;
 use rutile_catalog::metadata_lock::{ListedLock, LockKey};
 use rutile_catalog::model::{HandleKind, TableId, TableInfo};
 use rutile_catalog::table::row::{PREFIX_LEN, handle_of_row_key, table_of_key};
 use rutile_error::Result;
-use rutile_planner::context::{SessionInfo, StatementContext};
+use rutile_planner::context::{RowLockInfo, SessionInfo, StatementContext, TransactionInfo};
 
-/// Maximum number of locks that are listed for one transaction.
-const LOCKS_MAX: usize = 10_000;
 /// Maximum number of key bytes in `LOCK_DATA`.
 const LOCK_DATA_BYTES_MAX: usize = 256;
-/// The mode of a lock of another SQL server's transaction.
+/// The mode of a lock that no session has reported.
 const UNKNOWN_MODE: &str = "UNKNOWN";
 
 /// The table and index that a key belongs to.
@@ -33,19 +31,13 @@ pub struct KeyOwner<'a> {
     pub index: &'a str,
 }
 
-/// The transactions of this server and the lock waits of the cluster, at about the same time.
+/// The transactions and the lock waits of the cluster, at about the same time.
 pub struct Snapshot<'a> {
     ctx: &'a StatementContext,
     waits: Vec<WaitForEntry>,
     sessions: Vec<SessionInfo>,
     /// The position in `sessions` of each transaction.
     positions: AHashMap<u64, usize>,
-}
-
-/// Returns the id of the session's transaction, and the transaction.
-fn transaction_of(session: &SessionInfo) -> Option<(u64, &Transaction)> {
-    let txn = session.transaction.as_ref()?;
-    Some((txn.try_start_ts()?.0, txn))
 }
 
 fn mode(shared: bool) -> &'static str {
@@ -59,7 +51,7 @@ fn lock_id(txn: u64, key: &[u8], kind: char) -> String {
     format!("{txn}:{:016x}:{kind}", hasher.finish())
 }
 
-fn granted_id(txn: u64, lock: &GrantedLock) -> String {
+fn granted_id(txn: u64, lock: &RowLockInfo) -> String {
     lock_id(txn, &lock.key, if lock.end.is_some() { 'r' } else { 'k' })
 }
 
@@ -107,35 +99,63 @@ pub fn key_owner<'a>(key: &[u8], ctx: &'a StatementContext) -> Option<KeyOwner<'
 }
 
 impl<'a> Snapshot<'a> {
-    /// Takes a snapshot with the current lock waits.
+    /// Takes a snapshot of all transactions, without their locks.
     ///
     /// # Errors
     ///
     /// Fails if PD is unreachable.
-    pub async fn take(ctx: &'a StatementContext) -> Result<Snapshot<'a>> {
-        Ok(Snapshot::with_waits(ctx.client.lock_waits().await?, ctx))
+    pub async fn of_transactions(ctx: &'a StatementContext) -> Result<Snapshot<'a>> {
+        let waits = ctx.client.lock_waits().await?;
+        Ok(Snapshot::new(waits, cluster::sessions(ListSessions::default(), ctx).await, ctx))
     }
 
-    /// Takes a snapshot with the given lock waits.
-    pub fn with_waits(waits: Vec<WaitForEntry>, ctx: &'a StatementContext) -> Snapshot<'a> {
-        let sessions = ctx.environment.sessions();
+    /// Takes a snapshot of all transactions and their locks.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unreachable.
+    pub async fn of_locks(ctx: &'a StatementContext) -> Result<Snapshot<'a>> {
+        let waits = ctx.client.lock_waits().await?;
+        let request = ListSessions { with_locks: true, ..ListSessions::default() };
+        Ok(Snapshot::new(waits, cluster::sessions(request, ctx).await, ctx))
+    }
+
+    /// Takes a snapshot of the transactions that wait or block others, and their locks.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unreachable.
+    pub async fn of_waits(ctx: &'a StatementContext) -> Result<Snapshot<'a>> {
+        let waits = ctx.client.lock_waits().await?;
+        let transactions = Some(waits.iter().flat_map(|wait| [wait.txn, wait.wait_for_txn]).collect());
+        let request = ListSessions { transactions, with_locks: true, ..ListSessions::default() };
+        Ok(Snapshot::new(waits, cluster::sessions(request, ctx).await, ctx))
+    }
+
+    pub fn new(
+        waits: Vec<WaitForEntry>,
+        sessions: Vec<SessionInfo>,
+        ctx: &'a StatementContext,
+    ) -> Snapshot<'a> {
         let positions = sessions.iter().enumerate();
         let positions =
-            positions.filter_map(|(at, session)| Some((transaction_of(session)?.0, at))).collect();
+            positions.filter_map(|(at, session)| Some((session.transaction.as_ref()?.id, at))).collect();
         Snapshot { ctx, waits, sessions, positions }
     }
 
     /// Returns the sessions that have a transaction, with its id.
-    pub fn active(&self) -> impl Iterator<Item = (&SessionInfo, u64, &Transaction)> {
-        self.sessions.iter().filter_map(|session| transaction_of(session).map(|(id, txn)| (session, id, txn)))
+    pub fn active(&self) -> impl Iterator<Item = (&SessionInfo, u64, &TransactionInfo)> {
+        self.sessions
+            .iter()
+            .filter_map(|session| session.transaction.as_ref().map(|txn| (session, txn.id, txn)))
     }
 
-    /// Returns the session of a transaction, if it runs on this server.
+    /// Returns the session of a transaction, unless it has none or its server has not answered.
     pub fn session(&self, txn: u64) -> Option<&SessionInfo> {
         self.positions.get(&txn).map(|position| &self.sessions[*position])
     }
 
-    fn transaction(&self, txn: u64) -> Option<&Transaction> {
+    fn transaction(&self, txn: u64) -> Option<&TransactionInfo> {
         self.session(txn)?.transaction.as_ref()
     }
 
@@ -145,22 +165,18 @@ impl<'a> Snapshot<'a> {
 
     /// Returns the mode of the lock that a transaction waits for.
     pub fn requested_mode(&self, txn: u64) -> &'static str {
-        self.transaction(txn).map_or(UNKNOWN_MODE, |txn| mode(txn.requests_shared_lock()))
+        self.transaction(txn).map_or(UNKNOWN_MODE, |txn| mode(txn.requests_shared_lock))
     }
 
-    /// Returns the id and mode of the lock that blocks each wait. The mode is unknown if the lock is not among those
-    /// listed for this server.
+    /// Returns the id and mode of the lock that blocks each wait. The mode is unknown if the lock is not listed.
     fn blockers(&self) -> Vec<(String, &'static str)> {
-        let mut granted: AHashMap<u64, Vec<GrantedLock>> = AHashMap::new();
         let blocker = |wait: &WaitForEntry| {
             let holder = wait.wait_for_txn;
-            let list =
-                || self.transaction(holder).map(|txn| txn.granted_locks(LOCKS_MAX)).unwrap_or_default();
-            let covers = |lock: &&GrantedLock| match &lock.end {
+            let covers = |lock: &&RowLockInfo| match &lock.end {
                 None => lock.key == wait.key,
                 Some(end) => rutile_proto::key::in_range(&wait.key, &lock.key, end),
             };
-            match granted.entry(holder).or_insert_with(list).iter().find(covers) {
+            match self.transaction(holder).and_then(|txn| txn.locks.iter().find(covers)) {
                 Some(lock) => (granted_id(holder, lock), mode(lock.shared)),
                 None => (lock_id(holder, &wait.key, 'k'), UNKNOWN_MODE),
             }
@@ -179,8 +195,8 @@ impl<'a> Snapshot<'a> {
     /// Returns the rows of `INNODB_TRX`.
     pub fn transactions(&self) -> Vec<NamedRow> {
         let rows = self.active().map(|(SessionInfo { process, properties, .. }, id, txn)| {
-            let (wait, locks) = (self.waits.iter().find(|wait| wait.txn == id), txn.lock_count() as u64);
-            let is_non_locking = !properties.is_explicit && txn.is_read_only() && wait.is_none();
+            let (wait, locks) = (self.waits.iter().find(|wait| wait.txn == id), txn.lock_count);
+            let is_non_locking = !properties.is_explicit && !txn.has_writes && wait.is_none();
             vec![
                 ("trx_id", uint(id)),
                 ("trx_state", string(if wait.is_some() { "LOCK WAIT" } else { "RUNNING" })),
@@ -203,7 +219,7 @@ impl<'a> Snapshot<'a> {
         rows.collect()
     }
 
-    /// Returns the rows of `data_locks`: the locks of this server, and both sides of each wait in the cluster.
+    /// Returns the rows of `data_locks`: the locks of the sessions, and both sides of each wait.
     pub fn data_locks(&self) -> Vec<NamedRow> {
         let (mut rows, mut listed) = (Vec::new(), AHashSet::new());
         let mut push = |id: String, txn: u64, key: &[u8], mode: &str, status: &str| {
@@ -226,10 +242,10 @@ impl<'a> Snapshot<'a> {
             ]);
         };
         for (_, id, txn) in self.active() {
-            for lock in txn.granted_locks(LOCKS_MAX) {
+            for lock in &txn.locks {
                 let extent = if lock.end.is_some() { "" } else { ",REC_NOT_GAP" };
                 push(
-                    granted_id(id, &lock),
+                    granted_id(id, lock),
                     id,
                     &lock.key,
                     &format!("{}{extent}", mode(lock.shared)),
@@ -263,7 +279,7 @@ impl<'a> Snapshot<'a> {
     /// Returns the rows of `sys.innodb_lock_waits`.
     pub fn innodb_lock_waits(&self) -> Vec<NamedRow> {
         let query = |txn| opt_string(self.session(txn).and_then(|session| session.process.info.as_deref()));
-        let locked = |txn| opt_uint(self.transaction(txn).map(|txn| txn.lock_count() as u64));
+        let locked = |txn| opt_uint(self.transaction(txn).map(|txn| txn.lock_count));
         let modified = |txn| opt_uint(self.session(txn).map(|session| session.properties.rows_modified));
         let rows = self.waits.iter().zip(self.blockers()).map(|(wait, (blocking_id, blocking_mode))| {
             let (waiter, holder, owner) = (wait.txn, wait.wait_for_txn, key_owner(&wait.key, self.ctx));
@@ -305,8 +321,9 @@ impl<'a> Snapshot<'a> {
 }
 
 /// Returns the rows of `metadata_locks`.
-pub fn metadata_locks(ctx: &StatementContext) -> Vec<NamedRow> {
+pub async fn metadata_locks(ctx: &StatementContext) -> Vec<NamedRow> {
     let Some(catalog) = &ctx.catalog else { return Vec::new() };
+    let locks = cluster::list_all(ListMetadataLocks, ctx).await;
     let schema = catalog.snapshot();
     let row = |ListedLock { connection, request, is_granted }| {
         // Keys are in lowercase.
@@ -327,5 +344,5 @@ pub fn metadata_locks(ctx: &StatementContext) -> Vec<NamedRow> {
             ("OWNER_THREAD_ID", opt_uint(Some(connection).filter(|id| *id != 0))),
         ]
     };
-    catalog.metadata_locks().list().into_iter().map(row).collect()
+    locks.into_iter().map(row).collect()
 }

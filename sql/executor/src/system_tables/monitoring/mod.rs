@@ -1,6 +1,6 @@
 //! System tables for monitoring: sessions, transactions, locks and table I/O, and SHOW ENGINE INNODB STATUS.
 //!
-//! They describe this SQL server, except for lock waits, which cover the cluster. A thread id is a connection id,
+//! They cover [all SQL servers](super::cluster). A thread id is a connection id,
 //! and a transaction id is a start timestamp. A row names only the columns that apply to Rutile. The others are
 //! NULL, or 0 or empty if they cannot be NULL.
 
@@ -35,11 +35,11 @@ pub async fn rows(table: &TableInfo, ctx: &StatementContext) -> Result<Vec<Row>>
         ctx.environment.security_context().check_global("PROCESS")?;
     }
     let rows = match table.name.as_str() {
-        "INNODB_TRX" => locks::Snapshot::take(ctx).await?.transactions(),
-        "data_locks" => locks::Snapshot::take(ctx).await?.data_locks(),
-        "data_lock_waits" => locks::Snapshot::take(ctx).await?.data_lock_waits(),
-        "rutile_lock_waits" => locks::Snapshot::take(ctx).await?.innodb_lock_waits(),
-        "metadata_locks" => locks::metadata_locks(ctx),
+        "INNODB_TRX" => locks::Snapshot::of_transactions(ctx).await?.transactions(),
+        "data_locks" => locks::Snapshot::of_locks(ctx).await?.data_locks(),
+        "data_lock_waits" => locks::Snapshot::of_waits(ctx).await?.data_lock_waits(),
+        "rutile_lock_waits" => locks::Snapshot::of_waits(ctx).await?.innodb_lock_waits(),
+        "metadata_locks" => locks::metadata_locks(ctx).await,
         "INNODB_TABLES" => innodb::tables(ctx),
         "INNODB_INDEXES" => innodb::indexes(ctx),
         "INNODB_COLUMNS" => innodb::columns(ctx),
@@ -48,17 +48,17 @@ pub async fn rows(table: &TableInfo, ctx: &StatementContext) -> Result<Vec<Row>>
         "INNODB_FOREIGN_COLS" => innodb::foreign_key_columns(ctx),
         "INNODB_FT_DEFAULT_STOPWORD" => DEFAULT_STOPWORDS.map(|word| vec![("value", string(word))]).into(),
         "INNODB_METRICS" => innodb::metrics(ctx),
-        "threads" => sessions::threads(ctx),
-        "processlist" => sessions::process_list(ctx),
-        "events_statements_current" => sessions::statements(ctx),
-        "events_transactions_current" => sessions::transactions(ctx),
-        "user_variables_by_thread" => sessions::user_variables(ctx),
-        "users" => sessions::users(ctx),
-        "rutile_user_summary" => sessions::user_summary(ctx)?,
+        "threads" => sessions::threads(ctx).await,
+        "processlist" => sessions::process_list(ctx).await,
+        "events_statements_current" => sessions::statements(ctx).await,
+        "events_transactions_current" => sessions::transactions(ctx).await,
+        "user_variables_by_thread" => sessions::user_variables(ctx).await,
+        "users" => sessions::users(ctx).await,
+        "rutile_user_summary" => sessions::user_summary(ctx).await?,
         "setup_instruments" => sessions::instruments(),
         "setup_consumers" => sessions::consumers(),
-        "table_io_waits_summary_by_table" => table_io::by_table(ctx),
-        "table_io_waits_summary_by_index_usage" => table_io::by_index(ctx),
+        "table_io_waits_summary_by_table" => table_io::by_table(ctx).await,
+        "table_io_waits_summary_by_index_usage" => table_io::by_index(ctx).await,
         _ => Vec::new(),
     };
     Ok(rows.into_iter().map(|row| complete(table, row)).collect())

@@ -1,11 +1,15 @@
 //! System tables for threads, their transactions and user variables, users, and the instrumentation setup.
 
-use rutile_expr::types::{Datum, format};
+use std::collections::BTreeMap;
+
+use rutile_expr::types::Datum;
 
 use super::{NamedRow, PICOS_PER_MS, age_ms, host_of};
+use crate::system_tables::cluster::{self, ListProcesses, ListSessions, ListUsers};
 use crate::system_tables::{opt_string, string, uint, yes_no};
 use rutile_catalog::privilege::Privileges;
 use rutile_error::Result;
+use rutile_monitor::status::UserTotals;
 use rutile_parser::{Digest, ParseOptions};
 use rutile_planner::context::{IsolationLevel, ProcessInfo, SessionInfo, StatementContext};
 
@@ -18,9 +22,25 @@ pub fn isolation_name(isolation: IsolationLevel) -> &'static str {
     }
 }
 
+/// Returns all connections ordered by id, regardless of the account's privileges.
+async fn all_processes(ctx: &StatementContext) -> Vec<ProcessInfo> {
+    let mut processes = cluster::list_all(ListProcesses { user: None }, ctx).await;
+    processes.sort_by_key(|process| process.id);
+    processes
+}
+
+/// Returns the activity of each user name on all servers.
+async fn user_totals(ctx: &StatementContext) -> BTreeMap<String, UserTotals> {
+    let mut users = BTreeMap::<String, UserTotals>::new();
+    for (user, totals) in cluster::list_all(ListUsers, ctx).await {
+        users.entry(user).or_default().merge(totals);
+    }
+    users
+}
+
 /// Returns the rows of `threads`.
-pub fn threads(ctx: &StatementContext) -> Vec<NamedRow> {
-    let row = |SessionInfo { process, .. }| {
+pub async fn threads(ctx: &StatementContext) -> Vec<NamedRow> {
+    let row = |process: ProcessInfo| {
         vec![
             ("THREAD_ID", uint(process.id)),
             ("NAME", string("thread/sql/one_connection")),
@@ -39,11 +59,11 @@ pub fn threads(ctx: &StatementContext) -> Vec<NamedRow> {
             ("TELEMETRY_ACTIVE", yes_no(false)),
         ]
     };
-    ctx.environment.sessions().into_iter().map(row).collect()
+    all_processes(ctx).await.into_iter().map(row).collect()
 }
 
 /// Returns the rows of `performance_schema.processlist`.
-pub fn process_list(ctx: &StatementContext) -> Vec<NamedRow> {
+pub async fn process_list(ctx: &StatementContext) -> Vec<NamedRow> {
     let row = |process: ProcessInfo| {
         vec![
             ("ID", uint(process.id)),
@@ -57,12 +77,12 @@ pub fn process_list(ctx: &StatementContext) -> Vec<NamedRow> {
             ("EXECUTION_ENGINE", string("PRIMARY")),
         ]
     };
-    ctx.environment.processes().into_iter().map(row).collect()
+    cluster::processes(ctx).await.into_iter().map(row).collect()
 }
 
 /// Returns the rows of `events_statements_current`: the running statements.
-pub fn statements(ctx: &StatementContext) -> Vec<NamedRow> {
-    let row = |SessionInfo { process, .. }| {
+pub async fn statements(ctx: &StatementContext) -> Vec<NamedRow> {
+    let row = |process: ProcessInfo| {
         let text = process.info?;
         let digest = Digest::new(text.as_bytes(), ParseOptions::default());
         let hash = digest.hash().map(|byte| format!("{byte:02x}")).concat();
@@ -79,13 +99,13 @@ pub fn statements(ctx: &StatementContext) -> Vec<NamedRow> {
             ("EXECUTION_ENGINE", string("PRIMARY")),
         ])
     };
-    ctx.environment.sessions().into_iter().filter_map(row).collect()
+    all_processes(ctx).await.into_iter().filter_map(row).collect()
 }
 
 /// Returns the rows of `events_transactions_current`: the active transactions.
-pub fn transactions(ctx: &StatementContext) -> Vec<NamedRow> {
+pub async fn transactions(ctx: &StatementContext) -> Vec<NamedRow> {
     let row = |SessionInfo { process, transaction, properties, .. }| {
-        let id = transaction?.try_start_ts()?.0;
+        let id = transaction?.id;
         Some(vec![
             ("THREAD_ID", uint(process.id)),
             ("EVENT_NAME", string("transaction")),
@@ -98,15 +118,16 @@ pub fn transactions(ctx: &StatementContext) -> Vec<NamedRow> {
             ("AUTOCOMMIT", yes_no(!properties.is_explicit)),
         ])
     };
-    ctx.environment.sessions().into_iter().filter_map(row).collect()
+    cluster::sessions(ListSessions::default(), ctx).await.into_iter().filter_map(row).collect()
 }
 
 /// Returns the rows of `user_variables_by_thread`.
-pub fn user_variables(ctx: &StatementContext) -> Vec<NamedRow> {
+pub async fn user_variables(ctx: &StatementContext) -> Vec<NamedRow> {
     let mut rows = Vec::new();
-    for session in ctx.environment.sessions() {
-        for (name, (value, ty)) in session.user_vars.iter().flat_map(|variables| variables.list()) {
-            let value = if value.is_null() { value } else { Datum::Bytes(format::to_bytes(&value, &ty)) };
+    let request = ListSessions { with_user_variables: true, ..ListSessions::default() };
+    for session in cluster::sessions(request, ctx).await {
+        for (name, value) in session.user_variables {
+            let value = value.map_or(Datum::Null, Datum::Bytes);
             let thread = uint(session.process.id);
             rows.push(vec![
                 ("THREAD_ID", thread),
@@ -119,8 +140,8 @@ pub fn user_variables(ctx: &StatementContext) -> Vec<NamedRow> {
 }
 
 /// Returns the rows of `users`.
-pub fn users(ctx: &StatementContext) -> Vec<NamedRow> {
-    let users = ctx.environment.user_totals().into_iter();
+pub async fn users(ctx: &StatementContext) -> Vec<NamedRow> {
+    let users = user_totals(ctx).await.into_iter();
     let rows = users.map(|(user, totals)| {
         vec![
             ("USER", string(user)),
@@ -136,12 +157,12 @@ pub fn users(ctx: &StatementContext) -> Vec<NamedRow> {
 /// # Errors
 ///
 /// Fails if the account may not read `performance_schema.users`.
-pub fn user_summary(ctx: &StatementContext) -> Result<Vec<NamedRow>> {
+pub async fn user_summary(ctx: &StatementContext) -> Result<Vec<NamedRow>> {
     let access = ctx.environment.security_context();
     if !access.on_table("performance_schema", "users").has(Privileges::SELECT) {
         return Err(access.denied(Privileges::SELECT, "users"));
     }
-    let users = ctx.environment.user_totals().into_iter();
+    let users = user_totals(ctx).await.into_iter();
     let rows = users.map(|(user, totals)| {
         let picos = totals.statement_time.as_nanos() as f64 * 1000.0;
         vec![

@@ -4,6 +4,7 @@ use ahash::AHashMap;
 use rutile_expr::TableIo;
 
 use super::NamedRow;
+use crate::system_tables::cluster::{self, IoCount, ListTableIo};
 use crate::system_tables::{all_tables, opt_string, string, uint};
 use rutile_catalog::model::{DatabaseInfo, TableInfo, TableKind};
 use rutile_planner::context::StatementContext;
@@ -11,10 +12,10 @@ use rutile_planner::context::StatementContext;
 /// The counts of a table's rows (`None`) and of each of its indexes.
 type IndexCounts = AHashMap<Option<i64>, TableIo>;
 
-/// Returns the base tables, each with the sum of the counts of its partitions.
-fn counted_tables(ctx: &StatementContext) -> Vec<(&DatabaseInfo, &TableInfo, IndexCounts)> {
+/// Returns the base tables, each with the sum of the counts of its partitions on all servers.
+async fn counted_tables(ctx: &StatementContext) -> Vec<(&DatabaseInfo, &TableInfo, IndexCounts)> {
     let mut by_table: AHashMap<i64, Vec<_>> = AHashMap::new();
-    for (target, io) in ctx.environment.table_io() {
+    for IoCount { target, io } in cluster::list_all(ListTableIo, ctx).await {
         by_table.entry(target.table).or_default().push((target.index, io));
     }
     let mut tables = Vec::new();
@@ -48,8 +49,8 @@ fn row(database: &DatabaseInfo, table: &TableInfo, io: TableIo) -> NamedRow {
 }
 
 /// Returns the rows of `table_io_waits_summary_by_table`.
-pub fn by_table(ctx: &StatementContext) -> Vec<NamedRow> {
-    let rows = counted_tables(ctx).into_iter().map(|(database, table, counts)| {
+pub async fn by_table(ctx: &StatementContext) -> Vec<NamedRow> {
+    let rows = counted_tables(ctx).await.into_iter().map(|(database, table, counts)| {
         let mut total = TableIo::default();
         counts.values().for_each(|io| total += *io);
         row(database, table, total)
@@ -59,9 +60,9 @@ pub fn by_table(ctx: &StatementContext) -> Vec<NamedRow> {
 
 /// Returns the rows of `table_io_waits_summary_by_index_usage`. As in MySQL, inserts belong to no index. The other
 /// operations on rows belong to the clustered index, if there is one.
-pub fn by_index(ctx: &StatementContext) -> Vec<NamedRow> {
+pub async fn by_index(ctx: &StatementContext) -> Vec<NamedRow> {
     let mut rows = Vec::new();
-    for (database, table, counts) in counted_tables(ctx) {
+    for (database, table, counts) in counted_tables(ctx).await {
         let mut push = |name: Option<&str>, io| {
             let mut row = row(database, table, io);
             row.push(("INDEX_NAME", opt_string(name)));

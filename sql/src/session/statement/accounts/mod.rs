@@ -14,6 +14,7 @@ use rutile_expr::checkpoint::checkpoint;
 use rutile_expr::context::WarningLevel;
 
 use crate::ddl::logging;
+use crate::instance::kill::KillRequest;
 use crate::session::{QueryResult, Session};
 use rutile_catalog::privilege::{AccountName, AccountSet};
 use rutile_catalog::service::account_changes;
@@ -113,30 +114,21 @@ impl Session {
     pub(crate) async fn kill(&mut self, kill: &Kill, ctx: &StatementContext) -> Result<()> {
         let (datum, ty) = self.evaluate_one(&kill.id, ctx).await?;
         let id = rutile_expr::convert::to_i64(&ctx.eval, &datum, &ty)? as u64;
-        self.kill_connection(id, kill.query)
+        self.kill_connection(id, kill.query).await
     }
 
     /// Kills a connection, or only its running statement if `query_only` is set.
     ///
     /// # Errors
     ///
-    /// Fails with `NoSuchThread` if the id is unknown, `KillDenied` if the account may not kill it, or
-    /// `QueryInterrupted` if the session kills itself.
-    pub fn kill_connection(&mut self, id: u64, query_only: bool) -> Result<()> {
-        let target = self.instance.connection(id).ok_or(Error::NoSuchThread { id })?;
+    /// Fails with `NoSuchThread` if the id is unknown, `KillDenied` if the account may not kill it,
+    /// `ServerUnreachable` if its server does not answer, or `QueryInterrupted` if the session kills itself.
+    pub async fn kill_connection(&mut self, id: u64, query_only: bool) -> Result<()> {
         let access = self.frame.state.security_context();
-        let is_allowed =
-            target.user() == access.account.user || access.check_global("SUPER or CONNECTION_ADMIN").is_ok();
-        if !is_allowed || target.is_protected_from(access.is_system_user()) {
-            return Err(Error::KillDenied { id });
-        }
-        if target.id == self.connection.id {
+        self.instance.kill(KillRequest::new(id, query_only, &access, Some(self.connection.id))).await?;
+        if id == self.connection.id {
             self.released |= !query_only;
             return Err(Error::QueryInterrupted);
-        }
-        match query_only {
-            true => target.kill_query(),
-            false => target.kill(),
         }
         Ok(())
     }

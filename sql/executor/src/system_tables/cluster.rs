@@ -1,0 +1,223 @@
+//! The requests with which system tables gather the in-memory state of all SQL servers.
+//!
+//! A statement asks its own server through the same handlers as the others, by a direct call. It relies on the cached
+//! server registry, so it sees its own server even without a quorum. A server that does not answer causes one warning, and is not asked again
+//! by that statement.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use rutile_catalog::Catalog;
+use rutile_catalog::metadata_lock::ListedLock;
+use rutile_catalog::peers::{PeerError, PeerRequest};
+use rutile_catalog::privilege::Privileges;
+use rutile_error::Error;
+use rutile_expr::context::WarningLevel;
+use rutile_expr::{IoTarget, TableIo};
+use rutile_monitor::slow_log::SlowLogEntry;
+use rutile_monitor::statements::SummaryReport;
+use rutile_monitor::status::UserTotals;
+use rutile_planner::context::{ProcessInfo, SessionInfo, StatementContext};
+use serde::{Deserialize, Serialize};
+
+/// Time for which a statement waits for the other servers.
+pub const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Lists the connections.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ListProcesses {
+    /// Limits the list to the connections of this user name.
+    pub user: Option<String>,
+}
+
+impl PeerRequest for ListProcesses {
+    const METHOD: &'static str = "list_processes";
+    type Response = Vec<ProcessInfo>;
+}
+
+/// Lists the sessions with their transactions.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct ListSessions {
+    /// Limits the list to the sessions of these transactions.
+    pub transactions: Option<Vec<u64>>,
+    pub with_locks: bool,
+    pub with_user_variables: bool,
+}
+
+impl PeerRequest for ListSessions {
+    const METHOD: &'static str = "list_sessions";
+    type Response = Vec<SessionInfo>;
+}
+
+/// Lists the metadata locks that the server's sessions hold or wait for.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ListMetadataLocks;
+
+impl PeerRequest for ListMetadataLocks {
+    const METHOD: &'static str = "list_metadata_locks";
+    type Response = Vec<ListedLock>;
+}
+
+/// Asks for the last deadlock whose victim ran on the server.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct LastDeadlock;
+
+/// A deadlock, as SHOW ENGINE INNODB STATUS describes it.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct DeadlockReport {
+    /// Time of the deadlock in Unix milliseconds.
+    pub at_ms: u64,
+    pub text: String,
+}
+
+impl PeerRequest for LastDeadlock {
+    const METHOD: &'static str = "last_deadlock";
+    type Response = Option<DeadlockReport>;
+}
+
+/// Lists the activity of each user name.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ListUsers;
+
+impl PeerRequest for ListUsers {
+    const METHOD: &'static str = "list_users";
+    type Response = Vec<(String, UserTotals)>;
+}
+
+/// Lists the operation counts of the tables and indexes that the server has used.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ListTableIo;
+
+/// The operation counts of one table or index.
+#[derive(Serialize, Deserialize)]
+pub struct IoCount {
+    #[serde(with = "IoTargetFields")]
+    pub target: IoTarget,
+    #[serde(with = "TableIoFields")]
+    pub io: TableIo,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "IoTarget")]
+struct IoTargetFields {
+    table: i64,
+    index: Option<i64>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "TableIo")]
+struct TableIoFields {
+    searches: u64,
+    scans: u64,
+    fetches: u64,
+    inserts: u64,
+    updates: u64,
+    deletes: u64,
+}
+
+impl PeerRequest for ListTableIo {
+    const METHOD: &'static str = "list_table_io";
+    type Response = Vec<IoCount>;
+}
+
+/// Lists the statement summaries.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ListStatements;
+
+impl PeerRequest for ListStatements {
+    const METHOD: &'static str = "list_statements";
+    type Response = Vec<SummaryReport>;
+}
+
+/// Lists the rows of `mysql.slow_log`.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ListSlowQueries;
+
+impl PeerRequest for ListSlowQueries {
+    const METHOD: &'static str = "list_slow_queries";
+    type Response = Vec<SlowLogEntry>;
+}
+
+/// Truncates a table that accumulates rows.
+#[derive(Clone, Serialize, Deserialize)]
+pub enum Truncate {
+    Statements,
+    SlowQueries,
+}
+
+impl PeerRequest for Truncate {
+    const METHOD: &'static str = "truncate";
+    type Response = ();
+}
+
+/// Sends a statement's request to a server.
+///
+/// # Errors
+///
+/// Fails as [`Peers::call`](rutile_catalog::peers::Peers::call) does. Without a current catalog, the account's
+/// privileges may have been revoked, so a request to another server fails too.
+pub async fn call<R: PeerRequest>(
+    catalog: &Catalog,
+    server: u64,
+    request: R,
+    timeout: Duration,
+) -> Result<R::Response, PeerError> {
+    if server != catalog.server_id() && !catalog.is_current() {
+        return Err(PeerError::Failed("this server has lost contact with the cluster".to_owned()));
+    }
+    catalog.peers().call(server, request, timeout).await
+}
+
+/// Sends a request to all servers, or only to this one under `rutile_local_monitoring`, and returns the answers.
+pub async fn ask_all<R: PeerRequest + Clone>(request: R, ctx: &StatementContext) -> Vec<R::Response> {
+    let Some(catalog) = &ctx.catalog else { return Vec::new() };
+    let peers = catalog.peers();
+    let is_local = ctx.environment.variable(None, "rutile_local_monitoring");
+    let mut servers = vec![peers.id()];
+    if !is_local.is_ok_and(|(value, _)| value.as_i64() == Some(1)) {
+        servers.extend(peers.others().into_iter().filter(|server| !ctx.effects.is_unreachable(*server)));
+    }
+    let (mut addresses, mut calls, mut answers) = (Vec::new(), Vec::new(), Vec::new());
+    for server in servers {
+        addresses.push((server, peers.address_of(server).unwrap_or_default()));
+        calls.push(call(catalog, server, request.clone(), TIMEOUT));
+    }
+    let results = join_all(calls).await;
+    for ((server, address), result) in addresses.into_iter().zip(results) {
+        match result {
+            Ok(answer) => answers.push(answer),
+            // Such a server has no sessions.
+            Err(PeerError::NotRegistered | PeerError::NotServing) => {}
+            Err(error) if ctx.effects.mark_unreachable(server) => {
+                let error = Error::ServerUnreachable { address, reason: error.to_string() };
+                ctx.eval.warnings.push(WarningLevel::Warning, error.code(), error.to_string());
+            }
+            Err(_) => {}
+        }
+    }
+    answers
+}
+
+/// Returns the concatenated answers of [`ask_all`].
+pub async fn list_all<R, T>(request: R, ctx: &StatementContext) -> Vec<T>
+where
+    R: PeerRequest<Response = Vec<T>> + Clone,
+{
+    ask_all(request, ctx).await.into_iter().flatten().collect()
+}
+
+/// Returns the process list, ordered by id. Without the PROCESS privilege, it has only the user's own connections.
+pub async fn processes(ctx: &StatementContext) -> Vec<ProcessInfo> {
+    let access = ctx.environment.security_context();
+    let user = (!access.has_global(Privileges::PROCESS)).then(|| access.account.user.clone());
+    let mut processes = list_all(ListProcesses { user }, ctx).await;
+    processes.sort_by_key(|process| process.id);
+    processes
+}
+
+/// Returns the sessions ordered by id, regardless of the account's privileges.
+pub(super) async fn sessions(request: ListSessions, ctx: &StatementContext) -> Vec<SessionInfo> {
+    let mut sessions = list_all(request, ctx).await;
+    sessions.sort_by_key(|session| session.process.id);
+    sessions
+}

@@ -1,0 +1,54 @@
+//! This server's answers to the requests of statements that cover the cluster, including its own statements.
+//!
+//! The handlers read only local memory, so they work without a lease or a quorum. The server that runs the statement
+//! checks the privileges for a table.
+
+use std::sync::Arc;
+
+use rutile_catalog::peers::PeerRequest;
+use rutile_executor::system_tables::cluster::{
+    IoCount, LastDeadlock, ListMetadataLocks, ListProcesses, ListSessions, ListSlowQueries, ListStatements,
+    ListTableIo, ListUsers, Truncate,
+};
+use rutile_planner::context::SessionInfo;
+
+use super::Instance;
+use super::kill::KillRequest;
+use super::replicas::{EndDumps, ListReplicas};
+
+impl Instance {
+    pub(super) fn register_handlers(self: &Arc<Self>) {
+        self.handle(|instance, request: KillRequest| instance.kill_local(&request));
+        self.handle(|instance, ListProcesses { user }| {
+            let mut processes = instance.processes();
+            processes.retain(|process| user.as_ref().is_none_or(|user| *user == process.user));
+            processes
+        });
+        self.handle(|instance, request: ListSessions| instance.sessions(&request));
+        self.handle(|instance, ListMetadataLocks| instance.catalog.metadata_locks().list());
+        self.handle(|instance, LastDeadlock| instance.last_deadlock.lock().clone());
+        self.handle(|instance, ListUsers| instance.user_totals());
+        self.handle(|instance, ListTableIo| {
+            instance.table_io().into_iter().map(|(target, io)| IoCount { target, io }).collect()
+        });
+        self.handle(|instance, ListStatements| instance.statements.report());
+        self.handle(|instance, ListSlowQueries| instance.slow_log.table());
+        self.handle(|instance, table: Truncate| match table {
+            Truncate::Statements => instance.statements.clear(),
+            Truncate::SlowQueries => instance.slow_log.clear_table(),
+        });
+        self.handle(|instance, ListReplicas| instance.replicas());
+        self.handle(|instance, request: EndDumps| instance.end_dumps(&request));
+    }
+
+    /// Registers the handler of a request that can be answered at once.
+    pub(crate) fn handle<R: PeerRequest>(self: &Arc<Self>, answer: fn(&Instance, R) -> R::Response) {
+        let instance = Arc::clone(self);
+        self.catalog.peers().handle(move |request: R| std::future::ready(answer(&instance, request)));
+    }
+
+    fn sessions(&self, request: &ListSessions) -> Vec<SessionInfo> {
+        let connections: Vec<_> = self.connections.iter().map(|entry| Arc::clone(&entry)).collect();
+        connections.iter().filter_map(|connection| connection.session(request)).collect()
+    }
+}
