@@ -50,7 +50,8 @@ pub fn serve(
         });
         let router =
             status::router(Arc::clone(&instance), extra_metrics).merge(pages::router(Arc::clone(&console)));
+        servers::register_handler(&instance);
         port.serve(router);
-        tokio::join!(recorder::run(&console), servers::run_heartbeat(&console));
+        recorder::run(&console).await;
     })
 }

@@ -1,8 +1,11 @@
 //! Collects the status of all processes in a cluster, tolerating those that do not respond.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures::future::join_all;
+use rutile_catalog::meta;
+use rutile_catalog::peers::{PeerError, Peers};
 use rutile_client::Client;
 use rutile_net::{Vitals, http, now_ms, strip_scheme};
 use rutile_proto::ids::StoreId;
@@ -12,8 +15,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 
 use crate::Console;
-use crate::servers::ServerEntry;
-use crate::timeout::with_timeout;
+use crate::servers::GetStatus;
+use crate::timeout::{TIMEOUT, with_timeout};
 
 async fn get<T: DeserializeOwned>(address: &str, path: &str) -> Result<T, String> {
     serde_json::from_value(with_timeout(http::call(address, "GET", path, None)).await?)
@@ -135,7 +138,32 @@ impl ProcessStatus {
                 Err(http::Error::Unreachable { reason, .. }) => Err(reason),
             }
         };
-        let vitals: Result<Vitals, String> = with_timeout(request).await;
+        ProcessStatus::new(format!("{name} at {address}"), with_timeout(request).await, before_ms)
+    }
+
+    /// Probes the SQL servers whose leases are valid. The others have stopped or failed, and need not come back.
+    async fn probe_sql_servers(client: &Client, peers: &Peers) -> rutile_error::Result<Vec<ProcessStatus>> {
+        let (read_at, ts) = (Instant::now(), client.timestamp().await?);
+        let servers = meta::servers(&client.snapshot(ts)).await?;
+        peers.update(read_at, &servers);
+        let probe = async |server: u64| {
+            let (status_address, before_ms) = (peers.address_of(server)?, now_ms());
+            let (address, vitals) = match peers.call(server, GetStatus, TIMEOUT).await {
+                Ok(status) => (status.address, Ok(status.vitals)),
+                Err(PeerError::NotRegistered | PeerError::NotServing) => return None,
+                Err(error) => (status_address, Err(error.to_string())),
+            };
+            Some(ProcessStatus::new(format!("SQL server at {address}"), vitals, before_ms))
+        };
+        let mut probes = Vec::new();
+        for (server, _) in servers.iter().filter(|(_, entry)| entry.until_ms >= ts.physical_ms()) {
+            probes.push(probe(*server));
+        }
+        Ok(join_all(probes).await.into_iter().flatten().collect())
+    }
+
+    /// Creates the status from the answer to a request that was sent at `before_ms`.
+    fn new(name: String, vitals: Result<Vitals, String>, before_ms: u64) -> ProcessStatus {
         let reported_ms = vitals
             .as_ref()
             .ok()
@@ -144,7 +172,7 @@ impl ProcessStatus {
             .unwrap_or(before_ms);
         let clock_offset_ms =
             reported_ms as i64 - reported_ms.clamp(before_ms, now_ms().max(before_ms)) as i64;
-        ProcessStatus { name: format!("{name} at {address}"), vitals, clock_offset_ms }
+        ProcessStatus { name, vitals, clock_offset_ms }
     }
 }
 
@@ -161,13 +189,11 @@ pub struct Survey {
     pub pd_error: Option<String>,
     /// The error if the catalog could not be read from the stores.
     pub catalog_error: Option<String>,
-    /// Clock offset of the surveying process relative to the PD leader.
-    pub(crate) local_clock_offset_ms: i64,
 }
 
 impl Survey {
     /// Surveys the cluster. Takes at most a few seconds.
-    pub async fn take(client: &Client) -> Survey {
+    pub async fn take(client: &Client, peers: &Peers) -> Survey {
         let topology = match Topology::read(client).await {
             Ok(map) => map,
             Err(reason) => return Survey { pd_error: Some(reason), ..Survey::default() },
@@ -184,20 +210,16 @@ impl Survey {
         }
         let (mut processes, servers, logs, binlog_incident) = tokio::join!(
             join_all(probes),
-            with_timeout(ServerEntry::list(client)),
+            tokio::time::timeout(2 * TIMEOUT, ProcessStatus::probe_sql_servers(client, peers)),
             with_timeout(LogBackup::list(client)),
             with_timeout(rutile_sql::binlog::incident(client))
         );
+        processes.extend(servers.into_iter().flatten().flatten());
         let local_clock_offset_ms = -processes[0].clock_offset_ms;
         processes
             .iter_mut()
             .filter(|process| process.vitals.is_ok())
             .for_each(|process| process.clock_offset_ms += local_clock_offset_ms);
-        processes.extend(servers.into_iter().flatten().map(|entry| ProcessStatus {
-            name: format!("SQL server at {}", entry.address),
-            vitals: Ok(entry.vitals),
-            clock_offset_ms: entry.clock_offset_ms,
-        }));
         Survey {
             now_ms: now_ms(),
             topology,
@@ -206,14 +228,13 @@ impl Survey {
             catalog_error: logs.as_ref().err().or(binlog_incident.as_ref().err()).cloned(),
             logs: logs.unwrap_or_default(),
             binlog_incident: binlog_incident.unwrap_or_default(),
-            local_clock_offset_ms,
         }
     }
 }
 
 impl Console {
     pub(crate) async fn refresh_survey(&self) -> Arc<Survey> {
-        let survey = Arc::new(Survey::take(&self.instance.client).await);
+        let survey = Arc::new(Survey::take(&self.instance.client, self.instance.catalog.peers()).await);
         self.survey.lock().insert(survey).clone()
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-const TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Awaits a request with a short timeout, and converts its error to a string.
 pub(crate) async fn with_timeout<T>(

@@ -1,5 +1,6 @@
 //! `rutile doctor`: runs the cluster health checks and prints the findings.
 
+use rutile_catalog::peers::Peers;
 use rutile_client::Client;
 use rutile_console::findings::{self, Severity, TOPICS};
 use rutile_console::survey::Survey;
@@ -17,7 +18,9 @@ pub async fn run(args: &ClusterArgs) -> Result<()> {
     let client = Client::connect(&args.pd)
         .await
         .map_err(|error| Error::pd_unreachable(&args.pd, error.to_string()))?;
-    let survey = Survey::take(&client).await;
+    // This process only makes calls, so it needs no address.
+    let peers = Peers::new(client.clone(), String::new());
+    let survey = Survey::take(&client, &peers).await;
     let all_findings = findings::check(&survey);
     say!(
         "cluster {}, release {}, {} processes checked",

@@ -9,7 +9,7 @@ use rutile_proto::codec;
 use rutile_proto::ids::RegionId;
 
 use super::{PageQuery, PageRequest, table};
-use crate::servers::ServerEntry;
+use crate::servers::Servers;
 use crate::survey::{Store, Topology};
 use crate::{keys, units};
 
@@ -28,7 +28,7 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
     };
     let (topology, servers, regions) = tokio::join!(
         Topology::read(client),
-        ServerEntry::all(&request.console),
+        Servers::ask(&request.console.instance),
         client.pd().scan_regions(from.unwrap_or_default(), Default::default(), REGIONS_PER_PAGE)
     );
     let (topology, regions) = (topology.map_err(Error::internal)?, regions?);
@@ -64,7 +64,7 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
     })
 }
 
-fn machines<'a>(topology: &'a Topology, servers: &'a [ServerEntry]) -> BTreeMap<&'a str, Vec<Markup>> {
+fn machines<'a>(topology: &'a Topology, servers: &'a Servers) -> BTreeMap<&'a str, Vec<Markup>> {
     let mut machines: BTreeMap<&str, Vec<Markup>> = BTreeMap::new();
     let mut add = |address: &'a str, name: String, state: Markup| {
         let (machine, port) = address.rsplit_once(':').unwrap_or(("not seen yet", ""));
@@ -73,12 +73,15 @@ fn machines<'a>(topology: &'a Topology, servers: &'a [ServerEntry]) -> BTreeMap<
             .or_default()
             .push(html! { b { (name) } span.quiet { " :" (port) " " } (state) });
     };
-    for server in servers {
+    for server in &servers.reachable {
         add(
             &server.address,
             "SQL server".to_owned(),
             html! { span.chip { "connections: " (server.connections) } },
         );
+    }
+    for address in &servers.unreachable {
+        add(address, "SQL server".to_owned(), html! { span.chip.problem { "unreachable" } });
     }
     for (index, (name, address)) in topology.members.iter().enumerate() {
         add(

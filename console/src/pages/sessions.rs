@@ -6,10 +6,12 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use rutile_error::{Error, Result};
 use rutile_monitor::audit::Event;
+use rutile_sql::instance::kill::KillRequest;
+use serde::Deserialize;
 
 use super::{PageRequest, table};
 use crate::keys;
-use crate::servers::{ActiveSession, KillRequest, ServerEntry};
+use crate::servers::{ActiveSession, ServerStatus, Servers};
 use crate::timeout::with_timeout;
 
 const KILL_PRIVILEGES: &str = "SUPER or CONNECTION_ADMIN";
@@ -23,17 +25,17 @@ const ROWS_MAX: usize = 100;
 pub async fn page(request: &PageRequest) -> Result<Markup> {
     let (instance, can_kill) =
         (&request.console.instance, request.user.access.check_global(KILL_PRIVILEGES).is_ok());
-    let (servers, waits) =
-        tokio::join!(ServerEntry::all(&request.console), with_timeout(instance.client.lock_waits()));
+    let (servers, waits) = tokio::join!(Servers::ask(instance), with_timeout(instance.client.lock_waits()));
     let (waits, schema) = (waits.unwrap_or_default(), instance.catalog.snapshot());
-    let mut sessions: Vec<(&ServerEntry, &ActiveSession)> = servers
+    let mut sessions: Vec<(&ServerStatus, &ActiveSession)> = servers
+        .reachable
         .iter()
         .flat_map(|server| server.sessions.iter().map(move |session| (server, session)))
         .collect();
     sessions.sort_by_key(|(_, session)| std::cmp::Reverse(session.seconds));
     let rows = html! {
         @for (server, session) in sessions.iter().take(ROWS_MAX) {
-            tr id={ (server.id) "-" (session.id) } {
+            tr id=(session.id) {
                 td { b { (session.id) } " at " (server.address) br; span.quiet { (session.user_host) } }
                 td { (session.seconds) }
                 td {
@@ -44,7 +46,7 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
                     @if let Some(wait) = waits.iter().find(|wait| Some(wait.txn) == session.transaction) {
                         "waits for "
                         @match sessions.iter().find(|(_, other)| other.transaction == Some(wait.wait_for_txn)) {
-                            Some((owner, other)) => a href={ "#" (owner.id) "-" (other.id) } { (other.id) " at " (owner.address) },
+                            Some((owner, other)) => a href={ "#" (other.id) } { (other.id) " at " (owner.address) },
                             None => { "transaction " (wait.wait_for_txn) },
                         }
                         br;
@@ -53,20 +55,20 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
                     @let blocked = waits.iter().filter(|wait| Some(wait.wait_for_txn) == session.transaction).count();
                     @if blocked > 0 { span.chip.problem { "blocks " (blocked) } }
                 }
-                td { @if can_kill { (buttons(server, session)) } }
+                td { @if can_kill { (buttons(session)) } }
             }
         }
     };
     Ok(html! {
-        p.quiet { "Running statements and open transactions. Those on other SQL servers appear after one second." }
+        p.quiet { "Running statements and open transactions." }
+        @for address in &servers.unreachable { p { span.chip.problem { "The SQL server at " (address) " is unreachable" } } }
         (table("Sessions", &["Connection", "Seconds", "Statement", "Locks", "Actions"], &rows, "No active sessions."))
     })
 }
 
-fn buttons(server: &ServerEntry, session: &ActiveSession) -> Markup {
+fn buttons(session: &ActiveSession) -> Markup {
     html! {
         form method="post" action="/sessions" {
-            input type="hidden" name="server" value=(server.id);
             input type="hidden" name="connection" value=(session.id);
             @if session.statement.is_some() { button name="whole" value="false" { "Kill query" } " " }
             button name="whole" value="true" { "Kill connection" }
@@ -74,12 +76,20 @@ fn buttons(server: &ServerEntry, session: &ActiveSession) -> Markup {
     }
 }
 
+/// The form of the kill buttons.
+#[derive(Deserialize)]
+pub struct KillForm {
+    connection: u64,
+    /// Kills the connection if true, and only its running statement otherwise.
+    whole: bool,
+}
+
 /// Handles a kill request and writes it to the audit log.
-pub async fn kill(request: PageRequest, Form(kill): Form<KillRequest>) -> Response {
+pub async fn kill(request: PageRequest, Form(kill): Form<KillForm>) -> Response {
     let (instance, user) = (&request.console.instance, &request.user);
     let result = async {
         user.access.check_global(KILL_PRIVILEGES)?;
-        KillRequest { by_system_user: user.access.is_system_user(), ..kill }.submit(instance).await
+        instance.kill(KillRequest::new(kill.connection, !kill.whole, &user.access, None)).await
     }
     .await;
     let (error, statement) =
@@ -92,7 +102,10 @@ pub async fn kill(request: PageRequest, Form(kill): Form<KillRequest>) -> Respon
         statement: Some(&statement),
     });
     match result {
-        Ok(()) => Redirect::to("/sessions").into_response(),
+        Ok(()) | Err(Error::NoSuchThread { .. }) => Redirect::to("/sessions").into_response(),
+        Err(error @ Error::ServerUnreachable { .. }) => {
+            (StatusCode::BAD_GATEWAY, error.to_string()).into_response()
+        }
         Err(error) => (StatusCode::FORBIDDEN, error.to_string()).into_response(),
     }
 }

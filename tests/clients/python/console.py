@@ -121,7 +121,7 @@ def work(page):
     page.get_by_role("row").filter(has_text="blocks 1").get_by_role("button", name="Kill connection").press("Enter")
     waiter.result(timeout=40)
 
-    end = {"server": 1, "connection": 1, "whole": "true"}
+    end = {"connection": 1, "whole": "true"}
     assert page.request.post(SITE + "sessions", form=end, headers={"Origin": "https://elsewhere.example"}).status == 403
     db.execute("ALTER USER admin IDENTIFIED BY 'another'")
     log_in(page, "watcher", "w")
