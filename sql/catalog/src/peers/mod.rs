@@ -264,15 +264,19 @@ impl Peers {
     }
 
     /// Replaces the cached registry with `servers`, unless it comes from a later read. `read_at` must have been
-    /// taken before the read obtained its timestamp.
+    /// taken before the read obtained its timestamp. A process that has been restarted is left out.
     pub fn update(&self, read_at: Instant, servers: &[(u64, ServerEntry)]) {
         let mut directory = self.directory.write();
         if read_at < directory.read_at {
             return;
         }
         directory.read_at = read_at;
-        directory.servers.retain(|id, _| servers.iter().any(|(registered, _)| registered == id));
-        for (id, entry) in servers.iter().filter(|(id, _)| *id != self.id) {
+        let dead: Vec<_> = servers.iter().filter_map(|(_, entry)| entry.predecessor).collect();
+        let is_replaced = |entry: &ServerEntry| entry.liveness.is_some_and(|lease| dead.contains(&lease));
+        let others: Vec<_> =
+            servers.iter().filter(|(id, entry)| *id != self.id && !is_replaced(entry)).collect();
+        directory.servers.retain(|id, _| others.iter().any(|(other, _)| other == id));
+        for (id, entry) in others {
             if let Some(endpoint) = &entry.endpoint {
                 directory.servers.entry(*id).or_insert_with(|| Arc::new(Peer::new(endpoint)));
             }
