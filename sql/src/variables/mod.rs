@@ -185,7 +185,9 @@ pub fn coerce(
         }
         VariableKind::Text | VariableKind::TextOrNull => match datum {
             Datum::Null if variable.kind == VariableKind::TextOrNull => Ok(VariableValue::Null),
+            Datum::Null if variable.name == "init_connect" => Ok(VariableValue::text("")),
             Datum::Null => Err(wrong_value()),
+            _ if variable.name == "init_connect" && datum.as_bytes().is_none() => Err(wrong_type()),
             _ => Ok(VariableValue::text(format_datum(datum))),
         },
         VariableKind::Flags => with_flags(current.as_str(), variable.default, datum)
