@@ -1,8 +1,7 @@
 //! The AUTO_INCREMENT counter in ALTER TABLE.
 //!
 //! A table's generated values are at least [`TableInfo::auto_increment`] and above its stored counter. A DDL job
-//! only raises that minimum, which is safe while the table is written. Lowering it needs the largest stored
-//! value, so it is a separate step during which writers wait.
+//! only raises that minimum. Lowering it needs the largest stored value, so it is a separate step.
 
 use std::sync::Arc;
 

@@ -64,6 +64,14 @@ async fn check_counters(mut servers: [ServerProcess; 3]) -> Result<()> {
         ensure!(id == expected, "{id} after {statement}");
     }
 
+    // An open transaction would keep generating values below the new minimum.
+    conns[1].query_drop("BEGIN; SELECT * FROM wide").await?;
+    conns[2].query_drop("SET lock_wait_timeout = 1").await?;
+    let raised = conns[2].query_drop("ALTER TABLE wide AUTO_INCREMENT = 900").await;
+    ensure!(matches!(&raised, Err(mysql_async::Error::Server(error)) if error.code == 1205), "{raised:?}");
+    conns[2].query_drop("SET lock_wait_timeout = DEFAULT").await?;
+    conns[1].query_drop("COMMIT").await?;
+
     let mut last = LastIds([6, 6]);
     servers[0].signal(Signal::SIGSTOP)?;
     last.insert(&mut conns[1], "during a stall of the leader").await?;
