@@ -262,7 +262,7 @@ impl ConnectionHandle {
             user: activity.user.clone(),
             host: self.host().to_owned(),
             database: activity.database.clone(),
-            command: activity.command.into(),
+            command: if self.ended.is_cancelled() { "Killed" } else { activity.command }.into(),
             seconds: activity.since.elapsed().as_secs(),
             state: match self.stage.text() {
                 _ if !busy => "".into(),
