@@ -1,6 +1,8 @@
 //! The metadata locks of statements that have no plan, in MySQL's order: the global lock, the backup lock, the databases,
 //! the named tables by name, and then the tables that foreign keys relate to those.
 
+use std::collections::BTreeMap;
+
 use rutile_catalog::metadata_lock::{LockKey, LockMode, LockRequest, LockSet, LockWait};
 use rutile_catalog::model::{InfoSchema, ProgramKind, TableKind};
 use rutile_catalog::service::Catalog;
@@ -74,15 +76,15 @@ pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &Statement
         S::DropTable(drop) if drop.temporary => {}
         S::CreateTable(create) => {
             let Some((database, table)) = qualify(&create.name) else { return Vec::new() };
+            let source = create.like.as_ref().and_then(shared);
+            locks
+                .related
+                .extend(source.map(|(database, table)| LockRequest::table(&database, &table, SharedRead)));
             if schema.permanent(&database, &table).is_some() {
                 // The statement changes nothing, so it does not wait for the users of the table.
                 locks.change(&database, &table, Shared);
             } else {
                 locks.redefine(&database, &table, schema);
-                let source = create.like.as_ref().and_then(shared);
-                locks.related.extend(
-                    source.map(|(database, table)| LockRequest::table(&database, &table, SharedRead)),
-                );
                 for parent in parents(create) {
                     let database = parent.schema.as_ref().unwrap_or(&database);
                     locks.related.push(LockRequest::table(database, &parent.name, Exclusive));
@@ -96,8 +98,26 @@ pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &Statement
                 .for_each(|(database, table)| locks.redefine(&database, &table, schema));
         }
         S::RenameTable(pairs) => {
-            let names = pairs.iter().flat_map(|(from, to)| [from, to]).filter_map(qualify);
-            names.for_each(|(database, table)| locks.redefine(&database, &table, schema));
+            // Whether the names that earlier pairs have used have a table by now.
+            let (mut taken, mut has_failed) = (BTreeMap::<LockKey, bool>::new(), false);
+            for (from, to) in pairs.iter().filter_map(|(from, to)| qualify(from).zip(qualify(to))) {
+                let key = |(database, table): &(String, String)| LockKey::table(database, table);
+                let exists = |name: &(String, String)| {
+                    taken
+                        .get(&key(name))
+                        .copied()
+                        .unwrap_or_else(|| schema.permanent(&name.0, &name.1).is_some())
+                };
+                // The statement does not wait for the related tables of the pairs that it will not get to.
+                has_failed |= !exists(&from) || (exists(&to) && key(&from) != key(&to));
+                taken.extend([(key(&from), false), (key(&to), true)]);
+                for (database, table) in [&from, &to] {
+                    match has_failed {
+                        true => locks.change(database, table, Exclusive),
+                        false => locks.redefine(database, table, schema),
+                    }
+                }
+            }
         }
         S::TruncateTable(name) => {
             shared(name).inspect(|(database, table)| locks.change(database, table, Exclusive));

@@ -110,6 +110,8 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
         .change(|schema, ids| {
             existed = false;
             let entry = writable_database(schema, &database, ctx)?;
+            // MySQL opens the source of LIKE before it checks the new name.
+            let copy = create.like.as_ref().map(|like| table_like(like, create, schema, ctx)).transpose()?;
             if schema.table(&database, &create.name.name).is_some() {
                 if create.if_not_exists {
                     existed = true;
@@ -118,8 +120,8 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
                 return Err(Error::TableExists { table: create.name.name.clone() });
             }
             let fk_context = ForeignKeyContext::new(schema, &database, ctx);
-            let mut table = match &create.like {
-                Some(like) => table_like(like, create, schema, ctx)?,
+            let mut table = match copy {
+                Some(table) => table,
                 None => {
                     let mut table = create_table::build(create, entry.info.collation, ctx)?;
                     ctx.eval

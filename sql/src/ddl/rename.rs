@@ -56,7 +56,13 @@ pub fn rename(
     to: (&str, &str),
     ctx: &StatementContext,
 ) -> Result<Vec<CatalogChange>> {
-    let table = find_table(schema, from.0, from.1)?;
+    let table = match find_table(schema, from.0, from.1) {
+        // MySQL checks the new name first.
+        Err(Error::NoSuchTable { .. }) if schema.table(to.0, to.1).is_some() => {
+            return Err(Error::TableExists { table: to.1.into() });
+        }
+        found => found?,
+    };
     if table.id.0 < 0 {
         return Err(access_denied(from.0, ctx));
     }

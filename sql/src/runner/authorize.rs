@@ -38,7 +38,18 @@ pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<(
             && used.table.kind == TableKind::Base
             && !used.table.id.is_temporary()
         {
-            locked.check_table(&used.db, &used.table.name, used.writes || used.locks_exclusively)?;
+            let checked =
+                locked.check_table(&used.db, &used.table.name, used.writes || used.locks_exclusively);
+            if matches!(checked, Err(Error::TableNotLockedForWrite { .. })) {
+                // MySQL first reports the tables that the statement needs and that are not locked at all.
+                let schema = frame.instance().catalog.snapshot();
+                let (requests, _) =
+                    super::locks::requests(plan, &schema, frame.settings().foreign_key_checks);
+                for (database, table) in requests.iter().filter_map(|request| request.key.table_name()) {
+                    locked.check_table(database, table, false)?;
+                }
+            }
+            checked?;
         }
     }
     Ok(())

@@ -69,6 +69,9 @@ impl StatementLocks<'_> {
     /// Returns what a statement that could not be planned must wait for: the missing table may be about to appear.
     pub fn blocker_of(&self, error: &Error, writes: bool) -> Option<Blocker> {
         let Error::NoSuchTable { db, table } = error else { return None };
+        if self.txn.locked_tables.is_some() {
+            return Some(Blocker::Failed(Error::TableNotLocked { table: table.clone() }));
+        }
         if writes && self.txn.global_read_lock.is_some() {
             return Some(Blocker::Failed(Error::CantUpdateWithReadlock));
         }
@@ -78,7 +81,7 @@ impl StatementLocks<'_> {
             table,
             if writes { LockMode::SharedWrite } else { LockMode::SharedRead },
         ));
-        (self.txn.locked_tables.is_none() && !self.try_acquire(&requests)).then_some(Blocker::Locks(requests))
+        (!self.try_acquire(&requests)).then_some(Blocker::Locks(requests))
     }
 
     /// Takes locks, and returns whether their tables are still as they were before planning.
@@ -108,7 +111,11 @@ impl StatementLocks<'_> {
 }
 
 /// Returns the locks of a plan in MySQL's order, and the position of the first one that the statement does not name.
-fn requests(plan: &Plan, schema: &InfoSchema, foreign_key_checks: bool) -> (Vec<LockRequest>, usize) {
+pub(super) fn requests(
+    plan: &Plan,
+    schema: &InfoSchema,
+    foreign_key_checks: bool,
+) -> (Vec<LockRequest>, usize) {
     let changes = row_changes(plan);
     let shared = || plan.uses.iter().filter(|used| used.table.id.0 > 0 && !used.table.id.is_temporary());
     let mut requests = Vec::new();

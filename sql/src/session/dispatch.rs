@@ -41,7 +41,7 @@ impl Session {
             return Box::pin(self.dispatch_in_database(database, statement, request, cancel)).await;
         }
         self.count_statement(&statement);
-        self.handlers.yield_locks();
+        self.handlers.yield_locks(&statement);
         // Only a statement that is one plan may keep it. The others plan several.
         let is_one_plan = matches!(
             *statement,
@@ -133,6 +133,7 @@ impl Session {
             }
             _ => {
                 self.check_statement(&statement)?;
+                self.handlers.release_for(&statement, self.frame.database.as_deref());
                 let (ctx, _fence) = Box::pin(self.lock_for(&statement, &request, cancel)).await?;
                 Box::pin(self.execute_unplanned(&statement, &ctx)).await
             }
@@ -214,7 +215,6 @@ impl Session {
         statement: &Statement,
         ctx: &Arc<StatementContext>,
     ) -> Result<QueryResult> {
-        self.handlers.release_for(statement, self.frame.database.as_deref());
         match statement {
             Statement::Begin(begin) => self.begin(begin, ctx).await?,
             Statement::Commit(end) => self.end_transaction(*end, true).await?,

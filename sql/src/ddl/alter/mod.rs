@@ -207,7 +207,9 @@ async fn run(
         auto_increment::lower(&database, &table, requested, ctx, catalog).await?;
     }
     let queue = queue::QueueEntry::new(ctx, catalog);
-    match start_job((&database, &name.name), actions, rows, &queue, ctx, catalog).await {
+    match start_job((&database, &name.name), planned.renamed.as_ref(), actions, rows, &queue, ctx, catalog)
+        .await
+    {
         Ok((job, conditions)) => {
             conditions.report(ctx);
             job::finish(job, ctx, catalog).await?;
@@ -230,6 +232,7 @@ async fn run(
 /// Commits the first step of a job under a metadata lock. From then on, the job's marker in the table is its lock.
 async fn start_job(
     (database, name): (&str, &str),
+    new_name: Option<&(String, String)>,
     actions: &[AlterAction],
     rows: TableSize,
     queue: &queue::QueueEntry<'_>,
@@ -238,6 +241,8 @@ async fn start_job(
 ) -> Result<(DdlJob, Conditions)> {
     let lock = locks::new_set(ctx)?;
     let mut requests = vec![LockRequest::table(database, name, LockMode::SharedUpgradable)];
+    requests.extend(new_name.map(|(database, name)| LockRequest::table(database, name, LockMode::Exclusive)));
+    requests.sort_unstable();
     queue.await_turn(database, name, actions, &lock).await?;
     loop {
         queue.unless_cancelled(lock.acquire(&requests, ctx.lock_wait())).await?;
@@ -245,6 +250,11 @@ async fn start_job(
         let change = catalog.change(|schema, ids| {
             started = None;
             let table = base_table(schema, database, name, ctx)?;
+            if let Some((database, name)) = new_name
+                && super::rename::name_exists(schema, database, name, table.id)
+            {
+                return Err(Error::TableExists { table: name.clone() });
+            }
             let altered = alter_table(&table, actions, ForeignKeyContext::new(schema, database, ctx), ctx)?;
             let rebuild =
                 (altered.needs_rebuild || altered.adds_indexes() && rows == TableSize::Empty).then_some(rows);

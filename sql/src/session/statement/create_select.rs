@@ -26,11 +26,13 @@ impl Session {
         self.check_statement(&statement)?;
         self.check_schema_change()?;
         let (ctx, _fence) = self.lock_for(&statement, &request, cancel.clone()).await?;
-        if create_select::exists(create, &ctx)? {
+        let query = Statement::Query(select.query.clone());
+        let plan = planning::plan(&query, request.params.len(), &ctx);
+        // MySQL opens the tables of the query before it checks the new name.
+        if !matches!(plan, Err(Error::NoSuchTable { .. })) && create_select::exists(create, &ctx)? {
             return Ok(QueryResult::Ok(self.ok()));
         }
-        let query = Statement::Query(select.query.clone());
-        let plan = planning::plan(&query, request.params.len(), &ctx)?;
+        let plan = plan?;
         authorize::check_privileges(&plan, &self.frame)?;
         let columns = &plan.schema().columns;
         let catalog = Arc::clone(&self.instance.catalog);

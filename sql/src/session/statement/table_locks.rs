@@ -16,7 +16,7 @@ use rutile_catalog::privilege::Privileges;
 use rutile_catalog::service::liveness::StatementFence;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
-    AlterAction, FlushTarget, Ident, ObjectName, Query, SetExpr, Statement, TableLockType,
+    AlterAction, FlushTarget, Ident, ObjectName, Query, SetExpr, Statement, TableConstraint, TableLockType,
 };
 use rutile_planner::context::StatementContext;
 
@@ -100,12 +100,12 @@ impl Session {
                 Some(table) if table.view.is_some() => self.check_view_lock(name, ctx)?,
                 _ => {}
             }
-            named.push((database, name.name.as_str(), is_write));
+            named.push((database, name.name.as_str(), *lock));
         }
         let requests = |schema: &InfoSchema| table_locks(&named, schema, ctx.settings.foreign_key_checks);
         self.check_no_global_read_lock(&requests(&ctx.schema))?;
         let locked = self.lock_explicitly(ctx, requests).await?;
-        if named.iter().any(|(_, _, is_write)| *is_write) {
+        if named.iter().any(|(_, _, lock)| *lock == TableLockType::Write) {
             self.frame.state.check_writable()?;
         }
         let schema = self.instance.catalog.snapshot();
@@ -299,20 +299,41 @@ fn check_ddl(locked: &ExplicitLocks, statement: &Statement, ctx: &StatementConte
             locked.check_table(database, &name.name, true)?;
         }
     }
+    if let Statement::RenameTable(pairs) = statement {
+        // A new name need not be locked, but must not be locked only for reading.
+        for (_, to) in pairs {
+            let database = to.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+            if locked.check_table(database, &to.name, false).is_ok() {
+                locked.check_table(database, &to.name, true)?;
+            }
+        }
+    }
+    // Writes to the table will read its new parents.
+    if let Statement::AlterTable(alter) = statement {
+        for action in &alter.actions {
+            if let AlterAction::AddConstraint(TableConstraint::ForeignKey { reference, .. }) = action {
+                let database = reference.table.schema.as_deref().or(alter.table.schema.as_deref());
+                let database = database.map_or_else(|| ctx.current_database(), Ok)?;
+                locked.check_table(database, &reference.table.name, false)?;
+            }
+        }
+    }
     Ok(())
 }
 
-/// Returns the locks of LOCK TABLES in MySQL's order: the named tables by name, and then those that statements on them may
-/// reach. `named` has each table with its database, and whether it is locked for writing.
+/// Returns the locks of LOCK TABLES in MySQL's order: the named tables by name, then those that statements on them may
+/// reach, and last those with `READ LOCAL`. `named` has each table with its database.
 fn table_locks(
-    named: &[(&str, &str, bool)],
+    named: &[(&str, &str, TableLockType)],
     schema: &InfoSchema,
     foreign_key_checks: bool,
 ) -> Vec<LockRequest> {
     let mode = |is_write| if is_write { LockMode::SharedNoReadWrite } else { LockMode::SharedReadOnly };
-    let (mut requests, mut implied) = (Vec::new(), Vec::new());
-    for &(database, name, is_write) in named {
-        requests.push(LockRequest::table(database, name, mode(is_write)));
+    let (mut requests, mut implied, mut local) = (Vec::new(), Vec::new(), Vec::new());
+    for &(database, name, lock) in named {
+        let is_write = lock == TableLockType::Write;
+        let list = if lock == TableLockType::ReadLocal { &mut local } else { &mut requests };
+        list.push(LockRequest::table(database, name, mode(is_write)));
         if is_write {
             let database = LockRequest { key: LockKey::schema(database), mode: LockMode::IntentionExclusive };
             requests.extend([LockRequest::WRITE, database]);
@@ -328,7 +349,14 @@ fn table_locks(
     }
     requests.sort_unstable_by(|a, b| a.key.cmp(&b.key).then(b.mode.cmp(&a.mode)));
     requests.dedup_by(|later, earlier| later.key == earlier.key);
+    if named.iter().any(|(database, name, _)| schema.permanent(database, name).is_none()) {
+        // The statement is going to fail, so it does not wait for the tables that come later.
+        implied.clear();
+        local.retain(|lock| {
+            lock.key.table_name().is_some_and(|(db, name)| schema.permanent(db, name).is_none())
+        });
+    }
     let mut seen: HashSet<LockRequest> = requests.iter().cloned().collect();
-    requests.extend(implied.into_iter().filter(|lock| seen.insert(lock.clone())));
+    requests.extend(implied.into_iter().chain(local).filter(|lock| seen.insert(lock.clone())));
     requests
 }

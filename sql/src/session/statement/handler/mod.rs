@@ -42,8 +42,17 @@ struct OpenHandler {
 }
 
 impl OpenHandlers {
-    /// Releases the metadata locks that other sessions wait for. Their handlers start over at their next read.
-    pub fn yield_locks(&mut self) {
+    /// Releases the metadata locks that other sessions wait for. Their handlers start over at their next read. As in
+    /// MySQL, a statement that only controls the transaction or releases locks leaves them alone.
+    pub fn yield_locks(&mut self, statement: &Statement) {
+        use Statement::{
+            Begin, Commit, LockInstance, ReleaseSavepoint, Rollback, RollbackTo, Savepoint, UnlockTables,
+        };
+        if matches!(statement, Begin(_) | Commit(_) | Rollback(_) | UnlockTables | LockInstance { .. })
+            || matches!(statement, Savepoint(_) | RollbackTo(_) | ReleaseSavepoint(_))
+        {
+            return;
+        }
         for handler in self.0.values_mut() {
             if handler.lock.take_if(|lock| lock.is_contested()).is_some() {
                 handler.cursor = None;
