@@ -4,6 +4,7 @@
 //! This crate also holds schema leases and metadata locks, accounts and privileges, optimizer statistics, and
 //! the row and index encoding of tables.
 
+pub mod auto_id;
 pub mod auto_increment;
 pub mod display;
 pub mod foreign_data;

@@ -16,8 +16,8 @@ use rutile_proto::ids::ClusterId;
 
 use super::meta::DroppedTable;
 use super::model::{DatabaseInfo, InfoSchema, TableId, TableInfo};
+use crate::auto_id;
 use crate::schema_use::private_version;
-use crate::table::auto_id;
 
 /// The next temporary table ID in this process.
 static NEXT_ID: AtomicI64 = AtomicI64::new(TableId::FIRST_TEMPORARY.0);

@@ -13,7 +13,7 @@ use super::backup_error;
 use super::segment::{Manifest, Segment, SpanBackup, SpanId};
 use rutile_catalog::meta;
 use rutile_catalog::model::{CatalogChange, InfoSchema, TableInfo, TableKind};
-use rutile_catalog::table::{auto_id, index, row};
+use rutile_catalog::table::{index, row};
 use rutile_error::Result;
 use rutile_parser::ast::BackupObjects;
 use rutile_planner::context::StatementContext;
@@ -167,7 +167,7 @@ pub async fn plan(
 /// Exports the catalog records as of the start of the segment, and their later versions.
 async fn versions(snapshot: &Snapshot, segment: Segment) -> Result<Vec<ExportedVersion>> {
     let mut versions = Vec::new();
-    for prefix in meta::BACKUP_PREFIXES.into_iter().chain([auto_id::KEY_PREFIX]) {
+    for prefix in meta::BACKUP_PREFIXES.into_iter().chain([meta::sequence::KEY_PREFIX]) {
         let mut rest = KeyRange::prefix(prefix);
         while !rest.is_empty() {
             let response = snapshot.export(ExportRequest { whole: true, ..request(segment, &rest) }).await?;

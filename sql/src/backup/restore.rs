@@ -25,10 +25,9 @@ use super::target::{Renaming, RestoreTarget};
 use super::{BackupSummary, RESUME_TTL_S, ServiceSafePoint, backup_error, check_stores, format_utc};
 use crate::ddl::definition::create_table::check_table_name;
 use crate::ddl::logging;
+use rutile_catalog::meta::sequence::{self, Sequence};
 use rutile_catalog::model::{CatalogChange, TableId};
 use rutile_catalog::statistics;
-use rutile_catalog::table::auto_id;
-use rutile_catalog::table::auto_id::Sequence;
 use rutile_catalog::table::row;
 use rutile_catalog::{Catalog, meta};
 use rutile_error::{Error, Result};
@@ -215,7 +214,7 @@ fn new_ids(target: &RestoreTarget) -> HashMap<TableId, TableId> {
 fn sequences(target: &RestoreTarget, records: &Writes) -> Writes {
     let keys = target.tables.iter().flat_map(|table| {
         [Sequence::increment(&table.old), Sequence::RowId]
-            .map(|sequence| (auto_id::key(table.old.id, sequence), auto_id::key(table.new.id, sequence)))
+            .map(|sequence| (sequence::key(table.old.id, sequence), sequence::key(table.new.id, sequence)))
     });
     keys.filter_map(|(old, new)| Some((new.into(), records.get(&old[..])?.clone()))).collect()
 }

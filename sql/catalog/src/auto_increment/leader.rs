@@ -12,8 +12,8 @@ use rutile_error::{Error, Result};
 
 use super::election::{LEADER_KEY, LEASE_MS, Leadership, optimistic, try_commit};
 use super::{Answer, Batch, CounterId, Demand};
+use crate::meta::sequence::{self, Sequence};
 use crate::model::InfoSchema;
-use crate::table::auto_id::{self, Sequence};
 
 /// The leader reserves the values that it expects to issue in this time. A failover skips at most those.
 const WINDOW_MS: u64 = 2_000;
@@ -94,7 +94,7 @@ fn next_after(mut next: u64, demands: &[Demand]) -> u64 {
 }
 
 fn bound_key(id: CounterId) -> Bytes {
-    auto_id::key(id.table, Sequence::Increment { epoch: id.epoch }).into()
+    sequence::key(id.table, Sequence::Increment { epoch: id.epoch }).into()
 }
 
 impl Term {
@@ -207,7 +207,7 @@ impl Term {
         if demands.iter().all(Demand::is_read) && self.next(id).is_none() {
             // Reserving would write, and leave a gap in a table that this term may never insert into.
             let stored = self.client.snapshot(self.client.timestamp().await?).get(&bound_key(id)).await?;
-            return Ok(self.answer(auto_id::decode_bound(stored.as_ref())?.saturating_add(1)));
+            return Ok(self.answer(sequence::decode_bound(stored.as_ref())?.saturating_add(1)));
         }
         while !self.has_ended() {
             if let Some(answer) = self.try_serve(id, demands) {
@@ -229,13 +229,13 @@ impl Term {
                 self.end();
                 return Ok(());
             }
-            let stored = auto_id::decode_bound(stored.get(&key))?;
+            let stored = sequence::decode_bound(stored.get(&key))?;
             // Once this term has stored a bound, no other can, so the values up to `stored` are its own.
             let previous = *counter.state.lock();
             let next = previous.map_or(stored.saturating_add(1), |state| state.next);
             let reservation =
                 Reservation::plan(previous.map(|state| state.reservation), next, demands, Instant::now());
-            txn.put(key.clone(), auto_id::encode_bound(reservation.bound.max(stored)))?;
+            txn.put(key.clone(), sequence::encode_bound(reservation.bound.max(stored)))?;
             if try_commit(&txn).await? {
                 counter.state.lock().get_or_insert(CounterState { next, reservation }).reservation =
                     reservation;

@@ -29,10 +29,10 @@ use rutile_client::{Client, Timestamp, Transaction};
 use rutile_error::{Error, Result};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::election::try_commit;
 use self::election::{Election, Leadership, RENEW_INTERVAL};
-use crate::Catalog;
 use crate::model::{InfoSchema, TableId, TableInfo};
 use crate::peers::{PeerRequest, Peers};
 
@@ -178,12 +178,16 @@ impl Counters {
         counters
     }
 
-    /// Renews the leader's lease and evicts counters until the server stops.
-    pub async fn maintain(self: Arc<Self>, catalog: Arc<Catalog>) {
+    /// Renews the leader's lease and evicts counters until `stop`.
+    pub async fn maintain(
+        self: Arc<Self>,
+        current_schema: impl Fn() -> Arc<InfoSchema>,
+        stop: CancellationToken,
+    ) {
         let mut evicted_at = Instant::now();
         loop {
             tokio::select! {
-                () = catalog.stopped() => return,
+                () = stop.cancelled() => return,
                 () = tokio::time::sleep(RENEW_INTERVAL) => {}
             }
             if let Err(error) = self.election.renew().await {
@@ -191,7 +195,7 @@ impl Counters {
             }
             if evicted_at.elapsed() > EVICT_INTERVAL {
                 evicted_at = Instant::now();
-                let schema = catalog.snapshot();
+                let schema = current_schema();
                 self.queues.retain(|id, queue| queue.is_sending || id.exists_in(&schema));
                 self.election.with_term(|term| {
                     term.evict(&schema, EVICT_INTERVAL);

@@ -5,11 +5,11 @@ use rutile_expr::TimeZone;
 use rutile_expr::types::field_type::NOT_FIXED_DECIMALS;
 use rutile_expr::types::{Collation, FieldType, MysqlType};
 
+use crate::model::AUTO_ID_CACHE;
 use crate::model::partition::PartitionInput;
 use crate::model::{
     ColumnDefault, ColumnInfo, IndexColumnInfo, IndexInfo, IndexKind, Partitioning, TableInfo,
 };
-use crate::table::auto_id::CACHE_OPTION;
 
 /// Returns the bare type name, such as `int` or `varchar`.
 pub fn data_type(ty: &FieldType) -> &'static str {
@@ -201,7 +201,7 @@ pub fn table_options(table: &TableInfo) -> String {
     }
     // As in TiDB, the comment lets MySQL load a dump.
     text.extend(
-        options_in(table, &[CACHE_OPTION])
+        options_in(table, &[AUTO_ID_CACHE])
             .map(|(name, value)| format!(" /*T![auto_id_cache] {name}={value} */")),
     );
     text

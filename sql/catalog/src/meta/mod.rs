@@ -36,6 +36,7 @@ pub mod endpoint;
 pub mod event_runs;
 pub mod prepared;
 pub(crate) mod schema_diff;
+pub mod sequence;
 pub mod task;
 
 use std::ops::RangeInclusive;

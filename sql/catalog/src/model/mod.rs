@@ -147,6 +147,10 @@ pub enum HandleKind {
     Hidden,
 }
 
+/// The name of the table option with the size of each server's range of AUTO_INCREMENT values. It is stored only if
+/// that is above 1.
+pub const AUTO_ID_CACHE: &str = "AUTO_ID_CACHE";
+
 /// A table.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TableInfo {

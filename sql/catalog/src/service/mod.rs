@@ -153,7 +153,8 @@ impl Catalog {
         }
         tokio::spawn(Arc::clone(&catalog).recover());
         tokio::spawn(Arc::clone(&catalog).maintain_vector_indexes());
-        tokio::spawn(Arc::clone(&catalog.counters).maintain(Arc::clone(&catalog)));
+        let this = Arc::clone(&catalog);
+        tokio::spawn(Arc::clone(&catalog.counters).maintain(move || this.snapshot(), catalog.stop.clone()));
         Ok(catalog)
     }
 

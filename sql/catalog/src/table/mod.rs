@@ -1,6 +1,5 @@
 //! The table layer: encodes and modifies rows and index entries.
 
-pub mod auto_id;
 pub mod constraint;
 pub mod estimate;
 pub mod foreign_key;

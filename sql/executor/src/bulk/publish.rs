@@ -10,8 +10,9 @@ use std::time::Duration;
 use rutile_client::{ScanOptions, Snapshot};
 
 use rutile_catalog::Catalog;
+use rutile_catalog::auto_id;
 use rutile_catalog::model::{CatalogChange, LoggedStatement, TableAccess, TableChange, TableInfo};
-use rutile_catalog::table::{auto_id, row};
+use rutile_catalog::table::row;
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 

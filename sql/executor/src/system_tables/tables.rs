@@ -108,7 +108,7 @@ pub(super) async fn requested_sizes(table: &TableInfo, request: &TableRequest<'_
 ///
 /// Fails if the counter cannot be read.
 pub async fn next_auto_id(table: &TableInfo, ctx: &StatementContext) -> Result<u64> {
-    rutile_catalog::table::auto_id::peek(ctx.server_catalog()?, table).await
+    rutile_catalog::auto_id::peek(ctx.server_catalog()?, table).await
 }
 
 pub fn columns(request: &TableRequest<'_>) -> Vec<Row> {

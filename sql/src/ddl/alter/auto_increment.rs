@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use rutile_client::ScanOptions;
 
+use rutile_catalog::auto_id;
 use rutile_catalog::metadata_lock::{LockMode, LockRequest};
 use rutile_catalog::model::{CatalogChange, TableInfo};
 use rutile_catalog::service::Catalog;
-use rutile_catalog::table::{auto_id, index, row};
+use rutile_catalog::table::{index, row};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{AlterAction, TableOption};
 use rutile_planner::context::StatementContext;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use rutile_client::{Client, ScanOptions};
 
+use rutile_catalog::auto_id;
 use rutile_catalog::metadata_lock::{LockMode, LockRequest};
 use rutile_catalog::model::partition::{
     PartitionDeclaration, PartitionInfo, PartitionMethod, PartitionValues, Partitioning,
@@ -15,7 +16,7 @@ use rutile_catalog::model::partition::{
 use rutile_catalog::model::{CatalogChange, InfoSchema, TableId, TableInfo};
 use rutile_catalog::service::{Catalog, IdAllocator};
 use rutile_catalog::table::index::restored_parts;
-use rutile_catalog::table::{auto_id, row};
+use rutile_catalog::table::row;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{ObjectName, PartitionAction, PartitionDef, PartitionNames};
 use rutile_planner::binder::{BindContext, bind_router};

@@ -3,8 +3,7 @@
 use rutile_expr::SqlMode;
 use rutile_expr::context::WarningLevel;
 
-use rutile_catalog::model::engine;
-use rutile_catalog::table::auto_id;
+use rutile_catalog::model::{AUTO_ID_CACHE, engine};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{CreateTable, TableOption};
 use rutile_planner::context::{StatementContext, VariableScope};
@@ -77,7 +76,7 @@ fn display_option(name: &str, value: &str, table: &str) -> Result<Option<(String
         "MIN_ROWS" | "MAX_ROWS" | "AVG_ROW_LENGTH" | "KEY_BLOCK_SIZE" | "STATS_SAMPLE_PAGES" => {
             (!text.eq_ignore_ascii_case("default") && number() > 0).then(|| number().to_string())
         }
-        auto_id::CACHE_OPTION => (number() > 1).then(|| number().to_string()),
+        AUTO_ID_CACHE => (number() > 1).then(|| number().to_string()),
         "PACK_KEYS" | "STATS_PERSISTENT" | "STATS_AUTO_RECALC" => {
             (!text.eq_ignore_ascii_case("default")).then(|| text.to_owned())
         }

@@ -16,11 +16,12 @@ use rutile_expr::convert::assignment;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, format};
 use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, SqlMode, Volatility};
 
+use rutile_catalog::auto_id;
 use rutile_catalog::model::{ColumnDefault, ColumnInfo, HandleKind, TableInfo};
 use rutile_catalog::table::constraint;
 use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
 use rutile_catalog::table::index_kind;
-use rutile_catalog::table::{Handle, Row, auto_id, index, row};
+use rutile_catalog::table::{Handle, Row, index, row};
 use rutile_error::{Error, Result};
 use rutile_planner::binder::{BindContext, bind_defaults, bind_rules};
 use rutile_planner::context::{RowRules, StatementContext};

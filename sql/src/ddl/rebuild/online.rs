@@ -25,8 +25,9 @@ use rutile_client::{
     Client, Feature, KeyRange, KvPair, ScanOptions, Snapshot, Timestamp, TxnMode, TxnOptions,
 };
 
+use rutile_catalog::auto_id;
 use rutile_catalog::model::{HandleKind, TableId, TableInfo};
-use rutile_catalog::table::{auto_id, index, row};
+use rutile_catalog::table::{index, row};
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::ingest::SstIngester;
 use rutile_executor::bulk::run_in_background;

@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 
 use rutile_expr::{Datum, SqlMode};
 
+use rutile_catalog::auto_id;
 use rutile_catalog::auto_increment::Series;
 use rutile_catalog::model::TableInfo;
-use rutile_catalog::table::auto_id;
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 

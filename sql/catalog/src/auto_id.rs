@@ -6,52 +6,28 @@
 //! | with `AUTO_ID_CACHE = n` | A range on each server, which takes `n` values at a time from that counter |
 //! | Hidden row ids, whose order does not matter | A range on each server, reserved directly in the store |
 //! | Both kinds in a temporary table | An unbounded range |
-//!
-//! For each table and sequence, the store holds an upper bound of the values in use, under `m ‖ auto ‖ table_id (8 B)
-//! ‖ kind [‖ epoch (4 B)]`. It never decreases. The unused part of a range is lost when a server stops.
 
 use std::ops::RangeInclusive;
 use std::sync::{Arc, LazyLock};
 
-use bytes::Bytes;
 use dashmap::DashMap;
 use futures::future::BoxFuture;
 use rutile_client::{Client, Transaction, TxnOptions};
 use rutile_expr::{Datum, FieldType};
-use rutile_proto::codec;
 use rutile_proto::ids::ClusterId;
 use tokio::sync::Mutex;
 
 use crate::Catalog;
 use crate::auto_increment::{CounterId, Demand, Series, try_commit};
-use crate::model::{TableId, TableInfo};
+use crate::meta::sequence::{Sequence, decode_bound, encode_bound, key};
+use crate::model::{AUTO_ID_CACHE, TableId, TableInfo};
 use rutile_error::{Error, Result};
 
-/// Key prefix of all sequences.
-pub const KEY_PREFIX: &[u8] = rutile_proto::reserved::AUTO_IDS;
-/// The name of the table option with the size of each server's range. It is stored only if that is above 1.
-pub const CACHE_OPTION: &str = "AUTO_ID_CACHE";
 /// Size of the first range of row ids. Each further range is twice as large, up to `ROW_IDS_MAX`.
 const ROW_IDS_MIN: u64 = 16;
 const ROW_IDS_MAX: u64 = 8192;
 /// Maximum number of attempts to reserve a range when other servers conflict.
 const ATTEMPTS_MAX: usize = 50;
-
-/// One of a table's id sequences.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Sequence {
-    /// The AUTO_INCREMENT column, in an epoch.
-    Increment { epoch: u32 },
-    /// The hidden row id of a table without a primary key.
-    RowId,
-}
-
-impl Sequence {
-    /// Returns the current AUTO_INCREMENT sequence of a table.
-    pub fn increment(table: &TableInfo) -> Sequence {
-        Sequence::Increment { epoch: table.auto_increment_epoch }
-    }
-}
 
 /// The numbers that this process may allocate: `next..=last`.
 #[derive(Default)]
@@ -70,21 +46,6 @@ type Ranges = DashMap<(ClusterId, TableId, Sequence), Arc<Mutex<IdRange>>>;
 /// connect to several.
 static RANGES: LazyLock<Ranges> = LazyLock::new(DashMap::new);
 
-/// Returns the key under which a sequence is stored.
-pub fn key(table: TableId, sequence: Sequence) -> Vec<u8> {
-    let mut key = KEY_PREFIX.to_vec();
-    codec::encode_i64(&mut key, table.0);
-    match sequence {
-        Sequence::Increment { epoch: 0 } => key.push(b'a'),
-        Sequence::Increment { epoch } => {
-            key.push(b'a');
-            key.extend_from_slice(&epoch.to_be_bytes());
-        }
-        Sequence::RowId => key.push(b'r'),
-    }
-    key
-}
-
 fn cached_range(client: &Client, table: TableId, sequence: Sequence) -> Arc<Mutex<IdRange>> {
     RANGES.entry((client.cluster_id(), table, sequence)).or_default().clone()
 }
@@ -96,25 +57,8 @@ pub fn remove_table(cluster: ClusterId, table: TableId) {
     }
 }
 
-/// Encodes the stored bound of a sequence.
-pub(crate) fn encode_bound(bound: u64) -> Vec<u8> {
-    let mut value = Vec::with_capacity(8);
-    codec::encode_u64(&mut value, bound);
-    value
-}
-
-/// Decodes the stored bound of a sequence, which is 0 if there is none.
-///
-/// # Errors
-///
-/// Fails if the value is corrupt.
-pub(crate) fn decode_bound(value: Option<&Bytes>) -> Result<u64> {
-    let bound = value.map_or(Ok(0), |value| codec::decode_u64(&mut &value[..]));
-    bound.map_err(|error| Error::internal(format!("stored AUTO_INCREMENT value: {error}")))
-}
-
 fn cache_size(table: &TableInfo) -> Option<u64> {
-    table.options.iter().find(|(name, _)| name == CACHE_OPTION)?.1.parse().ok()
+    table.options.iter().find(|(name, _)| name == AUTO_ID_CACHE)?.1.parse().ok()
 }
 
 fn type_max(table: &TableInfo) -> u64 {
