@@ -29,6 +29,10 @@ use rutile_planner::plan::range::AccessConditions;
 /// Number of rows in a region's first page if the query has a limit.
 const FIRST_PAGE_ROWS: u64 = 256;
 
+/// A scan of at most this many estimated rows returns them in key order, as MySQL does, even if the plan does not need that.
+/// In a longer one, the regions would have to wait for each other.
+const ORDERED_ROWS_MAX: f64 = 100_000.0;
+
 /// A chain that is expected to stop within this many scanned rows runs locally, however long its range is.
 const LOCAL_ROWS_MAX: f64 = 512.0;
 
@@ -184,12 +188,15 @@ pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> R
     if !stores_support(steps.iter().flat_map(StoreStep::exprs), ctx) {
         return operator::open(&gather.input, ctx);
     }
-    let mut request = build_request(&StorePlan { scan: spec, desc, steps }, gather.keep_order, ctx);
+    let in_order = gather.keep_order || reader_rows(&gather.input) <= ORDERED_ROWS_MAX;
+    let mut request = build_request(&StorePlan { scan: spec, desc, steps }, in_order, ctx);
     let is_distinct = matches!(&gather.input.node, PhysicalNode::Aggregate(node) if node.calls.is_empty());
     if fetch_limit.is_some()
         || (ctx.rows_wanted.is_some() && (is_distinct || !reads_whole_scan(&gather.input)))
     {
         request.first_page_rows = FIRST_PAGE_ROWS;
+        // Applications page through tables with LIMIT and OFFSET alone.
+        request.keep_order = true;
         // An ordered query with a limit usually finds its rows in the first region.
         request.concurrency = if gather.keep_order { 1 } else { request.concurrency };
     }
@@ -246,6 +253,16 @@ pub(crate) fn send_request(
     let target = io_counts::target_of_key(ranges.first().map_or(&[][..], |range| &range.start[..]));
     let responses = view.coprocess(ranges, request);
     pages(GatherState { responses, target, schema, ctx: ctx.clone(), node, batches: VecDeque::new() })
+}
+
+/// Returns the estimated number of rows in the ranges of a chain's reader.
+fn reader_rows(plan: &PhysicalPlan) -> f64 {
+    match (&plan.node, plan.inputs().first()) {
+        (PhysicalNode::TableReader(reader), _) => reader.scanned,
+        (PhysicalNode::IndexReader(reader), _) => reader.scanned,
+        (_, Some(input)) => reader_rows(input),
+        (_, None) => plan.rows,
+    }
 }
 
 /// Returns the table that a chain reads.
