@@ -24,11 +24,13 @@ use dashmap::DashSet;
 use rutile_client::{
     Client, CommitGate, Feature, PreparedTransaction, PrivateWrites, Timestamp, Transaction, TxnOptions,
 };
+use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 pub use self::recovery::Backlog;
 use rutile_catalog::meta::prepared::{self, BranchState, PreparedBranch};
 use rutile_catalog::model::TableId;
+use rutile_catalog::peers::PeerRequest;
 use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_catalog::statistics::{Statistics, TableDelta};
 use rutile_catalog::{Catalog, meta};
@@ -39,6 +41,21 @@ use rutile_parser::ast::Xid;
 const ATTEMPTS_MAX: usize = 20;
 /// Delay before a decided branch is finished again after a failure.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Time for which a statement waits for the other servers to tell whether they use an XID.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Asks whether a session of a server has a branch with the XID of this record key and, if `record` is set, keeps that
+/// prepared branch attached. The answer only makes errors timely: the record decides even if a server does not answer.
+#[derive(Clone, Serialize, Deserialize)]
+struct HasBranch {
+    key: Vec<u8>,
+    record: Option<u64>,
+}
+
+impl PeerRequest for HasBranch {
+    const METHOD: &'static str = "has_xa_branch";
+    type Response = bool;
+}
 
 /// The XA resource manager of one SQL server.
 pub struct XaManager {
@@ -80,7 +97,7 @@ pub struct BranchWork<'a> {
     pub gate: Option<Arc<SchemaGate>>,
 }
 
-/// A prepared branch that no other session of this server can finish. Dropping it detaches the branch.
+/// A prepared branch that one session is to finish. Dropping it detaches the branch.
 pub struct AttachedBranch {
     record: PreparedBranch,
     /// Changes to temporary tables, which are lost when the branch is detached.
@@ -98,7 +115,11 @@ impl AttachedBranch {
 impl XaManager {
     /// Creates the resource manager.
     pub fn new(catalog: Arc<Catalog>, statistics: Arc<Statistics>) -> Arc<XaManager> {
-        let (started, attached) = (Arc::default(), Arc::default());
+        let (started, attached) = (Arc::new(DashSet::<Vec<u8>>::new()), Arc::new(DashSet::<u64>::new()));
+        let (keys, records) = (Arc::clone(&started), Arc::clone(&attached));
+        catalog.peers().handle(move |HasBranch { key, record }: HasBranch| {
+            std::future::ready(keys.contains(&key) && record.is_none_or(|id| records.contains(&id)))
+        });
         Arc::new(XaManager { catalog, statistics, started, attached, backlog: parking_lot::Mutex::default() })
     }
 
@@ -106,16 +127,23 @@ impl XaManager {
         self.catalog.client()
     }
 
+    async fn is_used_elsewhere(&self, xid: &Xid, record: Option<u64>) -> bool {
+        let request = HasBranch { key: prepared::branch_key(xid), record };
+        let answers = self.catalog.peers().call_others(request, PEER_TIMEOUT).await;
+        answers.iter().any(|(_, answer)| matches!(answer, Ok(true)))
+    }
+
     /// Reserves the XID of a new branch.
     ///
     /// # Errors
     ///
-    /// Fails with `XaDuplicateXid` if a session of this server or a prepared branch has the XID.
+    /// Fails with `XaDuplicateXid` if a session or a prepared branch has the XID.
     pub async fn start(&self, xid: &Xid) -> Result<Claim<Vec<u8>>> {
         let claim = Claim::new(&self.started, prepared::branch_key(xid)).ok_or(Error::XaDuplicateXid)?;
-        match self.undecided(xid).await? {
-            Some(_) => Err(Error::XaDuplicateXid),
-            None => Ok(claim),
+        // A session gives up its XID only after it has stored its record, so the record is read last.
+        match self.is_used_elsewhere(xid, None).await || self.undecided(xid).await?.is_some() {
+            true => Err(Error::XaDuplicateXid),
+            false => Ok(claim),
         }
     }
 
@@ -196,10 +224,13 @@ impl XaManager {
     ///
     /// # Errors
     ///
-    /// Fails with `XaUnknownXid` if there is no such branch, or another session of this server has it.
+    /// Fails with `XaUnknownXid` if there is no such branch, or another session has it.
     pub async fn attach(&self, xid: &Xid) -> Result<AttachedBranch> {
         let record = self.undecided(xid).await?.filter(|record| record.format_id == xid.format_id);
         let record = record.ok_or(Error::XaUnknownXid)?;
+        if self.is_used_elsewhere(xid, Some(record.id)).await {
+            return Err(Error::XaUnknownXid);
+        }
         let claim = Claim::new(&self.attached, record.id).ok_or(Error::XaUnknownXid)?;
         Ok(AttachedBranch { record, temporary: PrivateWrites::default(), _claim: claim })
     }

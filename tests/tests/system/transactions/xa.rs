@@ -94,10 +94,12 @@ async fn servers_agree_on_the_outcome_of_a_branch() -> Result<()> {
         ensure!(values(&mut b).await? == [commits; 3]);
     }
 
-    // An XID that two servers have started is prepared once.
-    b.query_drop("XA START 'twice'; DELETE FROM t WHERE id = 2; XA END 'twice'").await?;
+    // An XID belongs to one session in the cluster.
+    b.query_drop("XA START 'twice'").await?;
+    ensure!(code(&mut a, "XA START 'twice'").await? == 1440);
+    b.query_drop("XA END 'twice'; XA ROLLBACK 'twice'").await?;
     prepare(&mut a, "twice", "UPDATE t SET v = 100 WHERE id = 1").await?;
-    ensure!(code(&mut b, "XA PREPARE 'twice'").await? == 1440);
+    ensure!(code(&mut b, "XA START 'twice'").await? == 1440);
 
     // An index that is built meanwhile waits for the branch, and so includes its change.
     let mut observer = connect(server.port, "x").await?;
