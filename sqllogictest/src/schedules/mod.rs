@@ -33,6 +33,7 @@ use anyhow::Result;
 use self::case::{DEADLOCK, WAITS};
 use self::metadata::audit;
 use self::plan::Plan;
+use self::record::Livelock;
 
 /// The result of replaying a case.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -124,6 +125,8 @@ pub struct Tally {
     pub agreed: usize,
     /// Schedules that were cut short by another deadlock victim.
     pub other_victims: usize,
+    /// Schedules that were skipped because MySQL hangs in them.
+    pub livelocks: usize,
     pub findings: usize,
     /// The findings with a lost write or an undetected deadlock.
     pub violations: usize,
@@ -137,10 +140,23 @@ pub struct Tally {
 
 impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Tally { agreed, other_victims, findings, violations, steps, waits, deadlocks, left_out } = self;
+        let Tally {
+            agreed,
+            other_victims,
+            livelocks,
+            findings,
+            violations,
+            steps,
+            waits,
+            deadlocks,
+            left_out,
+        } = self;
         writeln!(f, "{agreed} schedules agree, with {steps} steps, {waits} waits and {deadlocks} deadlocks")?;
         writeln!(f, "statements left out: {left_out:?}")?;
-        writeln!(f, "{other_victims} schedules cut short by another deadlock victim")?;
+        writeln!(
+            f,
+            "{other_victims} schedules cut short by another deadlock victim, {livelocks} hang on MySQL"
+        )?;
         write!(f, "{findings} findings, of which {violations} lose a write or hang")
     }
 }
@@ -182,7 +198,10 @@ impl Checker {
             Mix::Rows => generate::generate(seed),
             Mix::Metadata => metadata::generate::generate(seed),
         };
-        let mut comparison = self.compare(plan).await?;
+        let Some(mut comparison) = self.compare(plan).await? else {
+            self.tally.livelocks += 1;
+            return Ok(None);
+        };
         for exemption in &comparison.left_out {
             *self.tally.left_out.entry(*exemption).or_default() += 1;
         }
@@ -225,10 +244,14 @@ impl Checker {
         Ok(Some(case))
     }
 
-    async fn compare(&mut self, mut plan: Plan) -> Result<Comparison> {
+    /// Returns `None` if MySQL hangs.
+    async fn compare(&mut self, mut plan: Plan) -> Result<Option<Comparison>> {
         let mut left_out = Vec::new();
         loop {
-            let (case, marks) = self.peer.record(&plan).await?;
+            let (case, marks) = match self.peer.record(&plan).await {
+                Err(error) if error.is::<Livelock>() => return Ok(None),
+                recorded => recorded?,
+            };
             let (verdict, violation) = match plan.mix {
                 Mix::Rows => (replay(&mut self.subject, &case).await?, None),
                 Mix::Metadata => replay_and_audit(&mut self.subject, &case).await?,
@@ -239,7 +262,9 @@ impl Checker {
                 }
                 _ => None,
             };
-            let Some(mark) = mark else { return Ok(Comparison { plan, case, verdict, violation, left_out }) };
+            let Some(mark) = mark else {
+                return Ok(Some(Comparison { plan, case, verdict, violation, left_out }));
+            };
             plan.statements.remove(mark.statement);
             left_out.push(mark.exemption);
         }
@@ -253,7 +278,7 @@ impl Checker {
                 steps.iter().any(|step| step.session == statement.session && step.sql == statement.sql)
             });
             let candidate = self.compare(plan).await?;
-            if candidate.reproduces(&smallest) {
+            if let Some(candidate) = candidate.filter(|candidate| candidate.reproduces(&smallest)) {
                 smallest = candidate;
             }
         }
@@ -267,7 +292,7 @@ impl Checker {
                 continue;
             };
             let candidate = self.compare(plan).await?;
-            if candidate.reproduces(&smallest) {
+            if let Some(candidate) = candidate.filter(|candidate| candidate.reproduces(&smallest)) {
                 (smallest, has_shrunk) = (candidate, true);
             } else {
                 next += 1;

@@ -7,7 +7,7 @@
 //!   transaction that closed the cycle, as Rutile does.
 //! - A statement is cancelled if one release could resume it together with another statement.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 
@@ -45,6 +45,19 @@ impl Mark {
         }
     }
 }
+
+/// The error for a statement on MySQL that neither ends nor waits. One that backs off from a deadlock can run into it
+/// again and again, for as long as a third session keeps its locks.
+#[derive(Debug)]
+pub struct Livelock;
+
+impl std::fmt::Display for Livelock {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a statement hangs on MySQL")
+    }
+}
+
+impl std::error::Error for Livelock {}
 
 /// Connections to the MySQL server that provides the expected outcomes.
 pub struct Recorder {
@@ -146,7 +159,10 @@ impl Recorder {
         let waiters = self.server.waiters().len();
         let outcomes =
             self.server.run(session, &sql.replace(READ_UNCOMMITTED, READ_COMMITTED), waiters).await?;
-        ensure!(outcomes.values().all(|outcome| outcome != HANGS), "MySQL hangs after: {sql}");
+        if outcomes.values().any(|outcome| outcome == HANGS) {
+            self.end(false).await?;
+            return Err(Livelock.into());
+        }
         Ok(outcomes)
     }
 
