@@ -157,7 +157,13 @@ impl Session {
             if !names.is_empty() {
                 let tables: Vec<_> =
                     names.iter().map(|name| (name.clone(), None, TableLockType::Read)).collect();
-                return self.lock_tables(&tables, ctx).await;
+                // Unlike LOCK TABLES, this statement first takes the intention lock that excludes the backup lock.
+                let _intention = self.lock_explicitly(ctx, |_| vec![LockRequest::DEFINE]).await?;
+                self.lock_tables(&tables, ctx).await?;
+                if let Some(locked) = &self.txn.locked_tables {
+                    locked.set.acquire(&[LockRequest::DEFINE], ctx.lock_wait()).await?;
+                }
+                return Ok(());
             }
             if self.has_named_tables_locked() {
                 return Err(Error::LockOrActiveTransaction);
