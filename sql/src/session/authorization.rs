@@ -277,8 +277,12 @@ impl PrivilegeChecker<'_> {
                 self.access.check_routine(Privileges::ALTER_ROUTINE, kind, database, &name.name)?
             }
             ProgramKind::Event => self.access.check_database(Privileges::EVENT, database)?,
-            // DROP TRIGGER checks the privilege when it has found the trigger's table.
-            ProgramKind::Trigger => return Ok(()),
+            ProgramKind::Trigger => {
+                let table = crate::ddl::trigger::table_of(self.schema, database, &name.name);
+                return table.map_or(Ok(()), |table| {
+                    self.access.check_table(Privileges::TRIGGER, database, &table.name)
+                });
+            }
         }
         let Some((_, program)) = self.schema.program(database, kind, &name.name) else { return Ok(()) };
         let (user, host) = &program.definer;

@@ -152,6 +152,32 @@ async fn global_locks_block_schema_changes() -> Result<()> {
     db.stop()
 }
 
+/// A statement without the privilege fails before it requests a lock, behind which other sessions would queue.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unprivileged_statements_request_no_metadata_lock() -> Result<()> {
+    const TABLE_ACCESS_DENIED: u16 = 1142;
+    let mut db = Playground::start()?;
+    let mut owner = db.connect("").await?;
+    owner.query_drop("CREATE DATABASE l; CREATE TABLE l.t (id INT); CREATE USER stranger").await?;
+    owner.query_drop("CREATE TRIGGER l.g BEFORE INSERT ON l.t FOR EACH ROW SET @a = 1").await?;
+    owner.query_drop("BEGIN; INSERT INTO l.t VALUES (1)").await?;
+    let options = mysql_async::OptsBuilder::default().ip_or_hostname("127.0.0.1").tcp_port(db.ports.sql);
+    let mut stranger = Conn::new(options.user(Some("stranger")).prefer_socket(false)).await?;
+    stranger.query_drop("SET lock_wait_timeout = 1").await?;
+    for statement in [
+        "DROP TRIGGER l.g",
+        "CREATE TRIGGER l.h BEFORE INSERT ON l.t FOR EACH ROW SET @a = 2",
+        "DROP TABLE l.t",
+        "DROP VIEW l.t",
+        "TRUNCATE l.t",
+        "RENAME TABLE l.t TO l.u",
+        "ALTER TABLE l.t MODIFY id BIGINT",
+    ] {
+        ensure!(error_code(&mut stranger, statement).await? == TABLE_ACCESS_DENIED, "{statement}");
+    }
+    db.stop()
+}
+
 /// Only an account with SYSTEM_USER may kill the sessions of such an account.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kill_respects_system_user() -> Result<()> {
