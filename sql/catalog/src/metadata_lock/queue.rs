@@ -224,9 +224,9 @@ impl Queue {
         self.waiters.push(waiter);
     }
 
-    /// Removes the waiter of a set, and returns whether there was one.
-    pub fn dequeue(&mut self, holder: u64, set: u64) -> bool {
-        self.waiters.extract_if(.., |waiter| (waiter.holder.id, waiter.set) == (holder, set)).count() > 0
+    /// Removes the waiter of a set, if there is one.
+    pub fn dequeue(&mut self, holder: u64, set: u64) {
+        self.waiters.retain(|waiter| (waiter.holder.id, waiter.set) != (holder, set));
     }
 
     /// Discards all locks and ends all waits, because the other servers have stopped respecting them.
@@ -450,7 +450,10 @@ impl Queue {
         };
         let (strong, weak): (Vec<&Entry>, Vec<&Entry>) =
             self.table.blockers(party, request).partition(|blocker| blocker.mode.is_strong());
-        let weak: Vec<(Party, u64)> = weak.iter().map(|blocker| (blocker.party, blocker.serial)).collect();
+        // Writers have priority over a read lock, except for those that its own claim holds up.
+        let is_claimed = matches!(step, Step::Claimed { .. });
+        let weak = weak.iter().filter(|blocker| !is_claimed || blocker.state == TicketState::Granted);
+        let weak: Vec<(Party, u64)> = weak.map(|blocker| (blocker.party, blocker.serial)).collect();
         if !strong.iter().all(|other| will_withdraw(other))
             || blocking_changes(request, &self.schema).any(|change| Some(change) != waiter.runs)
         {
