@@ -467,6 +467,7 @@ impl Catalog {
             }
             meta.put_schema_diff(version, &diff)?;
             meta.set_version(version)?;
+            let is_under_locks = gate.is_some();
             match txn.commit_with_gate(gate).await {
                 Ok(_) => {
                     self.install(schema.with_changes(version, &changes));
@@ -483,10 +484,27 @@ impl Catalog {
                     tokio::time::sleep(Duration::from_millis(backoff_ms)).await;
                     self.refresh().await?;
                 }
-                Err(error) => return Err(error.into()),
+                Err(error) => {
+                    if is_under_locks && matches!(error, rutile_client::Error::ResultUndetermined(_)) {
+                        // Either the reload succeeds in time, or the server has stopped serving its outdated catalog.
+                        let _ = tokio::time::timeout(RENEWAL_WAIT, Box::pin(self.reload_after_lease())).await;
+                    }
+                    return Err(error.into());
+                }
             }
         }
         Err(Error::SchemaChanged)
+    }
+
+    /// Reloads the schema as of a timestamp beyond the current lease, when no commit that was sent before can still take
+    /// effect. The locks of a change whose outcome is unknown must be kept until then.
+    async fn reload_after_lease(&self) {
+        let until = self.lease().until;
+        while !(self.client.timestamp().await.is_ok_and(|now| now > until)
+            && self.reload(&self.client).await.is_ok())
+        {
+            tokio::time::sleep(Duration::from_millis(RECOVER_MS)).await;
+        }
     }
 
     /// Starts tracking the definitions that a transaction or autocommit statement uses.
