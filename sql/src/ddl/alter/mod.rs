@@ -240,16 +240,26 @@ async fn start_job(
     catalog: &Catalog,
 ) -> Result<(DdlJob, Conditions)> {
     let lock = locks::new_set(ctx)?;
-    let mut requests = vec![LockRequest::table(database, name, LockMode::SharedUpgradable)];
-    requests.extend(new_name.map(|(database, name)| LockRequest::table(database, name, LockMode::Exclusive)));
-    requests.sort_unstable();
-    queue.await_turn(database, name, actions, &lock).await?;
+    let mut initial = vec![LockRequest::table(database, name, LockMode::SharedUpgradable)];
+    initial.extend(new_name.map(|(database, name)| LockRequest::table(database, name, LockMode::Exclusive)));
+    initial.sort_unstable();
+    let mut requests = Vec::new();
     loop {
+        if requests.is_empty() {
+            lock.release(|_| true);
+            queue.await_turn(database, name, actions, &lock).await?;
+            requests.clone_from(&initial);
+        }
         queue.unless_cancelled(lock.acquire(&requests, ctx.lock_wait())).await?;
         let mut started = None;
         let change = catalog.change(|schema, ids| {
             started = None;
             let table = base_table(schema, database, name, ctx)?;
+            // A bulk load changes the table under a lock that does not exclude this one.
+            if table.change.is_some() {
+                requests.clear();
+                return Ok(Vec::new());
+            }
             if let Some((database, name)) = new_name
                 && super::rename::name_exists(schema, database, name, table.id)
             {

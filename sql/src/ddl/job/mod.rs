@@ -34,7 +34,7 @@ use rutile_catalog::model::{CatalogChange, InfoSchema, SchemaState, TableId, Tab
 use rutile_catalog::service::{IdAllocator, now_ms};
 use rutile_catalog::table::row;
 use rutile_error::{Error, Result};
-use rutile_parser::ast::AlterAction;
+use rutile_parser::ast::{AlterAction, JobAction};
 use rutile_planner::context::StatementContext;
 
 use super::alter::AlteredTable;
@@ -287,7 +287,18 @@ async fn wait_for_remote(id: JobId, ctx: &StatementContext, catalog: &Catalog) -
         match meta::job(&catalog.client().snapshot(Timestamp::MAX), id).await {
             Err(error) if is_outage(&error) => {}
             Err(error) => return Err(error),
-            Ok(Some(job)) if !job.state.is_finished() => {}
+            Ok(Some(job)) if !job.state.is_finished() => {
+                // A resumed job does not share the locks of LOCK TABLES, so it and this session would wait for each other.
+                let is_held = |LockRequest { key, .. }| {
+                    let request = LockRequest { key, mode: LockMode::Shared };
+                    ctx.locks.as_ref().is_some_and(|locks| locks.owner().holds(&request))
+                };
+                if locks_for_next_step(&job, &catalog.snapshot()).into_iter().any(is_held)
+                    && let Err(error) = control::submit(JobAction::Cancel, &[id.0 as u64], catalog).await
+                {
+                    tracing::debug!(job = id.0, %error, "failed to cancel a job that waits for its own session");
+                }
+            }
             Ok(Some(job)) if job.state == JobState::Done => {
                 // Refresh so that the client's next statement sees the change. A failure is harmless: the
                 // server reloads before it commits.

@@ -53,7 +53,7 @@ impl<'a> QueueEntry<'a> {
         self.job.lock().clone()
     }
 
-    /// Waits until no change to the table is in progress. Unlike a request for a lock, this holds up nobody else.
+    /// Waits until no change to the table is in progress. Unlike a request for a lock, this blocks no other statement.
     ///
     /// # Errors
     ///

@@ -482,7 +482,8 @@ pub fn is_outage(error: &Error) -> bool {
 /// Returns whether the work may succeed when retried. A pause may end before the worker notices the
 /// interruption, and a stalled server may have lost its locks.
 fn is_transient(error: &Error) -> bool {
-    is_outage(error) || matches!(error, Error::QueryInterrupted | Error::WriteConflict { .. })
+    is_outage(error)
+        || matches!(error, Error::QueryInterrupted | Error::WriteConflict { .. } | Error::LockLost)
 }
 
 /// Returns the error of a cancelled DDL job (8214).
