@@ -6,7 +6,7 @@
 //! | `Handover` | Refused | Closed when a pool validates them | [`HANDOVER`] |
 //! | `Closing` | Refused | Closed | `graceful_shutdown_seconds` |
 //!
-//! Transactions and statements are interrupted only after the last phase. Each phase ends early if nobody needs it.
+//! Transactions and statements are interrupted only after the last phase. Each phase ends early if no client needs it.
 //!
 //! The handover exists because a pool uses a connection just after validating it. Every successful validation precedes
 //! the handover, so the client has that long to start its transaction.

@@ -102,7 +102,7 @@ pub struct StatementState {
     /// The point in the open transaction to which a failure rolls back.
     pub(super) savepoint: Option<Savepoint>,
     pub(super) time_limit: Option<TimeLimit>,
-    /// What the last attempt has to wait for, if it ended with `TableChanging`.
+    /// The reason why the last attempt ended with `TableChanging`.
     pub(super) blocker: Option<Blocker>,
     /// Plan verification to start in the background when the statement ends.
     pub(crate) verification: Option<PlanVerification>,

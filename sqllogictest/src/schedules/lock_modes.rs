@@ -13,7 +13,7 @@ const OBJECT_CONFLICTS: [(&str, &[&str], &[&str]); 10] = [
     ("SNRW", &["SR", "SW", "SWLP", "SU", "SRO", "SNW", "SNRW", "X"], &["X"]),
     ("X", &["S", "SH", "SR", "SW", "SWLP", "SU", "SRO", "SNW", "SNRW", "X"], &[]),
 ];
-/// The same for the locks on a whole scope.
+/// The conflicts between the locks on a whole scope, in the same form.
 const SCOPE_CONFLICTS: [(&str, &[&str], &[&str]); 3] =
     [("IX", &["S", "X"], &["S", "X"]), ("S", &["IX", "X"], &["X"]), ("X", &["IX", "S", "X"], &[])];
 const SCOPES: [&str; 4] = ["GLOBAL", "COMMIT", "BACKUP LOCK", "SCHEMA"];

@@ -26,7 +26,7 @@ const UNKNOWN_RESULT_PAUSE: Duration = Duration::from_millis(8);
 const RESULT_PAUSE: Duration = Duration::from_millis(50);
 /// Time for which a wait without a known blocker must last.
 const STATE_DURATION: Duration = Duration::from_millis(150);
-/// The same on Rutile if the statement is expected to end. A slow node may be all that it waits for.
+/// The corresponding time on Rutile if the statement is expected to end, because a node may merely be slow.
 const UNEXPECTED_STATE_DURATION: Duration = Duration::from_secs(15);
 /// Time after which a statement that neither ends nor is blocked is reported. It is below the lock wait timeout.
 const HANG_TIMEOUT: Duration = Duration::from_secs(30);
@@ -45,7 +45,7 @@ pub enum Engine {
     InnoDb,
 }
 
-/// What a session waits for.
+/// The object of a session's wait.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Awaited {
     /// A row lock or a range lock.

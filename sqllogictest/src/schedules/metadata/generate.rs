@@ -50,7 +50,7 @@ pub fn generate(seed: u64) -> Plan {
     Plan { mix: Mix::Metadata, tables, schema, rows, sessions, statements }
 }
 
-/// What a session holds if its statements succeed.
+/// The locks that a session holds if its statements succeed.
 #[derive(Default)]
 struct Session {
     is_in_transaction: bool,

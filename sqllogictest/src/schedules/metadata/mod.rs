@@ -13,7 +13,7 @@ const NAMES: [&str; 5] = ["c", "p", "t", "u", "w"];
 /// The smallest id that a session inserts. Each id is inserted once in a schedule, and is never deleted.
 const INSERTED_ID_MIN: u32 = 10;
 
-/// What a generated statement does if it succeeds.
+/// The effect of a generated statement if it succeeds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Effect<'a> {
     Begin,

@@ -1,4 +1,4 @@
-//! What proxies rely on: the PROXY protocol, and the session trackers.
+//! The PROXY protocol and the session trackers, on which proxies rely.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
