@@ -37,6 +37,8 @@ pub(super) struct Ticket {
 pub(super) enum TicketState {
     /// The request waits for other locks.
     Pending,
+    /// Like `Pending`, for a request from this timestamp whose earlier locks are still only claimed.
+    Provisional(u64),
     /// The strong request, made at this timestamp, waits for the acknowledgements of all servers.
     Claimed(u64),
     Granted,

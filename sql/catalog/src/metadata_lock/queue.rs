@@ -112,10 +112,11 @@ impl Waiter {
     }
 
     fn tickets(&self) -> impl Iterator<Item = Ticket> {
-        self.requests().map_while(|(request, step)| {
+        self.requests().enumerate().map_while(|(position, (request, step))| {
             let state = match step {
                 Step::Unsent => return None,
-                Step::Pending(_) => TicketState::Pending,
+                Step::Pending(_) if position == 0 => TicketState::Pending,
+                Step::Pending(_) => TicketState::Provisional(self.since),
                 Step::Claimed { .. } => TicketState::Claimed(self.since),
             };
             Some(Ticket { owner: self.holder.id, serial: self.set, request: request.clone(), state })
@@ -442,16 +443,17 @@ impl Queue {
         if self.table.strong(&request.key).iter().any(covers) {
             return Verdict::Grant;
         }
-        // A claim is withdrawn when it crosses that of an earlier request, unless it has priority. The acknowledgement that
-        // it needs already lists the earlier one, so equal requests are granted in order.
+        // Of two claims that cross, the later request's is withdrawn. The acknowledgement that it needs already lists the
+        // earlier one, so equal requests are granted in order. Priority applies once it is pending for good; if both
+        // gave way at once, they could do so forever.
+        let is_claimed = matches!(step, Step::Claimed { .. });
         let will_withdraw = |other: &Entry| {
-            matches!(other.state, TicketState::Claimed(since) if since > waiter.since)
-                && !request.mode.yields_to(other.mode)
+            matches!(other.state, TicketState::Claimed(since) | TicketState::Provisional(since) if since > waiter.since)
+                && (is_claimed || !request.mode.yields_to(other.mode))
         };
         let (strong, weak): (Vec<&Entry>, Vec<&Entry>) =
             self.table.blockers(party, request).partition(|blocker| blocker.mode.is_strong());
         // Writers have priority over a read lock, except for those that its own claim holds up.
-        let is_claimed = matches!(step, Step::Claimed { .. });
         let weak = weak.iter().filter(|blocker| !is_claimed || blocker.state == TicketState::Granted);
         let weak: Vec<(Party, u64)> = weak.map(|blocker| (blocker.party, blocker.serial)).collect();
         if !strong.iter().all(|other| will_withdraw(other))

@@ -30,7 +30,7 @@ impl Entry {
     fn blocks(&self, party: Party, mode: LockMode) -> bool {
         self.party != party
             && match self.state {
-                TicketState::Pending => mode.yields_to(self.mode),
+                TicketState::Pending | TicketState::Provisional(_) => mode.yields_to(self.mode),
                 TicketState::Claimed(_) | TicketState::Granted => mode.conflicts_with(self.mode),
             }
     }
@@ -107,7 +107,7 @@ impl LockTable {
             for entry in entries.strong.iter().chain(&entries.weak) {
                 match entry.state {
                     TicketState::Granted => {}
-                    TicketState::Claimed(_) => claimants.push(entry.party),
+                    TicketState::Claimed(_) | TicketState::Provisional(_) => claimants.push(entry.party),
                     TicketState::Pending => {
                         let request = LockRequest { key: key.clone(), mode: entry.mode };
                         let Some(node) = graph.0.get_mut(&entry.party) else { continue };

@@ -252,7 +252,7 @@ fn random_schedules_exclude_conflicts_and_end() {
                 9 => cluster.now += CLAIM_PATIENCE / 4,
                 _ if cluster.is_waiting(session) || !cluster.has_read[session % SERVERS] => {}
                 10 if cluster.progress(session) == Progress::Granted => {
-                    let count = rng.random_range(1..3);
+                    let count = rng.random_range(1..4);
                     let request = |_| {
                         lock(["a", "b", "c"][rng.random_range(0..3)], modes[rng.random_range(0..modes.len())])
                     };
