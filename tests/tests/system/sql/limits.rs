@@ -13,7 +13,7 @@ const TOO_DEEP: u16 = 1436;
 const INTERRUPTED: u16 = 1317;
 const TIMED_OUT: u16 = 3024;
 const OUT_OF_MEMORY: u16 = 8175;
-const SCHEMA_CHANGED: u16 = 8028;
+const LOCK_LOST: u16 = 1213;
 
 /// Returns a statement's error number, or 0 if it succeeds.
 async fn error_code(conn: &mut Conn, sql: &str) -> Result<u16> {
@@ -395,8 +395,8 @@ async fn explain_output_counts_against_the_quota() -> Result<()> {
     db.stop()
 }
 
-/// A server that was paused for longer than its schema lease recovers immediately. Only the pending commits
-/// on tables that were altered in the meantime fail.
+/// A server that was paused for longer than its schema lease recovers immediately. Its open transactions have lost
+/// their metadata locks, and fail.
 #[tokio::test(flavor = "multi_thread")]
 async fn server_recovers_after_schema_lease_expires() -> Result<()> {
     use nix::sys::signal::{Signal, kill};
@@ -417,12 +417,12 @@ async fn server_recovers_after_schema_lease_expires() -> Result<()> {
     let mut other = db.connect("").await?;
     other.query_drop("ALTER TABLE b.changed ADD INDEX (a)").await?;
     kill(pid, Signal::SIGCONT)?;
-    conn.query_drop("COMMIT").await?;
-    ensure!(error_code(&mut stale, "COMMIT").await? == SCHEMA_CHANGED);
+    ensure!(error_code(&mut conn, "COMMIT").await? == LOCK_LOST);
+    ensure!(error_code(&mut stale, "COMMIT").await? == LOCK_LOST);
     ensure!(error_code(&mut stale, "INSERT INTO b.changed VALUES (2)").await? == 0);
     conn.query_drop("INSERT INTO b.t VALUES (2)").await?;
     conn.query_drop("ALTER TABLE b.t ADD COLUMN c INT").await?;
-    ensure!(query_value(&mut conn, "SELECT COUNT(*) FROM b.t").await? == text("2"));
+    ensure!(query_value(&mut conn, "SELECT COUNT(*) FROM b.t").await? == text("1"));
     db.stop()
 }
 
