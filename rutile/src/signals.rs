@@ -4,7 +4,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::error::{Error, Result};
 
-/// How a SQL server treats its clients when it stops.
+/// The treatment of clients when a SQL server stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopMode {
     /// Clients get time to finish their transactions and to move to other servers.

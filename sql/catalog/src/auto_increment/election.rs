@@ -2,7 +2,7 @@
 //!
 //! A server that needs a counter and gets no answer writes the next term into the record, which stops the previous
 //! leader from renewing its lease or raising a bound. It serves once the previous lease has ended in cluster
-//! timestamps. If those stand still, because PD's clock was set back, it waits twice the lease on its own monotonic
+//! timestamps. If those do not advance, because PD's clock was set back, it waits twice the lease on its own monotonic
 //! clock; a leader stops quoting a lease that is too old on its own.
 //!
 //! The lease only saves callers a read of the record. An idle leader lets it expire, and keeps its term and counters.

@@ -14,7 +14,7 @@
 //! 3. **Dense.** Values are skipped only if a new leader continues above the bound, or an answer is lost. Unused values
 //!    are never given back.
 //!
-//! A request that is repeated or late takes values that nobody uses, which only leaves a gap.
+//! A request that is repeated or late takes values that remain unused, which only leaves a gap.
 
 mod election;
 mod leader;

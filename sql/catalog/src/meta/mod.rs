@@ -133,7 +133,7 @@ pub struct ServerEntry {
     /// The metadata locks that concern other servers.
     #[serde(default)]
     pub locks: crate::metadata_lock::ServerLocks,
-    /// How to call the server. Releases up to 0.4 do not write it.
+    /// The server's RPC endpoint. Releases up to 0.4 do not write it.
     #[serde(default)]
     pub endpoint: Option<endpoint::PeerEndpoint>,
 }

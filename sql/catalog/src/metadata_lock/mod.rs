@@ -15,7 +15,7 @@
 //!    made again later.
 //!
 //! A server that joins writes its entry before it reads the registry, so it either sees a claim or is waited for. It loads
-//! the catalog between reading the registry and acting on it, so whoever gets a lock sees what the previous holder has
+//! the catalog between reading the registry and acting on it, so the next holder of a lock sees what the previous holder has
 //! changed. Entries hold states, not events, and notifications only prompt a read, so messages may be lost, repeated or
 //! late. The locks of a dead or stalled server end when the others delete its entry; nothing that it began before then
 //! commits (see `service::commit_gate`).

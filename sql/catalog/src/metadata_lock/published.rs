@@ -44,7 +44,7 @@ pub(super) enum TicketState {
     Granted,
 }
 
-/// What deadlock detection needs to know about a waiting owner besides its tickets.
+/// The state of a waiting owner that deadlock detection needs besides its tickets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Wait {
     pub owner: u64,
@@ -85,7 +85,7 @@ pub struct ClusterView {
 #[derive(Debug)]
 pub struct RegisteredServer {
     pub id: u64,
-    /// Whether its schema lease is valid.
+    /// Whether the server's schema lease is valid.
     pub is_live: bool,
     pub locks: ServerLocks,
 }

@@ -67,7 +67,7 @@ pub(super) enum Progress {
     Lost,
 }
 
-/// What a waiter waits for.
+/// The object of a wait.
 pub(super) enum Goal {
     /// Locks, which are granted in this order.
     Locks(VecDeque<(LockRequest, Step)>),
@@ -147,7 +147,7 @@ pub(super) struct Queue {
     waiters: Vec<Waiter>,
     view: ClusterView,
     schema: Arc<InfoSchema>,
-    /// As of the last [`Queue::advance`]. It lacks the weak locks of this server that nobody waits for.
+    /// As of the last [`Queue::advance`]. It lacks this server's uncontested weak locks.
     table: LockTable,
     published: ServerLocks,
     /// Whether the server may stop listing its locks while it is alone.

@@ -73,7 +73,7 @@ pub(crate) const TABLE_WAIT_STATE: &str = "Waiting for table metadata lock";
 pub enum LockMode {
     /// Weak. On a key that is not a table: the holder makes changes in that scope.
     IntentionExclusive,
-    /// On a key that is not a table: nobody else makes changes in that scope.
+    /// On a key that is not a table: no other owner makes changes in that scope.
     SharedScope,
     /// Weak. The table keeps its definition.
     Shared,
