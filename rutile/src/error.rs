@@ -66,6 +66,9 @@ pub enum Error {
     /// A command of one of the tools failed.
     #[error("{0}")]
     Ctl(String),
+    /// The placement driver's member rejected a request of `rutile ctl` because it does not lead.
+    #[error("the placement driver has no leader; check that a majority of its members is running")]
+    NoPdLeader,
     /// `rutile import` failed.
     #[error("{0}")]
     Import(String),

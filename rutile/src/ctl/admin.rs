@@ -7,7 +7,7 @@ use rutile_proto::codec;
 use rutile_proto::ids::StoreId;
 use serde_json::{Value, json};
 
-use super::{Pd, keys, show, table_id};
+use super::{Pd, keys, rejection, show, table_id};
 use crate::cli::{ConfigCommand, NewOperator, OperatorCommand, SchedulerCommand, StoreCommand};
 use crate::error::{Error, Result};
 
@@ -27,16 +27,11 @@ fn print_all(list: &Value, if_empty: &str) {
 impl Pd {
     /// Calls the HTTP API. `path` is relative to `/pd/api/v1`.
     pub(super) async fn http(&self, method: &str, path: &str, body: Option<Value>) -> Result<Value> {
-        http::call(&self.address, method, &format!("/pd/api/v1{path}"), body.as_ref()).await.map_err(
-            |error| {
-                Error::Ctl(match error {
-                    http::Error::Rejected(reason) => {
-                        format!("the placement driver returned an error: {reason}")
-                    }
-                    unreachable => unreachable.to_string(),
-                })
-            },
-        )
+        let response = http::call(&self.address, method, &format!("/pd/api/v1{path}"), body.as_ref()).await;
+        response.map_err(|error| match error {
+            http::Error::Rejected(reason) => rejection(&reason),
+            unreachable => Error::Ctl(unreachable.to_string()),
+        })
     }
 
     /// Calls the HTTP API and prints the response.

@@ -6,6 +6,7 @@ mod nodes;
 mod show;
 
 use std::collections::HashMap;
+use std::time::{Duration, Instant};
 
 use rutile_net::{Dial, root_cause, strip_scheme};
 use rutile_proto::codec;
@@ -24,6 +25,11 @@ use tonic::transport::Channel;
 use crate::cli::{CtlArgs, CtlCommand, NodeCommand, RegionBy};
 use crate::error::{Error, Result};
 
+/// Time for which a command tolerates that PD has no leader.
+const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval between the attempts to find a leader.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
 /// A connection to the placement driver.
 struct Pd {
     stub: PdClient<Channel>,
@@ -31,13 +37,30 @@ struct Pd {
     address: String,
 }
 
-/// Runs one command.
+/// Runs one command. It starts over if the PD leader changes, which PD also does by itself to follow the load.
 ///
 /// # Errors
 ///
 /// Fails if PD is unreachable, an argument is invalid, or PD or a store rejects the request.
 pub async fn run(args: &CtlArgs) -> Result<()> {
     crate::security::init_admin_tls(&args.cluster)?;
+    let mut deadline = None;
+    loop {
+        let started = Instant::now();
+        match run_on_leader(args).await {
+            Err(Error::NoPdLeader)
+                if started < *deadline.get_or_insert(Instant::now() + UNAVAILABLE_TIMEOUT) =>
+            {
+                // A command that has run for long has had a leader meanwhile.
+                deadline = deadline.filter(|_| started.elapsed() < UNAVAILABLE_TIMEOUT);
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn run_on_leader(args: &CtlArgs) -> Result<()> {
     let mut pd = connect(&args.cluster.pd).await?;
     match &args.command {
         CtlCommand::Nodes => pd.nodes().await,
@@ -103,7 +126,7 @@ async fn dial(address: &str) -> std::result::Result<Pd, String> {
 /// Connects to a member, and returns the leader address that it reports.
 async fn dial_member(address: &str) -> std::result::Result<(Pd, Option<String>), String> {
     let endpoint = rutile_net::endpoint(address).map_err(|e| e.to_string())?;
-    let timeout = std::time::Duration::from_secs(3);
+    let timeout = Duration::from_secs(3);
     let channel = endpoint.connect_timeout(timeout).dial().await.map_err(|e| root_cause(&e))?;
     let mut stub = PdClient::new(channel).max_decoding_message_size(256 << 20);
     let members =
@@ -116,15 +139,20 @@ async fn dial_member(address: &str) -> std::result::Result<(Pd, Option<String>),
     Ok((Pd { stub, header, address: address.into() }, leader))
 }
 
+/// Returns the error for a request that PD has rejected.
+fn rejection(reason: &str) -> Error {
+    match reason {
+        "not leader" => Error::NoPdLeader,
+        _ => Error::Ctl(format!("the placement driver returned an error: {reason}")),
+    }
+}
+
 fn status_error(status: tonic::Status) -> Error {
-    Error::Ctl(format!("the placement driver returned an error: {}", status.message()))
+    rejection(status.message())
 }
 
 fn check(header: Option<ResponseHeader>) -> Result<()> {
-    match header.and_then(|header| header.error) {
-        Some(error) => Err(Error::Ctl(format!("the placement driver returned an error: {}", error.message))),
-        None => Ok(()),
-    }
+    header.and_then(|header| header.error).map_or(Ok(()), |error| Err(rejection(&error.message)))
 }
 
 impl Pd {

@@ -1,16 +1,13 @@
 //! The `ctl` commands that list and remove nodes.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use rutile_proto::ids::StoreId;
 use serde::Deserialize;
 
 use super::admin::PROGRESS_INTERVAL;
-use super::{Pd, connect};
+use super::{Pd, UNAVAILABLE_TIMEOUT, connect};
 use crate::error::{Error, Result};
-
-/// Time for which `node remove --wait` tolerates that PD does not answer, as it does not during a leader change.
-const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A node, as PD's HTTP API lists it.
 #[derive(Deserialize)]

@@ -96,6 +96,14 @@ async fn leader_failover_takes_less_than_three_seconds() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ctl_waits_for_the_next_leader() {
+    let group = Group::start();
+    group.kill_member(group.leader().await);
+    let output = group.cluster.ctl_output(&["stores"]).unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
 /// Several clients request timestamps while leaders are killed and paused. Each timestamp exceeds all those
 /// returned before it was requested.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
