@@ -17,7 +17,7 @@ use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::{Playground, SqlServer};
-use rutile_tests::wait::until_async;
+use rutile_tests::wait::{TIMEOUT, until_async};
 use tikv_client::TransactionClient;
 
 /// Waits until the first cell of a query's result equals `expected`.
@@ -28,7 +28,7 @@ async fn wait_until(conn: &mut Conn, query: &str, expected: i64) -> Result<()> {
         if actual == Some(expected) {
             return Ok(());
         }
-        ensure!(start.elapsed() < Duration::from_secs(30), "{query}: {actual:?} and not {expected}");
+        ensure!(start.elapsed() < TIMEOUT, "{query}: {actual:?} and not {expected}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
