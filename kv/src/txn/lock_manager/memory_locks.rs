@@ -54,6 +54,12 @@ struct RegionLocks {
     closed_until: Option<Instant>,
 }
 
+impl RegionLocks {
+    fn is_closed(&self) -> bool {
+        self.closed_until.is_some_and(|until| Instant::now() < until)
+    }
+}
+
 #[derive(Default)]
 struct Inner {
     regions: DashMap<RegionId, Arc<Mutex<RegionLocks>>, ahash::RandomState>,
@@ -93,7 +99,7 @@ impl MemoryLocks {
         let shared = self.0.region(region.id());
         let mut state = shared.lock();
         if state.term < term {
-            self.0.clear(&mut state);
+            self.0.clear(region.id(), &mut state);
             state.term = term;
             state.version = version;
         } else if state.term == term && state.version < version {
@@ -132,7 +138,7 @@ impl MemoryLocks {
             return;
         }
         if parent.term < term {
-            self.0.clear(&mut parent);
+            self.0.clear(region_id, &mut parent);
             parent.term = term;
         }
         for region in regions {
@@ -171,7 +177,7 @@ impl MemoryLocks {
             let mut state = locks.lock();
             // Prevent existing views from adding locks.
             state.term = u64::MAX;
-            self.0.clear(&mut state);
+            self.0.clear(region_id, &mut state);
         }
     }
 
@@ -227,7 +233,11 @@ impl Inner {
     }
 
     /// Drops all locks of a region.
-    fn clear(&self, state: &mut RegionLocks) {
+    fn clear(&self, region_id: RegionId, state: &mut RegionLocks) {
+        // After a handover, the next leader has its own copy of the range locks.
+        if !state.locks.is_empty() || !state.ranges.is_empty() && !state.is_closed() {
+            tracing::warn!(%region_id, keys = state.locks.len(), "locks were lost in an election");
+        }
         self.release(std::mem::take(&mut state.locks));
         self.bytes.fetch_sub(std::mem::take(&mut state.ranges).bytes(), Ordering::Relaxed);
     }
@@ -454,9 +464,7 @@ impl RegionView {
         // Check and insert under one mutex, so that the region cannot be closed in between.
         let (term, version) = (self.term, self.version);
         let mut state = self.state.lock();
-        if (state.term, state.version) != (term, version)
-            || state.closed_until.is_some_and(|until| Instant::now() < until)
-        {
+        if (state.term, state.version) != (term, version) || state.is_closed() {
             return false;
         }
         let encoded = key.encoded();
