@@ -94,6 +94,11 @@ pub async fn allocate(
     if values.is_empty() { Err(Error::AutoIncrementFailed) } else { Ok(values.start..=values.end - 1) }
 }
 
+/// Returns whether a table's counter is known to be above `value`, without a request.
+pub fn has_passed(catalog: &Catalog, table: &TableInfo, value: u64) -> bool {
+    catalog.counters.has_passed(CounterId::of(table), value)
+}
+
 /// Records that an explicit value was stored, so that values generated later are larger. `txn` is as in [`allocate`].
 ///
 /// # Errors

@@ -59,6 +59,8 @@ pub struct TableWriter<'a> {
     named_partitions: Option<&'a [usize]>,
     /// Whether duplicate detection may be left to the store at commit.
     may_check_at_commit: bool,
+    /// The largest value that an update in this chunk has given the AUTO_INCREMENT column, or 0.
+    updated_id_max: u64,
     /// The lock on a key that must be unique.
     unique_mode: KeyMode,
     /// Whether writes of the current chunk were undone.
@@ -105,6 +107,7 @@ impl<'a> TableWriter<'a> {
             has_undone_rows: false,
             directories: Vec::new(),
             may_check_at_commit: true,
+            updated_id_max: 0,
         })
     }
 
@@ -266,7 +269,6 @@ impl<'a> TableWriter<'a> {
     }
 
     /// Locks the new parents and new unique keys of rows that will be updated, like `prefetch`.
-    /// Also moves the AUTO_INCREMENT counter past their new values.
     ///
     /// # Errors
     ///
@@ -300,14 +302,7 @@ impl<'a> TableWriter<'a> {
             };
             self.prefetch_locators(changed_in).await?;
         }
-        let Some((offset, _)) = self.table.auto_column() else { return Ok(()) };
-        let changed = changes.iter().filter(|change| change.old[offset] != change.new[offset]);
-        match changed.map(|change| auto_id::to_counter(&change.new[offset])).max() {
-            Some(largest) if largest > 0 => {
-                Box::pin(auto_id::rebase(self.ctx.server_catalog()?, None, self.table, largest)).await
-            }
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
     /// Undoes the writes of a row that IGNORE skips, which began at `savepoint`. The locks that only those writes
@@ -318,8 +313,8 @@ impl<'a> TableWriter<'a> {
         self.txn.rollback_to(savepoint);
     }
 
-    /// Ends a chunk of rows: releases the locks that were taken in advance but not needed, and locks the written
-    /// keys. It must be called after the last write.
+    /// Ends a chunk of rows: releases the locks that were taken in advance but not needed, locks the written
+    /// keys, and moves the AUTO_INCREMENT counter past updated values. It must be called after the last write.
     ///
     /// # Errors
     ///
@@ -329,7 +324,11 @@ impl<'a> TableWriter<'a> {
         if std::mem::take(&mut self.has_undone_rows) {
             Box::pin(self.txn.release_undone_locks()).await?;
         }
-        self.locks.lock_writes().await
+        self.locks.lock_writes().await?;
+        match std::mem::take(&mut self.updated_id_max) {
+            0 => Ok(()),
+            id => Box::pin(auto_id::rebase(self.ctx.server_catalog()?, None, self.table, id)).await,
+        }
     }
 
     /// Ends a chunk whose writes had this result. After a failure, the rows before the failed one still wait for
@@ -550,6 +549,10 @@ impl<'a> TableWriter<'a> {
         new_handle: &Handle,
     ) -> Result<()> {
         self.validate(new)?;
+        let id_offset = self.table.auto_column().map(|(offset, _)| offset);
+        let new_id = id_offset.filter(|offset| old[*offset] != new[*offset]).map(|offset| &new[offset]);
+        // Only a row that is stored may raise the counter.
+        self.may_check_at_commit &= new_id.is_none();
         // Check before writing, so that the updated row does not count as its own parent.
         if self.references.has_parents() {
             Box::pin(self.check_parents(new, Some(old))).await?;
@@ -566,6 +569,7 @@ impl<'a> TableWriter<'a> {
             self.remove_record(old, old_handle).await?;
             Box::pin(self.add_record(new, new_handle)).await?;
         }
+        self.updated_id_max = self.updated_id_max.max(new_id.map_or(0, auto_id::to_counter));
         Ok(())
     }
 

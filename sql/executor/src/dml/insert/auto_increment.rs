@@ -174,6 +174,17 @@ impl<'a> IdGenerator<'a> {
         Ok(Some(released))
     }
 
+    /// Returns whether rows with explicit values may move the counter further than generating their values would.
+    pub fn would_skip_values<'r>(&self, rows: impl Iterator<Item = &'r [Datum]>) -> bool {
+        let ids = rows.map(|row| auto_id::to_counter(&row[self.offset]));
+        let (count, largest) = ids.fold((0, 0), |(count, largest), id| (count + 1, id.max(largest)));
+        largest > count
+            && !self
+                .ctx
+                .server_catalog()
+                .is_ok_and(|catalog| auto_id::has_passed(catalog, self.table, largest - count))
+    }
+
     /// Records that a row with an explicit value was inserted.
     pub fn record_explicit(&mut self, row: &[Datum]) {
         let id = auto_id::to_counter(&row[self.offset]);

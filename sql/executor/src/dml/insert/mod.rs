@@ -522,6 +522,14 @@ impl<'a> Inserter<'a> {
                 }
             }
         }
+        // The counter is raised before the commit, and a row that is rejected then must not have exhausted it.
+        if let Some(ids) = &self.ids
+            && ids.would_skip_values(
+                new_rows.iter().filter(|new| new.generated.is_none()).map(|new| &new.row[..]),
+            )
+        {
+            self.writer.disable_lazy_check();
+        }
         let written = self.write_rows(new_rows.into()).await;
         self.writer.finish_with(written).await
     }
