@@ -13,6 +13,15 @@ const NAMES: [&str; 5] = ["c", "p", "t", "u", "w"];
 /// The smallest id that a session inserts. Each id is inserted once in a schedule, and is never deleted.
 const INSERTED_ID_MIN: u32 = 10;
 
+fn words(sql: &str) -> impl Iterator<Item = &str> {
+    sql.split([' ', ',', '(', ')']).filter(|word| !word.is_empty())
+}
+
+/// Returns the tables that a generated statement names, in order.
+fn tables(sql: &str) -> impl Iterator<Item = &str> {
+    words(sql).filter(|word| NAMES.contains(word))
+}
+
 /// The effect of a generated statement if it succeeds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Effect<'a> {
@@ -41,8 +50,7 @@ enum Effect<'a> {
 
 impl<'a> Effect<'a> {
     fn of(sql: &'a str) -> Effect<'a> {
-        let words: Vec<&str> = sql.split([' ', ',', '(', ')']).filter(|word| !word.is_empty()).collect();
-        let tables: Vec<&str> = words.iter().copied().filter(|word| NAMES.contains(word)).collect();
+        let (words, tables): (Vec<&str>, Vec<&str>) = (words(sql).collect(), tables(sql).collect());
         match words[..] {
             ["BEGIN"] => Effect::Begin,
             ["COMMIT"] => Effect::Commit,

@@ -7,8 +7,8 @@ use std::collections::{BTreeSet, VecDeque};
 
 use anyhow::Result;
 
-use super::{Effect, NAMES};
-use crate::schedules::case::{CANCEL, DEADLOCK, SETUP, Step};
+use super::{Effect, NAMES, tables};
+use crate::schedules::case::{CANCEL, DEADLOCK, OK, SETUP, Step};
 use crate::schedules::gaps::Exemption;
 use crate::schedules::plan::{Kind, Plan, Statement};
 use crate::schedules::record::{Mark, Recorder};
@@ -60,6 +60,7 @@ pub async fn record(recorder: &mut Recorder, plan: &Plan) -> Result<(Vec<Step>, 
         latest: vec![None; plan.sessions.len()],
         steps: plan.schema.iter().map(|sql| Step::new(SETUP, sql)).collect(),
         marks: Vec::new(),
+        missed_deletes: BTreeSet::new(),
     };
     for sql in plan.inserts() {
         recording.step(SETUP, &sql).await?;
@@ -98,6 +99,8 @@ struct Recording<'a> {
     latest: Vec<Option<usize>>,
     steps: Vec<Step>,
     marks: Vec<Mark>,
+    /// The sessions that have found their row deleted already.
+    missed_deletes: BTreeSet<usize>,
 }
 
 impl Recording<'_> {
@@ -114,7 +117,16 @@ impl Recording<'_> {
         }
         let after = self.recorder.server.waits.clone();
         self.mark_race(session, sql, &before, &after);
+        for (session, _) in outcomes.iter().filter(|(_, outcome)| *outcome == OK) {
+            if self.is_deleting(*session) {
+                self.missed_deletes.insert(*session);
+            }
+        }
         for wait in &after {
+            let has_missed = wait.blocker.is_some_and(|blocker| self.missed_deletes.contains(&blocker));
+            if wait.awaited == Awaited::Row && has_missed && self.is_deleting(wait.waiter) {
+                self.mark(wait.waiter, Exemption::DeleteMarkedRecord);
+            }
             let requested = self.recorder.server.lock(&wait.requested);
             if requested.is_some_and(|lock| lock.mode.contains("INSERT_INTENTION")) {
                 self.mark(wait.waiter, Exemption::WiderGap);
@@ -142,6 +154,15 @@ impl Recording<'_> {
         Some(&statement.sql)
     }
 
+    fn has_handler(&self, session: usize) -> bool {
+        let mut latest = self.steps.iter().rev().filter(|step| step.session == session);
+        latest.find(|step| step.sql.starts_with("HANDLER")).is_some_and(|step| !step.sql.ends_with("CLOSE"))
+    }
+
+    fn is_deleting(&self, session: usize) -> bool {
+        self.latest_sql(session).is_some_and(|sql| sql.starts_with("DELETE"))
+    }
+
     fn mark(&mut self, session: usize, exemption: Exemption) {
         if self.latest_sql(session).is_some()
             && let Some(statement) = self.latest[session]
@@ -167,8 +188,14 @@ impl Recording<'_> {
         };
         // A statement that releases its session's locks and then takes others competes with those that it resumes.
         let competes = Effect::of(sql).commits_implicitly();
+        // So does one that gives up the lock of a handler, if it names a table of the statement that it resumes.
+        let shares_table = |wait: &Wait| {
+            let other = self.latest_sql(wait.waiter).unwrap_or_default();
+            self.has_handler(session) && tables(sql).any(|table| tables(other).any(|name| name == table))
+        };
         let races = |first: &&&Wait| {
             competes
+                || !sql.ends_with("CLOSE") && shares_table(first)
                 || resumed.iter().any(|second| second.waiter != first.waiter && !take_turns(first, second))
         };
         let mut racers: Vec<usize> = resumed.iter().filter(races).map(|wait| wait.waiter).collect();
