@@ -1,10 +1,11 @@
 //! The metadata locks of statements that have no plan, in MySQL's order: the global lock, the backup lock, the databases,
-//! the named tables by name, and then the tables that foreign keys relate to those.
+//! the named tables by name, the tables that the statement reads, and then the tables that foreign keys relate to the named
+//! ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use rutile_catalog::metadata_lock::{LockKey, LockMode, LockRequest, LockSet, LockWait};
-use rutile_catalog::model::{InfoSchema, ProgramKind, TableKind};
+use rutile_catalog::model::{ColumnInfo, InfoSchema, ProgramKind, TableInfo, TableKind};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
@@ -15,7 +16,31 @@ use rutile_planner::context::StatementContext;
 
 use super::{mysql_tables, trigger};
 
-/// Takes the locks that `requests` derives from the schema. They are derived again after every wait, until that adds none.
+/// Locks that are requested together, in this order.
+pub struct Batch {
+    pub requests: Vec<LockRequest>,
+    pub on_deadlock: OnDeadlock,
+}
+
+/// The part of a statement in a deadlock, if its session held no locks before it. Otherwise it always fails as a victim.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum OnDeadlock {
+    Fail,
+    /// It starts over if it is the victim.
+    BackOff,
+    /// It is also a preferred victim, as in MySQL while a statement opens tables.
+    GiveWay,
+}
+
+impl Batch {
+    /// Creates a batch in which the victim of a deadlock fails.
+    pub fn new(requests: Vec<LockRequest>) -> Batch {
+        Batch { requests, on_deadlock: OnDeadlock::Fail }
+    }
+}
+
+/// Takes the locks that `batches` derives from the schema. They are derived again after every batch, because the tables may
+/// have changed during a wait, until that adds none.
 ///
 /// # Errors
 ///
@@ -24,18 +49,26 @@ pub async fn acquire<'a>(
     locks: &LockSet,
     catalog: &Catalog,
     wait: impl Fn() -> LockWait<'a>,
-    requests: impl Fn(&InfoSchema) -> Vec<LockRequest>,
+    batches: impl Fn(&InfoSchema) -> Vec<Batch>,
 ) -> Result<()> {
-    let mut held = Vec::new();
+    let mut held = HashSet::new();
     loop {
-        let mut missing = requests(&catalog.snapshot());
-        missing.retain(|request| held.binary_search(request).is_err());
-        if missing.is_empty() {
-            return Ok(());
+        let next = batches(&catalog.snapshot()).into_iter().find_map(|mut batch| {
+            batch.requests.retain(|request| held.insert(request.clone()));
+            (!batch.requests.is_empty()).then_some(batch)
+        });
+        let Some(Batch { requests, on_deadlock }) = next else { return Ok(()) };
+        let on_deadlock = if locks.is_alone() { on_deadlock } else { OnDeadlock::Fail };
+        let gives_way = on_deadlock == OnDeadlock::GiveWay;
+        match locks.acquire(&requests, LockWait { gives_way, ..wait() }).await {
+            Err(Error::Deadlock) if on_deadlock != OnDeadlock::Fail => {
+                let LockWait { timeout, cancel, .. } = wait();
+                let backed_off = cancel.run_until_cancelled(tokio::time::timeout(timeout, locks.back_off()));
+                backed_off.await.ok_or(Error::QueryInterrupted)?.map_err(|_| Error::LockWaitTimeout)?;
+                held.clear();
+            }
+            acquired => acquired?,
         }
-        locks.acquire(&missing, wait()).await?;
-        held.append(&mut missing);
-        held.sort_unstable();
     }
 }
 
@@ -50,15 +83,32 @@ pub fn new_set(ctx: &StatementContext) -> Result<LockSet> {
     Ok(statement.owner().new_set())
 }
 
-/// Returns exclusive locks on the names of a table, and on its parents and children, whose definitions refer to them.
-pub fn exclusive_with_related(names: &[(&str, &str)], schema: &InfoSchema) -> Vec<LockRequest> {
+/// Returns the locks under which a schema job replaces the definition `old` with `new`. Each comes with its database.
+pub fn for_switch(old: (&str, &TableInfo), new: (&str, &TableInfo), schema: &InfoSchema) -> Vec<LockRequest> {
     let mut locks = Locks::default();
-    names.iter().for_each(|(database, table)| locks.redefine(database, table, schema));
-    locks.named_then_related()
+    let changes_parents =
+        (old.0, &old.1.name) != (new.0, &new.1.name) || old.1.foreign_keys != new.1.foreign_keys;
+    for (database, table) in [old, new] {
+        match changes_parents {
+            true => locks.redefine(database, &table.name, schema),
+            false => locks.change_with_children(database, &table.name, schema),
+        }
+    }
+    // The job's marker stands for the locks on wider scopes.
+    locks.named.retain(|request| request.key.table_name().is_some());
+    let mut requests: Vec<_> = locks.into_batches().into_iter().flat_map(|batch| batch.requests).collect();
+    // MySQL copies a table to change the type of a column, and admits readers while it waits for the writers.
+    let has_other_type = |column: &ColumnInfo| {
+        new.1.columns.iter().any(|changed| changed.id == column.id && changed.ty != column.ty)
+    };
+    if old.1.columns.iter().any(has_other_type) {
+        requests.insert(0, LockRequest::table(old.0, &old.1.name, LockMode::SharedNoWrite));
+    }
+    requests
 }
 
 /// Returns the locks that a statement holds from start to end. ALTER TABLE locks its table by itself.
-pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &StatementContext) -> Vec<LockRequest> {
+pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &StatementContext) -> Vec<Batch> {
     use LockMode::{Exclusive, IntentionExclusive, Shared, SharedRead};
     use Statement as S;
     let qualify =
@@ -76,10 +126,13 @@ pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &Statement
         S::DropTable(drop) if drop.temporary => {}
         S::CreateTable(create) => {
             let Some((database, table)) = qualify(&create.name) else { return Vec::new() };
-            let source = create.like.as_ref().and_then(shared);
-            locks
-                .related
-                .extend(source.map(|(database, table)| LockRequest::table(&database, &table, SharedRead)));
+            // The query has not been authorized yet.
+            let access = ctx.environment.security_context();
+            for (database, table) in create.sources().iter().filter_map(shared) {
+                if access.can_see_table(&database, &table) {
+                    locks.read.push(LockRequest::table(&database, &table, SharedRead));
+                }
+            }
             if schema.permanent(&database, &table).is_some() {
                 // The statement changes nothing, so it does not wait for the users of the table.
                 locks.change(&database, &table, Shared);
@@ -167,9 +220,9 @@ pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &Statement
             };
             let tables = tables.iter().filter_map(shared);
             locks
-                .related
+                .read
                 .extend(tables.map(|(database, table)| LockRequest::table(&database, &table, SharedRead)));
-            if verb == Some(MaintenanceOp::Optimize) && !locks.related.is_empty() {
+            if verb == Some(MaintenanceOp::Optimize) && !locks.read.is_empty() {
                 locks.define();
             }
         }
@@ -196,7 +249,7 @@ pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &Statement
         | S::SetDefaultRole { .. } => locks.define(),
         _ => {}
     }
-    locks.named_then_related()
+    locks.into_batches()
 }
 
 /// Returns the tables that the foreign keys of a new table refer to.
@@ -215,6 +268,7 @@ fn parents(create: &CreateTable) -> impl Iterator<Item = &ObjectName> {
 #[derive(Default)]
 struct Locks {
     named: Vec<LockRequest>,
+    read: Vec<LockRequest>,
     related: Vec<LockRequest>,
 }
 
@@ -244,29 +298,37 @@ impl Locks {
 
     /// Adds a name that gains or loses its table.
     fn redefine(&mut self, database: &str, name: &str, schema: &InfoSchema) {
-        self.change(database, name, LockMode::Exclusive);
-        let exclusive =
-            |database: &str, table: &str| LockRequest::table(database, table, LockMode::Exclusive);
-        let children = match schema.permanent(database, name) {
-            Some(table) => {
-                self.related.extend(
-                    table.foreign_keys.iter().map(|key| exclusive(&key.parent_database, &key.parent)),
-                );
-                schema.referrers(table.id).to_vec()
-            }
-            None => schema.referrers_by_name(database, name),
-        };
-        self.related.extend(children.iter().map(|child| exclusive(&child.database.name, &child.table.name)));
+        self.change_with_children(database, name, schema);
+        for key in schema.permanent(database, name).iter().flat_map(|table| &table.foreign_keys) {
+            self.related.push(LockRequest::table(&key.parent_database, &key.parent, LockMode::Exclusive));
+        }
     }
 
-    fn named_then_related(mut self) -> Vec<LockRequest> {
+    fn change_with_children(&mut self, database: &str, name: &str, schema: &InfoSchema) {
+        self.change(database, name, LockMode::Exclusive);
+        let children = match schema.permanent(database, name) {
+            Some(table) => schema.referrers(table.id).to_vec(),
+            None => schema.referrers_by_name(database, name),
+        };
+        for child in children {
+            self.related.push(LockRequest::table(
+                &child.database.name,
+                &child.table.name,
+                LockMode::Exclusive,
+            ));
+        }
+    }
+
+    fn into_batches(mut self) -> Vec<Batch> {
         // Of the requests for one key, the strongest stays.
         for requests in [&mut self.named, &mut self.related] {
             requests.sort_unstable_by(|a, b| a.key.cmp(&b.key).then(b.mode.cmp(&a.mode)));
             requests.dedup_by(|later, earlier| later.key == earlier.key);
         }
-        self.related.retain(|related| self.named.binary_search(related).is_err());
-        self.named.append(&mut self.related);
-        self.named
+        vec![
+            Batch::new(self.named),
+            Batch { requests: self.read, on_deadlock: OnDeadlock::GiveWay },
+            Batch::new(self.related),
+        ]
     }
 }

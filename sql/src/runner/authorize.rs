@@ -9,6 +9,7 @@ use rutile_planner::plan::{Plan, PlanBody, RoutineUse, TableUse, needs_privilege
 use super::Frame;
 use crate::instance::Instance;
 use crate::transaction::TransactionState;
+use crate::transaction::explicit_locks::check_locked;
 
 /// Privileges that allow any use of a table when they are granted globally.
 const DML_PRIVILEGES: Privileges =
@@ -34,19 +35,20 @@ pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<(
         {
             return Err(Error::TableUsedByInvoker { table: used.table.name.clone() });
         }
-        if let Some(locked) = &txn.locked_tables
+        if (txn.locked_tables.is_some() || txn.inherits_table_locks)
             && used.table.kind == TableKind::Base
             && !used.table.id.is_temporary()
         {
-            let checked =
-                locked.check_table(&used.db, &used.table.name, used.writes || used.locks_exclusively);
+            // LOCK TABLES takes a read lock on the tables that a trigger only queries, also with FOR UPDATE.
+            let is_write = used.writes || used.locks_exclusively && !txn.inherits_table_locks;
+            let checked = check_locked(&frame.locks, &used.db, &used.table.name, is_write);
             if matches!(checked, Err(Error::TableNotLockedForWrite { .. })) {
                 // MySQL first reports the tables that the statement needs and that are not locked at all.
                 let schema = frame.instance().catalog.snapshot();
                 let (requests, _) =
                     super::locks::requests(plan, &schema, frame.settings().foreign_key_checks);
                 for (database, table) in requests.iter().filter_map(|request| request.key.table_name()) {
-                    locked.check_table(database, table, false)?;
+                    check_locked(&frame.locks, database, table, false)?;
                 }
             }
             checked?;

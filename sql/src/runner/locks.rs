@@ -10,10 +10,12 @@ use rutile_catalog::metadata_lock::{LockMode, LockRequest, LockSet, LockWait, Ro
 use rutile_catalog::model::{InfoSchema, TableAccess, TableChange, TableInfo};
 use rutile_catalog::schema_use::TouchedTables;
 use rutile_error::{Error, Result};
+use rutile_parser::ast::{LockStrength, Locking, ObjectReference, Statement};
+use rutile_planner::context::StatementContext;
 use rutile_planner::plan::{Plan, PlanBody};
 use tokio_util::sync::CancellationToken;
 
-use super::{Frame, Runner};
+use super::{Frame, Runner, Source};
 use crate::transaction::{OpenTransaction, TransactionState};
 
 /// The reason why a statement cannot run yet.
@@ -38,7 +40,7 @@ impl StatementLocks<'_> {
     /// Takes the locks of a plan that was made in `schema`, and hands those on tables over to the open transaction. Returns
     /// the tables that the plan may reach without naming them.
     pub fn try_lock(&self, plan: &Plan, schema: &InfoSchema) -> Result<Vec<Arc<TableInfo>>, Blocker> {
-        let (requests, named) = requests(plan, self.pinned, self.frame.settings().foreign_key_checks);
+        let (mut requests, named) = requests(plan, self.pinned, self.frame.settings().foreign_key_checks);
         if requests.is_empty() || self.txn.open.as_ref().is_some_and(OpenTransaction::is_historical) {
             return Ok(Vec::new());
         }
@@ -46,6 +48,10 @@ impl StatementLocks<'_> {
             return Err(Blocker::Failed(Error::CantUpdateWithReadlock));
         }
         if !self.try_acquire(&requests) {
+            // The named tables may have other relations after a wait.
+            if !requests[..named].iter().all(|request| self.set.owner().holds(request)) {
+                requests.truncate(named);
+            }
             return Err(Blocker::Locks(requests));
         }
         for used in &plan.uses {
@@ -66,21 +72,44 @@ impl StatementLocks<'_> {
         Ok(implied)
     }
 
-    /// Returns what a statement that could not be planned must wait for: the missing table may be about to appear.
-    pub fn blocker_of(&self, error: &Error, writes: bool) -> Option<Blocker> {
+    /// Returns the blocker of a statement that names a missing table. It waits for that name and the ones before it, because
+    /// the table may be about to appear.
+    pub fn blocker_of(&self, error: &Error, source: Source<'_>, ctx: &StatementContext) -> Option<Blocker> {
         let Error::NoSuchTable { db, table } = error else { return None };
         if self.txn.locked_tables.is_some() {
             return Some(Blocker::Failed(Error::TableNotLocked { table: table.clone() }));
         }
-        if writes && self.txn.global_read_lock.is_some() {
+        let mode = |writes| if writes { LockMode::SharedWrite } else { LockMode::SharedRead };
+        let (references, is_for_update) = match source {
+            Source::Statement(statement @ Statement::Query(query)) => {
+                let is_update = |clause: &Locking| clause.strength == LockStrength::Update;
+                (statement.references(), query.locking.iter().any(is_update))
+            }
+            Source::Statement(statement) => (statement.references(), false),
+            Source::Filter { .. } => (Vec::new(), false),
+        };
+        let (mut missing, mut requests) =
+            (LockRequest::table(db, table, mode(source.is_write())), Vec::new());
+        let access = ctx.environment.security_context();
+        for reference in references {
+            let ObjectReference::Table { name, may_write } = reference else { continue };
+            let Some(database) = name.schema.as_ref().or(ctx.database.as_ref()) else { continue };
+            let request = LockRequest::table(database, &name.name, mode(may_write || is_for_update));
+            if request.key == missing.key {
+                missing = request;
+                break;
+            }
+            // The statement has not been authorized.
+            if ctx.schema.table(database, &name.name).is_some_and(|table| is_shared(table))
+                && access.can_see_table(database, &name.name)
+            {
+                requests.push(request);
+            }
+        }
+        requests.push(missing);
+        if insert_global_lock(&mut requests).is_some() && self.txn.global_read_lock.is_some() {
             return Some(Blocker::Failed(Error::CantUpdateWithReadlock));
         }
-        let mut requests = Vec::from_iter(writes.then_some(LockRequest::WRITE));
-        requests.push(LockRequest::table(
-            db,
-            table,
-            if writes { LockMode::SharedWrite } else { LockMode::SharedRead },
-        ));
         (!self.try_acquire(&requests)).then_some(Blocker::Locks(requests))
     }
 
@@ -117,7 +146,7 @@ pub(super) fn requests(
     foreign_key_checks: bool,
 ) -> (Vec<LockRequest>, usize) {
     let changes = row_changes(plan);
-    let shared = || plan.uses.iter().filter(|used| used.table.id.0 > 0 && !used.table.id.is_temporary());
+    let shared = || plan.uses.iter().filter(|used| is_shared(&used.table));
     let mut requests = Vec::new();
     for used in shared() {
         let writes = used.writes && plan.properties.writes || used.locks_exclusively;
@@ -139,11 +168,22 @@ pub(super) fn requests(
             foreign_key_checks,
         ));
     }
-    if let Some(first_write) = requests.iter().position(|request| request.mode == LockMode::SharedWrite) {
-        requests.insert(first_write, LockRequest::WRITE);
-        named += usize::from(first_write < named);
+    if let Some(position) = insert_global_lock(&mut requests) {
+        named += usize::from(position < named);
     }
     (requests, named)
+}
+
+/// Returns whether other sessions can lock the table.
+fn is_shared(table: &TableInfo) -> bool {
+    table.id.0 > 0 && !table.id.is_temporary()
+}
+
+/// Inserts the global intention lock before the first lock for writing, and returns its position.
+fn insert_global_lock(requests: &mut Vec<LockRequest>) -> Option<usize> {
+    let position = requests.iter().position(|request| request.mode == LockMode::SharedWrite)?;
+    requests.insert(position, LockRequest::WRITE);
+    Some(position)
 }
 
 fn row_changes(plan: &Plan) -> RowChanges {
@@ -225,6 +265,6 @@ impl Frame {
 
     fn lock_wait<'a>(&'a self, uses: Option<TouchedTables>, cancel: &'a CancellationToken) -> LockWait<'a> {
         let timeout = Duration::from_millis(self.settings().table_wait_timeout_ms);
-        LockWait { timeout, cancel, stage: &self.state.connection.stage, uses, runs: None }
+        LockWait { timeout, cancel, stage: &self.state.connection.stage, uses, runs: None, gives_way: false }
     }
 }

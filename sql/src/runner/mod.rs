@@ -472,7 +472,7 @@ impl Runner<'_> {
                 authorize::authorize(&plan, self.frame, self.txn)?;
                 locks.try_lock(&plan, &ctx.schema).map(|related| (plan, related))
             }
-            Err(error) => Err(locks.blocker_of(&error, source.is_write()).ok_or(error)?),
+            Err(error) => Err(locks.blocker_of(&error, source, ctx).ok_or(error)?),
         };
         let (plan, related) = locked.map_err(|blocker| {
             self.frame.statement.blocker = Some(blocker);

@@ -238,7 +238,13 @@ impl PrivilegeChecker<'_> {
                     FlushTarget::Status => "RELOAD or FLUSH_STATUS",
                     FlushTarget::Tables { .. } => "RELOAD or FLUSH_TABLES",
                     FlushTarget::Other(_) => "RELOAD",
-                })
+                })?;
+                match target {
+                    FlushTarget::Tables { names, read_lock: true } => {
+                        names.iter().try_for_each(|name| self.lock_table(name))
+                    }
+                    _ => Ok(()),
+                }
             }),
             Statement::Admin(Admin::Check { tables, .. }) => self.tables(P::SELECT, tables),
             Statement::Admin(Admin::Import { .. }) => self.access.check_global("PROCESS"),

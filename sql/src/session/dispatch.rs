@@ -129,6 +129,7 @@ impl Session {
                 Box::pin(self.show(&statement, &request, cancel)).await
             }
             Statement::CreateTable(create) if create.select.is_some() => {
+                self.handlers.release_for(&statement, self.frame.database.as_deref());
                 Box::pin(self.create_table_select(create, request, cancel)).await
             }
             _ => {
@@ -254,7 +255,7 @@ impl Session {
             Statement::LockInstance { lock: true } => self.lock_instance(ctx).await?,
             Statement::LockInstance { lock: false } => self.unlock_instance().await,
             Statement::Flush { .. } => self.flush(statement, ctx).await?,
-            Statement::LockTables(tables) => self.lock_tables(tables, ctx).await?,
+            Statement::LockTables(tables) => self.lock_tables(tables, false, ctx).await?,
             Statement::SetPassword(_)
             | Statement::CreateUser(_)
             | Statement::AlterUser(_)

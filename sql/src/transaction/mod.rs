@@ -43,6 +43,8 @@ pub struct TransactionState {
     pub xa: Option<XaBranch>,
     /// The locks of LOCK TABLES.
     pub locked_tables: Option<ExplicitLocks>,
+    /// Whether this is the state of a stored function or trigger whose session is in LOCK TABLES mode.
+    pub inherits_table_locks: bool,
     /// The locks of FLUSH TABLES WITH READ LOCK.
     pub global_read_lock: Option<ExplicitLocks>,
     /// The lock of LOCK INSTANCE FOR BACKUP.
@@ -53,8 +55,8 @@ pub struct TransactionState {
 }
 
 impl TransactionState {
-    /// Returns the state for a stored function or trigger, which shares the open transaction. It may use tables that
-    /// LOCK TABLES has not named. `invoker` is the transaction of the invoking statement.
+    /// Returns the state for a stored function or trigger, which shares the open transaction.
+    /// `invoker` is the transaction of the invoking statement.
     pub fn nested(&self, invoker: &StatementTxn) -> TransactionState {
         let open = self.open.as_ref().map(|outer| OpenTransaction {
             cell: Arc::clone(&outer.cell),
@@ -68,7 +70,8 @@ impl TransactionState {
             activity: TransactionActivity { uses_storage: true, ..outer.activity },
             ..OpenTransaction::new(false, outer.isolation, outer.read_only, true)
         });
-        TransactionState { open, ..TransactionState::default() }
+        let inherits_table_locks = self.inherits_table_locks || self.locked_tables.is_some();
+        TransactionState { open, inherits_table_locks, ..TransactionState::default() }
     }
 
     /// Returns the scope of the open transaction.

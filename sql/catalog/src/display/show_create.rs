@@ -60,8 +60,7 @@ pub fn view(
     is_ansi: bool,
 ) -> Result<String> {
     let is_current = current.is_some_and(|current| current.eq_ignore_ascii_case(database));
-    let parsed = rutile_parser::parse_one(view.query.as_bytes(), rutile_parser::ParseOptions::default())?;
-    let query = match &parsed.statement {
+    let query = match &view.parse()? {
         Statement::Query(query) => query.text_relative_to(is_current.then_some(database)),
         _ => None,
     };

@@ -219,6 +219,9 @@ pub struct LockWait<'a> {
     pub uses: Option<TouchedTables>,
     /// The schema change on whose behalf the owner waits.
     pub runs: Option<TableChange>,
+    /// Whether the owner ranks with sessions that only read or write rows as a deadlock victim, because it can
+    /// [back off](LockSet::back_off).
+    pub gives_way: bool,
 }
 
 /// Locks of one owner that have the same duration, such as those of a statement. Dropping the set releases them.
@@ -275,14 +278,24 @@ impl LockSet {
             }
         }
 
-        let LockWait { timeout, cancel, stage, uses, runs } = wait;
+        let LockWait { timeout, cancel, stage, uses, runs, gives_way } = wait;
         let manager = &self.owner.manager;
         let waiting = async {
             let since = manager.client.timestamp().await?.0;
             let (sender, mut progress) = watch::channel(Progress::Announcing);
             let (holder, runs) = (Arc::clone(&self.owner.holder), runs.map(Into::into));
-            let waiter =
-                Waiter { holder, set: self.id, goal, since, runs, uses, sequence: None, progress: sender };
+            let waiter = Waiter {
+                holder,
+                set: self.id,
+                goal,
+                since,
+                advanced_at: 0,
+                gives_way,
+                runs,
+                uses,
+                sequence: None,
+                progress: sender,
+            };
             manager.update(|queue| queue.enqueue(waiter));
             let withdrawal = Withdrawal(self);
             let mut shown = None;
@@ -310,6 +323,22 @@ impl LockSet {
             Some(Ok(result)) => result,
             Some(Err(_)) => Err(Error::LockWaitTimeout),
             None => Err(Error::QueryInterrupted),
+        }
+    }
+
+    /// Releases all locks of a deadlock victim, and waits until the requests that they held up have had their turn. A
+    /// victim that started over at once could overtake those by its priority, and meet the same deadlock again.
+    pub async fn back_off(&self) {
+        let (manager, mut keys) = (&self.owner.manager, Vec::new());
+        self.release(|lock| {
+            keys.push(lock.key.clone());
+            true
+        });
+        loop {
+            manager.await_acknowledgement().await;
+            if !keys.iter().any(|key| manager.queue.read().table().is_claimed(key)) {
+                return;
+            }
         }
     }
 

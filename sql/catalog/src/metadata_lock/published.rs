@@ -48,8 +48,10 @@ pub(super) enum TicketState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Wait {
     pub owner: u64,
-    /// The timestamp at which the wait began.
+    /// The timestamp at which the owner began to wait for its next lock.
     pub since: u64,
+    /// Whether the owner is a preferred deadlock victim whatever it waits for.
+    pub gives_way: bool,
     /// The schema change that the owner waits for, if it does not wait for a lock.
     pub change: Option<ChangeId>,
     /// The schema change on whose behalf the owner waits.

@@ -93,6 +93,10 @@ pub(super) struct Waiter {
     pub goal: Goal,
     /// The timestamp at which the wait began.
     pub since: u64,
+    /// A timestamp after the waits that had begun when the last of its locks was granted, or 0.
+    pub advanced_at: u64,
+    /// See [`LockWait::gives_way`](super::LockWait::gives_way).
+    pub gives_way: bool,
     /// The schema change on whose behalf the owner waits.
     pub runs: Option<ChangeId>,
     /// The definitions that the owner's transaction holds.
@@ -134,7 +138,8 @@ impl Waiter {
             Goal::NextStep(change, _) => Some(change),
         };
         let delays = held.chain(self.runs).collect();
-        Wait { owner: self.holder.id, since: self.since, change, runs: self.runs, delays }
+        let (since, gives_way) = (self.since.max(self.advanced_at), self.gives_way);
+        Wait { owner: self.holder.id, since, gives_way, change, runs: self.runs, delays }
     }
 }
 
@@ -384,6 +389,7 @@ impl Queue {
                 return std::mem::replace(&mut requests[0].1, Step::Pending(Vec::new())) == Step::Unsent;
             }
             requests.pop_front();
+            self.waiters[index].advanced_at = self.next_instant();
             has_changed = true;
         }
     }
@@ -411,6 +417,9 @@ impl Queue {
             }
         }
         steps.resize(strong().count() - granted, Step::Unsent);
+        if granted > 0 {
+            self.waiters[index].advanced_at = self.next_instant();
+        }
         let waiter = &mut self.waiters[index];
         let Goal::Locks(requests) = &mut waiter.goal else { return false };
         if granted > 0 {
@@ -434,6 +443,11 @@ impl Queue {
         has_changed || granted > 0
     }
 
+    /// Returns a timestamp after the beginning of all waits that this server knows.
+    fn next_instant(&self) -> u64 {
+        self.waiters.iter().map(|waiter| waiter.since).fold(self.view.ts.0, u64::max) + 1
+    }
+
     /// Decides the next step of a strong request.
     fn decide(&self, waiter: &Waiter, request: &LockRequest, step: &Step, now: Instant) -> Verdict {
         let party = self.party(&waiter.holder);
@@ -454,7 +468,11 @@ impl Queue {
         let (strong, weak): (Vec<&Entry>, Vec<&Entry>) =
             self.table.blockers(party, request).partition(|blocker| blocker.mode.is_strong());
         // Writers have priority over a read lock, except for those that its own claim holds up.
-        let weak = weak.iter().filter(|blocker| !is_claimed || blocker.state == TicketState::Granted);
+        let weak = weak.iter().filter(|blocker| {
+            !is_claimed
+                || blocker.state == TicketState::Granted
+                || self.waits_since(blocker.party).is_some_and(|since| since < waiter.since)
+        });
         let weak: Vec<(Party, u64)> = weak.map(|blocker| (blocker.party, blocker.serial)).collect();
         if !strong.iter().all(|other| will_withdraw(other))
             || blocking_changes(request, &self.schema).any(|change| Some(change) != waiter.runs)
@@ -477,6 +495,13 @@ impl Queue {
             Step::Claimed { at, .. } if now < *at + CLAIM_PATIENCE => claim,
             Step::Unsent | Step::Claimed { .. } => Verdict::Wait(weak),
         }
+    }
+
+    /// Returns the timestamp at which the wait of another server's owner began.
+    fn waits_since(&self, party: Party) -> Option<u64> {
+        let Party::Owner { server, owner } = party else { return None };
+        let waits = &self.other_servers().find(|other| other.id == server)?.locks.waits;
+        waits.iter().find(|wait| wait.owner == owner).map(|wait| wait.since)
     }
 
     /// Ends the waits of this server's deadlock victims. Returns whether there were any.

@@ -72,6 +72,11 @@ impl LockTable {
         self.strong(&lock.key).iter().any(contests)
     }
 
+    /// Returns whether a request for the key is claimed, and so is about to be granted or withdrawn.
+    pub fn is_claimed(&self, key: &LockKey) -> bool {
+        self.strong(key).iter().any(|entry| matches!(entry.state, TicketState::Claimed(_)))
+    }
+
     /// Returns whether any strong request has not been granted.
     pub fn has_strong_request(&self) -> bool {
         self.0.values().flat_map(|entries| &entries.strong).any(|entry| entry.state != TicketState::Granted)
@@ -96,7 +101,7 @@ impl LockTable {
         for (server, wait) in waits {
             let party = Party::Owner { server: *server, owner: wait.owner };
             let node = graph.0.entry(party).or_default();
-            node.since = wait.since;
+            (node.since, node.gives_way) = (wait.since, wait.gives_way);
             node.awaited.extend(wait.change.map(Party::Change));
             for change in &wait.delays {
                 graph.0.entry(Party::Change(*change)).or_default().awaited.push(party);
@@ -111,7 +116,7 @@ impl LockTable {
                     TicketState::Pending => {
                         let request = LockRequest { key: key.clone(), mode: entry.mode };
                         let Some(node) = graph.0.get_mut(&entry.party) else { continue };
-                        node.is_costly = request.is_costly_victim();
+                        node.is_costly = request.is_costly_victim() && !node.gives_way;
                         node.awaited
                             .extend(self.blockers(entry.party, &request).map(|blocker| blocker.party));
                         node.awaited.extend(blocking_changes(&request, schema).map(Party::Change));
@@ -159,6 +164,7 @@ struct WaitGraph(BTreeMap<Party, Node>);
 struct Node {
     awaited: Vec<Party>,
     is_costly: bool,
+    gives_way: bool,
     since: u64,
 }
 

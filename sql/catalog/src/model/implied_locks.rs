@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ahash::{AHashMap, AHashSet};
 use parking_lot::RwLock;
-use rutile_parser::ast::{ObjectName, ObjectReference};
+use rutile_parser::ast::{ObjectName, ObjectReference, Statement};
 
 use super::lock::{LockMode, LockRequest};
 use crate::model::program::TriggerEvent;
@@ -139,8 +139,13 @@ impl Search<'_> {
     }
 
     fn expand(&mut self, database: &str, table: &TableInfo, changes: RowChanges) {
-        for (database, name) in table.view.iter().flat_map(|view| &view.tables) {
-            self.table(database, name, changes);
+        if let Some(view) = &table.view {
+            view.tables.iter().for_each(|(database, name)| self.table(database, name, changes));
+            for reference in view.parse().iter().flat_map(Statement::references) {
+                if let ObjectReference::Routine(kind, name) = reference {
+                    self.routine(name.schema.as_deref().unwrap_or(database), kind, &name.name);
+                }
+            }
         }
         for trigger in &table.triggers {
             if trigger.trigger().is_some_and(|occasion| changes.includes(occasion.event)) {

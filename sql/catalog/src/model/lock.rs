@@ -81,8 +81,11 @@ pub enum LockMode {
     SharedRead,
     /// Weak. The holder writes rows.
     SharedWrite,
-    /// The holder starts an online schema change.
+    /// The holder prepares a schema change.
     SharedUpgradable,
+    /// The holder starts an online schema change. It takes the place of MySQL's upgrade to `Exclusive`, but admits
+    /// readers and writers.
+    OnlineChange,
     /// `LOCK TABLES … READ`.
     SharedReadOnly,
     /// The holder keeps writers out, as the first step to an exclusive lock.
@@ -100,9 +103,6 @@ impl LockMode {
     }
 
     /// Returns the modes that others cannot hold at the same time.
-    ///
-    /// MySQL grants `SharedUpgradable` beside `SharedReadOnly`, and waits when it upgrades the lock. An online
-    /// schema change does not upgrade, so it waits at the start.
     fn conflicts(self) -> &'static [LockMode] {
         use LockMode::*;
         match self {
@@ -112,14 +112,20 @@ impl LockMode {
             SharedRead => &[SharedNoReadWrite, Exclusive],
             SharedWrite => &[SharedReadOnly, SharedNoWrite, SharedNoReadWrite, Exclusive],
             SharedUpgradable => {
-                &[SharedUpgradable, SharedReadOnly, SharedNoWrite, SharedNoReadWrite, Exclusive]
+                &[SharedUpgradable, OnlineChange, SharedNoWrite, SharedNoReadWrite, Exclusive]
             }
-            SharedReadOnly => &[SharedWrite, SharedUpgradable, SharedNoReadWrite, Exclusive],
-            SharedNoWrite => &[SharedWrite, SharedUpgradable, SharedNoWrite, SharedNoReadWrite, Exclusive],
+            OnlineChange => {
+                &[SharedUpgradable, OnlineChange, SharedReadOnly, SharedNoWrite, SharedNoReadWrite, Exclusive]
+            }
+            SharedReadOnly => &[SharedWrite, OnlineChange, SharedNoReadWrite, Exclusive],
+            SharedNoWrite => {
+                &[SharedWrite, SharedUpgradable, OnlineChange, SharedNoWrite, SharedNoReadWrite, Exclusive]
+            }
             SharedNoReadWrite => &[
                 SharedRead,
                 SharedWrite,
                 SharedUpgradable,
+                OnlineChange,
                 SharedReadOnly,
                 SharedNoWrite,
                 SharedNoReadWrite,
@@ -129,7 +135,7 @@ impl LockMode {
         }
     }
 
-    pub(crate) const ALL: [LockMode; 10] = {
+    pub(crate) const ALL: [LockMode; 11] = {
         use LockMode::*;
         [
             IntentionExclusive,
@@ -138,6 +144,7 @@ impl LockMode {
             SharedRead,
             SharedWrite,
             SharedUpgradable,
+            OnlineChange,
             SharedReadOnly,
             SharedNoWrite,
             SharedNoReadWrite,
@@ -153,10 +160,10 @@ impl LockMode {
     pub(crate) fn yields_to(self, waiting: LockMode) -> bool {
         use LockMode::*;
         match waiting {
-            Exclusive => self != Exclusive,
+            Exclusive => !matches!(self, OnlineChange | Exclusive),
             SharedNoReadWrite => matches!(self, SharedRead | SharedWrite | SharedReadOnly),
             SharedNoWrite => self == SharedWrite,
-            SharedWrite => self == SharedReadOnly,
+            SharedWrite | OnlineChange => self == SharedReadOnly,
             SharedScope => self == IntentionExclusive,
             IntentionExclusive | Shared | SharedRead | SharedUpgradable | SharedReadOnly => false,
         }
@@ -174,7 +181,7 @@ impl LockMode {
             LockMode::SharedScope | LockMode::Shared => "SHARED",
             LockMode::SharedRead => "SHARED_READ",
             LockMode::SharedWrite => "SHARED_WRITE",
-            LockMode::SharedUpgradable => "SHARED_UPGRADABLE",
+            LockMode::SharedUpgradable | LockMode::OnlineChange => "SHARED_UPGRADABLE",
             LockMode::SharedReadOnly => "SHARED_READ_ONLY",
             LockMode::SharedNoWrite => "SHARED_NO_WRITE",
             LockMode::SharedNoReadWrite => "SHARED_NO_READ_WRITE",

@@ -1,6 +1,9 @@
 //! View metadata.
 
+use rutile_error::Result;
 use rutile_expr::types::Collation;
+use rutile_parser::ParseOptions;
+use rutile_parser::ast::Statement;
 use serde::{Deserialize, Serialize};
 
 pub use rutile_parser::ast::{CheckOption, ViewAlgorithm};
@@ -28,4 +31,15 @@ pub struct ViewInfo {
     pub client_charset: String,
     /// `collation_connection` of the creating session, which applies to the query's literals.
     pub collation: Collation,
+}
+
+impl ViewInfo {
+    /// Parses the query.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stored text is not valid SQL.
+    pub fn parse(&self) -> Result<Statement> {
+        Ok(rutile_parser::parse_one(self.query.as_bytes(), ParseOptions::default())?.statement)
+    }
 }

@@ -2,8 +2,8 @@
 
 use super::expr::{ColumnName, Expr};
 use super::{
-    InsertSource, JoinConstraint, ObjectName, ProgramKind, Query, SelectItem, SetExpr, SetItem, Statement,
-    TableRef,
+    CreateTable, InsertSource, JoinConstraint, ObjectName, ProgramKind, Query, SelectItem, SetExpr, SetItem,
+    Statement, TableRef,
 };
 
 impl Expr {
@@ -91,6 +91,18 @@ pub enum ObjectReference {
         may_write: bool,
     },
     Routine(ProgramKind, ObjectName),
+}
+
+impl CreateTable {
+    /// Returns the tables that `LIKE` or the query names, including common table expressions.
+    pub fn sources(&self) -> Vec<ObjectName> {
+        let query = self.select.iter().map(|select| Statement::Query(select.query.clone()));
+        let tables = query.flat_map(|query| query.references()).filter_map(|reference| match reference {
+            ObjectReference::Table { name, .. } => Some(name),
+            ObjectReference::Routine(..) => None,
+        });
+        self.like.iter().cloned().chain(tables).collect()
+    }
 }
 
 /// The outermost expressions, queries and table references of a statement.

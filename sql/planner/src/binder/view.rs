@@ -88,8 +88,7 @@ pub fn preserves_base_rows(query: &ast::Query) -> bool {
 
 /// Parses a view's stored query.
 fn parse_view_query(view: &ViewInfo) -> Result<ast::Query> {
-    let parsed = rutile_parser::parse_one(view.query.as_bytes(), rutile_parser::ParseOptions::default())?;
-    match parsed.statement {
+    match view.parse()? {
         ast::Statement::Query(query) => Ok(*query),
         _ => Err(Error::internal("stored view definition is not a query")),
     }

@@ -421,7 +421,14 @@ impl StatementContext {
     /// Returns the terms on which the statement waits for metadata locks, outside a transaction.
     pub fn lock_wait(&self) -> LockWait<'_> {
         let timeout = std::time::Duration::from_millis(self.settings.table_wait_timeout_ms);
-        LockWait { timeout, cancel: &self.cancel, stage: &self.eval.stage, uses: None, runs: None }
+        LockWait {
+            timeout,
+            cancel: &self.cancel,
+            stage: &self.eval.stage,
+            uses: None,
+            runs: None,
+            gives_way: false,
+        }
     }
 
     /// Holds the definitions in `tables` until the statement ends.

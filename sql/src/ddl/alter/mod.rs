@@ -243,6 +243,9 @@ async fn start_job(
     let mut initial = vec![LockRequest::table(database, name, LockMode::SharedUpgradable)];
     initial.extend(new_name.map(|(database, name)| LockRequest::table(database, name, LockMode::Exclusive)));
     initial.sort_unstable();
+    let online = LockRequest::table(database, name, LockMode::OnlineChange);
+    // This saves most statements a second round. One that renames the table usually goes on to an exclusive lock.
+    initial.extend(new_name.is_none().then(|| online.clone()));
     let mut requests = Vec::new();
     loop {
         if requests.is_empty() {
@@ -271,6 +274,7 @@ async fn start_job(
             let conditions = altered.conditions.clone();
             let job = job::create(altered, queue.job(), rebuild, actions, schema, ids, ctx, catalog)?;
             requests = job::locks_for_next_step(&job, schema);
+            requests.push(online.clone());
             if !requests.iter().all(|request| lock.owner().holds(request)) {
                 return Ok(Vec::new());
             }

@@ -29,7 +29,7 @@ use rutile_expr::context::WarningLevel;
 use rutile_catalog::Catalog;
 use rutile_catalog::meta;
 use rutile_catalog::metadata_lock::{LockMode, LockRequest};
-use rutile_catalog::model::job::{DdlAlgorithm, DdlJob, JobId, JobStage, JobState, JobWork};
+use rutile_catalog::model::job::{DdlJob, JobId, JobStage, JobState, JobWork};
 use rutile_catalog::model::{CatalogChange, InfoSchema, SchemaState, TableId, TableInfo};
 use rutile_catalog::service::{IdAllocator, now_ms};
 use rutile_catalog::table::row;
@@ -152,22 +152,12 @@ pub fn first_step(job: &DdlJob, schema: &InfoSchema) -> Result<(DdlJob, Vec<Cata
 /// Returns the metadata locks under which a job takes its next step.
 pub fn locks_for_next_step(job: &DdlJob, schema: &InfoSchema) -> Vec<LockRequest> {
     let Some(work) = job.work.as_deref() else { return Vec::new() };
-    let names = [
-        (job.database.as_str(), work.old.name.as_str()),
-        (work.database.as_str(), work.target.name.as_str()),
-    ];
+    let is_renamed = job.database != work.database || work.old.name != work.target.name;
     let switches = !stages::shows_target(work, work.stage) && stages::shows_target(work, stages::next(work));
-    if !switches || names[0] == names[1] && stages::definitions_coexist(work) {
+    if !switches || !is_renamed && stages::definitions_coexist(work) {
         return Vec::new();
     }
-    // The job's marker stands for the locks on wider scopes.
-    let mut requests = locks::exclusive_with_related(&names, schema);
-    requests.retain(|request| request.key.table_name().is_some());
-    // MySQL admits readers while it waits for the writers of a table that it is going to copy.
-    if work.algorithm == DdlAlgorithm::Copy {
-        requests.insert(0, LockRequest::table(names[0].0, names[0].1, LockMode::SharedNoWrite));
-    }
-    requests
+    locks::for_switch((&job.database, &work.old), (&work.database, &work.target), schema)
 }
 
 /// Appends a finished job record and the binary log entry to the changes of a single-step statement. A statement

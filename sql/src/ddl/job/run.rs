@@ -210,11 +210,19 @@ impl Runner {
         let (timeout, cancel) =
             (Duration::from_millis(self.work()?.settings.wait_ms), CancellationToken::new());
         let runs = Some(step::table_change(&self.job, TableAccess::All));
-        let wait = || LockWait { timeout, cancel: &cancel, stage: self.progress.stage(), uses: None, runs };
+        let wait = || LockWait {
+            timeout,
+            cancel: &cancel,
+            stage: self.progress.stage(),
+            uses: None,
+            runs,
+            gives_way: false,
+        };
+        let batches = |schema: &_| vec![locks::Batch::new(locks_for_next_step(&self.job, schema))];
         tokio::select! {
             biased;
             () = self.progress.wait_until(|reason| reason.is_some()) => return Err(Error::QueryInterrupted),
-            locked = locks::acquire(&set, &catalog, wait, |schema| locks_for_next_step(&self.job, schema)) => locked?,
+            locked = locks::acquire(&set, &catalog, wait, batches) => locked?,
         }
         leased.fence(&catalog, self.step(to)).await
     }

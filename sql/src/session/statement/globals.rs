@@ -124,7 +124,7 @@ impl Session {
         work: impl Future<Output = Result<()>>,
         ctx: &StatementContext,
     ) -> Result<()> {
-        let _locks = self.lock_explicitly(ctx, |_| LockRequest::GLOBAL_READ.to_vec()).await?;
+        let _locks = self.lock_scopes(ctx, &LockRequest::GLOBAL_READ).await?;
         // A server may have failed after it recorded an XA COMMIT.
         self.instance.xa.finish_decided().await?;
         work.await

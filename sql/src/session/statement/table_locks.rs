@@ -1,17 +1,17 @@
 //! LOCK TABLES, FLUSH TABLES WITH READ LOCK and LOCK INSTANCE FOR BACKUP, the restrictions on a session that
 //! holds these locks, and the metadata locks of statements that have no plan.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 
-use crate::ddl::locks;
+use crate::ddl::locks::{self, Batch, OnDeadlock};
 use crate::runner::{authorize, planning};
 use crate::session::{Session, StatementRequest};
-use crate::transaction::explicit_locks::ExplicitLocks;
-use rutile_catalog::metadata_lock::{LockKey, LockMode, LockRequest, RowChanges};
-use rutile_catalog::model::{InfoSchema, TableKind};
+use crate::transaction::OpenTransaction;
+use crate::transaction::explicit_locks::{ExplicitLocks, check_locked};
+use rutile_catalog::metadata_lock::{LockKey, LockMode, LockOwner, LockRequest, LockWait, RowChanges};
+use rutile_catalog::model::{InfoSchema, TableInfo, TableKind};
 use rutile_catalog::privilege::Privileges;
 use rutile_catalog::service::liveness::StatementFence;
 use rutile_error::{Error, Result};
@@ -30,12 +30,16 @@ impl Session {
         cancel: CancellationToken,
     ) -> Result<(Arc<StatementContext>, Option<StatementFence>)> {
         let (ctx, catalog) = (self.statement_context(request, false, cancel.clone()), &self.instance.catalog);
-        if let Some(locked) = &self.txn.locked_tables {
-            check_ddl(locked, statement, &ctx)?;
+        if self.has_named_tables_locked() {
+            check_ddl(&self.frame.locks, statement, &ctx)?;
+            // The table is locked, so it exists, and the statement changes nothing.
+            if matches!(statement, Statement::CreateTable(_)) {
+                return Ok((ctx, None));
+            }
         }
         let requests = |schema: &InfoSchema| locks::for_statement(statement, schema, &ctx);
         let needed = requests(&catalog.snapshot());
-        if needed.is_empty() {
+        if needed.iter().all(|batch| batch.requests.is_empty()) {
             return Ok((ctx, None));
         }
         self.check_no_global_read_lock(&needed)?;
@@ -58,32 +62,46 @@ impl Session {
         Ok((Arc::new(ctx), Some(fence)))
     }
 
-    fn check_no_global_read_lock(&self, requests: &[LockRequest]) -> Result<()> {
-        match self.txn.global_read_lock.is_some() && requests.contains(&LockRequest::WRITE) {
+    fn check_no_global_read_lock(&self, batches: &[Batch]) -> Result<()> {
+        let writes = batches.iter().any(|batch| batch.requests.contains(&LockRequest::WRITE));
+        match self.txn.global_read_lock.is_some() && writes {
             true => Err(Error::CantUpdateWithReadlock),
             false => Ok(()),
         }
     }
 
     /// Takes locks that the caller may keep beyond the statement.
-    pub(super) async fn lock_explicitly(
+    async fn lock_explicitly(
         &self,
         ctx: &StatementContext,
-        requests: impl Fn(&InfoSchema) -> Vec<LockRequest>,
+        requests: impl Fn(&InfoSchema) -> Vec<Batch>,
     ) -> Result<ExplicitLocks> {
         let catalog = &self.instance.catalog;
         let locked = ExplicitLocks {
             _lease: self.connection.leased_locks.add(catalog),
             set: self.frame.locks.new_set(),
         };
-        locks::acquire(&locked.set, catalog, || ctx.lock_wait(), requests).await?;
+        // LOCK INSTANCE does not commit, so a schema change may be waiting for the session's transaction.
+        let uses = || self.txn.open.as_ref().and_then(OpenTransaction::definitions);
+        locks::acquire(&locked.set, catalog, || LockWait { uses: uses(), ..ctx.lock_wait() }, requests)
+            .await?;
         Ok(locked)
     }
 
-    /// Runs `LOCK TABLES …`, releasing any tables that were locked before.
+    /// Like [`Session::lock_explicitly`], for locks that do not depend on the schema.
+    pub(super) async fn lock_scopes(
+        &self,
+        ctx: &StatementContext,
+        requests: &[LockRequest],
+    ) -> Result<ExplicitLocks> {
+        self.lock_explicitly(ctx, |_| vec![Batch::new(requests.to_vec())]).await
+    }
+
+    /// Runs `LOCK TABLES …` or `FLUSH TABLES … WITH READ LOCK`, releasing any tables that were locked before.
     pub(crate) async fn lock_tables(
         &mut self,
         tables: &[(ObjectName, Option<Ident>, TableLockType)],
+        is_flush: bool,
         ctx: &Arc<StatementContext>,
     ) -> Result<()> {
         self.unlock_named_tables().await;
@@ -102,7 +120,10 @@ impl Session {
             }
             named.push((database, name.name.as_str(), *lock));
         }
-        let requests = |schema: &InfoSchema| table_locks(&named, schema, ctx.settings.foreign_key_checks);
+        let requests = |schema: &InfoSchema| match is_flush {
+            true => flush_locks(&named),
+            false => table_locks(&named, schema, ctx.settings.foreign_key_checks),
+        };
         self.check_no_global_read_lock(&requests(&ctx.schema))?;
         let locked = self.lock_explicitly(ctx, requests).await?;
         if named.iter().any(|(_, _, lock)| *lock == TableLockType::Write) {
@@ -154,23 +175,16 @@ impl Session {
         }
         for target in targets {
             let FlushTarget::Tables { names, read_lock: true } = target else { continue };
-            if !names.is_empty() {
-                let tables: Vec<_> =
-                    names.iter().map(|name| (name.clone(), None, TableLockType::Read)).collect();
-                // Unlike LOCK TABLES, this statement first takes the intention lock that excludes the backup lock.
-                let _intention = self.lock_explicitly(ctx, |_| vec![LockRequest::DEFINE]).await?;
-                self.lock_tables(&tables, ctx).await?;
-                if let Some(locked) = &self.txn.locked_tables {
-                    locked.set.acquire(&[LockRequest::DEFINE], ctx.lock_wait()).await?;
-                }
-                return Ok(());
-            }
             if self.has_named_tables_locked() {
                 return Err(Error::LockOrActiveTransaction);
             }
+            if !names.is_empty() {
+                let tables: Vec<_> =
+                    names.iter().map(|name| (name.clone(), None, TableLockType::Read)).collect();
+                return self.lock_tables(&tables, true, ctx).await;
+            }
             if self.txn.global_read_lock.is_none() {
-                self.txn.global_read_lock =
-                    Some(self.lock_explicitly(ctx, |_| LockRequest::GLOBAL_READ.to_vec()).await?);
+                self.txn.global_read_lock = Some(self.lock_scopes(ctx, &LockRequest::GLOBAL_READ).await?);
             }
         }
         Ok(())
@@ -182,7 +196,7 @@ impl Session {
             return Err(Error::not_supported("LOCK INSTANCE in a stored function or trigger"));
         }
         if self.txn.backup_lock.is_none() {
-            self.txn.backup_lock = Some(self.lock_explicitly(ctx, |_| vec![LockRequest::BACKUP]).await?);
+            self.txn.backup_lock = Some(self.lock_scopes(ctx, &[LockRequest::BACKUP]).await?);
         }
         Ok(())
     }
@@ -253,25 +267,42 @@ impl Session {
 }
 
 /// Checks that a session in LOCK TABLES mode may run a statement that has no plan.
-fn check_ddl(locked: &ExplicitLocks, statement: &Statement, ctx: &StatementContext) -> Result<()> {
+fn check_ddl(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -> Result<()> {
     let names: Vec<&ObjectName> = match statement {
         Statement::CreateTable(create) if create.temporary => return Ok(()),
         Statement::DropTable(drop) if drop.temporary => return Ok(()),
-        Statement::CreateTable(create) => vec![&create.name],
+        Statement::CreateTable(create) => {
+            for (position, name) in [&create.name].into_iter().chain(&create.sources()).enumerate() {
+                let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+                let is_own =
+                    |table: &Arc<TableInfo>| table.id.is_temporary() || table.kind == TableKind::System;
+                if position == 0 || !ctx.schema.table(database, &name.name).is_some_and(is_own) {
+                    check_locked(locks, database, &name.name, false)?;
+                }
+            }
+            return Ok(());
+        }
         Statement::DropTable(drop) => drop.names.iter().collect(),
         Statement::AlterTable(alter) if alter.partition_maintenance().is_none() => vec![&alter.table],
         Statement::TruncateTable(name) => vec![name],
-        // A name introduced by an earlier pair is locked under its old name.
+        // A name that an earlier pair has given to a table is locked under the old name.
         Statement::RenameTable(pairs) => {
-            let is_new = |index: usize, name: &ObjectName| pairs[..index].iter().any(|(_, to)| to == name);
-            let old = pairs.iter().enumerate().filter(|(index, (from, _))| !is_new(*index, from));
-            old.map(|(_, (from, _))| from).collect()
+            let (mut old, mut new) = (Vec::new(), Vec::new());
+            for (from, to) in pairs {
+                match new.iter().position(|name| *name == from) {
+                    Some(position) => _ = new.swap_remove(position),
+                    None => old.push(from),
+                }
+                new.push(to);
+            }
+            old
         }
         Statement::CreateIndex(create) => vec![&create.table],
         Statement::DropIndex(drop) => vec![&drop.table],
         Statement::CreateTrigger(create) => {
             let database = create.table.schema.as_deref().or(create.name.schema.as_deref());
-            locked.check_table(
+            check_locked(
+                locks,
                 database.map_or_else(|| ctx.current_database(), Ok)?,
                 &create.table.name,
                 true,
@@ -281,7 +312,7 @@ fn check_ddl(locked: &ExplicitLocks, statement: &Statement, ctx: &StatementConte
         Statement::DropProgram { kind: rutile_catalog::model::ProgramKind::Trigger, name, .. } => {
             let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
             if let Some(table) = crate::ddl::trigger::table_of(&ctx.schema, database, &name.name) {
-                locked.check_table(database, &table.name, true)?;
+                check_locked(locks, database, &table.name, true)?;
             }
             return Ok(());
         }
@@ -302,16 +333,7 @@ fn check_ddl(locked: &ExplicitLocks, statement: &Statement, ctx: &StatementConte
     for name in names {
         let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
         if ctx.schema.temporary(database, &name.name).is_none() {
-            locked.check_table(database, &name.name, true)?;
-        }
-    }
-    if let Statement::RenameTable(pairs) = statement {
-        // A new name need not be locked, but must not be locked only for reading.
-        for (_, to) in pairs {
-            let database = to.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
-            if locked.check_table(database, &to.name, false).is_ok() {
-                locked.check_table(database, &to.name, true)?;
-            }
+            check_locked(locks, database, &name.name, true)?;
         }
     }
     // Writes to the table will read its new parents.
@@ -320,32 +342,47 @@ fn check_ddl(locked: &ExplicitLocks, statement: &Statement, ctx: &StatementConte
             if let AlterAction::AddConstraint(TableConstraint::ForeignKey { reference, .. }) = action {
                 let database = reference.table.schema.as_deref().or(alter.table.schema.as_deref());
                 let database = database.map_or_else(|| ctx.current_database(), Ok)?;
-                locked.check_table(database, &reference.table.name, false)?;
+                check_locked(locks, database, &reference.table.name, false)?;
             }
         }
     }
     Ok(())
 }
 
+/// Returns the locks of `FLUSH TABLES … WITH READ LOCK`, which also excludes the backup lock and a second such statement.
+fn flush_locks(named: &[(&str, &str, TableLockType)]) -> Vec<Batch> {
+    let tables =
+        named.iter().map(|(database, name, _)| LockRequest::table(database, name, LockMode::SharedNoWrite));
+    let mut requests: Vec<LockRequest> = tables.chain([LockRequest::DEFINE]).collect();
+    requests.sort_unstable();
+    vec![Batch::new(requests)]
+}
+
 /// Returns the locks of LOCK TABLES in MySQL's order: the named tables by name, then those that statements on them may
-/// reach, and last those with `READ LOCAL`. `named` has each table with its database.
+/// reach. A table with `READ LOCAL` is opened like that of a query, and locked last. `named` has each table with its database.
 fn table_locks(
     named: &[(&str, &str, TableLockType)],
     schema: &InfoSchema,
     foreign_key_checks: bool,
-) -> Vec<LockRequest> {
+) -> Vec<Batch> {
     let mode = |is_write| if is_write { LockMode::SharedNoReadWrite } else { LockMode::SharedReadOnly };
-    let (mut requests, mut implied, mut local) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut sorted, mut opened, mut implied, mut local) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut has_failed = false;
     for &(database, name, lock) in named {
         let is_write = lock == TableLockType::Write;
-        let list = if lock == TableLockType::ReadLocal { &mut local } else { &mut requests };
-        list.push(LockRequest::table(database, name, mode(is_write)));
+        if lock == TableLockType::ReadLocal {
+            opened.extend((!has_failed).then(|| LockRequest::table(database, name, LockMode::SharedRead)));
+            local.push(LockRequest::table(database, name, LockMode::SharedReadOnly));
+        } else {
+            sorted.push(LockRequest::table(database, name, mode(is_write)));
+        }
         if is_write {
             let database = LockRequest { key: LockKey::schema(database), mode: LockMode::IntentionExclusive };
-            requests.extend([LockRequest::WRITE, database]);
+            sorted.extend([LockRequest::WRITE, database]);
         }
         let changes = if is_write { RowChanges::ALL } else { RowChanges::NONE };
         let table = schema.permanent(database, name);
+        has_failed |= table.is_none();
         let reached = table
             .and_then(|table| schema.locks_implied_by_table(database, table, changes, foreign_key_checks));
         for lock in reached.as_deref().unwrap_or_default() {
@@ -353,16 +390,13 @@ fn table_locks(
                 .push(LockRequest { key: lock.key.clone(), mode: mode(lock.mode == LockMode::SharedWrite) });
         }
     }
-    requests.sort_unstable_by(|a, b| a.key.cmp(&b.key).then(b.mode.cmp(&a.mode)));
-    requests.dedup_by(|later, earlier| later.key == earlier.key);
-    if named.iter().any(|(database, name, _)| schema.permanent(database, name).is_none()) {
-        // The statement is going to fail, so it does not wait for the tables that come later.
-        implied.clear();
-        local.retain(|lock| {
-            lock.key.table_name().is_some_and(|(db, name)| schema.permanent(db, name).is_none())
-        });
+    sorted.sort_unstable_by(|a, b| a.key.cmp(&b.key).then(b.mode.cmp(&a.mode)));
+    sorted.dedup_by(|later, earlier| later.key == earlier.key);
+    let opening = |requests| Batch { requests, on_deadlock: OnDeadlock::GiveWay };
+    let mut batches = vec![Batch::new(sorted), opening(opened)];
+    // A statement that is going to fail does not wait for the tables that come later.
+    if !has_failed {
+        batches.extend([opening(implied), Batch { requests: local, on_deadlock: OnDeadlock::BackOff }]);
     }
-    let mut seen: HashSet<LockRequest> = requests.iter().cloned().collect();
-    requests.extend(implied.into_iter().chain(local).filter(|lock| seen.insert(lock.clone())));
-    requests
+    batches
 }

@@ -43,13 +43,15 @@ struct OpenHandler {
 
 impl OpenHandlers {
     /// Releases the metadata locks that other sessions wait for. Their handlers start over at their next read. As in
-    /// MySQL, a statement that only controls the transaction or releases locks leaves them alone.
+    /// MySQL, a statement that only controls the transaction or the locks on the whole server leaves them alone.
     pub fn yield_locks(&mut self, statement: &Statement) {
         use Statement::{
             Begin, Commit, LockInstance, ReleaseSavepoint, Rollback, RollbackTo, Savepoint, UnlockTables,
         };
+        let locks_server = |target: &FlushTarget| matches!(target, FlushTarget::Tables { names, read_lock: true } if names.is_empty());
         if matches!(statement, Begin(_) | Commit(_) | Rollback(_) | UnlockTables | LockInstance { .. })
             || matches!(statement, Savepoint(_) | RollbackTo(_) | ReleaseSavepoint(_))
+            || matches!(statement, Statement::Flush { targets, .. } if targets.iter().any(locks_server))
         {
             return;
         }
@@ -60,7 +62,7 @@ impl OpenHandlers {
         }
     }
 
-    /// Closes the handlers of the tables that a statement of the session is about to redefine, and rewinds those
+    /// Closes the handlers of the tables that a schema change of the session names, and rewinds those
     /// that it flushes.
     pub fn release_for(&mut self, statement: &Statement, current_database: Option<&str>) {
         if self.0.is_empty() {
@@ -71,11 +73,15 @@ impl OpenHandlers {
             handler.database == database.to_lowercase()
                 && handler.table.to_lowercase() == name.name.to_lowercase()
         };
+        let sources;
         let redefined: Vec<&ObjectName> = match statement {
-            Statement::CreateTable(create) => vec![&create.name],
+            Statement::CreateTable(create) => {
+                sources = create.sources();
+                sources.iter().chain([&create.name]).collect()
+            }
             Statement::AlterTable(alter) => vec![&alter.table],
             Statement::DropTable(drop) => drop.names.iter().collect(),
-            Statement::RenameTable(pairs) => pairs.iter().map(|(from, _)| from).collect(),
+            Statement::RenameTable(pairs) => pairs.iter().flat_map(|(from, to)| [from, to]).collect(),
             Statement::TruncateTable(name) => vec![name],
             Statement::CreateIndex(create) => vec![&create.table],
             Statement::DropIndex(drop) => vec![&drop.table],
