@@ -1,5 +1,8 @@
 //! Election scenarios: no peer votes during the leader's lease, and a leader that is merely slow is not replaced.
 
+use std::sync::atomic::Ordering;
+
+use futures::FutureExt;
 use raft::eraftpb::{Message, MessageType};
 use rutile_proto::raft_serverpb::RaftMessage;
 
@@ -7,7 +10,8 @@ use super::clients::register_key;
 use super::tests::{replayable, seeds};
 use super::world::{MS, World};
 use crate::config::ReadableDuration;
-use crate::raftstore::RaftKv;
+use crate::engine::Cf;
+use crate::raftstore::{Modify, RaftKv, WriteData};
 
 /// The node that leads the only region at the start of a scenario.
 const LEADER: usize = 0;
@@ -26,6 +30,20 @@ impl World {
         let region = store.region_by_key(b"").expect("the store has the region");
         let handle = store.ctx.registry.get(region.id()).expect("a member");
         store.ctx.registry.has_valid_lease(&handle, &handle.delegate())
+    }
+
+    fn is_hibernating(&self, node: usize) -> bool {
+        let store = self.store(node).expect("the store is running");
+        let region = store.region_by_key(b"").expect("the store has the region");
+        store.ctx.registry.get(region.id()).expect("a member").hibernating.load(Ordering::Acquire)
+    }
+
+    /// Sends a write to a node, which rejects it unless it leads.
+    fn send_write(&self, node: usize) {
+        let store = self.store(node).expect("the store is running");
+        let ctx = store.context_for(&store.region_by_key(b"").expect("the store has the region"));
+        let delete = Modify::Delete(Cf::Default, "unused".into());
+        store.write(&ctx, WriteData::new(vec![delete])).now_or_never();
     }
 
     /// Returns the node that leads the region, and its term.
@@ -190,4 +208,44 @@ fn leader_is_kept_when_one_follower_loses_its_connection() {
         world.run_for(100);
         world.heal_network();
     });
+}
+
+/// Writes to `nodes` at each moment around the start of hibernation, and checks that no election follows.
+fn check_hibernation_causes_no_election(nodes: &[usize]) {
+    for seed in seeds("1-2") {
+        replayable(seed, || {
+            let mut world = World::with_leader(seed);
+            for i in 0..3 {
+                world.nodes[i].raft_config.hibernate_ticks = 8;
+                world.crash(i, MS);
+            }
+            world.elect_leader();
+            let before = world.leadership();
+            for delay_ms in 0..15 {
+                world.send_write(LEADER);
+                world.run_for(20);
+                world
+                    .run_until("the followers hibernate", |w| FOLLOWERS.iter().all(|i| w.is_hibernating(*i)));
+                world.run_for(delay_ms);
+                nodes.iter().for_each(|node| world.send_write(*node));
+                let end = world.now + 400 * MS;
+                while world.now < end {
+                    assert!(!world.has_election_message(), "a write after {delay_ms} ms causes an election");
+                    world.step();
+                }
+            }
+            assert_eq!(world.leadership(), before);
+            world.finish_and_check();
+        });
+    }
+}
+
+#[test]
+fn leader_is_kept_when_a_write_interrupts_hibernation() {
+    check_hibernation_causes_no_election(&[LEADER]);
+}
+
+#[test]
+fn leader_is_kept_when_requests_wake_its_followers() {
+    check_hibernation_causes_no_election(&FOLLOWERS);
 }

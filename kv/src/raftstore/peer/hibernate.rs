@@ -3,8 +3,12 @@
 //!
 //! Once all followers have the whole log, the leader asks them to hibernate. Each follower that agrees stops
 //! ticking, and when all have agreed, so does the leader. Any message, proposal or read wakes a peer; a
-//! follower also wakes when its leader's store is unreachable. A leader that wakes notifies its followers at
-//! once. The lease expires during hibernation, and the first read renews it.
+//! follower also wakes when its leader's store is unreachable. The lease expires during hibernation, and the
+//! first read renews it.
+//!
+//! Invariant: no follower stays awake beside a hibernating leader, because it would start an election, which loses the
+//! leader's in-memory locks. Activity therefore voids all agreements, and a peer that wakes notifies the other side at
+//! once. If that message is lost, the follower's pre-vote wakes the leader.
 
 use std::sync::atomic::Ordering;
 
@@ -25,8 +29,8 @@ pub(super) struct HibernateState {
     hibernating: bool,
     /// Followers that have agreed to hibernate.
     agreed: Vec<PeerId>,
-    /// The followers must be woken.
-    must_wake_followers: bool,
+    /// A leader must wake its followers, or a follower its leader.
+    must_wake_others: bool,
 }
 
 impl HibernateState {
@@ -46,23 +50,28 @@ impl Peer {
     pub(crate) fn wake(&mut self) {
         if !self.hibernation.hibernating {
             self.hibernation.idle_ticks = 0;
+            self.hibernation.agreed.clear();
             return;
         }
         self.hibernation = HibernateState::default();
         // Silence during hibernation does not mean that a follower is down.
         self.last_heard.clear();
         self.handle.hibernating.store(false, Ordering::Release);
-        self.hibernation.must_wake_followers = self.is_leader;
+        self.hibernation.must_wake_others = true;
     }
 
-    /// Wakes the followers in the first round after their leader woke.
-    pub(super) fn wake_followers(&mut self, ctx: &StoreContext) {
-        if !std::mem::take(&mut self.hibernation.must_wake_followers) {
+    /// Wakes a leader's followers, or a follower's leader, in the first round after this peer woke.
+    pub(super) fn wake_others(&mut self, ctx: &StoreContext) {
+        if !std::mem::take(&mut self.hibernation.must_wake_others) {
             return;
         }
-        for to in self.region.peers.iter().filter(|p| p.id() != self.peer.id()) {
+        let leader = self.raft.raft.leader_id;
+        for to in
+            self.region.peers.iter().filter(|p| p.id != self.peer.id && (self.is_leader || p.id == leader))
+        {
             self.send_extra_message(ctx, *to, ExtraMessageType::MsgRegionWakeUp);
         }
+        // This has no effect on a follower.
         self.raft.ping();
     }
 
@@ -167,7 +176,7 @@ impl Peer {
             ExtraMessageType::MsgHibernateResponse => {
                 if is_current
                     && self.is_leader
-                    && self.hibernation.idle_ticks > 0
+                    && self.hibernation.idle_ticks >= ctx.config.hibernate_ticks
                     && !self.hibernation.agreed.contains(&from.id())
                 {
                     self.hibernation.agreed.push(from.id());

@@ -51,7 +51,7 @@ impl Peer {
             return Ok(None);
         }
         self.on_applied();
-        self.wake_followers(ctx);
+        self.wake_others(ctx);
         self.send_queued_reads();
         if !self.raft.has_ready() {
             return Ok(None);
