@@ -359,7 +359,8 @@ fn flush_locks(named: &[(&str, &str, TableLockType)]) -> Vec<Batch> {
 }
 
 /// Returns the locks of LOCK TABLES in MySQL's order: the named tables by name, then those that statements on them may
-/// reach. A table with `READ LOCAL` is opened like that of a query, and locked last. `named` has each table with its database.
+/// reach. A table with `READ LOCAL` is opened like that of a query, and locked last. `named` has each table with its
+/// database.
 fn table_locks(
     named: &[(&str, &str, TableLockType)],
     schema: &InfoSchema,

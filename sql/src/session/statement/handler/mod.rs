@@ -48,10 +48,10 @@ impl OpenHandlers {
         use Statement::{
             Begin, Commit, LockInstance, ReleaseSavepoint, Rollback, RollbackTo, Savepoint, UnlockTables,
         };
-        let locks_server = |target: &FlushTarget| matches!(target, FlushTarget::Tables { names, read_lock: true } if names.is_empty());
+        let global_read_lock = FlushTarget::Tables { names: Vec::new(), read_lock: true };
         if matches!(statement, Begin(_) | Commit(_) | Rollback(_) | UnlockTables | LockInstance { .. })
             || matches!(statement, Savepoint(_) | RollbackTo(_) | ReleaseSavepoint(_))
-            || matches!(statement, Statement::Flush { targets, .. } if targets.iter().any(locks_server))
+            || matches!(statement, Statement::Flush { targets, .. } if targets.contains(&global_read_lock))
         {
             return;
         }
