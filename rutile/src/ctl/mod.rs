@@ -35,6 +35,8 @@ struct Pd {
     stub: PdClient<Channel>,
     header: Option<RequestHeader>,
     address: String,
+    /// Whether the leader could not be reached, so that this member forwards requests to it.
+    is_forwarding: bool,
 }
 
 /// Runs one command. It starts over if the PD leader changes, which PD also does by itself to follow the load.
@@ -62,6 +64,11 @@ pub async fn run(args: &CtlArgs) -> Result<()> {
 
 async fn run_on_leader(args: &CtlArgs) -> Result<()> {
     let mut pd = connect(&args.cluster.pd).await?;
+    // A member goes on naming a failed leader until the election.
+    let needs_leader = !matches!(args.command, CtlCommand::Members);
+    if pd.is_forwarding && needs_leader && pd.http("GET", "/config", None).await.is_err() {
+        return Err(Error::NoPdLeader);
+    }
     match &args.command {
         CtlCommand::Nodes => pd.nodes().await,
         CtlCommand::Node { command: NodeCommand::Remove { node, wait } } => pd.remove_node(node, *wait).await,
@@ -118,7 +125,9 @@ async fn connect(endpoints: &[String]) -> Result<Pd> {
 async fn dial(address: &str) -> std::result::Result<Pd, String> {
     let (pd, leader) = dial_member(address).await?;
     match leader {
-        Some(leader) if leader != address => Ok(dial_member(&leader).await.map_or(pd, |(pd, _)| pd)),
+        Some(leader) if leader != address => {
+            Ok(dial_member(&leader).await.map_or(Pd { is_forwarding: true, ..pd }, |(pd, _)| pd))
+        }
         _ => Ok(pd),
     }
 }
@@ -136,7 +145,7 @@ async fn dial_member(address: &str) -> std::result::Result<(Pd, Option<String>),
     let header = Some(RequestHeader { cluster_id, ..Default::default() });
     let leader = members.leader.and_then(|leader| leader.client_urls.into_iter().next());
     let leader = leader.map(|url| strip_scheme(&url).to_owned());
-    Ok((Pd { stub, header, address: address.into() }, leader))
+    Ok((Pd { stub, header, address: address.into(), is_forwarding: false }, leader))
 }
 
 /// Returns the error for a request that PD has rejected.
