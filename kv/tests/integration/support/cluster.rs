@@ -166,6 +166,9 @@ impl TestCluster {
         self.put(b"replicated", b"yes").await;
         for i in 0..self.slots.len() {
             self.wait_value(i, b"replicated", Some(b"yes")).await;
+            // The data of a snapshot is in the engine before its peer accepts requests.
+            let is_registered = || self.store(i).store.region_by_key(key).is_some();
+            wait_until(&format!("store {i} has the region"), is_registered).await;
         }
     }
 
