@@ -43,16 +43,30 @@ struct OpenHandler {
 
 impl OpenHandlers {
     /// Releases the metadata locks that other sessions wait for. Their handlers start over at their next read. As in
-    /// MySQL, a statement that only controls the transaction or the locks on the whole server leaves them alone.
+    /// MySQL, a statement that opens no tables leaves them alone.
     pub fn yield_locks(&mut self, statement: &Statement) {
-        use Statement::{
-            Begin, Commit, LockInstance, ReleaseSavepoint, Rollback, RollbackTo, Savepoint, UnlockTables,
+        use Statement as S;
+        if self.0.is_empty() {
+            return;
+        }
+        let opens_tables = match statement {
+            S::Begin(_) | S::Commit(_) | S::Rollback(_) | S::Xa(_) => false,
+            S::Savepoint(_) | S::RollbackTo(_) | S::ReleaseSavepoint(_) => false,
+            S::UnlockTables | S::LockInstance { .. } | S::Use(_) | S::CreateDatabase(_) => false,
+            S::DropTable(_) | S::DropView(_) | S::RenameTable(_) | S::TruncateTable(_) => false,
+            S::Flush { targets, .. } => targets
+                .iter()
+                .any(|target| matches!(target, FlushTarget::Tables { names, read_lock: true } if !names.is_empty())),
+            S::Handler(handler) => match &**handler {
+                TableHandler::Open { table, alias } => self.get(alias.as_ref().unwrap_or(&table.name)).is_err(),
+                TableHandler::Read(read) => {
+                    self.get(&read.name).is_ok_and(|open| open.lock.as_ref().is_none_or(LockSet::is_contested))
+                }
+                TableHandler::Close(_) => false,
+            },
+            _ => true,
         };
-        let global_read_lock = FlushTarget::Tables { names: Vec::new(), read_lock: true };
-        if matches!(statement, Begin(_) | Commit(_) | Rollback(_) | UnlockTables | LockInstance { .. })
-            || matches!(statement, Savepoint(_) | RollbackTo(_) | ReleaseSavepoint(_))
-            || matches!(statement, Statement::Flush { targets, .. } if targets.contains(&global_read_lock))
-        {
+        if !opens_tables {
             return;
         }
         for handler in self.0.values_mut() {
