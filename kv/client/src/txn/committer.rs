@@ -62,8 +62,8 @@ const SLOW_ATTEMPT: Duration = Duration::from_millis(200);
 const TTL_MS_MIN: u64 = 3_000;
 const TTL_MS_MAX: u64 = 20_000;
 /// Maximum time for which an optimistic commit that holds locks waits for a pessimistic transaction, which
-/// may in turn be waiting for those locks. Readers of the locked keys wait longer than this.
-const WAIT_WHILE_LOCKED_MAX: Duration = Duration::from_millis(Backoff::READ_MS / 2);
+/// may in turn be waiting for those locks. The deadlock detector does not see that cycle, and readers wait as well.
+const WAIT_WHILE_LOCKED_MAX: Duration = Duration::from_millis(500);
 /// Transaction size up to which the minimum lock TTL is used.
 const SMALL_TXN_BYTES: usize = 16 << 10;
 

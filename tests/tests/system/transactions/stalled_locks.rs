@@ -1,10 +1,14 @@
-//! Locks do not stall a change feed: live transactions are pushed, and abandoned ones are recovered.
+//! The locks of an unfinished commit do not stall others. A change feed pushes live transactions and recovers abandoned
+//! ones, and a commit that waits gives way.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use rutile_client::{ChangeFeed, Client, FeedEvent, FeedOptions, KeyRange, Timestamp};
+use rutile_client::{
+    ChangeFeed, Client, Error, FeedEvent, FeedOptions, KeyRange, LockOptions, LockWait, Timestamp, TxnMode,
+    TxnOptions,
+};
 use rutile_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use rutile_proto::kvrpcpb::{CommitRequest, Mutation, PrewriteRequest};
 use rutile_proto::tikvpb::tikv_client::TikvClient;
@@ -23,6 +27,29 @@ async fn read_until(feed: &mut ChangeFeed, ts: Timestamp) -> Result<Vec<Bytes>> 
             FeedEvent::Resolved(_) | FeedEvent::Ingested { .. } => {}
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn optimistic_commit_is_the_victim_of_a_deadlock() -> Result<()> {
+    let cluster = Cluster::with_stores(1)?;
+    let client = Client::connect(&[format!("127.0.0.1:{}", cluster.pds[0].port)]).await?;
+    client.refresh_release().await?;
+    client.split_region(b"k2").await?;
+    let begin = async |mode| client.begin(TxnOptions { mode, ..TxnOptions::default() }).await;
+    let options = || LockOptions { wait: LockWait::TimeoutMs(8000), ..LockOptions::default() };
+    let pessimistic = begin(TxnMode::Pessimistic).await?;
+    pessimistic.lock_keys(vec!["k2".into()], options()).await?;
+    let optimistic = begin(TxnMode::Optimistic).await?;
+    optimistic.put("k1", "v")?;
+    optimistic.put("k2", "v")?;
+    let (committed, locked) = tokio::join!(optimistic.commit(), async {
+        // The commit prewrites `k1` meanwhile.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        pessimistic.lock_keys(vec!["k1".into()], options()).await
+    });
+    locked?;
+    ensure!(matches!(committed, Err(Error::WriteConflict { .. })), "{committed:?}");
+    Ok(pessimistic.rollback().await?)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
