@@ -6,7 +6,7 @@ use ahash::AHashMap;
 
 use super::published::{ChangeId, Ticket, TicketState, Wait};
 use super::{LockKey, LockMode, LockRequest};
-use crate::model::InfoSchema;
+use crate::model::{InfoSchema, TableAccess, TableChange};
 
 /// Something that holds locks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -141,8 +141,10 @@ impl LockTable {
 ///
 /// The marker of a multi-step change in a table's definition is that change's lock, which therefore lasts as long as
 /// the change, whichever server runs it. It excludes strong locks on the table. A job also excludes the global read lock
-/// and the backup lock; for other changes, the locks of their statements do that.
+/// and the backup lock; for other changes, the locks of their statements do that. While a job admits writers, it also admits
+/// `LOCK TABLES … READ`, for which it waits before the step that shows its change.
 pub(super) fn blocking_changes(request: &LockRequest, schema: &InfoSchema) -> impl Iterator<Item = ChangeId> {
+    let admits_read_locks = |change: &TableChange| change.recorded && change.access == TableAccess::All;
     let changes = match &request.key {
         _ if !request.mode.is_strong() => Vec::new(),
         LockKey::Global | LockKey::Backup => schema
@@ -151,7 +153,9 @@ pub(super) fn blocking_changes(request: &LockRequest, schema: &InfoSchema) -> im
             .filter(|change| change.recorded)
             .collect(),
         key => Vec::from_iter(
-            key.table_name().and_then(|(database, name)| schema.permanent(database, name)?.change),
+            key.table_name()
+                .and_then(|(database, name)| schema.permanent(database, name)?.change)
+                .filter(|change| !(request.mode == LockMode::SharedReadOnly && admits_read_locks(change))),
         ),
     };
     changes.into_iter().map(ChangeId::from)

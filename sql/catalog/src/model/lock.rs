@@ -83,7 +83,7 @@ pub enum LockMode {
     SharedWrite,
     /// The holder prepares a schema change.
     SharedUpgradable,
-    /// The holder starts an online schema change. It takes the place of MySQL's upgrade to `Exclusive`, but admits
+    /// The holder starts or reveals an online schema change. It takes the place of MySQL's upgrade to `Exclusive`, but admits
     /// readers and writers.
     OnlineChange,
     /// `LOCK TABLES … READ`.

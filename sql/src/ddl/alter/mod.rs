@@ -207,9 +207,7 @@ async fn run(
         auto_increment::lower(&database, &table, requested, ctx, catalog).await?;
     }
     let queue = queue::QueueEntry::new(ctx, catalog);
-    match start_job((&database, &name.name), planned.renamed.as_ref(), actions, rows, &queue, ctx, catalog)
-        .await
-    {
+    match start_job((&database, &name.name), &planned, actions, rows, &queue, ctx, catalog).await {
         Ok((job, conditions)) => {
             conditions.report(ctx);
             job::finish(job, ctx, catalog).await?;
@@ -232,20 +230,24 @@ async fn run(
 /// Commits the first step of a job under a metadata lock. From then on, the job's marker in the table is its lock.
 async fn start_job(
     (database, name): (&str, &str),
-    new_name: Option<&(String, String)>,
+    planned: &AlteredTable,
     actions: &[AlterAction],
     rows: TableSize,
     queue: &queue::QueueEntry<'_>,
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<(DdlJob, Conditions)> {
-    let lock = locks::new_set(ctx)?;
+    let (lock, new_name) = (locks::new_set(ctx)?, planned.renamed.as_ref());
     let mut initial = vec![LockRequest::table(database, name, LockMode::SharedUpgradable)];
     initial.extend(new_name.map(|(database, name)| LockRequest::table(database, name, LockMode::Exclusive)));
     initial.sort_unstable();
-    let online = LockRequest::table(database, name, LockMode::OnlineChange);
+    // MySQL waits for read locks before a change in place, but only after a copy. It copies to check a new foreign key.
+    let copies = planned.algorithm == DdlAlgorithm::Copy
+        || ctx.settings.foreign_key_checks
+            && planned.table.foreign_keys.iter().any(|key| !key.state.is_public());
+    let online = (!copies).then(|| LockRequest::table(database, name, LockMode::OnlineChange));
     // This saves most statements a second round. One that renames the table usually goes on to an exclusive lock.
-    initial.extend(new_name.is_none().then(|| online.clone()));
+    initial.extend(online.clone().filter(|_| new_name.is_none()));
     let mut requests = Vec::new();
     loop {
         if requests.is_empty() {
@@ -274,7 +276,7 @@ async fn start_job(
             let conditions = altered.conditions.clone();
             let job = job::create(altered, queue.job(), rebuild, actions, schema, ids, ctx, catalog)?;
             requests = job::locks_for_next_step(&job, schema);
-            requests.push(online.clone());
+            requests.extend(online.clone());
             if !requests.iter().all(|request| lock.owner().holds(request)) {
                 return Ok(Vec::new());
             }

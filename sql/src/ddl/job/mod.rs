@@ -154,8 +154,11 @@ pub fn locks_for_next_step(job: &DdlJob, schema: &InfoSchema) -> Vec<LockRequest
     let Some(work) = job.work.as_deref() else { return Vec::new() };
     let is_renamed = job.database != work.database || work.old.name != work.target.name;
     let switches = !stages::shows_target(work, work.stage) && stages::shows_target(work, stages::next(work));
-    if !switches || !is_renamed && stages::definitions_coexist(work) {
+    if !switches {
         return Vec::new();
+    }
+    if !is_renamed && stages::definitions_coexist(work) {
+        return vec![LockRequest::table(&job.database, &work.old.name, LockMode::OnlineChange)];
     }
     locks::for_switch((&job.database, &work.old), (&work.database, &work.target), schema)
 }

@@ -278,6 +278,8 @@ impl ProgressTracker {
         let (done, total) = self.rows();
         match (self.stop_reason(), self.stage.text()) {
             (Some(StopReason::Paused), _) => format!("{kind}: paused"),
+            // Monitoring tools look for MySQL's exact text.
+            (_, waits) if waits.starts_with("Waiting for") => waits.to_string(),
             (_, waits) if !waits.is_empty() => format!("{kind}: {waits}"),
             _ if total == 0 => kind.to_owned(),
             _ => format!("{kind}: {done} of about {total} rows ({} %)", done * 100 / total),
