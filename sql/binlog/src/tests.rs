@@ -64,6 +64,7 @@ fn table(name: &str, names: &str, types: Vec<FieldType>, key: &[(usize, Option<u
         comment: String::new(),
         auto_increment: 0,
         auto_increment_epoch: 0,
+        original_id: None,
         checks: vec![],
         foreign_keys: vec![],
         options: vec![],

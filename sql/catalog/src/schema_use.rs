@@ -310,6 +310,30 @@ impl TransactionSchema {
         schema
     }
 
+    /// Returns `view` with the snapshot's versions of the tables that bulk loads have replaced since, or `None` if there
+    /// are none. It is only for snapshot reads. Tables that the transaction has written to stay as they are.
+    pub fn before_bulk_loads(&self, view: &InfoSchema) -> Option<Arc<InfoSchema>> {
+        let touched = self.touched.tables.lock();
+        let mut changes = Vec::new();
+        for (database, table) in view.all_tables() {
+            let Some(original_id) = table.original_id else { continue };
+            if self.snapshot_schema.table_by_id(table.id).is_some() || !needs_lock(table, &touched) {
+                continue;
+            }
+            let mut earlier = self.snapshot_schema.all_tables().map(|(_, earlier)| earlier);
+            if let Some(earlier) =
+                earlier.find(|earlier| earlier.original_id.unwrap_or(earlier.id) == original_id)
+                && earlier.columns == table.columns
+            {
+                let earlier =
+                    TableInfo { name: table.name.clone(), change: None, ..TableInfo::clone(earlier) };
+                changes.push(CatalogChange::DetachTable(database.id, table.id));
+                changes.push(CatalogChange::PutTable(database.id, Arc::new(earlier)));
+            }
+        }
+        (!changes.is_empty()).then(|| Arc::new(view.with_changes(private_version(), &changes)))
+    }
+
     fn overlay(&self, current: &Arc<InfoSchema>) -> Arc<InfoSchema> {
         let touched = self.touched.tables.lock();
         let mut changes = Vec::new();

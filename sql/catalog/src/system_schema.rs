@@ -87,6 +87,7 @@ fn empty_table(id: TableId, name: &str) -> TableInfo {
         comment: String::new(),
         auto_increment: 0,
         auto_increment_epoch: 0,
+        original_id: None,
         checks: Vec::new(),
         foreign_keys: Vec::new(),
         options: Vec::new(),

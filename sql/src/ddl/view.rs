@@ -216,6 +216,7 @@ fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementConte
         comment: String::new(),
         auto_increment: 0,
         auto_increment_epoch: 0,
+        original_id: None,
         checks: Vec::new(),
         foreign_keys: Vec::new(),
         options: Vec::new(),

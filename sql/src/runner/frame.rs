@@ -104,6 +104,8 @@ pub struct StatementState {
     pub(super) time_limit: Option<TimeLimit>,
     /// The reason why the last attempt ended with `TableChanging`.
     pub(super) blocker: Option<Blocker>,
+    /// The last attempt did not start, because the query names a table that is not in the transaction's snapshot.
+    pub(super) has_newer_table: bool,
     /// Plan verification to start in the background when the statement ends.
     pub(crate) verification: Option<PlanVerification>,
 }

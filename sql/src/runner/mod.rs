@@ -290,6 +290,8 @@ impl Runner<'_> {
         let mut reserved_ids = None;
         // Whether the optimistic attempt has just met another writer, which suggests a hot row.
         let mut is_contended = false;
+        // Whether the statement is a snapshot read that has met a table which is newer than the snapshot.
+        let mut reads_before_bulk_loads = false;
         loop {
             // Pin the schema so that DDL can see that this statement may be using it.
             let pin = self.frame.instance().catalog.pin();
@@ -300,6 +302,11 @@ impl Runner<'_> {
                 let txn = self.txn.for_metadata(&self.frame.client);
                 let mut ctx = self.frame.context(self.txn, txn, request, source.is_strict(), cancel.clone());
                 ctx.locks = Some(Arc::clone(&locks));
+                if let Some(open) = self.txn.open.as_ref().filter(|_| reads_before_bulk_loads)
+                    && let Some(schema) = open.before_bulk_loads(&ctx.schema)
+                {
+                    ctx.schema = schema;
+                }
                 let plan = self.plan(source, request, &mut ctx);
                 let properties =
                     plan.as_ref().map_or_else(|_| PlanProperties::default(), |plan| plan.properties);
@@ -376,6 +383,9 @@ impl Runner<'_> {
             let is_retryable = (is_retryable(&error, &ctx.txn) || (owns_transaction && is_conflict))
                 && properties.may_retry();
             let allocated_ids = ctx.effects.reserved_ids();
+            let is_snapshot_read = !properties.writes
+                && !properties.locks_rows
+                && ctx.txn.effective_lock(properties.implicit_lock).is_none();
             // Release the statement's definitions before waiting.
             drop(ctx);
             let mut restore_variables = |frame: &mut Frame| {
@@ -390,12 +400,15 @@ impl Runner<'_> {
                 self.reset_warnings(request);
             }
             let blocker = self.frame.statement.blocker.take();
+            let is_too_new = std::mem::take(&mut self.frame.statement.has_newer_table);
             if cancel.is_cancelled() {
                 // A client would otherwise see a conflict that only asks for another attempt.
                 let would_retry = is_retryable && is_conflict || blocker.is_some();
                 return Err(if would_retry { Error::QueryInterrupted } else { error });
             } else if let Some(blocker) = blocker {
                 Box::pin(self.await_blocker(blocker, &locks, &cancel)).await?;
+            } else if is_too_new && is_snapshot_read && !reads_before_bulk_loads {
+                reads_before_bulk_loads = true;
             } else if is_retryable && attempts < ATTEMPTS_MAX {
                 Counters::increment(&self.frame.instance().counters.retries);
                 if !was_optimistic {
@@ -492,7 +505,8 @@ impl Runner<'_> {
                 open.take_deferred_locks().await?;
             }
             if matches!(plan.body, PlanBody::Query(_)) {
-                open.check_readable(plan.tables())?;
+                open.check_readable(plan.tables())
+                    .inspect_err(|_| self.frame.statement.has_newer_table = true)?;
             } else if plan.properties.writes
                 && ctx.txn.effective_lock(plan.properties.implicit_lock).is_none()
             {

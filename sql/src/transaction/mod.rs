@@ -397,6 +397,11 @@ impl OpenTransaction {
         }
     }
 
+    /// See [`TransactionSchema::before_bulk_loads`].
+    pub fn before_bulk_loads(&self, view: &InfoSchema) -> Option<Arc<InfoSchema>> {
+        self.schema.as_ref()?.before_bulk_loads(view)
+    }
+
     /// Holds the definitions of the tables until the transaction ends.
     pub fn touch<'a>(&self, tables: impl IntoIterator<Item = &'a Arc<TableInfo>>) {
         if let Some(schema) = &self.schema

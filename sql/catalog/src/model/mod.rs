@@ -155,6 +155,10 @@ pub const AUTO_ID_CACHE: &str = "AUTO_ID_CACHE";
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TableInfo {
     pub id: TableId,
+    /// The ID that the table had before bulk loads gave it new ones. Unlike a rebuild, those are ordinary writes to
+    /// clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub original_id: Option<TableId>,
     pub name: String,
     pub kind: TableKind,
     /// Columns in definition order. A column offset is a position in this list.

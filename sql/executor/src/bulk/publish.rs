@@ -137,7 +137,8 @@ async fn replace_blocked(
                 let rows = LoggedStatement { contents: vec![staging.id], ..LoggedStatement::default() };
                 changes.push(CatalogChange::Log(Box::new(rows)));
             }
-            let staging = TableInfo { change: None, ..staging.clone() };
+            let original_id = table.original_id.or(Some(table.id));
+            let staging = TableInfo { change: None, original_id, ..staging.clone() };
             changes.push(CatalogChange::PutTable(database.id, Arc::new(staging)));
             Ok(changes)
         })

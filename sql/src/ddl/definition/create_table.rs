@@ -106,6 +106,7 @@ pub fn build_with(
         comment: options.comment.clone().unwrap_or_default(),
         auto_increment: options.auto_increment.unwrap_or(0),
         auto_increment_epoch: 0,
+        original_id: None,
         checks: Vec::new(),
         foreign_keys: Vec::new(),
         options: Vec::new(),

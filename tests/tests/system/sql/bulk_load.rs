@@ -118,6 +118,28 @@ async fn open_transaction_does_not_block_load() -> Result<()> {
 }
 
 #[tokio::test]
+async fn older_snapshot_reads_the_rows_from_before_a_load() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = prepare(&db).await?;
+    conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY, name VARCHAR(40), KEY (name))").await?;
+    conn.query_drop("INSERT INTO t VALUES (-1, 'old'); CREATE TABLE truncated LIKE t").await?;
+    let mut other = db.connect("shop").await?;
+    other.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
+    let load = |table: &str| format!("INSERT INTO {table} SELECT * FROM source WHERE id < 20000");
+    for _ in 0..2 {
+        conn.query_drop(format!("DELETE FROM t; {}", load("t"))).await?;
+    }
+    conn.query_drop(format!("TRUNCATE truncated; {}", load("truncated"))).await?;
+    ensure!(counts(&mut other, "t").await? == (1, 1));
+    ensure!(other.exec::<String, _, _>("SELECT name FROM t WHERE id = ?", (-1,)).await? == ["old"]);
+    let read = other.query_drop("SELECT * FROM truncated").await;
+    ensure!(matches!(&read, Err(mysql_async::Error::Server(error)) if error.code == 1412), "{read:?}");
+    other.query_drop("INSERT INTO t VALUES (-2, 'new'); COMMIT").await?;
+    ensure!(counts(&mut other, "t").await? == (20_001, 20_001));
+    db.stop()
+}
+
+#[tokio::test]
 async fn bulk_load_leaves_no_orphans() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = prepare(&db).await?;
