@@ -84,6 +84,7 @@ impl<'a> Model<'a> {
         let has_failed = outcome.starts_with("error");
         let commits = effect.commits_implicitly() || matches!(effect, Effect::Begin | Effect::Commit);
         match effect {
+            Effect::BackupLock => return,
             _ if commits && has_failed => self.end_transaction(session, Fate::Unknown),
             _ if commits => self.end_transaction(session, Fate::Committed),
             _ if outcome == DEADLOCK => self.end_transaction(session, Fate::Absent),

@@ -41,6 +41,8 @@ enum Effect<'a> {
     Destroy(Vec<&'a str>),
     /// Keeps writers out of tables.
     Lock(Vec<&'a str>),
+    /// `LOCK INSTANCE`, which leaves the transaction open even as the victim of a deadlock.
+    BackupLock,
     /// An `ALTER TABLE` that Rutile runs instantly or online.
     OnlineChange,
     /// Any other statement with an implicit commit.
@@ -66,6 +68,7 @@ impl<'a> Effect<'a> {
             }
             ["DROP" | "TRUNCATE", "TABLE", ..] => Effect::Destroy(tables),
             ["LOCK" | "FLUSH", "TABLES", ..] => Effect::Lock(tables),
+            ["LOCK", "INSTANCE", ..] => Effect::BackupLock,
             ["ALTER", ..] => Effect::OnlineChange,
             ["CREATE" | "DROP", ..] => Effect::OtherCommitting,
             _ => Effect::Other,
