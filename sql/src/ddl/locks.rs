@@ -13,6 +13,7 @@ use rutile_parser::ast::{
     ViewAction,
 };
 use rutile_planner::context::StatementContext;
+use tokio::time::{Instant, timeout_at};
 
 use super::{mysql_tables, trigger};
 
@@ -51,20 +52,29 @@ pub async fn acquire<'a>(
     wait: impl Fn() -> LockWait<'a>,
     batches: impl Fn(&InfoSchema) -> Vec<Batch>,
 ) -> Result<()> {
-    let mut held = HashSet::new();
+    let (mut held, mut backs_off_until) = (HashSet::new(), None);
     loop {
         let next = batches(&catalog.snapshot()).into_iter().find_map(|mut batch| {
             batch.requests.retain(|request| held.insert(request.clone()));
             (!batch.requests.is_empty()).then_some(batch)
         });
         let Some(Batch { requests, on_deadlock }) = next else { return Ok(()) };
-        let on_deadlock = if locks.is_alone() { on_deadlock } else { OnDeadlock::Fail };
+        let on_deadlock = match locks.is_alone() {
+            // The statement that it has made way for may still be taking its locks.
+            true if backs_off_until.is_some() => OnDeadlock::GiveWay,
+            true => on_deadlock,
+            false => OnDeadlock::Fail,
+        };
         let gives_way = on_deadlock == OnDeadlock::GiveWay;
         match locks.acquire(&requests, LockWait { gives_way, ..wait() }).await {
             Err(Error::Deadlock) if on_deadlock != OnDeadlock::Fail => {
                 let LockWait { timeout, cancel, .. } = wait();
-                let backed_off = cancel.run_until_cancelled(tokio::time::timeout(timeout, locks.back_off()));
+                let deadline = *backs_off_until.get_or_insert_with(|| Instant::now() + timeout);
+                let backed_off = cancel.run_until_cancelled(timeout_at(deadline, locks.back_off()));
                 backed_off.await.ok_or(Error::QueryInterrupted)?.map_err(|_| Error::LockWaitTimeout)?;
+                if Instant::now() >= deadline {
+                    return Err(Error::LockWaitTimeout);
+                }
                 held.clear();
             }
             acquired => acquired?,

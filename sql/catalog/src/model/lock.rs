@@ -181,11 +181,11 @@ impl LockMode {
             LockMode::SharedScope | LockMode::Shared => "SHARED",
             LockMode::SharedRead => "SHARED_READ",
             LockMode::SharedWrite => "SHARED_WRITE",
-            LockMode::SharedUpgradable | LockMode::OnlineChange => "SHARED_UPGRADABLE",
+            LockMode::SharedUpgradable => "SHARED_UPGRADABLE",
             LockMode::SharedReadOnly => "SHARED_READ_ONLY",
             LockMode::SharedNoWrite => "SHARED_NO_WRITE",
             LockMode::SharedNoReadWrite => "SHARED_NO_READ_WRITE",
-            LockMode::Exclusive => "EXCLUSIVE",
+            LockMode::OnlineChange | LockMode::Exclusive => "EXCLUSIVE",
         }
     }
 }

@@ -240,7 +240,6 @@ async fn start_job(
     let (lock, new_name) = (locks::new_set(ctx)?, planned.renamed.as_ref());
     let mut initial = vec![LockRequest::table(database, name, LockMode::SharedUpgradable)];
     initial.extend(new_name.map(|(database, name)| LockRequest::table(database, name, LockMode::Exclusive)));
-    initial.sort_unstable();
     // MySQL waits for read locks before a change in place, but only after a copy. It copies to check a new foreign key.
     let copies = planned.algorithm == DdlAlgorithm::Copy
         || ctx.settings.foreign_key_checks

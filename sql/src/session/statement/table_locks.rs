@@ -384,9 +384,21 @@ fn table_locks(
         let changes = if is_write { RowChanges::ALL } else { RowChanges::NONE };
         let table = schema.permanent(database, name);
         has_failed |= table.is_none();
-        let reached = table
-            .and_then(|table| schema.locks_implied_by_table(database, table, changes, foreign_key_checks));
-        for lock in reached.as_deref().unwrap_or_default() {
+        let reached = |changes| {
+            table
+                .and_then(|table| schema.locks_implied_by_table(database, table, changes, foreign_key_checks))
+        };
+        let events = [
+            RowChanges { updates: true, ..RowChanges::NONE },
+            RowChanges { deletes: true, ..RowChanges::NONE },
+        ];
+        let by_event: Vec<_> = events.into_iter().filter(|_| is_write).filter_map(reached).collect();
+        for lock in reached(changes).as_deref().unwrap_or_default() {
+            // A child table that only one of the events writes gets a read lock first.
+            let read = LockRequest { key: lock.key.clone(), mode: LockMode::SharedRead };
+            if lock.mode == LockMode::SharedWrite && by_event.iter().any(|locks| locks.contains(&read)) {
+                implied.push(LockRequest { mode: mode(false), ..read });
+            }
             implied
                 .push(LockRequest { key: lock.key.clone(), mode: mode(lock.mode == LockMode::SharedWrite) });
         }

@@ -165,8 +165,17 @@ impl Session {
                     return Err(Error::NonUniqTable { table: name.clone() });
                 }
                 let database = table.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
-                self.handler_table(database, &table.name, &ctx)?;
+                // A missing table may be about to appear.
+                match self.handler_table(database, &table.name, &ctx) {
+                    Ok(_) | Err(Error::NoSuchTable { .. }) => {}
+                    Err(error) => return Err(error),
+                }
                 let lock = Some(self.lock_handler(database, &table.name, &ctx).await?);
+                self.handler_table(
+                    database,
+                    &table.name,
+                    &self.statement_context(request, false, ctx.cancel.clone()),
+                )?;
                 let handler = OpenHandler {
                     database: database.to_lowercase(),
                     table: table.name.clone(),
