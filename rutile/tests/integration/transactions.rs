@@ -272,35 +272,51 @@ async fn locked_keys_are_skipped() {
     playground.shutdown().await;
 }
 
-/// The commit waits for another transaction for longer than its lock TTL, so it depends on heartbeats.
+/// A gate that meets the test twice between the prewrite and the commit.
+struct Pause(tokio::sync::Barrier);
+
+#[async_trait::async_trait]
+impl CommitGate for Pause {
+    fn max_commit_ts(&self) -> Timestamp {
+        Timestamp::ZERO
+    }
+
+    async fn allows_commit(&self, _: Timestamp) -> bool {
+        self.0.wait().await;
+        self.0.wait().await;
+        true
+    }
+
+    fn is_cancelled(&self) -> bool {
+        false
+    }
+}
+
+/// The commit takes longer than its lock TTL, so it depends on heartbeats.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_commit_is_not_rolled_back() {
     let playground = playground(|_| ()).await;
     let client = playground.client();
     let (a, b) = (key("long", 0), key("long", 1));
     client.split_region(&b).await.unwrap();
-    let holder = client.begin(pessimistic()).await.unwrap();
-    holder.lock_keys(vec![b.clone()], LockOptions::default()).await.unwrap();
-    let commit = tokio::spawn({
-        let (client, keys) = (client.clone(), [a.clone(), b.clone()]);
-        async move { write(&client, optimistic(), &keys, "late").await }
-    });
+    let slow = client.begin(optimistic()).await.unwrap();
+    slow.put(a.clone(), "late").unwrap();
+    slow.put(b, "late").unwrap();
+    let pause = Arc::new(Pause(tokio::sync::Barrier::new(2)));
     // These transactions hit the prewritten lock and would roll it back if it expired.
-    let contender = tokio::spawn({
-        let (client, a) = (client.clone(), a.clone());
-        async move {
-            for _ in 0..50 {
-                // The attempts together outlast the TTL of the lock.
-                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-                let no_wait = LockOptions { wait: LockWait::NoWait, ..LockOptions::default() };
-                let txn = client.begin(pessimistic()).await.unwrap();
-                assert!(txn.lock_keys(vec![a.clone()], no_wait).await.is_err());
-            }
+    let contend = async {
+        pause.0.wait().await;
+        for _ in 0..50 {
+            // The attempts together outlast the TTL of the lock.
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+            let no_wait = LockOptions { wait: LockWait::NoWait, ..LockOptions::default() };
+            let txn = client.begin(pessimistic()).await.unwrap();
+            assert!(txn.lock_keys(vec![a.clone()], no_wait).await.is_err());
         }
-    });
-    contender.await.unwrap();
-    holder.rollback().await.unwrap();
-    commit.await.unwrap().unwrap();
+        pause.0.wait().await;
+    };
+    let (committed, ()) = tokio::join!(slow.commit_with_gate(Some(Arc::clone(&pause) as _)), contend);
+    committed.unwrap();
     assert_eq!(read(&client, &a).await.as_deref(), Some("late"));
     playground.shutdown().await;
 }
