@@ -322,7 +322,8 @@ impl Generator {
                 overwrites.clear();
                 format!("INSERT{} {target}", if choice < 50 { "" } else { " IGNORE" })
             }
-            65..80 => format!("REPLACE {target}"),
+            // MySQL 9.7 keeps the children of a replaced row, and 8.4 does not.
+            65..80 if table != PARENT || self.referenced.is_none() => format!("REPLACE {target}"),
             _ => {
                 let (assignment, _) = self.assignment(table);
                 if !assignment.starts_with('v') {

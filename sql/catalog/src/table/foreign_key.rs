@@ -137,9 +137,14 @@ pub struct ChildKey<'a> {
 #[derive(Clone)]
 pub struct ParentChange {
     pub old: Vec<Datum>,
-    /// The updated row, or the row that replaced it.
+    /// The updated row, or `None` if the row was deleted.
     pub new: Option<Vec<Datum>>,
-    pub deleted: bool,
+}
+
+impl ParentChange {
+    pub fn is_delete(&self) -> bool {
+        self.new.is_none()
+    }
 }
 
 impl<'a> ChildKey<'a> {
@@ -181,9 +186,9 @@ impl<'a> ChildKey<'a> {
             return None;
         }
         let key = self.referrer.foreign_key();
-        let action = if change.deleted { key.on_delete } else { key.on_update };
+        let action = if change.is_delete() { key.on_delete } else { key.on_update };
         // Updates do not cascade within a self-referencing table.
-        let is_self_update = !change.deleted && self.referrer.table.id == self.parent.id;
+        let is_self_update = !change.is_delete() && self.referrer.table.id == self.parent.id;
         Some(if is_self_update { ReferentialAction::Restrict } else { action })
     }
 

@@ -62,10 +62,7 @@ async fn delete_chunk(
             triggers::before(&ctx.statement, &target.table, TriggerEvent::Delete, row, &mut []).await?;
             let savepoint = writer.txn.savepoint();
             if one_by_one {
-                let mut result = Box::pin(writer.delete_one(row, handle, None)).await;
-                if result.is_ok() {
-                    result = writer.apply_referential_actions().await;
-                }
+                let result = Box::pin(writer.delete_one(row, handle)).await;
                 if !plan.ignore {
                     result?;
                 } else if !dml::ignore_violation(eval, result)? {

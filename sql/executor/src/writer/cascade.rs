@@ -22,7 +22,7 @@ use rutile_client::{KeyRange, LockScanOptions, LockScanner, LockWait, LockedPair
 use rutile_expr::types::Datum;
 
 use super::{KeyMode, TableWriter, is_row_error};
-use rutile_catalog::model::{HandleKind, ReferentialAction, TableInfo};
+use rutile_catalog::model::{HandleKind, ReferentialAction, TableId, TableInfo};
 use rutile_catalog::table::constraint::{RowContext, generate};
 use rutile_catalog::table::foreign_key::{
     ChildKey, Parent, ParentChange, ParentKey, database_name, missing_parent_error, referenced_parent_error,
@@ -56,6 +56,8 @@ pub(crate) struct ForeignKeyState<'a> {
     parent_changes: Vec<ParentChange>,
     /// The number of cascade levels that led to this writer.
     depth: usize,
+    /// The rows whose deletion has cascaded to this writer, if they can be children too.
+    deleted_ancestors: Vec<(TableId, Row)>,
     /// Whether the actions of updated rows are always queued, because the writes are tentative.
     queues_actions: bool,
 }
@@ -114,13 +116,12 @@ impl<'a> ForeignKeyState<'a> {
         self.parent_changes.clear();
     }
 
-    /// Records that a row was updated or deleted, if that triggers a referential action. `new` is the updated
-    /// row, or the row that replaces a deleted one.
-    pub(crate) fn record_change(&mut self, old: &[Datum], new: Option<&[Datum]>, deleted: bool) {
+    /// Records that a row was updated or deleted, if that triggers a referential action. `new` is the updated row.
+    pub(crate) fn record_change(&mut self, old: &[Datum], new: Option<&[Datum]>) {
         if self.children.is_empty() {
             return;
         }
-        let change = ParentChange { old: old.to_vec(), new: new.map(<[Datum]>::to_vec), deleted };
+        let change = ParentChange { old: old.to_vec(), new: new.map(<[Datum]>::to_vec) };
         if self.children.iter().any(|child| child.action(&change).is_some()) {
             self.parent_changes.push(change);
         }
@@ -229,21 +230,16 @@ impl<'a> TableWriter<'a> {
         !self.references.children.is_empty()
     }
 
-    /// Deletes a single row, which `replacement` may replace. Its referential actions are applied first if
-    /// possible, and are otherwise queued.
+    /// Deletes a single row and applies its referential actions, first if possible.
     ///
     /// # Errors
     ///
     /// Fails as [`TableWriter::delete`] and [`TableWriter::apply_referential_actions`] do.
-    pub async fn delete_one(
-        &mut self,
-        row: &[Datum],
-        handle: &Handle,
-        replacement: Option<&[Datum]>,
-    ) -> Result<()> {
-        self.references.record_change(row, replacement, true);
+    pub async fn delete_one(&mut self, row: &[Datum], handle: &Handle) -> Result<()> {
+        self.references.record_change(row, None);
         self.apply_actions_before_write().await?;
-        self.remove_record(row, handle).await
+        self.remove_record(row, handle).await?;
+        self.apply_referential_actions().await
     }
 
     /// Updates several rows and then their children, without waiting. Returns false if the rows must be updated one by
@@ -374,12 +370,34 @@ impl<'a> TableWriter<'a> {
     async fn check_restrict(&self, child: &ChildKey<'_>, changes: &[ParentChange]) -> Result<()> {
         let mut ranges = Vec::new();
         for change in changes.iter().filter(|gone| child.action(gone).is_some_and(restricts)) {
-            ranges.extend(child.range(self.eval, &change.old)?);
+            let Some(range) = child.range(self.eval, &change.old)? else { continue };
+            if change.is_delete() && self.is_held_by_deleted_row(child, change, &range)? {
+                return Err(referenced_parent_error(child.referrer));
+            }
+            ranges.push(range);
         }
         match self.has_any_key(ranges).await? {
             true => Err(referenced_parent_error(child.referrer)),
             false => Ok(()),
         }
+    }
+
+    /// Returns whether a deleted row refers to itself, or is the parent of a row whose deletion has cascaded to it. InnoDB
+    /// counts these as children, because it removes their secondary index entries only after the cascade.
+    fn is_held_by_deleted_row(
+        &self,
+        child: &ChildKey<'_>,
+        change: &ParentChange,
+        range: &KeyRange,
+    ) -> Result<bool> {
+        let table = &child.referrer.table;
+        let own = child.refers_to_row_key().then_some((self.table.id, &change.old));
+        for (id, row) in self.references.deleted_ancestors.iter().map(|(id, row)| (*id, row)).chain(own) {
+            if id == table.id && !table.is_clustered(child.index) && child.refers(row, range)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Takes shared locks on ranges of a child's index, and returns whether any of them holds a key.
@@ -409,7 +427,7 @@ impl<'a> TableWriter<'a> {
     async fn try_cascade_together(&self, child: &ChildKey<'_>, changes: &[&ParentChange]) -> Result<bool> {
         // The order of the parents must not matter, so no row may be reached in two ways.
         let is_hierarchy = self.references.children.len() == 1 && self.is_self_referencing();
-        if !changes.iter().all(|change| change.deleted == changes[0].deleted)
+        if !changes.iter().all(|change| change.is_delete() == changes[0].is_delete())
             || self.relies_on_entry_lock(child)
             || !(is_hierarchy || self.descendants_form_tree())
         {
@@ -422,7 +440,7 @@ impl<'a> TableWriter<'a> {
             if targets.contains(&range) {
                 return Ok(false);
             }
-            if let Some(new) = change.new.as_ref().filter(|_| !change.deleted) {
+            if let Some(new) = &change.new {
                 targets.extend(child.range(self.eval, new)?);
             }
             if parents.iter().all(|parent| parent.range != range) {
@@ -469,6 +487,9 @@ impl<'a> TableWriter<'a> {
                 continue;
             }
             let mut writer = self.child_writer(child).await?;
+            if change.is_delete() && !self.table.foreign_keys.is_empty() {
+                writer.references.deleted_ancestors.push((self.table.id, change.old.clone()));
+            }
             let children = writer.children(child, &parent, page, &mut scanner, releases_gaps).await?;
             writer.apply_action(child, children).await?;
         }
@@ -488,6 +509,7 @@ impl<'a> TableWriter<'a> {
         let mut writer = TableWriter::new(self.ctx, self.eval, &child.referrer.table).await?;
         writer.set_lock_wait(self.locks.wait);
         writer.references.depth = self.references.depth + 1;
+        writer.references.deleted_ancestors.clone_from(&self.references.deleted_ancestors);
         writer.references.queues_actions = self.references.queues_actions;
         // The parent may not have been written yet.
         writer.references.parents.retain(|parent| parent.key.name != child.referrer.foreign_key().name);
@@ -498,7 +520,7 @@ impl<'a> TableWriter<'a> {
     async fn apply_action(&mut self, key: &ChildKey<'_>, children: Vec<Child<'_>>) -> Result<()> {
         let Some(&Child { change, .. }) = children.first() else { return self.finish().await };
         match key.action(change) {
-            Some(ReferentialAction::Cascade) if change.deleted => self.delete_all(&children).await,
+            Some(ReferentialAction::Cascade) if change.is_delete() => self.delete_all(&children).await,
             action => self.update_all(key, children, action == Some(ReferentialAction::Cascade)).await,
         }
     }

@@ -514,7 +514,7 @@ impl<'a> TableWriter<'a> {
     /// vector index cannot be locked.
     pub async fn delete(&mut self, row: &[Datum], handle: &Handle) -> Result<()> {
         self.remove_record(row, handle).await?;
-        self.references.record_change(row, None, true);
+        self.references.record_change(row, None);
         Ok(())
     }
 
@@ -557,7 +557,7 @@ impl<'a> TableWriter<'a> {
         if self.references.has_parents() {
             Box::pin(self.check_parents(new, Some(old))).await?;
         }
-        self.references.record_change(old, Some(new), false);
+        self.references.record_change(old, Some(new));
         self.apply_actions_before_write().await?;
         if old_handle == new_handle && !self.changes_partition(old, new)? {
             self.update_in_place(old, new, new_handle).await?;

@@ -774,9 +774,8 @@ pub(crate) async fn replace_row(inserter: &mut Inserter<'_>, new: &NewRow) -> Re
             return Ok(());
         }
         triggers::before(ctx, table, TriggerEvent::Delete, &old, &mut []).await?;
-        inserter.writer.delete_one(&old, &conflict.handle, Some(new.row.as_slice())).await?;
+        inserter.writer.delete_one(&old, &conflict.handle).await?;
         triggers::after(ctx, table, TriggerEvent::Delete, &old, &[]).await?;
     }
-    inserter.insert(new).await?;
-    inserter.writer.apply_referential_actions().await
+    inserter.insert(new).await
 }
