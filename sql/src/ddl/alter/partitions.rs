@@ -6,14 +6,16 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use rutile_client::{Client, ScanOptions};
+use rutile_client::{Client, ScanOptions, TxnMode, TxnOptions};
+use rutile_expr::row::{Cell, RowView};
 
 use rutile_catalog::auto_id;
+use rutile_catalog::meta::binlog::mark_unlogged;
 use rutile_catalog::metadata_lock::{LockMode, LockRequest};
 use rutile_catalog::model::partition::{
     PartitionDeclaration, PartitionInfo, PartitionMethod, PartitionValues, Partitioning,
 };
-use rutile_catalog::model::{CatalogChange, InfoSchema, TableId, TableInfo};
+use rutile_catalog::model::{CatalogChange, ColumnInfo, InfoSchema, TableId, TableInfo};
 use rutile_catalog::service::{Catalog, IdAllocator};
 use rutile_catalog::table::index::restored_parts;
 use rutile_catalog::table::row;
@@ -357,7 +359,7 @@ async fn exchange(
     lock.acquire(&requests, ctx.lock_wait()).await?;
     let tables = find(&catalog.snapshot())?;
     let (table, other) = (&tables[0].1, &tables[1].1);
-    check_rows(table, partition, other, ctx, client).await?;
+    prepare_rows(table, partition, other, ctx, client).await?;
     let (mut last_row_id, mut next_auto_id) = (0, 0);
     for side in [table, other] {
         last_row_id = last_row_id.max(auto_id::last_row_id(client, side.id).await?);
@@ -379,7 +381,15 @@ async fn exchange(
             // Use new IDs, for which no server has cached row IDs.
             table.id = TableId(allocator.next_id());
             ids = (table.id, other.id);
+            // Rows may lack the columns that were added later, and hold the values of dropped ones.
+            for (column, source) in other.columns.iter_mut().zip(&table.columns) {
+                column.origin_default.clone_from(&source.origin_default);
+                column.utc_origin_default = source.utc_origin_default;
+            }
+            let next_column_id = table.next_column_id.max(other.next_column_id);
+            let next_index_id = table.next_index_id.max(other.next_index_id);
             for side in [&mut table, &mut other] {
+                (side.next_column_id, side.next_index_id) = (next_column_id, next_index_id);
                 side.auto_increment = auto_increment::raised(side, next_auto_id);
             }
             let puts = [(*database, table), (*other_database, other)];
@@ -417,7 +427,9 @@ fn check_exchangeable(table: &TableInfo, partition: &str, other: &TableInfo) -> 
         return Err(Error::PartitionInsteadOfSubpartition);
     }
     let columns = |table: &TableInfo| -> Vec<_> {
-        table.columns.iter().map(|column| (column.name.to_lowercase(), column.ty.clone())).collect()
+        let definition =
+            |column: &ColumnInfo| (column.name.to_lowercase(), column.ty.clone(), column.generated.clone());
+        table.columns.iter().map(definition).collect()
     };
     let indexes = |table: &TableInfo| -> Vec<_> {
         let parts = |index: &Arc<rutile_catalog::model::IndexInfo>| -> Vec<_> {
@@ -449,8 +461,9 @@ fn check_exchangeable(table: &TableInfo, partition: &str, other: &TableInfo) -> 
     }
 }
 
-/// Checks that all rows of `other` belong in the partition.
-async fn check_rows(
+/// Checks that all rows of `other` belong in the partition. Rows that lack a column, and would read another value for it
+/// in `table`, are written again with the value that they have now.
+async fn prepare_rows(
     table: &TableInfo,
     partition: &str,
     other: &TableInfo,
@@ -461,16 +474,37 @@ async fn check_rows(
     let router = bind_router(table, bind_ctx)?.ok_or_else(not_partitioned)?;
     let position =
         table.partitioning.as_ref().and_then(|partitioning| single_position(partitioning, partition));
+    let origin = |column: &ColumnInfo| (column.origin_default.clone(), column.utc_origin_default);
+    let differing = other.columns.iter().zip(&table.columns).filter(|(a, b)| origin(a) != origin(b));
+    let differing: Vec<_> = differing.map(|(column, _)| column.id).collect();
     let snapshot = client.snapshot(client.timestamp().await?);
     let mut scanner = snapshot.scan(row::row_range(other.id), ScanOptions::default());
     while let Some(page) = scanner.next_page().await? {
         ctx.check_cancelled()?;
+        let mut completed = Vec::new();
         for pair in page {
             let handle = row::handle_of_row_key(other, &pair.key)?;
             let values = row::decode_row(&ctx.eval, other, &handle, &pair.value)?;
             if router.locate(&values).ok() != position {
                 return Err(Error::RowDoesNotMatchPartition);
             }
+            let stored = RowView::new(&pair.value)?;
+            if differing.iter().any(|id| matches!(stored.cell(id.0), Ok(Cell::Missing))) {
+                completed.push((pair.key, pair.value.clone(), row::encode_row(other, &values)?));
+            }
+        }
+        if !completed.is_empty() {
+            let options = TxnOptions { mode: TxnMode::Optimistic, ..TxnOptions::default() };
+            let txn = client.begin(options).await?;
+            // If the metadata lock has been lost, a row may have been written since the scan, with all its columns.
+            let current = txn.batch_get(completed.iter().map(|(key, _, _)| key.clone()).collect()).await?;
+            for (key, old, new) in completed {
+                if current.get(&key) == Some(&old) {
+                    txn.put(key, new)?;
+                }
+            }
+            mark_unlogged(&txn).await?;
+            txn.commit().await?;
         }
     }
     Ok(())
