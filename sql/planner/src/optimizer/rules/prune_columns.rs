@@ -104,7 +104,11 @@ fn prune_node(plan: LogicalPlan, needed: &ColumnSet, is_set: bool) -> LogicalPla
                 with_columns(needed, window.calls.iter().flat_map(|call| call.function.exprs()));
             let input = std::mem::replace(&mut *window.input, LogicalPlan::dual());
             if window.calls.is_empty() {
-                return prune_node(input, &child_needed, false);
+                // Its sort stays. Drizzle, for example, relies on it to order the rows of a derived table.
+                let keys = window.order();
+                let sorted =
+                    if keys.is_empty() { input } else { LogicalPlan::Sort { input: Box::new(input), keys } };
+                return prune_node(sorted, &child_needed, false);
             }
             let child_needed = with_columns(&child_needed, window.order().iter().map(|key| &key.expr));
             LogicalPlan::Window(window.with_input(prune_node(input, &child_needed, false)))
