@@ -10,6 +10,7 @@ mod file;
 mod follow;
 mod foreign;
 mod load;
+mod names;
 mod parquet;
 mod progress;
 mod script;
@@ -26,6 +27,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use self::checkpoint::Checkpoint;
 use self::load::TableLoad;
+use self::names::SourceNames;
 use self::progress::ImportProgress;
 use self::script::DumpRunner;
 use self::sources::Sources;
@@ -40,6 +42,8 @@ pub struct Import {
     jobs: usize,
     progress: ImportProgress,
     checkpoint: Checkpoint,
+    /// The databases, tables and views that the dumps have defined so far.
+    names: SourceNames,
     /// An earlier run has imported some of the tables.
     is_resumed: bool,
 }
@@ -123,7 +127,9 @@ pub async fn run(args: &ImportArgs) -> Result<()> {
         ));
     }
     let jobs = args.jobs.max(1);
-    let import = Arc::new(Import { args: args.clone(), server, jobs, progress, checkpoint, is_resumed });
+    let names = SourceNames::default();
+    let import =
+        Arc::new(Import { args: args.clone(), server, jobs, progress, checkpoint, names, is_resumed });
     let start = Instant::now();
     import.progress.show();
     let subject: Vec<_> = args.sources.iter().map(|path| path.display().to_string()).collect();

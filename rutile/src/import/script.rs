@@ -30,13 +30,24 @@ pub struct DumpRunner {
 
 /// The class of a statement, which determines how the import treats it.
 enum StatementKind {
-    /// Creates or drops a table.
-    Table(Vec<String>),
+    /// Creates or drops a table, a view or a database.
+    Definition {
+        object: ObjectKind,
+        name: Vec<String>,
+        creates: bool,
+    },
     /// Does not depend on any table that is being loaded.
     Setting,
     /// Locks tables or toggles keys, which bulk loads do not need.
     Ignored,
     Other,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ObjectKind {
+    Database,
+    Table,
+    View,
 }
 
 impl DumpRunner {
@@ -77,21 +88,34 @@ impl DumpRunner {
     ///
     /// Returns the error of the first load that failed.
     pub async fn finish(mut self) -> Result<()> {
-        self.end_load().await?;
-        self.pending.wait_until(0).await?;
+        self.finish_loads().await?;
         let _ = self.control.disconnect().await;
         Ok(())
+    }
+
+    async fn finish_loads(&mut self) -> Result<()> {
+        self.end_load().await?;
+        self.pending.wait_until(0).await
     }
 
     async fn execute(&mut self, statement: &[u8]) -> Result<()> {
         match classify(statement) {
             StatementKind::Ignored => return Ok(()),
-            StatementKind::Table(name) => {
-                let name = self.name(name).await?;
-                if self.import.checkpoint.contains(&name.to_string()) {
-                    return Ok(());
+            StatementKind::Definition { object, name, creates } => {
+                let name = match object {
+                    ObjectKind::Database => name.concat(),
+                    ObjectKind::Table | ObjectKind::View => self.name(name).await?.to_string(),
+                };
+                match creates {
+                    true => self.import.names.add(&name)?,
+                    false => self.import.names.check(&name)?,
                 }
-                self.end_load().await?;
+                match object {
+                    ObjectKind::Table if self.import.checkpoint.contains(&name) => return Ok(()),
+                    ObjectKind::Table => self.end_load().await?,
+                    ObjectKind::Database if creates => {}
+                    ObjectKind::Database | ObjectKind::View => self.finish_loads().await?,
+                }
             }
             StatementKind::Setting => {
                 // MariaDB and MySQL 5.7 dump stored programs with this mode, which no longer exists.
@@ -100,10 +124,7 @@ impl DumpRunner {
                     return Ok(self.control.query_drop(text).await?);
                 }
             }
-            StatementKind::Other => {
-                self.end_load().await?;
-                self.pending.wait_until(0).await?;
-            }
+            StatementKind::Other => self.finish_loads().await?,
         }
         match self.control.query_drop(statement).await {
             // A table that an earlier run imported has kept its triggers.
@@ -210,38 +231,46 @@ impl DumpRunner {
 
 fn classify(statement: &[u8]) -> StatementKind {
     let mut lexer = Lexer::new(statement, false, true);
-    let mut words = Vec::new();
-    let mut name = Vec::new();
-    let mut names_table = false;
+    let (mut words, mut name, mut object) = (Vec::new(), Vec::new(), None);
+    // Whether the next word or quoted identifier is a part of the object's name.
+    let mut expects_name = false;
     while words.len() < 16 {
         let token = lexer.next_token();
         let text = String::from_utf8_lossy(&statement[token.start..token.end]).into_owned();
         match token.kind {
-            Tok::QuotedIdent => name.push(text[1..text.len() - 1].replace("``", "`")),
-            Tok::Word if names_table && !matches!(&*text.to_ascii_lowercase(), "if" | "not" | "exists") => {
-                name.push(text);
+            Tok::Word if expects_name && matches!(&*text.to_ascii_lowercase(), "if" | "not" | "exists") => {
+                continue;
             }
-            Tok::Word => words.push(text.to_ascii_lowercase()),
+            Tok::QuotedIdent if expects_name => name.push(text[1..text.len() - 1].replace("``", "`")),
+            Tok::Word if expects_name => name.push(text),
             Tok::Dot => {}
             Tok::Eof | Tok::Error => break,
-            _ if names_table => break,
+            _ if object.is_some() => break,
+            Tok::Word => words.push(text.to_ascii_lowercase()),
             // `DEFINER=…`
             _ => {}
         }
-        let starts_with = |first: &str| words.len() == 2 && words[0] == first && words[1] == "table";
-        names_table |= starts_with("create") || starts_with("drop");
-        if name.len() == 2 {
-            break;
+        expects_name = object.is_some() && token.kind == Tok::Dot;
+        if object.is_none()
+            && let [verb, noun] = &words[..]
+            && (verb == "create" || verb == "drop")
+        {
+            object = match &**noun {
+                "database" | "schema" => Some(ObjectKind::Database),
+                "table" => Some(ObjectKind::Table),
+                "view" => Some(ObjectKind::View),
+                _ => None,
+            };
+            expects_name = object.is_some();
         }
     }
     let has = |word: &str| words.iter().any(|other| other == word);
-    match words.first().map(String::as_str) {
-        Some("lock" | "unlock") => StatementKind::Ignored,
-        Some("alter") if has("keys") && (has("disable") || has("enable")) => StatementKind::Ignored,
-        Some("set" | "use") => StatementKind::Setting,
-        Some("create" | "drop") if names_table && !name.is_empty() => StatementKind::Table(name),
-        Some("create") if words.get(1).is_some_and(|word| word == "database" || word == "schema") => {
-            StatementKind::Setting
+    match (words.first().map(String::as_str), object) {
+        (Some("lock" | "unlock"), _) => StatementKind::Ignored,
+        (Some("alter"), _) if has("keys") && (has("disable") || has("enable")) => StatementKind::Ignored,
+        (Some("set" | "use"), _) => StatementKind::Setting,
+        (verb, Some(object)) if !name.is_empty() => {
+            StatementKind::Definition { object, name, creates: verb == Some("create") }
         }
         _ => StatementKind::Other,
     }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::file::{strip_compression_suffix, unreadable};
 use super::load::TableName;
+use super::names::SourceNames;
 use crate::cli::ImportArgs;
 use crate::error::{Error, Result};
 
@@ -46,6 +47,9 @@ impl Sources {
                 sources.add(file, args, true)?;
             }
         }
+        let names = SourceNames::default();
+        let mut tables = sources.inserts.keys().chain(sources.csv.keys()).chain(sources.parquet.keys());
+        tables.try_for_each(|name| names.add(name))?;
         // Databases come before tables.
         sources.schemas.sort_by_key(|(_, path)| !path.to_string_lossy().contains("-schema-create."));
         // Functions come before the views that call them.

@@ -640,6 +640,7 @@ errors! {
     InvalidAsOfTimestamp { reason: String } => 8135u16, "HY000", "invalid as of timestamp: {reason}";
 
     // Administration: DDL jobs, backup, recovery, consistency checks and plan bindings.
+    NamesDifferInCase { name: String, earlier: String } => 1050u16, "42S01", "'{name}' and '{earlier}' differ only in letter case, so they would be the same object here: rename one of them";
     RestoredTableExists { db: String, table: String } => 1050u16, "42S01", "Table '{db}.{table}' already exists: drop it, or restore AS another name";
     BindingStatementsDiffer => 1105u16, "HY000", "A binding's two statements must be the same but for their hints";
     ExplainsBaseline => 1105u16, "HY000", "This is the plan of the statement's baseline. The latest statistics give another plan, which replaces it once it proves faster; see rutile_keep_plans";

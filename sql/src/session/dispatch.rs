@@ -335,6 +335,11 @@ impl Session {
         if let Statement::CreateView(create) = statement {
             self.check_view(create, ctx)?;
         }
+        self.created_names.check(
+            statement,
+            self.frame.database.as_deref(),
+            &self.instance.catalog.snapshot(),
+        )?;
         self.lock_new_names(statement, ctx).await?;
         let executed = crate::ddl::execute(statement, ctx, &self.instance.catalog).await;
         self.unlock_unused_names();

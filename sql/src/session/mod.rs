@@ -7,6 +7,7 @@
 
 mod admission;
 mod authorization;
+mod created_names;
 mod dispatch;
 mod event;
 pub(crate) mod explain_connection;
@@ -71,6 +72,7 @@ pub struct Session {
     pub prepared: PreparedStatements,
     programs: ProgramState,
     handlers: OpenHandlers,
+    created_names: created_names::CreatedNames,
     user: String,
     /// The password has expired and must be changed before any other statement runs.
     password_expired: bool,
@@ -201,6 +203,7 @@ impl Session {
             prepared: PreparedStatements::default(),
             programs,
             handlers: OpenHandlers::default(),
+            created_names: created_names::CreatedNames::default(),
             user,
             password_expired: false,
             connection_guard: None,

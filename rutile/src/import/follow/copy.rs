@@ -14,6 +14,7 @@ use super::state::ReplicationState;
 use super::table::TargetTable;
 use crate::error::{Error, Result};
 use crate::import::load::{self, CHUNK_BYTES, TableLoad, TableName};
+use crate::import::names::SourceNames;
 use crate::import::values::ColumnEncoding;
 use crate::remote::quoted;
 
@@ -37,6 +38,9 @@ impl Migration {
         let (tables, views) =
             (self.source.tables(&mut conns[0], false).await?, self.source.tables(&mut conns[0], true).await?);
         let databases = self.source.databases(&mut conns[0]).await?;
+        let names = SourceNames::default();
+        databases.iter().try_for_each(|name| names.add(name))?;
+        tables.iter().chain(&views).try_for_each(|(name, _)| names.add(name))?;
         for (name, _) in tables.iter().chain(&views).filter(|_| !is_retry) {
             if TargetTable::describe(target, name).await.is_ok() {
                 return Err(Error::Import(format!(

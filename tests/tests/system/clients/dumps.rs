@@ -140,6 +140,41 @@ fn import_resumes_from_checkpoint() -> Result<()> {
     db.stop()
 }
 
+/// A dump from a case-sensitive server must not replace one table with another, whoever loads it and however often.
+#[test]
+fn refuses_names_that_differ_in_case() -> Result<()> {
+    let mut db = Deployment::start()?;
+    let dir = tempfile::tempdir()?;
+    let table = |name: &str, id: u32| {
+        format!(
+            "DROP TABLE IF EXISTS `{name}`;\nCREATE TABLE `{name}` (id INT);\nINSERT INTO `{name}` VALUES ({id});\n"
+        )
+    };
+    let database =
+        |name: &str| format!("CREATE DATABASE /*!32312 IF NOT EXISTS*/ `{name}`;\nUSE `{name}`;\n");
+    for (number, second) in
+        [table("users", 2), database("{APP}") + &table("Users", 2)].into_iter().enumerate()
+    {
+        for uses_client in [true, false] {
+            let name = format!("app{number}_{uses_client}");
+            let (file, checkpoint) = (dir.path().join("dump.sql"), dir.path().join(&name));
+            let second = second.replace("{APP}", &name.to_uppercase());
+            std::fs::write(&file, database(&name) + &table("Users", 1) + &second)?;
+            for _ in 0..2 {
+                let loaded = match uses_client {
+                    true => run(client("mysql", &db).stdin(File::open(&file)?)),
+                    false => import(&db, &checkpoint, &[&file.to_string_lossy()]),
+                };
+                let error = format!("{:#}", loaded.err().context("the dump was loaded")?);
+                ensure!(error.contains("differ only in letter case"), "{error}");
+            }
+            let query = format!("SELECT COUNT(*) FROM {name}.Users WHERE id = 2");
+            ensure!(run(client("mysql", &db).args(["-N", "-e", &query]))? == "0\n");
+        }
+    }
+    db.stop()
+}
+
 /// Stored programs keep their settings, and imported rows fire no triggers.
 #[test]
 fn imports_stored_programs() -> Result<()> {
