@@ -271,7 +271,7 @@ fn fit_decimal(value: &Datum, precision: u32, scale: u8) -> Result<Decimal> {
         other => return Err(Error::Internal(format!("{other:?} does not fit a decimal column"))),
     };
     // A type with the maximum precision also holds longer intermediate results.
-    if decimal.fits(precision) || precision == DECIMAL_PRECISION_MAX {
+    if decimal.fits(precision) || precision >= DECIMAL_PRECISION_MAX {
         return Ok(decimal);
     }
     // Like MySQL, clamp the result to the declared precision.

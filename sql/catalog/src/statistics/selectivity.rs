@@ -845,7 +845,7 @@ mod tests {
         );
         assert_near(selectivity(&stats, &table, &[call("is_null", vec![column(0)])]), 0.1);
         // A parameter without a value is treated as an average value.
-        let param = Expr::Param { index: 0, field_type: FieldType::bigint() };
+        let param = Expr::param(0, FieldType::bigint());
         assert_near(selectivity(&stats, &table, &[call("=", vec![column(0), param])]), 0.9 / 201.0);
     }
 
@@ -877,7 +877,7 @@ mod tests {
     fn parameters_have_the_values_of_the_execution() {
         let table = table();
         let stats = sample_stats(&table);
-        let filters = [call("=", vec![column(0), Expr::Param { index: 0, field_type: FieldType::bigint() }])];
+        let filters = [call("=", vec![column(0), Expr::param(0, FieldType::bigint())])];
         let eval = EvalContext { params: vec![Datum::Int(7)], ..EvalContext::default() };
         assert_near(estimate(&stats, &table, &|id| Some(id), &filters, &eval), 0.5);
     }

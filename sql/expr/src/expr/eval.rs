@@ -147,7 +147,7 @@ impl Expr {
                 }
             },
             Expr::Literal { value, .. } => Ok(EvalValue::Scalar(value.clone())),
-            Expr::Param { index, field_type } => {
+            Expr::Param { index, field_type, .. } => {
                 ctx.state.mark_execution_dependent();
                 ctx.state.raise_deferred(*index, &ctx.warnings)?;
                 let value = ctx.params.get(*index);

@@ -13,7 +13,8 @@ use self::eval::{EvalInput, EvalValue};
 use crate::checkpoint::{Charge, checkpoint, interrupt};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
-use crate::types::{Collation, Datum, Decimal, FieldType};
+use crate::types::decimal::DecimalLiteral;
+use crate::types::{Collation, Datum, Decimal, FieldType, MysqlType};
 
 /// Maximum depth of an expression. Implicit casts, views and rewrites make it deeper than its syntax tree.
 const DEPTH_MAX: usize = 8000;
@@ -25,8 +26,9 @@ pub enum Expr {
     Column { index: usize, name: Arc<str>, field_type: FieldType },
     /// A constant.
     Literal { value: Datum, field_type: FieldType },
-    /// A parameter. Its value is taken from `EvalContext::params` and converted to `field_type`.
-    Param { index: usize, field_type: FieldType },
+    /// A parameter. Its value is taken from `EvalContext::params` and converted to `field_type`. It has the
+    /// `coercibility` of what it stands for: a literal, a variable, an outer column or a subquery.
+    Param { index: usize, field_type: FieldType, coercibility: Coercibility },
     /// A function call.
     Call(Box<Call>),
 }
@@ -306,12 +308,35 @@ impl Expr {
         Expr::Literal { value: Datum::Bytes(value), field_type }
     }
 
+    /// A parameter that stands for a literal, or for a `?` of the client.
+    #[must_use]
+    pub fn param(index: usize, field_type: FieldType) -> Expr {
+        Expr::Param { index, field_type, coercibility: Coercibility::Coercible }
+    }
+
+    /// A parameter that stands for a variable or an outer column.
+    #[must_use]
+    pub fn variable(index: usize, field_type: FieldType) -> Expr {
+        Expr::Param { index, field_type, coercibility: Coercibility::Implicit }
+    }
+
+    /// A DECIMAL literal, whose precision and scale may exceed those of a column.
+    #[must_use]
+    pub fn decimal(value: Decimal) -> Expr {
+        let field_type = FieldType::new(MysqlType::Decimal).with_flen(value.precision());
+        Expr::Literal {
+            value: Datum::Decimal(value),
+            field_type: field_type.with_decimals(value.scale()).with_not_null(true),
+        }
+    }
+
     /// Parses an unsigned numeric literal: `12` is BIGINT (BIGINT UNSIGNED or DECIMAL if too large), `1.5` is
     /// DECIMAL and `1e3` is DOUBLE.
     ///
     /// # Errors
     ///
-    /// Returns `IllegalLiteral` if the value overflows DOUBLE, or `Internal` if `text` is not a number.
+    /// Returns `IllegalLiteral` if the value overflows DOUBLE, or `TruncatedWrong` if it has more digits than a
+    /// [`Decimal`] holds.
     pub fn number(text: &str) -> Result<Expr> {
         if text.bytes().any(|b| matches!(b, b'e' | b'E')) {
             let value: f64 = text.parse().map_err(|_| Error::Internal(format!("not a number: {text}")))?;
@@ -330,9 +355,10 @@ impl Expr {
                 return Ok(Expr::Literal { value: Datum::UInt(value), field_type });
             }
         }
-        let value = Decimal::parse(text).ok_or_else(|| Error::Internal(format!("not a number: {text}")))?;
-        let field_type = FieldType::decimal(value.precision(), value.scale()).with_not_null(true);
-        Ok(Expr::Literal { value: Datum::Decimal(value), field_type })
+        let value = DecimalLiteral::new(text).to_decimal();
+        value
+            .map(Expr::decimal)
+            .ok_or_else(|| Error::TruncatedWrong { kind: "DECIMAL", value: text.to_owned() })
     }
 
     /// The expression's type.
@@ -622,7 +648,7 @@ impl EvalContext {
     /// Returns `expr` with literals in place of the parameters that have a value in this execution.
     pub(crate) fn with_param_values(&self, expr: Expr) -> Expr {
         expr.transform(&mut |part| match part {
-            Expr::Param { index, field_type } if index < self.params.len() => {
+            Expr::Param { index, field_type, .. } if index < self.params.len() => {
                 Expr::literal(self.params[index].clone(), field_type)
             }
             other => other,

@@ -85,10 +85,7 @@ fn decimal_result(name: &str, a: &FieldType, b: &FieldType) -> FieldType {
     match name {
         "*" => FieldType::decimal(pa + pb, (sa + sb).min(u32::from(DECIMAL_SCALE_MAX)) as u8),
         "%" => FieldType::decimal(pa.max(pb), sa.max(sb) as u8),
-        _ => {
-            let int_digits = (pa - sa).max(pb - sb);
-            FieldType::decimal(int_digits + 1 + sa.max(sb), sa.max(sb) as u8)
-        }
+        _ => FieldType::wide_decimal((pa - sa).max(pb - sb) + 1, sa.max(sb) as u8),
     }
 }
 
@@ -133,7 +130,9 @@ fn resolve_neg(_: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) 
     }
     let from = arg.field_type();
     let field_type = match from.family() {
-        Family::Decimal => FieldType::decimal(from.flen, from.decimals),
+        Family::Decimal => {
+            FieldType::wide_decimal(from.flen.saturating_sub(from.decimals.into()), from.decimals)
+        }
         Family::Double => FieldType::double().with_decimals(from.decimals),
         _ => FieldType::bigint(),
     };
@@ -409,7 +408,7 @@ fn decimal_vector(scope: &CallContext<'_>, args: &[EvalValue]) -> Option<Result<
     let limit = POW10.get(ret.flen as usize).map_or(u128::MAX, |limit| limit.unsigned_abs());
     let check_range = move |v: i128| (v.unsigned_abs() < limit).then_some(v);
     let target = ret.decimals;
-    let factor = |scale: u8| POW10.get(usize::from(target.saturating_sub(scale))).copied();
+    let factor = |scale: u8| POW10.get(usize::from(target.checked_sub(scale)?)).copied();
     let (fa, fb) = (factor(scales[0])?, factor(scales[1])?);
     let (values, nulls) = match scope.call.func.name {
         "+" => zip(&a, &b, |x, y| check_range(product(x, fa)?.checked_add(product(y, fb)?)?)),

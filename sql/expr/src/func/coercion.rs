@@ -83,15 +83,13 @@ pub fn derivation(expr: &Expr) -> Derivation {
         Expr::Literal { value, .. } => {
             with(Coercibility::Coercible, value.as_bytes().is_some_and(<[u8]>::is_ascii))
         }
-        Expr::Param { .. } => with(Coercibility::Coercible, false),
+        Expr::Param { coercibility, .. } => with(*coercibility, collation.charset() == Charset::Ascii),
         Expr::Call(call) => match call.func.name {
             "collate" => with(Coercibility::Explicit, derivation(&call.args[0]).ascii),
             "user" | "current_user" | "version" | "database" | "current_role" | "system_value" => {
                 with(Coercibility::SysConst, false)
             }
             "getvar" | "getvar_now" | "setvar" | "convert" => with(Coercibility::Implicit, false),
-            // As for the other forms of a subquery: a parameter if uncorrelated, and otherwise a column.
-            "subquery" | "volatile_subquery" if call.args.len() == 1 => with(Coercibility::Coercible, false),
             "subquery" | "volatile_subquery" | "stored_function" | "inlined_function" | "saved_operand" => {
                 with(Coercibility::Implicit, false)
             }
@@ -366,7 +364,7 @@ fn common_number(non_null: &[&Expr]) -> FieldType {
         .iter()
         .map(|e| precision_of(e).saturating_sub(u32::from(e.field_type().decimal_scale())))
         .max();
-    FieldType::decimal(int_digits.unwrap_or(10) + u32::from(scale), scale)
+    FieldType::wide_decimal(int_digits.unwrap_or(10), scale)
 }
 
 /// Returns the precision of an exact numeric expression. For an integer literal this is its number of digits.

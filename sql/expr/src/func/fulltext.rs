@@ -34,7 +34,7 @@ fn by_key(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 /// Builds the call that returns the relevance of `columns` for the search in parameter `slot`.
 #[must_use]
 pub fn call(slot: usize, text_type: FieldType, columns: Vec<Expr>) -> Expr {
-    let args = std::iter::once(Expr::Param { index: slot, field_type: text_type }).chain(columns).collect();
+    let args = std::iter::once(Expr::param(slot, text_type)).chain(columns).collect();
     Expr::call(&BY_TEXT, args, FieldType::double(), Collation::Binary)
 }
 

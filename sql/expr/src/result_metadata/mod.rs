@@ -19,7 +19,9 @@ use std::collections::HashMap;
 
 use crate::expr::Expr;
 use crate::func::cast::is_implicit_cast;
-use crate::types::field_type::{DECIMAL_PRECISION_MAX, Family, LENGTH_UNSPECIFIED, NOT_FIXED_DECIMALS};
+use crate::types::field_type::{
+    DECIMAL_PRECISION_MAX, DECIMAL_SCALE_MAX, Family, LENGTH_UNSPECIFIED, NOT_FIXED_DECIMALS,
+};
 use crate::types::{Collation, Datum, FieldType, MysqlType};
 
 /// Display width of a computed BIGINT, including the sign.
@@ -146,6 +148,12 @@ impl Metadata {
         let table_type = self.table_type;
         let Metadata { mut ty, origin, .. } = self.materialized();
         ty.boolean = false;
+        if ty.tp == MysqlType::Decimal {
+            // A long literal has more digits than a column can.
+            let scale = ty.decimals.min(DECIMAL_SCALE_MAX);
+            ty.flen = ty.flen.saturating_sub(u32::from(ty.decimals - scale)).min(DECIMAL_PRECISION_MAX);
+            ty.decimals = scale;
+        }
         if origin == Origin::Table {
             return ty;
         }
@@ -312,7 +320,7 @@ fn integer_digits(ty: &FieldType) -> u32 {
 
 /// Sets the precision of an integer or DECIMAL type.
 fn with_precision(ty: FieldType, digits: u32) -> FieldType {
-    let digits = digits.clamp(u32::from(ty.decimals).max(1), DECIMAL_PRECISION_MAX);
+    let digits = digits.clamp(1, DECIMAL_PRECISION_MAX).max(u32::from(ty.decimals));
     let sign = u32::from(ty.is_integer() && !ty.unsigned);
     ty.with_flen(digits + sign)
 }

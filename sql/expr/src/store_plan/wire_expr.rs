@@ -177,7 +177,7 @@ fn push_postfix(expr: &Expr, nodes: &mut Vec<copr::Node>) {
             value: Some(encode_datum(value)),
             r#type: Some(encode_type(field_type)),
         }),
-        Expr::Param { index, field_type } => {
+        Expr::Param { index, field_type, .. } => {
             Node::Param(copr::Param { index: *index as u32, r#type: Some(encode_type(field_type)) })
         }
         Expr::Call(call) => Node::Call(copr::Call {
@@ -244,9 +244,7 @@ fn decode_leaf(leaf: Node, input: &[FieldType]) -> Result<Expr> {
             crate::array::repeat(&field_type, &value, 1)?;
             Ok(Expr::Literal { value, field_type })
         }
-        Node::Param(param) => {
-            Ok(Expr::Param { index: param.index as usize, field_type: decode_type(param.r#type)? })
-        }
+        Node::Param(param) => Ok(Expr::param(param.index as usize, decode_type(param.r#type)?)),
         Node::Call(_) => Err(malformed("expected a leaf, found a call")),
     }
 }

@@ -1,5 +1,5 @@
 //! Exact decimal numbers. A column has up to 65 digits, of which up to 30 are fractional. Intermediate
-//! results have up to 76 digits.
+//! results and literals have up to 76 digits.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -189,8 +189,13 @@ impl Decimal {
         }
     }
 
+    /// Returns both values at the larger scale, or at the largest one that leaves room for their integer digits.
     fn aligned(&self, other: &Decimal) -> (I256, I256, u8) {
-        let scale = self.scale.max(other.scale);
+        let mut scale = self.scale.max(other.scale);
+        if scale > DECIMAL_SCALE_MAX || self.unscaled_i128().is_none() || other.unscaled_i128().is_none() {
+            scale =
+                scale.min(DECIMAL_DIGITS_MAX.saturating_sub(self.int_digits().max(other.int_digits())) as u8);
+        }
         (self.rescale(scale).value, other.rescale(scale).value, scale)
     }
 
@@ -224,6 +229,7 @@ impl Decimal {
     pub fn mul(&self, other: &Decimal) -> Option<Decimal> {
         let scale = u32::from(self.scale) + u32::from(other.scale);
         if let (Some(a), Some(b)) = (self.unscaled_i128(), other.unscaled_i128())
+            && scale <= DECIMAL_DIGITS_MAX
             && let Some(product) = a.checked_mul(b)
         {
             let product = Decimal { value: I256::new(product), scale: scale as u8 };
@@ -233,7 +239,7 @@ impl Decimal {
                 product
             });
         }
-        if let Some(value) = self.value.checked_mul(other.value) {
+        if let Some(value) = self.value.checked_mul(other.value).filter(|_| scale <= DECIMAL_DIGITS_MAX) {
             let product = Decimal { value, scale: scale as u8 };
             return Decimal::checked(
                 Some(product.rescale(scale.min(u32::from(DECIMAL_SCALE_MAX)) as u8).value),
@@ -393,10 +399,73 @@ impl Decimal {
         Decimal::parse_prefix(text).filter(|(_, used)| *used == text.len()).map(|(value, _)| value)
     }
 
+    /// Parses the text that a decimal is displayed as, with all its digits.
+    #[must_use]
+    pub fn parse_exact(text: &str) -> Option<Decimal> {
+        let digits = text.strip_prefix('-').unwrap_or(text);
+        let value = DecimalLiteral::new(digits).to_decimal()?;
+        Some(if digits.len() < text.len() { value.neg() } else { value })
+    }
+
     /// Converts a double through its shortest decimal representation.
     #[must_use]
     pub fn from_f64(value: f64) -> Option<Decimal> {
         value.is_finite().then(|| Decimal::parse(&format!("{value:e}"))).flatten()
+    }
+}
+
+/// The digits of an unsigned literal without an exponent. MySQL keeps nine groups of nine digits on the two sides of the
+/// point together, and drops further fractional digits.
+#[derive(Debug, Clone, Copy)]
+pub struct DecimalLiteral<'a> {
+    /// Without leading zeros.
+    integer: &'a str,
+    fraction: &'a str,
+}
+
+impl DecimalLiteral<'_> {
+    const GROUP_DIGITS: usize = 9;
+    const GROUPS: usize = 9;
+
+    /// Splits text that consists of digits and at most one point.
+    #[must_use]
+    pub fn new(text: &str) -> DecimalLiteral<'_> {
+        let (integer, fraction) = text.split_once('.').unwrap_or((text, ""));
+        let integer = integer.trim_start_matches('0');
+        let groups = Self::GROUPS.saturating_sub(integer.len().max(1).div_ceil(Self::GROUP_DIGITS));
+        DecimalLiteral { integer, fraction: &fraction[..fraction.len().min(groups * Self::GROUP_DIGITS)] }
+    }
+
+    /// Returns whether MySQL keeps all integer digits.
+    #[must_use]
+    pub fn fits_mysql(&self) -> bool {
+        self.integer.len() <= Self::GROUPS * Self::GROUP_DIGITS
+    }
+
+    /// Returns the exact value, or `None` if it has more than 76 digits.
+    #[must_use]
+    pub fn to_decimal(&self) -> Option<Decimal> {
+        if self.integer.len() + self.fraction.len() > DECIMAL_DIGITS_MAX as usize {
+            return None;
+        }
+        let mut digits = self.integer.chars().chain(self.fraction.chars());
+        let value =
+            digits.try_fold(I256::ZERO, |value, digit| Some(value * 10 + I256::from(digit.to_digit(10)?)))?;
+        Some(Decimal { value, scale: self.fraction.len() as u8 })
+    }
+
+    /// Returns the value without the fractional digits that do not fit, or `None` if the integer digits do not.
+    #[must_use]
+    pub fn truncated(&self) -> Option<Decimal> {
+        let room = (DECIMAL_DIGITS_MAX as usize).checked_sub(self.integer.len())?;
+        DecimalLiteral { fraction: &self.fraction[..self.fraction.len().min(room)], ..*self }.to_decimal()
+    }
+}
+
+impl fmt::Display for DecimalLiteral<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let point = if self.fraction.is_empty() { "" } else { "." };
+        write!(f, "{:0>1}{point}{}", self.integer, self.fraction)
     }
 }
 

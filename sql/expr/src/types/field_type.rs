@@ -183,6 +183,16 @@ impl FieldType {
         ft
     }
 
+    /// The DECIMAL type of an intermediate result. It keeps the scale of a long literal as far as there is room.
+    #[must_use]
+    pub fn wide_decimal(int_digits: u32, scale: u8) -> FieldType {
+        let kept = u32::from(scale).min(DECIMAL_DIGITS_MAX.saturating_sub(int_digits));
+        match kept > u32::from(DECIMAL_SCALE_MAX) {
+            true => FieldType::new(MysqlType::Decimal).with_flen(int_digits + kept).with_decimals(kept as u8),
+            false => FieldType::decimal(int_digits + u32::from(scale), scale),
+        }
+    }
+
     /// VARCHAR of a collation (VARBINARY when it is `Binary`).
     #[must_use]
     pub fn varchar(flen: u32, collation: Collation) -> FieldType {
@@ -363,6 +373,9 @@ impl FieldType {
     pub fn decimal_precision(&self) -> u32 {
         use MysqlType as T;
         match self.tp {
+            T::Decimal if self.decimals > DECIMAL_SCALE_MAX => {
+                self.flen.clamp(u32::from(self.decimals), DECIMAL_DIGITS_MAX)
+            }
             T::Decimal => self.flen.clamp(u32::from(self.decimals).max(1), DECIMAL_PRECISION_MAX),
             T::Tiny => 3,
             T::Short => 5,

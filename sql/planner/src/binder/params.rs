@@ -10,6 +10,7 @@
 
 use std::cell::RefCell;
 
+use rutile_expr::types::decimal::DecimalLiteral;
 use rutile_expr::types::field_type::{DECIMAL_PRECISION_MAX, DECIMAL_SCALE_MAX, Family, LENGTH_UNSPECIFIED};
 use rutile_expr::types::number::{self, Consumed};
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
@@ -121,7 +122,7 @@ impl Binder<'_> {
             return operand.clone();
         }
         if let Some(ty) = self.ctx.statement.variable_types.as_ref().and_then(|types| types.get(index)) {
-            return Expr::Param { index, field_type: ty.clone() };
+            return Expr::variable(index, ty.clone());
         }
         let eval = &self.ctx.statement.eval;
         let bound_type = self.ctx.param_types.get(index).cloned();
@@ -129,11 +130,11 @@ impl Binder<'_> {
             (Some(bound), Some(context)) if bound.is_string() => (bound, context),
             // While the statement is being prepared, there is no value yet.
             (Some(field_type), _) | (None, Some(ParameterContext { ty: field_type, .. })) => {
-                return Expr::Param { index, field_type };
+                return Expr::param(index, field_type);
             }
             (None, None) => {
                 let field_type = FieldType::varchar(LENGTH_UNSPECIFIED, eval.connection_collation);
-                return Expr::Param { index, field_type };
+                return Expr::param(index, field_type);
             }
         };
         // The type depends on the digits, so the plan is valid for this execution only.
@@ -142,7 +143,7 @@ impl Binder<'_> {
         match text.and_then(|text| exact_number(text.trim(), &context)) {
             Some(number) => number,
             // The conversion reports the malformed number.
-            None => registry::cast(Expr::Param { index, field_type }, context.ty),
+            None => registry::cast(Expr::param(index, field_type), context.ty),
         }
     }
 
@@ -189,6 +190,11 @@ impl Binder<'_> {
         if let Some(bound) = self.bind_assigned_site(value, column) {
             return Ok(bound);
         }
+        if column.tp != MysqlType::Json
+            && let Some(digits) = overlong_number(value)
+        {
+            return Ok(Expr::string(&digits, Collation::DEFAULT));
+        }
         // A bare parameter is converted exactly by the assignment itself.
         let takes_type = !matches!(value, ast::Expr::Param(_)) && is_untyped(value);
         let context = if takes_type { exact_context([column], false) } else { None };
@@ -209,6 +215,17 @@ impl Binder<'_> {
         self.parameter_context = saved;
         bound
     }
+}
+
+/// Returns the text of a numeric literal that MySQL's decimals can hold, and ours cannot.
+fn overlong_number(expr: &ast::Expr) -> Option<String> {
+    let (sign, expr) = match expr {
+        ast::Expr::Unary { op: UnaryOp::Neg, expr } => ("-", &**expr),
+        _ => ("", expr),
+    };
+    let ast::Expr::Literal(ast::Literal::Decimal(text), _) = expr else { return None };
+    let literal = DecimalLiteral::new(text);
+    (literal.fits_mysql() && literal.to_decimal().is_none()).then(|| format!("{sign}{literal}"))
 }
 
 /// Returns whether the operands of `op` are converted to one numeric type.

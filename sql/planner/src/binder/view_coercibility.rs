@@ -42,7 +42,7 @@ impl Binder<'_> {
         if self.view_strings.is_empty() || !(function == "coercibility" || has_mixed_collations(&args)) {
             return Ok(args);
         }
-        // Parameters, variables, subqueries and some functions are coercible here but not in MySQL. A literal would
+        // Parameters and some functions are coercible here but not in MySQL. A literal would
         // conflict with them, so it remains a column.
         let would_conflict = args.iter().any(|arg| {
             !matches!(arg, Expr::Literal { .. }) && derivation(arg).coercibility == Coercibility::Coercible

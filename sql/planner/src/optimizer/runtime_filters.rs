@@ -93,10 +93,7 @@ fn push_filter_in_store(plan: &mut PhysicalPlan, key: Expr, slot: usize) -> bool
         PhysicalNode::IndexReader(reader) => (&mut reader.filter, &reader.limit),
         _ => return false,
     };
-    let test = runtime_filter::may_contain(
-        key,
-        Expr::Param { index: slot, field_type: runtime_filter::filter_type() },
-    );
+    let test = runtime_filter::may_contain(key, Expr::param(slot, runtime_filter::filter_type()));
     let can_push = limit.is_none() && can_push_down(&test);
     if can_push {
         filter.push(test);

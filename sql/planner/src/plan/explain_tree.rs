@@ -203,9 +203,12 @@ impl TreeBuilder<'_> {
                     None => Expr::Call(call),
                 },
             },
-            Expr::Param { index, field_type } => match slots.iter().position(|slot| *slot == index) {
+            Expr::Param { index, field_type, coercibility } => match slots
+                .iter()
+                .position(|slot| *slot == index)
+            {
                 Some(i) => Expr::Column { index, name: format!("(select #{})", i + 2).into(), field_type },
-                None => Expr::Param { index, field_type },
+                None => Expr::Param { index, field_type, coercibility },
             },
             other => other,
         });

@@ -200,7 +200,7 @@ pub fn bind_outer(plan: &mut LogicalPlan, slots: &[(ColumnId, usize)]) {
         let original = std::mem::replace(expr, Expr::null());
         *expr = original.transform(&mut |part| match part {
             Expr::Column { index, name, field_type } => match slots.iter().find(|(id, _)| *id == index) {
-                Some((_, slot)) => Expr::Param { index: *slot, field_type },
+                Some((_, slot)) => Expr::variable(*slot, field_type),
                 None => Expr::Column { index, name, field_type },
             },
             other => other,

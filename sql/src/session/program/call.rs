@@ -145,8 +145,9 @@ impl Session {
     ) -> Result<Vec<(Datum, FieldType)>> {
         let mut values = Vec::new();
         for expr in exprs {
-            let param = |(index, field_type)| Expr::Param { index, field_type };
-            let operands = ctx.param_types().into_iter().enumerate().map(param).collect();
+            let param = if ctx.variable_types.is_some() { Expr::variable } else { Expr::param };
+            let operands =
+                ctx.param_types().into_iter().enumerate().map(|(index, ty)| param(index, ty)).collect();
             values.push(match bind_scalar(expr, operands, ctx).ok().flatten() {
                 Some(bound) => (bound.eval_row(&ctx.eval, &[])?, bound.field_type().clone()),
                 None => self.evaluate_one(expr, ctx).await?,

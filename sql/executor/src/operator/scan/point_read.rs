@@ -63,7 +63,7 @@ impl PointRead {
             && get.key.index.is_none()
             && get.access.partitions.is_none();
         let (true, HandleKind::Int { offset: key }) = (plain, &get.access.table.handle) else { return None };
-        let [Expr::Param { index, field_type }] = &get.key.values[..] else { return None };
+        let [Expr::Param { index, field_type, .. }] = &get.key.values[..] else { return None };
         let columns = &get.access.table.columns;
         if field_type.family() != Family::Int {
             return None;

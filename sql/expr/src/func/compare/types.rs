@@ -298,9 +298,9 @@ fn refine_constant(
                 };
                 return (name, bound);
             }
-            exact_number(value).map(decimal_literal)
+            exact_number(value).map(Expr::decimal)
         }
-        Family::Decimal if from.is_string() => exact_number(value).map(decimal_literal),
+        Family::Decimal if from.is_string() => exact_number(value).map(Expr::decimal),
         Family::Time if from.is_numeric() => without_warning(ctx, |ctx| {
             let time = convert::to_time(ctx, value, from, column.fsp(), DateRules::fuzzy())?;
             Ok(time.map(|time| match column.tp {
@@ -353,11 +353,6 @@ fn without_warning(
     converted.filter(|_| fold_ctx.warnings.count() == 0)
 }
 
-fn decimal_literal(number: Decimal) -> Expr {
-    let field_type = FieldType::decimal(number.precision(), number.scale()).with_not_null(true);
-    Expr::literal(Datum::Decimal(number), field_type)
-}
-
 /// Folds a conversion of literals, so that temporal constants are parsed at plan time.
 fn fold_constant(ctx: &EvalContext, expr: Expr) -> Expr {
     if expr.args().iter().all(|a| matches!(a, Expr::Literal { .. })) { expr.fold(ctx, false) } else { expr }
@@ -376,7 +371,7 @@ pub(crate) fn resolve_comparison(
 /// different type. The comparison then uses the column's type and can use an index. A string that is compared
 /// with any other exact numeric expression becomes a decimal.
 fn embed_param(ctx: &EvalContext, expr: Expr, other: &Expr) -> Expr {
-    let Expr::Param { index, field_type } = &expr else { return expr };
+    let Expr::Param { index, field_type, .. } = &expr else { return expr };
     let to = other.field_type();
     let may_be_temporal = to.is_temporal() || to.tp == MysqlType::Year;
     if let Some(value) =
@@ -395,7 +390,7 @@ fn embed_param(ctx: &EvalContext, expr: Expr, other: &Expr) -> Expr {
     ctx.state.mark_execution_dependent();
     match exact_number(value) {
         Some(_) if is_column(other) => Expr::literal(value.clone(), field_type.clone()),
-        Some(number) => decimal_literal(number),
+        Some(number) => Expr::decimal(number),
         None => expr,
     }
 }

@@ -238,7 +238,7 @@ impl<'a> JsonView<'a> {
             DATE => Json::Date(Time(bits)),
             DATETIME => Json::DateTime(Time(bits)),
             TIME => Json::Time(Duration(bits as i64)),
-            DECIMAL => Decimal::parse(text()).map_or(Json::Null, Json::Decimal),
+            DECIMAL => Decimal::parse_exact(text()).map_or(Json::Null, Json::Decimal),
             STRING => Json::String(text().to_owned()),
             OPAQUE => Json::Opaque(
                 self.part(1, 1).first().copied().unwrap_or(0),

@@ -94,7 +94,7 @@ impl Binder<'_> {
             bind_outer(&mut plan, &bindings);
             expr = expr.transform(&mut |part| match part {
                 Expr::Column { index, field_type, .. } if index == output.id => {
-                    Expr::Param { index: slot, field_type }
+                    Expr::variable(slot, field_type)
                 }
                 other => other,
             });

@@ -2,7 +2,9 @@
 
 use rutile_expr::Expr;
 use rutile_expr::convert;
-use rutile_expr::types::{Collation, Datum, FieldType};
+use rutile_expr::types::decimal::DecimalLiteral;
+use rutile_expr::types::field_type::DECIMAL_PRECISION_MAX;
+use rutile_expr::types::{Collation, Datum, Decimal, FieldType};
 
 use super::hex_prefix;
 use crate::binder::query::select::BoundItem;
@@ -23,7 +25,8 @@ impl Binder<'_> {
                 Ok(value) => Expr::int(value),
                 Err(_) => Expr::number(&value.to_string())?,
             },
-            L::Decimal(text) | L::Float(text) => Expr::number(text)?,
+            L::Decimal(text) => self.bind_decimal(text)?,
+            L::Float(text) => Expr::number(text)?,
             L::Str { value, charset: None } => {
                 let collation =
                     self.literal_collation.unwrap_or(self.ctx.statement.eval.connection_collation);
@@ -54,6 +57,26 @@ impl Binder<'_> {
                 self.call(kind, vec![text])?.fold(&self.ctx.statement.eval, false)
             }
         })
+    }
+
+    /// Binds an exact number. If it has too many digits, it loses fractional ones or saturates, with a warning.
+    fn bind_decimal(&self, text: &str) -> Result<Expr> {
+        let error = match Expr::number(text) {
+            Ok(number) => return Ok(number),
+            Err(error) => error,
+        };
+        let literal = DecimalLiteral::new(text);
+        let value = match literal.truncated() {
+            Some(value) => value,
+            None if literal.fits_mysql() => {
+                return Err(Error::not_supported(
+                    "an unquoted number of more than 76 digits in an expression",
+                ));
+            }
+            None => Decimal::max(DECIMAL_PRECISION_MAX, 0),
+        };
+        self.ctx.statement.eval.warn(&error);
+        Ok(Expr::decimal(value))
     }
 
     /// Binds `_charset'…'`, interpreting the bytes as text in that character set.

@@ -289,7 +289,7 @@ impl Binder<'_> {
             site.first = Some(SiteValues { arguments, values: recorder.values[start..].to_vec() });
         }
         for (index, metadata) in (ctx.param_types.len() + start..).zip(&bound.constants) {
-            self.metadata.record(&Expr::Param { index, field_type: metadata.ty.clone() }, metadata.clone());
+            self.metadata.record(&Expr::param(index, metadata.ty.clone()), metadata.clone());
         }
         let expr = bound.expr.clone();
         if is_dependent || !positions.is_empty() || recorder.values.len() > start {
@@ -337,7 +337,7 @@ impl Binder<'_> {
         recorder.is_generalized = true;
         let index = self.ctx.param_types.len() + recorder.values.len();
         recorder.values.push(Datum::Int(value as i64));
-        Ok(Expr::Param { index, field_type: FieldType::bigint().with_not_null(true) })
+        Ok(Expr::param(index, FieldType::bigint().with_not_null(true)))
     }
 
     /// Returns whether two expressions are parameters with equal values. If so, the plan is restricted to the

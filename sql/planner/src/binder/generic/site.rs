@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use rutile_expr::func::coercion::derivation;
 use rutile_expr::result_metadata::{Metadata, MetadataScope};
 use rutile_expr::types::field_type::{Family, LENGTH_UNSPECIFIED};
 use rutile_expr::types::{Datum, FieldType, MysqlType};
@@ -183,6 +184,7 @@ impl Slots<'_> {
     /// length of the value, which has had its effect on the types of the calls above.
     fn replace(&mut self, expr: &mut Expr, keeps_precision: bool) -> Option<()> {
         let mut field_type = expr.field_type().clone();
+        let coercibility = derivation(expr).coercibility;
         let described = self.metadata.filter(|_| expr.is_constant()).map(|metadata| metadata.describe(expr));
         let value = match expr {
             _ if field_type.family() == Family::Null => return Some(()),
@@ -192,7 +194,7 @@ impl Slots<'_> {
         };
         field_type.not_null = !value.is_null();
         omit_length(&mut field_type, keeps_precision);
-        *expr = Expr::Param { index: self.first + self.values.len(), field_type };
+        *expr = Expr::Param { index: self.first + self.values.len(), field_type, coercibility };
         self.values.push(value);
         self.constants.extend(described);
         Some(())

@@ -9,10 +9,12 @@
 //! | Apply | Correlated subqueries | For every input row, usually as a join |
 //! | Call | Volatile subqueries, and those in a branch that may not be taken | When evaluation reaches the call |
 
-use rutile_expr::Expr;
+use rutile_expr::func::coercion::derivation;
 use rutile_expr::func::subquery;
 use rutile_expr::types::FieldType;
+use rutile_expr::{Coercibility, Expr};
 
+use super::column_source;
 use super::subquery::PendingApply;
 use crate::binder::scope::Clause;
 use crate::binder::{Binder, ExprScope, column_expr};
@@ -45,9 +47,12 @@ impl Binder<'_> {
         kind: SubqueryKind,
         names: &mut ExprScope<'_>,
     ) -> Expr {
-        let ty = match kind {
-            SubqueryKind::Exists => FieldType::boolean().with_not_null(true),
-            SubqueryKind::Scalar => plan.schema().columns[0].ty.clone().with_not_null(false),
+        let (ty, coercibility) = match kind {
+            SubqueryKind::Exists => (FieldType::boolean().with_not_null(true), Coercibility::Numeric),
+            SubqueryKind::Scalar => (
+                plan.schema().columns[0].ty.clone().with_not_null(false),
+                derivation(&column_source(&plan, 0)).coercibility,
+            ),
         };
         let outer_columns = free_columns(&plan);
         let outer_ids: Vec<_> = outer_columns.iter().flat_map(Expr::columns).collect();
@@ -74,7 +79,7 @@ impl Binder<'_> {
         if !on_demand {
             let timing = if names.in_branch { SubqueryTiming::Speculative } else { SubqueryTiming::Eager };
             self.subqueries.push(LogicalSubquery { kind, plan, slot, timing });
-            return Expr::Param { index: slot, field_type: ty };
+            return Expr::Param { index: slot, field_type: ty, coercibility };
         }
         if volatile {
             stabilize_variables(&mut plan);
@@ -110,7 +115,7 @@ impl Binder<'_> {
         self.bound_ctes[number].is_speculative = true;
         let (kind, slot, timing) = (SubqueryKind::Exists, self.new_slot(), SubqueryTiming::Speculative);
         self.subqueries.push(LogicalSubquery { kind, plan: read, slot, timing });
-        Some(Expr::Param { index: slot, field_type: FieldType::boolean().with_not_null(true) })
+        Some(Expr::param(slot, FieldType::boolean().with_not_null(true)))
     }
 
     /// Returns whether a plan reads the parameter of another subquery, whose error it would raise.
