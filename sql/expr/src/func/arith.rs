@@ -84,7 +84,7 @@ fn decimal_result(name: &str, a: &FieldType, b: &FieldType) -> FieldType {
     let (sa, sb) = (u32::from(a.decimals), u32::from(b.decimals));
     match name {
         "*" => FieldType::decimal(pa + pb, (sa + sb).min(u32::from(DECIMAL_SCALE_MAX)) as u8),
-        "%" => FieldType::decimal(pa.max(pb), sa.max(sb) as u8),
+        "%" if sa.max(sb) <= u32::from(DECIMAL_SCALE_MAX) => FieldType::decimal(pa.max(pb), sa.max(sb) as u8),
         _ => FieldType::wide_decimal((pa - sa).max(pb - sb) + 1, sa.max(sb) as u8),
     }
 }

@@ -598,7 +598,9 @@ pub mod ret {
         let ft = t.args[0].field_type();
         match ft.family() {
             Family::Int => FieldType::bigint().with_unsigned(ft.unsigned),
-            Family::Decimal => FieldType::decimal(ft.flen, ft.decimals),
+            Family::Decimal => {
+                FieldType::wide_decimal(ft.flen.saturating_sub(ft.decimals.into()), ft.decimals)
+            }
             _ => FieldType::double().with_decimals(ft.decimal_digits()),
         }
     }

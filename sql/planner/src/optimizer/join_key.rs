@@ -21,7 +21,7 @@ pub fn hash_keys(left: Expr, right: Expr, collation: Collation) -> Option<(Expr,
             let scale = l.decimal_scale().max(r.decimal_scale());
             let integer_digits =
                 |ty: &FieldType| ty.decimal_precision().saturating_sub(u32::from(ty.decimal_scale()));
-            let ty = FieldType::decimal(integer_digits(&l).max(integer_digits(&r)) + u32::from(scale), scale);
+            let ty = FieldType::wide_decimal(integer_digits(&l).max(integer_digits(&r)), scale);
             Some((registry::cast(left, ty.clone()), registry::cast(right, ty)))
         }
         (Family::String, Family::String) => Some((text_key(left, collation)?, text_key(right, collation)?)),

@@ -100,7 +100,7 @@ fn decimal_type(exprs: &[&Expr]) -> FieldType {
     let int_digits =
         |e: &&Expr| coercion::precision_of(e).saturating_sub(u32::from(e.field_type().decimal_scale()));
     let max_int_digits = exprs.iter().map(int_digits).max().unwrap_or(0);
-    FieldType::decimal(max_int_digits + u32::from(scale), scale)
+    FieldType::wide_decimal(max_int_digits, scale)
 }
 
 /// Returns true if no DECIMAL type can hold both operands and one of them is constant. Each then keeps its
