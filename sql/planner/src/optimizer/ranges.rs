@@ -210,6 +210,7 @@ pub fn count_ranges(conditions: &[RangeExpr]) -> usize {
         | RangeExpr::IsNull
         | RangeExpr::IsNotNull
         | RangeExpr::Like { .. }
+        | RangeExpr::Padded(_)
         | RangeExpr::Near(_)
         | RangeExpr::Guard(_) => 1,
     };
@@ -331,12 +332,16 @@ fn comparison_on(call: &Call, negated: bool, column: &KeyColumn) -> Option<Colum
     let is_null = |value: &Expr| matches!(value, Expr::Literal { value: Datum::Null, .. });
     let is_bound =
         |value: &Expr| value.is_constant() && (is_null(value) || form.accepts(value, call, column));
-    let exact = !matches!(form, KeyForm::AmbiguousText | KeyForm::Bytes);
+    let exact = !matches!(form, KeyForm::AmbiguousText | KeyForm::Bytes | KeyForm::PaddedBytes);
     let is_equality = matches!(op, RangeOp::Eq | RangeOp::NullEq);
     if !(is_equality || form.keeps_order()) || !values.iter().all(is_bound) {
         return None;
     }
     let condition = match (op, negated, values) {
+        (RangeOp::Eq, false, _) if form == KeyForm::PaddedBytes => {
+            RangeExpr::Or(values.iter().map(|value| vec![RangeExpr::Padded(value.clone())]).collect())
+        }
+        _ if form == KeyForm::PaddedBytes => return None,
         (RangeOp::Eq, true, _) if exact && !column.prefix => RangeExpr::NotIn(values.to_vec()),
         (_, true, [value]) => RangeExpr::Cmp { op: negate(op)?, value: value.clone() },
         (_, true, _) => return None,
@@ -363,21 +368,34 @@ enum KeyForm {
     Text,
     /// The text of an ENUM in which several numbers have the same text.
     AmbiguousText,
-    /// The bytes of a UTF-8 string, as in `c = BINARY 'a'`. Equal bytes are equal under any collation.
+    /// The bytes of a UTF-8 string, as in `c = BINARY 'a'` or under a `_bin` collation. Equal bytes are equal under
+    /// any collation.
     Bytes,
+    /// The same, if the comparison ignores trailing spaces and the key does not.
+    PaddedBytes,
 }
 
 impl KeyForm {
     /// Returns the form in which `operand` of the comparison `call` contains the column, if it does.
     fn of(operand: &Expr, call: &Call, column: &KeyColumn) -> Option<KeyForm> {
         let is_column = |expr: &Expr| matches!(expr, Expr::Column { index, .. } if Some(*index) == column.id);
-        match (operand.function_name(), operand.args()) {
-            _ if is_column(operand) => return Some(KeyForm::Value),
-            (Some("cast"), [inner]) if is_column(inner) => {}
+        let is_converted = match (operand.function_name(), operand.args()) {
+            _ if is_column(operand) => false,
+            (Some("cast"), [inner]) if is_column(inner) => true,
             _ => return None,
-        }
+        };
         let (from, to) = (&column.ty, operand.field_type());
+        let compares_bytes = call.collation != from.collation
+            && call.collation.is_bin()
+            && from.collation.charset().name().starts_with("utf8")
+            && (call.collation == Collation::Binary
+                || !is_converted && call.collation.charset() == from.collation.charset());
         match (from.family(), to.family()) {
+            (Family::String, Family::String) if compares_bytes => {
+                let ignores_more = call.collation.pads_space() && !from.collation.pads_space();
+                Some(if ignores_more { KeyForm::PaddedBytes } else { KeyForm::Bytes })
+            }
+            _ if !is_converted => Some(KeyForm::Value),
             (Family::Int | Family::Decimal, Family::Decimal) => {
                 (to.decimals >= from.decimal_scale() && !operand.may_raise()).then_some(KeyForm::Value)
             }
@@ -400,9 +418,6 @@ impl KeyForm {
                     false => (from.tp == MysqlType::Enum).then_some(KeyForm::AmbiguousText),
                 }
             }
-            (Family::String, Family::String) if call.collation == Collation::Binary => {
-                from.collation.charset().name().starts_with("utf8").then_some(KeyForm::Bytes)
-            }
             _ => None,
         }
     }
@@ -417,7 +432,9 @@ impl KeyForm {
         match self {
             KeyForm::Value => is_comparable(value, call, column),
             KeyForm::Double | KeyForm::RoundedDouble => value.field_type().family() == Family::Double,
-            KeyForm::Text | KeyForm::AmbiguousText | KeyForm::Bytes => value.field_type().is_string(),
+            KeyForm::Text | KeyForm::AmbiguousText | KeyForm::Bytes | KeyForm::PaddedBytes => {
+                value.field_type().is_string()
+            }
         }
     }
 }

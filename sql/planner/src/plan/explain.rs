@@ -397,6 +397,7 @@ fn range(condition: &RangeExpr) -> String {
         RangeExpr::IsNotNull => "is not null".into(),
         RangeExpr::Near(proximity) => proximity.to_string(),
         RangeExpr::Guard(condition) => format!("all if {condition}"),
+        RangeExpr::Padded(value) => format!("starts with {value}"),
         RangeExpr::Like { pattern, .. } => format!("like {pattern}"),
         RangeExpr::Or(alternatives) => {
             let format_disjunct =

@@ -602,6 +602,7 @@ impl TreeBuilder<'_> {
                 RangeExpr::Near(_) => parts.push(format!("{name} unprintable_geometry_value")),
                 RangeExpr::Guard(condition) => parts.push(value(condition)),
                 RangeExpr::IsNotNull => low = Some("NULL < ".to_owned()),
+                RangeExpr::Padded(key) => parts.push(format!("{name} = {}", value(key))),
                 RangeExpr::Like { pattern, .. } => parts.push(format!("{name} like {}", value(pattern))),
                 RangeExpr::Or(alternatives) => {
                     let disjuncts =

@@ -327,6 +327,7 @@ impl<'a> MonotonicFunction<'a> {
             RangeExpr::NotIn(_)
             | RangeExpr::IsNotNull
             | RangeExpr::Like { .. }
+            | RangeExpr::Padded(_)
             | RangeExpr::Near(_)
             | RangeExpr::Guard(_) => Ok(None),
             RangeExpr::Or(alternatives) => {

@@ -179,7 +179,7 @@ fn column_selectivity(conditions: &[RangeExpr], equality: f64) -> f64 {
         {
             EXCLUSION_SELECTIVITY
         }
-        RangeExpr::Like { .. } => CLOSED_RANGE_SELECTIVITY,
+        RangeExpr::Like { .. } | RangeExpr::Padded(_) => CLOSED_RANGE_SELECTIVITY,
         RangeExpr::Or(branches) => branches.iter().map(|branch| column_selectivity(branch, equality)).sum(),
     };
     conditions.iter().map(selectivity).fold(EXCLUSION_SELECTIVITY, f64::min)

@@ -236,6 +236,7 @@ fn listed_values(condition: &RangeExpr, ty: &FieldType, eval: &EvalContext) -> R
         | RangeExpr::NotIn(_)
         | RangeExpr::IsNotNull
         | RangeExpr::Like { .. }
+        | RangeExpr::Padded(_)
         | RangeExpr::Near(_)
         | RangeExpr::Guard(_) => None,
     })
@@ -575,7 +576,14 @@ impl RangeColumn<'_> {
             RangeExpr::Near(_) => Err(Error::internal("an ordered key has a spatial condition")),
             RangeExpr::IsNull => self.null(),
             RangeExpr::IsNotNull => Ok(vec![Interval { low: self.not_null()?, high: Edge::END }]),
-            RangeExpr::Like { pattern, escape } => self.like(pattern, *escape, eval),
+            RangeExpr::Like { pattern, escape } => {
+                self.starting_with(pattern, eval, |text| Pattern::new(text, *escape, self.ty.collation))
+            }
+            RangeExpr::Padded(value) => self.starting_with(value, eval, |text| {
+                let end = text.iter().rposition(|byte| *byte != b' ').map_or(0, |last| last + 1);
+                let escaped: Vec<u8> = text[..end].iter().flat_map(escape_for_like).collect();
+                Pattern::new(&escaped, Some('\\'), self.ty.collation)
+            }),
             RangeExpr::Or(alternatives) => {
                 let mut intervals = Vec::new();
                 for alternative in alternatives {
@@ -648,15 +656,20 @@ impl RangeColumn<'_> {
         Ok(if interval.is_empty() { Vec::new() } else { vec![interval] })
     }
 
-    /// Returns the interval of values that start with the pattern's literal prefix.
-    fn like(&self, pattern: &Expr, escape: Option<char>, eval: &EvalContext) -> Result<Vec<Interval>> {
-        let pattern = pattern.eval_scalar(eval)?;
+    /// Returns the interval of values that start with the literal prefix of the pattern that is made from `value`.
+    fn starting_with(
+        &self,
+        value: &Expr,
+        eval: &EvalContext,
+        pattern: impl Fn(&[u8]) -> Pattern,
+    ) -> Result<Vec<Interval>> {
+        let value = value.eval_scalar(eval)?;
         let not_null = Interval { low: self.not_null()?, high: Edge::END };
-        let Some(text) = pattern.as_bytes() else {
-            return Ok(if pattern.is_null() { Vec::new() } else { vec![not_null] });
+        let Some(text) = value.as_bytes() else {
+            return Ok(if value.is_null() { Vec::new() } else { vec![not_null] });
         };
         let chars_max = self.info.and_then(|info| info.prefix).map_or(usize::MAX, |chars| chars as usize);
-        let sort_key = Pattern::new(text, escape, self.ty.collation).sort_key_prefix(chars_max);
+        let sort_key = pattern(text).sort_key_prefix(chars_max);
         if sort_key.is_empty() {
             return Ok(vec![not_null]);
         }
@@ -670,6 +683,11 @@ impl RangeColumn<'_> {
         let empty = self.encode(&Datum::String(String::new()))?;
         Ok(empty.into_iter().take(1).collect())
     }
+}
+
+/// Returns the bytes of a LIKE pattern that match `byte`.
+fn escape_for_like(byte: &u8) -> impl Iterator<Item = u8> + use<> {
+    matches!(byte, b'%' | b'_' | b'\\').then_some(b'\\').into_iter().chain([*byte])
 }
 
 /// Returns the memcomparable encoding of a string without its trailing padding and marker, so that it is a
