@@ -88,8 +88,11 @@ impl<'a> ForeignKeyState<'a> {
         if !ctx.settings.foreign_key_checks {
             return Ok(ForeignKeyState::default());
         }
-        let parents = table.foreign_keys.iter().map(|key| ParentKey::new(table, key, &ctx.schema));
-        let children = ctx.schema.referrers(table.id).iter().map(|referrer| ChildKey::new(table, referrer));
+        let parents = table.foreign_keys.iter().filter(|key| key.state.is_writable());
+        let parents = parents.map(|key| ParentKey::new(table, key, &ctx.schema));
+        let children =
+            ctx.schema.referrers(table.id).iter().filter(|child| child.foreign_key().state.is_writable());
+        let children = children.map(|referrer| ChildKey::new(table, referrer));
         Ok(ForeignKeyState {
             parents: parents.collect(),
             children: children.collect::<Result<_>>()?,

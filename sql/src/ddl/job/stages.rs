@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use rutile_catalog::model::job::{JobStage, JobWork};
-use rutile_catalog::model::{ColumnDefault, ColumnInfo, IndexInfo, SchemaState, TableInfo};
+use rutile_catalog::model::{ColumnDefault, ColumnInfo, ForeignKeyInfo, IndexInfo, SchemaState, TableInfo};
 
 /// The stages of an in-place change.
 const IN_PLACE: [JobStage; 7] = [
@@ -71,7 +71,7 @@ pub fn has_work(work: &JobWork, stage: JobStage) -> bool {
         JobStage::WriteOnly => !work.rebuild && added_indexes(work).next().is_some(),
         JobStage::Copying => work.rebuild && work.online,
         JobStage::Frozen => work.rebuild,
-        JobStage::Validating => work.target.foreign_keys.iter().any(|key| !key.state.is_public()),
+        JobStage::Validating => !added_keys(work).is_empty(),
         JobStage::Initial
         | JobStage::DeleteOnly
         | JobStage::Public
@@ -110,6 +110,16 @@ pub fn definitions_coexist(work: &JobWork) -> bool {
             && old.auto_increment == target.auto_increment
 }
 
+/// Returns the foreign keys that only the target has.
+pub fn added_keys(work: &JobWork) -> Vec<ForeignKeyInfo> {
+    work.target.foreign_keys.iter().filter(|key| !key.state.is_public()).cloned().collect()
+}
+
+/// Returns whether a stage also gives the parents of the added foreign keys a new version, and waits for their users.
+pub fn involves_parents(stage: JobStage) -> bool {
+    stage > JobStage::Initial && stage <= JobStage::Validating
+}
+
 /// Returns the indexes that only the target has.
 pub fn added_indexes(work: &JobWork) -> impl Iterator<Item = &Arc<IndexInfo>> {
     missing_indexes(&work.target, &work.old)
@@ -135,11 +145,12 @@ fn missing_columns<'a>(table: &'a TableInfo, from: &'a TableInfo) -> impl Iterat
 pub fn definition(work: &JobWork, stage: JobStage) -> TableInfo {
     use SchemaState::{DeleteOnly, WriteOnly};
     match stage {
-        JobStage::Initial | JobStage::Copying | JobStage::Frozen => TableInfo::clone(&work.old),
+        JobStage::Initial => TableInfo::clone(&work.old),
+        JobStage::Copying | JobStage::Frozen => old_with_keys(work, DeleteOnly),
         JobStage::Validating if work.rebuild => TableInfo::clone(&work.target),
-        JobStage::DeleteOnly => old_with_added(work, DeleteOnly, false),
-        JobStage::WriteOnly => old_with_added(work, WriteOnly, false),
-        JobStage::Validating => old_with_added(work, WriteOnly, true),
+        JobStage::DeleteOnly => old_with_added(work, DeleteOnly, DeleteOnly),
+        JobStage::WriteOnly => old_with_added(work, WriteOnly, DeleteOnly),
+        JobStage::Validating => old_with_added(work, WriteOnly, WriteOnly),
         JobStage::Public => target_with_dropped(work, WriteOnly),
         JobStage::DropDeleteOnly => target_with_dropped(work, DeleteOnly),
         JobStage::Done => final_definition(&work.target),
@@ -147,16 +158,20 @@ pub fn definition(work: &JobWork, stage: JobStage) -> TableInfo {
 }
 
 /// Returns the old definition plus the objects being added.
-fn old_with_added(work: &JobWork, state: SchemaState, enforces_keys: bool) -> TableInfo {
-    let mut table = TableInfo::clone(&work.old);
+fn old_with_added(work: &JobWork, index_state: SchemaState, key_state: SchemaState) -> TableInfo {
+    let mut table = old_with_keys(work, key_state);
     add_columns(&mut table, missing_columns(&work.target, &work.old));
-    add_indexes(&mut table, added_indexes(work), state);
-    if enforces_keys {
-        let added = work.target.foreign_keys.iter().filter(|key| !key.state.is_public());
-        table.foreign_keys.extend(added.cloned());
-    }
+    add_indexes(&mut table, added_indexes(work), index_state);
     table.next_column_id = work.target.next_column_id;
     table.next_index_id = work.target.next_index_id;
+    table
+}
+
+/// Returns the old definition plus the foreign keys being added. They are not enforced in the delete-only state, in which the
+/// job waits for the transactions that were open before it.
+fn old_with_keys(work: &JobWork, state: SchemaState) -> TableInfo {
+    let mut table = TableInfo::clone(&work.old);
+    table.foreign_keys.extend(added_keys(work).into_iter().map(|key| ForeignKeyInfo { state, ..key }));
     table
 }
 

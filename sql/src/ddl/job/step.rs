@@ -86,10 +86,9 @@ pub fn step(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Result<(DdlJob, 
         table.next_column_id = table.next_column_id.max(work.target.next_column_id);
         table.next_index_id = table.next_index_id.max(work.target.next_index_id);
     }
-    if to == JobStage::Validating {
-        let new: Vec<_> =
-            work.target.foreign_keys.iter().filter(|key| !key.state.is_public()).cloned().collect();
-        changes.extend(foreign_key::bump_versions(&foreign_key::parents(&new, current.id, schema), schema));
+    if stages::involves_parents(to) {
+        let parents = foreign_key::parents(&stages::added_keys(&work), current.id, schema);
+        changes.extend(foreign_key::bump_versions(&parents, schema));
     }
     if table.id != current.id || entry.info.id != database.id {
         changes.push(CatalogChange::DetachTable(database.id, current.id));
