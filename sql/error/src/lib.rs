@@ -100,6 +100,9 @@ errors! {
     NonexistingRoutineGrant { user: String, host: String, routine: String } => 1403u16, "42000", "There is no such grant defined for user '{user}' on host '{host}' on routine '{routine}'";
     NonexistingTableGrant { user: String, host: String, table: String } => 1147u16, "42000", "There is no such grant defined for user '{user}' on host '{host}' on table '{table}'";
     Syntax => 1149u16, "42000", "You have an error in your SQL syntax; check the manual that corresponds to your MySQL server version for the right syntax to use";
+    TooManyUserConnections { user: String } => 1203u16, "42000", "User {user} already has more than 'max_user_connections' active connections";
+    TooBigSelect => 1104u16, "42000", "The SELECT would examine more than MAX_JOIN_SIZE rows; check your WHERE and use SET SQL_BIG_SELECTS=1 or SET MAX_JOIN_SIZE=# if the SELECT is okay";
+    PasswordTooLong { bytes_max: usize } => 1819u16, "HY000", "Your password does not satisfy the current policy requirements: it is longer than {bytes_max} bytes";
     UserLimitReached { user: String, resource: String, max: u64 } => 1226u16, "42000", "User '{user}' has exceeded the '{resource}' resource (current value: {max})";
     RevokeGrants => 1269u16, "HY000", "Can't revoke all privileges for one or more of the requested users";
     CantCreateUserWithGrant => 1410u16, "42000", "You are not allowed to create a user with GRANT";
@@ -648,6 +651,7 @@ errors! {
     DroppedTableNotFound { table: String } => 1105u16, "HY000", "Can't find dropped/truncated table '{table}' in GC safe point";
     InvalidBindingDigest { digest: String } => 1105u16, "HY000", "'{digest}' is not a valid digest: see SHOW BINDINGS";
     BackupFailed { reason: String } => 8124u16, "HY000", "Backup: {reason}";
+    DdlJobInterrupted { times: u32 } => 8214u16, "HY000", "Cancelled DDL job: its server stopped {times} times before the job made progress; check the servers' logs and memory";
     CancelledDdlJob => 8214u16, "HY000", "Cancelled DDL job";
     DataInconsistent { table: String, index: String, fault: String } => 8223u16, "HY000", "data inconsistency in table: {table}, index: {index}: {fault}";
     DdlJobNotFound { id: i64 } => 8224u16, "HY000", "DDL Job:{id} not found";

@@ -171,6 +171,27 @@ pub struct JobWork {
     /// Whether the statement is in the binary log, so that the job must not be rolled back.
     #[serde(default)]
     pub is_logged: bool,
+    #[serde(default)]
+    pub interruptions: Interruptions,
+}
+
+/// The takeovers of a job since it last made progress.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Interruptions {
+    pub count: u32,
+    /// The furthest stage at which it was interrupted, and the rows that it had finished in that stage.
+    pub position: (JobStage, u64),
+}
+
+impl Interruptions {
+    /// Adds an interruption at `position`.
+    #[must_use]
+    pub fn and_one_at(self, position: (JobStage, u64)) -> Interruptions {
+        match position > self.position {
+            true => Interruptions { count: 1, position },
+            false => Interruptions { count: self.count + 1, ..self },
+        }
+    }
 }
 
 /// The stages of a DDL job, in order. Stages that do not apply to a change are skipped.

@@ -29,7 +29,7 @@ use rutile_expr::context::WarningLevel;
 use rutile_catalog::Catalog;
 use rutile_catalog::meta;
 use rutile_catalog::metadata_lock::{LockMode, LockRequest};
-use rutile_catalog::model::job::{DdlJob, JobId, JobStage, JobState, JobWork};
+use rutile_catalog::model::job::{DdlJob, Interruptions, JobId, JobStage, JobState, JobWork};
 use rutile_catalog::model::{CatalogChange, InfoSchema, SchemaState, TableId, TableInfo};
 use rutile_catalog::service::{IdAllocator, now_ms};
 use rutile_catalog::table::row;
@@ -130,6 +130,7 @@ pub fn create(
         settings: context::job_settings(ctx),
         statement: logging::job_statement(&altered.old, altered.conditions.outcomes(), schema, ctx),
         is_logged: false,
+        interruptions: Interruptions::default(),
         old: altered.old,
     };
     let mut job = queued.unwrap_or_else(|| record(kind::for_alter(actions), schema, ctx, catalog));

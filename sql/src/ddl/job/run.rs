@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rutile_client::Timestamp;
+use rutile_client::{Timestamp, TxnOptions};
 use rutile_expr::context::Warning;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -23,7 +23,9 @@ use crate::ddl::rebuild::online;
 use crate::ddl::rebuild::online::OnlineRebuild;
 use rutile_catalog::meta;
 use rutile_catalog::metadata_lock::{LockOwner, LockWait};
-use rutile_catalog::model::job::{DdlAlgorithm, DdlJob, JobError, JobStage, JobState, JobWork};
+use rutile_catalog::model::job::{
+    ControlRequest, DdlAlgorithm, DdlJob, JobError, JobStage, JobState, JobWork,
+};
 use rutile_catalog::model::{CatalogChange, InfoSchema, TableAccess};
 use rutile_catalog::service::IdAllocator;
 use rutile_catalog::service::active_changes::ChangeGuard;
@@ -31,6 +33,8 @@ use rutile_catalog::service::liveness::LeasedLocks;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 
+/// Number of takeovers without progress after which a job is rolled back, or paused if it no longer can be.
+const INTERRUPTIONS_MAX: u32 = 5;
 /// Backoff before retrying a step that must eventually succeed.
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 /// Metadata lock timeout once the job can no longer be rolled back.
@@ -127,6 +131,23 @@ impl Runner {
         if self.job.state == JobState::RollingBack {
             self.roll_back(false).await;
             return Err(Error::QueryInterrupted);
+        }
+        let times = self.work()?.interruptions.count;
+        if times >= INTERRUPTIONS_MAX {
+            // The job itself may be what stops its servers.
+            let (error, is_irrevocable) =
+                (Error::DdlJobInterrupted { times }, stages::is_irrevocable(&*self.work()?));
+            tracing::error!(job = self.job.id.0, table = self.job.table, is_irrevocable, %error, "giving up a DDL job");
+            self.job.error = Some(JobError::from_error(&error));
+            if !is_irrevocable {
+                self.roll_back(false).await;
+                return Err(error);
+            }
+            if self.job.state == JobState::Running {
+                self.request_pause().await?;
+            }
+            self.pause().await?;
+            self.job.error = None;
         }
         let mut is_resumed = self.has_copied;
         loop {
@@ -232,10 +253,13 @@ impl Runner {
         let work = self.work()?;
         let table = step::table_id(&work);
         let mut tables = vec![table];
-        if work.stage == JobStage::Validating {
-            let keys: Vec<_> =
-                work.target.foreign_keys.iter().filter(|key| !key.state.is_public()).cloned().collect();
-            tables.extend(foreign_key::parents(&keys, table, &self.host.catalog.snapshot()));
+        // A rollback need not wait for them: an outdated transaction merely enforces a key for longer.
+        if stages::involves_parents(work.stage) && self.job.state != JobState::RollingBack {
+            tables.extend(foreign_key::parents(
+                &stages::added_keys(&work),
+                table,
+                &self.host.catalog.snapshot(),
+            ));
         }
         let is_irrevocable = stages::is_irrevocable(&work);
         let timeout = if is_irrevocable {
@@ -420,10 +444,19 @@ impl Runner {
         RecordState::Lost
     }
 
+    /// Pauses the job as `ADMIN PAUSE DDL JOBS` would, so that it lasts until an administrator resumes it.
+    async fn request_pause(&self) -> Result<()> {
+        let txn = self.host.catalog.client().begin(TxnOptions::default()).await?;
+        meta::Meta::new(&txn).await?.set_control_request(self.job.id, Some(ControlRequest::Pause))?;
+        txn.commit().await?;
+        self.progress.stop(StopReason::Paused);
+        Ok(())
+    }
+
     /// Waits until a paused job is resumed or cancelled.
     async fn pause(&mut self) -> Result<()> {
         let work = self.work()?;
-        if work.rebuild && work.stage > JobStage::Copying {
+        if work.rebuild && work.stage > JobStage::Copying && !stages::is_irrevocable(&work) {
             // Do not block the table while paused.
             self.step(JobStage::Copying).await?;
         }

@@ -44,6 +44,7 @@ fn work(create: &str, alter: &str) -> JobWork {
         settings: super::context::job_settings(&ctx),
         statement: None,
         is_logged: false,
+        interruptions: Default::default(),
     }
 }
 

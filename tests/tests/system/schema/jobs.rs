@@ -378,6 +378,32 @@ async fn paused_job_stays_paused_after_restart() -> Result<()> {
     db.stop()
 }
 
+/// A job may be what crashes its server, so it is not resumed for ever.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn job_that_keeps_being_interrupted_is_rolled_back() -> Result<()> {
+    let mut db = Playground::start_with(&["--log-level", "info"])?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE s; USE s; CREATE TABLE t (id INT PRIMARY KEY, k INT)").await?;
+    conn.query_drop("INSERT INTO t VALUES (1, 1)").await?;
+    // A prepared transaction holds up the job across restarts.
+    conn.query_drop("XA START 'x'; INSERT INTO t VALUES (2, 2); XA END 'x'; XA PREPARE 'x'").await?;
+    let mut changer = db.connect("s").await?;
+    tokio::spawn(async move { changer.query_drop("ALTER TABLE t ADD INDEX k (k)").await });
+    let id = wait_for_running_job(&mut db.connect("").await?).await?.id;
+    for takeovers in 1..=5 {
+        db.kill()?;
+        db.spawn()?;
+        let is_resumed = async || Ok(db.log().matches("resuming DDL job").count() >= takeovers);
+        until_async("the job has a new owner", is_resumed).await?;
+    }
+    let mut conn = db.connect("s").await?;
+    conn.query_drop("XA COMMIT 'x'").await?;
+    let undone = format!("JOB_ID = {id} AND STATE = 'rollback done'");
+    until_async("the job is rolled back", async || Ok(!jobs(&mut conn, &undone).await?.is_empty())).await?;
+    conn.query_drop("ALTER TABLE t ADD INDEX k (k); ADMIN CHECK TABLE t").await?;
+    db.stop()
+}
+
 /// A rebuild is paused during a catch-up round that ends with a duplicate of the new primary key. The repeated
 /// round must report the duplicate instead of deleting the row that has the key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
