@@ -141,10 +141,10 @@ impl LockTable {
 ///
 /// The marker of a multi-step change in a table's definition is that change's lock, which therefore lasts as long as
 /// the change, whichever server runs it. It excludes strong locks on the table. A job also excludes the global read lock
-/// and the backup lock; for other changes, the locks of their statements do that. While a job admits writers, it also admits
+/// and the backup lock; for other changes, the locks of their statements do that. While a job admits readers, it also admits
 /// `LOCK TABLES … READ`, for which it waits before the step that shows its change.
 pub(super) fn blocking_changes(request: &LockRequest, schema: &InfoSchema) -> impl Iterator<Item = ChangeId> {
-    let admits_read_locks = |change: &TableChange| change.recorded && change.access == TableAccess::All;
+    let admits_read_locks = |change: &TableChange| change.recorded && change.access != TableAccess::None;
     let changes = match &request.key {
         _ if !request.mode.is_strong() => Vec::new(),
         LockKey::Global | LockKey::Backup => schema

@@ -180,12 +180,13 @@ impl LockMode {
             LockMode::IntentionExclusive => "INTENTION_EXCLUSIVE",
             LockMode::SharedScope | LockMode::Shared => "SHARED",
             LockMode::SharedRead => "SHARED_READ",
-            LockMode::SharedWrite => "SHARED_WRITE",
+            // Beside `SHARED_UPGRADABLE`, this shows what an online change waits for, and what waits for it.
+            LockMode::SharedWrite | LockMode::OnlineChange => "SHARED_WRITE",
             LockMode::SharedUpgradable => "SHARED_UPGRADABLE",
             LockMode::SharedReadOnly => "SHARED_READ_ONLY",
             LockMode::SharedNoWrite => "SHARED_NO_WRITE",
             LockMode::SharedNoReadWrite => "SHARED_NO_READ_WRITE",
-            LockMode::OnlineChange | LockMode::Exclusive => "EXCLUSIVE",
+            LockMode::Exclusive => "EXCLUSIVE",
         }
     }
 }

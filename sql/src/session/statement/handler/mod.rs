@@ -17,7 +17,7 @@ use self::cursor::{Position, RowOrder, Scan};
 use crate::runner::{authorize, planning};
 use crate::session::{QueryResult, Session, StatementRequest};
 use crate::transaction::OpenTransaction;
-use rutile_catalog::metadata_lock::{LockMode, LockRequest, LockSet};
+use rutile_catalog::metadata_lock::{LockMode, LockOwner, LockRequest, LockSet};
 use rutile_catalog::model::{IndexInfo, TableInfo, TableKind};
 use rutile_catalog::table::constraint::{self, ColumnSlot};
 use rutile_error::{Error, Result};
@@ -122,6 +122,16 @@ impl OpenHandlers {
             _ => return,
         };
         self.0.retain(|_, handler| !redefined.iter().any(|name| is_on(handler, name)));
+    }
+
+    /// Rewinds the handlers of the tables that the session has locked exclusively, such as the parents of a table that it
+    /// renames, and releases their own locks.
+    pub fn flush_exclusively_locked(&mut self, locks: &LockOwner) {
+        for handler in self.0.values_mut() {
+            if locks.holds(&LockRequest::table(&handler.database, &handler.table, LockMode::Exclusive)) {
+                (handler.lock, handler.cursor) = (None, None);
+            }
+        }
     }
 
     fn get(&mut self, name: &str) -> Result<&mut OpenHandler> {
