@@ -57,6 +57,8 @@ thread_local! {
     static STEPS_LEFT: Cell<usize> = const { Cell::new(CHECK_INTERVAL_STEPS) };
     /// The sum of the [`Charge`]s that the current computation holds.
     static HELD_BYTES: Cell<usize> = const { Cell::new(0) };
+    /// The memory that [`allocate`] has reported for the current function call.
+    static CALL_BYTES: Cell<usize> = const { Cell::new(0) };
     static TASK: Cell<Task> = const { Cell::new(Task::None) };
     static SCOPE: RefCell<Option<Scope>> = const { RefCell::new(None) };
 }
@@ -86,7 +88,7 @@ fn check(steps: usize) {
         None => Ok(()),
         Some(scope) if scope.killed.load(Ordering::Relaxed) => Err(Error::Interrupted),
         Some(scope) => {
-            let bytes = HELD_BYTES.get().saturating_add(scope.working_bytes);
+            let bytes = HELD_BYTES.get().saturating_add(scope.working_bytes).saturating_add(CALL_BYTES.get());
             scope.reservation.resize(bytes.saturating_sub(UNCHARGED_BYTES_MAX))
         }
     });
@@ -103,6 +105,19 @@ pub fn use_working_memory(bytes: usize) {
             scope.working_bytes = scope.working_bytes.max(bytes);
         }
     });
+}
+
+/// Reports memory that a SQL function may hold until it returns, such as a node of a JSON tree. This is a checkpoint.
+#[inline]
+pub fn allocate(bytes: usize) {
+    CALL_BYTES.set(CALL_BYTES.get().saturating_add(bytes));
+    checkpoint(bytes.div_ceil(STEP_BYTES));
+}
+
+/// Releases what [`allocate`] has reported.
+#[inline]
+pub(crate) fn end_call() {
+    CALL_BYTES.set(0);
 }
 
 /// Lets another thread run the other tasks of this worker. The current task stays on this thread until it yields.
@@ -133,6 +148,7 @@ pub fn interruptible<T, E: From<Error>>(
         return work();
     }
     HELD_BYTES.set(0);
+    end_call();
     SCOPE.set(Some(Scope { killed: Arc::clone(killed), reservation: memory.reserve(), working_bytes: 0 }));
     let result = catch_unwind(AssertUnwindSafe(work));
     SCOPE.set(None);

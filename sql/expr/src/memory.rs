@@ -1,4 +1,4 @@
-//! Statement memory tracking: every allocation that grows with the data is charged before it is made.
+//! Statement memory tracking: buffered rows and large values are charged against a quota.
 //!
 //! A server has one [`MemoryBudget`], and each statement has a [`MemoryTracker`] with its own quota within
 //! that budget. A charge that exceeds either limit fails only that statement (error 8175). DataFusion

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 
+use arrow::array::{ArrayRef, AsArray};
 use arrow::array::{RecordBatch, UInt64Array};
 use arrow::compute::SortOptions;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
@@ -31,19 +32,51 @@ use crate::memory::{MemoryTracker, SortMemory};
 
 /// Maximum number of rows per batch.
 pub const BATCH_ROWS_MAX: usize = 8192;
+/// Size to which an operator that repeats rows limits its batches.
+const BATCH_BYTES_MAX: usize = 64 << 20;
+
+/// Returns an upper bound on the size of the strings in one row of a batch.
+#[must_use]
+pub fn row_bytes_max(batch: &RecordBatch) -> usize {
+    let longest = |column: &ArrayRef| {
+        let offsets = match column.data_type() {
+            DataType::Utf8 => column.as_string::<i32>().value_offsets(),
+            DataType::Binary => column.as_binary::<i32>().value_offsets(),
+            _ => return 0,
+        };
+        offsets.windows(2).map(|ends| ends[1] - ends[0]).max().unwrap_or(0) as usize
+    };
+    batch.columns().iter().map(longest).sum()
+}
+
+/// Returns the number of rows of up to `row_bytes` that fit in a batch.
+#[must_use]
+pub fn rows_per_batch(row_bytes: usize) -> usize {
+    (BATCH_BYTES_MAX / row_bytes.max(1)).clamp(1, BATCH_ROWS_MAX)
+}
+
+/// Creates a task context like [`task_context`], whose operators produce batches of at most `rows`.
+#[must_use]
+pub fn task_context_with_batches(memory: &Arc<MemoryTracker>, rows: usize) -> Arc<TaskContext> {
+    context_with_pool(memory, Arc::clone(memory) as _, rows)
+}
 
 /// Creates a task context whose operators charge the statement's memory tracker.
 pub fn task_context(memory: &Arc<MemoryTracker>) -> Arc<TaskContext> {
-    context_with_pool(memory, Arc::clone(memory) as _)
+    task_context_with_batches(memory, BATCH_ROWS_MAX)
 }
 
 /// Creates a task context for a sort, using the `SortMemory` pool.
 #[must_use]
 pub fn sort_context(memory: &Arc<MemoryTracker>) -> Arc<TaskContext> {
-    context_with_pool(memory, Arc::new(SortMemory::new(memory)))
+    context_with_pool(memory, Arc::new(SortMemory::new(memory)), BATCH_ROWS_MAX)
 }
 
-fn context_with_pool(memory: &MemoryTracker, pool: Arc<dyn MemoryPool>) -> Arc<TaskContext> {
+fn context_with_pool(
+    memory: &MemoryTracker,
+    pool: Arc<dyn MemoryPool>,
+    batch_rows: usize,
+) -> Arc<TaskContext> {
     static CONFIG: LazyLock<SessionConfig> =
         LazyLock::new(|| SessionConfig::new().with_batch_size(BATCH_ROWS_MAX).with_target_partitions(1));
     static RUNTIME: LazyLock<RuntimeEnv> = LazyLock::new(RuntimeEnv::default);
@@ -53,6 +86,7 @@ fn context_with_pool(memory: &MemoryTracker, pool: Arc<dyn MemoryPool>) -> Arc<T
         true => CONFIG.clone().with_sort_spill_reservation_bytes(merge_reservation_bytes),
         false => CONFIG.clone(),
     };
+    let config = if batch_rows < BATCH_ROWS_MAX { config.with_batch_size(batch_rows) } else { config };
     let runtime = RuntimeEnv { memory_pool: pool, ..RUNTIME.clone() };
     Arc::new(TaskContext::new(
         None,

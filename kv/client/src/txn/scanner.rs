@@ -24,6 +24,8 @@ const FIRST_PAGE_SIZE: usize = 128;
 const FIRST_MULTI_RANGE_PAGE_SIZE: usize = 512;
 /// Maximum number of pairs per page.
 const PAGE_SIZE_MAX: usize = 4096;
+/// Size to which the pages after the first are limited, judging by the values of the previous one.
+const PAGE_BYTES: usize = 16 << 20;
 
 /// A buffered write, where `None` is a delete.
 type BufferedWrite = (Bytes, Option<Bytes>);
@@ -266,8 +268,12 @@ impl TxnScanner {
     /// Fetches the next page of stored pairs, which may be empty.
     async fn fetch_page(&mut self) -> Result<Vec<KvPair>> {
         let size = self.page_size;
-        self.page_size = (size * if size < FIRST_PAGE_SIZE { 4 } else { 2 }).min(PAGE_SIZE_MAX);
-        self.fetch(self.limit_left.saturating_add(self.buffered.len()).min(size), size, self.key_only).await
+        let limit = self.limit_left.saturating_add(self.buffered.len()).min(size);
+        let pairs = self.fetch(limit, size, self.key_only).await?;
+        let pair_bytes = pairs.iter().map(|pair| pair.value.len()).sum::<usize>() / pairs.len().max(1);
+        let size_max = (PAGE_BYTES / pair_bytes.max(1)).clamp(1, PAGE_SIZE_MAX);
+        self.page_size = (size * if size < FIRST_PAGE_SIZE { 4 } else { 2 }).min(size_max);
+        Ok(pairs)
     }
 
     /// Fetches at most `limit` pairs of at most `ranges_max` ranges from one store, and advances `ranges`. The

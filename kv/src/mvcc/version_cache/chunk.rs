@@ -41,6 +41,8 @@ impl LoadedChunk {
         let (mut entries, mut bytes, mut removed_at) = (KeyMap::default(), 0, Timestamp::ZERO);
         let mut valid = cursor.seek_to_first()?;
         let (mut key, mut keys) = (Vec::new(), 0);
+        // A value turns out to be too long only when it has been read, and its neighbors are often as long.
+        let mut reads_long_values = true;
         while valid && keys < KEYS_MAX && bytes < FILL_BYTES_MAX {
             let (current, newest_ts) = split_ts(cursor.key())?;
             current.clone_into(&mut key);
@@ -50,9 +52,10 @@ impl LoadedChunk {
                 continue;
             }
             keys += 1;
-            match newest_entry(&mut cursor, snapshot, &key, &mut arena)? {
+            match newest_entry(&mut cursor, snapshot, &key, &mut arena, reads_long_values)? {
                 Entry { cached: CachedValue::Absent, .. } => removed_at = removed_at.max(newest_ts),
                 entry => {
+                    reads_long_values &= !matches!(entry.cached, CachedValue::TooLong);
                     bytes += entry.bytes(&key);
                     entries.push(&key, entry);
                 }
@@ -99,12 +102,13 @@ fn versioned_bound(bound: &[u8]) -> Vec<u8> {
 }
 
 /// Reads the newest version of the key under the cursor. The cursor stays on the key's records or moves to
-/// the next key.
+/// the next key. Without `reads_long_values`, a value outside the write record stays unknown.
 pub(super) fn newest_entry(
     cursor: &mut RegionIterator,
     snapshot: &RegionSnapshot,
     key: &[u8],
     arena: &mut Arena,
+    reads_long_values: bool,
 ) -> Result<Entry> {
     let mut lock_or_rollback_ts = Timestamp::ZERO;
     loop {
@@ -115,6 +119,7 @@ pub(super) fn newest_entry(
             (WriteType::Put, Some(value)) => {
                 CachedValue::Value { raw: arena.raw_key(key)?, value: arena.value(value) }
             }
+            (WriteType::Put, None) if !reads_long_values => CachedValue::Unknown,
             (WriteType::Put, None) => match load_long_value(snapshot, key, write.start_ts)? {
                 value if value.len() > VALUE_LEN_MAX => CachedValue::TooLong,
                 value => CachedValue::Value { raw: arena.raw_key(key)?, value },

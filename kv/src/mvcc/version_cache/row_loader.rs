@@ -82,7 +82,7 @@ impl RowLoader {
             let options = IterOptions { prefix_seek: true, ..IterOptions::default() };
             let cursor = cursor.get_or_insert_with(|| snapshot.iter(Cf::Write, options));
             let mut entry = match cursor.seek(&key.with_ts(Timestamp::MAX))? && is_on_key(cursor, encoded) {
-                true => newest_entry(cursor, snapshot, encoded, &mut arena)?,
+                true => newest_entry(cursor, snapshot, encoded, &mut arena, true)?,
                 false => Entry { cached: CachedValue::Absent, ..Entry::default() },
             };
             entry.lock = snapshot.get(Cf::Lock, encoded)?.as_deref().map(Box::from);

@@ -281,6 +281,7 @@ impl Call {
         }
         checkpoint(values.len() + values.iter().map(heap_size).sum::<usize>() / STEP_BYTES);
         let value = scalar(scope, values)?;
+        crate::checkpoint::end_call();
         if heap_size(&value) > LARGE_VALUE_BYTES {
             // Functions whose result is at most twice the size of their arguments do not check the quota in
             // advance.

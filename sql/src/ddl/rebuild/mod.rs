@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_client::{Client, KeyRange, ScanOptions, Snapshot, Transaction, TxnOptions};
+use rutile_client::{KeyRange, KvPair, ScanOptions, Snapshot, Transaction, TxnOptions};
 use rutile_expr::convert;
 use rutile_expr::convert::assignment;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, format};
@@ -29,8 +29,12 @@ use rutile_planner::context::{RowRules, StatementContext};
 use super::alter::algorithm::DdlAlgorithm;
 use super::job::progress::ProgressTracker;
 
-/// Rows per transaction.
+/// Rows in the first transaction, before their size is known.
+const FIRST_BATCH_ROWS: usize = 32;
+/// Maximum number of rows per transaction.
 const BATCH_ROWS: usize = 1024;
+/// Size of the converted rows at which a batch ends.
+const BATCH_BYTES: usize = 4 << 20;
 
 /// The result of a table copy.
 pub struct CopyResult {
@@ -51,10 +55,20 @@ pub async fn rows(
 ) -> Result<CopyResult> {
     for id in copy.old.physical_ids_not_in(&copy.new) {
         let mut range = row::row_range(id);
-        while let Some(next) = copy.batch(&range, &ctx.client).await? {
+        // A new snapshot for each page lets the copy outlast the GC life time. No row is written meanwhile.
+        let mut limit = FIRST_BATCH_ROWS;
+        loop {
+            let snapshot = ctx.client.snapshot(ctx.client.timestamp().await?);
+            let options = ScanOptions { limit: Some(limit), ..ScanOptions::default() };
+            let pairs = snapshot.scan(range.clone(), options).collect().await?;
+            if pairs.is_empty() {
+                break;
+            }
+            let copied = copy.batch(&pairs, ctx).await?;
             ctx.check_cancelled()?;
             progress.add_rows(copy.row as u64 - progress.rows().0.min(copy.row as u64));
-            range.start = next;
+            range.start = KeyRange::point(&pairs[copied - 1].key).end;
+            limit = (2 * copied).min(BATCH_ROWS);
         }
     }
     let next_auto_id = copy
@@ -183,28 +197,22 @@ impl Copier {
         Ok((row, handle))
     }
 
-    /// Copies the first batch of rows in `range`. Returns the start key of the next batch, or `None` at the
-    /// end.
-    async fn batch(&mut self, range: &KeyRange, client: &Client) -> Result<Option<Bytes>> {
-        let txn = client.begin(TxnOptions::default()).await?;
-        let options = ScanOptions { limit: Some(BATCH_ROWS), ..ScanOptions::default() };
-        let pairs = txn.scan(range.clone(), options).await?.collect().await?;
-        let Some(last) = pairs.last() else {
-            txn.rollback().await?;
-            return Ok(None);
-        };
-        let next = KeyRange::point(&last.key).end;
-        let mut entries = Vec::with_capacity(pairs.len());
-        for pair in &pairs {
+    /// Copies as many of these rows as fit in a batch, and returns their number.
+    async fn batch(&mut self, pairs: &[KvPair], ctx: &StatementContext) -> Result<usize> {
+        let (mut entries, mut memory, mut copied) =
+            (Vec::with_capacity(pairs.len()), ctx.memory.reserve(), 0);
+        while let Some(pair) = pairs.get(copied).filter(|_| memory.bytes() < BATCH_BYTES) {
             let (row, mut handle) = self.row(&pair.key, &pair.value)?;
             if self.new.handle == HandleKind::Hidden {
-                handle = Handle::from_i64(auto_id::next_row_id(client, self.new.id).await?);
+                handle = Handle::from_i64(auto_id::next_row_id(&ctx.client, self.new.id).await?);
             }
-            self.write(row, &handle, &mut entries)?;
+            memory.grow(self.write(row, &handle, &mut entries)?)?;
+            copied += 1;
         }
+        let txn = ctx.client.begin(TxnOptions::default()).await?;
         self.put(entries, &txn).await?;
         txn.commit().await?;
-        Ok(Some(next))
+        Ok(copied)
     }
 
     /// Writes the pairs of new rows and enforces unique keys.
@@ -243,13 +251,13 @@ impl Copier {
         }
     }
 
-    /// Appends the pairs of a row: the row itself and its index entries.
+    /// Appends the pairs of a row: the row itself and its index entries. Returns their size in bytes.
     ///
     /// # Errors
     ///
     /// Fails if no partition matches or a key cannot be encoded.
-    pub fn write(&self, row: Row, handle: &Handle, pairs: &mut Vec<EncodedPair>) -> Result<()> {
-        let row = Arc::new(row);
+    pub fn write(&self, row: Row, handle: &Handle, pairs: &mut Vec<EncodedPair>) -> Result<usize> {
+        let (row, first) = (Arc::new(row), pairs.len());
         let table = self.table_of(&row)?;
         let value = row::encode_row(&self.new, &row)?;
         let clustered = self.new.indexes.iter().position(|index| self.new.is_clustered(index));
@@ -263,7 +271,7 @@ impl Copier {
                 }
             }
         }
-        Ok(())
+        Ok(pairs[first..].iter().map(|pair| pair.key.len() + pair.value.len()).sum())
     }
 
     /// Converts a row to the new definition.

@@ -34,7 +34,7 @@ use rutile_executor::bulk::run_in_background;
 use rutile_executor::bulk::sort::{Chunk, ChunkBuilder};
 use rutile_planner::context::StatementContext;
 
-use super::{Copier, CopyResult, EncodedPair};
+use super::{BATCH_BYTES, Copier, CopyResult, EncodedPair};
 use crate::change_cursor::ChangeCursor;
 use crate::ddl::backfill;
 use crate::ddl::backfill::splitter::RangeSplitter;
@@ -228,10 +228,7 @@ impl OnlineRebuild {
             let done: Option<ConvertedPage> = tokio::select! {
                 page = pages.try_next(), if !at_end && working.len() <= threads => {
                     match page? {
-                        Some(page) => {
-                            let copy = self.copy.clone();
-                            working.push(run_in_background(move || convert(copy, page)));
-                        }
+                        Some(page) => working.push(convert_in_background(self.copy.clone(), page)),
                         None => at_end = true,
                     }
                     None
@@ -241,6 +238,9 @@ impl OnlineRebuild {
             let Some(done) = done else { continue };
             if !done.is_order_independent {
                 return Ok(false);
+            }
+            if !done.rest.is_empty() {
+                working.push(convert_in_background(self.copy.clone(), done.rest));
             }
             self.rows += done.rows as i64;
             self.last_auto_id = self.last_auto_id.max(done.last_auto_id);
@@ -366,11 +366,17 @@ impl OnlineRebuild {
         to: &Snapshot,
         ctx: &StatementContext,
     ) -> Result<usize> {
-        for keys in keys.chunks(BATCH_ROWS) {
+        let (mut rest, mut rows_max) = (keys, BATCH_ROWS);
+        while !rest.is_empty() {
             ctx.check_cancelled()?;
-            match inserting {
-                true => self.put(keys, to, ctx).await?,
-                false => self.remove(keys, is_retry.then_some(to), ctx).await?,
+            let (batch, later) = rest.split_at(rows_max.min(rest.len()));
+            let applied = match inserting {
+                true => self.put(batch, to, ctx).await,
+                false => self.remove(batch, is_retry.then_some(to), ctx).await,
+            };
+            match applied {
+                Err(Error::MemoryQuotaExceeded) if batch.len() > 1 => rows_max = batch.len() / 2,
+                applied => rest = applied.map(|()| later)?,
             }
         }
         Ok(if inserting { keys.len() } else { 0 })
@@ -385,7 +391,6 @@ impl OnlineRebuild {
         ctx: &StatementContext,
     ) -> Result<()> {
         let old_rows = self.encode_rows(keys, &self.snapshot).await?;
-        self.rows -= old_rows.rows as i64;
         let mut obsolete: Vec<Bytes> = old_rows.pairs.into_iter().map(|pair| pair.key).collect();
         if let Some(round) = retry_snapshot {
             let new_rows = self.encode_rows(keys, round).await?;
@@ -399,6 +404,7 @@ impl OnlineRebuild {
         self.ownership.fence(&txn).await?;
         obsolete.into_iter().try_for_each(|key| txn.delete(key))?;
         txn.commit().await?;
+        self.rows -= old_rows.rows as i64;
         Ok(())
     }
 
@@ -413,14 +419,18 @@ impl OnlineRebuild {
         Ok(())
     }
 
-    /// Returns the new table's pairs for these rows of the old table, as of the snapshot.
+    /// Returns the new table's pairs for these rows of the old table, as of the snapshot, or `MemoryQuotaExceeded` if they
+    /// need several batches.
     async fn encode_rows(&self, keys: &[Bytes], snapshot: &Snapshot) -> Result<EncodedRows> {
         let values = snapshot.batch_get(keys.to_vec()).await?;
         let mut copy = self.copy.clone();
-        let mut encoded = EncodedRows::default();
+        let (mut encoded, mut bytes) = (EncodedRows::default(), 0);
         for (key, value) in &values {
             let (row, handle) = copy.row(key, value)?;
-            copy.write(row, &handle, &mut encoded.pairs)?;
+            bytes += copy.write(row, &handle, &mut encoded.pairs)?;
+            if bytes > BATCH_BYTES && keys.len() > 1 {
+                return Err(Error::MemoryQuotaExceeded);
+            }
             encoded.rows += 1;
         }
         if copy.generated_auto_id {
@@ -459,9 +469,11 @@ struct EncodedRows {
     last_auto_id: u64,
 }
 
-/// One scanned page of rows, converted and sorted.
+/// The first rows of a scanned page, converted and sorted.
 struct ConvertedPage {
     chunk: Chunk,
+    /// The rows that did not fit in the chunk.
+    rest: Vec<KvPair>,
     rows: u64,
     last_auto_id: u64,
     /// Whether the conversion was independent of row order: no warnings and no generated AUTO_INCREMENT
@@ -469,11 +481,17 @@ struct ConvertedPage {
     is_order_independent: bool,
 }
 
-fn convert(mut copy: Copier, page: Vec<KvPair>) -> Result<ConvertedPage> {
+async fn convert_in_background(copy: Copier, page: Vec<KvPair>) -> Result<ConvertedPage> {
+    run_in_background(move || convert(copy, page)).await
+}
+
+fn convert(mut copy: Copier, mut page: Vec<KvPair>) -> Result<ConvertedPage> {
     let before = copy.eval.warnings.count();
     let mut chunk = ChunkBuilder::with_capacity(common_prefix_len(&copy.new), page.len());
-    for pair in &page {
+    let mut rows = 0;
+    while let Some(pair) = page.get(rows).filter(|_| chunk.bytes() < BATCH_BYTES) {
         copy.eval.check_killed()?;
+        rows += 1;
         let (row, handle) = copy.row(&pair.key, &pair.value)?;
         let id = copy.table_of(&row)?.id;
         chunk.push(&row::row_key(id, &handle), &row::encode_row(&copy.new, &row)?)?;
@@ -481,7 +499,8 @@ fn convert(mut copy: Copier, page: Vec<KvPair>) -> Result<ConvertedPage> {
     let is_order_independent = !copy.generated_auto_id && copy.eval.warnings.count() == before;
     Ok(ConvertedPage {
         chunk: chunk.sorted(),
-        rows: page.len() as u64,
+        rest: page.split_off(rows),
+        rows: rows as u64,
         last_auto_id: copy.last_auto_id,
         is_order_independent,
     })

@@ -15,9 +15,9 @@ use arrow::record_batch::RecordBatch;
 use datafusion_common::hash_utils::{RandomState, create_hashes};
 use futures::{StreamExt, TryStreamExt};
 use rutile_expr::expr::eval::bools_to_ints;
+use rutile_expr::operator::{row_bytes_max, rows_per_batch};
 use rutile_expr::{EvalContext, Expr, Reservation};
 
-use crate::operator::datafusion::BATCH_ROWS_MAX;
 use crate::operator::{ExecContext, RowStream, filter};
 use rutile_error::Result;
 use rutile_planner::plan::logical::JoinKind;
@@ -70,6 +70,7 @@ pub(super) struct JoinSpec<'p> {
 /// The rows of one side, chained by the hash of their keys.
 pub(super) struct Table {
     rows: RecordBatch,
+    row_bytes_max: usize,
     keys: Vec<ArrayRef>,
     /// The first row of each bucket. The length is a power of two.
     heads: Vec<u32>,
@@ -118,7 +119,7 @@ impl Matcher {
         for row in (0..count).rev().filter(|row| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(*row))) {
             next[row] = std::mem::replace(&mut heads[bucket(&hashes, row, buckets)], row as u32);
         }
-        Ok(Arc::new(Table { rows, keys, heads, next, _memory: memory }))
+        Ok(Arc::new(Table { row_bytes_max: row_bytes_max(&rows), rows, keys, heads, next, _memory: memory }))
     }
 
     /// Joins each batch of `rows` with a table.
@@ -140,6 +141,7 @@ impl Matcher {
             comparators: comparators.collect::<Result<_, _>>()?,
             hashes: hashes(&keys, rows.num_rows(), table.heads.len())?,
             nulls: self.unmatchable(&keys),
+            pairs_max: rows_per_batch(table.row_bytes_max + row_bytes_max(&rows)),
             matcher: Arc::clone(self),
             table: Arc::clone(table),
             rows,
@@ -224,6 +226,7 @@ pub(super) struct Probe {
     comparators: Vec<DynComparator>,
     hashes: Vec<u64>,
     nulls: Option<NullBuffer>,
+    pairs_max: usize,
     /// The first probe row that is not finished.
     row: usize,
     /// The table row at which the search for `row` continues, if it has begun.
@@ -304,7 +307,7 @@ impl Probe {
                 None => table.heads[bucket(&self.hashes, row, table.heads.len())],
             };
             while candidate != END {
-                if pairs.len() == BATCH_ROWS_MAX {
+                if pairs.len() == self.pairs_max {
                     self.resume_at = Some(candidate);
                     return pairs;
                 }

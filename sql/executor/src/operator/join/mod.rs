@@ -21,6 +21,7 @@ use datafusion_physical_plan::joins::{
 };
 use futures::{StreamExt, TryStreamExt};
 use rutile_expr::Expr;
+use rutile_expr::operator::{BATCH_ROWS_MAX, row_bytes_max, rows_per_batch, task_context_with_batches};
 use rutile_expr::physical::PhysicalExpression;
 
 use self::matcher::{JoinSpec, Matcher};
@@ -147,7 +148,7 @@ fn run_hash_join(
 ) -> Result<RowStream> {
     if join.kind == JoinKind::NullAwareAnti {
         // A single NULL affects all rows, so this join cannot be partitioned for spilling.
-        return in_memory(join, sides, schema, ctx);
+        return in_memory(join, sides, 0, schema, ctx);
     }
     let follows_probe = follows_probe(join);
     let spec = JoinSpec {
@@ -165,10 +166,12 @@ fn run_hash_join(
     Ok(by_size(matcher, sides, follows_probe, ctx, join_large))
 }
 
-/// Hash-joins the build and probe streams with the whole build side in memory.
+/// Hash-joins the build and probe streams with the whole build side in memory. `row_bytes` is the expected size of the
+/// widest output row.
 pub(crate) fn in_memory(
     join: &HashJoin,
     (build, probe): (RowStream, RowStream),
+    row_bytes: usize,
     schema: &SchemaRef,
     ctx: &ExecContext,
 ) -> Result<RowStream> {
@@ -192,7 +195,7 @@ pub(crate) fn in_memory(
     let mode = PartitionMode::CollectLeft;
     // DataFusion builds on the left side.
     let operator = HashJoinExec::try_new(build, probe, on, residual, &kind, None, mode, nulls, null_aware)?;
-    output(Arc::new(operator), schema, ctx)
+    output(Arc::new(operator), row_bytes, schema, ctx)
 }
 
 /// Returns the join keys of the left and right sides.
@@ -212,7 +215,7 @@ fn merge_join(join: &HashJoin, schema: &SchemaRef, ctx: &ExecContext) -> Result<
     let order = vec![SortOptions { descending: false, nulls_first: true }; join.on.len()];
     let (kind, nulls) = (join_type(join.kind), NullEquality::NullEqualsNothing);
     let operator = SortMergeJoinExec::try_new(left, right, keys(join, ctx), residual, kind, order, nulls)?;
-    output(Arc::new(operator), schema, ctx)
+    output(Arc::new(operator), 0, schema, ctx)
 }
 
 pub(crate) fn loop_join(join: &LoopJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
@@ -235,13 +238,31 @@ pub(crate) fn loop_join(join: &LoopJoin, plan: &PhysicalPlan, ctx: &ExecContext)
     };
     let matcher = Matcher::new(&spec, plan.schema.arrow(), ctx);
     let (join, schema) = (join.clone(), Arc::clone(&plan.schema));
-    let join_large = move |sides| run_loop_join(&join, sides, &schema, &whole);
+    let join_large = move |(mut left, mut right): (RowStream, RowStream)| {
+        let joined = async move {
+            let row_bytes = first_row_bytes(&mut left).await + first_row_bytes(&mut right).await;
+            run_loop_join(&join, (left, right), row_bytes, &schema, &whole)
+        };
+        Ok(futures::stream::once(joined).try_flatten().boxed())
+    };
     Ok(by_size(matcher, (left, right), follows_right, ctx, join_large))
+}
+
+/// Returns the size of the widest row in the first batch of a stream, which keeps the batch.
+pub(super) async fn first_row_bytes(rows: &mut RowStream) -> usize {
+    let first = rows.next().await;
+    let bytes = first.iter().flatten().map(row_bytes_max).sum();
+    let rest = std::mem::replace(rows, futures::stream::empty().boxed());
+    if let Some(first) = first {
+        *rows = futures::stream::iter([first]).chain(rest).boxed();
+    }
+    bytes
 }
 
 fn run_loop_join(
     join: &LoopJoin,
     (left, right): (RowStream, RowStream),
+    row_bytes: usize,
     schema: &SchemaRef,
     ctx: &ExecContext,
 ) -> Result<RowStream> {
@@ -249,11 +270,11 @@ fn run_loop_join(
     let right = with_yielding(in_slices(right), ctx);
     let right = datafusion::input(right, join.right.schema.arrow());
     if join.kind == JoinKind::Inner && join.filter.is_empty() {
-        return output(Arc::new(CrossJoinExec::new(left, right)), schema, ctx);
+        return output(Arc::new(CrossJoinExec::new(left, right)), row_bytes, schema, ctx);
     }
     let condition = join_filter(&join.filter, &join.left, &join.right, ctx);
     let operator = NestedLoopJoinExec::try_new(left, right, condition, &join_type(join.kind), None)?;
-    output(Arc::new(operator), schema, ctx)
+    output(Arc::new(operator), row_bytes, schema, ctx)
 }
 
 /// Splits batches into small slices. Each row is compared with the whole other side, and the task cannot
@@ -273,10 +294,19 @@ fn in_slices(rows: RowStream) -> RowStream {
     rows.flat_map(slices).boxed()
 }
 
-/// Runs the operator and converts its batches to the plan's schema.
-fn output(operator: Arc<dyn ExecutionPlan>, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
+/// Runs the operator, with batches that suit rows of `row_bytes`, and converts them to the plan's schema.
+fn output(
+    operator: Arc<dyn ExecutionPlan>,
+    row_bytes: usize,
+    schema: &SchemaRef,
+    ctx: &ExecContext,
+) -> Result<RowStream> {
     let schema = schema.arrow();
-    let rows = datafusion::run(operator, ctx.task())?;
+    let task = match rows_per_batch(row_bytes) {
+        BATCH_ROWS_MAX => ctx.task(),
+        rows => task_context_with_batches(&ctx.statement.memory, rows),
+    };
+    let rows = datafusion::run(operator, task)?;
     let renamed = rows.map(move |batch| {
         let batch = batch?;
         let mut columns = batch.columns().to_vec();

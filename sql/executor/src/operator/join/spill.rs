@@ -38,7 +38,7 @@ const DEPTH_MAX: u64 = 2;
 /// Joins the build and probe streams, spilling if necessary. `depth` is the current level of repartitioning.
 pub(crate) fn run(
     join: Arc<HashJoin>,
-    (mut build, probe): (RowStream, RowStream),
+    (mut build, mut probe): (RowStream, RowStream),
     schema: PlanSchemaRef,
     ctx: ExecContext,
     depth: u64,
@@ -50,9 +50,15 @@ pub(crate) fn run(
         let (mut counter, mut bytes, mut buffered) = (RecordBatchMemoryCounter::new(), 0, Vec::new());
         while bytes <= bytes_max || depth == DEPTH_MAX {
             let Some(batch) = build.next().await else {
+                // An empty build side may decide the result, and the probe side is then neither read nor locked.
+                let mut row_bytes =
+                    buffered.iter().map(rutile_expr::operator::row_bytes_max).max().unwrap_or(0);
+                if bytes > 0 {
+                    row_bytes += join::first_row_bytes(&mut probe).await;
+                }
                 drop(memory);
                 let build_rows = futures::stream::iter(buffered.into_iter().map(Ok)).boxed();
-                return join::in_memory(&join, (build_rows, probe), &schema, &ctx);
+                return join::in_memory(&join, (build_rows, probe), row_bytes, &schema, &ctx);
             };
             let batch = batch?;
             bytes += counter.count_batch(&batch);

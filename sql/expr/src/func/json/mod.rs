@@ -214,6 +214,7 @@ fn extract_vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> O
         } else {
             extract_paths(documents.value(row), &paths)
         };
+        crate::checkpoint::end_call();
         if let Err(error) = part.and_then(|part| builder.push(&part)) {
             return Some(Err(error));
         }

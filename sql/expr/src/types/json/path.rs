@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use super::JsonView;
 use super::parse;
 use super::{Json, print::quoted};
-use crate::checkpoint::checkpoint;
+use crate::checkpoint::{allocate, checkpoint};
 
 /// One step of a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -182,6 +182,7 @@ impl JsonPath {
         let mut seen = HashSet::new();
         follow(&self.0, document, &mut |value| {
             if !may_repeat || seen.insert(value.as_ptr()) {
+                allocate(size_of::<JsonView<'_>>());
                 matches.push(value);
             }
         });
