@@ -191,14 +191,16 @@ fn id_key(prefix: &[u8], ids: &[i64]) -> Vec<u8> {
     key
 }
 
-/// Serializes a catalog record.
+/// Serializes a catalog record, and reads it back, because one that cannot be decoded would keep every server from starting.
 ///
 /// # Errors
 ///
-/// Fails if the value cannot be serialized as JSON.
-pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>> {
-    serde_json::to_vec(value)
-        .map_err(|error| Error::internal(format!("failed to serialize a catalog record: {error}")))
+/// Fails if either step does, for example because the value is nested too deeply.
+pub fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>> {
+    let encoded =
+        serde_json::to_vec(value).and_then(|bytes| serde_json::from_slice::<T>(&bytes).map(|_| bytes));
+    encoded
+        .map_err(|error| Error::internal(format!("the definition cannot be stored in the catalog: {error}")))
 }
 
 /// Deserializes a catalog record. `key` is used only in the error message.
