@@ -4,6 +4,7 @@
 //! connections use TLS: server certificates are verified against the dialed address, and the role in a
 //! caller's certificate is checked against the requested path.
 
+pub mod descriptors;
 mod dial;
 pub mod http;
 pub mod release;

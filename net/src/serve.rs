@@ -1,7 +1,12 @@
 //! A server for gRPC and HTTP/1.1 on one port.
+//!
+//! A port that has used up its [share of the file descriptors](crate::descriptors) makes room for a new connection by
+//! closing the oldest one with the lowest [`Standing`]. Idle sockets therefore cannot keep callers out.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -11,19 +16,20 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use parking_lot::Mutex;
 use rutile_proto::release::IncompatibleRelease;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tonic::Status;
 use tower::ServiceExt;
 
 use crate::dial::Stream;
-use crate::release;
 use crate::tls::{self, CertRole, ClientAuth};
+use crate::{descriptors, release};
 
 /// Time allowed for in-flight requests when a connection is shut down. It is bounded because streams never
 /// finish on their own.
@@ -56,6 +62,43 @@ impl AccessPolicy {
 #[derive(Clone, Copy, Debug)]
 pub struct RemoteAddr(pub SocketAddr);
 
+/// How much is known about the caller on a connection.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Standing {
+    /// It has not sent a request.
+    Silent,
+    /// It has not been authenticated.
+    Anonymous,
+}
+
+/// The connections that may be closed to make room, by standing and number.
+type Evictable = Arc<Mutex<BTreeMap<(Standing, u64), AbortHandle>>>;
+
+/// A connection's place among the [`Evictable`] ones.
+struct Admission {
+    evictable: Evictable,
+    number: u64,
+}
+
+impl Admission {
+    /// Records a request. The connection of an authenticated caller is never closed to make room.
+    fn promote(&self, is_authenticated: bool) {
+        let mut evictable = self.evictable.lock();
+        if let Some(task) = evictable.remove(&(Standing::Silent, self.number)).filter(|_| !is_authenticated) {
+            evictable.insert((Standing::Anonymous, self.number), task);
+        }
+    }
+}
+
+impl Drop for Admission {
+    fn drop(&mut self) {
+        let mut evictable = self.evictable.lock();
+        for standing in [Standing::Silent, Standing::Anonymous] {
+            evictable.remove(&(standing, self.number));
+        }
+    }
+}
+
 /// Serves until `stop` completes. Dropping the future closes all connections immediately.
 /// `on_connection_count` is called with the number of open connections. Each request carries the caller's
 /// [`RemoteAddr`] and [`CertRole`] as extensions.
@@ -68,13 +111,26 @@ pub async fn serve(
 ) {
     let (mut connections, mut stop) = (JoinSet::new(), pin!(stop));
     let (running, stopped) = watch::channel(());
+    let (evictable, mut number, connections_max) = (Evictable::default(), 0, descriptors::for_port());
     loop {
         tokio::select! {
             () = &mut stop => break,
             Some(_) = connections.join_next() => {}
-            accepted = listener.accept() => match accepted {
+            accepted = listener.accept(), if connections.len() <= connections_max => match accepted {
                 Ok((stream, from)) => {
-                    connections.spawn(serve_connection(stream, from, router.clone(), policy, stopped.clone()));
+                    if connections.len() == connections_max {
+                        let Some((_, task)) = evictable.lock().pop_first() else {
+                            tracing::warn!(%from, connections_max, "connection rejected: raise the limit on open files");
+                            continue;
+                        };
+                        task.abort();
+                    }
+                    number += 1;
+                    let admission = Admission { evictable: Arc::clone(&evictable), number };
+                    let served = serve_connection(stream, from, router.clone(), policy, admission, stopped.clone());
+                    // The task must find its entry.
+                    let mut entries = evictable.lock();
+                    entries.insert((Standing::Silent, number), connections.spawn(served));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");
@@ -94,9 +150,9 @@ async fn handshake(
     client_auth: ClientAuth,
 ) -> std::io::Result<(Box<dyn Stream>, CertRole)> {
     stream.set_nodelay(true)?;
-    let Some(identity) = tls::identity() else { return Ok((Box::new(stream), CertRole::Node)) };
     let mut first = [0];
     stream.peek(&mut first).await?;
+    let Some(identity) = tls::identity() else { return Ok((Box::new(stream), CertRole::Node)) };
     if first != [TLS_HANDSHAKE_BYTE] {
         // Read the request first; unread data would reset the connection before the response arrives.
         stream.read_buf(&mut Vec::with_capacity(8192)).await?;
@@ -119,6 +175,7 @@ async fn serve_connection(
     from: SocketAddr,
     router: Router,
     policy: AccessPolicy,
+    admission: Admission,
     mut stopped: watch::Receiver<()>,
 ) {
     let (stream, role) = match timeout(HANDSHAKE_TIMEOUT, handshake(stream, policy.client_auth)).await {
@@ -126,13 +183,19 @@ async fn serve_connection(
         Ok(Err(error)) => return tracing::debug!(%from, %error, "connection rejected"),
         Err(_) => return,
     };
+    let (is_for_browsers, first_request) =
+        (policy.client_auth == ClientAuth::Disabled, std::sync::Once::new());
     let service = service_fn(move |mut request: Request<Incoming>| {
+        first_request.call_once(|| admission.promote(role > CertRole::Anonymous && !is_for_browsers));
         let (router, required) = (router.clone(), (policy.required_role)(request.uri().path()));
         request.extensions_mut().insert(RemoteAddr(from));
         request.extensions_mut().insert(role);
         async move {
             if role < required {
                 Ok(denied_response(&request, role, required))
+            } else if !is_for_browsers && request.headers().contains_key(header::ORIGIN) {
+                // Without certificates, any web page that an administrator opens could otherwise post to this port.
+                Ok((StatusCode::FORBIDDEN, "this port does not serve web pages' requests").into_response())
             } else if release::is_incompatible(&request, required) {
                 let refusal = IncompatibleRelease { process: "this process".to_owned() };
                 Ok(Status::failed_precondition(refusal.to_string()).into_http())

@@ -74,7 +74,7 @@ impl CertRole {
 }
 
 /// Client certificate requirement of a port.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAuth {
     /// Connections without a certificate are rejected.
     Required,

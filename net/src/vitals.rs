@@ -27,12 +27,10 @@ impl Vitals {
     /// Collects the current values for this process.
     #[must_use]
     pub fn current() -> Vitals {
-        let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
-        let files = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
         Vitals {
             now_ms: now_ms(),
             release: Release::current().to_string(),
-            open_files_max: files.and_then(|line| line.split_whitespace().next()?.parse().ok()),
+            open_files_max: crate::descriptors::limit(),
             certificate_expires_s: tls::identity().map(|identity| identity.expires_s),
         }
     }

@@ -12,8 +12,17 @@ use rutile::{backup, cert, ctl, doctor, error, exit, import, memory, node, proce
 #[global_allocator]
 static ALLOCATOR: CachingAllocator = CachingAllocator;
 
+/// Raises the soft limit on open files, which is often 1,024, to the hard limit. `rutile doctor` reports a low one.
+fn raise_open_files_limit() {
+    use nix::sys::resource::{Resource, getrlimit, setrlimit};
+    if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
+        let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
+    }
+}
+
 fn main() -> ExitCode {
     let cli = Cli::parse();
+    raise_open_files_limit();
     let runtime = match runtime::build("rutile-worker") {
         Ok(runtime) => runtime,
         Err(error) => {

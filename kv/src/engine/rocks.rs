@@ -391,7 +391,8 @@ fn db_options(config: &EngineConfig) -> Options {
     options.set_paranoid_checks(true);
     options.set_max_background_jobs(config.background_jobs as i32);
     options.set_db_write_buffer_size(config.write_buffer_total.bytes() as usize);
-    options.set_max_open_files(config.open_files_max as i32);
+    let open_files_max = (config.open_files_max as usize).min(rutile_net::descriptors::for_sst_files());
+    options.set_max_open_files(open_files_max as i32);
     options.set_keep_log_file_num(5);
     options.set_max_log_file_size(4 << 20);
     options.set_bytes_per_sync(1 << 20);
