@@ -4,7 +4,7 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/rutile/target
 export RUTILE_VENV := $(HOME)/.cache/rutile/venv
 RUN_ARGS ?=
 
-.PHONY: setup setup-bench rocksdb build build-pgo run lint doc fmt test-build test slt slt-peer fuzz-sql fuzz-plans fuzz-schedules bench bench-tpch soak dist
+.PHONY: setup setup-bench rocksdb build build-pgo run lint audit doc fmt test-build test slt slt-peer fuzz-sql fuzz-plans fuzz-schedules bench bench-tpch soak dist
 
 setup: ## Install the packages that building and testing need.
 	@scripts/setup.sh
@@ -31,6 +31,10 @@ lint doc: export ROCKSDB_LIB_DIR ?= $(or $(shell sed -n 's/^ROCKSDB_LIB_DIR = "\
 lint: ## Check formatting and Clippy's lints.
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets -- -D warnings
+
+audit: ## Check the dependencies for security advisories with cargo-deny. Option: ADVISORY_DB, a local clone of RustSec's.
+	$(if $(ADVISORY_DB),GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0='url.$(abspath $(ADVISORY_DB)).insteadOf' \
+		GIT_CONFIG_VALUE_0=https://github.com/rustsec/advisory-db) cargo deny --locked check advisories
 
 doc: ## Build the API documentation and fail on warnings.
 	RUSTDOCFLAGS='-D warnings' cargo doc --locked --workspace --no-deps --lib

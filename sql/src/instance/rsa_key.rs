@@ -5,14 +5,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rsa::RsaPrivateKey;
-use rsa::pkcs8::{DecodePrivateKey, EncodePrivateKey, EncodePublicKey, LineEnding};
+use aws_lc_rs::encoding::AsDer;
+use aws_lc_rs::rsa::{KeySize, OAEP_SHA1_MGF1SHA1, OaepPrivateDecryptingKey, PrivateDecryptingKey};
+use pem::{EncodeConfig, LineEnding, Pem};
 use rutile_catalog::meta;
 use rutile_client::Client;
 use rutile_error::{Error, Result};
 use tokio::sync::OnceCell;
 
-const RSA_BITS: usize = 2048;
 /// Maximum time that a client which accepts any public key waits for the cluster's.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -21,9 +21,20 @@ pub const STATUS_VARIABLES: [&str; 2] = ["Caching_sha2_password_rsa_public_key",
 
 /// An RSA key pair.
 pub struct KeyPair {
-    pub private: RsaPrivateKey,
+    private: OaepPrivateDecryptingKey,
     /// The public key in PEM format.
     pub public_pem: String,
+}
+
+impl KeyPair {
+    /// Decrypts an RSA-OAEP message in constant time. Returns `None` if it is invalid.
+    pub fn decrypt(&self, encrypted: &[u8]) -> Option<Vec<u8>> {
+        let mut buffer = vec![0; self.private.min_output_size()];
+        self.private
+            .decrypt(&OAEP_SHA1_MGF1SHA1, encrypted, &mut buffer, None)
+            .ok()
+            .map(|plain| plain.to_vec())
+    }
 }
 
 /// A server's copy of the cluster's key pair.
@@ -105,16 +116,38 @@ impl RsaKey {
 
 /// Returns a new private key in PEM format.
 fn generate() -> Result<String> {
-    let private = RsaPrivateKey::new(&mut rsa::rand_core::OsRng, RSA_BITS).map_err(failed)?;
-    Ok(private.to_pkcs8_pem(LineEnding::LF).map_err(failed)?.to_string())
+    let private = PrivateDecryptingKey::generate(KeySize::Rsa2048).map_err(failed)?;
+    Ok(to_pem("PRIVATE KEY", private.as_der().map_err(failed)?.as_ref()))
 }
 
 fn decode(pem: &str) -> Result<Arc<KeyPair>> {
-    let private = RsaPrivateKey::from_pkcs8_pem(pem).map_err(failed)?;
-    let public_pem = private.to_public_key().to_public_key_pem(LineEnding::LF).map_err(failed)?;
-    Ok(Arc::new(KeyPair { private, public_pem }))
+    let private =
+        PrivateDecryptingKey::from_pkcs8(pem::parse(pem).map_err(failed)?.contents()).map_err(failed)?;
+    let public_pem = to_pem("PUBLIC KEY", private.public_key().as_der().map_err(failed)?.as_ref());
+    Ok(Arc::new(KeyPair { private: OaepPrivateDecryptingKey::new(private).map_err(failed)?, public_pem }))
+}
+
+fn to_pem(label: &str, der: &[u8]) -> String {
+    pem::encode_config(&Pem::new(label, der), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }
 
 fn failed(error: impl std::fmt::Display) -> Error {
     Error::internal(format!("cannot provide the RSA key: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use aws_lc_rs::rsa::{OaepPublicEncryptingKey, PublicEncryptingKey};
+
+    use super::*;
+
+    #[test]
+    fn key_pair_decrypts_what_its_public_key_encrypts() {
+        let pair = decode(&generate().unwrap()).unwrap();
+        let public = PublicEncryptingKey::from_der(pem::parse(&pair.public_pem).unwrap().contents()).unwrap();
+        let (public, mut buffer) = (OaepPublicEncryptingKey::new(public).unwrap(), [0; 256]);
+        let encrypted = public.encrypt(&OAEP_SHA1_MGF1SHA1, b"secret", &mut buffer, None).unwrap();
+        assert_eq!(pair.decrypt(encrypted).unwrap(), b"secret");
+        assert_eq!(pair.decrypt(b"junk"), None);
+    }
 }

@@ -2,11 +2,11 @@
 //! startup.
 
 use std::fs::File;
-use std::io::BufReader;
 use std::path::Path;
 use std::sync::Arc;
 
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use tokio_rustls::rustls::{ServerConfig, crypto::ring};
 
@@ -44,7 +44,7 @@ pub fn current(initial: &TlsAcceptor, config: &TlsConfig) -> TlsAcceptor {
 
 fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let file = File::open(path).map_err(|e| format!("tls: cannot read {}: {e}", path.display()))?;
-    let chain: Result<Vec<_>, _> = rustls_pemfile::certs(&mut BufReader::new(file)).collect();
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_reader_iter(file).collect();
     match chain {
         Ok(chain) if !chain.is_empty() => Ok(chain),
         Ok(_) => Err(format!("tls: {} contains no PEM certificate", path.display())),
@@ -54,9 +54,8 @@ fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
 
 fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     let file = File::open(path).map_err(|e| format!("tls: cannot read {}: {e}", path.display()))?;
-    rustls_pemfile::private_key(&mut BufReader::new(file))
-        .map_err(|e| format!("tls: {}: {e}", path.display()))?
-        .ok_or_else(|| format!("tls: {} contains no PEM private key", path.display()))
+    PrivateKeyDer::from_pem_reader(file)
+        .map_err(|e| format!("tls: {} contains no PEM private key: {e}", path.display()))
 }
 
 fn self_signed() -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), String> {
