@@ -34,6 +34,7 @@ struct Console {
     survey: Mutex<Option<Arc<survey::Survey>>>,
     /// Key that signs login sessions. All servers use the same key.
     secret: OnceLock<ring::hmac::Key>,
+    ended_sessions: Mutex<login::EndedSessions>,
 }
 
 /// Serves the pages of the status port, and records history until the server stops.
@@ -47,6 +48,7 @@ pub fn serve(
             instance: Arc::clone(&instance),
             survey: Mutex::default(),
             secret: OnceLock::new(),
+            ended_sessions: Mutex::default(),
         });
         let router =
             status::router(Arc::clone(&instance), extra_metrics).merge(pages::router(Arc::clone(&console)));

@@ -1,10 +1,12 @@
 //! Console authentication. MySQL accounts with the PROCESS privilege may log in.
 //!
-//! A session is a signed cookie that is valid on every server of the cluster. It ends when it expires or the
-//! password changes. The account is rechecked on every request.
+//! A session is a signed cookie that is valid on every server of the cluster. It ends when it expires, the
+//! password changes or the user logs out. The account is rechecked on every request.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::http::{HeaderMap, header};
 use ring::hmac;
@@ -18,6 +20,13 @@ use tokio::sync::Semaphore;
 use crate::Console;
 
 const SESSION_TTL_S: u64 = 12 * 3600;
+/// The key of the [`EndedSessions`].
+const ENDED_SESSIONS_KEY: &[u8] = b"mconsole/e";
+/// Time after which a request relies on the server's copy of them, because the console must work without the cluster.
+const ENDED_SESSIONS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The IDs of the sessions that have logged out, each with its expiry in Unix seconds.
+pub type EndedSessions = BTreeMap<String, u64>;
 
 /// Limits password checks, which take milliseconds each, so that unauthenticated clients can use at most one
 /// CPU.
@@ -29,6 +38,8 @@ pub struct ConsoleUser {
     pub user: String,
     pub host: String,
     pub access: Arc<SecurityContext>,
+    /// The ID and expiry of the session.
+    session: (String, u64),
 }
 
 /// Returns the cluster-wide key that signs sessions, creating it on first use.
@@ -99,7 +110,7 @@ pub async fn authenticate(console: &Console, caller: RemoteAddr, headers: &Heade
         .flat_map(|line| line.split("; "))
         .find_map(|cookie| cookie.strip_prefix(&name))?;
     let (claim, signature) = session.rsplit_once('.')?;
-    let (user, until_s) = claim.split_once('.')?;
+    let [user, until_s, id] = claim.split('.').collect::<Vec<_>>()[..] else { return None };
     let (user, host) = (String::from_utf8(hex::decode(user).ok()?).ok()?, client_host(caller));
     let (account, access) = find_login_account(console, &user, &host)?;
     hmac::verify(
@@ -108,8 +119,39 @@ pub async fn authenticate(console: &Console, caller: RemoteAddr, headers: &Heade
         &hex::decode(signature).ok()?,
     )
     .ok()?;
-    let is_valid = until_s.parse::<u64>().ok()? > now_ms() / 1000 && access.check_global("PROCESS").is_ok();
-    is_valid.then(|| ConsoleUser { user, host, access: Arc::new(access) })
+    let session = (id.to_owned(), until_s.parse::<u64>().ok()?);
+    let is_valid = session.1 > now_ms() / 1000 && access.check_global("PROCESS").is_ok();
+    (is_valid && !has_ended(console, id).await).then(|| ConsoleUser {
+        user,
+        host,
+        access: Arc::new(access),
+        session,
+    })
+}
+
+async fn has_ended(console: &Console, id: &str) -> bool {
+    let snapshot = console.instance.client.snapshot(rutile_client::Timestamp::MAX);
+    if let Ok(Ok(Some(value))) =
+        tokio::time::timeout(ENDED_SESSIONS_TIMEOUT, snapshot.get(ENDED_SESSIONS_KEY)).await
+        && let Ok(ended) = meta::decode(ENDED_SESSIONS_KEY, &value)
+    {
+        *console.ended_sessions.lock() = ended;
+    }
+    console.ended_sessions.lock().contains_key(id)
+}
+
+/// Ends a session on all servers.
+///
+/// # Errors
+///
+/// Fails if the cluster is unavailable. The session has then ended on this server only.
+pub async fn log_out(console: &Console, user: &ConsoleUser) -> Result<()> {
+    console.ended_sessions.lock().extend([user.session.clone()]);
+    let change = |ended: Option<EndedSessions>| {
+        let sessions = ended.into_iter().flatten().chain([user.session.clone()]);
+        Some(sessions.filter(|(_, until_s)| *until_s > now_ms() / 1000).collect())
+    };
+    meta::update(&console.instance.client, ENDED_SESSIONS_KEY, change).await
 }
 
 /// Checks the credentials and returns a new session. `site` is the host name that the browser addressed.
@@ -146,7 +188,8 @@ pub async fn log_in(
             return Err(denied);
         }
         access.check_global("PROCESS")?;
-        let claim = format!("{}.{}", hex::encode(user), now_ms() / 1000 + SESSION_TTL_S);
+        let claim =
+            format!("{}.{}.{:x}", hex::encode(user), now_ms() / 1000 + SESSION_TTL_S, rand::random::<u64>());
         let signature = hmac::sign(secret(console).await?, &signed_payload(&claim, &account));
         Ok(format!("{claim}.{}", hex::encode(signature)))
     }
@@ -170,7 +213,7 @@ async fn verify_password(account: Option<Arc<Account>>, input_password: String) 
             }
             None => {
                 // Hash anyway, so that an unknown user takes as long as a known one.
-                std::hint::black_box(password::hash_password(
+                let _ = std::hint::black_box(password::hash_password(
                     AuthPlugin::CachingSha2Password,
                     input_password.as_bytes(),
                 ));

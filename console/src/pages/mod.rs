@@ -56,7 +56,7 @@ pub fn router(console: Arc<Console>) -> Router {
         )
         .route("/jobs", get(async |request: PageRequest| request.page(jobs::page(&request)).await))
         .route("/login", get(async || login_page(None)).post(log_in))
-        .route("/logout", post(async |State(console): State<Arc<Console>>| with_session(&console, "")))
+        .route("/logout", post(log_out))
         .route("/style.css", get(async || ([(header::CONTENT_TYPE, "text/css")], include_str!("style.css"))))
         .layer(DefaultBodyLimit::max(FORM_BYTES_MAX))
         .layer(middleware::from_fn(guard))
@@ -273,6 +273,13 @@ async fn log_in(
         Ok(session) => with_session(&console, &session),
         Err(error) => (StatusCode::UNAUTHORIZED, login_page(Some(error.to_string()))).into_response(),
     }
+}
+
+async fn log_out(request: PageRequest) -> Response {
+    if let Err(error) = login::log_out(&request.console, &request.user).await {
+        tracing::warn!(%error, "a console session has ended on this server only");
+    }
+    with_session(&request.console, "")
 }
 
 fn with_session(console: &Console, session: &str) -> Response {

@@ -127,6 +127,12 @@ def work(page):
     log_in(page, "watcher", "w")
     assert page.request.post(SITE + "sessions", form=end).status == 403
 
+    cookies = page.context.cookies()
+    page.request.post(SITE + "logout")
+    page.context.add_cookies(cookies)
+    page.goto(SITE)
+    expect(page.get_by_label("User")).to_be_focused()
+
 
 def afterwards(page):
     """Checks the console after all SQL servers were restarted and one store was stopped."""
