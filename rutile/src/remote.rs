@@ -54,6 +54,8 @@ impl RemoteServer {
     pub async fn connect(&self, database: &str) -> Result<Conn> {
         let options = OptsBuilder::from_opts(self.0.clone())
             .prefer_socket(false)
+            // A load waits for its source, and a read for the loads.
+            .setup(vec!["SET net_read_timeout = 28800, net_write_timeout = 28800"])
             .db_name((!database.is_empty()).then_some(database));
         Conn::new(options).await.map_err(|error| Error::Connection(format!("{}: {error}", self.address())))
     }

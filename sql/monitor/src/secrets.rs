@@ -13,6 +13,15 @@ fn contains_ignore_case(text: &[u8], word: &[u8]) -> bool {
         .any(|at| text.get(at..at + word.len()).is_some_and(|candidate| candidate.eq_ignore_ascii_case(word)))
 }
 
+/// Returns whether a string literal, with its quotes, may be a statement that sets a password.
+fn holds_secret_statement(literal: &[u8]) -> bool {
+    let text = literal[1..].trim_ascii_start();
+    let starts_with =
+        |verb: &&str| text.get(..verb.len()).is_some_and(|start| start.eq_ignore_ascii_case(verb.as_bytes()));
+    contains_ignore_case(text, b"identified")
+        || contains_ignore_case(text, b"password") && ["SET", "CHANGE", "START", "/*"].iter().any(starts_with)
+}
+
 /// Replaces passwords with `'<secret>'`: strings after IDENTIFIED, and after PASSWORD in statements on
 /// accounts or servers. The text need not parse. A string literal that itself contains such a statement is
 /// redacted entirely.
@@ -48,14 +57,23 @@ pub fn redact(text: &[u8]) -> Cow<'_, [u8]> {
                     || (expects_secret || names_user) && is(&["TO", "REPLACE"]);
             }
             // `Tok::Error` is the remainder of a text that ends inside a string.
-            Tok::Str | Tok::Error if expects_secret || contains_ignore_case(word, b"identified") => {
+            Tok::Str | Tok::Error if expects_secret || holds_secret_statement(word) => {
                 out.extend_from_slice(&text[copied..token.start]);
                 out.extend_from_slice(SECRET);
                 copied = token.end;
             }
-            // Credentials in the query string of a storage URL.
+            // Credentials in the user information and the query string of a storage URL.
             Tok::Str | Tok::Error if is_dml == Some(false) && contains_ignore_case(word, b"://") => {
-                if let Some(query_start) = memchr::memchr(b'?', word) {
+                let authority = memchr::memmem::find(word, b"://").map_or(0, |at| at + 3);
+                let query_start = memchr::memchr(b'?', word).filter(|at| *at >= authority);
+                if let Some(length) =
+                    memchr::memrchr(b'@', &word[authority..query_start.unwrap_or(word.len())])
+                {
+                    out.extend_from_slice(&text[copied..token.start + authority]);
+                    out.extend_from_slice(&SECRET[1..SECRET.len() - 1]);
+                    copied = token.start + authority + length;
+                }
+                if let Some(query_start) = query_start {
                     out.extend_from_slice(&text[copied..=token.start + query_start]);
                     out.extend_from_slice(&SECRET[1..]);
                     copied = token.end;
@@ -98,6 +116,12 @@ mod tests {
                 "SET PASSWORD FOR 'a'@'h' = PASSWORD('<secret>') REPLACE '<secret>'",
             ),
             ("PREPARE s FROM 'create user a identified by \"pw\"'", "PREPARE s FROM '<secret>'"),
+            ("PREPARE s FROM 'set password = ''pw'''", "PREPARE s FROM '<secret>'"),
+            ("SELECT CONCAT('SET PASSWORD = ''pw''') INTO @s", "SELECT CONCAT('<secret>') INTO @s"),
+            (
+                "BACKUP DATABASE d TO 's3://me:pw@b/p?key=k'",
+                "BACKUP DATABASE d TO 's3://<secret>@b/p?<secret>'",
+            ),
             ("CREATE USER a IDENTIFIED BY 'broken", "CREATE USER a IDENTIFIED BY '<secret>'"),
             ("UPDATE u SET password = 'x' WHERE a = 'b'", "UPDATE u SET password = 'x' WHERE a = 'b'"),
             (

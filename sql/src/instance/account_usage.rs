@@ -30,6 +30,8 @@ struct AccountUsage {
 pub struct ConnectionGuard {
     limiter: Arc<AccountLimiter>,
     account: AccountName,
+    /// Whether the account has limits of its own, so that its statements are counted too.
+    pub counts_statements: bool,
 }
 
 impl Drop for ConnectionGuard {
@@ -60,22 +62,32 @@ impl AccountLimiter {
         f(&mut usage)
     }
 
-    /// Counts a login. Returns a guard if the account has resource limits.
+    /// Counts a login. Returns a guard if a limit applies. `default_connections_max` is the global
+    /// `max_user_connections`, or 0.
     ///
     /// # Errors
     ///
-    /// Fails with error 1226 if `max_connections_per_hour` or `max_user_connections` is exceeded.
-    pub fn connect(self: &Arc<Self>, account: &Account, now: Instant) -> Result<Option<ConnectionGuard>> {
+    /// Fails with error 1226 if a limit of the account is exceeded, or with 1203 if the global one is.
+    pub fn connect(
+        self: &Arc<Self>,
+        account: &Account,
+        default_connections_max: u64,
+        now: Instant,
+    ) -> Result<Option<ConnectionGuard>> {
         let (name, options) = (&account.name, &account.options);
-        if !options.has_limits() {
+        if !options.has_limits() && default_connections_max == 0 {
             return Ok(None);
         }
         self.with_usage(name, now, |usage| {
+            if options.connections_max == 0 && (1..=usage.connections).contains(&default_connections_max) {
+                return Err(Error::TooManyUserConnections { user: name.user.clone() });
+            }
             let hourly = options.connections_per_hour;
             increment(&mut usage.logins, hourly, &name.user, "max_connections_per_hour")?;
             increment(&mut usage.connections, options.connections_max, &name.user, "max_user_connections")
         })?;
-        Ok(Some(ConnectionGuard { limiter: Arc::clone(self), account: name.clone() }))
+        let counts_statements = options.has_limits();
+        Ok(Some(ConnectionGuard { limiter: Arc::clone(self), account: name.clone(), counts_statements }))
     }
 
     /// Counts a statement against the account's hourly limits.
@@ -131,9 +143,9 @@ mod tests {
         let limiter = Arc::<AccountLimiter>::default();
         let account = account(|options| options.connections_max = 1);
         let now = Instant::now();
-        let first = limiter.connect(&account, now);
-        assert!(first.is_ok() && limiter.connect(&account, now).is_err());
+        let first = limiter.connect(&account, 0, now);
+        assert!(first.is_ok() && limiter.connect(&account, 0, now).is_err());
         drop(first);
-        assert!(limiter.connect(&account, now).is_ok());
+        assert!(limiter.connect(&account, 0, now).is_ok());
     }
 }

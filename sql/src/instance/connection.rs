@@ -172,6 +172,13 @@ impl ConnectionHandle {
         Some((self.user(), host)).filter(|(user, _)| user != UNAUTHENTICATED)
     }
 
+    /// Returns when the client connected, if it is still logging in.
+    pub(super) fn login_start(&self) -> Option<Instant> {
+        let activity = self.activity.lock();
+        (activity.user == UNAUTHENTICATED && activity.command == "Connect" && !self.ended.is_cancelled())
+            .then_some(activity.since)
+    }
+
     /// Returns whether SYSTEM_USER protects the connection from being killed by an account.
     pub fn is_protected_from(&self, by_system_user: bool) -> bool {
         !by_system_user && self.is_system_session.load(Ordering::Relaxed)

@@ -15,7 +15,7 @@ pub mod replicas;
 pub mod rsa_key;
 mod status;
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
@@ -59,6 +59,9 @@ pub const VERSION: &str = concat!("8.4.6-rutile-", env!("CARGO_PKG_VERSION"));
 /// Value of `@@version_comment`.
 pub const VERSION_COMMENT: &str = "Rutile, a distributed SQL database (Apache License 2.0)";
 
+/// Number of logins that can be in progress while `max_connections` clients are connected.
+const SPARE_LOGINS: usize = 32;
+
 /// State shared by all sessions of one SQL server.
 pub struct Instance {
     /// KV client for the cluster.
@@ -100,6 +103,8 @@ pub struct Instance {
     retired: Mutex<RetiredStatus>,
     globals: Globals,
     connections: DashMap<u64, Arc<ConnectionHandle>>,
+    /// The number of connections whose client has logged in.
+    clients: AtomicUsize,
     connection_ids: ConnectionIds,
     started: Instant,
     /// The progress of closing the connections before the server stops.
@@ -164,6 +169,7 @@ impl Instance {
             retired: Mutex::default(),
             globals,
             connections: DashMap::new(),
+            clients: AtomicUsize::new(0),
             started: Instant::now(),
             drain: drain::Drain::default(),
             shutdown: CancellationToken::new(),
@@ -190,21 +196,54 @@ impl Instance {
         }
     }
 
-    /// Registers a new connection.
+    /// Returns `max_connections`, or less if the file descriptors would not last.
+    fn clients_max(&self) -> usize {
+        let max = self
+            .globals()
+            .get("max_connections")
+            .map_or(self.config.max_connections.into(), |max| max.as_u64());
+        (max as usize).min(rutile_net::descriptors::for_mysql_port().saturating_sub(SPARE_LOGINS))
+    }
+
+    fn too_many_connections(&self) -> Error {
+        Counters::increment(&self.counters.excess_connections);
+        Error::TooManyConnections
+    }
+
+    /// Counts a connection whose client has logged in. One beyond `max_connections` is reserved for an administrator.
     ///
     /// # Errors
     ///
-    /// Fails with `TooManyConnections` (1040) if `max_connections` is exceeded.
+    /// Fails with `TooManyConnections` (1040) if the limit has been reached.
+    pub fn admit_client(&self, connection: &ConnectionHandle) -> Result<()> {
+        if connection.is_client.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let max = self.clients_max() + usize::from(connection.is_admin_session.load(Ordering::Relaxed));
+        let admitted = |clients: usize| (clients < max).then_some(clients + 1);
+        let counted = self.clients.fetch_update(Ordering::Relaxed, Ordering::Relaxed, admitted);
+        counted.map_err(|_| self.too_many_connections())?;
+        connection.is_client.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Registers a new connection. If the server is full, the oldest unfinished login makes room for it, so that clients
+    /// without an account cannot keep an administrator out.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `TooManyConnections` (1040) if there is no room.
     pub fn connect(&self, host: String) -> Result<Arc<ConnectionHandle>> {
-        let max = match self.globals().get("max_connections") {
-            Some(value) => value.as_u64(),
-            None => u64::from(self.config.max_connections),
-        };
         Counters::increment(&self.counters.connections);
-        // One extra connection is reserved for an administrator.
-        if self.connections.len() as u64 > max {
-            Counters::increment(&self.counters.excess_connections);
-            return Err(Error::TooManyConnections);
+        if self.connections.len() >= self.clients_max() + SPARE_LOGINS {
+            let logins =
+                self.connections.iter().filter_map(|entry| Some((entry.login_start()?, Arc::clone(&entry))));
+            match logins.min_by_key(|(start, _)| *start) {
+                Some((_, oldest)) => oldest.kill(),
+                // After `max_connections` has been lowered, there can be more clients than it allows.
+                None if self.connections.len() < rutile_net::descriptors::for_mysql_port() => {}
+                None => return Err(self.too_many_connections()),
+            }
         }
         let ended = CancellationToken::new();
         let id = self

@@ -50,6 +50,9 @@ impl Instance {
         // Readers hold this lock too, so that they count the connection exactly once.
         let mut retired = self.retired.lock();
         let Some((_, connection)) = self.connections.remove(&id) else { return };
+        if connection.is_client.load(Ordering::Relaxed) {
+            self.clients.fetch_sub(1, Ordering::Relaxed);
+        }
         retired.absorb(&connection, true);
         if retired.counters.table_io.len() > 2 * retired.pruned_entries + PRUNE_ENTRIES_MIN {
             let schema = self.catalog.snapshot();

@@ -25,6 +25,14 @@ const LOCK_PRIVILEGES: Privileges = Privileges::UPDATE.or(Privileges::DELETE).or
 pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<()> {
     frame.state.check_plan_writable(plan)?;
     check_privileges(plan, frame)?;
+    if let Some(accounts) = txn.open.as_ref().and_then(|open| open.historical_accounts.as_ref()) {
+        // A later grant must not reveal the columns that a table or view had before it.
+        let now = frame.state.security_context();
+        if !now.has_global(Privileges::SELECT) {
+            let then = SecurityContext::new(accounts, &now.account, &now.roles, &now.client);
+            check_objects(plan, false, &then, frame.instance())?;
+        }
+    }
     if let Some(branch) = txn.xa.as_ref().filter(|_| !plan.uses.is_empty()) {
         branch.check_table_access(plan.uses.iter().any(|used| used.table.id.is_temporary()))?;
     }

@@ -62,6 +62,8 @@ pub struct Frame {
     pub programs: Arc<dyn ProgramHost>,
     /// The stored programs that are running, outermost first.
     pub call_stack: Vec<Arc<StoredProgram>>,
+    /// Whether the caller of one of them may not read its body. Set only while plans are traced.
+    pub hides_statements: bool,
     /// The statement in which this frame runs a stored function or trigger, if it does.
     pub invocation: Option<Invocation>,
     /// The values that the running statement assigns to variables of its program, by slot.

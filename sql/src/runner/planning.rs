@@ -112,12 +112,12 @@ impl Runner<'_> {
     }
 
     /// Records the plan for `information_schema.OPTIMIZER_TRACE`. The trace is empty if the account may not
-    /// EXPLAIN the statement.
+    /// EXPLAIN the statement, or may not read the program that it belongs to.
     pub(super) fn trace_plan(&self, request: &StatementRequest, plan: &Plan) {
         if plan.tables().any(|table| table.name == OPTIMIZER_TRACE_TABLE) {
             return;
         }
-        if check_explain(&self.frame.state.security_context(), plan).is_err() {
+        if self.frame.hides_statements || check_explain(&self.frame.state.security_context(), plan).is_err() {
             *self.frame.state.optimizer_trace.lock() = Some(Default::default());
             return;
         }

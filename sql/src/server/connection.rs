@@ -15,12 +15,13 @@ use rutile_expr::Reservation;
 use rutile_expr::types::Charset;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::Shared;
 use super::command::is_validation;
 use super::compression::Algorithm;
-use super::login::{LOGIN_PAYLOAD_BYTES_MAX, LoginError, host_name, log_in, reject};
-use super::packet::{PacketError, PacketIo};
+use super::login::{LOGIN_PAYLOAD_BYTES_MAX, LoginError, connect_timeout, host_name, log_in, reject};
+use super::packet::{PacketError, PacketIo, WaitLimits};
 use super::params::BoundTypes;
 use super::response::write_ok;
 use crate::instance::Counters;
@@ -86,7 +87,10 @@ pub(super) enum ConnectionError {
 /// Serves one client until the connection closes.
 pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAddr) {
     let _ = stream.set_nodelay(true);
-    let mut io = PacketIo::new(stream, LOGIN_PAYLOAD_BYTES_MAX);
+    let timeout = connect_timeout(&shared);
+    let limits =
+        WaitLimits { read_timeout: timeout, write_timeout: timeout, ended: CancellationToken::new() };
+    let mut io = PacketIo::new(stream, LOGIN_PAYLOAD_BYTES_MAX, limits);
     let counters = &shared.instance.counters;
     let connection = match shared.instance.connect(format!("{}:{}", host_name(peer), peer.port())) {
         Ok(connection) => connection,
@@ -95,6 +99,7 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
             return reject(&mut io, &error, Charset::Utf8mb4).await;
         }
     };
+    io.limits.ended = connection.ended.clone();
     let mut charset = Charset::Utf8mb4;
     let logged_in = match log_in(&shared, &mut io, &connection, peer, &mut charset).await {
         Ok(logged_in) => logged_in,
@@ -152,6 +157,8 @@ impl Conn {
             let settings = self.session.settings();
             self.io.begin_command();
             self.io.set_payload_bytes_max(settings.max_allowed_packet as usize);
+            self.io.limits.read_timeout = Duration::from_secs(settings.read_timeout_s);
+            self.io.limits.write_timeout = Duration::from_secs(settings.write_timeout_s);
             idle.as_mut().reset(Instant::now() + Duration::from_secs(settings.wait_timeout_s));
             let (session, statements) = (&self.session, &self.statements);
             let has_unfinished_work =

@@ -1,11 +1,12 @@
 //! Login: the handshake, TLS and the authentication exchange, for new connections and COM_CHANGE_USER.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use mysql_common::constants::CapabilityFlags;
+use tokio::sync::Semaphore;
 
 use super::Shared;
 use super::auth::{NONCE_BYTES, decrypt_password, native_verify, random_nonce};
@@ -94,13 +95,17 @@ pub async fn log_in(
     peer: SocketAddr,
     charset: &mut Charset,
 ) -> Result<LoggedIn, LoginError> {
-    let seconds = shared.instance.globals().get("connect_timeout").map_or(10, |value| value.as_u64());
-    let login = log_in_untimed(shared, io, connection, peer, charset);
-    match tokio::time::timeout(Duration::from_secs(seconds), login).await {
-        Ok(result) => result,
+    let login = connection.ended.run_until_cancelled(log_in_untimed(shared, io, connection, peer, charset));
+    match tokio::time::timeout(connect_timeout(shared), login).await {
+        Ok(result) => result.unwrap_or(Err(LoginError::Disconnected)),
         Err(_) if shared.instance.catalog.is_current() => Err(LoginError::Disconnected),
         Err(_) => Err(Error::SchemaOutOfDate.into()),
     }
+}
+
+/// Returns the time that a client has for its login.
+pub fn connect_timeout(shared: &Shared) -> Duration {
+    Duration::from_secs(shared.instance.globals().get("connect_timeout").map_or(10, |value| value.as_u64()))
 }
 
 async fn log_in_untimed(
@@ -327,7 +332,9 @@ fn admit(
     {
         return Err(Error::MustChangePasswordLogin.into());
     }
-    let connection_guard = shared.instance.account_limiter.connect(account, Instant::now())?;
+    let connections_max = globals.get("max_user_connections").map_or(0, |max| max.as_u64());
+    let connection_guard =
+        shared.instance.account_limiter.connect(account, connections_max, Instant::now())?;
     Ok(Authenticated { account: account.name.clone(), password_expired, connection_guard })
 }
 
@@ -421,7 +428,7 @@ async fn cleartext_password(
             data = io.read().await?.to_vec();
         }
         let nonce = *nonce;
-        data = run_blocking(move || decrypt_password(&key.private, &nonce, &data)).await??;
+        data = run_blocking(move || decrypt_password(&key, &nonce, &data)).await??;
     }
     if data.last() == Some(&0) {
         data.pop();
@@ -429,8 +436,17 @@ async fn cleartext_password(
     Ok(data)
 }
 
-/// Runs hashing or RSA on a blocking thread, because it takes milliseconds.
+/// Runs hashing or RSA on a blocking thread, because it takes milliseconds. Logins use at most half of the CPUs, so that
+/// clients without an account cannot starve the others.
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, LoginError> {
+    static THREADS: LazyLock<Semaphore> = LazyLock::new(|| {
+        Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from).div_ceil(2))
+    });
+    let permit = THREADS.acquire().await;
+    let work = move || {
+        let _permit = permit;
+        work()
+    };
     tokio::task::spawn_blocking(work).await.map_err(|e| Error::internal(e.to_string()).into())
 }
 

@@ -4,6 +4,9 @@
 //! Each connection has one input and one output buffer. Nothing is written before [`PacketIo::flush`], unless
 //! the output buffer exceeds [`OUT_BYTES_MAX`]. With compression, the packets travel inside the frames of
 //! [`super::compression`].
+//!
+//! Every wait for the socket ends when the connection is killed or makes no progress in time; see [`WaitLimits`]. The
+//! exception is the wait for the start of a command, which the caller limits.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,6 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
+use tokio_util::sync::CancellationToken;
 
 use super::compression::{Algorithm, FRAME_DATA_BYTES_MAX, FRAME_HEADER_BYTES, FrameCodec, FrameHeader};
 use super::proxy_protocol;
@@ -57,6 +61,38 @@ pub enum PacketError {
     TimedOut,
 }
 
+/// The limits on each wait for the socket.
+#[derive(Debug, Clone)]
+pub struct WaitLimits {
+    /// `net_read_timeout`
+    pub read_timeout: Duration,
+    /// `net_write_timeout`
+    pub write_timeout: Duration,
+    /// Cancelled when the connection is killed.
+    pub ended: CancellationToken,
+}
+
+impl WaitLimits {
+    /// Completes an operation. One that need not wait succeeds even on a killed connection, and starts no timer.
+    async fn run<T>(
+        &self,
+        timeout: Duration,
+        operation: impl Future<Output = io::Result<T>>,
+    ) -> io::Result<T> {
+        let expired = async {
+            match self.ended.run_until_cancelled(tokio::time::sleep(timeout)).await {
+                Some(()) => io::ErrorKind::TimedOut,
+                None => io::ErrorKind::ConnectionAborted,
+            }
+        };
+        tokio::select! {
+            biased;
+            result = operation => result,
+            kind = expired => Err(kind.into()),
+        }
+    }
+}
+
 enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
@@ -74,12 +110,21 @@ impl Stream {
     }
 
     /// Reads until `buffer` holds `bytes`.
-    async fn fill(&mut self, buffer: &mut BytesMut, bytes: usize) -> io::Result<()> {
+    async fn fill(
+        &mut self,
+        buffer: &mut BytesMut,
+        bytes: usize,
+        limits: Option<&WaitLimits>,
+    ) -> io::Result<()> {
         while buffer.len() < bytes {
             let missing = bytes - buffer.len();
             // Do not trust the announced length: grow the buffer by doubling as data arrives.
             buffer.reserve(missing.min(buffer.len().max(READ_BYTES)));
-            if self.read_buf(buffer).await? == 0 {
+            let read = match limits {
+                Some(limits) => Box::pin(limits.run(limits.read_timeout, self.read_buf(buffer))).await?,
+                None => self.read_buf(buffer).await?,
+            };
+            if read == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
@@ -87,19 +132,24 @@ impl Stream {
     }
 
     /// Writes `bytes` from the offset `written` on, and advances the offset. Cancel-safe.
-    async fn write_rest(&mut self, bytes: &[u8], written: &mut usize) -> io::Result<()> {
-        while *written < bytes.len() {
-            let count = match self {
-                Stream::Plain(stream) => stream.write(&bytes[*written..]).await?,
-                Stream::Tls(stream) => stream.write(&bytes[*written..]).await?,
-                Stream::Upgrading => return Err(io::ErrorKind::NotConnected.into()),
+    async fn write_rest(&mut self, bytes: &[u8], written: &mut usize, limits: &WaitLimits) -> io::Result<()> {
+        loop {
+            let rest = &bytes[*written..];
+            let step = async {
+                match self {
+                    Stream::Plain(_) if rest.is_empty() => Ok(0),
+                    Stream::Plain(stream) => stream.write(rest).await,
+                    Stream::Tls(stream) if rest.is_empty() => stream.flush().await.map(|()| 0),
+                    Stream::Tls(stream) => stream.write(rest).await,
+                    Stream::Upgrading => Err(io::ErrorKind::NotConnected.into()),
+                }
             };
-            if count == 0 {
-                return Err(io::ErrorKind::WriteZero.into());
+            match limits.run(limits.write_timeout, step).await? {
+                _ if rest.is_empty() => return Ok(()),
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                count => *written += count,
             }
-            *written += count;
         }
-        if let Stream::Tls(stream) = self { stream.flush().await } else { Ok(()) }
     }
 }
 
@@ -121,14 +171,15 @@ impl Frames {
         stream: &mut Stream,
         data: &mut BytesMut,
         bytes: usize,
+        (limits, is_idle): (&WaitLimits, bool),
     ) -> Result<(), PacketError> {
         while data.len() < bytes {
-            stream.fill(&mut self.input, FRAME_HEADER_BYTES).await?;
+            stream.fill(&mut self.input, FRAME_HEADER_BYTES, (!is_idle).then_some(limits)).await?;
             let header = FrameHeader::decode(&self.input);
             if header.sequence != self.sequence {
                 return Err(PacketError::OutOfOrder { expected: self.sequence, got: header.sequence });
             }
-            stream.fill(&mut self.input, FRAME_HEADER_BYTES + header.body_bytes).await?;
+            stream.fill(&mut self.input, FRAME_HEADER_BYTES + header.body_bytes, Some(limits)).await?;
             self.sequence = self.sequence.wrapping_add(1);
             let frame = self.input.split_to(FRAME_HEADER_BYTES + header.body_bytes);
             if !self.codec.decode(&header, &frame[FRAME_HEADER_BYTES..], data) {
@@ -142,9 +193,15 @@ impl Frames {
     }
 
     /// Sends `data` from the offset `framed` on, and advances the offset. Cancel-safe.
-    async fn write_rest(&mut self, stream: &mut Stream, data: &[u8], framed: &mut usize) -> io::Result<()> {
+    async fn write_rest(
+        &mut self,
+        stream: &mut Stream,
+        data: &[u8],
+        framed: &mut usize,
+        limits: &WaitLimits,
+    ) -> io::Result<()> {
         loop {
-            stream.write_rest(&self.output.0, &mut self.output.1).await?;
+            stream.write_rest(&self.output.0, &mut self.output.1, limits).await?;
             self.output = (Vec::new(), 0);
             let Some(part) = data[*framed..].chunks(FRAME_DATA_BYTES_MAX).next() else { return Ok(()) };
             self.output.0 = self.codec.encode(part, self.sequence);
@@ -160,6 +217,9 @@ impl Frames {
 /// A connection's stream with its input and output buffers.
 pub struct PacketIo {
     stream: Stream,
+    pub limits: WaitLimits,
+    /// Whether the next packet starts a command.
+    is_idle: bool,
     /// Present once compression has started.
     frames: Option<Box<Frames>>,
     input: BytesMut,
@@ -178,9 +238,11 @@ pub struct PacketIo {
 
 impl PacketIo {
     /// Wraps a fresh connection; `payload_bytes_max` bounds what the client may send.
-    pub fn new(stream: TcpStream, payload_bytes_max: usize) -> PacketIo {
+    pub fn new(stream: TcpStream, payload_bytes_max: usize, limits: WaitLimits) -> PacketIo {
         PacketIo {
             stream: Stream::Plain(stream),
+            limits,
+            is_idle: false,
             frames: None,
             input: BytesMut::new(),
             out: Vec::new(),
@@ -221,7 +283,7 @@ impl PacketIo {
 
     /// Starts a new command: resets the sequence number and frees oversized buffers.
     pub fn begin_command(&mut self) {
-        self.sequence = 0;
+        (self.sequence, self.is_idle) = (0, true);
         if self.out.capacity() > IDLE_BUFFER_BYTES_MAX {
             self.out = Vec::new();
         }
@@ -253,18 +315,6 @@ impl PacketIo {
         Ok(None)
     }
 
-    /// Like [`Self::read`], with a timeout. Not cancel-safe.
-    ///
-    /// # Errors
-    ///
-    /// Returns `TimedOut` after the timeout, or any error of [`Self::read`].
-    pub async fn read_within(&mut self, timeout: Duration) -> Result<Bytes, PacketError> {
-        match tokio::time::timeout(timeout, self.read()).await {
-            Ok(result) => result,
-            Err(_) => Err(PacketError::TimedOut),
-        }
-    }
-
     /// Reads one payload, joining continued packets. Not cancel-safe.
     ///
     /// # Errors
@@ -287,6 +337,7 @@ impl PacketIo {
 
     async fn read_one(&mut self, received_bytes: usize) -> Result<(Bytes, bool), PacketError> {
         self.fill(4).await?;
+        self.is_idle = false;
         let length =
             usize::from(self.input[0]) | usize::from(self.input[1]) << 8 | usize::from(self.input[2]) << 16;
         let got = self.input[3];
@@ -308,9 +359,12 @@ impl PacketIo {
     /// Reads until `input` holds `bytes`.
     async fn fill(&mut self, bytes: usize) -> Result<(), PacketError> {
         let Some(frames) = &mut self.frames else {
-            return Ok(self.stream.fill(&mut self.input, bytes).await?);
+            let limits = (!self.is_idle).then_some(&self.limits);
+            return Ok(self.stream.fill(&mut self.input, bytes, limits).await?);
         };
-        let filled = Box::pin(frames.fill(&mut self.stream, &mut self.input, bytes)).await;
+        let filled =
+            Box::pin(frames.fill(&mut self.stream, &mut self.input, bytes, (&self.limits, self.is_idle)))
+                .await;
         // As in MySQL, the packets of a response are numbered from the number of its first frame.
         self.sequence = frames.sequence;
         filled
@@ -384,15 +438,16 @@ impl PacketIo {
     ///
     /// # Errors
     ///
-    /// Fails if writing to the socket fails.
+    /// Fails if writing to the socket fails or exceeds the [`WaitLimits`].
     pub async fn flush(&mut self) -> io::Result<()> {
         if !self.out.is_empty() {
             self.response_sequence = None;
         }
         match &mut self.frames {
-            None => self.stream.write_rest(&self.out, &mut self.flushed).await?,
+            None => self.stream.write_rest(&self.out, &mut self.flushed, &self.limits).await?,
             Some(frames) => {
-                Box::pin(frames.write_rest(&mut self.stream, &self.out, &mut self.flushed)).await?
+                Box::pin(frames.write_rest(&mut self.stream, &self.out, &mut self.flushed, &self.limits))
+                    .await?
             }
         }
         self.traffic.1 += self.out.len() as u64;
@@ -484,7 +539,8 @@ impl PacketIo {
     pub async fn shutdown(&mut self) {
         let _ = match &mut self.stream {
             Stream::Plain(stream) => stream.shutdown().await,
-            Stream::Tls(stream) => stream.shutdown().await,
+            // This writes an alert, which a stalled client does not take.
+            Stream::Tls(stream) => self.limits.run(DRAIN_TIME_MAX, stream.shutdown()).await,
             Stream::Upgrading => Ok(()),
         };
     }
@@ -499,7 +555,10 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (server, _) = listener.accept().await.unwrap();
-        (PacketIo::new(server, 64 << 20), client)
+        let timeout = Duration::from_secs(60);
+        let limits =
+            WaitLimits { read_timeout: timeout, write_timeout: timeout, ended: CancellationToken::new() };
+        (PacketIo::new(server, 64 << 20, limits), client)
     }
 
     #[tokio::test]
@@ -512,10 +571,27 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn waits_for_a_stalled_client_end() {
+        let (mut io, mut client) = pair().await;
+        io.limits.read_timeout = Duration::from_millis(20);
+        io.begin_command();
+        client.write_all(b"\x09\0\0\0half").await.unwrap();
+        assert!(
+            matches!(io.read().await, Err(PacketError::Io(error)) if error.kind() == io::ErrorKind::TimedOut)
+        );
+        io.write(&vec![0; 64 << 20]);
+        let patient = std::mem::replace(&mut io.limits.write_timeout, Duration::from_millis(20));
+        assert_eq!(io.flush().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        io.limits.write_timeout = patient;
+        io.limits.ended.cancel();
+        assert_eq!(io.flush().await.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
+    }
+
+    #[tokio::test]
     async fn payloads_of_16_mib_are_split_and_joined() {
         for length in [PACKET_PAYLOAD_BYTES_MAX - 1, PACKET_PAYLOAD_BYTES_MAX, PACKET_PAYLOAD_BYTES_MAX + 1] {
             let (mut writer, client) = pair().await;
-            let mut reader = PacketIo::new(client, 64 << 20);
+            let mut reader = PacketIo::new(client, 64 << 20, writer.limits.clone());
             let payload: Vec<u8> = (0..length).map(|i| (i % 251) as u8).collect();
             writer.write(&payload);
             let (written, read) = tokio::join!(writer.flush(), reader.read());
@@ -529,7 +605,7 @@ mod tests {
     async fn packets_span_compressed_frames() {
         for algorithm in [Algorithm::Zlib, Algorithm::Zstd { level: 1 }] {
             let (mut writer, client) = pair().await;
-            let mut reader = PacketIo::new(client, 64 << 20);
+            let mut reader = PacketIo::new(client, 64 << 20, writer.limits.clone());
             writer.start_compression(algorithm).unwrap();
             reader.start_compression(algorithm).unwrap();
             let long: Vec<u8> = (0..2 * FRAME_DATA_BYTES_MAX).map(|i| (i % 251) as u8).collect();

@@ -2,7 +2,6 @@
 //! files and serves cursors. A client disconnect cancels the running statement.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
@@ -116,7 +115,8 @@ impl Conn {
         statement: Arc<Statement>,
         mut request: StatementRequest,
     ) -> ConnResult<Result<QueryResult>> {
-        if !self.capabilities.contains(CapabilityFlags::CLIENT_LOCAL_FILES) {
+        let is_enabled = self.shared.instance.globals().get("local_infile").is_none_or(|value| value.is_on());
+        if !is_enabled || !self.capabilities.contains(CapabilityFlags::CLIENT_LOCAL_FILES) {
             return Ok(Err(Error::LocalInfileDisabled));
         }
         let (files, requested) = LocalFiles::channel();
@@ -450,7 +450,7 @@ async fn receive_file(
     io.end_packet();
     io.flush().await?;
     loop {
-        let chunk = io.read_within(Duration::from_secs(settings.wait_timeout_s)).await?;
+        let chunk = io.read().await?;
         let is_last = chunk.is_empty();
         let _ = finished.run_until_cancelled(request.chunks.send(chunk)).await;
         if is_last {

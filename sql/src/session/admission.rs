@@ -1,7 +1,6 @@
-//! The last steps of a client's login: `offline_mode`, the initial database and `init_connect`.
+//! The last steps of a client's login: `max_connections`, `offline_mode`, the initial database and `init_connect`.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use rutile_error::{Error, Result};
@@ -15,9 +14,9 @@ impl Session {
     ///
     /// # Errors
     ///
-    /// Fails in offline mode, or if the database does not exist or the account has no access to it.
+    /// Fails if the server is full or in offline mode, or if the database does not exist or the account has no access to it.
     pub async fn admit(&mut self, database: Option<String>) -> Result<()> {
-        self.connection.is_client.store(true, Ordering::Relaxed);
+        self.instance.admit_client(&self.connection)?;
         if self.instance.modes().offline && self.connection.is_ordinary_client() {
             return Err(Error::ServerOfflineMode);
         }

@@ -368,6 +368,10 @@ impl PrivilegeChecker<'_> {
     fn show(&self, target: &ShowTarget) -> Result<()> {
         match target {
             ShowTarget::Tasks { .. } => self.access.check_global("PROCESS or BACKUP_ADMIN"),
+            // A binding holds a statement with its literals, which may be on any table.
+            ShowTarget::Bindings { global: true } => {
+                self.access.check_global("SUPER, SYSTEM_VARIABLES_ADMIN or SELECT")
+            }
             ShowTarget::DdlJobs { .. } => self.access.check_global("SUPER"),
             ShowTarget::Columns { table, .. } | ShowTarget::Index { table, .. } => {
                 self.check_show_table(table)

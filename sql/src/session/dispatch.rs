@@ -7,6 +7,7 @@ use rutile_expr::context::WarningLevel;
 use rutile_expr::types::{Datum, FieldType};
 use tokio_util::sync::CancellationToken;
 
+use super::monitoring::is_audited;
 use super::tracking;
 use super::{OkInfo, QueryResult, Session, StatementRequest};
 use crate::ddl::mysql_tables;
@@ -21,9 +22,23 @@ use rutile_parser::ast::{Begin, EndTransaction, Statement};
 use rutile_planner::context::{IsolationLevel, StatementContext};
 
 impl Session {
-    /// Runs one statement up to the point where its result is available. Rare paths are boxed to keep the
-    /// future of a point get small, since futures are moved several times.
+    /// Runs one statement of a client or a program up to the point where its result is available, and audits it.
     pub(super) async fn dispatch(
+        &mut self,
+        statement: Arc<Statement>,
+        request: StatementRequest,
+        cancel: CancellationToken,
+    ) -> Result<QueryResult> {
+        let audited = is_audited(&statement).then(|| request.text.clone());
+        let result = self.route(statement, request, cancel).await;
+        if let Some(text) = audited {
+            self.audit(&text, result.as_ref().map_or_else(Error::code, |_| 0));
+        }
+        result
+    }
+
+    /// Rare paths are boxed to keep the future of a point get small, since futures are moved several times.
+    pub(super) async fn route(
         &mut self,
         statement: Arc<Statement>,
         mut request: StatementRequest,
@@ -136,6 +151,7 @@ impl Session {
                 self.check_statement(&statement)?;
                 self.handlers.release_for(&statement, self.frame.database.as_deref());
                 let (ctx, _fence) = Box::pin(self.lock_for(&statement, &request, cancel)).await?;
+                self.handlers.flush_exclusively_locked(&self.frame.locks);
                 Box::pin(self.execute_unplanned(&statement, &ctx)).await
             }
         }
@@ -413,7 +429,8 @@ impl Session {
             self.txn.next = (None, None);
             let ts = self.stale_read_timestamp(expr, ctx).await?;
             let schema = self.instance.catalog.snapshot_at(ts).await?;
-            self.txn.open = Some(OpenTransaction::as_of(ts, schema));
+            let accounts = self.instance.catalog.accounts_at(ts).await?;
+            self.txn.open = Some(OpenTransaction::as_of(ts, schema, accounts));
             return Ok(());
         }
         let settings = self.settings();

@@ -166,6 +166,7 @@ impl Session {
             statement: StatementState::default(),
             programs: Arc::clone(&programs) as _,
             call_stack: Vec::new(),
+            hides_statements: false,
             invocation: None,
             assigned_variables: Vec::new(),
         };
@@ -366,7 +367,7 @@ impl Session {
             self.fail(&error);
             return Err(error);
         }
-        if self.connection_guard.is_some()
+        if self.has_resource_limits()
             && let Err(error) = self.check_resource_limits(&statement)
         {
             self.fail(&error);
@@ -396,6 +397,10 @@ impl Session {
                 Err(error)
             }
         }
+    }
+
+    fn has_resource_limits(&self) -> bool {
+        self.connection_guard.as_ref().is_some_and(|guard| guard.counts_statements)
     }
 
     /// Counts the statement against the account's resource limits.

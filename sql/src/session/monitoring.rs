@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use bytes::Bytes;
 use rutile_expr::{IoTarget, TableIo};
 
 use super::{Session, StatementRequest};
@@ -25,8 +24,6 @@ use rutile_planner::plan::explain::describe;
 pub(super) struct RunningStatement {
     /// True for the administrative statements that `log_slow_admin_statements` covers.
     is_admin: bool,
-    /// Text to write to the audit log, if the statement is audited.
-    audit_text: Option<Bytes>,
 }
 
 /// Information needed to record a fast-path point get.
@@ -57,8 +54,7 @@ impl Session {
                 | Statement::DropIndex(_)
         );
         self.frame.statement = StatementState::new(request.text.clone(), summary);
-        self.running =
-            Some(RunningStatement { is_admin, audit_text: self.audit_text(statement, &request.text) });
+        self.running = Some(RunningStatement { is_admin });
     }
 
     /// Counts a statement of the client or of a stored program.
@@ -79,30 +75,15 @@ impl Session {
         }
     }
 
-    fn audit_text(&self, statement: &Statement, text: &Bytes) -> Option<Bytes> {
-        use Statement as S;
-        match statement {
-            S::CreateUser(_)
-            | S::AlterUser(_)
-            | S::DropUser { .. }
-            | S::RenameUser(_)
-            | S::CreateRole { .. }
-            | S::DropRole { .. }
-            | S::Grant(_)
-            | S::Revoke(_)
-            | S::GrantRoles { .. }
-            | S::RevokeRoles { .. }
-            | S::SetDefaultRole { .. }
-            | S::SetPassword { .. }
-            | S::Flush { .. }
-            | S::Binlog(_)
-            | S::Backup(_) => Some(text.clone()),
-            S::Execute { name, .. } => {
-                let prepared = self.prepared.peek(self.prepared.id_of(name, "EXECUTE").ok()?)?;
-                self.audit_text(&prepared.statement, &prepared.text)
-            }
-            _ => None,
-        }
+    /// Writes a statement of the client, of a stored program or of an event to the audit log. `error` is 0 for success.
+    pub(super) fn audit(&self, text: &[u8], error: u16) {
+        self.instance.audit.add(audit::Event {
+            event: "statement",
+            user: &self.user,
+            host: &self.frame.state.host,
+            error,
+            statement: Some(&String::from_utf8_lossy(&secrets::redact(text))),
+        });
     }
 
     /// Ends the statement and records it. `execution` holds the values known only from its result.
@@ -127,7 +108,7 @@ impl Session {
         self.restore_hinted_variables();
     }
 
-    /// Adds the statement to its summary, and writes it to the audit log and slow-query log where applicable.
+    /// Adds the statement to its summary, and writes it to the slow-query log where applicable.
     fn record(
         &self,
         statement: &StatementState,
@@ -141,16 +122,6 @@ impl Session {
             && let Some(plan) = plan
         {
             summary.add_plan(plan_outline(plan), execution.elapsed);
-        }
-        if let Some(text) = &running.audit_text {
-            let text = secrets::redact(text);
-            self.instance.audit.add(audit::Event {
-                event: "statement",
-                user: &self.user,
-                host: &self.frame.state.host,
-                error: execution.error,
-                statement: Some(&String::from_utf8_lossy(&text)),
-            });
         }
         self.log_if_slow(execution, &statement.text, running.is_admin);
     }
@@ -203,6 +174,29 @@ impl Session {
         };
         log.add(entry, slow);
     }
+}
+
+/// Returns whether the audit log records a statement.
+pub(super) fn is_audited(statement: &Statement) -> bool {
+    use Statement as S;
+    matches!(
+        statement,
+        S::CreateUser(_)
+            | S::AlterUser(_)
+            | S::DropUser { .. }
+            | S::RenameUser(_)
+            | S::CreateRole { .. }
+            | S::DropRole { .. }
+            | S::Grant(_)
+            | S::Revoke(_)
+            | S::GrantRoles { .. }
+            | S::RevokeRoles { .. }
+            | S::SetDefaultRole { .. }
+            | S::SetPassword { .. }
+            | S::Flush { .. }
+            | S::Binlog(_)
+            | S::Backup(_)
+    )
 }
 
 /// Returns the plan's operators, tables and indexes, which do not depend on parameter values.

@@ -33,7 +33,7 @@ impl Session {
         text: &[u8],
         params: &[Datum],
     ) -> Option<PointReadResult> {
-        if !cached.entry.has_point_read() || self.password_expired || self.connection_guard.is_some() {
+        if !cached.entry.has_point_read() || self.password_expired || self.has_resource_limits() {
             return None;
         }
         if self.prepared_in_other_database(prepared).is_some() || !self.is_admitted() {

@@ -244,7 +244,7 @@ impl Session {
     ) -> Result<QueryResult> {
         let selected = std::mem::replace(&mut self.frame.database, database);
         self.refresh_connection_info();
-        let result = self.dispatch(statement, request, cancel).await;
+        let result = self.route(statement, request, cancel).await;
         self.frame.database = selected;
         self.refresh_connection_info();
         result

@@ -111,7 +111,8 @@ pub fn grants(user: Option<&AccountRef>, using: &[AccountRef], ctx: &StatementCo
 pub fn create_user(user: Option<&AccountRef>, ctx: &StatementContext) -> Result<ShowResult> {
     let access = ctx.environment.security_context();
     let name = resolve_account(user, &access);
-    if name != access.account && !access.on_table("mysql", "user").has(Privileges::SELECT) {
+    let reads_accounts = access.on_table("mysql", "user").has(Privileges::SELECT);
+    if name != access.account && !reads_accounts {
         return Err(access.denied_database("mysql"));
     }
     let account = ctx.schema.accounts().get(&name).ok_or_else(|| Error::UserOperationFailed {
@@ -120,7 +121,7 @@ pub fn create_user(user: Option<&AccountRef>, ctx: &StatementContext) -> Result<
     })?;
     let as_hex = ctx.environment.variable(None, "print_identified_with_as_hex")?.0.as_i64() == Some(1);
     let columns = vec![(format!("CREATE USER for {}@{}", name.user, name.host), text(1024))];
-    Ok(ShowResult { columns, rows: vec![vec![string(account.create_statement(as_hex))]] })
+    Ok(ShowResult { columns, rows: vec![vec![string(account.create_statement(reads_accounts, as_hex))]] })
 }
 
 fn resolve_account(user: Option<&AccountRef>, access: &SecurityContext) -> AccountName {

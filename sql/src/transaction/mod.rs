@@ -18,6 +18,7 @@ use crate::xa::BranchWork;
 use rutile_catalog::Catalog;
 use rutile_catalog::metadata_lock::{LockMode, LockOwner, LockSet};
 use rutile_catalog::model::{InfoSchema, TableInfo, TableKind};
+use rutile_catalog::privilege::AccountSet;
 use rutile_catalog::schema_use::{TouchedTables, TransactionSchema};
 use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_catalog::service::liveness::LeasedLocks;
@@ -66,6 +67,7 @@ impl TransactionState {
             schema: outer.schema.clone(),
             locks: outer.locks.clone(),
             historical_schema: outer.historical_schema.clone(),
+            historical_accounts: outer.historical_accounts.clone(),
             // No savepoint of a program may release the locks of the whole transaction.
             activity: TransactionActivity { uses_storage: true, ..outer.activity },
             ..OpenTransaction::new(false, outer.isolation, outer.read_only, true)
@@ -186,6 +188,8 @@ pub struct OpenTransaction {
     lease_lapses: u64,
     /// Historical schema of an `AS OF` transaction.
     historical_schema: Option<Arc<InfoSchema>>,
+    /// The accounts at the same time.
+    pub historical_accounts: Option<Arc<AccountSet>>,
     /// Row count changes per table, for statistics.
     changes: Vec<TableDelta>,
     /// Memory reservation for the buffered writes.
@@ -221,6 +225,7 @@ impl OpenTransaction {
             locks: None,
             lease_lapses: 0,
             historical_schema: None,
+            historical_accounts: None,
             changes: Vec::new(),
             reservation: None,
             savepoints: Vec::new(),
@@ -270,10 +275,10 @@ impl OpenTransaction {
 
     /// Creates a READ ONLY transaction that sees the data and schema as of `ts`, using stale reads from any
     /// replica.
-    pub fn as_of(ts: Timestamp, schema: Arc<InfoSchema>) -> OpenTransaction {
+    pub fn as_of(ts: Timestamp, schema: Arc<InfoSchema>, accounts: Arc<AccountSet>) -> OpenTransaction {
         let mut open = OpenTransaction::new(true, IsolationLevel::RepeatableRead, true, true);
         open.options.start_ts = Some(ts);
-        open.historical_schema = Some(schema);
+        (open.historical_schema, open.historical_accounts) = (Some(schema), Some(accounts));
         open.read_from(ReadFrom::Stale)
     }
 

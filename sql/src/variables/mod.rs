@@ -451,6 +451,10 @@ pub struct SessionSettings {
     pub fires_triggers: bool,
     /// `wait_timeout`
     pub wait_timeout_s: u64,
+    /// `net_read_timeout`
+    pub read_timeout_s: u64,
+    /// `net_write_timeout`
+    pub write_timeout_s: u64,
     /// `completion_type`: CHAIN or RELEASE.
     pub completion: (bool, bool),
     /// `rutile_text_plan_cache`
@@ -537,6 +541,9 @@ pub fn with_dependents(name: &'static str, value: VariableValue) -> Vec<(&'stati
         "tx_isolation" => values.push(("transaction_isolation", value)),
         "transaction_read_only" => values.push(("tx_read_only", value)),
         "tx_read_only" => values.push(("transaction_read_only", value)),
+        "max_join_size" => {
+            values.push(("sql_big_selects", VariableValue::Bool(value.as_u64() == u64::MAX)));
+        }
         "character_set_connection" => {
             values.extend(
                 collation_of(&value).map(|c| ("collation_connection", VariableValue::text(c.name()))),
@@ -583,6 +590,7 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
         default_week_format: number("default_week_format") as u8,
         time_names: Locale::find(get("lc_time_names").as_str()).unwrap_or(Locale::english()),
         select_limit_rows: number("sql_select_limit"),
+        join_rows_max: (!get("sql_big_selects").is_on()).then(|| number("max_join_size")),
         safe_updates: get("sql_safe_updates").is_on(),
         updatable_views_with_limit: get("updatable_views_with_limit").as_str() == "YES",
         auto_is_null: get("sql_auto_is_null").is_on(),
@@ -635,6 +643,8 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
         cipher_mode: CipherMode::parse(get("block_encryption_mode").as_str()).unwrap_or_default(),
         non_prepared_plan_cache: get("rutile_text_plan_cache").is_on(),
         wait_timeout_s: number("wait_timeout"),
+        read_timeout_s: number("net_read_timeout"),
+        write_timeout_s: number("net_write_timeout"),
         completion: (completion.as_str() == "CHAIN", completion.as_str() == "RELEASE"),
         traces_plans: get("optimizer_trace").as_str().contains("enabled=on"),
         traces_in_one_line: get("optimizer_trace").as_str().contains("one_line=on"),

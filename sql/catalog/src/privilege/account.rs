@@ -363,9 +363,9 @@ impl Account {
     ///
     /// # Errors
     ///
-    /// Fails if the account cannot be serialized as JSON.
+    /// Fails as [`crate::meta::encode`] does.
     pub fn encode(&self) -> Result<Vec<u8>> {
-        serde_json::to_vec(self).map_err(|error| Error::internal(error.to_string()))
+        crate::meta::encode(self)
     }
 }
 

@@ -6,6 +6,7 @@
 //! - `sha256_password`: the same salt and digest after `$5$`.
 
 use rand::Rng;
+use rutile_error::{Error, Result};
 use sha1::{Digest, Sha1};
 use sha2::Sha256;
 
@@ -14,6 +15,8 @@ use super::account::AuthPlugin;
 /// Bytes of salt in a stored caching_sha2_password.
 pub const CRYPT_SALT_BYTES: usize = 20;
 const CRYPT_ROUNDS: usize = 5000;
+/// Maximum length of a password for SHA-256-crypt, as in MySQL. The time to hash it grows with the square of its length.
+const CRYPT_PASSWORD_BYTES_MAX: usize = 256;
 
 /// Generates a password of `length` letters and digits, without easily confused characters.
 pub fn random_password(length: usize) -> String {
@@ -23,15 +26,20 @@ pub fn random_password(length: usize) -> String {
 }
 
 /// Hashes a password for storage. An empty password gives an empty hash.
-pub fn hash_password(plugin: AuthPlugin, password: &[u8]) -> Vec<u8> {
-    if password.is_empty() {
-        return Vec::new();
-    }
-    match plugin {
+///
+/// # Errors
+///
+/// Returns `PasswordTooLong` if the plugin does not accept that many bytes.
+pub fn hash_password(plugin: AuthPlugin, password: &[u8]) -> Result<Vec<u8>> {
+    Ok(match plugin {
+        _ if password.is_empty() => Vec::new(),
         AuthPlugin::NativePassword => native_hash(password).into_bytes(),
+        _ if password.len() > CRYPT_PASSWORD_BYTES_MAX => {
+            return Err(Error::PasswordTooLong { bytes_max: CRYPT_PASSWORD_BYTES_MAX });
+        }
         AuthPlugin::CachingSha2Password => caching_sha2_crypt(password, &random_salt(), CRYPT_ROUNDS),
         AuthPlugin::Sha256Password => sha2_crypt(password, &random_salt()),
-    }
+    })
 }
 
 /// Generates a printable salt without `$`, the field separator.
@@ -47,6 +55,9 @@ pub fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
 
 /// Returns whether a password matches a stored hash.
 pub fn verify(stored: &[u8], password: &[u8]) -> bool {
+    if stored.starts_with(b"$") && password.len() > CRYPT_PASSWORD_BYTES_MAX {
+        return false;
+    }
     if let Some(rest) = stored.strip_prefix(b"$A$") {
         let (Some(rounds), Some(salt)) = (rest.get(..3), rest.get(4..4 + CRYPT_SALT_BYTES)) else {
             return false;
@@ -178,7 +189,7 @@ mod tests {
         for plugin in
             [AuthPlugin::NativePassword, AuthPlugin::CachingSha2Password, AuthPlugin::Sha256Password]
         {
-            let stored = hash_password(plugin, b"secret");
+            let stored = hash_password(plugin, b"secret").unwrap();
             assert!(is_hash(plugin, &stored) && verify(&stored, b"secret") && !verify(&stored, b"Secret"));
         }
         assert!(verify(b"", b"") && !verify(b"", b"x"));

@@ -121,9 +121,11 @@ impl Account {
 
     /// Returns the statement for SHOW CREATE USER. `as_hex` prints the hash in hexadecimal, because it may
     /// contain non-text bytes.
-    pub fn create_statement(&self, as_hex: bool) -> String {
+    pub fn create_statement(&self, shows_hash: bool, as_hex: bool) -> String {
         let mut text = format!("CREATE USER {} IDENTIFIED WITH '{}'", self.name.quoted(), self.plugin.name());
-        if !self.auth.is_empty() && as_hex {
+        if !self.auth.is_empty() && !shows_hash {
+            text.push_str(" AS '<secret>'");
+        } else if !self.auth.is_empty() && as_hex {
             text.push_str(&format!(" AS 0x{}", hex::encode_upper(&self.auth)));
         } else if !self.auth.is_empty() {
             text.push_str(" AS '");

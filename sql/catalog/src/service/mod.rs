@@ -234,6 +234,15 @@ impl Catalog {
         Ok(Arc::new(schema.with_accounts(Arc::clone(current.accounts()))))
     }
 
+    /// Returns the accounts as of `ts`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the catalog cannot be read at `ts` or decoded.
+    pub async fn accounts_at(&self, ts: Timestamp) -> Result<Arc<AccountSet>> {
+        meta::accounts(&self.client.snapshot(ts), self.snapshot().accounts()).await
+    }
+
     /// Returns the time since this server installed the current schema version.
     pub fn unchanged_for(&self) -> Duration {
         self.installed_at.lock().elapsed()

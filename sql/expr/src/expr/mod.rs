@@ -586,6 +586,10 @@ impl std::fmt::Display for Expr {
                     [a, b] if matches!(name, "and" | "or" | "xor" | "like" | "div" | "mod") => {
                         write!(f, "({a} {name} {b})")
                     }
+                    // The body is only for the accounts that may read the function.
+                    [_, Expr::Literal { value, .. }] if name == "inlined_function" => {
+                        write!(f, "{}(...)", value.as_str().unwrap_or_default())
+                    }
                     [seed, _site] if name == "rand" => write!(f, "rand({seed})"),
                     [a] if name == "collate" => write!(f, "({a} collate {})", call.field_type.collation),
                     args => {

@@ -38,7 +38,7 @@ use crate::plan::logical::{
     BoundStatement, LimitClause, LogicalCte, LogicalPlan, LogicalStatement, LogicalSubquery,
 };
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
-use crate::plan::{ExplainPlan, Format, PhysicalPlan, Plan, PlanBody, PlanProperties};
+use crate::plan::{ExplainPlan, Format, PhysicalNode, PhysicalPlan, Plan, PlanBody, PlanProperties};
 use rutile_catalog::model::{ColumnInfo, TableId};
 use rutile_catalog::privilege::Privileges;
 use rutile_error::{Error, Result};
@@ -67,8 +67,26 @@ pub struct BindContext<'a> {
 /// # Errors
 ///
 /// Fails if binding or optimization fails, with `UpdateWithoutKey` if `sql_safe_updates` forbids a full table
-/// scan, or if EXPLAIN has an invalid format.
+/// scan, with `TooBigSelect` if the plan exceeds `max_join_size`, or if EXPLAIN has an invalid format.
 pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> Result<Plan> {
+    plan_statement(statement, params, ctx, false)
+}
+
+/// Returns the largest number of rows that an operator is expected to produce from stored tables.
+fn largest_estimate(plan: &PhysicalPlan) -> f64 {
+    match plan.inputs().into_iter().map(largest_estimate).reduce(f64::max) {
+        Some(0.0) => 0.0,
+        None if matches!(plan.node, PhysicalNode::MemTable(_) | PhysicalNode::Values { .. }) => 0.0,
+        inputs => inputs.unwrap_or_default().max(plan.rows),
+    }
+}
+
+fn plan_statement(
+    statement: &ast::Statement,
+    params: usize,
+    ctx: BindContext<'_>,
+    is_explained: bool,
+) -> Result<Plan> {
     let ast::Statement::Explain(explain) = statement else {
         let plan = ctx.statement.eval.interruptible(|| {
             optimizer::optimize(bind(statement, params, ctx)?, &ctx.statement.eval, &ctx.statement.cancel)
@@ -81,13 +99,19 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
         if ctx.statement.settings.plan.safe_updates && reader.is_some_and(PhysicalPlan::has_full_scan) {
             return Err(Error::UpdateWithoutKey);
         }
+        if let (Some(limit), PlanBody::Query(query)) = (ctx.statement.settings.plan.join_rows_max, &plan.body)
+            && !is_explained
+            && largest_estimate(query) > limit as f64
+        {
+            return Err(Error::TooBigSelect);
+        }
         return Ok(plan);
     };
     let format = explain_format(explain, ctx.statement)?;
     let (text, target) = match &explain.target {
         ast::ExplainTarget::Statement(target) => {
             let text = ctx.statement.text.get(explain.statement_offset..).unwrap_or_default();
-            (String::from_utf8_lossy(text).into_owned(), plan(target, params, ctx)?)
+            (String::from_utf8_lossy(text).into_owned(), plan_statement(target, params, ctx, true)?)
         }
         ast::ExplainTarget::Connection(id) => {
             let (text, plan) = ctx.statement.environment.connection_plan(*id)?;

@@ -210,6 +210,8 @@ pub struct PlanSettings {
     pub select_limit_rows: u64,
     /// `sql_safe_updates`
     pub safe_updates: bool,
+    /// `max_join_size`, unless `sql_big_selects` is on.
+    pub join_rows_max: Option<u64>,
     /// `updatable_views_with_limit`
     pub updatable_views_with_limit: bool,
     /// `sql_auto_is_null`
@@ -227,6 +229,7 @@ impl Default for PlanSettings {
             time_names: Locale::english(),
             select_limit_rows: u64::MAX,
             safe_updates: false,
+            join_rows_max: None,
             updatable_views_with_limit: true,
             auto_is_null: false,
         }

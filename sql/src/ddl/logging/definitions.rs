@@ -130,7 +130,7 @@ fn account_statements(accounts: &[&Account], old: &InfoSchema) -> Vec<String> {
         let name = account.name.quoted();
         let mut without_roles = Account::clone(account);
         without_roles.default_roles.clear();
-        let create = without_roles.create_statement(true);
+        let create = without_roles.create_statement(true, true);
         match old.accounts().get(&account.name) {
             None => created.push(create),
             Some(_) => {

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use rutile_catalog::model::ProgramKind;
 use rutile_catalog::privilege::{AccountName, Privileges, SecurityContext};
 use rutile_error::{Error, Result};
+use rutile_executor::system_tables::programs::can_read_routine;
 use rutile_expr::SqlMode;
 use rutile_expr::context::ConnectionInfo;
 use rutile_expr::types::Collation;
@@ -97,6 +98,7 @@ fn variables_of(settings: &SessionSettings) -> ProgramVariables {
 pub(super) struct CallerEnvironment {
     _restore: Restore,
     names: Option<(Option<String>, Arc<ConnectionInfo>)>,
+    hides_statements: bool,
 }
 
 impl Session {
@@ -122,6 +124,9 @@ impl Session {
         let differs = |identity: &Arc<Identity>| {
             identity.account != *state.account.read() || identity.roles != *state.roles.read()
         };
+        let (settings, hides_statements) = (self.settings(), self.frame.hides_statements);
+        self.frame.hides_statements |=
+            settings.traces_plans && !can_read_routine(&state.security_context(), &compiled.definition);
         let mut identity = identity.filter(differs).map(|identity| Identity::clone(&identity));
         if let Some(identity) = &mut identity {
             identity.swap(&state);
@@ -132,15 +137,19 @@ impl Session {
                 Some((self.frame.database.replace(compiled.database.clone()), Arc::clone(&self.frame.info)));
             self.refresh_connection_info();
         }
-        let settings = self.settings();
         let switch = switch_settings(compiled, &state, &settings);
         self.frame.call_stack.push(Arc::clone(&compiled.definition));
-        Ok(CallerEnvironment { _restore: Restore { state, identity, settings, switch }, names })
+        Ok(CallerEnvironment {
+            _restore: Restore { state, identity, settings, switch },
+            names,
+            hides_statements,
+        })
     }
 
     /// Returns to the environment of a program's caller.
     pub(super) fn leave_program(&mut self, caller: CallerEnvironment) {
         self.frame.call_stack.pop();
+        self.frame.hides_statements = caller.hides_statements;
         if let Some(names) = caller.names {
             (self.frame.database, self.frame.info) = names;
         }

@@ -7,6 +7,7 @@ mod bulk_load;
 mod coprocessor;
 mod full_text;
 mod globals;
+mod hostile_clients;
 mod limits;
 mod monitoring;
 mod pipeline;

@@ -489,6 +489,14 @@ impl Binder<'_> {
         let first_branch = is_conditional(&name).then_some(usize::from(others.is_empty()));
         args.extend(self.bind_operands(&operands.iter().collect::<Vec<_>>(), first_branch, names)?);
         match name.as_str() {
+            "current_user" if args.is_empty() => {
+                let (Some(definer), _) = self.uses.principal() else {
+                    return self.call("current_user", args);
+                };
+                let ty = self.call("current_user", args)?.field_type().clone();
+                let account = Expr::literal(Datum::String(format!("{}@{}", definer.0, definer.1)), ty);
+                return self.call("system_value", vec![account]);
+            }
             "any_value" if args.len() == 1 => {
                 self.any_value_columns.extend(args[0].columns());
                 let value = args.swap_remove(0);

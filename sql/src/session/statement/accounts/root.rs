@@ -34,7 +34,7 @@ impl Instance {
         let change = |accounts: &mut AccountSet| {
             was_passwordless = is_passwordless(accounts);
             if let Some(root) = accounts.get_mut(&name).filter(|_| was_passwordless) {
-                root.auth = hash_password(root.plugin, password.as_bytes());
+                root.auth = hash_password(root.plugin, password.as_bytes())?;
                 root.options.changed_ms = now_micros() / 1000;
             }
             Ok(())

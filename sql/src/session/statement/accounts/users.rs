@@ -411,7 +411,7 @@ fn apply_auth(
     let generated = option.random_password.then(|| random_password(policy.length));
     if let Some(password) = generated.as_ref().or(option.password.as_ref()) {
         check_password_history(account, password)?;
-        set_auth(account, hash_password(account.plugin, password.as_bytes()), policy);
+        set_auth(account, hash_password(account.plugin, password.as_bytes())?, policy);
     }
     if let Some(hash) = &option.hash {
         if !hash.is_empty() && !is_hash(account.plugin, hash) {
