@@ -242,12 +242,6 @@ impl TransactionSchema {
         }
     }
 
-    /// Returns whether [`TransactionSchema::touch`] would hold no new definition.
-    pub fn holds<'a>(&self, tables: impl IntoIterator<Item = &'a Arc<TableInfo>>) -> bool {
-        let touched = self.touched.tables.lock();
-        !tables.into_iter().any(|table| needs_lock(table, &touched))
-    }
-
     /// Releases the definition of a table.
     pub fn release(&self, table: TableId) {
         self.touched.tables.lock().retain(|used| used.id != table);

@@ -312,16 +312,14 @@ impl Runner<'_> {
                     plan.as_ref().map_or_else(|_| PlanProperties::default(), |plan| plan.properties);
                 let may_defer_locks = self.txn.open.is_none()
                     && attempts == 1
-                    && plan.as_ref().is_ok_and(|plan| deferral::is_allowed(plan, &ctx.schema));
+                    && plan.as_ref().is_ok_and(|plan| deferral::is_allowed(plan));
                 if properties.runs_programs {
                     if self.txn.open.is_none() && !source.may_use_tables() && attempts == 1 {
                         self.txn.open_implicitly(&self.frame.settings());
                         autocommit = self.take_autocommit_characteristics();
                     }
-                    let open = self
-                        .txn
-                        .open
-                        .get_or_insert_with(|| OpenTransaction::for_statement(autocommit, may_defer_locks));
+                    let open =
+                        self.txn.open.get_or_insert_with(|| OpenTransaction::for_statement(autocommit));
                     open.pin(&self.frame.instance().catalog, &pin.schema, &self.frame.locks);
                 }
                 let first_attempt = plan.as_ref().ok().filter(|_| self.txn.open.is_none() && attempts == 1);
@@ -497,13 +495,6 @@ impl Runner<'_> {
             if plan.properties.writes || plan.properties.locks_rows || plan.properties.runs_programs {
                 self.frame.statement.savepoint = Some(open.begin_statement(&self.frame.client).await?);
             }
-            let may_defer = match open.is_batching_write_locks() {
-                true => deferral::may_join_batch(&plan) && open.has_touched(plan.tables().chain(&related)),
-                false => self.frame.invocation.is_none() || deferral::may_continue(&plan),
-            };
-            if !may_defer {
-                open.take_deferred_locks().await?;
-            }
             if matches!(plan.body, PlanBody::Query(_)) {
                 open.check_readable(plan.tables())
                     .inspect_err(|_| self.frame.statement.has_newer_table = true)?;
@@ -629,7 +620,7 @@ impl Runner<'_> {
             }
             // The transaction stalled until its locks expired and others rolled them back.
             Err(rutile_client::Error::WriteConflict { .. } | rutile_client::Error::Aborted { .. })
-                if open.is_pessimistic() && !open.defers_write_locks() =>
+                if open.is_pessimistic() =>
             {
                 Err(Error::LockLost)
             }

@@ -28,10 +28,6 @@ use rutile_executor::writer::duplicate_key_error;
 use rutile_planner::context::{IsolationLevel, SharedReads, StatementTxn};
 use rutile_planner::plan::Plan;
 
-/// Number of writes after which a statement with stored functions or triggers may defer its write locks. A smaller
-/// statement would gain little, and a second attempt leaves gaps in the AUTO_INCREMENT values of its programs.
-pub(crate) const WRITES_BEFORE_DEFERRAL: usize = 256;
-
 /// The transactional state of a session, which all of its frames share.
 #[derive(Default)]
 pub struct TransactionState {
@@ -236,14 +232,9 @@ impl OpenTransaction {
     }
 
     /// Creates the transaction of an autocommit statement that may run stored functions or triggers.
-    pub fn for_statement(
-        (isolation, read_only): (IsolationLevel, bool),
-        defers_write_locks: bool,
-    ) -> OpenTransaction {
+    pub fn for_statement((isolation, read_only): (IsolationLevel, bool)) -> OpenTransaction {
         let mut open = OpenTransaction::new(false, isolation, read_only, false);
         open.scope = TransactionScope::Statement;
-        open.options.defers_write_locks = defers_write_locks;
-        open.options.writes_before_deferral = WRITES_BEFORE_DEFERRAL;
         open
     }
 
@@ -439,41 +430,6 @@ impl OpenTransaction {
     /// Returns whether writes lock their keys immediately.
     pub fn is_pessimistic(&self) -> bool {
         self.options.mode == TxnMode::Pessimistic
-    }
-
-    /// Returns whether [write locks are deferred](TxnOptions::defers_write_locks).
-    pub fn defers_write_locks(&self) -> bool {
-        self.started_transaction().is_some_and(Transaction::defers_write_locks)
-    }
-
-    /// Takes the write locks that were deferred, and defers no more.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `WriteConflict` if a written key is locked or a duplicate.
-    pub async fn take_deferred_locks(&self) -> Result<()> {
-        match self.started_transaction().filter(|txn| txn.has_deferred_locks()) {
-            Some(txn) => Ok(txn.take_deferred_locks().await?),
-            None => Ok(()),
-        }
-    }
-
-    /// Rolls back to the savepoint of [`Transaction::batch_write_locks`] after the deferred locks could not be taken.
-    pub async fn undo_deferred_writes(&self, savepoint: Savepoint) {
-        self.undo_statement(savepoint).await;
-        if let Some(txn) = self.cell.get() {
-            txn.abandon_deferred_locks();
-        }
-    }
-
-    /// Returns whether a procedure is [batching its write locks](Transaction::batch_write_locks).
-    pub fn is_batching_write_locks(&self) -> bool {
-        self.started_transaction().is_some_and(Transaction::is_batching_write_locks)
-    }
-
-    /// Returns whether the transaction already holds the definitions of these tables.
-    pub fn has_touched<'a>(&self, tables: impl IntoIterator<Item = &'a Arc<TableInfo>>) -> bool {
-        self.schema.as_ref().is_some_and(|schema| schema.holds(tables))
     }
 
     /// Returns the transaction that AND CHAIN starts, with the same characteristics.

@@ -54,8 +54,6 @@ pub struct TxnOptions {
     /// If a written key then turns out to be locked or a duplicate, or does so at commit, the transaction fails
     /// with `WriteConflict` without having waited. The caller should run it again without this option.
     pub defers_write_locks: bool,
-    /// The number of writes that are locked as usual before [`TxnOptions::defers_write_locks`] takes effect.
-    pub writes_before_deferral: usize,
     /// Whether a pessimistic transaction may lock and read keys whose previous commit is not durable yet, and lets
     /// others do so with its own one-phase commit. Successive writers of a key then share an fsync.
     ///
@@ -94,8 +92,6 @@ struct Inner {
     /// Whether the cluster had range locks when the transaction first needed to know.
     uses_range_locks: OnceLock<bool>,
     /// Whether [`TxnOptions::defers_write_locks`] still applies.
-    may_defer_write_locks: AtomicBool,
-    /// Whether write locks are being deferred now.
     defers_write_locks: AtomicBool,
     /// Whether an attempt to take the deferred locks has begun and not succeeded.
     lacks_deferred_locks: AtomicBool,
@@ -122,8 +118,7 @@ impl Transaction {
         let may_defer = options.defers_write_locks && options.mode == TxnMode::Pessimistic;
         let inner = Inner {
             core,
-            may_defer_write_locks: AtomicBool::new(may_defer),
-            defers_write_locks: AtomicBool::new(may_defer && options.writes_before_deferral == 0),
+            defers_write_locks: AtomicBool::new(may_defer),
             lacks_deferred_locks: AtomicBool::new(false),
             options,
             start,
@@ -212,56 +207,12 @@ impl Transaction {
         self.inner.defers_write_locks.load(Ordering::Relaxed) && self.uses_range_locks()
     }
 
-    /// Returns whether write locks are deferred now, or will be after [`TxnOptions::writes_before_deferral`] writes.
-    pub(crate) fn may_defer_write_locks(&self) -> bool {
-        self.inner.may_defer_write_locks.load(Ordering::Relaxed) && self.uses_range_locks()
-    }
-
-    /// Starts deferring write locks if that is allowed after this number of writes.
-    pub(crate) fn start_deferring(&self, writes: usize) {
-        if writes >= self.options().writes_before_deferral && self.may_defer_write_locks() {
-            self.inner.defers_write_locks.store(true, Ordering::Relaxed);
-        }
-    }
-
-    /// Defers the locks of the following writes until [`Transaction::take_deferred_locks`]. Any other lock request
-    /// calls that first, because a rollback would not release its lock. Returns the savepoint to roll back to if
-    /// the locks cannot be taken, or `None` if the transaction cannot defer them.
-    #[must_use]
-    pub fn batch_write_locks(&self) -> Option<Savepoint> {
-        let is_possible = self.mode() == TxnMode::Pessimistic && self.uses_range_locks();
-        if !is_possible || self.has_deferred_locks() || self.has_unlocked_writes() {
-            return None;
-        }
-        self.inner.may_defer_write_locks.store(true, Ordering::Relaxed);
-        self.inner.defers_write_locks.store(true, Ordering::Relaxed);
-        Some(self.savepoint())
-    }
-
-    /// Returns whether the locks of writes are deferred because of [`Transaction::batch_write_locks`].
-    #[must_use]
-    pub fn is_batching_write_locks(&self) -> bool {
-        self.defers_write_locks() && !self.options().defers_write_locks
-    }
-
-    /// Returns whether [`Transaction::take_deferred_locks`] has anything to do or to report.
-    #[must_use]
-    pub fn has_deferred_locks(&self) -> bool {
-        self.may_defer_write_locks() || self.inner.lacks_deferred_locks.load(Ordering::Relaxed)
-    }
-
-    /// Forgets that [`Transaction::take_deferred_locks`] has failed. The deferred writes must have been rolled back.
-    pub fn abandon_deferred_locks(&self) {
-        self.inner.lacks_deferred_locks.store(false, Ordering::Relaxed);
-    }
-
     /// Takes the write locks that were deferred, without waiting, and defers no more.
     ///
     /// # Errors
     ///
     /// Fails with `WriteConflict` if a written key is locked or a duplicate, and otherwise as
-    /// [`Transaction::lock_keys`] does. After a failure or cancellation, it keeps failing with `WriteConflict` until
-    /// [`Transaction::abandon_deferred_locks`].
+    /// [`Transaction::lock_keys`] does. After a failure or cancellation, it keeps failing with `WriteConflict`.
     pub fn take_deferred_locks(&self) -> BoxFuture<'_, Result<()>> {
         let conflict = |key| Error::would_wait(key, self.try_start_ts().unwrap_or_default(), Timestamp::ZERO);
         Box::pin(async move {
@@ -269,7 +220,6 @@ impl Transaction {
             if inner.lacks_deferred_locks.load(Ordering::Relaxed) {
                 return Err(conflict(Bytes::new()));
             }
-            inner.may_defer_write_locks.store(false, Ordering::Relaxed);
             if !(inner.defers_write_locks.swap(false, Ordering::Relaxed) && self.uses_range_locks()) {
                 return Ok(());
             }

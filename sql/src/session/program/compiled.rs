@@ -10,7 +10,7 @@ use rutile_catalog::types::variable_type;
 use rutile_error::{Error, Result};
 use rutile_expr::Expr;
 use rutile_expr::types::FieldType;
-use rutile_parser::ast::{Program, SetItem, Statement, VariableKind};
+use rutile_parser::ast::{Program, VariableKind};
 
 use super::environment::EnvironmentCache;
 use crate::runner::program_plan::ProgramPlan;
@@ -34,8 +34,6 @@ pub(super) struct Compiled {
     /// The columns of OLD and NEW that a trigger uses.
     pub columns: Vec<TriggerColumn>,
     pub environment: EnvironmentCache,
-    /// Whether the invoking statement's write locks may stay deferred while the program runs.
-    pub allows_deferred_locks: bool,
 }
 
 /// A variable that stands for a column of OLD or NEW.
@@ -94,7 +92,6 @@ impl Compiled {
             definition: Arc::clone(definition),
             database: database.to_owned(),
             fragments: fragments.collect(),
-            allows_deferred_locks: allows_deferred_locks(&program),
             program,
             types,
             table: table.map(|table| (table.name.clone(), table.id, table.version)),
@@ -107,24 +104,6 @@ impl Compiled {
     pub fn qualified_name(&self) -> String {
         format!("{}.{}", self.database, self.definition.name)
     }
-}
-
-/// Returns whether a program has no handler, which could catch a duplicate key or the conflict of a deferred lock, and
-/// changes no session state that a retry would not restore. The runner checks the plans of its statements.
-fn allows_deferred_locks(program: &Program) -> bool {
-    let is_repeatable = |statement: &Statement| match statement {
-        Statement::Query(_)
-        | Statement::Insert(_)
-        | Statement::Update(_)
-        | Statement::Delete(_)
-        | Statement::Do(_)
-        | Statement::Call(_)
-        | Statement::Signal(_) => true,
-        Statement::Set(items) => items.iter().all(|item| matches!(item, SetItem::User { .. })),
-        _ => false,
-    };
-    program.scopes.iter().all(|scope| scope.handlers.is_empty())
-        && program.fragments.iter().all(|fragment| is_repeatable(&fragment.statement))
 }
 
 /// The programs that a session and its nested sessions have run.

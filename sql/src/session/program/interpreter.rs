@@ -11,7 +11,7 @@ use rutile_expr::context::WarningLevel;
 use rutile_expr::convert::assignment::{AssignTarget, assign};
 use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{EvalContext, Expr, Reservation, Volatility, convert};
-use rutile_parser::ast::{BodyKind, ConditionValue, Handler, Operation, Program, Statement};
+use rutile_parser::ast::{BodyKind, ConditionValue, Handler, Operation, Statement};
 use rutile_planner::binder::bind_scalar;
 use rutile_planner::context::{ResultRows, StatementContext};
 use rutile_planner::plan::SchemaRef;
@@ -19,7 +19,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::compiled::{BoundScalar, Compiled};
 use super::diagnostics::Condition;
-use super::insert_batch::InsertBatcher;
 use super::{ProcedureResult, ResultSink};
 use crate::runner::{Outcome, ResultSet, StatementState};
 use crate::session::{QueryResult, Session, StatementRequest, is_diagnostic};
@@ -49,7 +48,7 @@ struct Cursor {
 
 /// A row of a cursor.
 #[derive(Clone, Copy, Default)]
-pub(super) struct CursorPosition {
+struct CursorPosition {
     batch: usize,
     row: usize,
 }
@@ -97,23 +96,6 @@ impl<'a> Activation<'a> {
 
     pub fn body_kind(&self) -> BodyKind {
         self.compiled.definition.body_kind()
-    }
-
-    pub fn program(&self) -> &'a Program {
-        &self.compiled.program
-    }
-
-    /// Returns the next row of each cursor that is open.
-    pub fn cursor_positions(&self) -> Vec<Option<CursorPosition>> {
-        self.cursors.iter().map(|cursor| Some(cursor.as_ref()?.next)).collect()
-    }
-
-    /// Returns the variables and cursors to an earlier state. No cursor may have been opened or closed since.
-    pub fn restore(&mut self, values: Vec<Datum>, positions: &[Option<CursorPosition>]) {
-        self.values = values;
-        for (cursor, position) in self.cursors.iter_mut().flatten().zip(positions.iter().flatten()) {
-            cursor.next = *position;
-        }
     }
 
     /// Converts a value to the type of a variable and stores it. As in MySQL, a failure sets the variable to NULL.
@@ -197,10 +179,6 @@ impl Session {
         invoker: Option<&'a (String, String)>,
     ) -> BoxFuture<'a, Result<Option<Datum>>> {
         Box::pin(async move {
-            if let Some(open) = self.txn.open.as_ref().filter(|_| !activation.compiled.allows_deferred_locks)
-            {
-                open.take_deferred_locks().await?;
-            }
             let caller = self.enter_program(activation.compiled, invoker)?;
             let stacked = self.programs.diagnostics.depth();
             let result = self.interpret(activation).await;
@@ -211,18 +189,15 @@ impl Session {
     }
 
     async fn interpret(&mut self, activation: &mut Activation<'_>) -> Result<Option<Datum>> {
-        let (mut position, mut executed, mut batcher) = (0, 0_u32, InsertBatcher::default());
+        let (mut position, mut executed) = (0, 0_u32);
         loop {
-            if !batcher.admit(self, activation, position) {
-                position = Box::pin(batcher.finish(self, activation)).await.unwrap_or(position);
-                continue;
-            }
-            let Some(instruction) = activation.program().instructions.get(position) else { return Ok(None) };
+            let Some(instruction) = activation.compiled.program.instructions.get(position) else {
+                return Ok(None);
+            };
             executed = executed.wrapping_add(1);
             let yields = executed.is_multiple_of(INSTRUCTIONS_PER_YIELD);
             if self.connection.killed.load(Ordering::Relaxed) || (yields && activation.cancel.is_cancelled())
             {
-                Box::pin(batcher.finish(self, activation)).await;
                 return Err(Error::QueryInterrupted);
             }
             if yields {
@@ -239,10 +214,6 @@ impl Session {
             };
             let raises =
                 result.is_err() || inherited.is_some_and(|count| self.frame.warnings.count() > count);
-            if raises && let Some(start) = Box::pin(batcher.interrupt(self, activation)).await {
-                position = start;
-                continue;
-            }
             if raises
                 && let Some((handler, block_end)) =
                     self.activate_handler(activation, instruction.scope, &result, inherited)

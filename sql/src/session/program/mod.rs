@@ -5,7 +5,6 @@
 //! | `compiled` | A parsed program with the types of its variables, its bound expressions and its plans |
 //! | `environment` | The account, database and settings with which a program runs |
 //! | `interpreter` | Instructions, cursors and handlers |
-//! | `insert_batch` | Batched lock requests for a loop of `INSERT` statements |
 //! | `diagnostics` | SIGNAL, RESIGNAL and GET DIAGNOSTICS |
 //! | `call` | CALL and events, which run in their session itself |
 //! | `nested` | Functions and triggers, which run in a nested session inside a statement |
@@ -14,7 +13,6 @@ mod call;
 mod compiled;
 mod diagnostics;
 mod environment;
-mod insert_batch;
 mod interpreter;
 mod nested;
 

@@ -98,8 +98,7 @@ async fn kill_query_ends_an_endless_loop() -> Result<()> {
     db.stop()
 }
 
-/// A statement that is large enough to defer its write locks still waits for the locks that its trigger needs, and
-/// has the effects of one execution.
+/// A large statement waits for the locks that its trigger needs, and has the effects of one execution.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_statement_waits_for_the_locks_of_its_trigger() -> Result<()> {
     let mut db = Playground::start()?;
@@ -129,7 +128,7 @@ async fn large_statement_waits_for_the_locks_of_its_trigger() -> Result<()> {
     db.stop()
 }
 
-/// A loop whose lock requests are batched waits at the row that is locked. It holds the locks of the earlier rows and
+/// A loop of inserts waits at the row that is locked. It holds the locks of the earlier rows and
 /// none of the later ones, and has the effects of one execution.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn insert_loop_waits_at_the_locked_row() -> Result<()> {
@@ -158,56 +157,10 @@ async fn insert_loop_waits_at_the_locked_row() -> Result<()> {
     ensure!(is_locked(&mut holder, 399).await && !is_locked(&mut holder, 401).await);
     holder.query_drop("ROLLBACK").await?;
     let mut writer = running.await??;
-    ensure!(is_locked(&mut holder, 600).await, "the last batch is locked when CALL returns");
+    ensure!(is_locked(&mut holder, 600).await, "the last row is locked when CALL returns");
     ensure!(value(&mut writer, "@rows").await? == 600);
     writer.query_drop("COMMIT").await?;
     ensure!(value(&mut holder, "COUNT(*) FROM p.t").await? == 600);
-    db.stop()
-}
-
-/// While a loop of inserts waits, its later statements have taken no snapshot, row lock or metadata lock.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn insert_loop_does_not_run_ahead_of_a_lock_wait() -> Result<()> {
-    let mut db = Playground::start()?;
-    let cases = [
-        ("SELECT v INTO @v FROM parent", "UPDATE parent SET v = 1"),
-        ("INSERT INTO t VALUES (-i, 1)", "UPDATE parent SET v = 1"),
-        ("INSERT INTO other (id) VALUES (i)", "ALTER TABLE other ADD c INT"),
-    ];
-    for (later_statement, concurrent_statement) in cases {
-        let mut admin = db.connect("").await?;
-        run_all(&mut admin, &["DROP DATABASE IF EXISTS p", "CREATE DATABASE p", "USE p"]).await?;
-        let (mut holder, mut writer) = (db.connect("p").await?, db.connect("p").await?);
-        let procedure = format!(
-            "CREATE PROCEDURE fill(i INT) WHILE i < 310 DO
-               SET i = i + 1;
-               INSERT INTO t VALUES (i, NULL);
-               IF i >= 300 THEN {later_statement}; END IF;
-             END WHILE"
-        );
-        let setup = [
-            "CREATE TABLE parent (id INT PRIMARY KEY, v INT)",
-            "INSERT INTO parent VALUES (1, 0)",
-            "CREATE TABLE t (id INT PRIMARY KEY, parent INT, FOREIGN KEY (parent) REFERENCES parent (id))",
-            "CREATE TABLE other (id INT)",
-            &procedure,
-            "BEGIN",
-            "INSERT INTO t VALUES (300, NULL)",
-        ];
-        run_all(&mut holder, &setup).await?;
-        let running = tokio::spawn(async move {
-            run_all(&mut writer, &["BEGIN", "CALL fill(0)"]).await?;
-            let seen = value(&mut writer, "v FROM parent").await?;
-            writer.query_drop("COMMIT").await?;
-            anyhow::Ok(seen)
-        });
-        let waits = "COUNT(*) FROM performance_schema.data_lock_waits";
-        until_async("the procedure waits", async || Ok(value(&mut admin, waits).await? > 0)).await?;
-        let timeouts = "SET innodb_lock_wait_timeout = 20, lock_wait_timeout = 20";
-        run_all(&mut admin, &[timeouts, concurrent_statement]).await?;
-        holder.query_drop("ROLLBACK").await?;
-        ensure!(running.await?? == value(&mut admin, "v FROM parent").await?, "{later_statement}");
-    }
     db.stop()
 }
 

@@ -246,7 +246,6 @@ impl Transaction {
                 state.locks.writes_locked_until = savepoint.min(state.buffer.savepoint())
             });
         }
-        self.start_deferring(savepoint);
         Ok(())
     }
 
@@ -447,9 +446,6 @@ impl Transaction {
     /// Prepares for lock requests. It waits for the cleanup of cancelled ones, which could otherwise release a
     /// lock that the new requests take.
     async fn begin_locking(&self) -> Result<LockOwner> {
-        if self.is_batching_write_locks() {
-            self.take_deferred_locks().await?;
-        }
         while let Some(cleanup) = self.with_state(|state| state.locks.running_cleanup()) {
             cleanup.await;
         }

@@ -69,7 +69,7 @@ impl Waiter {
 
     /// Sets the conflict handling of a request. `may_wait` allows it to wait for an obstacle that is not yet known.
     pub fn configure(&self, txn: &Transaction, request: &mut LockReadRequest, may_wait: bool) {
-        let may_wait = may_wait && !txn.may_defer_write_locks();
+        let may_wait = may_wait && !txn.defers_write_locks();
         let on_conflict = match self.wait {
             LockWait::SkipLocked => OnConflict::Skip,
             LockWait::TimeoutMs(ms) if self.key.is_some() || (may_wait && !self.inspects_first) => {
@@ -102,7 +102,7 @@ impl Waiter {
             let removed = self.remove_leftovers(owner, vec![lock]).await?;
             return if removed { Ok(()) } else { Err(Error::LockNoWait { key, lock_ts }) };
         };
-        if txn.may_defer_write_locks() {
+        if txn.defers_write_locks() {
             // A committed transaction may have left the lock, in which case there is no wait.
             let is_held = owner.core.resolver.is_surely_held(&lock, owner.estimated_now());
             if !is_held && self.remove_leftovers(owner, vec![lock.clone()]).await? {
