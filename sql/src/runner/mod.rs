@@ -3,7 +3,7 @@
 //! [`Runner::run`] takes a parsed statement through these steps:
 //!
 //! 1. Plan: reuse a cached plan, or bind and optimize (`planning`).
-//! 2. Choose the transaction mode from the plan's properties, and set the statement's savepoint.
+//! 2. Choose the transaction mode from the plan's properties (`retry`), and set the statement's savepoint.
 //! 3. Authorize: check privileges (`authorize`), then take metadata locks (`locks`).
 //! 4. Execute, on a dedicated thread if the plan may block.
 //! 5. Finish: commit an autocommit statement. After an error, roll back to the savepoint and, if the error was
@@ -22,7 +22,6 @@
 pub mod authorize;
 pub(crate) mod baseline;
 pub mod binlog;
-mod deferral;
 mod frame;
 mod locks;
 mod plan_counters;
@@ -30,6 +29,7 @@ pub mod planning;
 pub mod point_read;
 pub mod program_plan;
 mod read_only;
+mod retry;
 mod select_into;
 pub mod short_uuid;
 pub mod state;
@@ -52,6 +52,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::frame::{Frame, ProgramHost, StatementState};
 use self::locks::StatementLocks;
 use self::program_plan::ProgramPlan;
+use self::retry::{ATTEMPTS_MAX, Failure, History, Mode, Needs};
 use crate::instance::Counters;
 use crate::plan_cache::CachedStatement;
 use crate::transaction::{OpenTransaction, TransactionScope, TransactionState, commit_error};
@@ -69,9 +70,6 @@ use rutile_planner::context::{
 };
 use rutile_planner::plan::logical::LockClause;
 use rutile_planner::plan::{Plan, PlanBody, PlanProperties, SchemaRef};
-
-/// Maximum number of attempts for a statement that conflicts with other transactions.
-const ATTEMPTS_MAX: u32 = 30;
 
 /// The text, parameters and other inputs that accompany a parsed statement.
 #[derive(Default)]
@@ -286,10 +284,7 @@ impl Runner<'_> {
         }
         // The metadata locks last through all attempts.
         let locks = Arc::new(self.frame.locks.new_set());
-        let mut attempts = 1;
-        let mut reserved_ids = None;
-        // Whether the optimistic attempt has just met another writer, which suggests a hot row.
-        let mut is_contended = false;
+        let (mut attempts, mut history, mut reserved_ids) = (1, History::None, None);
         // Whether the statement is a snapshot read that has met a table which is newer than the snapshot.
         let mut reads_before_bulk_loads = false;
         loop {
@@ -298,7 +293,7 @@ impl Runner<'_> {
             if let Some(open) = &mut self.txn.open {
                 open.pin(&self.frame.instance().catalog, &pin.schema, &self.frame.locks);
             }
-            let (ctx, mut plan, properties) = {
+            let (ctx, mut plan, properties, mode) = {
                 let txn = self.txn.for_metadata(&self.frame.client);
                 let mut ctx = self.frame.context(self.txn, txn, request, source.is_strict(), cancel.clone());
                 ctx.locks = Some(Arc::clone(&locks));
@@ -310,9 +305,6 @@ impl Runner<'_> {
                 let plan = self.plan(source, request, &mut ctx);
                 let properties =
                     plan.as_ref().map_or_else(|_| PlanProperties::default(), |plan| plan.properties);
-                let may_defer_locks = self.txn.open.is_none()
-                    && attempts == 1
-                    && plan.as_ref().is_ok_and(|plan| deferral::is_allowed(plan));
                 if properties.runs_programs {
                     if self.txn.open.is_none() && !source.may_use_tables() && attempts == 1 {
                         self.txn.open_implicitly(&self.frame.settings());
@@ -322,19 +314,8 @@ impl Runner<'_> {
                         self.txn.open.get_or_insert_with(|| OpenTransaction::for_statement(autocommit));
                     open.pin(&self.frame.instance().catalog, &pin.schema, &self.frame.locks);
                 }
-                let first_attempt = plan.as_ref().ok().filter(|_| self.txn.open.is_none() && attempts == 1);
-                let mut is_optimistic = first_attempt.is_some_and(|plan| starts_optimistic(plan, &ctx));
-                if is_optimistic
-                    && properties.writes
-                    && properties.may_retry()
-                    && std::mem::take(&mut self.frame.writes_hot_row)
-                {
-                    (is_optimistic, is_contended) = (false, true);
-                }
-                ctx.txn = self
-                    .statement_txn(properties, is_optimistic, autocommit)
-                    .deferring_write_locks(may_defer_locks && !is_contended)
-                    .pipelined(is_contended);
+                let mode = self.choose_mode(plan.as_deref().ok(), &ctx, history);
+                ctx.txn = self.statement_txn(properties, mode, autocommit);
                 if properties.runs_programs {
                     // A query without tables is planned before it opens the session's transaction.
                     let locks_reads =
@@ -347,7 +328,7 @@ impl Runner<'_> {
                 if let Some((table, ids)) = reserved_ids.take() {
                     ctx.effects.reserve_ids(table, ids);
                 }
-                (Arc::new(ctx), plan, properties)
+                (Arc::new(ctx), plan, properties, mode)
             };
             if self.frame.state.gtid_executed.was_missing() {
                 match Box::pin(self.binlog_position(&cancel)).await {
@@ -362,24 +343,19 @@ impl Runner<'_> {
             let mut variables = properties.assigns_variables.then(|| {
                 (self.frame.user_vars.snapshot(), self.frame.state.last_insert_id.load(Ordering::Relaxed))
             });
-            let owns_transaction = self.txn.scope() == Some(TransactionScope::Statement);
             let error = match self.attempt(source, plan, request, &ctx, &locks, pin).await {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => planning::with_slot_values(error, request.params.len(), &ctx),
             };
             // The error may stem from a version whose commit fails.
-            let unconfirmed = match ctx.txn.active_transaction().filter(|_| is_contended) {
+            let unconfirmed = match ctx.txn.active_transaction().filter(|_| mode == Mode::Pipelined) {
                 Some(txn) => Box::pin(txn.confirm_reads()).await.err(),
                 None => None,
             };
             let error = unconfirmed.map_or(error, Error::from);
             Box::pin(self.abort(&ctx, &error)).await;
-            let was_optimistic = properties.writes && ctx.txn.is_first_attempt();
-            let was_pipelined = is_contended;
-            is_contended = was_optimistic && matches!(error, Error::WriteConflict { .. });
-            let is_conflict = matches!(error, Error::WriteConflict { .. } | Error::LockLost);
-            let is_retryable = (is_retryable(&error, &ctx.txn) || (owns_transaction && is_conflict))
-                && properties.may_retry();
+            let failure = Failure::of(&error);
+            let retry = mode.retry(failure).filter(|_| properties.may_retry());
             let allocated_ids = ctx.effects.reserved_ids();
             let is_snapshot_read = !properties.writes
                 && !properties.locks_rows
@@ -392,7 +368,7 @@ impl Runner<'_> {
                     frame.state.last_insert_id.store(last_insert_id, Ordering::Relaxed);
                 }
             };
-            if was_pipelined {
+            if mode == Mode::Pipelined {
                 // The attempt may have computed them from a version that never becomes durable.
                 restore_variables(self.frame);
                 self.reset_warnings(request);
@@ -401,18 +377,19 @@ impl Runner<'_> {
             let is_too_new = std::mem::take(&mut self.frame.statement.has_newer_table);
             if cancel.is_cancelled() {
                 // A client would otherwise see a conflict that only asks for another attempt.
-                let would_retry = is_retryable && is_conflict || blocker.is_some();
+                let is_conflict = matches!(failure, Failure::WriteConflict | Failure::LockLost);
+                let would_retry = retry.is_some() && is_conflict || blocker.is_some();
                 return Err(if would_retry { Error::QueryInterrupted } else { error });
             } else if let Some(blocker) = blocker {
                 Box::pin(self.await_blocker(blocker, &locks, &cancel)).await?;
             } else if is_too_new && is_snapshot_read && !reads_before_bulk_loads {
                 reads_before_bulk_loads = true;
-            } else if is_retryable && attempts < ATTEMPTS_MAX {
+            } else if let Some(next) = retry.filter(|_| attempts < ATTEMPTS_MAX) {
                 Counters::increment(&self.frame.instance().counters.retries);
-                if !was_optimistic {
-                    Box::pin(tokio::time::sleep(retry_backoff(attempts))).await;
+                if let Some(delay) = mode.backoff(attempts) {
+                    Box::pin(tokio::time::sleep(delay)).await;
                 }
-                attempts += 1;
+                (attempts, history) = (attempts + 1, next);
                 reserved_ids = allocated_ids.filter(|_| error != Error::SchemaChanged);
             } else {
                 return Err(error);
@@ -438,11 +415,26 @@ impl Runner<'_> {
         (isolation.unwrap_or(settings.isolation), read_only.unwrap_or(settings.read_only))
     }
 
-    /// Returns the transaction for one attempt. The last two arguments apply to an autocommit statement.
+    /// Returns the mode of the next attempt. `plan` is `None` if planning has failed.
+    fn choose_mode(&mut self, plan: Option<&Plan>, ctx: &StatementContext, history: History) -> Mode {
+        match &self.txn.open {
+            Some(_) if self.txn.scope() == Some(TransactionScope::Statement) => Mode::WithPrograms,
+            Some(open) if open.is_pessimistic() => Mode::InPessimistic,
+            Some(_) => Mode::InOptimistic,
+            None => {
+                let needs = plan.map_or(Needs::Snapshot, |plan| Needs::of(plan, ctx));
+                let is_hot = (needs, history) == (Needs::Keys, History::None)
+                    && std::mem::take(&mut self.frame.writes_hot_row);
+                Mode::choose(needs, if is_hot { History::HotRow } else { history })
+            }
+        }
+    }
+
+    /// Returns the transaction for one attempt. The last argument applies to an autocommit statement.
     fn statement_txn(
         &self,
         plan: PlanProperties,
-        is_optimistic: bool,
+        mode: Mode,
         (isolation, read_only): (IsolationLevel, bool),
     ) -> StatementTxn {
         let client = &self.frame.client;
@@ -450,13 +442,19 @@ impl Runner<'_> {
         if let Some(open) = &self.txn.open {
             return open.statement(client, locks);
         }
-        let mode = if locks && !is_optimistic { TxnMode::Pessimistic } else { TxnMode::Optimistic };
+        let txn_mode = if matches!(mode, Mode::Snapshot | Mode::Optimistic) {
+            TxnMode::Optimistic
+        } else {
+            TxnMode::Pessimistic
+        };
         let settings = self.frame.settings();
         // A stale read must not go back before the last schema change, because older data may not match the
         // schema.
         let schema_age_s = self.frame.instance().catalog.unchanged_for().as_secs();
         let allows_stale_read = !locks && schema_age_s > settings.read_staleness_s;
-        StatementTxn::autocommit(client.clone(), mode, read_only)
+        StatementTxn::autocommit(client.clone(), txn_mode, read_only)
+            .deferring_write_locks(mode == Mode::Deferred)
+            .pipelined(mode == Mode::Pipelined)
             .with_isolation(isolation)
             .with_lock_wait(settings.lock_wait_timeout_ms)
             .read_from(settings.read_from, if allows_stale_read { settings.read_staleness_s } else { 0 })
@@ -801,37 +799,6 @@ async fn execute_on_thread(plan: Arc<Plan>, ctx: Arc<StatementContext>) -> Resul
 fn table_full(table: TableId, ctx: &StatementContext) -> Error {
     let name = ctx.schema.table_by_id(table).map_or("", |(_, table)| &table.name);
     Error::RecordFileFull { table: name.to_owned() }
-}
-
-/// Returns whether the first attempt of an autocommit statement runs without locks. It must touch only keys that
-/// it names, and running it twice must not be noticeable.
-fn starts_optimistic(plan: &Plan, ctx: &StatementContext) -> bool {
-    let removes_rows = match &plan.body {
-        PlanBody::Delete(_) => true,
-        PlanBody::Insert(insert) => insert.replace,
-        _ => false,
-    };
-    let searches_children = removes_rows
-        && ctx.settings.foreign_key_checks
-        && plan.changed_tables().any(|table| !ctx.schema.referrers(table.id).is_empty());
-    let PlanProperties { addressed_by_key, locks_rows, may_block, .. } = plan.properties;
-    addressed_by_key && !locks_rows && !may_block && !searches_children
-}
-
-/// Returns whether a statement that failed with `error` is run again. The client has seen nothing of it.
-fn is_retryable(error: &Error, txn: &StatementTxn) -> bool {
-    match error {
-        Error::SchemaChanged => txn.is_pessimistic() || !txn.is_explicit(),
-        Error::WriteConflict { .. } | Error::LockLost => !txn.is_explicit(),
-        // With locks, the statement might have waited for an earlier key before it reached the violation.
-        Error::DupEntry { .. } | Error::NoReferencedRow { .. } => txn.is_first_attempt(),
-        _ => false,
-    }
-}
-
-/// Returns the delay before the next attempt.
-fn retry_backoff(attempts: u32) -> Duration {
-    Duration::from_micros(200 << attempts.min(8))
 }
 
 impl Source<'_> {
