@@ -11,7 +11,9 @@ use std::time::Duration;
 use axum::http::{HeaderMap, header};
 use ring::hmac;
 use rutile_catalog::meta;
-use rutile_catalog::privilege::{Account, AuthPlugin, SecurityContext, Tls, password};
+use rutile_catalog::privilege::{
+    Account, AuthPlugin, GlobalPrivilege as Global, SecurityContext, Tls, password,
+};
 use rutile_error::{Error, Result};
 use rutile_monitor::audit::Event;
 use rutile_net::{RemoteAddr, now_ms, tls};
@@ -120,7 +122,7 @@ pub async fn authenticate(console: &Console, caller: RemoteAddr, headers: &Heade
     )
     .ok()?;
     let session = (id.to_owned(), until_s.parse::<u64>().ok()?);
-    let is_valid = session.1 > now_ms() / 1000 && access.check_global("PROCESS").is_ok();
+    let is_valid = session.1 > now_ms() / 1000 && access.has_any_global(&[Global::PROCESS]);
     (is_valid && !has_ended(console, id).await).then(|| ConsoleUser {
         user,
         host,
@@ -187,7 +189,7 @@ pub async fn log_in(
         if !is_verified {
             return Err(denied);
         }
-        access.check_global("PROCESS")?;
+        access.check_global(&[Global::PROCESS])?;
         let claim =
             format!("{}.{}.{:x}", hex::encode(user), now_ms() / 1000 + SESSION_TTL_S, rand::random::<u64>());
         let signature = hmac::sign(secret(console).await?, &signed_payload(&claim, &account));

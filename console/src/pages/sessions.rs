@@ -4,6 +4,7 @@ use axum::Form;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use rutile_catalog::privilege::GlobalPrivilege as Global;
 use rutile_error::{Error, Result};
 use rutile_monitor::audit::Event;
 use rutile_sql::instance::kill::KillRequest;
@@ -14,7 +15,7 @@ use crate::keys;
 use crate::servers::{ActiveSession, ServerStatus, Servers};
 use crate::timeout::with_timeout;
 
-const KILL_PRIVILEGES: &str = "SUPER or CONNECTION_ADMIN";
+const KILL_PRIVILEGES: &[Global] = &[Global::SUPER, Global::CONNECTION_ADMIN];
 const ROWS_MAX: usize = 100;
 
 /// Renders the sessions page.
@@ -24,7 +25,7 @@ const ROWS_MAX: usize = 100;
 /// Currently never fails: stores and servers that do not respond are skipped.
 pub async fn page(request: &PageRequest) -> Result<Markup> {
     let (instance, can_kill) =
-        (&request.console.instance, request.user.access.check_global(KILL_PRIVILEGES).is_ok());
+        (&request.console.instance, request.user.access.has_any_global(KILL_PRIVILEGES));
     let (servers, waits) = tokio::join!(Servers::ask(instance), with_timeout(instance.client.lock_waits()));
     let (waits, schema) = (waits.unwrap_or_default(), instance.catalog.snapshot());
     let mut sessions: Vec<(&ServerStatus, &ActiveSession)> = servers

@@ -6,7 +6,7 @@ use rutile_catalog::model::program::{DataAccess, ParameterInfo, ProgramDetail, R
 use rutile_catalog::model::{
     CatalogChange, DatabaseInfo, InfoSchema, ProgramKey, ProgramKind, StoredProgram,
 };
-use rutile_catalog::privilege::{AccountName, AccountSet, Privileges};
+use rutile_catalog::privilege::{AccountName, AccountSet, GlobalPrivilege as Global, Privileges};
 use rutile_catalog::service::{Catalog, now_ms};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
@@ -63,11 +63,11 @@ pub(super) fn resolve_definer(
     let name =
         named.map_or_else(|| access.account.clone(), |named| AccountName::new(&named.user, &named.host));
     if name != access.account {
-        access.check_global("SUPER or SET_ANY_DEFINER")?;
+        access.check_global(&[Global::SUPER, Global::SET_ANY_DEFINER])?;
         match ctx.schema.accounts().resolve_definer(&name) {
             Some(account) => access.check_system_user(account)?,
             None => {
-                access.check_global("SUPER or ALLOW_NONEXISTENT_DEFINER")?;
+                access.check_global(&[Global::SUPER, Global::ALLOW_NONEXISTENT_DEFINER])?;
                 note(ctx, &Error::NoSuchDefiner { user: name.user.clone(), host: name.host.clone() });
             }
         }

@@ -48,7 +48,7 @@ impl KillRequest {
             query_only,
             requester,
             user: access.account.user.clone(),
-            is_admin: access.check_global("SUPER or CONNECTION_ADMIN").is_ok(),
+            is_admin: access.is_connection_admin(),
             is_system_user: access.is_system_user(),
         }
     }

@@ -43,7 +43,7 @@ use crate::plan_cache::baseline::PlanBaselines;
 use crate::xa::XaManager;
 use rutile_catalog::Catalog;
 use rutile_catalog::model::job::JobState;
-use rutile_catalog::privilege::SecurityContext;
+use rutile_catalog::privilege::{GlobalPrivilege as Global, SecurityContext};
 use rutile_catalog::statistics::Statistics;
 use rutile_catalog::statistics::worker::AutoAnalyze;
 use rutile_error::{Error, Result};
@@ -293,7 +293,7 @@ impl Instance {
     pub(crate) fn running_plan(&self, id: u64, access: &SecurityContext) -> Result<(String, Arc<Plan>)> {
         let target = self.connection(id).ok_or(Error::NoSuchThread { id })?;
         if target.user() != access.account.user {
-            access.check_global("PROCESS")?;
+            access.check_global(&[Global::PROCESS])?;
         }
         let plan = target.plan().ok_or(Error::ExplainNotSupported)?;
         Ok((target.statement().unwrap_or_default(), plan))

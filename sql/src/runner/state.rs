@@ -21,7 +21,7 @@ use crate::variables;
 use crate::variables::definitions::{Scopes, Variable};
 use crate::variables::{SessionVariables, VariableValue, lookup, value_in};
 use rutile_catalog::model::binding::Bindings;
-use rutile_catalog::privilege::{AccountName, Privileges, SecurityContext};
+use rutile_catalog::privilege::{AccountName, GlobalPrivilege as Global, Privileges, SecurityContext};
 use rutile_error::{Error, Result};
 use rutile_executor::into_file;
 use rutile_monitor::status;
@@ -385,7 +385,7 @@ impl ServerContext for SessionState {
     }
 
     fn roles_graph(&self) -> String {
-        if self.security_context().check_global("ROLE_ADMIN, SUPER").is_err() {
+        if !self.security_context().has_any_global(&[Global::ROLE_ADMIN, Global::SUPER]) {
             return "<?xml version=\"1.0\" encoding=\"UTF-8\"?><graphml />".to_owned();
         }
         let snapshot = self.instance.catalog.snapshot();

@@ -3,7 +3,7 @@
 
 use super::Session;
 use rutile_catalog::model::InfoSchema;
-use rutile_catalog::privilege::{AccountName, Privileges, SecurityContext};
+use rutile_catalog::privilege::{AccountName, GlobalPrivilege as Global, Privileges, SecurityContext};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
     Admin, AlterAction, AlterTable, BackupAction, BinlogStatement, ColumnDef, ColumnOption, CreateTable,
@@ -36,11 +36,11 @@ impl Session {
     /// Checks that the account may set the session value of a system variable.
     pub(super) fn check_session_variable(&self, name: &str) -> Result<()> {
         match RESTRICTED_VARIABLES.contains(&name) {
-            true => self
-                .frame
-                .state
-                .security_context()
-                .check_global("SUPER, SYSTEM_VARIABLES_ADMIN or SESSION_VARIABLES_ADMIN"),
+            true => self.frame.state.security_context().check_global(&[
+                Global::SUPER,
+                Global::SYSTEM_VARIABLES_ADMIN,
+                Global::SESSION_VARIABLES_ADMIN,
+            ]),
             false => Ok(()),
         }
     }
@@ -50,7 +50,7 @@ impl Session {
         if self.password_expired {
             return Err(Error::MustChangePassword);
         }
-        self.frame.state.security_context().check_global("REPLICATION SLAVE")
+        self.frame.state.security_context().check_global(&[Global::REPLICATION_SLAVE])
     }
 
     /// Checks the privileges for a statement that has no plan, and that `read_only` allows it.
@@ -180,6 +180,7 @@ impl PrivilegeChecker<'_> {
         Ok(())
     }
 
+    /// Has no default arm, so that a new statement does not compile until its privileges are declared.
     fn statement(&self, statement: &Statement) -> Result<()> {
         use Privileges as P;
         match statement {
@@ -192,7 +193,8 @@ impl PrivilegeChecker<'_> {
             Statement::DropTable(drop) => self.tables(P::DROP, &drop.names),
             Statement::DropView(drop) => drop.names.iter().try_for_each(|name| self.permanent(P::DROP, name)),
             Statement::SpatialSystem(statement) => {
-                let allowed = self.access.check_global("SUPER or CREATE_SPATIAL_REFERENCE_SYSTEM");
+                let allowed =
+                    self.access.check_global(&[Global::SUPER, Global::CREATE_SPATIAL_REFERENCE_SYSTEM]);
                 allowed.map_err(|_| Error::SrsAccessDenied { command: statement.command() })
             }
             Statement::RenameTable(pairs) => pairs.iter().try_for_each(|(from, to)| self.rename(from, to)),
@@ -234,10 +236,10 @@ impl PrivilegeChecker<'_> {
             Statement::LockTables(tables) => tables.iter().try_for_each(|(name, ..)| self.lock_table(name)),
             Statement::Flush { targets, .. } => targets.iter().try_for_each(|target| {
                 self.access.check_global(match target {
-                    FlushTarget::Privileges => "RELOAD or FLUSH_PRIVILEGES",
-                    FlushTarget::Status => "RELOAD or FLUSH_STATUS",
-                    FlushTarget::Tables { .. } => "RELOAD or FLUSH_TABLES",
-                    FlushTarget::Other(_) => "RELOAD",
+                    FlushTarget::Privileges => &[Global::RELOAD, Global::FLUSH_PRIVILEGES],
+                    FlushTarget::Status => &[Global::RELOAD, Global::FLUSH_STATUS],
+                    FlushTarget::Tables { .. } => &[Global::RELOAD, Global::FLUSH_TABLES],
+                    FlushTarget::Other(_) => &[Global::RELOAD],
                 })?;
                 match target {
                     FlushTarget::Tables { names, read_lock: true } => {
@@ -247,29 +249,79 @@ impl PrivilegeChecker<'_> {
                 }
             }),
             Statement::Admin(Admin::Check { tables, .. }) => self.tables(P::SELECT, tables),
-            Statement::Admin(Admin::Import { .. }) => self.access.check_global("PROCESS"),
+            Statement::Admin(Admin::Import { .. }) => self.access.check_global(&[Global::PROCESS]),
             // BACKUP and RESTORE read or create any table they name, and access the server's files and
             // buckets.
-            Statement::Backup(backup) => match backup.action {
-                BackupAction::Restore { .. } => ["SUPER", "CREATE", "FILE"],
-                _ => ["SUPER or BACKUP_ADMIN", "SELECT", "FILE"],
+            Statement::Backup(backup) => {
+                let (role, data): (&[Global], _) = match backup.action {
+                    BackupAction::Restore { .. } => (&[Global::SUPER], Global::CREATE),
+                    _ => (&[Global::SUPER, Global::BACKUP_ADMIN], Global::SELECT),
+                };
+                [role, &[data], &[Global::FILE]]
+                    .into_iter()
+                    .try_for_each(|one_of| self.access.check_global(one_of))
             }
-            .into_iter()
-            .try_for_each(|required| self.access.check_global(required)),
-            Statement::Admin(Admin::Jobs { .. }) => self.access.check_global("SUPER"),
+            Statement::Admin(Admin::Jobs { .. }) => self.access.check_global(&[Global::SUPER]),
             Statement::Binlog(binlog) => self.access.check_global(match **binlog {
-                BinlogStatement::Reset { .. } => "RELOAD",
-                _ => "SUPER or BINLOG_ADMIN",
+                BinlogStatement::Reset { .. } => &[Global::RELOAD],
+                _ => &[Global::SUPER, Global::BINLOG_ADMIN],
             }),
-            Statement::LockInstance { lock: true } => self.access.check_global("BACKUP_ADMIN"),
-            Statement::Shutdown => self.access.check_global("SHUTDOWN"),
+            Statement::LockInstance { lock: true } => self.access.check_global(&[Global::BACKUP_ADMIN]),
+            Statement::Shutdown => self.access.check_global(&[Global::SHUTDOWN]),
             Statement::Describe { table, .. } => self.check_show_table(table),
             Statement::Bind(bind) if bind.global => {
-                self.access.check_global("SUPER or SYSTEM_VARIABLES_ADMIN")
+                self.access.check_global(&[Global::SUPER, Global::SYSTEM_VARIABLES_ADMIN])
             }
-            Statement::ResetPersist { .. } => self.access.check_global("SUPER or SYSTEM_VARIABLES_ADMIN"),
+            Statement::ResetPersist { .. } => {
+                self.access.check_global(&[Global::SUPER, Global::SYSTEM_VARIABLES_ADMIN])
+            }
             Statement::Show(show) => self.show(&show.target),
-            _ => Ok(()),
+            // Checked by their plans, or by the statements that they run.
+            Statement::Query(_)
+            | Statement::Insert(_)
+            | Statement::Update(_)
+            | Statement::Delete(_)
+            | Statement::LoadData(_)
+            | Statement::Do(_)
+            | Statement::Explain(_)
+            | Statement::Execute { .. } => Err(Error::internal("statement must be authorized by its plan")),
+            // Checked as they run, by the variable, connection, routine, table or accounts that they resolve to.
+            Statement::Set(_)
+            | Statement::SetTransaction(_)
+            | Statement::Use(_)
+            | Statement::Prepare { .. }
+            | Statement::Kill(_)
+            | Statement::Call(_)
+            | Statement::Handler(_)
+            | Statement::Xa(_)
+            | Statement::SetPassword(_)
+            | Statement::CreateUser(_)
+            | Statement::AlterUser(_)
+            | Statement::DropUser { .. }
+            | Statement::RenameUser(_)
+            | Statement::CreateRole { .. }
+            | Statement::DropRole { .. }
+            | Statement::Grant(_)
+            | Statement::Revoke(_)
+            | Statement::GrantRoles { .. }
+            | Statement::RevokeRoles { .. }
+            | Statement::SetRole(_)
+            | Statement::SetDefaultRole { .. } => Ok(()),
+            // These concern only the session.
+            Statement::Empty
+            | Statement::Help(_)
+            | Statement::Signal(_)
+            | Statement::GetDiagnostics(_)
+            | Statement::Begin(_)
+            | Statement::Commit(_)
+            | Statement::Rollback(_)
+            | Statement::Savepoint(_)
+            | Statement::RollbackTo(_)
+            | Statement::ReleaseSavepoint(_)
+            | Statement::UnlockTables
+            | Statement::LockInstance { lock: false }
+            | Statement::Deallocate { .. }
+            | Statement::Bind(_) => Ok(()),
         }
     }
 
@@ -367,12 +419,12 @@ impl PrivilegeChecker<'_> {
 
     fn show(&self, target: &ShowTarget) -> Result<()> {
         match target {
-            ShowTarget::Tasks { .. } => self.access.check_global("PROCESS or BACKUP_ADMIN"),
+            ShowTarget::Tasks { .. } => self.access.check_global(&[Global::PROCESS, Global::BACKUP_ADMIN]),
             // A binding holds a statement with its literals, which may be on any table.
             ShowTarget::Bindings { global: true } => {
-                self.access.check_global("SUPER, SYSTEM_VARIABLES_ADMIN or SELECT")
+                self.access.check_global(&[Global::SUPER, Global::SYSTEM_VARIABLES_ADMIN, Global::SELECT])
             }
-            ShowTarget::DdlJobs { .. } => self.access.check_global("SUPER"),
+            ShowTarget::DdlJobs { .. } => self.access.check_global(&[Global::SUPER]),
             ShowTarget::Columns { table, .. } | ShowTarget::Index { table, .. } => {
                 self.check_show_table(table)
             }
@@ -405,14 +457,38 @@ impl PrivilegeChecker<'_> {
                     db: name.clone(),
                 }),
             },
-            ShowTarget::Engine { .. } => self.access.check_global("PROCESS"),
-            ShowTarget::BinaryLogs | ShowTarget::BinaryLogStatus | ShowTarget::ReplicaStatus => {
-                self.access.check_global("SUPER, REPLICATION CLIENT")
-            }
+            ShowTarget::Engine { .. } => self.access.check_global(&[Global::PROCESS]),
+            ShowTarget::BinaryLogs | ShowTarget::BinaryLogStatus | ShowTarget::ReplicaStatus => self
+                .access
+                .check_global_as(&[Global::SUPER, Global::REPLICATION_CLIENT], "SUPER, REPLICATION CLIENT"),
             ShowTarget::Replicas | ShowTarget::BinlogEvents { .. } => {
-                self.access.check_global("REPLICATION SLAVE")
+                self.access.check_global(&[Global::REPLICATION_SLAVE])
             }
-            _ => Ok(()),
+            // These show only the objects, accounts or connections that the account may see.
+            ShowTarget::Databases
+            | ShowTarget::OpenTables { .. }
+            | ShowTarget::CreateUser(_)
+            | ShowTarget::CreateRoutine { .. }
+            | ShowTarget::ProcessList { .. }
+            | ShowTarget::Grants { .. }
+            | ShowTarget::ProcedureStatus
+            | ShowTarget::FunctionStatus
+            | ShowTarget::StatsMeta
+            | ShowTarget::StatsHistograms
+            | ShowTarget::StatsHealthy => Ok(()),
+            // These describe the server or the session, and are public.
+            ShowTarget::Bindings { global: false }
+            | ShowTarget::Variables { .. }
+            | ShowTarget::Status { .. }
+            | ShowTarget::Warnings { .. }
+            | ShowTarget::Errors { .. }
+            | ShowTarget::Engines
+            | ShowTarget::CharacterSet
+            | ShowTarget::Collation
+            | ShowTarget::Privileges
+            | ShowTarget::Plugins
+            | ShowTarget::Profiles
+            | ShowTarget::Profile => Ok(()),
         }
     }
 }

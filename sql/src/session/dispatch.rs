@@ -14,7 +14,7 @@ use crate::ddl::mysql_tables;
 use crate::runner::{Outcome, authorize, planning};
 use crate::transaction::{OpenTransaction, no_savepoint};
 use crate::variables::TrackTransaction;
-use rutile_catalog::privilege::{AccountName, Privileges};
+use rutile_catalog::privilege::{AccountName, GlobalPrivilege as Global, Privileges};
 use rutile_catalog::service::liveness;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
@@ -381,7 +381,7 @@ impl Session {
         let (user, host) = crate::ddl::view_definer(create, ctx);
         let definer = AccountName::new(&user, &host);
         if definer != access.account {
-            access.check_global("SUPER or SET_ANY_DEFINER")?;
+            access.check_global(&[Global::SUPER, Global::SET_ANY_DEFINER])?;
             self.check_system_users(
                 ctx.schema.accounts().resolve_definer(&definer).map(|account| &account.name),
             )?;

@@ -146,7 +146,7 @@ impl Session {
 }
 
 fn is_local_administrator(access: &SecurityContext, host: &str) -> bool {
-    host == "localhost" && access.check_global("SUPER or CONNECTION_ADMIN").is_ok()
+    host == "localhost" && access.is_connection_admin()
 }
 
 /// Returns whether a statement lists or kills sessions, or is one that clients send when they connect.

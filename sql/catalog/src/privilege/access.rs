@@ -1,5 +1,6 @@
 //! Privilege checks against the combined privileges of an account and its active roles.
 
+use super::GlobalPrivilege as Global;
 use std::collections::BTreeSet;
 
 use super::account::{Account, AccountName, Grants, TableGrant, names_equal};
@@ -7,9 +8,6 @@ use super::account_set::AccountSet;
 use super::pattern;
 use super::privileges::Privileges;
 use rutile_error::{Error, Result};
-
-/// The privilege that protects an account and its sessions from accounts without it.
-const SYSTEM_USER: &str = "SYSTEM_USER";
 
 /// The effective privileges of an account with its active roles.
 #[derive(Debug, Clone)]
@@ -189,31 +187,48 @@ impl SecurityContext {
         }
     }
 
-    /// Checks that one of the listed global privileges is granted. `one_of` is spelled as in the error
-    /// message, such as `SUPER or SYSTEM_VARIABLES_ADMIN`.
+    /// Returns whether one of these privileges is granted.
+    pub fn has_any_global(&self, one_of: &[Global]) -> bool {
+        one_of.iter().any(|privilege| match privilege {
+            Global::Static(privilege, _) => self.has_global(*privilege),
+            Global::Dynamic(name) => self.grants.dynamic.contains_key(*name),
+        })
+    }
+
+    /// Checks that one of these privileges is granted.
     ///
     /// # Errors
     ///
-    /// Returns `SpecificAccessDenied` (1227) otherwise.
-    pub fn check_global(&self, one_of: &str) -> Result<()> {
-        let has = |name: &str| match Privileges::from_name(name) {
-            Some(privilege) => self.has_global(privilege),
-            None => self.grants.dynamic.contains_key(name),
-        };
-        match one_of.split(", ").flat_map(|part| part.split(" or ")).any(has) {
-            true => Ok(()),
-            false => Err(Error::SpecificAccessDenied { privilege: one_of.to_owned() }),
+    /// Returns `SpecificAccessDenied` (1227) otherwise, which lists them as `A, B or C`.
+    pub fn check_global(&self, one_of: &[Global]) -> Result<()> {
+        if self.has_any_global(one_of) {
+            return Ok(());
         }
+        let names: Vec<_> = one_of.iter().map(|privilege| privilege.name()).collect();
+        let privilege = match names.split_last() {
+            Some((last, others @ [_, ..])) => format!("{} or {last}", others.join(", ")),
+            _ => names.concat(),
+        };
+        Err(Error::SpecificAccessDenied { privilege })
+    }
+
+    /// Like [`SecurityContext::check_global`], where MySQL words the list differently.
+    ///
+    /// # Errors
+    ///
+    /// Returns `SpecificAccessDenied` (1227) with `wording` unless one of the privileges is granted.
+    pub fn check_global_as(&self, one_of: &[Global], wording: &str) -> Result<()> {
+        self.check_global(one_of).map_err(|_| Error::SpecificAccessDenied { privilege: wording.to_owned() })
     }
 
     /// Returns whether the account is exempt from `read_only`, `offline_mode` and `init_connect`.
     pub fn is_connection_admin(&self) -> bool {
-        self.has_global(Privileges::SUPER) || self.grants.dynamic.contains_key("CONNECTION_ADMIN")
+        self.has_any_global(&[Global::SUPER, Global::CONNECTION_ADMIN])
     }
 
     /// Returns whether the account has the SYSTEM_USER privilege.
     pub fn is_system_user(&self) -> bool {
-        self.grants.dynamic.contains_key(SYSTEM_USER)
+        self.has_any_global(&[Global::SYSTEM_USER])
     }
 
     /// Checks that this account may change or impersonate `other`. An account with SYSTEM_USER is protected from
@@ -223,8 +238,8 @@ impl SecurityContext {
     ///
     /// Returns `SpecificAccessDenied` (1227) otherwise.
     pub fn check_system_user(&self, other: &Account) -> Result<()> {
-        match other.grants.dynamic.contains_key(SYSTEM_USER) {
-            true => self.check_global(SYSTEM_USER),
+        match other.grants.dynamic.contains_key(Global::SYSTEM_USER.name()) {
+            true => self.check_global(&[Global::SYSTEM_USER]),
             false => Ok(()),
         }
     }

@@ -21,5 +21,5 @@ pub use access::SecurityContext;
 pub use account::{Account, AccountName, AuthPlugin, Grants, TableGrant};
 pub use account_set::{AccountSet, host_matches};
 pub use dynamic::{DYNAMIC, dynamic};
-pub use privileges::Privileges;
+pub use privileges::{GlobalPrivilege, Privileges};
 pub use routine::RoutineGrant;

@@ -9,10 +9,29 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct Privileges(u32);
 
+/// One static or dynamic privilege at the global level. Each has a constant with its name.
+#[derive(Debug, Clone, Copy)]
+pub enum GlobalPrivilege {
+    Static(Privileges, &'static str),
+    Dynamic(&'static str),
+}
+
+impl GlobalPrivilege {
+    /// Returns the name that GRANT uses.
+    pub fn name(self) -> &'static str {
+        let (GlobalPrivilege::Static(_, name) | GlobalPrivilege::Dynamic(name)) = self;
+        name
+    }
+}
+
 macro_rules! privileges {
     ($( $constant:ident = $bit:literal, $name:literal, $column:literal; )*) => {
         impl Privileges {
             $( #[allow(missing_docs)] pub const $constant: Privileges = Privileges(1 << $bit); )*
+        }
+
+        impl GlobalPrivilege {
+            $( #[allow(missing_docs)] pub const $constant: GlobalPrivilege = GlobalPrivilege::Static(Privileges::$constant, $name); )*
         }
 
         /// Each privilege, its name, and its column in `mysql.user` and `mysql.db`.

@@ -14,7 +14,7 @@ use rutile_catalog::meta::event_runs;
 use rutile_catalog::model::event::{EventStatus, Schedule};
 use rutile_catalog::model::program::{ParameterMode, RoutineInfo};
 use rutile_catalog::model::{DatabaseInfo, ProgramKey, StoredProgram};
-use rutile_catalog::privilege::{Privileges, SecurityContext};
+use rutile_catalog::privilege::{GlobalPrivilege as Global, Privileges, SecurityContext};
 use rutile_error::Result;
 use rutile_planner::context::StatementContext;
 
@@ -22,7 +22,7 @@ use rutile_planner::context::StatementContext;
 pub fn can_read_routine(access: &SecurityContext, routine: &StoredProgram) -> bool {
     let (user, host) = &routine.definer;
     let is_definer = access.account.user == *user && access.account.host.eq_ignore_ascii_case(host);
-    is_definer || access.check_global("SELECT, SHOW_ROUTINE").is_ok()
+    is_definer || access.has_any_global(&[Global::SELECT, Global::SHOW_ROUTINE])
 }
 
 /// Returns whether a routine is visible to an account.

@@ -1,6 +1,7 @@
 //! SET GLOBAL, SET PERSIST, SET PERSIST_ONLY and RESET PERSIST.
 
 use rutile_catalog::metadata_lock::LockRequest;
+use rutile_catalog::privilege::GlobalPrivilege as Global;
 use rutile_error::{Error, Result};
 use rutile_expr::context::WarningLevel;
 use rutile_expr::types::Datum;
@@ -28,11 +29,11 @@ impl Session {
         let (name, access) = (canonical_name(variable.name), self.frame.state.security_context());
         let is_deferred = scope == VarScope::PersistOnly;
         if is_deferred {
-            let allowed = access.check_global("SYSTEM_VARIABLES_ADMIN");
-            let allowed = allowed.and_then(|()| access.check_global("PERSIST_RO_VARIABLES_ADMIN"));
+            let allowed = access.check_global(&[Global::SYSTEM_VARIABLES_ADMIN]);
+            let allowed = allowed.and_then(|()| access.check_global(&[Global::PERSIST_RO_VARIABLES_ADMIN]));
             allowed.map_err(|_| Error::PersistOnlyAccessDenied)?;
         }
-        access.check_global("SUPER or SYSTEM_VARIABLES_ADMIN")?;
+        access.check_global(&[Global::SUPER, Global::SYSTEM_VARIABLES_ADMIN])?;
         if scope != VarScope::Global && variable.is_per_node() {
             return Err(Error::not_supported(format!(
                 "persisting {name}, which each node configures for itself"

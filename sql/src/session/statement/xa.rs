@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rutile_catalog::privilege::GlobalPrivilege as Global;
 use rutile_expr::context::WarningLevel;
 use rutile_expr::types::{Collation, Datum, FieldType};
 
@@ -203,7 +204,7 @@ impl Session {
     }
 
     async fn xa_recover(&mut self, convert_xid: bool, ctx: &Arc<StatementContext>) -> Result<QueryResult> {
-        if let Err(denied) = self.frame.state.security_context().check_global("XA_RECOVER_ADMIN") {
+        if let Err(denied) = self.frame.state.security_context().check_global(&[Global::XA_RECOVER_ADMIN]) {
             self.frame.warnings.push(WarningLevel::Error, denied.code(), denied.to_string());
             return Err(Error::XaBranchError);
         }

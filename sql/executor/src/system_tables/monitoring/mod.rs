@@ -10,6 +10,7 @@ mod locks;
 mod sessions;
 mod table_io;
 
+use rutile_catalog::privilege::GlobalPrivilege as Global;
 use rutile_expr::fulltext::DEFAULT_STOPWORDS;
 use rutile_expr::types::Datum;
 
@@ -32,7 +33,7 @@ const PICOS_PER_MS: u64 = 1_000_000_000;
 pub async fn rows(table: &TableInfo, ctx: &StatementContext) -> Result<Vec<Row>> {
     let describes_innodb = table.name.starts_with("INNODB_") && table.name != "INNODB_FT_DEFAULT_STOPWORD";
     if describes_innodb || table.name == "rutile_lock_waits" {
-        ctx.environment.security_context().check_global("PROCESS")?;
+        ctx.environment.security_context().check_global(&[Global::PROCESS])?;
     }
     let rows = match table.name.as_str() {
         "INNODB_TRX" => locks::Snapshot::of_transactions(ctx).await?.transactions(),

@@ -8,7 +8,7 @@ use crate::instance::now_micros;
 use crate::session::Session;
 use rutile_catalog::model::{InfoSchema, ProgramKind};
 use rutile_catalog::privilege::{
-    AccountName, AccountSet, DYNAMIC, Grants, Privileges, SecurityContext, dynamic,
+    AccountName, AccountSet, DYNAMIC, GlobalPrivilege as Global, Grants, Privileges, SecurityContext, dynamic,
 };
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
@@ -314,7 +314,7 @@ impl Session {
         let mut warnings = Vec::new();
         let target = match &revoke.level {
             None => {
-                self.frame.state.security_context().check_global("CREATE USER")?;
+                self.frame.state.security_context().check_global(&[Global::CREATE_USER])?;
                 None
             }
             Some(level) => {

@@ -18,7 +18,7 @@ use crate::instance::now_micros;
 use crate::session::{QueryResult, Session, StatementRequest};
 use rutile_catalog::model::ProgramKind;
 use rutile_catalog::privilege::{
-    Account, AccountName, AccountOptions, AccountSet, AuthPlugin, Privileges, Tls,
+    Account, AccountName, AccountOptions, AccountSet, AuthPlugin, GlobalPrivilege as Global, Privileges, Tls,
 };
 use rutile_catalog::service::account_changes;
 use rutile_error::{Error, Result};
@@ -66,8 +66,8 @@ impl Session {
             return Ok(());
         }
         let access = self.frame.state.security_context();
-        access.check_global("SUPER")?;
-        access.check_global("CREATE USER")?;
+        access.check_global(&[Global::SUPER])?;
+        access.check_global(&[Global::CREATE_USER])?;
         let mut imported: BTreeMap<AccountName, Account> = BTreeMap::new();
         for row in self.shadow_rows("user").await? {
             match account_from_row(&row) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rutile_expr::context::WarningLevel;
 
 use crate::session::Session;
-use rutile_catalog::privilege::{Account, AccountName, AccountSet};
+use rutile_catalog::privilege::{Account, AccountName, AccountSet, GlobalPrivilege as Global};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_parser::ast::SetRole;
@@ -30,7 +30,10 @@ fn not_granted(role: &AccountName, to: &AccountName) -> Error {
 impl Session {
     /// `CREATE ROLE`
     pub(super) async fn create_roles(&self, if_not_exists: bool, roles: &[ast::AccountRef]) -> Result<()> {
-        self.frame.state.security_context().check_global("CREATE USER, CREATE ROLE")?;
+        self.frame
+            .state
+            .security_context()
+            .check_global_as(&[Global::CREATE_USER, Global::CREATE_ROLE], "CREATE USER, CREATE ROLE")?;
         let names = self.resolve_accounts(roles);
         self.check_new_definers("CREATE ROLE", &names)?;
         let mut existing = Vec::new();
@@ -58,11 +61,11 @@ impl Session {
     /// `DROP ROLE`
     pub(super) async fn drop_roles(&self, if_exists: bool, roles: &[ast::AccountRef]) -> Result<()> {
         let (access, names) = (self.frame.state.security_context(), self.resolve_accounts(roles));
-        access.check_global("CREATE USER, DROP ROLE")?;
+        access.check_global_as(&[Global::CREATE_USER, Global::DROP_ROLE], "CREATE USER, DROP ROLE")?;
         // An account that can log in is a user, not a role.
         let schema = self.instance.catalog.snapshot();
         if names.iter().filter_map(|name| schema.accounts().get(name)).any(|account| !account.locked) {
-            access.check_global("CREATE USER")?;
+            access.check_global(&[Global::CREATE_USER])?;
         }
         self.drop_accounts("DROP ROLE", if_exists, names).await
     }
@@ -75,7 +78,10 @@ impl Session {
         let has_admin_option =
             |role: &AccountName| account.is_some_and(|account| account.roles.get(role) == Some(&true));
         if !roles.iter().all(has_admin_option) {
-            self.frame.state.security_context().check_global("WITH ADMIN, ROLE_ADMIN, SUPER")?;
+            self.frame
+                .state
+                .security_context()
+                .check_global_as(&[Global::ROLE_ADMIN, Global::SUPER], "WITH ADMIN, ROLE_ADMIN, SUPER")?;
         }
         self.check_system_users(roles)
     }
@@ -206,7 +212,7 @@ impl Session {
     pub(super) async fn change_default_roles(&self, roles: &SetRole, users: Vec<AccountName>) -> Result<()> {
         let current_user = self.frame.state.account.read().clone();
         if users.iter().any(|user| *user != current_user) {
-            self.frame.state.security_context().check_global("CREATE USER")?;
+            self.frame.state.security_context().check_global(&[Global::CREATE_USER])?;
         }
         self.check_system_users(&users)?;
         let change = |accounts: &mut AccountSet| {

@@ -8,9 +8,12 @@ use rutile_expr::types::{Collation, Datum, FieldType};
 use crate::instance::now_micros;
 use crate::session::{QueryResult, Session};
 use rutile_catalog::model::ProgramKind;
-use rutile_catalog::privilege::password::{hash_password, is_hash, random_password, verify};
 use rutile_catalog::privilege::{
     Account, AccountName, AccountOptions, AccountSet, AuthPlugin, PastPassword, Tls,
+};
+use rutile_catalog::privilege::{
+    GlobalPrivilege as Global,
+    password::{hash_password, is_hash, random_password, verify},
 };
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
@@ -21,7 +24,7 @@ use rutile_planner::plan::schema::{OutputColumn, Schema};
 pub(super) const EXISTS: &str = "User account already exists";
 const MISSING: &str = "User account does not exist";
 /// Keeping or discarding a second password needs one of these privileges.
-const SECOND_PASSWORD_PRIVILEGES: &str = "CREATE USER or APPLICATION_PASSWORD_ADMIN";
+const SECOND_PASSWORD_PRIVILEGES: &[Global] = &[Global::CREATE_USER, Global::APPLICATION_PASSWORD_ADMIN];
 
 /// Returns the error `Operation … failed for 'a'@'%' (reason),'b'@'%' (reason)`.
 pub(super) fn operation_failed(operation: &'static str, names: &[AccountName], reason: &str) -> Error {
@@ -49,7 +52,7 @@ struct GeneratedPassword {
 impl Session {
     /// `CREATE USER`
     pub(super) async fn create_users(&mut self, create: &CreateUser) -> Result<QueryResult> {
-        self.frame.state.security_context().check_global("CREATE USER")?;
+        self.frame.state.security_context().check_global(&[Global::CREATE_USER])?;
         let names: Vec<_> = create.users.iter().map(|(account, _)| self.resolve_account(account)).collect();
         let options = apply_account_options(AccountOptions::default(), create)?;
         let roles = match &create.default_roles {
@@ -114,7 +117,7 @@ impl Session {
             || names.iter().any(|name| *name != current_user)
             || !alter.users.iter().all(sets_password)
         {
-            self.frame.state.security_context().check_global("CREATE USER")?;
+            self.frame.state.security_context().check_global(&[Global::CREATE_USER])?;
         }
         if alter.users.iter().any(|(_, option)| option.retain_current || option.discard_old) {
             self.frame.state.security_context().check_global(SECOND_PASSWORD_PRIVILEGES)?;
@@ -158,7 +161,7 @@ impl Session {
 
     /// `DROP USER`
     pub(super) async fn drop_users(&mut self, if_exists: bool, users: &[ast::AccountRef]) -> Result<()> {
-        self.frame.state.security_context().check_global("CREATE USER")?;
+        self.frame.state.security_context().check_global(&[Global::CREATE_USER])?;
         self.drop_accounts("DROP USER", if_exists, self.resolve_accounts(users)).await
     }
 
@@ -224,7 +227,7 @@ impl Session {
         }
         for (name, object) in definers {
             let user = name.to_string();
-            if self.frame.state.security_context().check_global("ALLOW_NONEXISTENT_DEFINER").is_err() {
+            if !self.frame.state.security_context().has_any_global(&[Global::ALLOW_NONEXISTENT_DEFINER]) {
                 return Err(Error::CannotUserReferencedAsDefiner { operation, user, object });
             }
             let warning = Error::UserReferencedAsDefiner { user, object };
@@ -243,7 +246,7 @@ impl Session {
 
     /// `RENAME USER`
     pub(super) async fn rename_users(&mut self, pairs: &[(ast::AccountRef, ast::AccountRef)]) -> Result<()> {
-        self.frame.state.security_context().check_global("CREATE USER")?;
+        self.frame.state.security_context().check_global(&[Global::CREATE_USER])?;
         let pairs: Vec<_> =
             pairs.iter().map(|(from, to)| (self.resolve_account(from), self.resolve_account(to))).collect();
         let (old_names, new_names): (Vec<_>, Vec<_>) = pairs.iter().cloned().unzip();
@@ -274,7 +277,7 @@ impl Session {
         let name =
             set.user.as_ref().map_or_else(|| access.account.clone(), |user| self.resolve_account(user));
         let is_current_user = name == access.account;
-        if !is_current_user && access.check_global("CREATE USER").is_err() {
+        if !is_current_user && !access.has_any_global(&[Global::CREATE_USER]) {
             return Err(access.denied_database("mysql"));
         }
         if set.retain_current {
