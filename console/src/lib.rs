@@ -23,9 +23,9 @@ use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use rutile_sql::instance::Instance;
-use rutile_sql::server::status;
-use rutile_sql::server::status_port::StatusPort;
+use rutile_engine::instance::Instance;
+use rutile_server::status;
+use rutile_server::status_port::StatusPort;
 
 /// State shared by the pages and the recorder.
 struct Console {

@@ -10,10 +10,8 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, header};
 use ring::hmac;
+use rutile_auth::{Account, AuthPlugin, GlobalPrivilege as Global, SecurityContext, Tls, password};
 use rutile_catalog::meta;
-use rutile_catalog::privilege::{
-    Account, AuthPlugin, GlobalPrivilege as Global, SecurityContext, Tls, password,
-};
 use rutile_error::{Error, Result};
 use rutile_monitor::audit::Event;
 use rutile_net::{RemoteAddr, now_ms, tls};

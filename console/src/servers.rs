@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use rutile_catalog::peers::{PeerError, PeerRequest};
 use rutile_client::Timestamp;
+use rutile_engine::instance::Instance;
 use rutile_net::{Vitals, now_ms};
-use rutile_sql::instance::Instance;
 use serde::{Deserialize, Serialize};
 
 use crate::timeout::TIMEOUT;

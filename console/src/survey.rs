@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures::future::join_all;
+use rutile_backup::log::LogBackup;
 use rutile_catalog::meta;
 use rutile_catalog::peers::{PeerError, Peers};
 use rutile_client::Client;
 use rutile_net::{Vitals, http, now_ms, strip_scheme};
 use rutile_proto::ids::StoreId;
 use rutile_proto::release::Release;
-use rutile_sql::backup::log::LogBackup;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 
@@ -212,7 +212,7 @@ impl Survey {
             join_all(probes),
             tokio::time::timeout(2 * TIMEOUT, ProcessStatus::probe_sql_servers(client, peers)),
             with_timeout(LogBackup::list(client)),
-            with_timeout(rutile_sql::binlog::incident(client))
+            with_timeout(rutile_binlog::service::incident(client))
         );
         processes.extend(servers.into_iter().flatten().flatten());
         let local_clock_offset_ms = -processes[0].clock_offset_ms;

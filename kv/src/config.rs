@@ -166,7 +166,7 @@ impl Default for CoprConfig {
 
 /// Returns the machine's memory size divided by `divisor`.
 fn share_of_memory(divisor: usize) -> ByteSize {
-    ByteSize::mib((rutile_expr::system_memory::memory_bytes() / divisor) as u64 >> 20)
+    ByteSize::mib((rutile_base::system_memory::memory_bytes() / divisor) as u64 >> 20)
 }
 
 impl CoprConfig {

@@ -179,6 +179,12 @@ impl Identity {
     }
 }
 
+/// Returns the certificate directory from the flag or, failing that, from `RUTILE_CERTS`.
+#[must_use]
+pub fn certs_dir(flag: &Option<PathBuf>) -> Option<PathBuf> {
+    flag.clone().or_else(|| std::env::var_os("RUTILE_CERTS").filter(|dir| !dir.is_empty()).map(PathBuf::from))
+}
+
 /// Loads this process's identity from `dir` and returns its role. Call it once, before dialing or serving; a
 /// second call panics.
 ///

@@ -10,8 +10,8 @@ use crate::cli::{BackupArgs, BackupCommand, RestoreArgs, TransferArgs};
 use crate::config::PlaygroundConfig;
 use crate::error::{Error, Result};
 use crate::playground::Playground;
-use crate::remote::{RemoteServer, literal, quoted, read_secret};
-use crate::signals::StopSignals;
+use rutile_base::signals::StopSignals;
+use rutile_import::remote::{RemoteServer, literal, quoted, read_secret};
 
 /// Runs `rutile backup`.
 ///

@@ -39,7 +39,7 @@ pub struct PlaygroundConfig {
     /// Configuration of every store. The playground sets the addresses and directories.
     pub kv: rutile_kv::Config,
     /// SQL server configuration. The playground sets its addresses.
-    pub sql: rutile_sql::config::Config,
+    pub sql: rutile_engine::config::Config,
 }
 
 impl Default for PlaygroundConfig {
@@ -56,7 +56,7 @@ impl Default for PlaygroundConfig {
             log_level: "warn".into(),
             pd: rutile_pd::Config::default(),
             kv: rutile_kv::Config::default(),
-            sql: rutile_sql::config::Config::default(),
+            sql: rutile_engine::config::Config::default(),
         }
     }
 }
@@ -146,7 +146,7 @@ pub struct NodeConfig {
     /// Store configuration. The node sets its addresses and directory.
     pub kv: rutile_kv::Config,
     /// SQL server configuration. The node sets its addresses.
-    pub sql: rutile_sql::config::Config,
+    pub sql: rutile_engine::config::Config,
 }
 
 impl Default for NodeConfig {
@@ -255,8 +255,8 @@ pub fn load_kv(args: &KvArgs) -> Result<rutile_kv::Config> {
 /// # Errors
 ///
 /// Fails with `Config` if the file cannot be read or parsed, or a value is invalid.
-pub fn load_sql(args: &SqlArgs) -> Result<rutile_sql::config::Config> {
-    let mut config: rutile_sql::config::Config = read(args.common.config.as_deref())?;
+pub fn load_sql(args: &SqlArgs) -> Result<rutile_engine::config::Config> {
+    let mut config: rutile_engine::config::Config = read(args.common.config.as_deref())?;
     for (field, flag, name) in [
         (&mut config.addr, &args.addr, "--addr"),
         (&mut config.status_addr, &args.status_addr, "--status-addr"),

@@ -69,15 +69,21 @@ pub enum Error {
     /// The placement driver's member rejected a request of `rutile ctl` because it does not lead.
     #[error("the placement driver has no leader; check that a majority of its members is running")]
     NoPdLeader,
-    /// `rutile import` failed.
-    #[error("{0}")]
-    Import(String),
-    /// The connection to a SQL server was lost or could not be established.
-    #[error("{0}")]
-    Connection(String),
+    /// `rutile import` failed, or a tool's request to a SQL server did.
+    #[error(transparent)]
+    Import(#[from] rutile_import::error::Error),
+    /// A signal handler cannot be installed.
+    #[error(transparent)]
+    Signal(#[from] rutile_base::signals::SignalError),
     /// A basic operating system call failed.
     #[error("{0}")]
     System(String),
+}
+
+impl From<mysql_async::Error> for Error {
+    fn from(error: mysql_async::Error) -> Error {
+        Error::Import(error.into())
+    }
 }
 
 impl Error {

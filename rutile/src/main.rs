@@ -7,7 +7,8 @@ use std::process::ExitCode;
 use clap::Parser;
 use rutile::allocator::CachingAllocator;
 use rutile::cli::{Cli, Command};
-use rutile::{backup, cert, ctl, doctor, error, exit, import, memory, node, processes, recover, runtime};
+use rutile::{backup, cert, ctl, doctor, error, memory, node, processes, recover, runtime};
+use rutile_base::exit;
 
 #[global_allocator]
 static ALLOCATOR: CachingAllocator = CachingAllocator;
@@ -40,7 +41,7 @@ fn main() -> ExitCode {
             Some(Command::Kv(args)) => processes::kv(&args).await,
             Some(Command::Sql(args)) => processes::sql(&args).await,
             Some(Command::Ctl(args)) => ctl::run(&args).await,
-            Some(Command::Import(args)) => import::run(&args).await,
+            Some(Command::Import(args)) => rutile_import::run(&args).await.map_err(Into::into),
             Some(Command::Backup(args)) => backup::back_up(&args).await,
             Some(Command::Restore(args)) => backup::restore(&args).await,
             Some(Command::Cert(command)) => cert::run(&command),

@@ -11,7 +11,7 @@ use futures::future::{join_all, select_all};
 use rutile_catalog::peers::Peers;
 use rutile_client::Client;
 use rutile_kv::server::node::{self, StoreNode};
-use rutile_sql::server::status_port::StatusPort;
+use rutile_server::status_port::StatusPort;
 use tokio::net::TcpListener;
 
 use crate::config::PlaygroundConfig;
@@ -19,7 +19,7 @@ use crate::error::{Error, Result};
 use crate::local_pd::LocalPd;
 use crate::local_transport::LocalTransport;
 use crate::ports::{self, Port};
-use crate::signals::StopMode;
+use rutile_base::signals::StopMode;
 
 /// A running playground.
 pub struct Playground {
@@ -34,7 +34,7 @@ pub struct Playground {
 
 /// A SQL server with its console.
 pub struct SqlServer {
-    pub sql: rutile_sql::server::Server,
+    pub sql: rutile_server::Server,
     pub console_url: String,
     console: tokio::task::JoinHandle<()>,
 }
@@ -46,7 +46,7 @@ impl SqlServer {
     ///
     /// Fails with `Sql` if the SQL server cannot start.
     pub async fn start(
-        config: rutile_sql::config::Config,
+        config: rutile_engine::config::Config,
         client: Client,
         port: TcpListener,
         status: TcpListener,
@@ -56,7 +56,7 @@ impl SqlServer {
         let console_url = rutile_net::url(&status_addr);
         let peers = Peers::new(client.clone(), config.advertise_status_addr.clone().unwrap_or(status_addr));
         let status = StatusPort::open(status, &peers);
-        let sql = rutile_sql::server::Server::start(config, client, peers, port)
+        let sql = rutile_server::Server::start(config, client, peers, port)
             .await
             .map_err(|error| Error::Sql(error.to_string()))?;
         let console = tokio::spawn(rutile_console::serve(Arc::clone(sql.instance()), status, extra_metrics));
@@ -145,7 +145,7 @@ impl Playground {
         pd.serve(ports.pd.listen()?).await?;
         let stores = start_stores(&config, &data_dir, &pd, ports.kv).await?;
         let client = local_client(&pd, &stores)?;
-        let sql_config = rutile_sql::config::Config {
+        let sql_config = rutile_engine::config::Config {
             backup_dir: config.sql.backup_dir.clone().or_else(|| Some("/".into())),
             ..sql_config(&config.sql, &data_dir, addresses.sql, addresses.status)
         };
@@ -211,12 +211,12 @@ impl Playground {
 
 /// Returns the configuration of a SQL server that has these addresses and, by default, its logs in `data_dir`.
 pub(crate) fn sql_config(
-    config: &rutile_sql::config::Config,
+    config: &rutile_engine::config::Config,
     data_dir: &Path,
     addr: SocketAddr,
     status_addr: SocketAddr,
-) -> rutile_sql::config::Config {
-    rutile_sql::config::Config {
+) -> rutile_engine::config::Config {
+    rutile_engine::config::Config {
         addr,
         status_addr,
         slow_query_log_file: config.slow_query_log_file.clone().or_else(|| Some(data_dir.join("slow.log"))),

@@ -16,8 +16,8 @@ use crate::playground::{
     Playground, SqlServer, join_host_port, prepare_dir, root_password_notice, store_error,
 };
 use crate::ports::{self, Port};
-use crate::signals::StopSignals;
 use crate::{security, waiting};
+use rutile_base::signals::StopSignals;
 
 /// Runs `rutile [playground]`.
 ///

@@ -13,7 +13,7 @@ use crate::liveness;
 pub fn build(thread_name: &str) -> Result<Runtime> {
     let runtime = Builder::new_multi_thread()
         .thread_name(thread_name)
-        .thread_stack_size(rutile_expr::checkpoint::THREAD_STACK_BYTES)
+        .thread_stack_size(rutile_base::checkpoint::THREAD_STACK_BYTES)
         .enable_all()
         .build()
         .map_err(|error| Error::System(format!("cannot start threads: {error}")))?;

@@ -8,14 +8,8 @@ use crate::cli::{ClusterArgs, CommonArgs};
 use crate::error::{Error, Result};
 use crate::ports;
 
-/// Returns the certificate directory from the flag or, failing that, from `RUTILE_CERTS`.
-#[must_use]
-pub fn certs_dir(flag: &Option<PathBuf>) -> Option<PathBuf> {
-    flag.clone().or_else(|| std::env::var_os("RUTILE_CERTS").filter(|dir| !dir.is_empty()).map(PathBuf::from))
-}
-
 fn install(flag: &Option<PathBuf>, required: CertRole, command: &str) -> Result<()> {
-    let Some(dir) = certs_dir(flag) else { return Ok(()) };
+    let Some(dir) = tls::certs_dir(flag) else { return Ok(()) };
     match tls::install(&dir).map_err(|error| Error::Config(error.to_string()))? {
         role if role >= required => Ok(()),
         role => Err(Error::Config(format!(

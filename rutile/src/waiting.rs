@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
 use crate::error::{Error, Result};
-use crate::signals::StopSignals;
+use rutile_base::signals::StopSignals;
 
 /// Interval between attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);

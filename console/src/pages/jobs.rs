@@ -1,11 +1,11 @@
 //! Jobs page: schema changes, imports, backups and restores.
 
 use maud::{Markup, html};
+use rutile_backup::log::LogBackup;
 use rutile_catalog::meta;
 use rutile_catalog::meta::task::BackgroundTask;
 use rutile_catalog::model::job::JobState;
 use rutile_error::Result;
-use rutile_sql::backup::log::LogBackup;
 
 use super::{PageRequest, table};
 use crate::units;

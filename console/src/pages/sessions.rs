@@ -4,10 +4,10 @@ use axum::Form;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
-use rutile_catalog::privilege::GlobalPrivilege as Global;
+use rutile_auth::GlobalPrivilege as Global;
+use rutile_engine::instance::kill::KillRequest;
 use rutile_error::{Error, Result};
 use rutile_monitor::audit::Event;
-use rutile_sql::instance::kill::KillRequest;
 use serde::Deserialize;
 
 use super::{PageRequest, table};

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use rutile_base::MemoryTracker;
+use rutile_expr::EvalContext;
 use rutile_expr::store_plan::{StoreStep, wire};
-use rutile_expr::{EvalContext, MemoryTracker};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::CommandPri;
 use rutile_proto::{codec, coprocessor, errorpb, key};

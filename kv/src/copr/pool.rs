@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use parking_lot::{Condvar, Mutex};
-use rutile_expr::background;
+use rutile_base::background;
 use rutile_proto::kvrpcpb::CommandPri;
 
 /// Maximum number of queued jobs. Beyond it, callers get a busy error.

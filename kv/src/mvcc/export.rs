@@ -1,6 +1,6 @@
 //! Exports the MVCC versions of a range as a sorted backup file.
 
-use rutile_expr::background;
+use rutile_base::background;
 use rutile_proto::codec;
 use rutile_proto::export::Writer;
 use rutile_proto::kvrpcpb::export_request::Content;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_expr::background;
+use rutile_base::background;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::import_sstpb::{IngestResponse, MultiIngestRequest, SstMeta, WriteBatch, WriteResponse};
 use rutile_proto::kvrpcpb::*;

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use rutile_import::args::ServerArgs;
 use rutile_proto::ids::StoreId;
 
 /// Options for connecting to a cluster.
@@ -19,23 +20,6 @@ pub struct ClusterArgs {
     pub pd: Vec<String>,
     /// Directory with a node or admin certificate. Defaults to RUTILE_CERTS.
     #[arg(long, global = true, value_name = "DIR")]
-    pub certs: Option<PathBuf>,
-}
-
-/// Options for connecting to a SQL server.
-#[derive(Debug, Clone, Args)]
-pub struct ServerArgs {
-    /// MySQL protocol address of the server.
-    #[arg(long, default_value = "127.0.0.1:4000", value_name = "HOST:PORT")]
-    pub server: String,
-    /// User name.
-    #[arg(long, default_value = "root")]
-    pub user: String,
-    /// File with the password. Defaults to RUTILE_PASSWORD.
-    #[arg(long, value_name = "FILE")]
-    pub password_file: Option<PathBuf>,
-    /// Use TLS and trust the ca.crt in this directory. Defaults to RUTILE_CERTS.
-    #[arg(long, value_name = "DIR")]
     pub certs: Option<PathBuf>,
 }
 

@@ -27,9 +27,9 @@ use crate::error::{Error, Result};
 use crate::local_transport::{LocalTransport, RequestCounts};
 use crate::playground::{self, SqlServer, join_host_port, root_password_notice, store_error};
 use crate::ports::{self, Port};
-use crate::signals::{StopMode, StopSignals};
 use crate::waiting::{self, WaitReporter};
 use crate::{logging, runtime, security};
+use rutile_base::signals::{StopMode, StopSignals};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of regions whose request rates a heartbeat reports.

@@ -104,7 +104,7 @@ fn section(command: &str, files: &[&str], struct_name: &str, defaults: &Value) -
 fn configuration_reference_is_up_to_date() -> Result<()> {
     let mut defaults = Value::try_from(PlaygroundConfig::default())?;
     let servers = [
-        section("sql", &["sql/src/config.rs"], "Config", &defaults["sql"])?,
+        section("sql", &["sql/engine/src/config.rs"], "Config", &defaults["sql"])?,
         section("kv", &["kv/src/config.rs"], "Config", &defaults["kv"])?,
         section("pd", &["pd/src/config.rs", "pd/src/schedule/config.rs"], "Config", &defaults["pd"])?,
     ];

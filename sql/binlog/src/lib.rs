@@ -1,4 +1,5 @@
-//! MySQL's binary log format, version 4, with row events, GTIDs and CRC32 checksums. This crate does no I/O.
+//! MySQL's binary log format, version 4, with row events, GTIDs and CRC32 checksums. [`service`] writes
+//! and stores the cluster's log in it; the other modules do no I/O.
 //!
 //! ```text
 //! file          magic, FORMAT_DESCRIPTION, PREVIOUS_GTIDS, transactions and statements, ROTATE
@@ -14,6 +15,7 @@ mod encoding;
 mod event;
 mod json;
 mod query;
+pub mod service;
 mod table_map;
 #[cfg(test)]
 mod tests;

@@ -1,11 +1,12 @@
 //! The catalog: the model of databases, tables, columns and indexes, its persistent form, and versioned
 //! schema snapshots.
 //!
-//! This crate also holds schema leases and metadata locks, accounts and privileges, optimizer statistics, and
+//! This crate also holds schema leases and metadata locks, optimizer statistics, and
 //! the row and index encoding of tables.
 
 pub mod auto_id;
 pub mod auto_increment;
+pub mod change_cursor;
 pub mod display;
 pub mod foreign_data;
 pub mod gc;
@@ -13,9 +14,9 @@ pub mod meta;
 pub mod metadata_lock;
 pub mod model;
 pub mod peers;
-pub mod privilege;
 pub mod schema_use;
 pub mod service;
+pub mod short_uuid;
 pub mod statistics;
 pub mod system_schema;
 pub mod table;

@@ -10,8 +10,8 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rutile_base::{MemoryBudget, MemoryTracker, Reservation};
 use rutile_client::{Client, KeyRange, PrivateKeys};
-use rutile_expr::{MemoryBudget, MemoryTracker, Reservation};
 use rutile_proto::ids::ClusterId;
 
 use super::meta::DroppedTable;
@@ -139,7 +139,7 @@ impl TemporaryTables {
     /// # Errors
     ///
     /// Fails if the server's memory budget is exhausted.
-    pub fn charge(&self, additional_bytes: usize) -> Result<(), rutile_expr::Error> {
+    pub fn charge(&self, additional_bytes: usize) -> rutile_base::Result<()> {
         let mut state = self.state.lock();
         if state.tables.is_empty() {
             return Ok(());

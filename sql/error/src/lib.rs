@@ -758,6 +758,12 @@ impl Error {
     }
 }
 
+impl From<rutile_base::Error> for Error {
+    fn from(error: rutile_base::Error) -> Self {
+        rutile_expr::Error::from(error).into()
+    }
+}
+
 impl From<rutile_expr::Error> for Error {
     fn from(error: rutile_expr::Error) -> Self {
         match error {

@@ -519,6 +519,16 @@ fn intern_sqlstate(text: &str) -> &'static str {
     states.find(|state| *state == text).unwrap_or("HY000")
 }
 
+impl From<rutile_base::Error> for Error {
+    fn from(error: rutile_base::Error) -> Error {
+        match error {
+            rutile_base::Error::MemoryQuotaExceeded => Error::MemoryQuotaExceeded,
+            rutile_base::Error::Interrupted => Error::Interrupted,
+            rutile_base::Error::TooDeep => Error::TooDeep,
+        }
+    }
+}
+
 impl From<arrow::error::ArrowError> for Error {
     fn from(e: arrow::error::ArrowError) -> Self {
         match e {

@@ -7,8 +7,6 @@
 //! - `store_plan`: coprocessor plans pushed down to the stores, and their wire format.
 //! - `batch`: filter and projection over a batch. `operator`: runs DataFusion operators over a stream.
 //! - `expr::dictionary`: dictionary-encoded columns, as held in the column cache.
-//! - `memory`: memory quotas and tracking. `checkpoint`: cancellation and limits inside long computations.
-//! - `background`: low-priority threads.
 //! - `fulltext`: tokenizers, the query parser and ranking for `MATCH … AGAINST`.
 //! - `xml`: XML parsing and XPath.
 //! - `physical`: adapts an expression to DataFusion's `PhysicalExpr`.
@@ -17,9 +15,7 @@
 //! in a dictionary of that type.
 
 pub mod array;
-pub mod background;
 pub mod batch;
-pub mod checkpoint;
 pub mod context;
 pub mod convert;
 pub mod error;
@@ -28,7 +24,7 @@ pub mod fulltext;
 pub mod func;
 pub mod index_key;
 pub mod json_table;
-pub mod memory;
+mod memory_pool;
 pub mod operator;
 pub mod physical;
 pub mod result_metadata;
@@ -36,7 +32,6 @@ pub mod row;
 pub mod sql_mode;
 pub mod stage;
 pub mod store_plan;
-pub mod system_memory;
 #[cfg(test)]
 mod tests;
 pub mod types;
@@ -49,6 +44,5 @@ pub use error::{Error, Result};
 pub use expr::{Call, Coercibility, Expr, ScalarFunction, SideEffect, Volatility};
 pub use func::time::timestamp;
 pub use func::{agg, registry, vector, window};
-pub use memory::{MemoryBudget, MemoryTracker, Reservation};
 pub use stage::{ExecutionStage, IoTarget, StageGuard, TableIo};
 pub use types::{Charset, Collation, Datum, Decimal, Duration, FieldType, MysqlType, Time, TimeZone};

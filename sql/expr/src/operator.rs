@@ -10,7 +10,6 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_common::{DataFusionError, Result as DfResult};
 use datafusion_execution::config::SessionConfig;
-use datafusion_execution::memory_pool::MemoryPool;
 use datafusion_execution::runtime_env::RuntimeEnv;
 use datafusion_execution::{SendableRecordBatchStream, TaskContext};
 use datafusion_physical_expr::expressions::Column;
@@ -28,7 +27,8 @@ use futures::stream::BoxStream;
 use parking_lot::Mutex;
 
 use crate::error::Result;
-use crate::memory::{MemoryTracker, SortMemory};
+use crate::memory_pool::StatementPool;
+use rutile_base::MemoryTracker;
 
 /// Maximum number of rows per batch.
 pub const BATCH_ROWS_MAX: usize = 8192;
@@ -58,7 +58,7 @@ pub fn rows_per_batch(row_bytes: usize) -> usize {
 /// Creates a task context like [`task_context`], whose operators produce batches of at most `rows`.
 #[must_use]
 pub fn task_context_with_batches(memory: &Arc<MemoryTracker>, rows: usize) -> Arc<TaskContext> {
-    context_with_pool(memory, Arc::clone(memory) as _, rows)
+    context_with_pool(memory, false, rows)
 }
 
 /// Creates a task context whose operators charge the statement's memory tracker.
@@ -66,20 +66,17 @@ pub fn task_context(memory: &Arc<MemoryTracker>) -> Arc<TaskContext> {
     task_context_with_batches(memory, BATCH_ROWS_MAX)
 }
 
-/// Creates a task context for a sort, using the `SortMemory` pool.
+/// Creates a task context for a sort, which leaves memory for merging.
 #[must_use]
 pub fn sort_context(memory: &Arc<MemoryTracker>) -> Arc<TaskContext> {
-    context_with_pool(memory, Arc::new(SortMemory::new(memory)), BATCH_ROWS_MAX)
+    context_with_pool(memory, true, BATCH_ROWS_MAX)
 }
 
-fn context_with_pool(
-    memory: &MemoryTracker,
-    pool: Arc<dyn MemoryPool>,
-    batch_rows: usize,
-) -> Arc<TaskContext> {
+fn context_with_pool(memory: &Arc<MemoryTracker>, is_for_sort: bool, batch_rows: usize) -> Arc<TaskContext> {
     static CONFIG: LazyLock<SessionConfig> =
         LazyLock::new(|| SessionConfig::new().with_batch_size(BATCH_ROWS_MAX).with_target_partitions(1));
     static RUNTIME: LazyLock<RuntimeEnv> = LazyLock::new(RuntimeEnv::default);
+    let pool = Arc::new(StatementPool { memory: Arc::clone(memory), is_for_sort });
     // Memory that a sort reserves for merging its spill files.
     let merge_reservation_bytes = memory.quota_bytes() / 8;
     let config = match merge_reservation_bytes < CONFIG.options().execution.sort_spill_reservation_bytes {

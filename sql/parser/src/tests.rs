@@ -272,7 +272,7 @@ fn prints_expressions_as_mysql_does() {
 
 #[test]
 fn syntax_tree_counts_against_the_quota() {
-    let memory = std::sync::Arc::new(rutile_expr::MemoryTracker::with_quota(1 << 20));
+    let memory = std::sync::Arc::new(rutile_base::MemoryTracker::with_quota(1 << 20));
     let eval = rutile_expr::EvalContext { memory, ..rutile_expr::EvalContext::default() };
     let parse_list =
         |items: usize| eval.interruptible(|| parse(&format!("DO 1{}", ",1".repeat(items)))).err();

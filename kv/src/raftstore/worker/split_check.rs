@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use ahash::AHashMap;
 use bytes::Bytes;
-use rutile_expr::background;
+use rutile_base::background;
 use rutile_proto::ids::RegionId;
 use rutile_proto::metapb;
 use tokio::sync::mpsc::UnboundedReceiver;

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use rutile_expr::background;
+use rutile_base::background;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{CommandPri, Context, IsolationLevel};
 

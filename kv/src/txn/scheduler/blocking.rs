@@ -1,6 +1,6 @@
 //! Runs long scans off the async threads.
 
-use rutile_expr::background;
+use rutile_base::background;
 use rutile_proto::kvrpcpb::CommandPri;
 
 use crate::txn::error::{Error, Result};

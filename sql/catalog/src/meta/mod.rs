@@ -55,8 +55,8 @@ use super::model::{CatalogChange, DatabaseId, DatabaseInfo, ProgramKey, StoredPr
 use crate::model::binding::Bindings;
 use crate::model::job::{ControlRequest, DdlJob, JobId, JobProgress, Subtasks};
 use crate::model::variables::StoredVariables;
-use crate::privilege::{Account, AccountName, AccountSet};
 use crate::schema_use::VersionsInUse;
+use rutile_auth::{Account, AccountName, AccountSet};
 use rutile_error::{Error, Result};
 
 const UPDATE_RETRIES_MAX: u32 = 10;
@@ -585,7 +585,7 @@ impl<'a> Meta<'a> {
     ///
     /// Fails if the transaction rejects the write.
     pub fn put_account(&self, account: &Account) -> Result<()> {
-        Ok(self.txn.put(account_key(&account.name), account.encode()?)?)
+        Ok(self.txn.put(account_key(&account.name), encode(account)?)?)
     }
 
     /// # Errors

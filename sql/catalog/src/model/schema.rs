@@ -14,7 +14,7 @@ use crate::model::binding::Bindings;
 use crate::model::implied_locks::ImpliedLocks;
 use crate::model::job::DdlJob;
 use crate::model::variables::StoredVariables;
-use crate::privilege::{Account, AccountName, AccountSet};
+use rutile_auth::{Account, AccountName, AccountSet};
 
 /// One difference between two schema versions.
 #[derive(Debug, Clone)]

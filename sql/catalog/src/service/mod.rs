@@ -41,9 +41,9 @@ use crate::model::binding::Bindings;
 use crate::model::job::{DdlJob, JobId};
 use crate::model::variables::StoredVariables;
 use crate::peers::Peers;
-use crate::privilege::AccountSet;
 use crate::schema_use::{SchemaPin, SchemaUsers, TransactionSchema};
 use crate::table::index_kind::vector::VectorIndexes;
+use rutile_auth::AccountSet;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 

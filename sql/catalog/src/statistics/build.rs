@@ -426,8 +426,8 @@ fn truncate_value(value: Datum) -> Datum {
 
 #[cfg(test)]
 mod tests {
+    use rutile_base::MemoryTracker;
     use rutile_client::{KvPair, Timestamp};
-    use rutile_expr::MemoryTracker;
     use rutile_expr::types::FieldType;
 
     use super::super::store::StoredStats;

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use rutile_base::{MemoryTracker, Reservation};
 use rutile_client::{Client, KeyRange, KvPair, ScanOptions, Snapshot, Timestamp};
-use rutile_expr::{MemoryTracker, Reservation};
 
 use super::model::SAMPLE_ROWS_MAX;
 use crate::model::TableInfo;

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rutile_base::{MemoryBudget, MemoryTracker, background};
 use rutile_client::Client;
-use rutile_expr::{MemoryBudget, MemoryTracker, background};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 

@@ -2,8 +2,8 @@
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use rutile_base::Reservation;
 use rutile_client::{KvPair, Timestamp};
-use rutile_expr::Reservation;
 use rutile_proto::kvrpcpb::CommandPri;
 use tokio::sync::mpsc;
 

@@ -14,9 +14,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
+use rutile_base::Reservation;
 use rutile_client::{KvPair, ScanOptions, Snapshot, Timestamp, Transaction, TxnScanner};
+use rutile_expr::EvalContext;
 use rutile_expr::context::WarningLevel;
-use rutile_expr::{EvalContext, Reservation};
 use rutile_proto::codec;
 use tokio::task::JoinHandle;
 

@@ -7,7 +7,7 @@ pub mod load;
 mod publish;
 pub mod sort;
 
-use rutile_expr::background;
+use rutile_base::background;
 
 use self::sort::{MergeIterator, Run, SortedSource};
 use rutile_error::{Error, Result};

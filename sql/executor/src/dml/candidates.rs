@@ -8,7 +8,7 @@
 
 use std::collections::HashSet;
 
-use rutile_expr::Reservation;
+use rutile_base::Reservation;
 use rutile_expr::types::Datum;
 
 use super::source::RowSource;

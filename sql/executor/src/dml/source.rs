@@ -10,9 +10,10 @@ use std::sync::Arc;
 
 use arrow::record_batch::RecordBatch;
 use futures::StreamExt;
+use rutile_base::Reservation;
 use rutile_client::{LockWait, Savepoint};
 use rutile_expr::array::DatumReader;
-use rutile_expr::{Expr, Reservation, Warnings};
+use rutile_expr::{Expr, Warnings};
 
 use crate::operator;
 use crate::operator::scan::locking::LockingReader;

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use rutile_expr::types::Datum;
 
 use super::{CATALOG, Row, datetime_from_ms, opt_string, opt_uint, string, uint, yes_no};
-use rutile_catalog::privilege::{
-    Account, AccountName, Grants, PastPassword, Privileges, RoutineGrant, TableGrant, Tls,
-};
+use rutile_auth::{Account, AccountName, Grants, PastPassword, Privileges, RoutineGrant, TableGrant, Tls};
 use rutile_planner::context::StatementContext;
 
 fn y_n(yes: bool) -> Datum {

@@ -7,10 +7,10 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use rutile_auth::Privileges;
 use rutile_catalog::Catalog;
 use rutile_catalog::metadata_lock::ListedLock;
 use rutile_catalog::peers::{PeerError, PeerRequest};
-use rutile_catalog::privilege::Privileges;
 use rutile_error::Error;
 use rutile_expr::context::WarningLevel;
 use rutile_expr::{IoTarget, TableIo};

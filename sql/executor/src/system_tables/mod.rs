@@ -30,8 +30,8 @@ use rutile_expr::types::{Datum, FieldType};
 use self::request::TableRequest;
 use rutile_expr::Expr;
 
+use rutile_auth::{Privileges, SecurityContext};
 use rutile_catalog::model::{ColumnInfo, DatabaseInfo, TableInfo, TableKind};
-use rutile_catalog::privilege::{Privileges, SecurityContext};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 

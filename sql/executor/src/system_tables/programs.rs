@@ -8,13 +8,13 @@ use rutile_expr::{SqlMode, TimeZone};
 
 use super::tables::charset_and_collation;
 use super::{CATALOG, Row, datetime_from_ms, opt_int, opt_string, opt_uint, string, uint, yes_no};
+use rutile_auth::{GlobalPrivilege as Global, Privileges, SecurityContext};
 use rutile_catalog::display::describe;
 use rutile_catalog::display::programs::{event_time, trigger_keywords};
 use rutile_catalog::meta::event_runs;
 use rutile_catalog::model::event::{EventStatus, Schedule};
 use rutile_catalog::model::program::{ParameterMode, RoutineInfo};
 use rutile_catalog::model::{DatabaseInfo, ProgramKey, StoredProgram};
-use rutile_catalog::privilege::{GlobalPrivilege as Global, Privileges, SecurityContext};
 use rutile_error::Result;
 use rutile_planner::context::StatementContext;
 

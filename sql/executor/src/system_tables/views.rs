@@ -2,7 +2,7 @@
 
 use super::request::TableRequest;
 use super::{CATALOG, Row, string, yes_no};
-use rutile_catalog::privilege::Privileges;
+use rutile_auth::Privileges;
 
 pub fn views(request: &TableRequest<'_>) -> Vec<Row> {
     let access = request.ctx.environment.security_context();

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use ahash::AHashMap;
 use bytes::Bytes;
+use rutile_base::{MemoryTracker, Reservation};
 use rutile_client::{AbsentKey, LockOptions, LockWait, LockedValue, Transaction, TxnMode};
-use rutile_expr::{MemoryTracker, Reservation};
 
 use rutile_error::Result;
 

@@ -11,12 +11,12 @@ use std::time::Duration;
 pub use self::eval_state::EvalState;
 pub(crate) use self::eval_state::SeededRand;
 use crate::error::{Error, Result};
-use crate::memory::MemoryTracker;
 use crate::sql_mode::SqlMode;
 use crate::stage::ExecutionStage;
 use crate::types::cipher::CipherMode;
 use crate::types::geometry::SpatialSystems;
 use crate::types::{Charset, Collation, Datum, FieldType, Locale, MysqlType, TimeZone};
+use rutile_base::MemoryTracker;
 
 /// Severity of a condition, as shown by SHOW WARNINGS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -337,12 +337,12 @@ impl EvalContext {
     ///
     /// # Errors
     ///
-    /// Fails as [`crate::checkpoint::interruptible`] does.
-    pub fn interruptible<T, E: From<Error>>(
+    /// Fails as [`rutile_base::checkpoint::interruptible`] does.
+    pub fn interruptible<T, E: From<rutile_base::Error>>(
         &self,
         work: impl FnOnce() -> std::result::Result<T, E>,
     ) -> std::result::Result<T, E> {
-        crate::checkpoint::interruptible(&self.killed, &self.memory, work)
+        rutile_base::checkpoint::interruptible(&self.killed, &self.memory, work)
     }
 
     /// Returns a user variable's value and type, or `None` if it has never been set.

@@ -5,7 +5,6 @@ use arrow::buffer::BooleanBuffer;
 use arrow::record_batch::RecordBatch;
 
 use crate::array::{ColumnBuilder, DatumReader, repeat};
-use crate::checkpoint::{STEP_BYTES, checkpoint};
 use crate::context::EvalContext;
 use crate::convert;
 use crate::error::{Error, Result};
@@ -14,6 +13,7 @@ use crate::expr::dictionary::DictColumn;
 use crate::expr::is_infallible;
 use crate::expr::{Call, CallContext, Expr, Volatility};
 use crate::types::{Datum, FieldType};
+use rutile_base::checkpoint::{STEP_BYTES, checkpoint};
 
 /// Results larger than this are charged to the statement individually. A batch of smaller results has a
 /// bounded size.
@@ -281,7 +281,7 @@ impl Call {
         }
         checkpoint(values.len() + values.iter().map(heap_size).sum::<usize>() / STEP_BYTES);
         let value = scalar(scope, values)?;
-        crate::checkpoint::end_call();
+        rutile_base::checkpoint::end_call();
         if heap_size(&value) > LARGE_VALUE_BYTES {
             // Functions whose result is at most twice the size of their arguments do not check the quota in
             // advance.

@@ -10,11 +10,11 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use self::eval::{EvalInput, EvalValue};
-use crate::checkpoint::{Charge, checkpoint, interrupt};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::types::decimal::DecimalLiteral;
 use crate::types::{Collation, Datum, Decimal, FieldType, MysqlType};
+use rutile_base::checkpoint::{Charge, checkpoint, interrupt};
 
 /// Maximum depth of an expression. Implicit casts, views and rewrites make it deeper than its syntax tree.
 const DEPTH_MAX: usize = 8000;
@@ -62,7 +62,7 @@ impl Footprint {
             }
         }
         if depth > DEPTH_MAX {
-            interrupt(Error::TooDeep);
+            interrupt(rutile_base::Error::TooDeep);
         }
         Footprint { depth, _memory: Charge::new(bytes) }
     }

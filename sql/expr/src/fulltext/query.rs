@@ -14,8 +14,8 @@ use std::iter::Peekable;
 
 use super::analyzer::{Analyzer, FullTextParser, words};
 use super::word_chars::is_word_char;
-use crate::checkpoint::checkpoint;
 use crate::error::{Error, Result};
+use rutile_base::checkpoint::checkpoint;
 
 /// Maximum nesting depth of parentheses.
 const DEPTH_MAX: usize = 32;

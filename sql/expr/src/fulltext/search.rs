@@ -24,9 +24,9 @@ use ahash::AHashMap;
 
 use super::analyzer::{Analyzer, FullTextOptions};
 use super::query::{self, Operand, Operator, SearchMode};
-use crate::checkpoint::checkpoint;
 use crate::error::{Error, Result};
 use crate::types::Collation;
+use rutile_base::checkpoint::checkpoint;
 
 /// Maximum number of indexed tokens in a phrase.
 const PHRASE_TERMS_MAX: usize = 128;

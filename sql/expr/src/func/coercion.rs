@@ -3,13 +3,13 @@
 //!
 //! See "Collation Coercibility in Expressions" in the MySQL manual.
 
-use crate::checkpoint::checkpoint;
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::{Call, Coercibility, Expr};
 use crate::types::charset::printable;
 use crate::types::field_type::{Family, LENGTH_UNSPECIFIED, NOT_FIXED_DECIMALS};
 use crate::types::{Charset, Collation, Datum, FieldType, MysqlType};
+use rutile_base::checkpoint::checkpoint;
 
 /// The collation and coercibility of an expression, combined by the rules of MySQL's `DTCollation`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,13 +3,13 @@
 
 use super::registry::FunctionEntry;
 use super::string::{output, text};
-use crate::checkpoint::{Charge, checkpoint};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::{CallContext, Expr as Sql, ScalarFunction};
 use crate::types::number::{self, Consumed, format_f64};
 use crate::types::{Datum, FieldType, format};
 use crate::xml::{Arithmetic, Axis, Document, NodeSetExpr, XPathExpr, XmlError, XmlNodeKind, parse};
+use rutile_base::checkpoint::{Charge, checkpoint};
 
 pub(super) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::custom(ScalarFunction::strict("extractvalue", extract), 2, 2, resolve),

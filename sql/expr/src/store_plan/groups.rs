@@ -23,9 +23,9 @@ use super::aggregate::{AggregatePhase, GroupAggregate, Grouping};
 use crate::error::Result;
 use crate::expr::Expr;
 use crate::expr::dictionary;
-use crate::memory::Reservation;
 use crate::operator::BATCH_ROWS_MAX;
 use crate::operator::Batches;
+use rutile_base::Reservation;
 
 /// Maximum number of dictionary code combinations for the direct lookup table.
 const COMBINATIONS_MAX: usize = 4096;
@@ -319,7 +319,8 @@ impl Grouper for HashGrouper {
         }
         let bytes = self.groups.bytes() + self.key_table.size();
         if !is_partial {
-            return self.groups.memory.resize(bytes).map(|()| None);
+            self.groups.memory.resize(bytes)?;
+            return Ok(None);
         }
         // A group may be emitted more than once in the partial phase, so flush early and leave half of the
         // quota for expressions.

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::checkpoint::checkpoint;
 use crate::types::{Collation, Datum, FieldType};
-use crate::{Error, EvalContext, Expr, MemoryTracker, Result, registry};
+use crate::{Error, EvalContext, Expr, Result, registry};
+use rutile_base::MemoryTracker;
+use rutile_base::checkpoint::checkpoint;
 
 #[test]
 fn kill_stops_a_computation() {

@@ -7,8 +7,8 @@ use std::ops::RangeInclusive;
 
 use uuid::Uuid;
 
-use crate::checkpoint::checkpoint;
 use crate::error::{Error, Result};
+use rutile_base::checkpoint::checkpoint;
 
 /// Maximum transaction number.
 const NUMBER_MAX: u64 = i64::MAX as u64 - 1;

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use rutile_expr::checkpoint::{Charge, THREAD_STACK_BYTES, checkpoint};
+use rutile_base::checkpoint::{Charge, THREAD_STACK_BYTES, checkpoint};
 use rutile_expr::context::Warning;
 use rutile_expr::types::Charset;
 use rutile_expr::types::charset::printable;

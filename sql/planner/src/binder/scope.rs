@@ -3,8 +3,8 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use rutile_base::checkpoint::checkpoint;
 use rutile_expr::Expr;
-use rutile_expr::checkpoint::checkpoint;
 
 use super::uses::ColumnSource;
 use crate::plan::OutputColumn;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use super::scope::Scope;
 use crate::plan::{Definer, TableUse};
+use rutile_auth::Privileges;
 use rutile_catalog::model::{TableInfo, ViewInfo};
-use rutile_catalog::privilege::Privileges;
 use rutile_parser::ast;
 
 /// A column of one table reference.

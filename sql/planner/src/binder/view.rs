@@ -21,8 +21,8 @@ use crate::plan::RoutineUse;
 use crate::plan::dml::{InsertTarget, InsertView, RowCheck, TargetColumn};
 use crate::plan::logical::{LogicalPlan, LogicalScan};
 use crate::plan::schema::{ColumnId, OutputColumn};
+use rutile_auth::{AccountName, Privileges};
 use rutile_catalog::model::{CheckOption, TableId, TableInfo, ViewAlgorithm, ViewInfo};
-use rutile_catalog::privilege::{AccountName, Privileges};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 

@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Write as _};
 
-use rutile_expr::checkpoint::Charge;
+use rutile_base::checkpoint::Charge;
 use rutile_expr::types::field_type::LENGTH_UNSPECIFIED;
 use rutile_expr::types::{Collation, Datum, FieldType};
 use serde_json::{Value, json};

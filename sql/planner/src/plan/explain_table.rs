@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use rutile_base::checkpoint::checkpoint;
 use rutile_expr::Expr;
-use rutile_expr::checkpoint::checkpoint;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
 
 use super::dml::{DmlTarget, InsertSource};

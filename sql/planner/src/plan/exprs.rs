@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use rutile_expr::checkpoint::checkpoint;
+use rutile_base::checkpoint::checkpoint;
 use rutile_expr::{Call, Expr, Volatility};
 
 use super::logical::{CteRows, LimitClause, LockClause, LogicalCteRead, LogicalPlan, LogicalRecursion};

@@ -1,6 +1,6 @@
 //! MySQL's `EXPLAIN FORMAT=JSON` version 1: one block per query, which lists its tables in join order.
 
-use rutile_expr::checkpoint::checkpoint;
+use rutile_base::checkpoint::checkpoint;
 use serde_json::{Map, Value, json};
 
 use super::explain_tree::ExplainStep;

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
-use rutile_expr::checkpoint::Charge;
+use rutile_base::checkpoint::Charge;
 use rutile_expr::result_metadata::{Metadata, Origin};
 use rutile_expr::types::FieldType;
 

@@ -6,23 +6,35 @@ use std::path::{Path, PathBuf};
 
 /// The product's crates and the workspace crates that each may depend on.
 const LAYERS: &[(&str, &str)] = &[
+    ("base", ""),
     ("proto", ""),
     ("net", "proto"),
     ("pd", "net proto"),
-    ("kv", "expr net proto"),
-    ("kv/client", "net proto"),
     ("sql/spatial", ""),
-    ("sql/expr", "proto spatial"),
-    ("sql/error", "client expr"),
-    ("sql/parser", "error expr"),
+    ("sql/expr", "base proto spatial"),
+    ("kv", "base expr net proto"),
+    ("kv/client", "net proto"),
+    ("sql/error", "base client expr"),
+    ("sql/parser", "base error expr"),
+    ("sql/auth", "error parser"),
     ("sql/monitor", "expr net parser"),
-    ("sql/catalog", "client error expr net parser proto spatial"),
-    ("sql/binlog", "catalog error expr"),
-    ("sql/planner", "catalog client error expr monitor parser"),
-    ("sql/executor", "catalog client error expr monitor parser planner proto"),
-    ("sql", "binlog catalog client error executor expr monitor net parser planner proto"),
-    ("console", "catalog client error monitor net planner proto sql"),
-    ("rutile", "catalog client console error expr kv monitor net parser pd proto sql"),
+    ("sql/catalog", "auth base client error expr net parser proto spatial"),
+    ("sql/binlog", "catalog client error expr proto"),
+    ("sql/planner", "auth base catalog client error expr parser"),
+    ("sql/executor", "auth base catalog client error expr monitor parser planner proto"),
+    ("sql/ddl", "auth base catalog client error executor expr parser planner proto"),
+    ("sql/backup", "auth catalog client ddl error executor expr parser planner proto"),
+    (
+        "sql/engine",
+        "auth backup base binlog catalog client ddl error executor expr monitor net parser planner proto",
+    ),
+    (
+        "sql/server",
+        "auth backup base binlog catalog client ddl engine error executor expr monitor net parser planner proto",
+    ),
+    ("console", "auth backup binlog catalog client engine error monitor net proto server"),
+    ("tools/import", "base expr monitor net parser"),
+    ("rutile", "base catalog client console engine import kv net pd proto server"),
 ];
 
 /// Maps each top-level module of a crate to the top-level modules that it refers to.

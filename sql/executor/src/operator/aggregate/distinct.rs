@@ -8,9 +8,10 @@ use arrow::compute::filter_record_batch;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
+use rutile_base::Reservation;
+use rutile_expr::Expr;
 use rutile_expr::store_plan::aggregate::{AggregatePhase, Grouping};
 use rutile_expr::types::FieldType;
-use rutile_expr::{Expr, Reservation};
 
 use super::{in_plan_order, keys, spilling};
 use crate::operator::{ExecContext, RowStream};

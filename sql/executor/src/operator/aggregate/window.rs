@@ -14,8 +14,9 @@ use datafusion_execution::spill_file::SpillFile;
 use datafusion_physical_plan::SpillManager;
 use datafusion_physical_plan::metrics::{ExecutionPlanMetricsSet, SpillMetrics};
 use futures::StreamExt;
+use rutile_base::Reservation;
 use rutile_expr::window::{self, Lookahead, PartitionProgress, WindowFunction, WindowRows};
-use rutile_expr::{EvalContext, Expr, Reservation, registry};
+use rutile_expr::{EvalContext, Expr, registry};
 
 use crate::operator;
 use crate::operator::filter;

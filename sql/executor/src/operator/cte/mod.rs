@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
-use rutile_expr::Reservation;
+use rutile_base::Reservation;
 use tokio::sync::OnceCell;
 
 use super::filter;

@@ -11,12 +11,13 @@ use arrow::array::{Array, ArrayRef};
 use arrow::compute::concat_batches;
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
+use rutile_base::Reservation;
 use rutile_expr::array::{ColumnBuilder, DatumReader};
 use rutile_expr::convert::assignment;
 use rutile_expr::convert::assignment::AssignTarget;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType};
-use rutile_expr::{EvalContext, OnBadValue, Reservation};
+use rutile_expr::{EvalContext, OnBadValue};
 
 use crate::operator;
 use crate::operator::aggregate::distinct::SeenRows;

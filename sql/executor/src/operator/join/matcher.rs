@@ -14,9 +14,10 @@ use arrow::datatypes::{DataType, Field, Float64Type, Schema, SchemaRef, UInt32Ty
 use arrow::record_batch::RecordBatch;
 use datafusion_common::hash_utils::{RandomState, create_hashes};
 use futures::{StreamExt, TryStreamExt};
+use rutile_base::Reservation;
 use rutile_expr::expr::eval::bools_to_ints;
 use rutile_expr::operator::{row_bytes_max, rows_per_batch};
-use rutile_expr::{EvalContext, Expr, Reservation};
+use rutile_expr::{EvalContext, Expr};
 
 use crate::operator::{ExecContext, RowStream, filter};
 use rutile_error::Result;

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
+use rutile_base::Reservation;
+use rutile_expr::Expr;
 use rutile_expr::func::compare::runtime_filter::RuntimeFilterBuilder;
 use rutile_expr::types::Datum;
-use rutile_expr::{Expr, Reservation};
 
 use crate::operator;
 use crate::operator::{ExecContext, RowStream};

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
+use rutile_base::Reservation;
 use rutile_client::KvPair;
 use rutile_expr::store_plan::scan::{
     ScanColumn, ScanColumnSource, ScanDecoder, ScanIndexPart, ScanSource, ScanSpec,
 };
-use rutile_expr::{EvalContext, ExecutionStage, IoTarget, Reservation};
+use rutile_expr::{EvalContext, ExecutionStage, IoTarget};
 
 use super::io_counts;
 use crate::operator::filter;

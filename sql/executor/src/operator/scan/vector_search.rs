@@ -13,12 +13,13 @@ use arrow::datatypes::{DataType, Field, Float32Type, Schema};
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
+use rutile_base::Reservation;
 use rutile_catalog::model::{IndexInfo, TableInfo};
 use rutile_catalog::table::index_kind::vector::{Candidate, Point, Search};
 use rutile_catalog::table::row::row_range;
 use rutile_client::{KvPair, ReadView};
 use rutile_error::Result;
-use rutile_expr::{Expr, Reservation};
+use rutile_expr::Expr;
 use rutile_planner::plan::physical::{PhysicalPlan, VectorSearch};
 
 use super::io_counts;

@@ -10,7 +10,7 @@ mod locks;
 mod sessions;
 mod table_io;
 
-use rutile_catalog::privilege::GlobalPrivilege as Global;
+use rutile_auth::GlobalPrivilege as Global;
 use rutile_expr::fulltext::DEFAULT_STOPWORDS;
 use rutile_expr::types::Datum;
 

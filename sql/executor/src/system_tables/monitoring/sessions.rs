@@ -7,7 +7,7 @@ use rutile_expr::types::Datum;
 use super::{NamedRow, PICOS_PER_MS, age_ms, host_of};
 use crate::system_tables::cluster::{self, ListProcesses, ListSessions, ListUsers};
 use crate::system_tables::{opt_string, string, uint, yes_no};
-use rutile_catalog::privilege::Privileges;
+use rutile_auth::Privileges;
 use rutile_error::Result;
 use rutile_monitor::status::UserTotals;
 use rutile_parser::{Digest, ParseOptions};

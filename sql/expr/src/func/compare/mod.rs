@@ -188,7 +188,7 @@ fn sort_key_vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> 
     let strings = array.as_any().downcast_ref::<StringArray>()?;
     let bytes = strings.value_data().len() * 2;
     if let Err(error) = scope.ctx.memory.check_available(bytes) {
-        return Some(Err(error));
+        return Some(Err(error.into()));
     }
     let mut builder = BinaryBuilder::with_capacity(rows, bytes);
     let mut key = Vec::new();

@@ -1,6 +1,5 @@
 //! AES_ENCRYPT and AES_DECRYPT: `(text, key [, iv [, kdf [, salt [, info or iterations]]]])`.
 
-use crate::checkpoint::checkpoint;
 use crate::error::{Error, Result};
 use crate::expr::{CallContext, ScalarFunction, Volatility};
 use crate::func::registry::{Arg, FunctionEntry, TypeContext};
@@ -8,6 +7,7 @@ use crate::func::string::{bytes, text};
 use crate::types::cipher::{self, BLOCK_BYTES, Chaining, CipherMode};
 use crate::types::field_type::LENGTH_UNSPECIFIED;
 use crate::types::{Collation, Datum, FieldType};
+use rutile_base::checkpoint::checkpoint;
 
 const ARGS: &[Arg] = &[Arg::Str];
 /// Maximum size of a key derivation function (KDF) option.

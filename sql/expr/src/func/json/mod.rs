@@ -12,7 +12,6 @@ use super::registry::{Arg, FunctionEntry, TypeContext, VARIADIC, ret};
 use super::string::like::Pattern;
 use super::string::text;
 use crate::array::ColumnBuilder;
-use crate::checkpoint::checkpoint;
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::eval::EvalValue;
@@ -21,6 +20,7 @@ use crate::types::field_type::{Family, LENGTH_UNSPECIFIED};
 use crate::types::json;
 use crate::types::json::{Json, JsonPath, JsonView, Leg, invalid_json_error};
 use crate::types::{Collation, Datum, FieldType, MysqlType};
+use rutile_base::checkpoint::checkpoint;
 
 pub(super) fn ret_json(_: &TypeContext<'_>) -> FieldType {
     FieldType::new(MysqlType::Json)
@@ -214,7 +214,7 @@ fn extract_vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> O
         } else {
             extract_paths(documents.value(row), &paths)
         };
-        crate::checkpoint::end_call();
+        rutile_base::checkpoint::end_call();
         if let Err(error) = part.and_then(|part| builder.push(&part)) {
             return Some(Err(error));
         }

@@ -5,8 +5,8 @@
 //! character.
 
 use super::syntax::{DEPTH_MAX, RegexError, Translator, push_literal};
-use crate::checkpoint::checkpoint;
 use crate::error::Result;
+use rutile_base::checkpoint::checkpoint;
 
 /// A union of set items: those that fit in one PCRE2 bracket expression, and those that need a separate
 /// alternative.

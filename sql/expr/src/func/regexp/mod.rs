@@ -14,10 +14,10 @@ use self::search::{MATCH_STEPS, RegexMatch, is_match, matches, nth_match};
 use self::syntax::{RegexError, RegexOptions, translate};
 use super::registry::{Arg, FunctionEntry, ret};
 use super::string::{int, text};
-use crate::checkpoint::checkpoint;
 use crate::error::{Error, Result};
 use crate::expr::{CallContext, ScalarFunction};
 use crate::types::Datum;
+use rutile_base::checkpoint::checkpoint;
 
 pub(super) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::fixed(ScalarFunction::strict("regexp", like), 2, 2, &[Arg::Str], ret::boolean),

@@ -12,9 +12,9 @@ use std::time::Duration;
 use pcre2::bytes::Regex;
 
 use super::syntax::RegexError;
-use crate::background::lower_priority;
-use crate::checkpoint::checkpoint;
 use crate::error::{Error, Result};
+use rutile_base::background::lower_priority;
+use rutile_base::checkpoint::checkpoint;
 
 /// The work that compiling a pattern or finding a match counts as. The actual work is unknown.
 pub(super) const MATCH_STEPS: usize = 1000;

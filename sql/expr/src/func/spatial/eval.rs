@@ -212,7 +212,7 @@ impl<'a> Evaluator<'a> {
             Ok(Err(Failure::Spatial(error))) => return Err(sql_error(error, function)),
             Ok(Err(Failure::Sql(error))) => return Err(error),
             // A checkpoint has stopped the statement.
-            Err(payload) if payload.is::<Error>() => resume_unwind(payload),
+            Err(payload) if payload.is::<rutile_base::Error>() => resume_unwind(payload),
             Err(_) => {
                 return Err(Error::SpatialException { function });
             }

@@ -17,12 +17,12 @@ use rutile_spatial::algorithm::{self, Hooks};
 
 use self::eval::{Args, Outcome};
 use super::registry::{self, FunctionEntry, VARIADIC};
-use crate::checkpoint::{checkpoint, use_working_memory};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::{Expr, ScalarFunction};
 use crate::types::field_type::Family;
 use crate::types::{Collation, FieldType, MysqlType};
+use rutile_base::checkpoint::{checkpoint, use_working_memory};
 
 /// A spatial function.
 struct Function {

@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 
 use super::{bytes, int, output, output_within_limit, text};
-use crate::checkpoint::{STEP_BYTES, checkpoint};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::{CallContext, Expr, ScalarFunction};
@@ -11,6 +10,7 @@ use crate::func::registry;
 use crate::func::registry::{Arg, FunctionEntry, VARIADIC, ret};
 use crate::types::field_type::Family;
 use crate::types::{Datum, FieldType, Locale};
+use rutile_base::checkpoint::{STEP_BYTES, checkpoint};
 
 pub(crate) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::custom(ScalarFunction::strict("hex", hex), 1, 1, resolve_hex),

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use arrow::array::{Array, Int64Array};
 
-use crate::checkpoint::checkpoint;
 use crate::error::{Error, Result};
 use crate::expr::eval::EvalValue;
 use crate::expr::{CallContext, ScalarFunction};
 use crate::func::compare::ByteArrayView;
 use crate::func::registry::{Arg, FunctionEntry, ret};
 use crate::types::{Collation, Datum};
+use rutile_base::checkpoint::checkpoint;
 
 /// Registry entries for LIKE.
 pub static ENTRIES: &[FunctionEntry] = &[FunctionEntry::fixed(

@@ -6,11 +6,11 @@ pub mod like;
 pub(crate) mod weight_string;
 
 use super::registry::{Arg, FunctionEntry, VARIADIC, ret};
-use crate::checkpoint::checkpoint;
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::types::{Collation, Datum, FieldType};
+use rutile_base::checkpoint::checkpoint;
 
 pub(super) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::fixed(ScalarFunction::strict("concat", concat), 1, VARIADIC, &[Arg::Str], ret::string),

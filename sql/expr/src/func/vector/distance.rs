@@ -9,7 +9,6 @@ use arrow::array::{AsArray, Float64Array};
 
 use super::kernel::{elements, sum_pairs};
 use super::{checked, invalid, parse};
-use crate::checkpoint::{STEP_BYTES, checkpoint};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::eval::EvalValue;
@@ -18,6 +17,7 @@ use crate::func::registry::{self, FunctionEntry};
 use crate::func::string::{bytes, text};
 use crate::types::field_type::LENGTH_UNSPECIFIED;
 use crate::types::{Collation, Datum, FieldType, MysqlType};
+use rutile_base::checkpoint::{STEP_BYTES, checkpoint};
 
 /// The name of the Euclidean distance function.
 pub const EUCLIDEAN: &str = "vec_distance_euclidean";

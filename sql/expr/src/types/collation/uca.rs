@@ -10,9 +10,9 @@ use std::sync::OnceLock;
 
 use super::contextual_weights;
 use super::tailoring::Tailoring;
-use crate::checkpoint::checkpoint;
 use crate::types::charset::Charset;
 use crate::types::charset::codec;
+use rutile_base::checkpoint::checkpoint;
 
 /// The weight table of a collation.
 #[derive(Debug, Clone, Copy)]

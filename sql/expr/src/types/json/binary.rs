@@ -17,8 +17,8 @@
 use std::cmp::Ordering;
 
 use super::{Json, name_order};
-use crate::checkpoint::allocate;
 use crate::types::{Decimal, Duration, Time};
+use rutile_base::checkpoint::allocate;
 
 const NULL: u8 = 0;
 const FALSE: u8 = 1;

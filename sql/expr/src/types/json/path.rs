@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use super::JsonView;
 use super::parse;
 use super::{Json, print::quoted};
-use crate::checkpoint::{allocate, checkpoint};
+use rutile_base::checkpoint::{allocate, checkpoint};
 
 /// One step of a path.
 #[derive(Debug, Clone, PartialEq, Eq)]

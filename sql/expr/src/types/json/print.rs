@@ -5,8 +5,8 @@ use std::fmt::{self, Write};
 use base64::Engine as _;
 
 use super::Json;
-use crate::checkpoint::checkpoint;
 use crate::types::number::format_f64;
+use rutile_base::checkpoint::checkpoint;
 
 impl fmt::Display for Json {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

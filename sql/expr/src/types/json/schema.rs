@@ -4,7 +4,7 @@
 //! Keywords with values of the wrong type are ignored, as are invalid regular expressions. References must be
 //! local and acyclic, which bounds the recursion depth of validation.
 
-use crate::checkpoint::checkpoint;
+use rutile_base::checkpoint::checkpoint;
 use std::collections::{HashMap, HashSet};
 
 use pcre2::bytes::Regex;

@@ -3,7 +3,7 @@
 use crate::binder::Binder;
 use crate::plan::dml::DeletePlan;
 use crate::plan::logical::LogicalPlan;
-use rutile_catalog::privilege::Privileges;
+use rutile_auth::Privileges;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 

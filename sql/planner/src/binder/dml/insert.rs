@@ -11,8 +11,8 @@ use crate::binder::{Binder, ExprScope};
 use crate::plan::dml::{Assignment, InsertPlan, InsertSource, InsertTarget, InsertValue, TargetColumn};
 use crate::plan::logical::LogicalPlan;
 use crate::plan::schema::OutputColumn;
+use rutile_auth::Privileges;
 use rutile_catalog::model::{ColumnDefault, TableInfo, TableKind};
-use rutile_catalog::privilege::Privileges;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 

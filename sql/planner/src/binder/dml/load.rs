@@ -10,7 +10,7 @@ use crate::context::StatementContext;
 use crate::plan::dml::{FieldTarget, InsertPlan, InsertSource, LoadSource};
 use crate::plan::logical::LogicalPlan;
 use crate::plan::schema::OutputColumn;
-use rutile_catalog::privilege::Privileges;
+use rutile_auth::Privileges;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 

@@ -12,8 +12,8 @@ use crate::binder::{Binder, ExprScope, ScanPurpose, column_expr};
 use crate::plan::dml::{Assignment, DmlTarget, InsertValue, UpdatePlan};
 use crate::plan::logical::{LockClause, LogicalPlan, LogicalScan, SortKey};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
+use rutile_auth::Privileges;
 use rutile_catalog::model::ColumnDefault;
-use rutile_catalog::privilege::Privileges;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 

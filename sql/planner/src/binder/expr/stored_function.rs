@@ -3,8 +3,8 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rutile_auth::Privileges;
 use rutile_catalog::model::{ProgramKind, StoredProgram};
-use rutile_catalog::privilege::Privileges;
 use rutile_error::{Error, Result};
 use rutile_expr::convert::assignment::{AssignTarget, assign};
 use rutile_expr::func::{inlined, subquery};

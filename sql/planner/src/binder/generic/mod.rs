@@ -30,8 +30,8 @@ mod titles;
 use std::cell::RefCell;
 use std::sync::Arc;
 
+use rutile_auth::Privileges;
 use rutile_catalog::model::TableInfo;
-use rutile_catalog::privilege::Privileges;
 use rutile_error::{Error, Result};
 use rutile_expr::Volatility;
 use rutile_expr::types::Datum;

@@ -3,7 +3,7 @@
 //!
 //! An integer or an ASCII string needs no conversion if it is assigned, or compared with a column of its own kind.
 
-use rutile_expr::checkpoint::checkpoint;
+use rutile_base::checkpoint::checkpoint;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Collation, Datum, MysqlType};
 use rutile_expr::{EvalContext, Expr};

@@ -3,8 +3,8 @@
 use std::collections::HashSet;
 use std::rc::Rc;
 
+use rutile_base::checkpoint::checkpoint;
 use rutile_expr::Expr;
-use rutile_expr::checkpoint::checkpoint;
 
 use super::rollup::GroupingCall;
 use super::window::Windows;

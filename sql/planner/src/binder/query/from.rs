@@ -20,8 +20,8 @@ use crate::plan::logical::{
 use crate::plan::physical::PartitionPruning;
 use crate::plan::schema::{KeyFlags, OutputColumn, Schema};
 use crate::plan::{ApplyKind, SubqueryKind, SubqueryTiming, needs_privileges};
+use rutile_auth::Privileges;
 use rutile_catalog::model::{ColumnDefault, TableInfo, TableKind};
-use rutile_catalog::privilege::Privileges;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 

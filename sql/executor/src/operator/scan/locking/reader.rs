@@ -8,12 +8,13 @@ use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use parking_lot::Mutex;
+use rutile_base::Reservation;
 use rutile_client::{
     AbsentKey, KeyRange, KvPair, LockOptions, LockScanOptions, LockScanner, LockWait, LockedValue, RangeSlot,
     Transaction,
 };
+use rutile_expr::Expr;
 use rutile_expr::store_plan::{StorePlan, StoreStep, can_push_down};
-use rutile_expr::{Expr, Reservation};
 
 use super::entry_filter::{EntryFilter, filter_with_indexes};
 use super::search::{self, Search, Target};

@@ -1,0 +1,24 @@
+//! Resource control for all servers and tools: memory quotas, cancellation, thread priorities and process exit.
+
+pub mod background;
+pub mod checkpoint;
+pub mod exit;
+mod memory;
+pub mod signals;
+pub mod system_memory;
+
+pub use self::memory::{MemoryBudget, MemoryTracker, Reservation};
+
+/// The result of work that is subject to limits.
+pub type Result<T> = std::result::Result<T, Error>;
+
+/// The reason why a computation was stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("the memory quota is exceeded")]
+    MemoryQuotaExceeded,
+    #[error("the computation was killed or has timed out")]
+    Interrupted,
+    #[error("the input is nested too deeply")]
+    TooDeep,
+}

@@ -1,0 +1,392 @@
+//! An account: its name, credentials and grants.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::dynamic::DYNAMIC;
+use super::options::AccountOptions;
+use super::privileges::Privileges;
+use super::routine::RoutineGrant;
+use rutile_error::{Error, Result};
+
+/// The `'user'@'host'` name of an account or role. Names sort as in `mysql.user`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct AccountName {
+    /// The lowercase host pattern. `%` matches any number of characters and `_` matches one.
+    pub host: String,
+    /// The user name; empty for the anonymous user.
+    pub user: String,
+}
+
+impl AccountName {
+    /// Creates a name, converting the host to lowercase.
+    pub fn new(user: impl Into<String>, host: impl Into<String>) -> AccountName {
+        AccountName { user: user.into(), host: host.into().to_lowercase() }
+    }
+
+    /// `` `user`@`host` ``
+    pub fn quoted(&self) -> String {
+        format!("{}@{}", quote(&self.user), quote(&self.host))
+    }
+}
+
+impl fmt::Display for AccountName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "'{}'@'{}'", self.user, self.host)
+    }
+}
+
+/// An identifier in backticks.
+pub(super) fn quote(name: &str) -> String {
+    format!("`{}`", name.replace('`', "``"))
+}
+
+/// An authentication plugin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AuthPlugin {
+    /// `mysql_native_password`
+    NativePassword,
+    /// `caching_sha2_password`, MySQL's default.
+    CachingSha2Password,
+    /// `sha256_password`
+    Sha256Password,
+}
+
+impl AuthPlugin {
+    /// Returns the plugin with this name.
+    ///
+    /// # Errors
+    ///
+    /// Returns `PluginNotLoaded` (1524) for an unknown name.
+    pub fn from_name(name: &str) -> Result<AuthPlugin> {
+        match name {
+            "mysql_native_password" => Ok(AuthPlugin::NativePassword),
+            "caching_sha2_password" => Ok(AuthPlugin::CachingSha2Password),
+            "sha256_password" => Ok(AuthPlugin::Sha256Password),
+            _ => Err(Error::PluginNotLoaded { plugin: name.to_owned() }),
+        }
+    }
+
+    /// Returns the plugin's name.
+    pub fn name(self) -> &'static str {
+        match self {
+            AuthPlugin::NativePassword => "mysql_native_password",
+            AuthPlugin::CachingSha2Password => "caching_sha2_password",
+            AuthPlugin::Sha256Password => "sha256_password",
+        }
+    }
+}
+
+/// A user account or role.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Account {
+    /// The account's user and host.
+    #[serde(flatten)]
+    pub name: AccountName,
+    /// The authentication plugin.
+    pub plugin: AuthPlugin,
+    /// The password hash; empty if there is no password.
+    #[serde(with = "hex_bytes")]
+    pub auth: Vec<u8>,
+    /// The secondary password hash (RETAIN CURRENT PASSWORD).
+    #[serde(default, with = "hex_bytes")]
+    pub old_auth: Vec<u8>,
+    /// Whether the account is locked against logins.
+    #[serde(default)]
+    pub locked: bool,
+    /// TLS, password and resource options.
+    #[serde(default)]
+    #[serde(rename = "terms")]
+    pub options: AccountOptions,
+    /// The privileges granted directly to the account.
+    #[serde(default)]
+    pub grants: Grants,
+    /// The granted roles, each with its ADMIN OPTION.
+    #[serde(default, with = "names")]
+    pub roles: BTreeMap<AccountName, bool>,
+    /// The roles activated at login.
+    #[serde(default)]
+    pub default_roles: BTreeSet<AccountName>,
+    /// The legacy grant format of early releases: lowercase databases with all privileges (`*` is global),
+    /// each with its GRANT OPTION.
+    #[serde(default, skip_serializing)]
+    all_on: BTreeMap<String, bool>,
+}
+
+/// The privileges granted to an account or role.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Grants {
+    /// Global privileges.
+    pub global: Privileges,
+    /// Dynamic privileges, each with its GRANT OPTION.
+    pub dynamic: BTreeMap<String, bool>,
+    /// Database privileges by pattern. `%` matches any number of characters, `_` matches one, and `\` escapes
+    /// the next.
+    pub databases: BTreeMap<String, Privileges>,
+    /// Table and column privileges.
+    pub tables: Vec<TableGrant>,
+    /// Privileges on procedures and functions.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub routines: Vec<RoutineGrant>,
+}
+
+/// The privileges granted on one table.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableGrant {
+    pub database: String,
+    pub table: String,
+    /// Table-level privileges.
+    pub privileges: Privileges,
+    /// Column-level privileges.
+    #[serde(default)]
+    pub columns: BTreeMap<String, Privileges>,
+    /// `user@host` of the most recent grantor.
+    #[serde(default)]
+    pub grantor: String,
+    /// Time of the most recent grant, in milliseconds since the Unix epoch.
+    #[serde(default)]
+    pub at_ms: i64,
+}
+
+impl TableGrant {
+    /// Creates an empty grant for a table.
+    pub fn new(database: &str, table: &str) -> TableGrant {
+        TableGrant {
+            database: database.to_owned(),
+            table: table.to_owned(),
+            privileges: Privileges::NONE,
+            columns: BTreeMap::new(),
+            grantor: String::new(),
+            at_ms: 0,
+        }
+    }
+
+    /// Returns the privileges of a column for modification, adding an entry if necessary.
+    pub fn column_mut(&mut self, column: &str) -> &mut Privileges {
+        let existing = self.columns.keys().find(|name| names_equal(name, column)).cloned();
+        self.columns.entry(existing.unwrap_or_else(|| column.to_owned())).or_default()
+    }
+
+    /// Returns whether the grant applies to this table.
+    pub fn is_on(&self, database: &str, table: &str) -> bool {
+        names_equal(&self.table, table) && names_equal(&self.database, database)
+    }
+
+    /// Returns the union of all column-level privileges.
+    pub fn on_columns(&self) -> Privileges {
+        self.columns.values().fold(Privileges::NONE, |union, column| union.or(*column))
+    }
+}
+
+/// Compares database, table or column names case-insensitively.
+pub(super) fn names_equal(a: &str, b: &str) -> bool {
+    a.eq_ignore_ascii_case(b) || ((!a.is_ascii() || !b.is_ascii()) && a.to_lowercase() == b.to_lowercase())
+}
+
+/// Serializes a map keyed by account names as a list, because JSON keys must be strings.
+mod names {
+    use std::collections::BTreeMap;
+
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    use super::AccountName;
+
+    /// Writes the map as a sequence of pairs.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the serializer does.
+    pub fn serialize<S: Serializer>(
+        map: &BTreeMap<AccountName, bool>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(map)
+    }
+
+    /// Reads the map from a sequence of pairs.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the input is not a sequence of pairs.
+    pub fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<BTreeMap<AccountName, bool>, D::Error> {
+        Ok(Vec::deserialize(deserializer)?.into_iter().collect())
+    }
+}
+
+pub(super) mod hex_bytes {
+    use serde::{Deserialize, Deserializer, Serializer, de::Error};
+
+    /// Writes the bytes as a hexadecimal string.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the serializer does.
+    pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&hex::encode(bytes))
+    }
+
+    /// Reads the bytes from a hexadecimal string.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the input is not a hexadecimal string.
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+        hex::decode(String::deserialize(deserializer)?).map_err(D::Error::custom)
+    }
+}
+
+impl Grants {
+    /// Returns ALL PRIVILEGES on `*.*` WITH GRANT OPTION.
+    pub fn all() -> Grants {
+        Grants {
+            global: Privileges::GLOBAL_LEVEL.or(Privileges::GRANT),
+            dynamic: DYNAMIC.iter().map(|name| ((*name).to_owned(), true)).collect(),
+            ..Grants::default()
+        }
+    }
+
+    /// Returns the privileges of exactly this database pattern for modification, adding an entry if
+    /// necessary.
+    pub fn database_mut(&mut self, pattern: &str) -> &mut Privileges {
+        let existing = self.databases.keys().find(|name| names_equal(name, pattern)).cloned();
+        self.databases.entry(existing.unwrap_or_else(|| pattern.to_owned())).or_default()
+    }
+
+    /// Merges `other` into these grants.
+    pub fn add(&mut self, other: &Grants) {
+        self.global = self.global.or(other.global);
+        for (name, option) in &other.dynamic {
+            *self.dynamic.entry(name.clone()).or_default() |= option;
+        }
+        for (pattern, privileges) in &other.databases {
+            let existing = self.database_mut(pattern);
+            *existing = existing.or(*privileges);
+        }
+        for grant in &other.routines {
+            let existing = self.routine_mut(grant.kind, &grant.database, &grant.name);
+            existing.privileges = existing.privileges.or(grant.privileges);
+        }
+        for grant in &other.tables {
+            let existing = self.table_mut(&grant.database, &grant.table);
+            existing.privileges = existing.privileges.or(grant.privileges);
+            for (column, privileges) in &grant.columns {
+                let existing = existing.column_mut(column);
+                *existing = existing.or(*privileges);
+            }
+        }
+    }
+
+    /// Returns the grant of a table for modification, adding an entry if necessary.
+    pub fn table_mut(&mut self, database: &str, table: &str) -> &mut TableGrant {
+        let position = self.tables.iter().position(|grant| grant.is_on(database, table));
+        let position = position.unwrap_or_else(|| {
+            self.tables.push(TableGrant::new(database, table));
+            self.tables.len() - 1
+        });
+        &mut self.tables[position]
+    }
+
+    /// Removes empty entries.
+    pub fn remove_empty(&mut self) {
+        self.databases.retain(|_, privileges| !privileges.is_none());
+        self.routines.retain(|grant| !grant.privileges.is_none());
+        for grant in &mut self.tables {
+            grant.columns.retain(|_, privileges| !privileges.is_none());
+        }
+        self.tables.retain(|grant| !grant.privileges.is_none() || !grant.columns.is_empty());
+    }
+}
+
+impl Account {
+    /// Creates an account with the default plugin, no password and no privileges.
+    pub fn new(name: AccountName) -> Account {
+        Account {
+            name,
+            plugin: AuthPlugin::CachingSha2Password,
+            auth: Vec::new(),
+            old_auth: Vec::new(),
+            locked: false,
+            options: AccountOptions::default(),
+            grants: Grants::default(),
+            roles: BTreeMap::new(),
+            default_roles: BTreeSet::new(),
+            all_on: BTreeMap::new(),
+        }
+    }
+
+    /// Creates a role: a locked account with an expired password.
+    pub fn role(name: AccountName) -> Account {
+        let options = AccountOptions { expired: true, ..AccountOptions::default() };
+        Account { locked: true, options, ..Account::new(name) }
+    }
+
+    /// Returns the initial account: root with all privileges and no password, which restricts it to logins
+    /// from localhost.
+    pub fn root() -> Account {
+        Account { grants: Grants::all(), ..Account::new(AccountName::new("root", "%")) }
+    }
+
+    /// Returns the hashes of the primary and secondary passwords that are set.
+    pub fn password_hashes(&self) -> impl Iterator<Item = &Vec<u8>> {
+        [&self.auth, &self.old_auth].into_iter().filter(|auth| !auth.is_empty())
+    }
+
+    /// Deserializes an account, upgrading the legacy format.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record is corrupt.
+    pub fn decode(value: &[u8]) -> Result<Account> {
+        let corrupt = |error| Error::internal(format!("corrupt account record: {error}"));
+        let mut account: Account = serde_json::from_slice(value).map_err(corrupt)?;
+        for (database, grantable) in std::mem::take(&mut account.all_on) {
+            let option = if grantable { Privileges::GRANT } else { Privileges::NONE };
+            if database == "*" {
+                account.grants.global = Privileges::GLOBAL_LEVEL.or(option);
+                account.grants.dynamic = Grants::all().dynamic;
+                account.grants.dynamic.values_mut().for_each(|grant_option| *grant_option = grantable);
+            } else {
+                // The legacy format stored names, not patterns.
+                let pattern = database.replace('_', "\\_").replace('%', "\\%");
+                account.grants.databases.insert(pattern, Privileges::DATABASE_LEVEL.or(option));
+            }
+        }
+        Ok(account)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn account_round_trips_through_json() {
+        let mut account = Account::root();
+        account.auth = vec![0, 255, b'$'];
+        account.roles.insert(AccountName::new("reader", "%"), true);
+        account.grants.tables.push(TableGrant {
+            database: "shop".to_owned(),
+            table: "item".to_owned(),
+            privileges: Privileges::SELECT,
+            columns: [("price".to_owned(), Privileges::UPDATE)].into(),
+            grantor: "root@%".to_owned(),
+            at_ms: 1,
+        });
+        assert_eq!(Account::decode(&serde_json::to_vec(&account).unwrap()).unwrap(), account);
+    }
+
+    #[test]
+    fn legacy_format_is_decoded() {
+        let stored = r#"{"user":"app","host":"%","plugin":"CachingSha2Password","auth":"","locked":false,"all_on":{"my_shop":false}}"#;
+        let account = Account::decode(stored.as_bytes()).unwrap();
+        assert_eq!(account.grants.databases.get("my\\_shop"), Some(&Privileges::DATABASE_LEVEL));
+        let stored =
+            r#"{"user":"root","host":"%","plugin":"CachingSha2Password","auth":"","all_on":{"*":true}}"#;
+        assert_eq!(Account::decode(stored.as_bytes()).unwrap(), Account::root());
+    }
+}

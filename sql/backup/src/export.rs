@@ -1,0 +1,470 @@
+//! Writes a backup segment. The stores scan, sort and compress the data. The SQL server seals and uploads
+//! their files, so the stores need neither credentials nor a shared directory.
+//!
+//! A log segment takes the changes of existing spans from a change feed instead. Their blocks may overlap, and are
+//! listed oldest first, which is the order in which a restore applies them.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use parking_lot::Mutex;
+use rutile_client::{Client, KeyChange, KeyRange, Snapshot, Timestamp};
+use rutile_expr::context::WarningLevel;
+use rutile_proto::export::Writer;
+use serde::{Deserialize, Serialize};
+
+use super::definitions::{self, BackupScope, CATALOG, span_range, table_spans};
+use super::incident::Incident;
+use super::progress::BackupProgress;
+use super::segment::{BackupBlock, KvChecksum, Manifest, Segment, SpanBackup, SpanId};
+use super::storage::BackupStorage;
+use super::{BackupSummary, RESUME_TTL_S, ServiceSafePoint, check_stores, format_utc, log};
+use rutile_catalog::change_cursor::ChangeCursor;
+use rutile_error::{Error, Result};
+use rutile_executor::bulk::Priority;
+use rutile_parser::ast::{Backup, BackupKind};
+use rutile_planner::context::StatementContext;
+
+const PENDING: &str = "pending";
+/// Size at which a data file is closed.
+const FILE_BYTES: usize = 16 << 20;
+/// Age at which a data file is closed, which bounds the work lost in an interruption.
+const FILE_AGE: Duration = Duration::from_secs(2);
+/// Size of the changes from a feed that are sorted and compressed together.
+const CHANGES_BYTES: usize = 8 << 20;
+/// Time after which a log segment stops waiting for the change feed and is exported by the stores. The feed may have
+/// to catch up first, so the duration of the segment is added, up to `FEED_TIMEOUT_MAX`.
+const FEED_TIMEOUT: Duration = Duration::from_secs(30);
+const FEED_TIMEOUT_MAX: Duration = Duration::from_secs(600);
+/// Default retention of MVCC versions for the next incremental backup; enough for daily backups.
+const KEEP_HOURS: u64 = 26;
+
+/// Executes BACKUP.
+///
+/// # Errors
+///
+/// Fails if the scope does not exist, the location is unusable or holds another backup, or the statement is
+/// cancelled.
+pub async fn back_up(
+    backup: &Backup,
+    kind: BackupKind,
+    backup_dir: Option<&Path>,
+    ctx: &StatementContext,
+) -> Result<BackupSummary> {
+    let (client, options, scope) =
+        (&ctx.client, &backup.options, BackupScope::from_objects(&backup.objects, ctx)?);
+    scope.check(&ctx.schema)?;
+    check_stores(client).await?;
+    let storage = open_location(backup, backup_dir, &scope, client).await?;
+    let progress = BackupProgress::new(options);
+    let tables: Vec<_> = ctx
+        .schema
+        .all_tables()
+        .filter(|(database, table)| table.id.0 > 0 && scope.has_table(&database.name, table))
+        .collect();
+    for (_, table) in &tables {
+        let rows = ctx.statistics.counts(table.id).map_or(0, |counts| counts.rows.max(0) as u64);
+        progress.add_total(rows * (table_spans(table).len() / table.physical_ids().len()) as u64);
+    }
+    let run = async {
+        let safe_point = ServiceSafePoint::new(client, PENDING, &storage.location);
+        let (segment, previous_segment) = choose_segment(&storage, kind, &safe_point, ctx).await?;
+        let manifest = safe_point
+            .hold_while(
+                segment.since(),
+                write(client, &storage, &scope, segment, previous_segment, &progress, &mut None),
+            )
+            .await?;
+        let (ts, keep_s) =
+            (Timestamp(segment.to), options.keep_hours.unwrap_or(KEEP_HOURS).saturating_mul(3600));
+        match kind {
+            BackupKind::Continuous => {
+                log::begin(client, &backup.url, &storage, &scope, segment, keep_s.max(RESUME_TTL_S)).await?
+            }
+            _ => drop(ServiceSafePoint::new(client, "backup", &storage.location).hold(ts, keep_s).await?),
+        }
+        storage.discard(PENDING).await;
+        safe_point.release().await?;
+        let bytes = manifest.values().flat_map(|span| &span.blocks).map(|block| block.len).sum();
+        let checksum = manifest.values().map(|span| span.sum.checksum).reduce(u64::wrapping_add);
+        Ok(BackupSummary { location: storage.location.clone(), ts, tables: tables.len(), bytes, checksum })
+    };
+    progress.run_with_progress("backup", format!("{scope} to {}", storage.location), ctx, Box::pin(run)).await
+}
+
+/// Opens or initializes the location. A location holds one scope of one cluster.
+async fn open_location(
+    backup: &Backup,
+    backup_dir: Option<&Path>,
+    scope: &BackupScope,
+    client: &Client,
+) -> Result<BackupStorage> {
+    let (mut storage, password, cluster_id) = (
+        BackupStorage::open(&backup.url, backup_dir)?,
+        backup.options.password.as_deref(),
+        client.cluster_id().get(),
+    );
+    let metadata = match storage.unlock(password).await? {
+        Some(manifest) => manifest,
+        None => storage.create(cluster_id, scope.clone(), password).await?,
+    };
+    match (metadata.cluster_id == cluster_id, metadata.scope == *scope) {
+        (false, _) => Err(storage.error("contains backups of another cluster: use another location")),
+        (_, false) => {
+            Err(storage.error(format!("contains backups of {}: use another location", metadata.scope)))
+        }
+        _ => Ok(storage),
+    }
+}
+
+/// Chooses the segment to write, possibly an interrupted one, and returns it with its predecessor.
+async fn choose_segment(
+    storage: &BackupStorage,
+    kind: BackupKind,
+    safe_point: &ServiceSafePoint<'_>,
+    ctx: &StatementContext,
+) -> Result<(Segment, Option<Segment>)> {
+    let segments = Segment::list(storage).await?;
+    if let Some(incident) = log::incident(&ctx.client, &storage.location).await? {
+        incident.record(storage).await?;
+    }
+    let incidents = Incident::list(storage).await?;
+    let has_gap = incidents.iter().any(|incident| incident.affects(&segments, Timestamp::MAX));
+    if has_gap && kind != BackupKind::Full {
+        let warning = Error::FullBackupAfterIncident;
+        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+    }
+    let wants_full = kind == BackupKind::Full || segments.is_empty() || has_gap;
+    let pending: Option<(Segment, Option<Segment>)> = storage.record(PENDING).await?;
+    if let Some((segment, before)) =
+        pending.filter(|(segment, before)| !segments.contains(segment) && before.is_none() == wants_full)
+        && incidents.iter().all(|incident| incident.detected_ts <= segment.to)
+        && safe_point.hold(segment.since(), RESUME_TTL_S).await?
+    {
+        let warning = Error::InterruptedBackupResumed { time: format_utc(Timestamp(segment.to)) };
+        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+        return Ok((segment, before));
+    }
+    let mut before = segments.first().copied().filter(|_| !wants_full);
+    if let Some(last) = before
+        && !safe_point.hold(Timestamp(last.to), RESUME_TTL_S).await?
+    {
+        let warning = Error::FallbackToFullBackup { time: format_utc(Timestamp(last.to)) };
+        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+        before = None;
+    }
+    let segment = Segment {
+        to: ctx.client.timestamp().await?.0,
+        from: before.map_or(0, |before| before.to),
+        is_log: false,
+    };
+    safe_point.hold(segment.since(), RESUME_TTL_S).await?;
+    storage.put_record(PENDING, &(segment, before)).await?;
+    Ok((segment, before))
+}
+
+/// A key range that has been exported.
+#[derive(Serialize, Deserialize)]
+struct ExportedRange {
+    span: SpanId,
+    start: Vec<u8>,
+    end: Vec<u8>,
+    sum: KvChecksum,
+    block: Option<BackupBlock>,
+}
+
+/// A data file: blocks that are uploaded together.
+struct DataFile {
+    id: u64,
+    data: Vec<u8>,
+    ranges: Vec<ExportedRange>,
+    started_at: Instant,
+}
+
+impl DataFile {
+    fn new() -> DataFile {
+        DataFile { id: rand::random(), data: Vec::new(), ranges: Vec::new(), started_at: Instant::now() }
+    }
+}
+
+struct SegmentWriter<'a> {
+    storage: &'a BackupStorage,
+    snapshot: Snapshot,
+    segment: Segment,
+    progress: &'a BackupProgress,
+    manifest: Mutex<Manifest>,
+    /// The ranges that remain to be exported, each within one region.
+    parts: Mutex<Vec<(SpanId, KeyRange)>>,
+}
+
+/// Writes a segment, or the parts that an interrupted attempt left out. `changes` carries the change feed from one
+/// log segment to the next.
+///
+/// # Errors
+///
+/// Fails if an export request or the backup storage fails, or an uploaded file is missing. `LateCommit` means that the
+/// earlier segments may be incomplete.
+pub async fn write(
+    client: &Client,
+    storage: &BackupStorage,
+    scope: &BackupScope,
+    segment: Segment,
+    previous_segment: Option<Segment>,
+    progress: &BackupProgress,
+    changes: &mut Option<ChangeCursor>,
+) -> Result<Manifest> {
+    // A failure drops the feed, so that nothing accumulates during an outage.
+    let previous_cursor = changes.take();
+    let previous = match previous_segment {
+        Some(before) => before.manifest(storage).await?,
+        None => Manifest::new(),
+    };
+    let snapshot = client.snapshot(Timestamp(segment.to));
+    let (manifest, catalog) = definitions::plan(&snapshot, scope, segment, &previous).await?;
+    // A log backup must keep up with writes, so it runs at normal priority.
+    let snapshot = if segment.is_log { snapshot } else { snapshot.in_background() };
+    let writer = SegmentWriter {
+        storage,
+        snapshot,
+        segment,
+        progress,
+        manifest: Mutex::new(manifest),
+        parts: Mutex::default(),
+    };
+    let cursor = if segment.is_log { writer.read_feed(client, previous_cursor).await? } else { None };
+    writer.find_parts(client, cursor.is_some()).await?;
+    let mut files: Vec<DataFile> = (0..progress.concurrency).map(|_| DataFile::new()).collect();
+    let block = writer.append(&mut files[0], &catalog);
+    writer.add_to_manifest(ExportedRange {
+        span: CATALOG.to_owned(),
+        start: Vec::new(),
+        end: Vec::new(),
+        sum: KvChecksum::default(),
+        block,
+    });
+    try_join_all(files.into_iter().map(|file| writer.read_parts(file))).await?;
+
+    let manifest = writer.manifest.lock().clone();
+    let mut missing_files: BTreeSet<&String> =
+        manifest.values().flat_map(|span| &span.blocks).map(|block| &block.file).collect();
+    if !missing_files.is_empty() {
+        writer.list("data").await?.iter().for_each(|name| {
+            missing_files.remove(name);
+        });
+    }
+    if let Some(missing) = missing_files.first() {
+        return Err(storage.error(format!("is missing {missing}, which this backup wrote earlier")));
+    }
+    storage.put_record(&segment.name(), &manifest).await?;
+    for checkpoint in writer.checkpoint_files().await? {
+        storage.discard(&checkpoint).await;
+    }
+    *changes = cursor;
+    Ok(manifest)
+}
+
+impl SegmentWriter<'_> {
+    fn name(&self, directory: &str, file: &DataFile) -> String {
+        format!("{directory}/{}/{:016x}", self.segment.to, file.id)
+    }
+
+    async fn list(&self, directory: &str) -> Result<Vec<String>> {
+        let directory = format!("{directory}/{}", self.segment.to);
+        Ok(self.storage.list(&directory).await?.iter().map(|name| format!("{directory}/{name}")).collect())
+    }
+
+    async fn checkpoint_files(&self) -> Result<Vec<String>> {
+        if self.segment.is_log { Ok(Vec::new()) } else { self.list("notes").await }
+    }
+
+    fn add_to_manifest(&self, range: ExportedRange) {
+        let mut manifest = self.manifest.lock();
+        let span = manifest.entry(range.span).or_default();
+        span.sum += range.sum;
+        span.blocks.extend(range.block);
+    }
+
+    /// Writes the changes of all spans that are not copied in full, and returns the cursor for the next segment.
+    /// Returns `None` if the stores must export those spans.
+    async fn read_feed(
+        &self,
+        client: &Client,
+        previous: Option<ChangeCursor>,
+    ) -> Result<Option<ChangeCursor>> {
+        let spans = self.spans(|span| !span.is_full);
+        let ranges: Vec<KeyRange> = spans.iter().map(span_range).collect();
+        let (from, to) = (self.segment.since(), Timestamp(self.segment.to));
+        let Some(mut cursor) = ChangeCursor::resume(previous, client, ranges.clone(), from) else {
+            return Ok(None);
+        };
+        let duration = Duration::from_millis(to.physical_ms().saturating_sub(from.physical_ms()));
+        let timeout = FEED_TIMEOUT_MAX.min(FEED_TIMEOUT + duration);
+        let (mut changes, mut bytes) = (Vec::new(), 0);
+        loop {
+            let batch = match cursor.next(to, timeout).await {
+                Ok(batch) => batch,
+                Err(error @ Error::LateCommit { .. }) => return Err(error),
+                Err(error) => {
+                    // The exported blocks follow those that are already written, and supersede them.
+                    tracing::info!(%error, "continuous backup scans for changes instead of reading the change feed");
+                    return Ok(None);
+                }
+            };
+            let is_complete = batch.is_none();
+            for change in batch.unwrap_or_default() {
+                bytes +=
+                    size_of::<KeyChange>() + change.key.len() + change.value.as_ref().map_or(0, Bytes::len);
+                changes.push(change);
+            }
+            if is_complete || bytes >= CHANGES_BYTES {
+                let (changes, ranges) = (std::mem::take(&mut changes), ranges.clone());
+                let blocks = Priority::Foreground.run(move || Ok(encode_changes(changes, &ranges))).await?;
+                let mut file = DataFile::new();
+                for (span, sorted) in spans.iter().zip(blocks) {
+                    let (span, block) = (span.clone(), self.append(&mut file, &sorted));
+                    let sum = KvChecksum::default();
+                    file.ranges.push(ExportedRange { span, start: Vec::new(), end: Vec::new(), sum, block });
+                }
+                self.upload(file).await?;
+                bytes = 0;
+            }
+            if is_complete {
+                return Ok(Some(cursor));
+            }
+        }
+    }
+
+    /// Returns the spans of tables and indexes that pass a filter, in key order.
+    fn spans(&self, filter: impl Fn(&SpanBackup) -> bool) -> Vec<SpanId> {
+        let manifest = self.manifest.lock();
+        manifest
+            .iter()
+            .filter(|(id, span)| *id != CATALOG && filter(span))
+            .map(|(id, _)| id.clone())
+            .collect()
+    }
+
+    /// Reuses the ranges that an earlier attempt exported and queues the rest. `only_full` leaves out the spans whose
+    /// changes came from the feed.
+    async fn find_parts(&self, client: &Client, only_full: bool) -> Result<()> {
+        let mut done: Vec<ExportedRange> = Vec::new();
+        for checkpoint in self.checkpoint_files().await? {
+            done.extend(self.storage.record::<Vec<ExportedRange>>(&checkpoint).await?.unwrap_or_default());
+        }
+        done.sort_by(|a, b| b.start.cmp(&a.start));
+        for span in self.spans(|span| span.is_full || !only_full) {
+            let (mut rest, mut gaps) = (span_range(&span), Vec::new());
+            while let Some(piece) = done.pop_if(|exported| exported.span == span) {
+                // Two attempts may have run concurrently, so ranges can overlap.
+                if piece.start[..] >= rest.start[..] {
+                    gaps.push(KeyRange::new(
+                        std::mem::replace(&mut rest.start, piece.end.clone().into()),
+                        piece.start.clone(),
+                    ));
+                    self.progress.advance(piece.sum.pairs, 0).await;
+                    self.add_to_manifest(piece);
+                }
+            }
+            for gap in gaps.into_iter().chain([rest]) {
+                let parts = client.regions(&gap).await?;
+                self.parts.lock().extend(parts.into_iter().map(|(_, part)| (span.clone(), part)));
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_parts(&self, mut file: DataFile) -> Result<()> {
+        let next = || self.parts.lock().pop();
+        while let Some((span, mut rest)) = next() {
+            while !rest.is_empty() {
+                let mut request = definitions::request(self.segment, &rest);
+                request.whole = self.manifest.lock()[&span].is_full;
+                request.max_bytes =
+                    request.max_bytes.min(self.progress.bytes_per_s_max / self.progress.concurrency as u64);
+                let response = self.snapshot.export(request).await?;
+                let (block, sum) = (
+                    self.append(&mut file, &response.file),
+                    KvChecksum { pairs: response.pairs, checksum: response.checksum },
+                );
+                file.ranges.push(ExportedRange {
+                    span: span.clone(),
+                    start: rest.start.to_vec(),
+                    end: response.end_key.to_vec(),
+                    sum,
+                    block,
+                });
+                rest.start = response.end_key;
+                if file.data.len() >= FILE_BYTES || file.started_at.elapsed() >= FILE_AGE {
+                    self.upload(std::mem::replace(&mut file, DataFile::new())).await?;
+                }
+                self.progress.advance(response.pairs, response.read_bytes).await;
+            }
+        }
+        self.upload(file).await
+    }
+
+    fn append(&self, file: &mut DataFile, sorted: &[u8]) -> Option<BackupBlock> {
+        if sorted.is_empty() {
+            return None;
+        }
+        let block = BackupBlock { file: self.name("data", file), offset: file.data.len() as u64, len: 0 };
+        file.data.extend(self.storage.seal(&block.name(), sorted));
+        Some(BackupBlock { len: file.data.len() as u64 - block.offset, ..block })
+    }
+
+    async fn upload(&self, file: DataFile) -> Result<()> {
+        let (data, checkpoint) = (self.name("data", &file), self.name("notes", &file));
+        if !file.data.is_empty() {
+            self.storage.put(&data, file.data.into()).await?;
+        }
+        if !self.segment.is_log && !file.ranges.is_empty() {
+            self.storage.put_record(&checkpoint, &file.ranges).await?;
+        }
+        file.ranges.into_iter().for_each(|range| self.add_to_manifest(range));
+        Ok(())
+    }
+}
+
+/// Returns a sorted file for each range, which is empty if the range has no changes.
+fn encode_changes(mut changes: Vec<KeyChange>, ranges: &[KeyRange]) -> Vec<Bytes> {
+    changes.sort_unstable_by(|a, b| (&a.key, Reverse(a.commit_ts)).cmp(&(&b.key, Reverse(b.commit_ts))));
+    let encode = |range: &KeyRange| {
+        let (mut file, first) =
+            (Writer::default(), changes.partition_point(|change| change.key < range.start));
+        for change in changes[first..].iter().take_while(|change| range.contains(&change.key)) {
+            file.add(&change.key, change.commit_ts, change.value.as_deref());
+        }
+        file.finish()
+    };
+    ranges.iter().map(encode).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_are_grouped_by_span_with_the_newest_version_first() {
+        let change = |key: &'static str, ts| KeyChange {
+            key: key.into(),
+            value: None,
+            old_value: None,
+            start_ts: Timestamp::ZERO,
+            commit_ts: Timestamp(ts),
+        };
+        let changes = vec![change("c1", 1), change("a2", 2), change("a1", 3), change("a2", 4)];
+        let files = encode_changes(changes, &[b"a", b"b", b"c"].map(|prefix| KeyRange::prefix(prefix)));
+        let versions = |file: &Bytes| -> Vec<(Bytes, u64)> {
+            let versions = rutile_proto::export::read(file).unwrap();
+            versions.into_iter().map(|version| (version.key, version.commit_ts.0)).collect()
+        };
+        let version = |key: &'static str, ts: u64| (Bytes::from(key), ts);
+        assert_eq!(versions(&files[0]), [version("a1", 3), version("a2", 4), version("a2", 2)]);
+        assert!(files[1].is_empty());
+        assert_eq!(versions(&files[2]), [version("c1", 1)]);
+    }
+}

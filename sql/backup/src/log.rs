@@ -1,0 +1,263 @@
+//! Continuous (log) backup. Every few seconds, the leader SQL server writes a segment with all new versions.
+//! Tasks are stored as JSON under the key `mbackup` + location.
+//!
+//! The versions come from a change feed, which is dropped when a segment fails and reopened at the last one.
+//! Until a segment is written, the log is just the stores' MVCC versions, protected from GC by a service safe
+//! point. The backup storage, a store or a server may therefore be unavailable for hours. If two servers both
+//! act as leader, they write overlapping segments, which is harmless.
+//!
+//! A late commit stops a task until a BACKUP statement starts it again from a full backup.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rutile_client::{Client, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::definitions::BackupScope;
+use super::incident::Incident;
+use super::progress::BackupProgress;
+use super::segment::Segment;
+use super::storage::BackupStorage;
+use super::{ServiceSafePoint, export};
+use rutile_catalog::change_cursor::ChangeCursor;
+use rutile_catalog::{Catalog, meta};
+use rutile_error::panic::catch_panic;
+use rutile_error::{Error, Result};
+
+const PREFIX: &[u8] = rutile_proto::reserved::LOG_BACKUPS;
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// A continuous backup task. Its credentials and encryption key are stored with the same protection as the
+/// rows that they guard.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct LogBackup {
+    #[serde(rename = "place")]
+    pub location: String,
+    /// The error from the last attempt to write a segment, if it failed.
+    pub error: Option<String>,
+    /// The gap that has stopped the task.
+    #[serde(default)]
+    incident: Option<Incident>,
+    url: String,
+    key: Option<[u8; 32]>,
+    scope: BackupScope,
+    last: Segment,
+    /// Retention time of versions while the backup storage is unavailable, in seconds.
+    keep_s: u64,
+}
+
+fn key(location: &str) -> Vec<u8> {
+    [PREFIX, location.as_bytes()].concat()
+}
+
+impl LogBackup {
+    /// Lists all continuous backup tasks.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the scan fails or a record is corrupt.
+    pub async fn list(client: &Client) -> Result<Vec<LogBackup>> {
+        meta::scan_records(client, PREFIX).await
+    }
+
+    /// Returns the latest timestamp that can be restored.
+    pub fn until(&self) -> Timestamp {
+        Timestamp(self.last.to)
+    }
+
+    /// Returns whether a late commit has stopped the task.
+    pub fn is_stopped(&self) -> bool {
+        self.incident.is_some()
+    }
+
+    pub fn subject(&self) -> String {
+        format!("{} to {}", self.scope, self.location)
+    }
+
+    async fn write_next_segment(
+        &self,
+        client: &Client,
+        storage: &Result<BackupStorage>,
+        changes: &mut Option<ChangeCursor>,
+    ) -> Result<()> {
+        if let Some(incident) = self.incident {
+            ServiceSafePoint::new(client, "log", &self.location).release().await?;
+            return incident.record(storage.as_ref().map_err(Error::clone)?).await;
+        }
+        let segment = Segment { to: client.timestamp().await?.0, from: self.last.to, is_log: true };
+        let error = match storage {
+            Ok(storage) => {
+                let progress = BackupProgress::new(&Default::default());
+                let written =
+                    export::write(client, storage, &self.scope, segment, Some(self.last), &progress, changes);
+                match written.await {
+                    Err(error @ Error::LateCommit { commit_ts, .. }) => {
+                        return self.stop_at_incident(client, storage, commit_ts, &error).await;
+                    }
+                    result => result.err().map(|error| error.to_string()),
+                }
+            }
+            Err(error) => {
+                *changes = None;
+                Some(error.to_string())
+            }
+        };
+        let last = if error.is_none() { segment } else { self.last };
+        if let Some(error) = error.as_ref().filter(|_| self.error.is_none()) {
+            tracing::warn!(error, "continuous backup is falling behind");
+        }
+        let mut is_current = false;
+        meta::update(client, &key(&self.location), |stored: Option<LogBackup>| {
+            is_current = stored.as_ref().is_some_and(|task| task.last == self.last && !task.is_stopped());
+            stored
+                .map(|task| if is_current { LogBackup { last, error: error.clone(), ..task } } else { task })
+        })
+        .await?;
+        if is_current && error.is_none() {
+            ServiceSafePoint::new(client, "log", &self.location)
+                .hold(Timestamp(last.to), self.keep_s)
+                .await?;
+            // Release the safe point of the last snapshot backup: an incremental backup would now start from
+            // this segment.
+            ServiceSafePoint::new(client, "backup", &self.location).release().await?;
+        }
+        Ok(())
+    }
+
+    /// Stops the task on all servers, and records the gap in its location.
+    async fn stop_at_incident(
+        &self,
+        client: &Client,
+        storage: &BackupStorage,
+        commit_ts: u64,
+        cause: &Error,
+    ) -> Result<()> {
+        tracing::error!(error = %cause, location = self.location, "a continuous backup has stopped: run BACKUP again");
+        let (key, error) = (key(&self.location), format!("stopped: {cause}. Run BACKUP again"));
+        let store = || async {
+            let incident = Incident { commit_ts, detected_ts: client.timestamp().await?.0 };
+            let stop = |task| LogBackup { error: Some(error.clone()), incident: Some(incident), ..task };
+            meta::update(client, &key, |stored: Option<LogBackup>| stored.map(stop)).await?;
+            Ok::<_, Error>(incident)
+        };
+        // The next segment would continue after the gap, so this must not give up.
+        loop {
+            match store().await {
+                Ok(incident) => return incident.record(storage).await,
+                Err(error) => {
+                    tracing::warn!(%error, "failed to store a continuous backup's incident; will retry")
+                }
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+}
+
+/// Returns the incident that has stopped a location's task, which may not be recorded in the location yet.
+pub(super) async fn incident(client: &Client, location: &str) -> Result<Option<Incident>> {
+    Ok(LogBackup::list(client)
+        .await?
+        .iter()
+        .find(|log| log.location == location)
+        .and_then(|log| log.incident))
+}
+
+/// Starts a continuous backup from segment `last`. An existing task that can still continue from its own
+/// position does so, with the new credentials.
+pub(super) async fn begin(
+    client: &Client,
+    url: &str,
+    storage: &BackupStorage,
+    scope: &BackupScope,
+    last: Segment,
+    keep_s: u64,
+) -> Result<()> {
+    let (location, safe_point) =
+        (storage.location.clone(), ServiceSafePoint::new(client, "log", &storage.location));
+    let existing =
+        LogBackup::list(client).await?.into_iter().find(|log| log.location == location && last.from != 0);
+    let last = match existing {
+        Some(existing) if !existing.is_stopped() && safe_point.hold(existing.until(), keep_s).await? => {
+            existing.last
+        }
+        _ => last,
+    };
+    safe_point.hold(Timestamp(last.to), keep_s).await?;
+    let log = LogBackup {
+        location,
+        error: None,
+        incident: None,
+        url: url.to_owned(),
+        key: storage.key,
+        scope: scope.clone(),
+        last,
+        keep_s,
+    };
+    meta::update(client, &key(&log.location), |_| Some(log.clone())).await
+}
+
+/// Executes BACKUP STOP: deletes the location's task and releases its safe points. Returns whether it had a
+/// continuous backup.
+///
+/// # Errors
+///
+/// Fails if the URL is invalid, or on a storage or PD error.
+pub async fn stop(client: &Client, url: &str) -> Result<bool> {
+    let (location, mut existed) = (BackupStorage::parse_location(url)?.1, false);
+    meta::update(client, &key(&location), |stored: Option<LogBackup>| {
+        existed = stored.is_some();
+        None
+    })
+    .await?;
+    for purpose in ["log", "backup", "pending"] {
+        ServiceSafePoint::new(client, purpose, &location).release().await?;
+    }
+    Ok(existed)
+}
+
+/// Runs the continuous backup loop until the future is dropped.
+pub async fn run(catalog: Arc<Catalog>, backup_dir: Option<PathBuf>) {
+    let (mut storages, mut cursors) = (HashMap::new(), HashMap::new());
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let tick = tick(&catalog, backup_dir.as_deref(), &mut storages, &mut cursors);
+        if let Err(error) = catch_panic("continuous backups", tick).await {
+            tracing::debug!(%error, "continuous backup iteration failed; will retry");
+        }
+    }
+}
+
+/// Writes the next segment of every task. A task whose URL this server does not accept reports that as its
+/// error, and does not stop the others.
+async fn tick(
+    catalog: &Catalog,
+    backup_dir: Option<&Path>,
+    storages: &mut HashMap<String, Result<BackupStorage>>,
+    cursors: &mut HashMap<String, Option<ChangeCursor>>,
+) -> Result<()> {
+    // Only the feeds of the tasks that run now are kept.
+    let mut previous = std::mem::take(cursors);
+    let logs = LogBackup::list(catalog.client()).await?;
+    storages.retain(|url, storage| storage.is_ok() && logs.iter().any(|log| log.url == *url));
+    if logs.is_empty() || !catalog.is_leader().await? {
+        return Ok(());
+    }
+    for log in &logs {
+        let open = || BackupStorage::open(&log.url, backup_dir);
+        if let Ok(storage) = storages.entry(log.url.clone()).or_insert_with(open) {
+            storage.key = log.key;
+        }
+    }
+    let mut changes: Vec<_> = logs.iter().map(|log| previous.remove(&log.location).flatten()).collect();
+    drop(previous);
+    let mut writes = Vec::new();
+    for (log, changes) in logs.iter().zip(&mut changes) {
+        writes.push(log.write_next_segment(catalog.client(), &storages[&log.url], changes));
+    }
+    let results = futures::future::join_all(writes).await;
+    cursors.extend(logs.into_iter().map(|log| log.location).zip(changes));
+    results.into_iter().collect()
+}

@@ -1,0 +1,411 @@
+//! RESTORE. Data is written under new table IDs that are registered as garbage until one schema change
+//! publishes them all.
+//!
+//! Full spans are ingested as SST files, below any transactional write. Incremental changes are then applied
+//! by transactions, oldest first. Each transaction also writes the checkpoint (key `mrestore` + subject), so
+//! repeating the statement resumes an interrupted restore, and only one session can run it at a time.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::Path;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use rutile_client::{Client, KvPair, Timestamp, TxnOptions};
+use rutile_expr::context::WarningLevel;
+use rutile_proto::kvrpcpb::export_request::Content;
+use rutile_proto::kvrpcpb::{CommandPri, ExportRequest};
+use serde::{Deserialize, Serialize};
+
+use super::definitions::{self, BackupScope, CATALOG, span_range, table_spans};
+use super::incident::Incident;
+use super::progress::BackupProgress;
+use super::segment::{BackupBlock, KvChecksum, Segment, layers};
+use super::storage::BackupStorage;
+use super::target::{Renaming, RestoreTarget};
+use super::{BackupSummary, RESUME_TTL_S, ServiceSafePoint, backup_error, check_stores, format_utc};
+use rutile_catalog::meta::sequence::{self, Sequence};
+use rutile_catalog::model::{CatalogChange, TableId};
+use rutile_catalog::statistics;
+use rutile_catalog::table::row;
+use rutile_catalog::{Catalog, meta};
+use rutile_ddl::definition::create_table::check_table_name;
+use rutile_ddl::logging;
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{Backup, BackupObjects, ObjectName};
+use rutile_planner::context::StatementContext;
+
+/// Smaller blocks are written by transactions instead of being ingested.
+const FILE_BYTES_MIN: u64 = 32 << 10;
+/// Size of the keys and values restored between two checkpoints.
+const CHECKPOINT_BYTES: u64 = 4 << 20;
+
+/// Pending writes. `None` is a deletion.
+type Writes = BTreeMap<Bytes, Option<Bytes>>;
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct RestoreCheckpoint {
+    /// Random ID of the attempt that owns the restore.
+    owner: u64,
+    /// The timestamp being restored and its number of blocks.
+    #[serde(rename = "of")]
+    identity: (u64, usize),
+    /// Commit timestamp of the ingested SST files.
+    commit_ts: u64,
+    first_id: i64,
+    blocks_done: usize,
+}
+
+struct Restorer<'a> {
+    storage: BackupStorage,
+    progress: &'a BackupProgress,
+    ts: Timestamp,
+    client: &'a Client,
+    key: Vec<u8>,
+}
+
+/// Restores the backup as of `as_of`, or its latest state.
+///
+/// # Errors
+///
+/// Fails if the backup is missing, corrupt or has a different password, a target table exists, or the
+/// statement is cancelled.
+pub async fn restore(
+    backup: &Backup,
+    renamed: Option<&ObjectName>,
+    as_of: Option<Timestamp>,
+    backup_dir: Option<&Path>,
+    ctx: &StatementContext,
+    catalog: &Catalog,
+) -> Result<BackupSummary> {
+    let (client, scope) = (&ctx.client, BackupScope::from_objects(&backup.objects, ctx)?);
+    let renaming = renamed.map(|name| renaming(&backup.objects, name, ctx)).transpose()?;
+    check_stores(client).await?;
+    let mut storage = BackupStorage::open(&backup.url, backup_dir)?;
+    storage
+        .unlock(backup.options.password.as_deref())
+        .await?
+        .ok_or_else(|| storage.error("has no backup"))?;
+    let mut segments = Segment::list(&storage).await?;
+    let last_snapshot = segments.iter().find(|segment| !segment.is_log).map(|segment| segment.to);
+    segments.retain(|segment| !backup.options.without_log || Some(segment.to) <= last_snapshot);
+    let ts = resolve_timestamp(&storage, &segments, as_of, ctx)?;
+    // After a disaster, an incomplete backup is better than none.
+    for incident in Incident::list(&storage).await?.iter().filter(|incident| incident.affects(&segments, ts))
+    {
+        let warning = Error::IncompleteBackupRestored { time: format_utc(Timestamp(incident.commit_ts)) };
+        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+    }
+    let to = renamed.map(|name| format!(" as {}", name.name)).unwrap_or_default();
+    let (subject, progress) =
+        (format!("{scope}{to} from {}", storage.location), BackupProgress::new(&backup.options));
+    let restorer = Restorer {
+        storage,
+        progress: &progress,
+        ts,
+        client,
+        key: [rutile_proto::reserved::RESTORES, subject.as_bytes()].concat(),
+    };
+    let safe_point = ServiceSafePoint::new(client, "restore", &subject);
+    let run = async {
+        let records = restorer.catalog(&segments).await?;
+        let changes = records
+            .iter()
+            .filter_map(|(key, value)| meta::change_from_record(key, value.as_ref()?).transpose());
+        let mut target = RestoreTarget::new(changes.collect::<Result<_>>()?, &scope, renaming.as_ref())?;
+        target.check_names_available(&catalog.snapshot())?;
+        let blocks = restorer.blocks(&segments, &target).await?;
+        let bytes = blocks.iter().map(|(block, _)| block.len).sum();
+        let checkpoint = restorer.claim(&mut target, blocks.len(), &safe_point, catalog).await?;
+        let checksum_segment = segments.iter().copied().find(|segment| !segment.is_log && segment.to == ts.0);
+        let (checksum, rows) = safe_point
+            .hold_while(Timestamp(checkpoint.commit_ts), async {
+                restorer.restore_blocks(&target, blocks, sequences(&target, &records), checkpoint).await?;
+                restorer.verify_checksums(&target, checksum_segment).await
+            })
+            .await?;
+        let mut warnings = Vec::new();
+        catalog
+            .change(|schema, ids| {
+                Ok(logging::with_definitions(target.changes(schema, ids, &mut warnings)?, schema, ctx))
+            })
+            .await?;
+        ctx.statistics.record_changes(&rows);
+        let keys =
+            target.dropped_foreign_keys.iter().map(|key| Error::ForeignKeyNotRestored { key: key.clone() });
+        for warning in keys.chain(warnings) {
+            ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+        }
+        safe_point.release().await?;
+        Ok(BackupSummary {
+            location: restorer.storage.location.clone(),
+            ts,
+            tables: target.tables.len(),
+            bytes,
+            checksum: checksum_segment.map(|_| checksum),
+        })
+    };
+    progress.run_with_progress("restore", subject, ctx, Box::pin(run)).await
+}
+
+fn renaming(objects: &BackupObjects, name: &ObjectName, ctx: &StatementContext) -> Result<Renaming> {
+    let (database, table) = match objects {
+        BackupObjects::Databases(databases) if databases.len() == 1 && name.schema.is_none() => {
+            (name.name.as_str(), None)
+        }
+        BackupObjects::Tables(tables) if tables.len() == 1 => {
+            let database = name.schema.as_deref().or(tables[0].schema.as_deref());
+            (database.map_or_else(|| ctx.current_database(), Ok)?, Some(name.name.clone()))
+        }
+        _ => return Err(backup_error("AS renames one database or one table")),
+    };
+    if ctx.schema.database(database).is_some_and(|entry| entry.info.id.0 < 0) {
+        return Err(backup_error(format!("{database} is a system database")));
+    }
+    check_table_name(database).and(check_table_name(&name.name))?;
+    Ok(Renaming { database: database.to_owned(), table })
+}
+
+fn resolve_timestamp(
+    storage: &BackupStorage,
+    segments: &[Segment],
+    as_of: Option<Timestamp>,
+    ctx: &StatementContext,
+) -> Result<Timestamp> {
+    let (Some(last), Some(first)) = (segments.first(), segments.last()) else {
+        return Err(storage.error("has no finished backup"));
+    };
+    let (first, last) = (Timestamp(first.to), Timestamp(last.to));
+    let Some(as_of) = as_of else { return Ok(last) };
+    let end_of_ms = Timestamp(Timestamp::compose(as_of.physical_ms() + 1, 0).0 - 1);
+    let restorable = segments
+        .iter()
+        .filter_map(|segment| segment.restorable_ts(end_of_ms))
+        .max()
+        .filter(|_| as_of <= last);
+    let restorable = restorable.ok_or_else(|| {
+        storage.error(format!(
+            "covers {} to {}, which does not include {}",
+            format_utc(first),
+            format_utc(last),
+            format_utc(as_of)
+        ))
+    })?;
+    if restorable < as_of {
+        let warning = Error::EarlierBackupRestored { time: format_utc(restorable) };
+        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+    }
+    Ok(restorable)
+}
+
+/// Maps the backed-up table IDs to the new ones.
+fn new_ids(target: &RestoreTarget) -> HashMap<TableId, TableId> {
+    let pairs = target.tables.iter().flat_map(|table| {
+        table
+            .old
+            .physical_ids()
+            .into_iter()
+            .zip(table.new.physical_ids())
+            .chain([(table.old.id, table.new.id)])
+    });
+    pairs.collect()
+}
+
+/// Returns the writes that restore the AUTO_INCREMENT and row ID counters, so that values are not reused.
+fn sequences(target: &RestoreTarget, records: &Writes) -> Writes {
+    let keys = target.tables.iter().flat_map(|table| {
+        [Sequence::increment(&table.old), Sequence::RowId]
+            .map(|sequence| (sequence::key(table.old.id, sequence), sequence::key(table.new.id, sequence)))
+    });
+    keys.filter_map(|(old, new)| Some((new.into(), records.get(&old[..])?.clone()))).collect()
+}
+
+impl Restorer<'_> {
+    async fn catalog(&self, segments: &[Segment]) -> Result<Writes> {
+        let layers = layers(&self.storage, segments, self.ts, vec![CATALOG.to_owned()]).await?;
+        let blocks: Vec<BackupBlock> = layers.into_values().flatten().flat_map(|span| span.blocks).collect();
+        let mut files = stream::iter(blocks)
+            .map(|block| async move { block.read(&self.storage, self.ts).await })
+            .buffered(self.progress.concurrency);
+        let mut records = Writes::new();
+        while let Some(versions) = files.try_next().await? {
+            records.extend(versions.into_iter().map(|version| (version.key, version.value)));
+        }
+        Ok(records)
+    }
+
+    /// Returns the blocks in the order to apply them, each with whether it is ingested as an SST file.
+    async fn blocks(&self, segments: &[Segment], target: &RestoreTarget) -> Result<Vec<(BackupBlock, bool)>> {
+        let spans = target.tables.iter().flat_map(|table| table_spans(&table.old)).collect();
+        let layers = layers(&self.storage, segments, self.ts, spans).await?.into_values().flatten();
+        Ok(layers
+            .flat_map(|span| {
+                span.blocks.into_iter().map(move |block| {
+                    let is_file = span.is_full && block.len >= FILE_BYTES_MIN;
+                    (block, is_file)
+                })
+            })
+            .collect())
+    }
+
+    /// Takes over an interrupted attempt, or allocates new table IDs.
+    async fn claim(
+        &self,
+        target: &mut RestoreTarget,
+        blocks: usize,
+        safe_point: &ServiceSafePoint<'_>,
+        catalog: &Catalog,
+    ) -> Result<RestoreCheckpoint> {
+        let (owner, identity, mut earlier) = (rand::random(), (self.ts.0, blocks), None);
+        meta::update(self.client, &self.key, |stored: Option<RestoreCheckpoint>| {
+            earlier = stored
+                .filter(|checkpoint| checkpoint.identity == identity)
+                .map(|checkpoint| RestoreCheckpoint { owner, ..checkpoint });
+            earlier.clone()
+        })
+        .await?;
+        if let Some(earlier) = earlier
+            && safe_point.hold(Timestamp(earlier.commit_ts), RESUME_TTL_S).await?
+        {
+            target.renumber(earlier.first_id);
+            return Ok(earlier);
+        }
+        let (commit_ts, mut first_id) = (self.client.ingest_timestamp().await?, 0);
+        safe_point.hold(commit_ts, RESUME_TTL_S).await?;
+        catalog
+            .change(|_, ids| {
+                first_id = ids.next_id();
+                ids.skip_to(target.renumber(first_id));
+                Ok(target.physical_ids().map(CatalogChange::DropData).collect())
+            })
+            .await?;
+        let checkpoint =
+            RestoreCheckpoint { owner, identity, commit_ts: commit_ts.0, first_id, blocks_done: 0 };
+        meta::update(self.client, &self.key, |_| Some(checkpoint.clone())).await?;
+        Ok(checkpoint)
+    }
+
+    async fn restore_blocks(
+        &self,
+        target: &RestoreTarget,
+        mut blocks: Vec<(BackupBlock, bool)>,
+        mut writes: Writes,
+        mut checkpoint: RestoreCheckpoint,
+    ) -> Result<()> {
+        let (ids, commit_ts) = (&new_ids(target), Timestamp(checkpoint.commit_ts));
+        self.progress.add_total(blocks.iter().map(|(block, _)| block.len).sum());
+        let done = blocks.drain(..checkpoint.blocks_done).map(|(block, _)| block.len).sum();
+        self.progress.advance(done, 0).await;
+        let restore_block = |(block, is_file): (BackupBlock, bool)| async move {
+            let (mut versions, mut bytes) = (block.read(&self.storage, self.ts).await?, 0);
+            let id = versions
+                .first()
+                .and_then(|first| ids.get(&row::table_of_key(&first.key)))
+                .copied()
+                .unwrap_or_default();
+            for version in &mut versions {
+                version.key = row::with_table_id(id, &version.key);
+                bytes += (version.key.len() + version.value.as_ref().map_or(0, Bytes::len)) as u64;
+            }
+            if is_file {
+                let pairs = std::mem::take(&mut versions)
+                    .into_iter()
+                    .filter_map(|version| Some(KvPair { key: version.key, value: version.value? }))
+                    .collect();
+                self.client.ingest(commit_ts, pairs, CommandPri::Normal).await?;
+            }
+            self.progress.advance(block.len, bytes).await;
+            Ok::<_, rutile_error::Error>((versions, bytes))
+        };
+        let (mut read, mut bytes_since_checkpoint) =
+            (stream::iter(blocks).map(restore_block).buffered(self.progress.concurrency), 0);
+        while let Some((versions, bytes)) = read.try_next().await? {
+            writes.extend(versions.into_iter().map(|version| (version.key, version.value)));
+            checkpoint.blocks_done += 1;
+            bytes_since_checkpoint += bytes;
+            if bytes_since_checkpoint >= CHECKPOINT_BYTES {
+                self.commit(std::mem::take(&mut writes), checkpoint.owner, Some(&checkpoint)).await?;
+                bytes_since_checkpoint = 0;
+            }
+        }
+        // Delete the checkpoint, so that no other session can take over data that is about to be published.
+        self.commit(writes, checkpoint.owner, None).await
+    }
+
+    async fn commit(&self, mut writes: Writes, owner: u64, next: Option<&RestoreCheckpoint>) -> Result<()> {
+        let txn = self.client.begin(TxnOptions::default()).await?;
+        let stored: Option<RestoreCheckpoint> =
+            txn.get(&self.key).await?.map(|value| meta::decode(&self.key, &value)).transpose()?;
+        if stored.is_none_or(|checkpoint| checkpoint.owner != owner) {
+            return Err(backup_error("another session has taken over this restore"));
+        }
+        writes.insert(self.key.clone().into(), next.map(meta::encode).transpose()?.map(Bytes::from));
+        for (key, value) in writes {
+            match value {
+                Some(value) => txn.put(key, value)?,
+                None => txn.delete(key)?,
+            }
+        }
+        Ok(txn.commit().await.map(drop)?)
+    }
+
+    /// Verifies the checksums of the restored data against `checksum_segment`. Returns the total checksum and
+    /// the row count of each table.
+    async fn verify_checksums(
+        &self,
+        target: &RestoreTarget,
+        checksum_segment: Option<Segment>,
+    ) -> Result<(u64, Vec<statistics::TableDelta>)> {
+        let expected = match checksum_segment {
+            Some(segment) => segment.manifest(&self.storage).await?,
+            None => BTreeMap::new(),
+        };
+        let (mut total, mut counts) = (KvChecksum::default(), Vec::new());
+        for table in &target.tables {
+            for (old, new) in table_spans(&table.old).into_iter().zip(table_spans(&table.new)) {
+                let range = span_range(&new);
+                let sum = self.checksum_range(&range).await?;
+                if let Some(span) = expected.get(&old).filter(|span| span.sum != sum) {
+                    let (name, expected_sum) = (&table.old.name, span.sum);
+                    return Err(self.storage.error(format!(
+                        "is corrupt: checksum mismatch for table {name}: expected {expected_sum:?}, got {sum:?}"
+                    )));
+                }
+                total += sum;
+                if range == row::row_range(row::table_of_key(&range.start)) {
+                    counts.push(statistics::TableDelta {
+                        table: table.new.id,
+                        rows: sum.pairs as i64,
+                        modified: sum.pairs,
+                    });
+                }
+            }
+        }
+        Ok((total.checksum, counts))
+    }
+
+    async fn checksum_range(&self, range: &rutile_client::KeyRange) -> Result<KvChecksum> {
+        let snapshot = &self.client.snapshot(self.client.timestamp().await?);
+        let now = Segment { to: snapshot.ts().0, from: 0, is_log: false };
+        let parts: Vec<_> = self.client.regions(range).await?.into_iter().map(|(_, part)| part).collect();
+        let sums = stream::iter(parts).map(|mut rest| async move {
+            let mut sum = KvChecksum::default();
+            while !rest.is_empty() {
+                let response = snapshot
+                    .export(ExportRequest {
+                        content: Content::Checksum.into(),
+                        ..definitions::request(now, &rest)
+                    })
+                    .await?;
+                sum += KvChecksum { pairs: response.pairs, checksum: response.checksum };
+                rest.start = response.end_key;
+            }
+            Ok(sum)
+        });
+        sums.buffer_unordered(self.progress.concurrency)
+            .try_fold(KvChecksum::default(), |mut total, sum| {
+                total += sum;
+                std::future::ready(Ok(total))
+            })
+            .await
+    }
+}

@@ -1,0 +1,224 @@
+//! Computes the catalog objects that a restore creates from the catalog in a backup, without any I/O.
+
+use std::sync::Arc;
+
+use super::definitions::BackupScope;
+use rutile_auth::AccountSet;
+use rutile_catalog::model::event::EventStatus;
+use rutile_catalog::model::program::{ProgramDetail, StoredProgram};
+use rutile_catalog::model::{CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, TableId, TableInfo};
+use rutile_catalog::service::IdAllocator;
+use rutile_ddl::{public_definition, trigger};
+use rutile_error::{Error, Result};
+
+/// The new name of the single restored database and, optionally, of its single table.
+pub struct Renaming {
+    pub database: String,
+    pub table: Option<String>,
+}
+
+/// A table's definition in the backup and after the restore.
+pub struct RestoredTable {
+    pub database: String,
+    pub old: Arc<TableInfo>,
+    pub new: TableInfo,
+}
+
+/// All objects to restore.
+#[derive(Default)]
+pub struct RestoreTarget {
+    databases: Vec<DatabaseInfo>,
+    pub tables: Vec<RestoredTable>,
+    /// Procedures, functions and events, with the new names of their databases.
+    programs: Vec<(String, Arc<StoredProgram>)>,
+    /// Accounts and plan bindings.
+    global_objects: Vec<CatalogChange>,
+    /// Foreign keys that are dropped because their parents are not restored and may have lost rows since.
+    pub dropped_foreign_keys: Vec<String>,
+}
+
+impl RestoreTarget {
+    /// Selects and renames the objects in `scope`. `records` is the catalog of the backup.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the backup does not contain everything in the scope.
+    pub fn new(
+        records: Vec<CatalogChange>,
+        scope: &BackupScope,
+        renaming: Option<&Renaming>,
+    ) -> Result<RestoreTarget> {
+        let backup_schema = InfoSchema::default().with_changes(0, &records);
+        scope.check(&backup_schema).map_err(|error| {
+            super::backup_error(format!(
+                "the backup does not contain the requested objects at that time ({error})"
+            ))
+        })?;
+        let is_restored = |database: &str, table: &str| {
+            backup_schema.permanent(database, table).is_some_and(|table| scope.has_table(database, table))
+        };
+        let renamed = |database: &str, table: &str| match renaming.filter(|_| is_restored(database, table)) {
+            Some(to) => (to.database.clone(), to.table.clone().unwrap_or_else(|| table.to_owned())),
+            None => (database.to_owned(), table.to_owned()),
+        };
+        let mut target = RestoreTarget::default();
+        for entry in backup_schema.databases().filter(|entry| scope.has_database(&entry.info.name)) {
+            let name = renaming.map_or(&entry.info.name, |to| &to.database).clone();
+            for program in
+                backup_schema.programs(entry.info.id).filter(|_| scope.has_programs(&entry.info.name))
+            {
+                let mut program = StoredProgram::clone(program);
+                // The events of a copy must not run beside those of the original.
+                if let ProgramDetail::Event(event) = &mut program.detail
+                    && name.to_lowercase() != entry.info.name.to_lowercase()
+                {
+                    event.status = EventStatus::Disabled;
+                }
+                target.programs.push((name.clone(), Arc::new(program)));
+            }
+            target.databases.push(DatabaseInfo { name, ..DatabaseInfo::clone(&entry.info) });
+            for old in entry.tables.values().filter(|table| scope.has_table(&entry.info.name, table)) {
+                let (database, name) = renamed(&entry.info.name, &old.name);
+                let mut new = TableInfo { name, ..public_definition(old) };
+                let dropped =
+                    new.foreign_keys.extract_if(.., |key| !is_restored(&key.parent_database, &key.parent));
+                target
+                    .dropped_foreign_keys
+                    .extend(dropped.map(|key| format!("'{}' of table '{}'", key.name, old.name)));
+                apply_renaming(&mut new, renamed);
+                if let Some(view) = new.view.as_mut().map(Arc::make_mut)
+                    && scope.has_programs(&entry.info.name)
+                {
+                    for function in backup_schema.programs(entry.info.id) {
+                        let call = |database: &str| format!("{}(", quoted(database, &function.name));
+                        view.query = view.query.replace(&call(&entry.info.name), &call(&database));
+                    }
+                }
+                target.tables.push(RestoredTable { database, old: Arc::clone(old), new });
+            }
+        }
+        let is_global_object = |record: &CatalogChange| {
+            matches!(record, CatalogChange::PutAccount(_) | CatalogChange::PutBindings(_))
+        };
+        // Restored columns may need their spatial reference systems, whatever the scope is.
+        let is_restored = |record: &CatalogChange| {
+            matches!(record, CatalogChange::PutSpatialSystems(_))
+                || (scope.is_everything() && is_global_object(record))
+        };
+        target.global_objects.extend(records.into_iter().filter(is_restored));
+        Ok(target)
+    }
+
+    /// Assigns consecutive IDs, starting at `first`, to the tables. Returns the next free ID.
+    pub fn renumber(&mut self, first: i64) -> i64 {
+        self.tables.iter_mut().fold(first, |next, table| {
+            table.new.renumber(TableId(next));
+            next + table.new.id_count()
+        })
+    }
+
+    /// Returns the new physical IDs of all tables.
+    pub fn physical_ids(&self) -> impl Iterator<Item = TableId> {
+        self.tables.iter().flat_map(|table| table.new.physical_ids())
+    }
+
+    /// Checks that no restored table exists already. A restore never replaces a table.
+    ///
+    /// # Errors
+    ///
+    /// Returns error 1050 if a table exists.
+    pub fn check_names_available(&self, schema: &InfoSchema) -> Result<()> {
+        if let Some(existing) =
+            self.tables.iter().find(|table| schema.permanent(&table.database, &table.new.name).is_some())
+        {
+            return Err(Error::RestoredTableExists {
+                db: existing.database.to_string(),
+                table: existing.new.name.clone(),
+            });
+        }
+        Ok(())
+    }
+
+    /// Returns the catalog changes that atomically publish all restored objects. A stored program whose name is
+    /// in use is skipped and reported in `warnings`.
+    ///
+    /// # Errors
+    ///
+    /// Returns error 1050 if a table exists.
+    pub fn changes(
+        &self,
+        schema: &InfoSchema,
+        ids: &mut IdAllocator,
+        warnings: &mut Vec<Error>,
+    ) -> Result<Vec<CatalogChange>> {
+        warnings.clear();
+        self.check_names_available(schema)?;
+        let mut changes: Vec<CatalogChange> = self.physical_ids().map(CatalogChange::KeepData).collect();
+        for info in &self.databases {
+            let stored = schema.database(&info.name).map(|entry| entry.info.id).filter(|id| id.0 > 0);
+            let id = stored.unwrap_or_else(|| DatabaseId(ids.next_id()));
+            changes.extend(
+                stored.is_none().then(|| CatalogChange::PutDatabase(DatabaseInfo { id, ..info.clone() })),
+            );
+            for table in self.tables.iter().filter(|table| table.database == info.name) {
+                let mut table = table.new.clone();
+                warnings.extend(trigger::remove_duplicates(&mut table, &info.name, schema));
+                changes.push(CatalogChange::PutTable(id, Arc::new(table)));
+            }
+            for (database, program) in self.programs.iter().filter(|(database, _)| *database == info.name) {
+                let (kind, name) = (program.kind(), &program.name);
+                match schema.program(database, kind, name) {
+                    Some(_) => warnings.push(Error::ProgramNotRestored {
+                        kind: kind.name(),
+                        name: format!("{database}.{name}"),
+                    }),
+                    None => changes.push(CatalogChange::PutProgram(id, Arc::clone(program))),
+                }
+            }
+        }
+        let mut accounts = AccountSet::clone(schema.accounts());
+        for object in &self.global_objects {
+            match object {
+                CatalogChange::PutAccount(account) if accounts.get(&account.name).is_none() => {
+                    accounts.put((**account).clone())
+                }
+                CatalogChange::PutSpatialSystems(restored) => {
+                    let current = schema.spatial_systems();
+                    let missing = restored.changes().filter(|(srid, _)| current.get(*srid).is_none());
+                    let merged =
+                        missing.fold(current.clone(), |all, (srid, system)| all.with(srid, system.cloned()));
+                    if merged != *current {
+                        // First, so that a replica knows the systems before it creates the tables.
+                        changes.insert(0, CatalogChange::PutSpatialSystems(merged));
+                    }
+                }
+                CatalogChange::PutBindings(_) if *schema.bindings() == Arc::default() => {
+                    changes.push(object.clone())
+                }
+                _ => {}
+            }
+        }
+        if accounts.iter().count() > schema.accounts().iter().count() {
+            changes.extend(schema.accounts().changes(&accounts).0.into_iter().map(CatalogChange::PutAccount));
+        }
+        Ok(changes)
+    }
+}
+
+fn quoted(database: &str, name: &str) -> String {
+    format!("`{}`.`{}`", database.replace('`', "``"), name.replace('`', "``"))
+}
+
+/// Updates foreign keys and views to the new names of the restored tables.
+fn apply_renaming(table: &mut TableInfo, renamed: impl Fn(&str, &str) -> (String, String)) {
+    for key in &mut table.foreign_keys {
+        (key.parent_database, key.parent) = renamed(&key.parent_database, &key.parent);
+    }
+    let Some(view) = table.view.as_mut().map(Arc::make_mut) else { return };
+    for name in &mut view.tables {
+        let new = renamed(&name.0, &name.1);
+        view.query = view.query.replace(&quoted(&name.0, &name.1), &quoted(&new.0, &new.1));
+        *name = new;
+    }
+    view.tables.sort();
+}

@@ -1,0 +1,324 @@
+//! Appends transactions to the stored log: assigns GTIDs and positions, rotates files and cuts chunks.
+//!
+//! Every storage transaction checks the epoch in the head, so a deposed sequencer cannot write. Readers see new
+//! chunks only when [`LogWriter::publish`] moves the end of the log and the checkpoint together.
+
+use std::sync::Arc;
+
+use crate::{EventWriter, Gtid, MAGIC, Query};
+use rutile_catalog::meta::binlog::LoggedStatement;
+use rutile_client::Timestamp;
+use rutile_error::{Error, Result};
+use rutile_expr::types::gtid::GtidSet;
+
+use super::rows::TransactionRows;
+use super::storage::{self, CHUNK_BYTES_MAX, Chunk, FileRecord, Head, Mark};
+use super::{Binlog, file_name};
+
+/// Maximum number of chunks in one storage transaction.
+const APPEND_CHUNKS_MAX: usize = 4;
+/// Size of the unpublished events from which the sequencer publishes them without waiting for a resolved timestamp.
+const PUBLISH_BYTES: u64 = 1 << 20;
+
+/// The end of the stream, which has not been stored yet.
+struct Tail {
+    /// The address of `data`.
+    start: u64,
+    data: Vec<u8>,
+    /// The last transaction that starts before `data`, followed by those that start in it.
+    marks: Vec<Mark>,
+}
+
+impl Tail {
+    fn end(&self) -> u64 {
+        self.start + self.data.len() as u64
+    }
+
+    fn last(&self) -> Mark {
+        self.marks[self.marks.len() - 1]
+    }
+
+    /// Removes the data as chunks.
+    fn cut(&mut self, chunk_bytes_max: usize) -> Vec<Chunk> {
+        let mut chunks = Vec::new();
+        for data in std::mem::take(&mut self.data).chunks(chunk_bytes_max) {
+            let end = self.start + data.len() as u64;
+            let count = self.marks.partition_point(|mark| mark.start < end);
+            chunks.push(Chunk {
+                start: self.start,
+                marks: self.marks[..count].to_vec(),
+                data: data.to_vec(),
+            });
+            self.marks.drain(..count - 1);
+            self.start = end;
+        }
+        chunks
+    }
+}
+
+/// The only writer of the log during one epoch. After an error it must be dropped.
+pub struct LogWriter<'a> {
+    binlog: &'a Binlog,
+    server_version: &'static str,
+    /// The head as last read or written, in this writer's epoch.
+    head: Arc<Head>,
+    file: FileRecord,
+    /// The files that have been opened but not published.
+    new_files: Vec<FileRecord>,
+    tail: Tail,
+    /// The size of a transaction's BEGIN and XID events.
+    framing_bytes: u64,
+}
+
+impl<'a> LogWriter<'a> {
+    /// Continues the log in the epoch of `head`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a new epoch has begun, or if the log cannot be read or written.
+    pub async fn open(
+        binlog: &'a Binlog,
+        server_version: &'static str,
+        head: Arc<Head>,
+    ) -> Result<LogWriter<'a>> {
+        storage::delete(binlog.client(), storage::unpublished(&head), |stored| fence(stored, head.epoch))
+            .await?;
+        let checkpoint = Timestamp(head.checkpoint);
+        let first_file = FileRecord {
+            number: head.first_number.max(1),
+            start: head.end,
+            previous_gtid: 0,
+            created_ms: checkpoint.physical_ms(),
+        };
+        let mut framing = EventWriter::new(0, 0);
+        framing.begin();
+        framing.xid(0);
+        let mut writer = LogWriter {
+            binlog,
+            server_version,
+            file: head.current.unwrap_or(first_file),
+            new_files: Vec::new(),
+            tail: Tail { start: head.end, data: Vec::new(), marks: vec![head.last] },
+            framing_bytes: framing.position(),
+            head,
+        };
+        if writer.head.is_restarting {
+            if writer.head.current.is_some() {
+                writer.incident(checkpoint, "changes are missing because the binary log was off");
+                writer.rotate(checkpoint);
+            } else {
+                writer.start_file(first_file);
+            }
+            writer.publish(checkpoint).await?;
+        }
+        Ok(writer)
+    }
+
+    pub fn head(&self) -> &Head {
+        &self.head
+    }
+
+    pub fn server_id(&self) -> u32 {
+        self.binlog.settings.read().server_id()
+    }
+
+    /// Reads the head for new requests.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the head cannot be read, or if a new epoch has begun.
+    pub async fn refresh(&mut self) -> Result<()> {
+        let head = self.binlog.poll().await?;
+        fence(&head, self.head.epoch)?;
+        self.head = head;
+        Ok(())
+    }
+
+    pub fn has_unpublished(&self) -> bool {
+        self.tail.end() > self.head.end
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.tail.end() - self.head.end >= PUBLISH_BYTES
+    }
+
+    /// Appends a statement with a GTID of its own.
+    pub fn statement(&mut self, commit_ts: Timestamp, statement: &LoggedStatement) {
+        let mut events = self.start_transaction(commit_ts, None);
+        // A replica evaluates NOW() with the time of the event.
+        if statement.time_us > 0 {
+            events.set_time((statement.time_us / 1_000_000) as u32);
+        }
+        events.query(&query(statement));
+        self.tail.data.extend(events.take());
+        self.rotate_if_due(commit_ts);
+    }
+
+    /// Appends an INCIDENT event, which stops the consumers that reach it.
+    pub fn incident(&mut self, commit_ts: Timestamp, message: &str) {
+        let mut events = self.start_transaction(commit_ts, None);
+        events.incident(message);
+        self.tail.data.extend(events.take());
+    }
+
+    /// Appends a transaction, unless it has no rows.
+    ///
+    /// # Errors
+    ///
+    /// Fails if spilled rows cannot be read, or as [`LogWriter::publish`] does.
+    pub async fn transaction(&mut self, commit_ts: Timestamp, mut rows: TransactionRows) -> Result<()> {
+        if !rows.is_complete() {
+            self.incident(commit_ts, "a transaction is missing because a row could not be logged");
+            return Ok(());
+        }
+        let rows_bytes = rows.finish();
+        if rows_bytes == 0 {
+            return Ok(());
+        }
+        let mut events = self.start_transaction(commit_ts, Some(rows_bytes));
+        events.begin();
+        while let Some(encoded) = rows.next_events().await? {
+            events.append(&encoded);
+            self.tail.data.extend(events.take());
+            if self.tail.data.len() >= APPEND_CHUNKS_MAX * CHUNK_BYTES_MAX {
+                self.store(None).await?;
+            }
+        }
+        events.xid(self.tail.last().gtid);
+        self.tail.data.extend(events.take());
+        self.rotate_if_due(commit_ts);
+        Ok(())
+    }
+
+    /// Starts a new file if the current one is full or FLUSH BINARY LOGS has asked for it.
+    pub fn rotate_if_due(&mut self, now: Timestamp) {
+        let is_full = self.file.offset_of(self.tail.end()) >= self.binlog.settings.read().file_bytes_max();
+        if is_full || self.file.start < self.head.rotate_before {
+            self.rotate(now);
+        }
+    }
+
+    /// Makes everything appended visible. It must be exactly the transactions up to `checkpoint`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a new epoch has begun, or if the log cannot be written.
+    pub async fn publish(&mut self, checkpoint: Timestamp) -> Result<()> {
+        self.store(Some(checkpoint)).await
+    }
+
+    /// Stores the tail. With a checkpoint, the last storage transaction also publishes it.
+    async fn store(&mut self, checkpoint: Option<Timestamp>) -> Result<()> {
+        let epoch = self.head.epoch;
+        let mut writes = Vec::new();
+        for chunk in self.tail.cut(CHUNK_BYTES_MAX) {
+            if writes.len() == APPEND_CHUNKS_MAX {
+                self.binlog.update(&writes, |head| fence(head, epoch)).await?;
+                writes.clear();
+            }
+            writes.push(chunk.to_write()?);
+        }
+        let first_new_file = self.new_files.first().copied();
+        for file in self.new_files.drain(..) {
+            writes.push(file.to_write()?);
+        }
+        let (file, last, end) = (self.file, self.tail.last(), self.tail.end());
+        let append = |head: &mut Head| {
+            fence(head, epoch)?;
+            if let Some(checkpoint) = checkpoint {
+                (head.current, head.last, head.end) = (Some(file), last, end);
+                head.first = head.first.or(first_new_file);
+                head.checkpoint = head.checkpoint.max(checkpoint.0);
+                head.is_restarting = false;
+            }
+            Ok(())
+        };
+        self.head = self.binlog.update(&writes, append).await?;
+        Ok(())
+    }
+
+    /// Returns an encoder at the end of the current file.
+    fn events(&self) -> EventWriter {
+        EventWriter::new(self.server_id(), self.file.offset_of(self.tail.end()))
+    }
+
+    /// Assigns the next GTID, and returns an encoder that holds its event. A statement has no `rows_bytes`.
+    fn start_transaction(&mut self, commit_ts: Timestamp, rows_bytes: Option<u64>) -> EventWriter {
+        let number = self.tail.last().gtid + 1;
+        self.tail.marks.push(Mark { commit_ts: commit_ts.0, gtid: number, start: self.tail.end() });
+        let sequence_number = number - self.file.previous_gtid;
+        let mut events = self.events();
+        events.gtid(&Gtid {
+            source: self.binlog.uuid,
+            number,
+            commit_time_micros: commit_ts.physical_ms() * 1000,
+            sequence_number,
+            // Each transaction depends on its predecessor, so a replica applies them in order.
+            last_committed: sequence_number - 1,
+            is_statement: rows_bytes.is_none(),
+            events_bytes: rows_bytes.map(|bytes| bytes + self.framing_bytes),
+        });
+        events
+    }
+
+    fn rotate(&mut self, now: Timestamp) {
+        let (number, created_ms) = (self.file.number + 1, now.physical_ms());
+        let mut events = self.events();
+        events.set_time((created_ms / 1000) as u32);
+        events.rotate(&file_name(number));
+        self.tail.data.extend(events.take());
+        let previous_gtid = self.tail.last().gtid;
+        self.start_file(FileRecord { number, start: self.tail.end(), previous_gtid, created_ms });
+    }
+
+    fn start_file(&mut self, file: FileRecord) {
+        let mut events = EventWriter::new(self.server_id(), 0);
+        events.set_time((file.created_ms / 1000) as u32);
+        events
+            .file_header(self.server_version, &GtidSet::from_range(self.binlog.uuid, 1..=file.previous_gtid));
+        self.tail.data.extend_from_slice(&events.take()[MAGIC.len()..]);
+        self.new_files.push(file);
+        self.file = file;
+    }
+}
+
+fn fence(head: &Head, epoch: u64) -> Result<()> {
+    if head.epoch == epoch { Ok(()) } else { Err(Error::internal("the sequencer has been deposed")) }
+}
+
+fn query(statement: &LoggedStatement) -> Query<'_> {
+    let defaults = Query::new(&statement.sql);
+    let or_default = |collation: u16| if collation == 0 { defaults.client_collation } else { collation };
+    Query {
+        database: statement.database.as_deref().unwrap_or_default(),
+        connection_id: statement.connection_id,
+        sql_mode: statement.sql_mode,
+        client_collation: or_default(statement.character_set_client),
+        connection_collation: or_default(statement.collation_connection),
+        server_collation: or_default(statement.collation_server),
+        time_zone: Some(statement.time_zone.as_str()).filter(|zone| !zone.is_empty()),
+        microseconds: Some((statement.time_us % 1_000_000) as u32),
+        invoker: statement.invoker.as_ref().map(|(user, host)| (user.as_str(), host.as_str())),
+        foreign_key_checks: statement.foreign_key_checks,
+        explicit_defaults_for_timestamp: Some(statement.explicit_defaults_for_timestamp),
+        ..defaults
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_chunk_lists_the_transactions_that_it_overlaps() {
+        let mark = |(gtid, start): (u64, u64)| Mark { commit_ts: gtid, gtid, start };
+        let marks = [(1, 90), (2, 100), (3, 105), (4, 130)].map(mark).to_vec();
+        let mut tail = Tail { start: 100, data: vec![0; 35], marks };
+        let chunks = tail.cut(10);
+        let gtids: Vec<Vec<u64>> =
+            chunks.iter().map(|chunk| chunk.marks.iter().map(|mark| mark.gtid).collect()).collect();
+        assert_eq!(gtids, [vec![1, 2, 3], vec![3], vec![3], vec![3, 4]]);
+        assert_eq!(chunks.iter().map(Chunk::end).collect::<Vec<_>>(), [110, 120, 130, 135]);
+        assert_eq!((tail.end(), tail.marks), (135, vec![mark((4, 130))]));
+    }
+}

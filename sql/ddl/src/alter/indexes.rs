@@ -1,0 +1,147 @@
+//! ALTER TABLE actions on indexes and foreign keys. Actions refer to indexes by their names before the
+//! statement, so two indexes can swap names.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use rutile_catalog::model::{ColumnId, HandleKind, IndexColumnInfo, IndexId, IndexInfo, TableInfo};
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{IndexDef, KeyKind};
+
+use super::AlteredTable;
+use super::algorithm::DdlAlgorithm;
+use crate::definition::index;
+
+/// Returns the current position of the index that had this name before the statement, unless it has been
+/// dropped or renamed.
+fn current_position(altered: &AlteredTable, name: &str) -> Option<usize> {
+    let old = altered.old.index(name)?;
+    altered.table.indexes.iter().position(|index| index.id == old.id && index.name == old.name)
+}
+
+/// Drops an index from the target definition.
+///
+/// # Errors
+///
+/// Returns `CantDropFieldOrKey` if the index does not exist.
+pub fn remove_index(altered: &mut AlteredTable, name: &str) -> Result<()> {
+    let Some(position) = current_position(altered, name) else {
+        return match all_columns_dropped(altered, name) {
+            true => Ok(()),
+            false => Err(Error::CantDropFieldOrKey { name: name.into() }),
+        };
+    };
+    let dropped = altered.table.indexes.remove(position);
+    if altered.old.is_clustered(&dropped) {
+        altered.table.handle = HandleKind::Hidden;
+        altered.require_rebuild(DdlAlgorithm::Inplace);
+    }
+    Ok(())
+}
+
+/// Requires `ALGORITHM=COPY`, as MySQL does, if the clustered index is dropped and no added index replaces it.
+pub fn check_clustered_index(altered: &mut AlteredTable) {
+    let (old, new) = (&altered.old, &altered.table);
+    let contains =
+        |table: &TableInfo, index: &IndexInfo| table.indexes.iter().any(|other| other.id == index.id);
+    let is_dropped = old.indexes.iter().any(|index| old.is_clustered(index) && !contains(new, index));
+    let is_replaced = new.indexes.first().is_some_and(|index| {
+        let is_not_null = index.columns.iter().all(|part| new.columns[part.offset].ty.not_null);
+        index.unique && is_not_null && !contains(old, index)
+    });
+    if is_dropped && !is_replaced {
+        altered.require_copy("Dropping a primary key is not allowed without also adding a new primary key");
+    }
+}
+
+/// Returns whether the statement has dropped all columns of this index.
+fn all_columns_dropped(altered: &AlteredTable, name: &str) -> bool {
+    let is_dropped =
+        |part: &IndexColumnInfo| altered.table.columns.iter().all(|column| column.id != part.column);
+    altered.old.index(name).is_some_and(|index| index.columns.iter().all(is_dropped))
+}
+
+/// Drops a foreign key and returns whether it existed.
+pub fn drop_foreign_key(altered: &mut AlteredTable, name: &str) -> bool {
+    let keys = &mut altered.table.foreign_keys;
+    let count_before = keys.len();
+    keys.retain(|key| !key.name.eq_ignore_ascii_case(name));
+    keys.len() < count_before
+}
+
+/// Applies `edit` to an index of the target definition.
+///
+/// # Errors
+///
+/// Returns `KeyDoesNotExist` if the index does not exist.
+pub fn edit_index(altered: &mut AlteredTable, name: &str, edit: impl FnOnce(&mut IndexInfo)) -> Result<()> {
+    let missing = || Error::KeyDoesNotExist { key: name.into(), table: altered.table.name.clone() };
+    let position = current_position(altered, name).ok_or_else(missing)?;
+    edit(Arc::make_mut(&mut altered.table.indexes[position]));
+    Ok(())
+}
+
+/// Renames an index of the target definition.
+///
+/// # Errors
+///
+/// Returns `KeyDoesNotExist` if the index does not exist, or `WrongNameForIndex` if either name is PRIMARY.
+pub fn rename_index(altered: &mut AlteredTable, old: &str, new: &str) -> Result<()> {
+    // As in MySQL, renaming makes the implicit index of a foreign key explicit.
+    edit_index(altered, old, |info| (info.name, info.generated) = (new.into(), false))?;
+    match [old, new].iter().any(|name| name.eq_ignore_ascii_case(index::PRIMARY)) {
+        true => Err(Error::WrongNameForIndex { key: index::PRIMARY.into() }),
+        false => Ok(()),
+    }
+}
+
+/// Checks that index names are unique.
+///
+/// # Errors
+///
+/// Returns `DupKeyName` for a duplicate name.
+pub fn check_index_names(table: &TableInfo) -> Result<()> {
+    let mut names = HashSet::new();
+    match table.indexes.iter().find(|index| !names.insert(index.name.to_lowercase())) {
+        Some(index) => Err(Error::DupKeyName { key: index.name.clone() }),
+        None => Ok(()),
+    }
+}
+
+/// Drops implicit foreign key indexes that an explicit index can replace.
+pub fn drop_superseded(table: &mut TableInfo) {
+    let supersedes = |index: &Arc<IndexInfo>, columns: &[ColumnId]| {
+        !index.generated && index.supports_foreign_key(columns)
+    };
+    let existing = table.indexes.clone();
+    table.indexes.retain(|index| {
+        let columns: Vec<_> = index.columns.iter().map(|part| part.column).collect();
+        !index.generated || !existing.iter().any(|other| supersedes(other, &columns))
+    });
+}
+
+/// Adds an index to a table definition.
+///
+/// # Errors
+///
+/// Returns `TooManyKeys` or `MultiplePrimaryKey`, or fails if the index definition is invalid.
+pub fn push_index(table: &mut TableInfo, def: &IndexDef) -> Result<IndexId> {
+    if table.indexes.len() >= index::KEYS_MAX {
+        return Err(Error::TooManyKeys { max: index::KEYS_MAX });
+    }
+    if def.kind == KeyKind::Primary && table.primary().is_some() {
+        return Err(Error::MultiplePrimaryKey);
+    }
+    let id = table.next_index_id;
+    let name_in_use = |name: &str| table.indexes.iter().any(|index| index.name.eq_ignore_ascii_case(name));
+    let built = index::build(def, id, &table.columns, name_in_use)?;
+    if built.primary {
+        for part in &built.columns {
+            table.columns[part.offset].ty.not_null = true;
+        }
+    }
+    table.next_index_id = IndexId(id.0 + 1);
+    table.indexes.push(Arc::new(built));
+    index::sort(&mut table.indexes, &table.columns);
+    Ok(id)
+}

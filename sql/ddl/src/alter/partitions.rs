@@ -1,0 +1,511 @@
+//! ALTER TABLE partition management.
+//!
+//! Adding, dropping, truncating and exchanging partitions only changes physical IDs, under an exclusive
+//! metadata lock. Actions that move rows between partitions use a table rebuild.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use rutile_client::{Client, ScanOptions, TxnMode, TxnOptions};
+use rutile_expr::row::{Cell, RowView};
+
+use rutile_catalog::auto_id;
+use rutile_catalog::meta::binlog::mark_unlogged;
+use rutile_catalog::metadata_lock::{LockMode, LockRequest};
+use rutile_catalog::model::partition::{
+    PartitionDeclaration, PartitionInfo, PartitionMethod, PartitionValues, Partitioning,
+};
+use rutile_catalog::model::{CatalogChange, ColumnInfo, InfoSchema, TableId, TableInfo};
+use rutile_catalog::service::{Catalog, IdAllocator};
+use rutile_catalog::table::index::restored_parts;
+use rutile_catalog::table::row;
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{ObjectName, PartitionAction, PartitionDef, PartitionNames};
+use rutile_planner::binder::{BindContext, bind_router};
+use rutile_planner::context::StatementContext;
+
+use super::algorithm::DdlAlgorithm;
+use super::{AlteredTable, auto_increment, base_table};
+use crate::definition::partition;
+use crate::{ResolvedTable, locks};
+use crate::{database_name, find_table, job};
+
+fn not_partitioned() -> Error {
+    Error::PartitionMgmtOnNonpartitioned
+}
+
+fn cannot_remove_all() -> Error {
+    Error::DropLastPartition
+}
+
+fn partition_list_error(action: &str) -> Error {
+    Error::DropPartitionNonExistent { action: action.to_owned() }
+}
+
+fn is_range_or_list(partitioning: &Partitioning) -> bool {
+    matches!(partitioning.function.method, PartitionMethod::Range | PartitionMethod::List)
+}
+
+/// Applies a partition action that requires a rebuild to the target definition.
+///
+/// # Errors
+///
+/// Returns a MySQL partition management error if the action is invalid for the table.
+pub fn apply(altered: &mut AlteredTable, action: &PartitionAction, ctx: &StatementContext) -> Result<()> {
+    use PartitionAction as A;
+    if let A::By(clause) = action {
+        altered.require_rebuild(DdlAlgorithm::Copy);
+        return partition::set_partitioning(&mut altered.table, clause, ctx);
+    }
+    let mut partitioning = altered.table.partitioning.clone().ok_or_else(not_partitioned)?;
+    match action {
+        A::Remove => {
+            altered.require_rebuild(DdlAlgorithm::Copy);
+            altered.table.partitioning = None;
+            return Ok(());
+        }
+        A::Rebuild(names) => {
+            // Rebuilding would produce identical partitions, so only the names are validated.
+            return resolve_names(&partitioning, names)
+                .map(drop)
+                .ok_or_else(|| partition_list_error("REBUILD"));
+        }
+        A::AddCount(_) if is_range_or_list(&partitioning) => {
+            let is_range = partitioning.function.method == PartitionMethod::Range;
+            let name = if is_range { "RANGE" } else { "LIST" };
+            return Err(Error::PartitionsMustBeDefined { method: name });
+        }
+        A::AddCount(0) => return Err(Error::AddPartitionNoNewPartition),
+        A::AddCount(count) => {
+            let total = (partitioning.partitions.len() as u64).saturating_add(*count);
+            if total > partition::PARTITIONS_MAX {
+                return Err(partition::too_many());
+            }
+            for number in partitioning.partitions.len() as u64..total {
+                let info = PartitionInfo::new(format!("p{number}"), PartitionValues::None);
+                partitioning.partitions.push(info);
+            }
+            if partitioning.declaration == PartitionDeclaration::Implicit {
+                partitioning.declaration = PartitionDeclaration::Count;
+            }
+        }
+        A::Add(defs) => {
+            partitioning.partitions.extend(build_partitions(&altered.table, &partitioning, defs, ctx)?);
+            partitioning.declaration = PartitionDeclaration::Explicit;
+        }
+        A::Coalesce(_) if is_range_or_list(&partitioning) => {
+            return Err(Error::CoalesceOnlyOnHashPartition);
+        }
+        A::Coalesce(0) => return Err(Error::CoalescePartitionNoPartition),
+        A::Coalesce(count) => {
+            let remaining = partitioning.partitions.len() as u64;
+            let remaining =
+                remaining.checked_sub(*count).filter(|left| *left > 0).ok_or_else(cannot_remove_all)?;
+            partitioning.partitions.truncate(remaining as usize);
+            if partitioning.declaration == PartitionDeclaration::Implicit {
+                partitioning.declaration = PartitionDeclaration::Count;
+            }
+        }
+        A::Reorganize(names, _) if names.is_empty() => {
+            if is_range_or_list(&partitioning) {
+                return Err(Error::ReorgNoParam);
+            }
+            return Ok(());
+        }
+        A::Reorganize(names, defs) => {
+            reorganize(&altered.table, &mut partitioning, names, defs, ctx)?;
+            altered.only_new_partitions = is_range_or_list(&partitioning);
+        }
+        A::Tablespace(verb) => return Err(Error::not_supported(format!("{verb} PARTITION"))),
+        A::By(_) | A::Drop(_) | A::Truncate(_) | A::Exchange { .. } | A::Maintain(..) | A::Analyze(_) => {
+            return Err(Error::internal("partition action does not rebuild the table"));
+        }
+    }
+    altered.require_rebuild(DdlAlgorithm::Inplace);
+    altered.table.partitioning = Some(partitioning);
+    Ok(())
+}
+
+/// Builds new partitions with the same number of subpartitions as the existing ones.
+fn build_partitions(
+    table: &TableInfo,
+    partitioning: &Partitioning,
+    defs: &[PartitionDef],
+    ctx: &StatementContext,
+) -> Result<Vec<PartitionInfo>> {
+    let mut partitions =
+        defs.iter().map(|def| partition::build_partition(table, def, ctx)).collect::<Result<Vec<_>>>()?;
+    if partitioning.sub.is_some() {
+        let subpartition_count = partitioning.subpartition_count();
+        partition::name_subpartitions(&mut partitions, subpartition_count);
+        if partitions.iter().any(|info| info.subpartitions.len() != subpartition_count) {
+            return Err(Error::PartitionWrongNoSubpart);
+        }
+    }
+    Ok(partitions)
+}
+
+/// Implements REORGANIZE PARTITION: replaces adjacent partitions with others that cover the same values.
+fn reorganize(
+    table: &TableInfo,
+    partitioning: &mut Partitioning,
+    names: &[String],
+    defs: &[PartitionDef],
+    ctx: &StatementContext,
+) -> Result<()> {
+    if names.len() > partitioning.partitions.len() {
+        return Err(Error::ReorgPartitionNotExist);
+    }
+    let mut positions = Vec::with_capacity(names.len());
+    for name in names {
+        let same = |info: &PartitionInfo| info.name.to_lowercase() == name.to_lowercase();
+        positions.push(
+            partitioning
+                .partitions
+                .iter()
+                .position(same)
+                .ok_or_else(|| partition_list_error("REORGANIZE"))?,
+        );
+    }
+    positions.sort_unstable();
+    positions.dedup();
+    let (first, last) = (positions[0], positions[positions.len() - 1]);
+    if positions.len() != names.len() {
+        return Err(partition_list_error("REORGANIZE"));
+    }
+    if !is_range_or_list(partitioning) && names.len() != defs.len() {
+        return Err(Error::ReorgHashOnlyOnSameNo);
+    }
+    let is_range = partitioning.function.method == PartitionMethod::Range;
+    if is_range && last - first + 1 != positions.len() {
+        return Err(Error::ConsecutiveReorgPartitions);
+    }
+    let new = build_partitions(table, partitioning, defs, ctx)?;
+    let (old_end, new_end) = (&partitioning.partitions[last].values, new.last().map(|info| &info.values));
+    if is_range && last + 1 < partitioning.partitions.len() && new_end != Some(old_end) {
+        return Err(Error::ReorgOutsideRange);
+    }
+    for position in positions.into_iter().rev() {
+        partitioning.partitions.remove(position);
+    }
+    partitioning.partitions.splice(first..first, new);
+    partitioning.declaration = PartitionDeclaration::Explicit;
+    Ok(())
+}
+
+/// Returns the physical positions of the named partitions, or `None` if one does not exist.
+fn resolve_names(partitioning: &Partitioning, names: &PartitionNames) -> Option<Vec<usize>> {
+    let positions = match names {
+        PartitionNames::All => (0..partitioning.physical().count()).collect(),
+        PartitionNames::Named(names) => {
+            let ranges: Option<Vec<Range<usize>>> =
+                names.iter().map(|name| partitioning.positions_of(name)).collect();
+            ranges?.into_iter().flatten().collect()
+        }
+    };
+    Some(positions)
+}
+
+/// Returns whether an action only changes physical IDs, so that [`execute`] can run it without a rebuild.
+pub fn is_metadata_only(table: &TableInfo, action: &PartitionAction) -> bool {
+    match action {
+        PartitionAction::Add(_) => table.partitioning.as_ref().is_some_and(is_range_or_list),
+        PartitionAction::Drop(_) | PartitionAction::Truncate(_) | PartitionAction::Exchange { .. } => true,
+        _ => false,
+    }
+}
+
+/// Executes a metadata-only partition action.
+///
+/// # Errors
+///
+/// Fails if the action is invalid for the table, or on a metadata lock timeout.
+pub async fn execute(
+    action: &PartitionAction,
+    name: &ObjectName,
+    ctx: &StatementContext,
+    catalog: &Catalog,
+) -> Result<()> {
+    let database = database_name(name, ctx)?;
+    if let PartitionAction::Exchange { partition, table, .. } = action {
+        return exchange((&database, &name.name), partition, table, ctx, catalog).await;
+    }
+    // Validate the statement before blocking other sessions.
+    edit(&lookup_table(&catalog.snapshot(), &database, &name.name, ctx)?.1, action, None, ctx)?;
+    let lock = locks::new_set(ctx)?;
+    lock.acquire(&[LockRequest::table(&database, &name.name, LockMode::Exclusive)], ctx.lock_wait()).await?;
+    let names = (database.clone(), name.name.as_str());
+    let restarts_counter = matches!(action, PartitionAction::Truncate(PartitionNames::All));
+    let change = catalog.change(|schema, ids| {
+        let (database, table) = lookup_table(schema, &database, &name.name, ctx)?;
+        let (mut table, dropped) = edit(&table, action, Some(ids), ctx)?;
+        if restarts_counter {
+            auto_increment::restart(&mut table, 0);
+        }
+        let mut changes = vec![CatalogChange::PutTable(database, Arc::new(table))];
+        changes.extend(dropped.into_iter().map(CatalogChange::DropData));
+        let names = (names.0.as_str(), names.1);
+        Ok(job::with_history(changes, "alter table partition", names, schema, ctx, catalog))
+    });
+    change.await.map(drop)
+}
+
+pub(super) fn lookup_table(
+    schema: &InfoSchema,
+    database: &str,
+    name: &str,
+    ctx: &StatementContext,
+) -> Result<ResolvedTable> {
+    let table = base_table(schema, database, name, ctx)?;
+    let entry = schema.database(database).ok_or_else(|| Error::BadDb { db: database.to_owned() })?;
+    Ok((entry.info.id, table))
+}
+
+/// Returns the new definition and the physical IDs whose data must be deleted. New partitions are assigned
+/// IDs only if `ids` is given.
+fn edit(
+    table: &TableInfo,
+    action: &PartitionAction,
+    ids: Option<&mut IdAllocator>,
+    ctx: &StatementContext,
+) -> Result<(TableInfo, Vec<TableId>)> {
+    let mut table = table.clone();
+    let mut partitioning = table.partitioning.clone().ok_or_else(not_partitioned)?;
+    let mut dropped = Vec::new();
+    // Positions of the partitions that need new IDs.
+    let mut fresh = Vec::new();
+    match action {
+        PartitionAction::Add(defs) => {
+            let first = partitioning.physical().count();
+            partitioning.partitions.extend(build_partitions(&table, &partitioning, defs, ctx)?);
+            partitioning.declaration = PartitionDeclaration::Explicit;
+            fresh.extend(first..partitioning.physical().count());
+        }
+        PartitionAction::Drop(_) if !is_range_or_list(&partitioning) => {
+            return Err(Error::OnlyOnRangeListPartition);
+        }
+        PartitionAction::Drop(names) => {
+            for name in names {
+                let same = |info: &PartitionInfo| info.name.to_lowercase() == name.to_lowercase();
+                let position = partitioning
+                    .partitions
+                    .iter()
+                    .position(same)
+                    .ok_or_else(|| partition_list_error("DROP"))?;
+                let subpartition_count = partitioning.subpartition_count();
+                dropped.extend(
+                    (position * subpartition_count..(position + 1) * subpartition_count)
+                        .map(|index| partitioning.at(index).id),
+                );
+                partitioning.partitions.remove(position);
+                if partitioning.partitions.is_empty() {
+                    return Err(cannot_remove_all());
+                }
+            }
+        }
+        PartitionAction::Truncate(names) => {
+            let missing = || {
+                let is_unknown = |name: &&String| partitioning.positions_of(name).is_none();
+                let partition = match names {
+                    PartitionNames::Named(names) => {
+                        names.iter().find(is_unknown).cloned().unwrap_or_default()
+                    }
+                    PartitionNames::All => String::new(),
+                };
+                Error::UnknownPartition { partition, table: table.name.clone() }
+            };
+            fresh = resolve_names(&partitioning, names).ok_or_else(missing)?;
+            dropped.extend(fresh.iter().map(|index| partitioning.at(*index).id));
+        }
+        _ => return Err(Error::internal("partition action is not metadata-only")),
+    }
+    if let Some(ids) = ids {
+        for position in fresh {
+            partitioning.at_mut(position).id = TableId(ids.next_id());
+        }
+    }
+    table.partitioning = Some(partitioning);
+    partition::check(&table, ctx)?;
+    Ok((table, dropped))
+}
+
+/// Implements EXCHANGE PARTITION: swaps the rows and index entries of a partition and a table.
+async fn exchange(
+    names @ (database, name): (&str, &str),
+    partition: &str,
+    other: &ObjectName,
+    ctx: &StatementContext,
+    catalog: &Catalog,
+) -> Result<()> {
+    let other_database = database_name(other, ctx)?;
+    if ctx.schema.temporary(&other_database, &other.name).is_some() {
+        return Err(Error::PartitionExchangeTempTable { table: other.name.clone() });
+    }
+    let find = |schema: &InfoSchema| -> Result<Vec<ResolvedTable>> {
+        find_table(schema, &other_database, &other.name)?;
+        let tables = [
+            lookup_table(schema, database, name, ctx)?,
+            lookup_table(schema, &other_database, &other.name, ctx)?,
+        ];
+        check_exchangeable(&tables[0].1, partition, &tables[1].1)?;
+        Ok(tables.to_vec())
+    };
+    let client = catalog.client();
+    let mut ids = (TableId(0), TableId(0));
+    let mut requests = [(database, name), (other_database.as_str(), other.name.as_str())]
+        .map(|(database, table)| LockRequest::table(database, table, LockMode::Exclusive));
+    requests.sort();
+    let lock = locks::new_set(ctx)?;
+    lock.acquire(&requests, ctx.lock_wait()).await?;
+    let tables = find(&catalog.snapshot())?;
+    let (table, other) = (&tables[0].1, &tables[1].1);
+    prepare_rows(table, partition, other, ctx, client).await?;
+    let (mut last_row_id, mut next_auto_id) = (0, 0);
+    for side in [table, other] {
+        last_row_id = last_row_id.max(auto_id::last_row_id(client, side.id).await?);
+        next_auto_id = next_auto_id.max(auto_id::next_unused(catalog, side).await?);
+    }
+    catalog
+        .change(|schema, allocator| {
+            let [(database, table), (other_database, other)] = &find(schema)?[..] else {
+                return Err(Error::SchemaChanged);
+            };
+            let (mut table, mut other) = (TableInfo::clone(table), TableInfo::clone(other));
+            let changes = vec![
+                CatalogChange::DetachTable(*database, table.id),
+                CatalogChange::DetachTable(*other_database, other.id),
+            ];
+            let partitioning = table.partitioning.as_mut().ok_or_else(not_partitioned)?;
+            let position = single_position(partitioning, partition).ok_or(Error::SchemaChanged)?;
+            std::mem::swap(&mut partitioning.at_mut(position).id, &mut other.id);
+            // Use new IDs, for which no server has cached row IDs.
+            table.id = TableId(allocator.next_id());
+            ids = (table.id, other.id);
+            // Rows may lack the columns that were added later, and hold the values of dropped ones.
+            for (column, source) in other.columns.iter_mut().zip(&table.columns) {
+                column.origin_default.clone_from(&source.origin_default);
+                column.utc_origin_default = source.utc_origin_default;
+            }
+            let next_column_id = table.next_column_id.max(other.next_column_id);
+            let next_index_id = table.next_index_id.max(other.next_index_id);
+            for side in [&mut table, &mut other] {
+                (side.next_column_id, side.next_index_id) = (next_column_id, next_index_id);
+                side.auto_increment = auto_increment::raised(side, next_auto_id);
+            }
+            let puts = [(*database, table), (*other_database, other)];
+            let changes = changes
+                .into_iter()
+                .chain(puts.map(|(id, table)| CatalogChange::PutTable(id, Arc::new(table))));
+            let kind = "exchange partition";
+            Ok(job::with_history(changes.collect(), kind, names, schema, ctx, catalog))
+        })
+        .await?;
+    for id in [ids.0, ids.1] {
+        auto_id::rebase_row_id(client, id, last_row_id).await?;
+    }
+    Ok(())
+}
+
+fn single_position(partitioning: &Partitioning, name: &str) -> Option<usize> {
+    partitioning.positions_of(name).filter(|positions| positions.len() == 1).map(|range| range.start)
+}
+
+/// Checks that a table can be exchanged with a partition.
+fn check_exchangeable(table: &TableInfo, partition: &str, other: &TableInfo) -> Result<()> {
+    let partitioning = table.partitioning.as_ref().ok_or_else(not_partitioned)?;
+    if other.partitioning.is_some() {
+        return Err(Error::PartitionExchangePartTable { table: other.name.clone() });
+    }
+    if !other.foreign_keys.is_empty() {
+        return Err(Error::PartitionExchangeForeignKey { table: other.name.clone() });
+    }
+    let positions = partitioning.positions_of(partition).ok_or_else(|| Error::UnknownPartition {
+        partition: partition.to_owned(),
+        table: table.name.clone(),
+    })?;
+    if positions.len() != 1 {
+        return Err(Error::PartitionInsteadOfSubpartition);
+    }
+    let columns = |table: &TableInfo| -> Vec<_> {
+        let definition =
+            |column: &ColumnInfo| (column.name.to_lowercase(), column.ty.clone(), column.generated.clone());
+        table.columns.iter().map(definition).collect()
+    };
+    let indexes = |table: &TableInfo| -> Vec<_> {
+        let parts = |index: &Arc<rutile_catalog::model::IndexInfo>| -> Vec<_> {
+            index.columns.iter().map(|part| (part.offset, part.prefix, part.desc)).collect()
+        };
+        table
+            .indexes
+            .iter()
+            .map(|index| (index.name.to_lowercase(), index.kind.clone(), index.unique, parts(index)))
+            .collect()
+    };
+    if columns(table) != columns(other)
+        || indexes(table) != indexes(other)
+        || table.engine() != other.engine()
+    {
+        return Err(Error::TablesDifferentMetadata);
+    }
+    // Rows and index entries are encoded with these IDs and this restore data, so they must match too.
+    let ids = |table: &TableInfo| {
+        let columns: Vec<_> = table.columns.iter().map(|column| column.id).collect();
+        let indexes = table.indexes.iter().map(|index| (index.id, restored_parts(table, index).count()));
+        (columns, indexes.collect::<Vec<_>>())
+    };
+    match ids(table) == ids(other) {
+        true => Ok(()),
+        false => Err(Error::not_supported(
+            "EXCHANGE PARTITION with a table whose columns or indexes came in another order; CREATE TABLE … LIKE makes one",
+        )),
+    }
+}
+
+/// Checks that all rows of `other` belong in the partition. Rows that lack a column, and would read another value for it
+/// in `table`, are written again with the value that they have now.
+async fn prepare_rows(
+    table: &TableInfo,
+    partition: &str,
+    other: &TableInfo,
+    ctx: &StatementContext,
+    client: &Client,
+) -> Result<()> {
+    let bind_ctx = BindContext { statement: ctx, param_types: &[] };
+    let router = bind_router(table, bind_ctx)?.ok_or_else(not_partitioned)?;
+    let position =
+        table.partitioning.as_ref().and_then(|partitioning| single_position(partitioning, partition));
+    let origin = |column: &ColumnInfo| (column.origin_default.clone(), column.utc_origin_default);
+    let differing = other.columns.iter().zip(&table.columns).filter(|(a, b)| origin(a) != origin(b));
+    let differing: Vec<_> = differing.map(|(column, _)| column.id).collect();
+    let snapshot = client.snapshot(client.timestamp().await?);
+    let mut scanner = snapshot.scan(row::row_range(other.id), ScanOptions::default());
+    while let Some(page) = scanner.next_page().await? {
+        ctx.check_cancelled()?;
+        let mut completed = Vec::new();
+        for pair in page {
+            let handle = row::handle_of_row_key(other, &pair.key)?;
+            let values = row::decode_row(&ctx.eval, other, &handle, &pair.value)?;
+            if router.locate(&values).ok() != position {
+                return Err(Error::RowDoesNotMatchPartition);
+            }
+            let stored = RowView::new(&pair.value)?;
+            if differing.iter().any(|id| matches!(stored.cell(id.0), Ok(Cell::Missing))) {
+                completed.push((pair.key, pair.value.clone(), row::encode_row(other, &values)?));
+            }
+        }
+        if !completed.is_empty() {
+            let options = TxnOptions { mode: TxnMode::Optimistic, ..TxnOptions::default() };
+            let txn = client.begin(options).await?;
+            // If the metadata lock has been lost, a row may have been written since the scan, with all its columns.
+            let current = txn.batch_get(completed.iter().map(|(key, _, _)| key.clone()).collect()).await?;
+            for (key, old, new) in completed {
+                if current.get(&key) == Some(&old) {
+                    txn.put(key, new)?;
+                }
+            }
+            mark_unlogged(&txn).await?;
+            txn.commit().await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,572 @@
+//! Foreign keys in CREATE, ALTER, RENAME and DROP TABLE. The checks that writes perform are in
+//! `rutile_catalog::table::foreign_key`.
+
+use std::sync::Arc;
+
+use rutile_base::checkpoint::checkpoint;
+use rutile_expr::Warnings;
+use rutile_expr::context::WarningLevel;
+use rutile_expr::types::FieldType;
+
+use super::index;
+use rutile_catalog::model::{
+    CatalogChange, ColumnId, ForeignKeyInfo, IndexInfo, InfoSchema, ReferentialAction, SchemaState, TableId,
+    TableInfo,
+};
+use rutile_catalog::table::foreign_key::constraint_name;
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+use rutile_parser::ast::{IndexColumn, IndexDef, IndexKeyPart, IndexOptions, KeyKind, Reference};
+use rutile_planner::context::StatementContext;
+
+/// A foreign key as declared on a column or as a table constraint.
+#[derive(Clone)]
+pub struct ForeignKeyDef {
+    name: Option<String>,
+    index: Option<String>,
+    columns: Vec<String>,
+    reference: Reference,
+}
+
+impl ForeignKeyDef {
+    /// Creates the definition for `column … REFERENCES …`.
+    pub fn from_column_reference(column: &str, reference: &Reference) -> ForeignKeyDef {
+        ForeignKeyDef {
+            name: None,
+            index: None,
+            columns: vec![column.to_owned()],
+            reference: reference.clone(),
+        }
+    }
+
+    /// Creates the definition for `[CONSTRAINT name] FOREIGN KEY [index] (columns) REFERENCES …`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a key part is an expression.
+    pub fn from_constraint(
+        name: Option<&String>,
+        index: Option<&String>,
+        columns: &[IndexColumn],
+        reference: &Reference,
+    ) -> Result<ForeignKeyDef> {
+        let columns = names(columns)?;
+        Ok(ForeignKeyDef {
+            name: name.cloned(),
+            index: index.cloned(),
+            columns,
+            reference: reference.clone(),
+        })
+    }
+
+    /// Returns the foreign keys declared in a column definition.
+    pub fn from_column_def(def: &ast::ColumnDef) -> impl Iterator<Item = ForeignKeyDef> {
+        def.options.iter().filter_map(|option| match option {
+            ast::ColumnOption::References(reference) => {
+                Some(ForeignKeyDef::from_column_reference(&def.name, reference))
+            }
+            _ => None,
+        })
+    }
+}
+
+fn names(columns: &[IndexColumn]) -> Result<Vec<String>> {
+    let name = |column: &IndexColumn| match &column.part {
+        IndexKeyPart::Column { name, .. } => Ok(name.clone()),
+        IndexKeyPart::Expr { .. } => Err(Error::not_supported("an expression in a foreign key")),
+    };
+    columns.iter().map(name).collect()
+}
+
+/// The context in which a table's foreign keys are resolved and validated.
+#[derive(Clone, Copy)]
+pub struct ForeignKeyContext<'a> {
+    pub schema: &'a InfoSchema,
+    pub database: &'a str,
+    /// `foreign_key_checks`
+    pub checks: bool,
+    /// `restrict_fk_on_non_standard_key`
+    pub needs_unique_key: bool,
+    /// Receives the warnings about new keys.
+    pub warnings: Option<&'a Warnings>,
+}
+
+impl<'a> ForeignKeyContext<'a> {
+    /// Creates the context for a table in `database`.
+    pub fn new(
+        schema: &'a InfoSchema,
+        database: &'a str,
+        ctx: &'a StatementContext,
+    ) -> ForeignKeyContext<'a> {
+        let restriction = ctx.environment.variable(None, "restrict_fk_on_non_standard_key");
+        ForeignKeyContext {
+            schema,
+            database,
+            checks: ctx.settings.foreign_key_checks,
+            needs_unique_key: !restriction.is_ok_and(|(value, _)| value.as_i64() == Some(0)),
+            warnings: Some(&ctx.eval.warnings),
+        }
+    }
+
+    fn names_table(&self, table: &TableInfo, database: &str, name: &str) -> bool {
+        self.database.eq_ignore_ascii_case(database) && table.name.eq_ignore_ascii_case(name)
+    }
+}
+
+/// Builds a foreign key. Returns `None` if the table's engine does not support foreign keys.
+///
+/// # Errors
+///
+/// Fails if the name is taken, a column or the parent is missing, or the key is incompatible with either
+/// table.
+pub fn build(
+    def: &ForeignKeyDef,
+    table: &TableInfo,
+    context: ForeignKeyContext<'_>,
+) -> Result<Option<ForeignKeyInfo>> {
+    checkpoint(table.foreign_keys.len());
+    let name = match &def.name {
+        Some(name) => name.clone(),
+        None => generated_name(table),
+    };
+    check_name_unique(&name, table, context)?;
+    let mut columns: Vec<ColumnId> = Vec::with_capacity(def.columns.len());
+    for column in &def.columns {
+        let offset = table.column_offset(column);
+        let offset = offset.ok_or_else(|| Error::KeyColumnMissing { column: column.clone() })?;
+        columns.push(table.columns[offset].id);
+    }
+    if !table.supports_foreign_keys() {
+        return Ok(None);
+    }
+    let reference = &def.reference;
+    let parent_database = reference.table.schema.clone().unwrap_or_else(|| context.database.to_owned());
+    let parent_name = reference.table.name.clone();
+    let parent = match context.names_table(table, &parent_database, &parent_name) {
+        true => Some(table),
+        false => {
+            let candidate = context.schema.table(&parent_database, &parent_name);
+            candidate.filter(|parent| parent.view.is_none()).map(|parent| &**parent)
+        }
+    };
+    if table.partitioning.is_some() || parent.is_some_and(|parent| parent.partitioning.is_some()) {
+        return Err(super::partition::no_foreign_keys());
+    }
+    let mut parent_columns = names(&reference.columns)?;
+    if let Some(parent) = parent
+        && parent_columns.is_empty()
+    {
+        let primary = parent.primary().into_iter().flat_map(|primary| &primary.columns);
+        parent_columns = primary.map(|part| parent.columns[part.offset].name.clone()).collect();
+    }
+    if parent.is_none() && (context.checks || parent_columns.is_empty()) {
+        return Err(Error::CannotOpenParent { table: parent_name });
+    }
+    if parent_columns.len() != columns.len() {
+        let key = def.name.clone().unwrap_or_else(|| "foreign key without name".to_owned());
+        return Err(Error::IncorrectForeignKey { key });
+    }
+    let mut key = ForeignKeyInfo {
+        name,
+        columns,
+        parent_database,
+        parent: parent_name,
+        parent_columns,
+        on_delete: reference.on_delete.into(),
+        on_update: reference.on_update.into(),
+        state: SchemaState::Public,
+    };
+    check_nullable(table, &key)?;
+    check_generated(table, &key)?;
+    if let Some(parent) = parent {
+        check_parent(table, &key, parent, context.needs_unique_key, true)?;
+        if !has_unique_key(&key, parent) {
+            warn_non_standard(&key, context);
+        }
+        normalize_parent_names(&mut key, parent, context);
+    }
+    Ok(Some(key))
+}
+
+/// Returns whether the referenced columns are a unique key of the parent.
+fn has_unique_key(key: &ForeignKeyInfo, parent: &TableInfo) -> bool {
+    let id = |name: &String| Some(parent.columns[parent.column_offset(name)?].id);
+    let columns: Option<Vec<ColumnId>> = key.parent_columns.iter().map(id).collect();
+    columns.is_some_and(|columns| parent.unique_key_on(&columns).is_some())
+}
+
+/// Warns that a key refers to columns that are not unique. ALTER TABLE may build a key more than once.
+fn warn_non_standard(key: &ForeignKeyInfo, context: ForeignKeyContext<'_>) {
+    let warning = Error::NonStandardReferencedKey { name: key.name.clone() };
+    let message = warning.to_string();
+    if let Some(warnings) = context.warnings
+        && warnings.list().iter().all(|earlier| earlier.message != message)
+    {
+        warnings.push(WarningLevel::Warning, warning.code(), message);
+    }
+}
+
+/// Normalizes the key's parent names to the spelling in the parent's definition.
+fn normalize_parent_names(key: &mut ForeignKeyInfo, parent: &TableInfo, context: ForeignKeyContext<'_>) {
+    if let Some(database) = context.schema.database(&key.parent_database) {
+        key.parent_database.clone_from(&database.info.name);
+    }
+    key.parent.clone_from(&parent.name);
+    for name in &mut key.parent_columns {
+        if let Some(offset) = parent.column_offset(name) {
+            name.clone_from(&parent.columns[offset].name);
+        }
+    }
+}
+
+/// Checks that a table involved in foreign keys keeps an engine that supports them.
+///
+/// # Errors
+///
+/// Returns error 3776 otherwise.
+pub fn check_engine(old: &TableInfo, new: &TableInfo, context: ForeignKeyContext<'_>) -> Result<()> {
+    let has_keys = !old.foreign_keys.is_empty() || !context.schema.referrers(old.id).is_empty();
+    if new.supports_foreign_keys() || !has_keys {
+        return Ok(());
+    }
+    Err(Error::FkCannotChangeEngine)
+}
+
+/// Generates a constraint name such as `t_ibfk_3`.
+fn generated_name(table: &TableInfo) -> String {
+    let number = |key: &ForeignKeyInfo| number_of_generated(&table.name, &key.name);
+    let last = table.foreign_keys.iter().filter_map(number).max().unwrap_or(0);
+    format!("{}_ibfk_{}", table.name, last + 1)
+}
+
+fn number_of_generated(table: &str, key: &str) -> Option<u64> {
+    let (prefix, number) = key.rsplit_once("_ibfk_")?;
+    prefix.eq_ignore_ascii_case(table).then(|| number.parse().ok()).flatten()
+}
+
+/// Checks that the foreign key name is unique within the database.
+fn check_name_unique(name: &str, table: &TableInfo, context: ForeignKeyContext<'_>) -> Result<()> {
+    let tables =
+        context.schema.database(context.database).into_iter().flat_map(|entry| entry.tables.values());
+    let other_keys = tables.filter(|other| other.id != table.id).flat_map(|other| &other.foreign_keys);
+    match other_keys.chain(&table.foreign_keys).any(|key| key.name.eq_ignore_ascii_case(name)) {
+        true => Err(Error::DupForeignKeyName { name: name.to_owned() }),
+        false => Ok(()),
+    }
+}
+
+/// Checks that the columns of a SET NULL action are nullable.
+fn check_nullable(table: &TableInfo, key: &ForeignKeyInfo) -> Result<()> {
+    if ![key.on_delete, key.on_update].contains(&ReferentialAction::SetNull) {
+        return Ok(());
+    }
+    match table.columns.iter().find(|column| column.ty.not_null && key.columns.contains(&column.id)) {
+        Some(column) => {
+            Err(Error::ForeignKeyNeedsNull { column: column.name.clone(), name: key.name.clone() })
+        }
+        None => Ok(()),
+    }
+}
+
+/// Checks that the key and its referential actions do not conflict with generated columns.
+fn check_generated(table: &TableInfo, key: &ForeignKeyInfo) -> Result<()> {
+    use ReferentialAction::{Cascade, SetNull};
+    for column in table.columns.iter().filter(|column| key.columns.contains(&column.id)) {
+        if column.is_virtual() {
+            let (name, column) = (key.name.clone(), column.name.clone());
+            return Err(Error::ForeignKeyUsesVirtual { name, column });
+        }
+        let clause = match (key.on_delete, key.on_update) {
+            _ if column.generated.is_none() => continue,
+            (SetNull, _) => "ON DELETE SET NULL",
+            (_, SetNull) => "ON UPDATE SET NULL",
+            (_, Cascade) => "ON UPDATE CASCADE",
+            _ => continue,
+        };
+        return Err(Error::WrongFkOptionForGeneratedColumn { clause: clause.to_owned() });
+    }
+    if [key.on_delete, key.on_update].iter().any(|action| matches!(action, Cascade | SetNull)) {
+        for column in table.columns.iter().filter(|column| !column.is_virtual()) {
+            let names = super::generated::references(column)?;
+            let offsets = names.iter().filter_map(|name| table.column_offset(name));
+            if offsets.into_iter().any(|offset| key.columns.contains(&table.columns[offset].id)) {
+                return Err(Error::CannotAddForeignKey);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the parent has the referenced columns, with compatible types and an index on them.
+fn check_parent(
+    table: &TableInfo,
+    key: &ForeignKeyInfo,
+    parent: &TableInfo,
+    needs_unique_key: bool,
+    needs_same_collation: bool,
+) -> Result<()> {
+    let mut referenced = Vec::with_capacity(key.columns.len());
+    for (child_id, name) in key.columns.iter().zip(&key.parent_columns) {
+        let Some(offset) = parent.column_offset(name) else {
+            let (column, name, table) = (name.clone(), key.name.clone(), parent.name.clone());
+            return Err(Error::NoReferencedColumn { column, name, table });
+        };
+        let parent_column = &parent.columns[offset];
+        if parent_column.is_virtual() {
+            let (name, column) = (key.name.clone(), parent_column.name.clone());
+            return Err(Error::ForeignKeyUsesVirtual { name, column });
+        }
+        let child_column = table.columns.iter().find(|column| column.id == *child_id);
+        if let Some(incompatible) =
+            child_column.filter(|child| !is_compatible(&child.ty, &parent_column.ty, needs_same_collation))
+        {
+            let (column, referenced) = (incompatible.name.clone(), parent_column.name.clone());
+            return Err(Error::IncompatibleReference { column, referenced, name: key.name.clone() });
+        }
+        referenced.push(parent_column.id);
+    }
+    let (name, table) = (key.name.clone(), parent.name.clone());
+    match needs_unique_key {
+        true if parent.unique_key_on(&referenced).is_none() => Err(Error::NoReferencedKey { name, table }),
+        false if parent.referenced_key(&referenced).is_none() => {
+            Err(Error::NoReferencedIndex { name, table })
+        }
+        _ => Ok(()),
+    }
+}
+
+fn is_compatible(child: &FieldType, parent: &FieldType, needs_same_collation: bool) -> bool {
+    if child.is_string() && parent.is_string() && child.elems.is_none() && parent.elems.is_none() {
+        return child.collation == parent.collation
+            || !(needs_same_collation || child.is_binary_string() || parent.is_binary_string());
+    }
+    child.tp == parent.tp && child.unsigned == parent.unsigned
+}
+
+/// Returns the implicit index of a key, named after the constraint, the given index name, or its first
+/// column.
+fn index_for(def: &ForeignKeyDef, table: &TableInfo) -> IndexDef {
+    let column = |name: &String| IndexColumn {
+        part: IndexKeyPart::Column { name: name.clone(), length: None },
+        desc: None,
+    };
+    let requested = def.name.clone().or_else(|| def.index.clone());
+    IndexDef {
+        kind: KeyKind::Plain,
+        name: requested.filter(|name| table.index(name).is_none()),
+        columns: def.columns.iter().map(column).collect(),
+        options: IndexOptions { generated: true, ..IndexOptions::default() },
+    }
+}
+
+/// Adds an implicit index for a key that [`build`] has accepted, unless an existing index supports it. As in MySQL, the
+/// new index replaces the implicit indexes on a prefix of its columns.
+///
+/// # Errors
+///
+/// Fails if the table has too many indexes, or the index is invalid.
+pub fn update_implicit_indexes(def: &ForeignKeyDef, table: &mut TableInfo) -> Result<()> {
+    let offsets: Vec<usize> = def.columns.iter().filter_map(|name| table.column_offset(name)).collect();
+    let columns: Vec<ColumnId> = offsets.iter().map(|offset| table.columns[*offset].id).collect();
+    if !table.indexes.iter().any(|index| index.supports_foreign_key(&columns)) {
+        let is_prefix = |index: &IndexInfo| {
+            index.columns.iter().map(|part| &part.offset).eq(offsets.iter().take(index.columns.len()))
+        };
+        table.indexes.retain(|index| !index.generated || !is_prefix(index));
+        let index = index_for(def, table);
+        crate::alter::indexes::push_index(table, &index)?;
+    }
+    rename_implicit_index(def, &offsets, table);
+    Ok(())
+}
+
+/// Names the implicit index on the columns of a new key after that key, even if it was created for an earlier one.
+/// MySQL drops such an index and creates another, so migrations refer to it by the new name.
+fn rename_implicit_index(def: &ForeignKeyDef, offsets: &[usize], table: &mut TableInfo) {
+    let is_implicit =
+        |index: &Arc<IndexInfo>| index.generated && index.columns.iter().map(|part| &part.offset).eq(offsets);
+    let Some(position) = table.indexes.iter().position(is_implicit) else { return };
+    let mut implicit = table.indexes.remove(position);
+    let in_use = |name: &str| table.index(name).is_some();
+    let requested = def.name.as_deref().or(def.index.as_deref());
+    Arc::make_mut(&mut implicit).name = requested
+        .and_then(|name| index::checked_name(name, in_use).ok())
+        .unwrap_or_else(|| index::generated_name(&table.columns[offsets[0]].name, in_use));
+    table.indexes.push(implicit);
+    index::sort(&mut table.indexes, &table.columns);
+}
+
+/// Adds a foreign key to a table definition.
+pub fn push(table: &mut TableInfo, key: ForeignKeyInfo) {
+    table.foreign_keys.push(key);
+    table.foreign_keys.sort_by_key(|key| key.name.to_lowercase());
+}
+
+/// Returns the parent tables of these keys, excluding `table` itself.
+pub fn parents(keys: &[ForeignKeyInfo], table: TableId, schema: &InfoSchema) -> Vec<TableId> {
+    let parent =
+        |key: &ForeignKeyInfo| schema.table(&key.parent_database, &key.parent).map(|parent| parent.id);
+    let mut parents: Vec<TableId> =
+        keys.iter().filter_map(parent).filter(|parent| *parent != table).collect();
+    parents.sort_unstable();
+    parents.dedup();
+    parents
+}
+
+/// Bumps the version of these tables. Writers that use an older version do not know about the new child and
+/// must be waited for.
+pub fn bump_versions(tables: &[TableId], schema: &InfoSchema) -> Vec<CatalogChange> {
+    let existing = tables.iter().filter_map(|table| schema.table_by_id(*table));
+    existing.map(|(database, table)| CatalogChange::PutTable(database.id, Arc::clone(table))).collect()
+}
+
+/// Propagates a table change or rename to foreign keys. Validates the table's own keys and those that
+/// reference it, and returns the changes that update the names in child tables. `old` is `None` when the
+/// table is created; `to` is its new database.
+///
+/// # Errors
+///
+/// Fails if the change removes or alters a column or index that a foreign key needs.
+pub fn propagate(
+    old: Option<&TableInfo>,
+    new: &mut TableInfo,
+    to: &str,
+    context: ForeignKeyContext<'_>,
+) -> Result<Vec<CatalogChange>> {
+    if let Some(old) = old {
+        check_child_keys(old, new)?;
+        rename_constraints(old, new, to, context);
+    }
+    let referrers: Vec<_> = match old {
+        Some(old) => context.schema.referrers(old.id).to_vec(),
+        None => context.schema.referrers_by_name(to, &new.name),
+    };
+    let mut changed: Vec<(Arc<rutile_catalog::model::DatabaseInfo>, TableInfo)> = Vec::new();
+    let table_id = old.map_or(new.id, |old| old.id);
+    for referrer in referrers.iter().filter(|referrer| referrer.table.id != table_id) {
+        let position = match changed.iter().position(|(_, table)| table.id == referrer.table.id) {
+            Some(position) => position,
+            None => {
+                changed.push((Arc::clone(&referrer.database), TableInfo::clone(&referrer.table)));
+                changed.len() - 1
+            }
+        };
+        let child = &mut changed[position].1;
+        let mut key = child.foreign_keys[referrer.key].clone();
+        // A key that already refers to non-unique columns does not prevent changes to its parent.
+        let needs_unique_key = context.needs_unique_key && old.is_none_or(|old| has_unique_key(&key, old));
+        if let Some(old) = old {
+            rename_columns(&mut key, old, new, &child.name)?;
+        }
+        key.parent_database = to.to_owned();
+        key.parent = new.name.clone();
+        // Without checks, related tables can be converted to another character set one at a time.
+        let needs_same_collation = context.checks || old.is_none();
+        let checked = check_parent(child, &key, new, needs_unique_key, needs_same_collation);
+        checked.map_err(|error| match (old, error) {
+            (Some(old), Error::NoReferencedKey { .. } | Error::NoReferencedIndex { .. }) => {
+                needed_index(old, new)
+            }
+            (_, error) => error,
+        })?;
+        child.foreign_keys[referrer.key] = key;
+    }
+    let is_new = |(_, table): &(_, TableInfo)| {
+        context.schema.table_by_id(table.id).is_none_or(|(_, current)| **current != *table)
+    };
+    let changed = changed.into_iter().filter(is_new);
+    Ok(changed.map(|(database, table)| CatalogChange::PutTable(database.id, Arc::new(table))).collect())
+}
+
+/// Returns the error for dropping an index that a foreign key needs.
+fn needed_index(old: &TableInfo, new: &TableInfo) -> Error {
+    let dropped = old.indexes.iter().find(|index| new.indexes.iter().all(|other| other.id != index.id));
+    Error::IndexNeededByForeignKey { index: dropped.map(|index| index.name.clone()).unwrap_or_default() }
+}
+
+/// Checks that the table's own foreign keys still have their columns and an index.
+fn check_child_keys(old: &TableInfo, new: &TableInfo) -> Result<()> {
+    for key in &new.foreign_keys {
+        let exists = |id: &ColumnId| new.columns.iter().any(|column| column.id == *id);
+        if let Some(dropped) = key.columns.iter().find(|id| !exists(id)) {
+            let column = old.columns.iter().find(|column| column.id == *dropped);
+            let column = column.map(|column| column.name.clone()).unwrap_or_default();
+            return Err(Error::ForeignKeyNeedsColumn { column, name: key.name.clone() });
+        }
+        check_nullable(new, key)?;
+        check_generated(new, key)?;
+        if !new.indexes.iter().any(|index| index.supports_foreign_key(&key.columns)) {
+            return Err(needed_index(old, new));
+        }
+    }
+    Ok(())
+}
+
+/// Updates self-referencing keys, and constraint names generated from the table name.
+fn rename_constraints(old: &TableInfo, new: &mut TableInfo, to: &str, context: ForeignKeyContext<'_>) {
+    let (columns, name) = (new.columns.clone(), new.name.clone());
+    for check in &mut new.checks {
+        if let Some(number) = check.name.strip_prefix(&format!("{}_chk_", old.name)) {
+            check.name = format!("{name}_chk_{number}");
+        }
+    }
+    for key in &mut new.foreign_keys {
+        if let Some(number) = number_of_generated(&old.name, &key.name) {
+            key.name = format!("{name}_ibfk_{number}");
+        }
+        if context.names_table(old, &key.parent_database, &key.parent) {
+            key.parent_database = to.to_owned();
+            key.parent.clone_from(&name);
+            for column in &mut key.parent_columns {
+                let id = old.column_offset(column).map(|offset| old.columns[offset].id);
+                if let Some(renamed) = columns.iter().find(|column| Some(column.id) == id) {
+                    column.clone_from(&renamed.name);
+                }
+            }
+        }
+    }
+}
+
+/// Updates a child's key to the new names of the parent's columns, which must still exist.
+fn rename_columns(key: &mut ForeignKeyInfo, old: &TableInfo, new: &TableInfo, child: &str) -> Result<()> {
+    for column in &mut key.parent_columns {
+        let Some(offset) = old.column_offset(column) else { continue };
+        let id = old.columns[offset].id;
+        match new.columns.iter().find(|column| column.id == id) {
+            Some(renamed) => column.clone_from(&renamed.name),
+            None => {
+                let (column, name, table) = (column.clone(), key.name.clone(), child.to_owned());
+                return Err(Error::ForeignKeyOfChildNeedsColumn { column, name, table });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that no table outside `dropped` references a table in it.
+///
+/// # Errors
+///
+/// Returns `DropReferenced` otherwise.
+pub fn check_unreferenced(dropped: &[TableId], schema: &InfoSchema) -> Result<()> {
+    for id in dropped {
+        let Some((_, table)) = schema.table_by_id(*id) else { continue };
+        if let Some(other) = schema.referrers(*id).iter().find(|other| !dropped.contains(&other.table.id)) {
+            let (name, child) = (other.foreign_key().name.clone(), other.table.name.clone());
+            return Err(Error::DropReferenced { table: table.name.clone(), name, child });
+        }
+    }
+    Ok(())
+}
+
+/// Checks that no other table references a table that is being truncated.
+///
+/// # Errors
+///
+/// Returns `TruncateReferenced` otherwise.
+pub fn check_truncate(table: TableId, schema: &InfoSchema) -> Result<()> {
+    match schema.referrers(table).iter().find(|other| other.table.id != table) {
+        Some(other) => Err(Error::TruncateReferenced { key: constraint_name(other) }),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,153 @@
+//! The execution context of a job. A job has no session, but uses the settings of the session that submitted
+//! it.
+
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use rutile_base::{MemoryBudget, MemoryTracker};
+use rutile_client::TxnMode;
+use rutile_expr::context::Warning;
+use rutile_expr::types::{Collation, Datum, FieldType, Locale, TimeZone};
+use rutile_expr::{EvalContext, SqlMode};
+
+use super::progress::ProgressTracker;
+use rutile_auth::{AccountName, SecurityContext};
+use rutile_catalog::Catalog;
+use rutile_catalog::model::job::JobSettings;
+use rutile_catalog::short_uuid::TimestampUuids;
+use rutile_catalog::statistics::Statistics;
+use rutile_catalog::temporary::TemporaryTables;
+use rutile_error::{Error, Result};
+use rutile_planner::context::{
+    Effects, Environment, ExecutionSettings, PlanSettings, StatementContext, StatementTxn, VariableScope,
+};
+
+/// The server resources that jobs use.
+#[derive(Clone)]
+pub struct JobHost {
+    pub catalog: Arc<Catalog>,
+    pub statistics: Arc<Statistics>,
+    /// The submitter's memory tracker. Each job gets a sibling with its own quota.
+    pub memory: Arc<MemoryTracker>,
+}
+
+impl JobHost {
+    /// Creates the statement context for a job's next stage.
+    pub fn context(&self, settings: &JobSettings, progress: &ProgressTracker) -> StatementContext {
+        let collation = Collation::from_id(settings.collation).unwrap_or(Collation::DEFAULT);
+        let plan = PlanSettings {
+            sql_mode: SqlMode(settings.sql_mode),
+            collation,
+            time_zone: TimeZone::parse(&settings.time_zone).unwrap_or_else(|_| TimeZone::system()),
+            div_precision_increment: settings.div_precision_increment,
+            default_week_format: settings.default_week_format,
+            time_names: Locale::find(&settings.time_names).unwrap_or_else(Locale::english),
+            ..PlanSettings::default()
+        };
+        let memory = Arc::new(self.memory.sibling(settings.memory_quota_bytes));
+        let schema = self.catalog.snapshot();
+        let eval = EvalContext {
+            sql_mode: plan.sql_mode,
+            time_zone: plan.time_zone.clone(),
+            now_micros: settings.now_micros,
+            connection_collation: collation,
+            div_precision_increment: plan.div_precision_increment,
+            default_week_format: plan.default_week_format,
+            time_names: plan.time_names,
+            spatial_systems: schema.spatial_systems().clone(),
+            killed: progress.killed(),
+            stage: Arc::clone(progress.stage()),
+            memory: Arc::clone(&memory),
+            short_uuids: Some(Arc::new(TimestampUuids::new(self.catalog.client().clone()))),
+            ..EvalContext::default()
+        };
+        let client = self.catalog.client().clone();
+        StatementContext {
+            connection_id: 0,
+            schema,
+            lease_expirations: self.catalog.lease().expirations,
+            database: None,
+            text: bytes::Bytes::new(),
+            eval: Arc::new(eval),
+            txn: StatementTxn::autocommit(client.clone(), TxnMode::Optimistic, false),
+            temporary: TemporaryTables::new(&client, MemoryBudget::new(0)).1,
+            client,
+            catalog: Some(Arc::clone(&self.catalog)),
+            locks: None,
+            statistics: Arc::clone(&self.statistics),
+            environment: Arc::new(NoSession),
+            memory,
+            settings: ExecutionSettings {
+                plan: Arc::new(plan),
+                table_wait_timeout_ms: settings.wait_ms,
+                foreign_key_checks: settings.foreign_key_checks,
+                memory_quota_bytes: settings.memory_quota_bytes,
+                ..ExecutionSettings::default()
+            },
+            effects: Effects::default(),
+            cancel: progress.token(),
+            local_files: None,
+            statistics_override: Mutex::default(),
+            write_reservation: Mutex::default(),
+            definitions: OnceLock::new(),
+            rules: OnceLock::new(),
+            stopwords: OnceLock::new(),
+            variable_types: None,
+            programs: None,
+        }
+    }
+}
+
+/// An empty environment. Stored table expressions never read session state.
+struct NoSession;
+
+impl Environment for NoSession {
+    fn variable(&self, _: Option<VariableScope>, name: &str) -> Result<(Datum, FieldType)> {
+        Err(Error::UnknownVariable { name: name.to_owned() })
+    }
+
+    fn variables(&self, _: VariableScope) -> Vec<(String, String)> {
+        Vec::new()
+    }
+
+    fn status(&self, _: VariableScope) -> Vec<(String, String)> {
+        Vec::new()
+    }
+
+    fn optimizer_trace(&self) -> Option<(String, String)> {
+        None
+    }
+
+    fn previous_warnings(&self) -> Vec<Warning> {
+        Vec::new()
+    }
+
+    fn security_context(&self) -> Arc<SecurityContext> {
+        Arc::new(SecurityContext::unrestricted())
+    }
+
+    fn mandatory_roles(&self) -> Vec<AccountName> {
+        Vec::new()
+    }
+
+    fn is_client_disconnected(&self) -> bool {
+        false
+    }
+}
+
+/// Captures the settings of a statement's session.
+pub fn job_settings(ctx: &StatementContext) -> JobSettings {
+    let plan = &ctx.settings.plan;
+    JobSettings {
+        sql_mode: ctx.eval.sql_mode.0,
+        time_zone: ctx.eval.time_zone.portable_name(),
+        now_micros: ctx.eval.now_micros,
+        collation: plan.collation.id(),
+        div_precision_increment: plan.div_precision_increment,
+        default_week_format: plan.default_week_format,
+        time_names: plan.time_names.name.to_owned(),
+        foreign_key_checks: ctx.settings.foreign_key_checks,
+        wait_ms: ctx.settings.table_wait_timeout_ms,
+        memory_quota_bytes: ctx.settings.memory_quota_bytes,
+    }
+}

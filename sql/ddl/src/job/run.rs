@@ -1,0 +1,533 @@
+//! The DDL job runner: drives a job from its current stage to completion, or rolls it back.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rutile_client::{Timestamp, TxnOptions};
+use rutile_expr::context::Warning;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use super::context::JobHost;
+use super::ownership::JobOwnership;
+use super::progress::{ProgressTracker, StopReason};
+use super::stages::{self, has_work};
+use super::{locks_for_next_step, report, step, validate};
+use crate::alter::auto_increment;
+use crate::backfill;
+use crate::definition::foreign_key;
+use crate::locks;
+use crate::rebuild;
+use crate::rebuild::Copier;
+use crate::rebuild::online;
+use crate::rebuild::online::OnlineRebuild;
+use rutile_catalog::meta;
+use rutile_catalog::metadata_lock::{LockOwner, LockWait};
+use rutile_catalog::model::job::{
+    ControlRequest, DdlAlgorithm, DdlJob, JobError, JobStage, JobState, JobWork,
+};
+use rutile_catalog::model::{CatalogChange, InfoSchema, TableAccess};
+use rutile_catalog::service::IdAllocator;
+use rutile_catalog::service::active_changes::ChangeGuard;
+use rutile_catalog::service::liveness::LeasedLocks;
+use rutile_error::panic::catch_panic;
+use rutile_error::{Error, Result};
+
+/// Number of takeovers without progress after which a job is rolled back, or paused if it no longer can be.
+const INTERRUPTIONS_MAX: u32 = 5;
+/// Backoff before retrying a step that must eventually succeed.
+const RETRY_BACKOFF: Duration = Duration::from_millis(500);
+/// Metadata lock timeout once the job can no longer be rolled back.
+const IRREVOCABLE_WAIT_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// The result that a job reports to its client.
+#[derive(Default)]
+pub struct JobOutcome {
+    pub affected_rows: u64,
+    pub warnings: Vec<Warning>,
+}
+
+/// The result of comparing the stored job record with the runner's copy.
+enum RecordState {
+    /// The record matches.
+    Unchanged,
+    /// A step was committed, but its response was lost.
+    Ahead,
+    /// The job has ended, another server owns it, or this server is stopping.
+    Lost,
+}
+
+/// Runs a job on its owner.
+pub struct Runner {
+    host: JobHost,
+    job: DdlJob,
+    /// The session that has submitted the job, if it is on this server, because it may hold LOCK TABLES.
+    lock_owner: Arc<LockOwner>,
+    progress: Arc<ProgressTracker>,
+    outcome: JobOutcome,
+    /// Whether the rebuild target may already contain rows.
+    has_copied: bool,
+    /// The online rebuild in progress.
+    online_rebuild: Option<OnlineRebuild>,
+}
+
+impl Runner {
+    /// Creates the runner of a job that has just started on this server.
+    pub fn new(job: DdlJob, host: JobHost, lock_owner: Arc<LockOwner>) -> Runner {
+        let (progress, outcome) = (Arc::default(), JobOutcome::default());
+        Runner { host, job, lock_owner, progress, outcome, has_copied: false, online_rebuild: None }
+    }
+
+    /// Creates the runner of a job taken over from another server.
+    pub fn resumed(job: DdlJob, progress: ProgressTracker, host: JobHost) -> Runner {
+        if job.state == JobState::Paused {
+            progress.stop(StopReason::Paused);
+        }
+        let lock_owner = host.catalog.metadata_locks().new_owner(0);
+        Runner { progress: Arc::new(progress), has_copied: true, ..Runner::new(job, host, lock_owner) }
+    }
+
+    /// Spawns the runner as a task.
+    pub fn start(mut self, guard: ChangeGuard) -> (Arc<ProgressTracker>, JoinHandle<Result<JobOutcome>>) {
+        let progress = Arc::clone(&self.progress);
+        let running = tokio::spawn(async move {
+            let report =
+                tokio::spawn(report::run(self.job.clone(), self.host.clone(), Arc::clone(&self.progress)));
+            let done = catch_panic("schema change", self.run()).await;
+            report.abort();
+            if self.progress.had_checkpoint()
+                && self.progress.stop_reason() != Some(StopReason::OwnershipLost)
+                && let Err(error) = self.ownership().release_safe_point().await
+            {
+                tracing::debug!(%error, "failed to remove the service safe point; it will expire");
+            }
+            drop(guard);
+            done.map(|()| self.outcome)
+        });
+        (progress, running)
+    }
+
+    fn ownership(&self) -> JobOwnership {
+        JobOwnership::new(&self.job, self.host.catalog.client())
+    }
+
+    /// Prepares to resume interrupted work, from the checkpoint if it is still valid.
+    async fn resume(&mut self) -> Result<()> {
+        if let Some(checkpoint) = self.progress.checkpoint()
+            && !self.ownership().hold_safe_point(Timestamp(checkpoint.snapshot_ts)).await?
+        {
+            self.progress.restart();
+        }
+        self.progress.rewind();
+        let work = self.work()?;
+        if work.online && work.stage == JobStage::Frozen {
+            // Unblock writers while the copy is being checked.
+            self.step(JobStage::Copying).await?;
+        }
+        Ok(())
+    }
+
+    async fn run(&mut self) -> Result<()> {
+        if self.job.state == JobState::RollingBack {
+            self.roll_back(false).await;
+            return Err(Error::QueryInterrupted);
+        }
+        let times = self.work()?.interruptions.count;
+        if times >= INTERRUPTIONS_MAX {
+            // The job itself may be what stops its servers.
+            let (error, is_irrevocable) =
+                (Error::DdlJobInterrupted { times }, stages::is_irrevocable(&*self.work()?));
+            tracing::error!(job = self.job.id.0, table = self.job.table, is_irrevocable, %error, "giving up a DDL job");
+            self.job.error = Some(JobError::from_error(&error));
+            if !is_irrevocable {
+                self.roll_back(false).await;
+                return Err(error);
+            }
+            if self.job.state == JobState::Running {
+                self.request_pause().await?;
+            }
+            self.pause().await?;
+            self.job.error = None;
+        }
+        let mut is_resumed = self.has_copied;
+        loop {
+            let attempt = async {
+                if is_resumed {
+                    self.resume().await?;
+                    is_resumed = false;
+                }
+                self.run_stages().await
+            };
+            let Err(error) = catch_panic("schema change", attempt).await else { return Ok(()) };
+            match self.read_record().await {
+                RecordState::Lost => return Err(error),
+                RecordState::Ahead => continue,
+                RecordState::Unchanged => {}
+            }
+            if stages::is_irrevocable(&*self.work()?) {
+                tracing::info!(job = self.job.id.0, %error, "retrying a DDL job that can no longer be rolled back");
+                tokio::time::sleep(RETRY_BACKOFF).await;
+                continue;
+            }
+            let reason = self.progress.stop_reason();
+            let error = match (reason, error) {
+                (Some(StopReason::Cancelled), _) => cancelled(),
+                (Some(StopReason::Killed), _) => Error::QueryInterrupted,
+                (Some(StopReason::OwnershipLost), error) => return Err(error),
+                (None, error) if !is_transient(&error) => error,
+                (Some(StopReason::Paused) | None, error) => {
+                    self.suspend(&error).await;
+                    is_resumed = true;
+                    continue;
+                }
+            };
+            self.job.error = Some(JobError::from_error(&error));
+            self.roll_back(reason.is_some()).await;
+            return Err(error);
+        }
+    }
+
+    /// Suspends the job until it can continue: immediately, after a pause, or once the cluster is reachable.
+    async fn suspend(&mut self, cause: &Error) {
+        self.online_rebuild = None;
+        if is_outage(cause) {
+            tracing::info!(job = self.job.id.0, error = %cause, "DDL job is waiting for the cluster to become available");
+            let _stage_guard = self.progress.stage().enter(format!("will retry: {cause}"));
+            tokio::time::sleep(RETRY_BACKOFF).await;
+        }
+        if let Err(error) = self.pause().await {
+            tracing::info!(job = self.job.id.0, %error, "failed to pause DDL job; will retry");
+            tokio::time::sleep(RETRY_BACKOFF).await;
+        }
+    }
+
+    fn work(&self) -> Result<Arc<JobWork>> {
+        self.job.work.clone().ok_or(Error::SchemaChanged)
+    }
+
+    /// Runs the remaining stages.
+    async fn run_stages(&mut self) -> Result<()> {
+        loop {
+            self.wait().await?;
+            let work = self.work()?;
+            if has_work(&work, work.stage) {
+                self.process_rows(&work).await?;
+            }
+            let to = stages::next(&*self.work()?);
+            match locks_for_next_step(&self.job, &self.host.catalog.snapshot()).is_empty() {
+                true => self.step(to).await?,
+                false => Box::pin(self.step_exclusively(to)).await?,
+            }
+            if to == JobStage::Done {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Takes a step under exclusive metadata locks.
+    async fn step_exclusively(&mut self, to: JobStage) -> Result<()> {
+        let (catalog, leased) = (Arc::clone(&self.host.catalog), Arc::new(LeasedLocks::default()));
+        let (_fence, set) = (leased.fence_statement(&catalog), self.lock_owner.new_set());
+        let (timeout, cancel) =
+            (Duration::from_millis(self.work()?.settings.wait_ms), CancellationToken::new());
+        let runs = Some(step::table_change(&self.job, TableAccess::All));
+        let wait = || LockWait {
+            timeout,
+            cancel: &cancel,
+            stage: self.progress.stage(),
+            uses: None,
+            runs,
+            gives_way: false,
+        };
+        let batches = |schema: &_| vec![locks::Batch::new(locks_for_next_step(&self.job, schema))];
+        tokio::select! {
+            biased;
+            () = self.progress.wait_until(|reason| reason.is_some()) => return Err(Error::QueryInterrupted),
+            locked = locks::acquire(&set, &catalog, wait, batches) => locked?,
+        }
+        leased.fence(&catalog, self.step(to)).await
+    }
+
+    /// Waits until no session uses a definition from before the current stage.
+    async fn wait(&self) -> Result<()> {
+        let work = self.work()?;
+        let table = step::table_id(&work);
+        let mut tables = vec![table];
+        // A rollback need not wait for them: an outdated transaction merely enforces a key for longer.
+        if stages::involves_parents(work.stage) && self.job.state != JobState::RollingBack {
+            tables.extend(foreign_key::parents(
+                &stages::added_keys(&work),
+                table,
+                &self.host.catalog.snapshot(),
+            ));
+        }
+        let is_irrevocable = stages::is_irrevocable(&work);
+        let timeout = if is_irrevocable {
+            IRREVOCABLE_WAIT_TIMEOUT
+        } else {
+            Duration::from_millis(work.settings.wait_ms)
+        };
+        // A request that arrived after the point of no return is ignored.
+        let stops = |reason: Option<StopReason>| {
+            reason.is_some_and(|reason| reason == StopReason::OwnershipLost || !is_irrevocable)
+        };
+        tokio::select! {
+            biased;
+            () = self.progress.wait_until(stops) => Err(Error::QueryInterrupted),
+            waited = self.host.catalog.wait_for_version(work.since, &tables, timeout, self.progress.stage()) => waited,
+        }
+    }
+
+    /// Processes the existing rows for the current stage: backfill, rebuild or validation.
+    async fn process_rows(&mut self, work: &JobWork) -> Result<()> {
+        let catalog = Arc::clone(&self.host.catalog);
+        let rows = self.host.statistics.counts(work.old.id).map_or(0, |counts| counts.rows.max(0) as u64);
+        if self.online_rebuild.is_none() {
+            self.progress.enter(work.stage, rows);
+        }
+        self.progress
+            .set_limit(meta::rate_limit(&catalog.client().snapshot(Timestamp::MAX), self.job.id).await?);
+        let ctx = self.host.context(&work.settings, &self.progress);
+        match work.stage {
+            JobStage::WriteOnly => {
+                let schema = catalog.snapshot();
+                let (_, table) = schema.table_by_id(work.old.id).ok_or(Error::SchemaChanged)?;
+                let added: Vec<_> = stages::added_indexes(work).map(|index| index.id).collect();
+                let mut pending_checks = Vec::new();
+                for table in table.physical_tables() {
+                    let table = Arc::new(table.clone());
+                    let filled = backfill::fill(self.job.id, &table, &added, &self.progress, &ctx).await?;
+                    pending_checks.extend(filled.map(|pending| (pending, table)));
+                }
+                if !pending_checks.is_empty() {
+                    // Repeat the stage as a new version, to wait for transactions that may not have seen all
+                    // entries.
+                    self.step(work.stage).await?;
+                    self.wait().await?;
+                }
+                for (pending, table) in pending_checks {
+                    backfill::check::verify_unique(pending, &table, &ctx).await?;
+                }
+            }
+            JobStage::Copying => {
+                let checkpoint_target = self.progress.checkpoint().map(|checkpoint| checkpoint.target_id);
+                if checkpoint_target != Some(online::first_id(&work.old, &work.target)) {
+                    self.reset_rebuild_target().await?;
+                }
+                let work = self.work()?;
+                let copy = Copier::new(&work.old, &work.target, work.algorithm, &ctx)?;
+                self.online_rebuild =
+                    OnlineRebuild::begin(copy, self.ownership(), &ctx, &self.progress).await?;
+            }
+            JobStage::Frozen => {
+                let copied = match self.online_rebuild.take() {
+                    Some(mut rebuild) => {
+                        rebuild.catch_up(&ctx, &self.progress).await?;
+                        rebuild.finish(catalog.client()).await?
+                    }
+                    None => {
+                        self.reset_rebuild_target().await?;
+                        let work = self.work()?;
+                        let copy = Copier::new(&work.old, &work.target, work.algorithm, &ctx)?;
+                        rebuild::rows(copy, &ctx, &self.progress).await?
+                    }
+                };
+                let (old, target) = (&work.old, &work.target);
+                let next = auto_increment::after_rebuild(old, target, copied.next_auto_id, &catalog).await?;
+                self.edit(|work| Arc::make_mut(&mut work.target).auto_increment = next);
+                if work.algorithm == DdlAlgorithm::Copy {
+                    self.outcome.affected_rows = copied.rows;
+                }
+            }
+            JobStage::Validating if work.settings.foreign_key_checks => {
+                let table = step::table_id(work);
+                let rows =
+                    validate::validate_foreign_keys(table, &catalog.snapshot(), &self.progress, &ctx).await?;
+                if self.outcome.affected_rows == 0 {
+                    // MySQL copies the table in this case and counts each row once.
+                    self.outcome.affected_rows += rows;
+                }
+            }
+            _ => {}
+        }
+        self.outcome.warnings.extend(ctx.eval.warnings.list());
+        Ok(())
+    }
+
+    fn edit(&mut self, edit: impl FnOnce(&mut JobWork)) {
+        if let Some(work) = &mut self.job.work {
+            edit(Arc::make_mut(work));
+        }
+    }
+
+    /// Discards a possibly partial copy by assigning new IDs to the rebuild target.
+    async fn reset_rebuild_target(&mut self) -> Result<()> {
+        if !std::mem::replace(&mut self.has_copied, true) {
+            return Ok(());
+        }
+        self.progress.restart();
+        let job = self.job.clone();
+        self.change(|schema, ids| {
+            step::owned_table(&job, schema)?;
+            let mut job = job.clone();
+            let work = job.work.as_mut().ok_or(Error::SchemaChanged)?;
+            let work = Arc::make_mut(work);
+            let discarded = work.target.physical_ids_not_in(&work.old);
+            let target = Arc::make_mut(&mut work.target);
+            match target.id == work.old.id {
+                true => {
+                    target.clear_partition_ids(&discarded);
+                    target.assign_partition_ids(|| ids.next_id());
+                }
+                false => target.renumber(ids.allocate_for(target)),
+            }
+            Ok((job, discarded.into_iter().map(CatalogChange::DropData).collect()))
+        })
+        .await
+        .map(|job| self.job = job)
+    }
+
+    async fn step(&mut self, to: JobStage) -> Result<()> {
+        let (rows, _) = self.progress.rows();
+        let job = DdlJob { rows_done: rows.max(self.job.rows_done), ..self.job.clone() };
+        self.job = self.change(|schema, _| step::step(&job, to, schema)).await?;
+        Ok(())
+    }
+
+    /// Commits a catalog change together with the job record, provided that the stored record matches the
+    /// runner's copy.
+    async fn change(
+        &self,
+        mut decide: impl FnMut(&InfoSchema, &mut IdAllocator) -> Result<(DdlJob, Vec<CatalogChange>)>,
+    ) -> Result<DdlJob> {
+        let mut changed = None;
+        self.host
+            .catalog
+            .change_with_job(Some(self.job.id), |schema, ids, record| {
+                if !record.is_some_and(|record| record.is_at_same_step(&self.job)) {
+                    return Err(Error::SchemaChanged);
+                }
+                let (job, mut changes) = decide(schema, ids)?;
+                if !changes.iter().any(|change| matches!(change, CatalogChange::PutJob(_))) {
+                    changes.push(CatalogChange::PutJob(Arc::new(job.clone())));
+                }
+                changed = Some(job);
+                Ok(changes)
+            })
+            .await?;
+        changed.ok_or(Error::SchemaChanged)
+    }
+
+    /// Reads the job record after a failure, retrying until it succeeds or ownership is lost.
+    async fn read_record(&mut self) -> RecordState {
+        let catalog = Arc::clone(&self.host.catalog);
+        let (client, id, stage) = (catalog.client(), self.job.id, Arc::clone(self.progress.stage()));
+        let mut stage_guard = None;
+        while self.progress.stop_reason() != Some(StopReason::OwnershipLost) {
+            let reading = async {
+                let record = meta::job(&client.snapshot(client.timestamp().await?), id).await?;
+                catalog.refresh().await.map(|()| record)
+            };
+            match reading.await {
+                Ok(Some(record)) if record.is_at_same_step(&self.job) => return RecordState::Unchanged,
+                Ok(Some(record)) if record.server == self.job.server && !record.state.is_finished() => {
+                    self.job.work = record.work;
+                    return RecordState::Ahead;
+                }
+                Ok(_) => self.progress.stop(StopReason::OwnershipLost),
+                Err(error) => {
+                    stage_guard.get_or_insert_with(|| stage.enter(format!("will retry: {error}")));
+                    tokio::time::sleep(RETRY_BACKOFF).await;
+                }
+            }
+        }
+        RecordState::Lost
+    }
+
+    /// Pauses the job as `ADMIN PAUSE DDL JOBS` would, so that it lasts until an administrator resumes it.
+    async fn request_pause(&self) -> Result<()> {
+        let txn = self.host.catalog.client().begin(TxnOptions::default()).await?;
+        meta::Meta::new(&txn).await?.set_control_request(self.job.id, Some(ControlRequest::Pause))?;
+        txn.commit().await?;
+        self.progress.stop(StopReason::Paused);
+        Ok(())
+    }
+
+    /// Waits until a paused job is resumed or cancelled.
+    async fn pause(&mut self) -> Result<()> {
+        let work = self.work()?;
+        if work.rebuild && work.stage > JobStage::Copying && !stages::is_irrevocable(&work) {
+            // Do not block the table while paused.
+            self.step(JobStage::Copying).await?;
+        }
+        if self.progress.stop_reason() != Some(StopReason::Paused) && self.job.state != JobState::Paused {
+            return Ok(());
+        }
+        self.record(JobState::Paused).await?;
+        self.progress.wait_until(|reason| reason != Some(StopReason::Paused)).await;
+        if self.progress.stop_reason() == Some(StopReason::OwnershipLost) {
+            // The job stays paused for its next owner.
+            return Ok(());
+        }
+        // If saving the state fails now, the next step saves it.
+        self.job.state = JobState::Running;
+        self.record(JobState::Running).await
+    }
+
+    async fn record(&mut self, state: JobState) -> Result<()> {
+        let job = DdlJob { state, ..self.job.clone() };
+        self.job = self
+            .change(|schema, _| {
+                step::owned_table(&job, schema)?;
+                Ok((job.clone(), Vec::new()))
+            })
+            .await?;
+        Ok(())
+    }
+
+    /// Restores the table's old definition. `cancelled_by_user` selects the job's final state.
+    async fn roll_back(&mut self, cancelled_by_user: bool) {
+        self.progress.resume();
+        loop {
+            let Ok(work) = self.work() else { return };
+            let to = stages::previous(&work);
+            self.job.state = match to {
+                JobStage::Initial if cancelled_by_user => JobState::Cancelled,
+                JobStage::Initial => JobState::RolledBack,
+                _ => JobState::RollingBack,
+            };
+            match self.step(to).await {
+                Ok(()) if to == JobStage::Initial => return,
+                // Ignore a timeout: a longer-running transaction may see a spurious duplicate, which is
+                // harmless.
+                Ok(()) => drop(self.wait().await),
+                Err(error) => {
+                    tracing::warn!(job = self.job.id.0, %error, "failed to roll back DDL job; will retry");
+                    match self.read_record().await {
+                        // The client learns the outcome from the job record.
+                        RecordState::Lost => return,
+                        RecordState::Ahead => drop(self.wait().await),
+                        RecordState::Unchanged => tokio::time::sleep(RETRY_BACKOFF).await,
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Returns whether the error means that the cluster is unreachable, which does not fail a job.
+pub fn is_outage(error: &Error) -> bool {
+    matches!(error, Error::PdUnavailable { .. } | Error::RegionUnavailable { .. } | Error::ResultUndetermined)
+}
+
+/// Returns whether the work may succeed when retried. A pause may end before the worker notices the
+/// interruption, and a stalled server may have lost its locks.
+fn is_transient(error: &Error) -> bool {
+    is_outage(error)
+        || matches!(error, Error::QueryInterrupted | Error::WriteConflict { .. } | Error::LockLost)
+}
+
+/// Returns the error of a cancelled DDL job (8214).
+pub fn cancelled() -> Error {
+    Error::CancelledDdlJob
+}

@@ -1,0 +1,178 @@
+//! One step of a job: the next table definition, the resulting changes to other tables and the job record,
+//! all written in one transaction. A step fails once another server owns the job.
+
+use std::sync::Arc;
+
+use rutile_catalog::model::job::{DdlJob, JobStage, JobState, JobWork};
+use rutile_catalog::model::{
+    CatalogChange, DatabaseInfo, InfoSchema, SchemaState, TableAccess, TableChange, TableId, TableInfo,
+};
+use rutile_catalog::service::now_ms;
+use rutile_error::{Error, Result};
+
+use super::stages::{self, definition, shows_target};
+use crate::definition::foreign_key;
+use crate::definition::foreign_key::ForeignKeyContext;
+use crate::rename;
+
+/// Returns the marker that identifies the job in its table's definition.
+pub fn table_change(job: &DdlJob, access: TableAccess) -> TableChange {
+    TableChange { server: job.server, job: job.id.0 as u64, recorded: true, access, creates: false }
+}
+
+/// Returns the ID under which the table is currently published.
+pub fn table_id(work: &JobWork) -> TableId {
+    if shows_target(work, work.stage) { work.target.id } else { work.old.id }
+}
+
+/// Returns the job's table and its database.
+///
+/// # Errors
+///
+/// Returns `SchemaChanged` if the job has ended or another server owns it.
+pub fn owned_table<'a>(
+    job: &DdlJob,
+    schema: &'a InfoSchema,
+) -> Result<&'a (Arc<DatabaseInfo>, Arc<TableInfo>)> {
+    let work = job.work.as_ref().ok_or(Error::SchemaChanged)?;
+    let marker = table_change(job, TableAccess::All);
+    let is_owned = |table: &TableInfo| table.change.is_some_and(|change| change.is_same_change(marker));
+    let entry = schema.table_by_id(table_id(work));
+    entry.filter(|(_, table)| work.stage == JobStage::Initial || is_owned(table)).ok_or(Error::SchemaChanged)
+}
+
+/// Computes the job record and catalog changes that move a job forward or back to stage `to`.
+///
+/// # Errors
+///
+/// Returns `SchemaChanged` if ownership was lost or `TableExists` if the new name is taken, or fails if a
+/// foreign key becomes invalid.
+pub fn step(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Result<(DdlJob, Vec<CatalogChange>)> {
+    let (database, current) = owned_table(job, schema)?;
+    let mut work = JobWork::clone(job.work.as_ref().ok_or(Error::SchemaChanged)?);
+    sync_parent_names(&mut work.old, current);
+    sync_parent_names(&mut work.target, current);
+    let mut changes = Vec::new();
+    let (was_visible, is_visible) = (shows_target(&work, work.stage), shows_target(&work, to));
+    let checks = work.settings.foreign_key_checks;
+    let find_database = |name: &str| schema.database(name).ok_or_else(|| Error::BadDb { db: name.into() });
+    let mut entry = find_database(&database.name)?;
+    if was_visible != is_visible {
+        let to_database = if is_visible { &work.database } else { &job.database };
+        entry = find_database(to_database)?;
+        // The keys were validated when the job was planned.
+        let fk_context = ForeignKeyContext {
+            schema,
+            database: &database.name,
+            checks,
+            needs_unique_key: false,
+            warnings: None,
+        };
+        let (from, into) = match is_visible {
+            true => (&work.old, &mut work.target),
+            false => (&work.target, &mut work.old),
+        };
+        let into = Arc::make_mut(into);
+        if rename::name_exists(schema, to_database, &into.name, current.id) {
+            return Err(Error::TableExists { table: into.name.clone() });
+        }
+        changes.extend(foreign_key::propagate(Some(from), into, &entry.info.name, fk_context)?);
+    }
+    let is_end = matches!(to, JobStage::Initial | JobStage::Done);
+    let mut table = definition(&work, to);
+    table.change = (!is_end).then(|| table_change(job, access(&work, to)));
+    if to == JobStage::Initial {
+        // Never reuse IDs, because data may remain under them.
+        table.next_column_id = table.next_column_id.max(work.target.next_column_id);
+        table.next_index_id = table.next_index_id.max(work.target.next_index_id);
+    }
+    if stages::involves_parents(to) {
+        let parents = foreign_key::parents(&stages::added_keys(&work), current.id, schema);
+        changes.extend(foreign_key::bump_versions(&parents, schema));
+    }
+    if table.id != current.id || entry.info.id != database.id {
+        changes.push(CatalogChange::DetachTable(database.id, current.id));
+    }
+    changes.push(CatalogChange::PutTable(entry.info.id, Arc::new(table)));
+    if is_end {
+        changes.extend(garbage(&work, to));
+    }
+    // A rebuilt table is inaccessible while its foreign keys are validated, which may still fail.
+    let is_public = is_visible && access(&work, to) != TableAccess::None;
+    if let Some(statement) = work.statement.take_if(|_| is_public).filter(|_| schema.binlog_enabled()) {
+        work.is_logged = true;
+        changes.push(CatalogChange::Log(statement));
+    }
+    let mut job = job.clone();
+    job.schema_state = schema_state(&work, to);
+    (work.stage, work.since) = (to, schema.version() + 1);
+    job.work = (!is_end).then(|| Arc::new(work));
+    if is_end {
+        job.ended_ms = Some(now_ms());
+        job.state = if to == JobStage::Done { JobState::Done } else { job.state };
+    }
+    changes.push(CatalogChange::PutJob(Arc::new(job.clone())));
+    Ok((job, changes))
+}
+
+/// Returns the deletions of the data that is obsolete once the job ends in stage `end`.
+fn garbage(work: &JobWork, end: JobStage) -> Vec<CatalogChange> {
+    let (obsolete, retained, dropped): (_, _, Vec<_>) = match end {
+        JobStage::Done => (&work.old, &work.target, stages::dropped_indexes(work).collect()),
+        _ => (&work.target, &work.old, stages::added_indexes(work).collect()),
+    };
+    match work.rebuild {
+        true => obsolete.physical_ids_not_in(retained).into_iter().map(CatalogChange::DropData).collect(),
+        false => {
+            dropped.into_iter().map(|index| CatalogChange::DropIndexData(obsolete.id, index.id)).collect()
+        }
+    }
+}
+
+/// Returns the access that other statements have to the table in a stage.
+pub fn access(work: &JobWork, stage: JobStage) -> TableAccess {
+    match stage {
+        JobStage::Frozen => TableAccess::Read,
+        // The target has replaced the old table, but validation may still roll that back.
+        JobStage::Validating if work.rebuild && stages::has_work(work, stage) => TableAccess::None,
+        JobStage::Validating if work.rebuild => TableAccess::Read,
+        _ => TableAccess::All,
+    }
+}
+
+/// Returns the schema state of the added objects or, if there are none, of the dropped ones.
+fn schema_state(work: &JobWork, stage: JobStage) -> SchemaState {
+    let only_drops = !work.rebuild
+        && work.target.indexes.len() + work.target.columns.len()
+            < work.old.indexes.len() + work.old.columns.len();
+    match stage {
+        JobStage::Initial => SchemaState::Absent,
+        JobStage::DeleteOnly => SchemaState::DeleteOnly,
+        JobStage::WriteOnly | JobStage::Copying | JobStage::Frozen => SchemaState::WriteReorganization,
+        JobStage::Validating => SchemaState::WriteOnly,
+        JobStage::Public if only_drops => SchemaState::WriteOnly,
+        JobStage::DropDeleteOnly if only_drops => SchemaState::DeleteOnly,
+        JobStage::Done if only_drops => SchemaState::Absent,
+        JobStage::Public | JobStage::DropDeleteOnly | JobStage::Done => SchemaState::Public,
+    }
+}
+
+/// Copies the parent names of foreign keys from `current`, because parents may be renamed while the job runs.
+fn sync_parent_names(table: &mut Arc<TableInfo>, current: &TableInfo) {
+    for key in &current.foreign_keys {
+        if !table
+            .foreign_keys
+            .iter()
+            .any(|existing| existing.name == key.name && existing.parent_name() != key.parent_name())
+        {
+            continue;
+        }
+        let existing =
+            Arc::make_mut(table).foreign_keys.iter_mut().find(|candidate| candidate.name == key.name);
+        if let Some(current) = existing {
+            current.parent_database.clone_from(&key.parent_database);
+            current.parent.clone_from(&key.parent);
+            current.parent_columns.clone_from(&key.parent_columns);
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! DDL statements.
+//!
+//! Pure functions turn the AST and a schema snapshot into a list of catalog changes, which `Catalog::change`
+//! commits as the next schema version. Online changes take several consecutive versions and run as jobs (see
+//! `job`). The session has taken the statement's metadata `locks` before.
+
+mod alter;
+pub mod backfill;
+pub mod create_select;
+mod database;
+pub mod definition;
+mod drop;
+mod event;
+pub mod job;
+pub mod locks;
+pub mod logging;
+pub mod mysql_tables;
+pub mod program;
+mod rebuild;
+mod recover;
+mod rename;
+mod spatial_system;
+pub mod stopwords;
+mod temporary;
+#[cfg(test)]
+mod test_context;
+#[cfg(test)]
+mod tests;
+pub mod trigger;
+mod view;
+pub use self::alter::columns::public_definition;
+pub use rutile_catalog::types;
+pub use view::{definer as view_definer, refresh as refresh_views};
+
+use std::sync::Arc;
+
+use rutile_expr::context::WarningLevel;
+
+use self::alter::columns;
+use self::definition::check;
+use self::definition::create_table;
+use self::definition::foreign_key;
+use self::definition::foreign_key::ForeignKeyContext;
+use self::definition::partition;
+use self::definition::table_options;
+use rutile_catalog::model::{CatalogChange, DatabaseEntry, DatabaseId, InfoSchema, TableInfo, TableKind};
+use rutile_catalog::service::Catalog;
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{CreateTable, ObjectName, ProgramKind, Statement};
+use rutile_planner::context::StatementContext;
+
+/// A table and its database.
+type ResolvedTable = (DatabaseId, Arc<TableInfo>);
+
+/// Executes a DDL statement.
+///
+/// # Errors
+///
+/// Returns the statement's MySQL error, or fails on a metadata lock timeout, cancellation or storage error.
+pub async fn execute(statement: &Statement, ctx: &StatementContext, catalog: &Arc<Catalog>) -> Result<()> {
+    if matches!(statement, Statement::CreateTable(_) | Statement::AlterTable(_) | Statement::CreateIndex(_)) {
+        stopwords::load(ctx).await?;
+    }
+    match statement {
+        Statement::CreateDatabase(create) => database::create(create, ctx, catalog).await,
+        Statement::AlterDatabase(alter) => database::alter(alter, ctx, catalog).await,
+        Statement::DropDatabase(drop) => database::drop(drop, ctx, catalog).await,
+        Statement::CreateTable(create) => execute_create_table(create, ctx, catalog).await,
+        Statement::DropTable(drop) => drop::drop_tables(drop, ctx, catalog).await,
+        Statement::RecoverTable(table) => recover::recover(table, ctx, catalog).await,
+        Statement::TruncateTable(name) => drop::truncate(name, ctx, catalog).await,
+        Statement::RenameTable(pairs) => rename::rename_tables(pairs, ctx, catalog).await,
+        Statement::AlterTable(alter) => alter::execute(alter, ctx, catalog).await,
+        Statement::CreateIndex(create) => alter::create_index(create, ctx, catalog).await,
+        Statement::DropIndex(drop) => alter::drop_index(drop, ctx, catalog).await,
+        Statement::CreateView(create) => view::create(create, ctx, catalog).await,
+        Statement::DropView(drop) => view::drop(drop, ctx, catalog).await,
+        Statement::SpatialSystem(statement) => spatial_system::execute(statement, ctx, catalog).await,
+        Statement::CreateEvent(create) => event::create(create, ctx, catalog).await,
+        Statement::AlterEvent(alter) => event::alter(alter, ctx, catalog).await,
+        Statement::DropProgram { kind: ProgramKind::Event, if_exists, name } => {
+            event::drop(name, *if_exists, ctx, catalog).await
+        }
+        Statement::CreateRoutine(create) => program::create(create, ctx, catalog).await,
+        Statement::AlterRoutine { kind, name, characteristics } => {
+            program::alter(*kind, name, characteristics, ctx, catalog).await
+        }
+        Statement::DropProgram {
+            kind: kind @ (ProgramKind::Procedure | ProgramKind::Function),
+            if_exists,
+            name,
+        } => program::drop(*kind, name, *if_exists, ctx, catalog).await,
+        Statement::CreateTrigger(create) => trigger::create(create, ctx, catalog).await,
+        Statement::DropProgram { kind: ProgramKind::Trigger, if_exists, name } => {
+            trigger::drop(name, *if_exists, ctx, catalog).await
+        }
+        _ => Err(Error::internal("not a schema change")),
+    }
+}
+
+async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
+    if mysql_tables::is_mysql_table(&create.name, ctx) {
+        return temporary::create(&mysql_tables::without_tablespace(create), &[], ctx).map(drop);
+    }
+    if create.temporary {
+        return temporary::create(create, &[], ctx).map(drop);
+    }
+    let database = database_name(&create.name, ctx)?;
+    table_options::check_engines(&create.options, Some(create), ctx)?;
+    let mut existed = false;
+    catalog
+        .change(|schema, ids| {
+            existed = false;
+            let entry = writable_database(schema, &database, ctx)?;
+            // MySQL opens the source of LIKE before it checks the new name.
+            let copy = create.like.as_ref().map(|like| table_like(like, create, schema, ctx)).transpose()?;
+            if schema.table(&database, &create.name.name).is_some() {
+                if create.if_not_exists {
+                    existed = true;
+                    return Ok(Vec::new());
+                }
+                return Err(Error::TableExists { table: create.name.name.clone() });
+            }
+            let fk_context = ForeignKeyContext::new(schema, &database, ctx);
+            let mut table = match copy {
+                Some(table) => table,
+                None => {
+                    let mut table = create_table::build(create, entry.info.collation, ctx)?;
+                    ctx.eval
+                        .interruptible(|| create_table::add_foreign_keys(&mut table, create, fk_context))?;
+                    partition::check(&table, ctx)?;
+                    definition::index::cover_primary_key(&mut table.indexes, &[]);
+                    table
+                }
+            };
+            spatial_system::check_references(&table, schema)?;
+            table.renumber(ids.allocate_for(&table));
+            let mut changes = foreign_key::propagate(None, &mut table, &database, fk_context)?;
+            let parents = foreign_key::parents(&table.foreign_keys, table.id, schema);
+            changes.extend(foreign_key::bump_versions(&parents, schema));
+            changes.push(CatalogChange::PutTable(entry.info.id, Arc::new(table)));
+            let name = (database.as_str(), create.name.name.as_str());
+            Ok(job::with_history(changes, "create table", name, schema, ctx, catalog))
+        })
+        .await?;
+    if existed {
+        note(ctx, &Error::TableExists { table: create.name.name.clone() });
+    }
+    Ok(())
+}
+
+/// Implements CREATE TABLE … LIKE: copies the definition without foreign keys and triggers, and resets
+/// AUTO_INCREMENT.
+fn table_like(
+    like: &ObjectName,
+    create: &CreateTable,
+    schema: &InfoSchema,
+    ctx: &StatementContext,
+) -> Result<TableInfo> {
+    create_table::check_table_name(&create.name.name)?;
+    let database = database_name(like, ctx)?;
+    let temporary_table = ctx.schema.temporary(&database, &like.name);
+    let source =
+        temporary_table.map_or_else(|| find_table(schema, &database, &like.name), |(_, table)| Ok(table))?;
+    if source.kind != TableKind::Base {
+        return Err(Error::WrongObject { name: format!("{database}.{}", like.name), expected: "BASE TABLE" });
+    }
+    let mut table = columns::public_definition(source);
+    table.foreign_keys.clear();
+    table.triggers.clear();
+    table.name = create.name.name.clone();
+    check::regenerate_names(&mut table)?;
+    (table.auto_increment, table.auto_increment_epoch) = (0, 0);
+    table.create_time_ms = rutile_catalog::service::now_ms();
+    Ok(table)
+}
+
+/// Returns the database of a name: its qualifier or the current database.
+fn database_name(name: &ObjectName, ctx: &StatementContext) -> Result<String> {
+    match &name.schema {
+        Some(schema) => Ok(schema.clone()),
+        None => Ok(ctx.current_database()?.to_string()),
+    }
+}
+
+/// Looks up a database in which tables may be created.
+fn writable_database<'a>(
+    schema: &'a InfoSchema,
+    name: &str,
+    ctx: &StatementContext,
+) -> Result<&'a DatabaseEntry> {
+    let entry = schema.database(name).ok_or_else(|| Error::BadDb { db: name.into() })?;
+    if entry.info.id.0 < 0 {
+        return Err(access_denied(&entry.info.name, ctx));
+    }
+    Ok(entry)
+}
+
+/// Returns the error for an attempt to change a system database.
+fn access_denied(database: &str, ctx: &StatementContext) -> Error {
+    ctx.environment.security_context().denied_database(database)
+}
+
+/// Looks up a table that must exist.
+fn find_table<'a>(schema: &'a InfoSchema, database: &str, table: &str) -> Result<&'a Arc<TableInfo>> {
+    if schema.database(database).is_none() {
+        return Err(Error::BadDb { db: database.into() });
+    }
+    schema
+        .table(database, table)
+        .ok_or_else(|| Error::NoSuchTable { db: database.into(), table: table.into() })
+}
+
+/// Adds a note-level warning for SHOW WARNINGS.
+fn note(ctx: &StatementContext, error: &Error) {
+    ctx.eval.warnings.push(WarningLevel::Note, error.code(), error.to_string());
+}

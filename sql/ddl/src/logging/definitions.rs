@@ -1,0 +1,149 @@
+//! Generates the statements that repeat catalog changes on a replica, where the original statement cannot.
+
+use std::collections::BTreeSet;
+
+use rutile_auth::{Account, AccountName};
+use rutile_catalog::display::describe::quote_name;
+use rutile_catalog::display::{programs, show_create};
+use rutile_catalog::model::program::ProgramDetail;
+use rutile_catalog::model::{
+    CatalogChange, DatabaseId, InfoSchema, LoggedStatement, ProgramKind, StoredProgram, TableId, TableInfo,
+};
+use rutile_catalog::service::now_ms;
+use rutile_expr::types::Collation;
+use rutile_expr::{SqlMode, TimeZone};
+
+use super::UTF8MB4_GENERAL_CI;
+
+/// Returns the statements for the databases, tables, programs, views and accounts of `changes`, in this order.
+/// Changes to tables that are already accessible in `old` are ignored.
+pub(super) fn statements(changes: &[CatalogChange], old: &InfoSchema) -> Vec<LoggedStatement> {
+    let new = old.with_changes(old.version(), changes);
+    let name_of = |id: DatabaseId| {
+        new.databases().find(|entry| entry.info.id == id).map_or("", |entry| entry.info.name.as_str())
+    };
+    let is_accessible = |id: TableId| {
+        old.table_by_id(id).is_some_and(|(_, table)| !table.change.is_some_and(|change| change.creates))
+    };
+    let (mut logged, mut later) = (Vec::new(), Vec::new());
+    let (mut views, mut accounts) = (Vec::new(), Vec::new());
+    for change in changes {
+        match change {
+            CatalogChange::PutDatabase(info) => {
+                logged.push(generated(None, show_create::database(info, true)))
+            }
+            CatalogChange::PutTable(_, table) if is_accessible(table.id) => {}
+            CatalogChange::PutTable(_, table) if table.view.is_some() => views.push(table.id),
+            CatalogChange::PutTable(database, table) => {
+                let database = name_of(*database);
+                let mut replicated = TableInfo::clone(table);
+                replicated.indexes.retain(|index| super::is_known_to_mysql(index));
+                let sql = show_create::table(database, &replicated, table.auto_increment, &TimeZone::utc());
+                logged.push(LoggedStatement { contents: vec![table.id], ..generated(Some(database), sql) });
+                later.extend(
+                    table.triggers.iter().map(|trigger| create_program(database, trigger, &table.name)),
+                );
+            }
+            CatalogChange::PutProgram(database, program) => {
+                let (database, kind) = (name_of(*database), program.kind());
+                if old.program(database, kind, &program.name).is_some() {
+                    later.push(drop_program(database, kind, &program.name));
+                }
+                later.push(create_program(database, program, ""));
+            }
+            CatalogChange::DropProgram(key) => {
+                later.push(drop_program(name_of(key.database), key.kind, &key.name));
+            }
+            CatalogChange::PutSpatialSystems(systems) => {
+                let added = systems.changes().filter(|(srid, _)| old.spatial_systems().get(*srid).is_none());
+                let sql = added
+                    .filter_map(|(srid, definition)| Some(show_create::spatial_system(srid, definition?)));
+                logged.extend(sql.map(|sql| generated(None, sql)));
+            }
+            CatalogChange::PutAccount(account) => accounts.push(&**account),
+            _ => {}
+        }
+    }
+    logged.append(&mut later);
+    let mut pending: BTreeSet<TableId> = views.iter().copied().collect();
+    for view in views {
+        create_view(view, &new, &mut pending, &mut logged);
+    }
+    logged.extend(account_statements(&accounts, old).into_iter().map(|sql| generated(None, sql)));
+    logged
+}
+
+/// Returns a statement with settings under which any generated definition is valid.
+fn generated(database: Option<&str>, sql: String) -> LoggedStatement {
+    LoggedStatement {
+        database: database.map(str::to_owned),
+        sql,
+        character_set_client: UTF8MB4_GENERAL_CI,
+        collation_connection: Collation::DEFAULT.id(),
+        collation_server: Collation::DEFAULT.id(),
+        time_zone: "+00:00".to_owned(),
+        time_us: now_ms() * 1000,
+        explicit_defaults_for_timestamp: true,
+        ..LoggedStatement::default()
+    }
+}
+
+fn create_program(database: &str, program: &StoredProgram, table: &str) -> LoggedStatement {
+    let mut statement =
+        generated(Some(database), programs::create(program, table, SqlMode(program.sql_mode)));
+    statement.sql_mode = program.sql_mode;
+    statement.collation_connection = program.connection_collation.id();
+    if let ProgramDetail::Event(event) = &program.detail {
+        statement.time_zone.clone_from(&event.time_zone);
+    }
+    statement
+}
+
+fn drop_program(database: &str, kind: ProgramKind, name: &str) -> LoggedStatement {
+    generated(Some(database), format!("DROP {} IF EXISTS {}", kind.name(), quote_name(name)))
+}
+
+/// Appends the definition of a pending view, after those of the pending views that it reads.
+fn create_view(
+    id: TableId,
+    schema: &InfoSchema,
+    pending: &mut BTreeSet<TableId>,
+    logged: &mut Vec<LoggedStatement>,
+) {
+    let Some((database, table)) = schema.table_by_id(id).filter(|_| pending.remove(&id)) else { return };
+    let TableInfo { view: Some(view), .. } = &**table else { return };
+    for source in view.tables.iter().filter_map(|(database, name)| schema.permanent(database, name)) {
+        create_view(source.id, schema, pending, logged);
+    }
+    match show_create::view(&database.name, table, view, None, false) {
+        Ok(sql) => logged.push(generated(Some(&database.name), sql)),
+        Err(error) => {
+            tracing::error!(%error, view = table.name, "an invalid view is missing from the binary log")
+        }
+    }
+}
+
+/// Returns the statements that create or overwrite accounts. Roles must exist before they are granted.
+fn account_statements(accounts: &[&Account], old: &InfoSchema) -> Vec<String> {
+    let (mut created, mut granted) = (Vec::new(), Vec::new());
+    for account in accounts {
+        let name = account.name.quoted();
+        let mut without_roles = Account::clone(account);
+        without_roles.default_roles.clear();
+        let create = without_roles.create_statement(true, true);
+        match old.accounts().get(&account.name) {
+            None => created.push(create),
+            Some(_) => {
+                created.push(create.replacen("CREATE", "ALTER", 1));
+                created.push(format!("REVOKE ALL PRIVILEGES, GRANT OPTION FROM {name}"));
+            }
+        }
+        granted.extend(account.grant_lines(old.accounts(), &[], &[]));
+        let roles: Vec<String> = account.default_roles.iter().map(AccountName::quoted).collect();
+        if !roles.is_empty() {
+            granted.push(format!("ALTER USER {name} DEFAULT ROLE {}", roles.join(",")));
+        }
+    }
+    created.append(&mut granted);
+    created
+}

@@ -1,0 +1,187 @@
+//! Tests of the text with which statements enter the binary log.
+
+use std::sync::Arc;
+
+use rutile_auth::{Account, AccountName, AccountSet, AuthPlugin};
+use rutile_catalog::model::{CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, TableId, TableInfo};
+use rutile_expr::types::Collation;
+use rutile_parser::ast::Statement;
+use rutile_parser::{ParseOptions, parse_one};
+
+use super::text::StatementText;
+use super::{with_server_definitions, with_statement};
+use crate::definition::create_table;
+use crate::test_context;
+
+fn text(sql: &[u8]) -> StatementText {
+    StatementText::new(sql, ParseOptions::default())
+}
+
+fn table() -> Arc<TableInfo> {
+    let parsed = parse_one(b"CREATE TABLE t (a INT)", ParseOptions::default()).expect("valid");
+    let Statement::CreateTable(create) = parsed.statement else { panic!("not CREATE TABLE") };
+    let table =
+        create_table::build(&create, Collation::DEFAULT, &test_context::context(&[])).expect("a table");
+    Arc::new(TableInfo { id: TableId(7), ..table })
+}
+
+fn schema(tables: Vec<Arc<TableInfo>>) -> InfoSchema {
+    let database = DatabaseInfo { id: DatabaseId(1), name: "d".to_owned(), collation: Collation::DEFAULT };
+    InfoSchema::new(1, [(database, tables)]).with_binlog(true)
+}
+
+#[test]
+fn version_comments_and_binary_strings_are_resolved() {
+    let sql = b"/*!40000 ALTER TABLE t ADD b BINARY DEFAULT '\xff' */ /*!90900 , FORCE */;";
+    assert_eq!(text(sql).finish(), "ALTER TABLE t ADD b BINARY DEFAULT  X'FF'");
+}
+
+#[test]
+fn vector_indexes_are_omitted() {
+    for (sql, expected) in [
+        (
+            "CREATE TABLE t (v VECTOR(2), VECTOR INDEX (v) M=8, KEY (a))",
+            "CREATE TABLE t (v VECTOR(2), KEY (a))",
+        ),
+        ("CREATE TABLE t (vector VECTOR(2), VECTOR i (vector))", "CREATE TABLE t (vector VECTOR(2))"),
+        (
+            "CREATE TABLE t (vector TEXT, CHECK (vector IN (a)))",
+            "CREATE TABLE t (vector TEXT, CHECK (vector IN (a)))",
+        ),
+        ("CREATE VECTOR INDEX i ON d.t ((VEC_L2_DISTANCE(v))) USING HNSW", "ALTER TABLE d.t"),
+        ("DROP INDEX `vec` ON t", "ALTER TABLE t"),
+        ("DROP INDEX other ON t", "DROP INDEX other ON t"),
+        ("ALTER TABLE t DROP KEY vec,ADD VECTOR INDEX (v),ADD a INT", "ALTER TABLE t ADD a INT"),
+        ("ALTER TABLE t ADD a INT, RENAME INDEX vec TO w, ADD (VECTOR KEY (v))", "ALTER TABLE t ADD a INT"),
+    ] {
+        let mut text = text(sql.as_bytes());
+        text.omit_vector_indexes(|name| name == "vec");
+        assert_eq!(text.finish().split_whitespace().collect::<Vec<_>>().join(" "), expected);
+    }
+}
+
+#[test]
+fn auto_id_cache_is_omitted() {
+    for (sql, expected) in [
+        (
+            "CREATE TABLE t (a INT CHECK (auto_id_cache = 1)) /*T![auto_id_cache] AUTO_ID_CACHE=100 */",
+            "CREATE TABLE t (a INT CHECK (auto_id_cache = 1)) INSERT_METHOD=NO",
+        ),
+        ("ALTER TABLE t auto_id_cache 1, ADD a INT", "ALTER TABLE t INSERT_METHOD=NO, ADD a INT"),
+    ] {
+        let mut text = text(sql.as_bytes());
+        text.omit_auto_id_cache();
+        assert_eq!(text.finish().split_whitespace().collect::<Vec<_>>().join(" "), expected);
+    }
+}
+
+#[test]
+fn conditions_are_resolved() {
+    for (sql, outcomes, expected) in [
+        ("CREATE INDEX IF NOT EXISTS i ON t (a)", &[true][..], "CREATE INDEX i ON t (a)"),
+        ("CREATE INDEX IF NOT EXISTS i ON d.t (a) LOCK=SHARED", &[false], "ALTER TABLE d.t"),
+        ("DROP INDEX IF EXISTS vec ON t", &[true], "ALTER TABLE t"),
+        (
+            "ALTER TABLE t DROP IF EXISTS a, ADD IF NOT EXISTS b INT, ADD KEY IF NOT EXISTS i (a, b), FORCE",
+            &[false, true, false],
+            "ALTER TABLE t ADD b INT, FORCE",
+        ),
+        (
+            "ALTER TABLE t ADD VECTOR KEY IF NOT EXISTS i (v), DROP KEY IF EXISTS j REMOVE PARTITIONING",
+            &[true, false],
+            "ALTER TABLE t REMOVE PARTITIONING",
+        ),
+    ] {
+        let mut text = text(sql.as_bytes());
+        text.resolve_conditions(outcomes.iter().copied());
+        text.omit_vector_indexes(|name| name == "vec");
+        assert_eq!(text.finish().split_whitespace().collect::<Vec<_>>().join(" "), expected);
+    }
+}
+
+#[test]
+fn definers_are_explicit() {
+    for (sql, expected) in [
+        ("create view v as select 1", "create DEFINER=`u`@`%` view v as select 1"),
+        (
+            "ALTER ALGORITHM=MERGE SQL SECURITY DEFINER VIEW v AS SELECT 1",
+            "ALTER ALGORITHM=MERGE DEFINER=`u`@`%` SQL SECURITY DEFINER VIEW v AS SELECT 1",
+        ),
+        (
+            "CREATE DEFINER = CURRENT_USER() PROCEDURE p() SELECT CURRENT_USER()",
+            "CREATE DEFINER = `u`@`%` PROCEDURE p() SELECT CURRENT_USER()",
+        ),
+        ("CREATE DEFINER=event@h VIEW v AS SELECT 1", "CREATE DEFINER=event@h VIEW v AS SELECT 1"),
+    ] {
+        let mut text = text(sql.as_bytes());
+        text.set_definer(&AccountName::new("u", "%"));
+        assert_eq!(text.finish(), expected);
+    }
+}
+
+#[test]
+fn existing_names_are_spelled_as_stored() {
+    for (sql, expected) in [
+        ("ALTER TABLE `D`.T ADD T INT REFERENCES `T` (a)", "ALTER TABLE `d`.t ADD T INT REFERENCES `t` (a)"),
+        ("RENAME TABLE x TO y, T TO D.T", "RENAME TABLE x TO y, t TO d.T"),
+        ("DROP DATABASE IF EXISTS D", "DROP DATABASE IF EXISTS d"),
+        ("TRUNCATE T", "TRUNCATE t"),
+    ] {
+        let mut text = text(sql.as_bytes());
+        text.use_stored_names(&schema(vec![table()]), Some("d"));
+        assert_eq!(text.finish(), expected);
+    }
+}
+
+#[test]
+fn the_replica_chooses_the_algorithm_and_lock() {
+    let mut text = text(b"ALTER TABLE t CHANGE algorithm instant INT, ALGORITHM = INPLACE, LOCK NONE");
+    text.relax_algorithm_and_lock();
+    let expected = "ALTER TABLE t CHANGE algorithm instant INT, ALGORITHM = DEFAULT, LOCK DEFAULT";
+    assert_eq!(text.finish(), expected);
+}
+
+#[test]
+fn passwords_are_replaced_by_hashes() {
+    let name = AccountName::new("u", "%");
+    let mut account = Account::new(name.clone());
+    (account.plugin, account.auth) = (AuthPlugin::NativePassword, b"*1".to_vec());
+    let accounts = AccountSet::new(1, vec![account]);
+    for (sql, expected) in [
+        ("CREATE USER v, u IDENTIFIED BY 'secret' ACCOUNT LOCK", "CREATE USER v, u {} ACCOUNT LOCK"),
+        ("CREATE USER u IDENTIFIED WITH sha256_password BY RANDOM PASSWORD", "CREATE USER u {}"),
+        (
+            "ALTER USER USER() IDENTIFIED BY 'secret' REPLACE 'old' RETAIN CURRENT PASSWORD",
+            "ALTER USER `u`@`%` {} RETAIN CURRENT PASSWORD",
+        ),
+        ("SET PASSWORD = 'secret' REPLACE 'old'", "ALTER USER `u`@`%` {}"),
+        ("GRANT SELECT ON *.* TO CURRENT_USER", "GRANT SELECT ON *.* TO `u`@`%`"),
+    ] {
+        let expected = expected.replace("{}", "IDENTIFIED WITH 'mysql_native_password' AS '*1'");
+        assert_eq!(text(sql.as_bytes()).without_passwords(&accounts, &name).expect(sql), expected);
+    }
+}
+
+#[test]
+fn drop_table_names_only_the_dropped_tables() {
+    let mut ctx = test_context::context(&[]);
+    ctx.text = "DROP TABLE IF EXISTS temporary_table, d.t".into();
+    let changes = vec![CatalogChange::DropTable(DatabaseId(1), TableId(7))];
+    let schema = schema(vec![table()]);
+    let logged = with_statement(changes.clone(), &schema, &ctx);
+    let [_, CatalogChange::Log(statement)] = &logged[..] else { panic!("{logged:?}") };
+    assert_eq!(statement.sql, "DROP TABLE IF EXISTS `d`.`t` /* generated by server */");
+
+    assert_eq!(with_statement(changes.clone(), &schema.clone().with_binlog(false), &ctx).len(), 1);
+    ctx.settings.log_bin = false;
+    assert_eq!(with_statement(changes, &schema, &ctx).len(), 1);
+}
+
+#[test]
+fn a_restored_table_is_logged_with_its_contents() {
+    let logged =
+        with_server_definitions(vec![CatalogChange::PutTable(DatabaseId(1), table())], &schema(vec![]));
+    let [_, CatalogChange::Log(statement)] = &logged[..] else { panic!("{logged:?}") };
+    assert!(statement.sql.starts_with("CREATE TABLE `t` ("), "{}", statement.sql);
+    assert_eq!((statement.database.as_deref(), &statement.contents[..]), (Some("d"), &[TableId(7)][..]));
+}

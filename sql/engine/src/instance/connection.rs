@@ -1,0 +1,286 @@
+//! The state of a connection that other connections can see and change: SHOW PROCESSLIST, KILL and
+//! `performance_schema`.
+
+use std::sync::Arc;
+use std::sync::OnceLock;
+use std::sync::Weak;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use std::time::Instant;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rutile_client::Transaction;
+use rutile_client::txn::GrantedLock;
+use rutile_executor::system_tables::cluster::ListSessions;
+use rutile_expr::ExecutionStage;
+use rutile_expr::context::UserVars;
+use rutile_expr::types::format;
+use tokio::sync::OnceCell;
+use tokio_util::sync::CancellationToken;
+
+use rutile_catalog::service::liveness::LeasedLocks;
+use rutile_monitor::secrets;
+use rutile_monitor::status::StatusCounters;
+use rutile_planner::context::{ProcessInfo, RowLockInfo, TransactionInfo};
+use rutile_planner::context::{SessionInfo, StatementTxn, TransactionProperties};
+use rutile_planner::plan::Plan;
+
+/// The user name of a connection that has not logged in.
+pub(super) const UNAUTHENTICATED: &str = "unauthenticated user";
+/// Maximum number of locks that are listed for one transaction.
+const LOCKS_MAX: usize = 10_000;
+/// Maximum length of a statement in the process list.
+const INFO_BYTES_MAX: usize = 1 << 20;
+
+/// A connection's entry in the registry, through which other sessions inspect or kill it.
+pub struct ConnectionHandle {
+    /// Value of `CONNECTION_ID()`.
+    pub id: u64,
+    /// `host:port` of the other end of the connection, which may be a proxy.
+    pub(super) peer: String,
+    /// `host:port` of the client, once the login has determined it.
+    pub(super) client: OnceLock<String>,
+    /// Cancelled to close the connection.
+    pub ended: CancellationToken,
+    /// Kill flag that expression evaluation polls.
+    pub killed: Arc<AtomicBool>,
+    /// Execution stage of the running statement, shown in the process list.
+    pub stage: Arc<ExecutionStage>,
+    /// The session's status counters. Other connections lock them only to read them.
+    pub status: Mutex<StatusCounters>,
+    /// Name and level of the protocol compression algorithm, if the connection uses one.
+    pub compression: OnceLock<(&'static str, u8)>,
+    /// The session had the SYSTEM_USER privilege at login or at its last SET ROLE. Only accounts that have it too
+    /// may kill the connection.
+    pub(crate) is_system_session: AtomicBool,
+    /// The session had the CONNECTION_ADMIN or SUPER privilege at login or at its last SET ROLE.
+    pub(crate) is_admin_session: AtomicBool,
+    /// A client has logged in on the connection.
+    pub(crate) is_client: AtomicBool,
+    /// The client disconnected or the server is shutting down.
+    pub(crate) disconnected: AtomicBool,
+    pub(crate) activity: Mutex<ConnectionActivity>,
+    /// The named locks and table locks of the session.
+    pub leased_locks: Arc<LeasedLocks>,
+    /// The replica that uses the connection, if any.
+    pub replica: Mutex<super::replicas::ReplicaState>,
+}
+
+pub(crate) struct ConnectionActivity {
+    pub(crate) user: String,
+    pub(crate) database: Option<String>,
+    pub(crate) command: &'static str,
+    pub(crate) since: Instant,
+    pub(crate) statement: Option<Bytes>,
+    /// Plan of the running statement, once it has one.
+    pub(crate) plan: Option<Arc<Plan>>,
+    pub(crate) cancel: CancellationToken,
+    pub(crate) transaction: Weak<OnceCell<Transaction>>,
+    pub(crate) properties: TransactionProperties,
+    pub(crate) user_vars: Weak<UserVars>,
+}
+
+impl ConnectionActivity {
+    /// Records the transaction that the session uses.
+    pub(crate) fn set_transaction(&mut self, txn: &StatementTxn, foreign_key_checks: bool) {
+        let previous = std::mem::replace(&mut self.transaction, txn.downgrade());
+        self.properties = TransactionProperties {
+            isolation: txn.isolation(),
+            is_read_only: txn.is_read_only(),
+            is_explicit: txn.is_explicit(),
+            foreign_key_checks,
+            rows_modified: if previous.ptr_eq(&self.transaction) { self.properties.rows_modified } else { 0 },
+        };
+    }
+}
+
+impl ConnectionHandle {
+    /// Marks the start of a statement. Returns the token that KILL QUERY cancels.
+    pub fn begin(&self, command: &'static str, statement: Option<Bytes>) -> CancellationToken {
+        let mut activity = self.activity.lock();
+        activity.command = command;
+        activity.since = Instant::now();
+        activity.statement = statement;
+        if activity.cancel.is_cancelled() {
+            activity.cancel = self.ended.child_token();
+            self.killed.store(self.ended.is_cancelled(), Ordering::Relaxed);
+        }
+        activity.cancel.clone()
+    }
+
+    /// Records the plan and transaction of the running statement.
+    pub fn set_plan(&self, plan: Arc<Plan>, txn: &StatementTxn, foreign_key_checks: bool) {
+        let mut activity = self.activity.lock();
+        activity.plan = Some(plan);
+        activity.set_transaction(txn, foreign_key_checks);
+    }
+
+    /// The plan of the running statement, if it has one.
+    pub fn plan(&self) -> Option<Arc<Plan>> {
+        self.activity.lock().plan.clone()
+    }
+
+    /// Returns the SQL text of the running statement.
+    pub fn statement(&self) -> Option<String> {
+        let activity = self.activity.lock();
+        activity.statement.as_ref().map(|text| String::from_utf8_lossy(text).into_owned())
+    }
+
+    /// Marks the end of a statement. Returns its duration and its plan.
+    pub fn end(&self, now: Instant) -> (Duration, Option<Arc<Plan>>) {
+        let mut activity = self.activity.lock();
+        activity.command = "Sleep";
+        if activity.cancel.is_cancelled() {
+            // Preparing a statement polls the flag too.
+            self.killed.store(self.ended.is_cancelled(), Ordering::Relaxed);
+        }
+        let start = std::mem::replace(&mut activity.since, now);
+        activity.statement = None;
+        (now.saturating_duration_since(start), activity.plan.take())
+    }
+
+    /// Returns `host:port` of the client.
+    pub fn host(&self) -> &str {
+        self.client.get().unwrap_or(&self.peer)
+    }
+
+    /// Records `host:port` of the client. Only the first call has an effect.
+    pub fn set_host(&self, host: String) {
+        let _ = self.client.set(host);
+    }
+
+    /// Records the user name after login.
+    pub fn set_user(&self, user: &str) {
+        self.activity.lock().user = user.to_owned();
+    }
+
+    /// Records the current database.
+    pub fn set_database(&self, database: Option<&str>) {
+        self.activity.lock().database = database.map(str::to_owned);
+    }
+
+    /// Returns the account's user name.
+    pub fn user(&self) -> String {
+        self.activity.lock().user.clone()
+    }
+
+    /// Returns the user name and the client's host, once the client has logged in.
+    pub(super) fn account(&self) -> Option<(String, &str)> {
+        let host = self.host().rsplit_once(':').map_or(self.host(), |(host, _)| host);
+        Some((self.user(), host)).filter(|(user, _)| user != UNAUTHENTICATED)
+    }
+
+    /// Returns when the client connected, if it is still logging in.
+    pub(super) fn login_start(&self) -> Option<Instant> {
+        let activity = self.activity.lock();
+        (activity.user == UNAUTHENTICATED && activity.command == "Connect" && !self.ended.is_cancelled())
+            .then_some(activity.since)
+    }
+
+    /// Returns whether SYSTEM_USER protects the connection from being killed by an account.
+    pub fn is_protected_from(&self, by_system_user: bool) -> bool {
+        !by_system_user && self.is_system_session.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the connection belongs to a client to which `offline_mode` and `init_connect` apply.
+    pub fn is_ordinary_client(&self) -> bool {
+        self.is_client.load(Ordering::Relaxed) && !self.is_admin_session.load(Ordering::Relaxed)
+    }
+
+    /// Stops the running statement.
+    pub fn kill_query(&self) {
+        let activity = self.activity.lock();
+        if activity.command != "Sleep" {
+            self.killed.store(true, Ordering::Relaxed);
+            activity.cancel.cancel();
+        }
+    }
+
+    /// Marks the client as disconnected and stops the running statement.
+    pub fn mark_disconnected(&self) {
+        self.disconnected.store(true, Ordering::Relaxed);
+        self.kill_query();
+    }
+
+    /// Returns whether the statement was stopped because the client disconnected or the server is shutting
+    /// down.
+    pub fn is_disconnected(&self) -> bool {
+        self.disconnected.load(Ordering::Relaxed)
+    }
+
+    /// Stops the running statement and ends the connection.
+    pub fn kill(&self) {
+        self.killed.store(true, Ordering::Relaxed);
+        self.ended.cancel();
+    }
+
+    /// Returns whether a statement is running.
+    pub fn is_busy(&self) -> bool {
+        self.activity.lock().command != "Sleep"
+    }
+
+    /// Returns the session's transaction, from when it has a start timestamp until it ends.
+    fn transaction(&self) -> Option<Transaction> {
+        let transaction = self.activity.lock().transaction.upgrade()?.get().cloned();
+        transaction.filter(|txn| txn.try_start_ts().is_some() && !txn.is_ended())
+    }
+
+    /// Describes the session, if `request` selects it.
+    pub(super) fn session(&self, request: &ListSessions) -> Option<SessionInfo> {
+        let transaction = self.transaction().and_then(|txn| Some((txn.try_start_ts()?.0, txn)));
+        if let Some(selected) = &request.transactions
+            && !selected.contains(&transaction.as_ref()?.0)
+        {
+            return None;
+        }
+        let lock = |lock: GrantedLock| RowLockInfo {
+            key: lock.key.to_vec(),
+            end: lock.end.map(|end| end.to_vec()),
+            shared: lock.shared,
+        };
+        let transaction = transaction.map(|(id, txn)| TransactionInfo {
+            id,
+            has_writes: !txn.is_read_only(),
+            requests_shared_lock: txn.requests_shared_lock(),
+            lock_count: txn.lock_count() as u64,
+            locks: match request.with_locks {
+                true => txn.granted_locks(LOCKS_MAX).into_iter().map(lock).collect(),
+                false => Vec::new(),
+            },
+        });
+        let (properties, variables) = {
+            let activity = self.activity.lock();
+            (activity.properties, activity.user_vars.upgrade().filter(|_| request.with_user_variables))
+        };
+        let variables = variables.iter().flat_map(|variables| variables.list());
+        let user_variables = variables
+            .map(|(name, (value, ty))| (name, (!value.is_null()).then(|| format::to_bytes(&value, &ty))))
+            .collect();
+        Some(SessionInfo { process: self.process(), transaction, properties, user_variables })
+    }
+
+    pub(crate) fn process(&self) -> ProcessInfo {
+        let activity = self.activity.lock();
+        let busy = activity.command != "Sleep";
+        ProcessInfo {
+            id: self.id,
+            user: activity.user.clone(),
+            host: self.host().to_owned(),
+            database: activity.database.clone(),
+            command: if self.ended.is_cancelled() { "Killed" } else { activity.command }.into(),
+            seconds: activity.since.elapsed().as_secs(),
+            state: match self.stage.text() {
+                _ if !busy => "".into(),
+                stage if stage.is_empty() => "executing".into(),
+                stage => stage,
+            },
+            info: activity.statement.as_ref().map(|text| {
+                let text = secrets::redact(text);
+                String::from_utf8_lossy(&text[..text.len().min(INFO_BYTES_MAX)]).into_owned()
+            }),
+            transaction: activity.transaction.upgrade().and_then(|cell| Some(cell.get()?.try_start_ts()?.0)),
+        }
+    }
+}

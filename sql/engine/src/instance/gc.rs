@@ -1,0 +1,144 @@
+//! MVCC garbage collection worker of a SQL server (TiDB's `gc_worker`). Old versions are retained for the GC
+//! life time, and longer while a transaction or statement on any SQL server still reads them.
+//!
+//! Every server periodically reports its oldest read timestamp to PD as a service safe point. The service
+//! safe point has a TTL, so it expires if the server dies. One server is the leader (`Catalog::is_leader`).
+//! In each round it:
+//!
+//! 1. Picks a safe point one life time in the past, lowered to the minimum service safe point.
+//! 2. Resolves the locks of transactions that started before it.
+//! 3. Advances the GC safe point.
+//!
+//! The stores then remove the versions that can no longer be read, and the leader deletes the data of tables
+//! dropped before the safe point, and the named locks of dead servers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::Rng;
+use rutile_client::{Client, Timestamp};
+use tokio_util::sync::CancellationToken;
+
+use super::named_locks::NamedLockManager;
+use rutile_catalog::{Catalog, foreign_data, gc};
+use rutile_error::panic::catch_panic;
+use rutile_error::{Error, Result};
+
+/// Service id under which the leader registers its target, so that no service can register a safe point below
+/// it.
+const LEADER_SERVICE: &str = "gc_worker";
+const TICK_MIN: Duration = Duration::from_millis(100);
+const TICK_MAX: Duration = Duration::from_secs(60);
+/// Number of ticks per GC life time. The tick is clamped to `TICK_MIN..=TICK_MAX`.
+const TICKS_PER_LIFE_TIME: u32 = 10;
+/// TTL of a service safe point, in ticks.
+const SERVICE_TTL_TICKS: u32 = 4;
+/// Timeout for removing the service safe point when the server stops.
+const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The garbage collection worker of one server.
+pub struct GcWorker {
+    client: Client,
+    catalog: Arc<Catalog>,
+    named_locks: Arc<NamedLockManager>,
+    life_time: Duration,
+    tick: Duration,
+    id: u64,
+    /// Physical time of the target of the last GC round that this server led, in milliseconds.
+    last_target_ms: u64,
+}
+
+impl GcWorker {
+    pub fn new(catalog: Arc<Catalog>, named_locks: Arc<NamedLockManager>, life_time: Duration) -> Self {
+        let tick = (life_time / TICKS_PER_LIFE_TIME).clamp(TICK_MIN, TICK_MAX);
+        let client = catalog.client().clone();
+        GcWorker {
+            client,
+            catalog,
+            named_locks,
+            life_time,
+            tick,
+            id: rand::rng().random(),
+            last_target_ms: 0,
+        }
+    }
+
+    /// Runs until the server stops.
+    pub async fn run(mut self, stop: CancellationToken) {
+        if let Some(Err(error)) = stop.run_until_cancelled(self.renew_service_safe_point()).await {
+            tracing::info!(%error, "cannot register a service safe point; retrying at the next tick");
+        }
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => break,
+                () = tokio::time::sleep(self.tick) => {}
+            }
+            tokio::select! {
+                () = stop.cancelled() => break,
+                done = catch_panic("garbage collection", self.run_once()) => {
+                    if let Err(error) = done {
+                        tracing::info!(%error, "garbage collection failed; retrying at the next tick");
+                    }
+                }
+            }
+        }
+        let name = self.service_id();
+        let _ = tokio::time::timeout(UNREGISTER_TIMEOUT, self.client.release_safe_point(&name)).await;
+    }
+
+    async fn run_once(&mut self) -> Result<()> {
+        let target = self.renew_service_safe_point().await?;
+        let due = target.physical_ms() >= self.last_target_ms + self.life_time.as_millis() as u64;
+        if due && self.catalog.is_leader().await? {
+            match foreign_data::check(&self.client).await {
+                Err(error @ Error::ForeignData { .. }) => {
+                    tracing::error!(%error, "garbage collection is suspended");
+                    self.last_target_ms = target.physical_ms();
+                    return Ok(());
+                }
+                checked => checked?,
+            }
+            self.advance_safe_point(target).await?;
+            self.last_target_ms = target.physical_ms();
+            let safe_point = self.client.pd().gc_safe_point().await?;
+            if let Err(error) = gc::delete_dropped_data(&self.catalog, safe_point).await {
+                tracing::warn!(%error, "failed to delete data of dropped tables; retrying in the next round");
+            }
+            self.named_locks.delete_expired().await?;
+        }
+        Ok(())
+    }
+
+    fn service_id(&self) -> String {
+        format!("rutile-sql-{:016x}", self.id)
+    }
+
+    fn service_ttl_ms(&self) -> u64 {
+        (self.tick * SERVICE_TTL_TICKS).as_millis() as u64
+    }
+
+    /// Sets this server's service safe point to its oldest open timestamp. It is capped at the target, one life
+    /// time ago, since the GC safe point never advances beyond that. Returns the target.
+    async fn renew_service_safe_point(&self) -> Result<Timestamp> {
+        let now_ms = self.client.timestamp().await?.physical_ms();
+        let target = Timestamp::compose(now_ms.saturating_sub(self.life_time.as_millis() as u64), 0);
+        let ttl_s = self.service_ttl_ms().div_ceil(1000).max(2) as u32;
+        self.client.hold_safe_point(&self.service_id(), ttl_s, target).await?;
+        Ok(target)
+    }
+
+    /// Advances the GC safe point towards `target` as far as open transactions allow.
+    async fn advance_safe_point(&self, target: Timestamp) -> Result<()> {
+        let pd = self.client.pd();
+        let allowed = pd.update_service_safe_point(LEADER_SERVICE, i64::MAX, target).await?.min(target);
+        if allowed <= pd.gc_safe_point().await? {
+            return Ok(());
+        }
+        let safe_point = self.client.resolve_locks_for_gc(allowed).await?;
+        if safe_point > pd.gc_safe_point().await? {
+            pd.update_gc_safe_point(safe_point).await?;
+            tracing::debug!(%safe_point, "advanced the GC safe point");
+        }
+        Ok(())
+    }
+}

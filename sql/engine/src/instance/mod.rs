@@ -1,0 +1,386 @@
+//! State shared by all sessions of one SQL server: the KV client, the catalog, global variables, account
+//! limits, and the connection registry for SHOW PROCESSLIST and KILL.
+
+pub mod account_usage;
+pub mod connection;
+mod connection_ids;
+pub mod drain;
+pub mod failed_logins;
+pub mod gc;
+mod globals;
+mod handlers;
+pub mod kill;
+pub mod named_locks;
+pub mod replicas;
+pub mod rsa_key;
+mod status;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use dashmap::DashMap;
+use parking_lot::Mutex;
+use rutile_base::MemoryBudget;
+use rutile_client::Client;
+use tokio_util::sync::CancellationToken;
+
+use self::account_usage::AccountLimiter;
+use self::connection::ConnectionActivity;
+use self::connection::ConnectionHandle;
+use self::connection_ids::ConnectionIds;
+use self::failed_logins::FailedLogins;
+use self::globals::Globals;
+pub use self::globals::Modes;
+use self::named_locks::NamedLockManager;
+use self::rsa_key::RsaKey;
+use self::status::RetiredStatus;
+use super::variables::VariableValue;
+use crate::config::Config;
+use crate::plan_cache::PlanCache;
+use crate::plan_cache::baseline::PlanBaselines;
+use crate::xa::XaManager;
+use rutile_auth::{GlobalPrivilege as Global, SecurityContext};
+use rutile_binlog::service::Binlog;
+use rutile_catalog::Catalog;
+use rutile_catalog::model::job::JobState;
+use rutile_catalog::statistics::Statistics;
+use rutile_catalog::statistics::worker::AutoAnalyze;
+use rutile_error::{Error, Result};
+use rutile_executor::system_tables::cluster::DeadlockReport;
+use rutile_monitor::audit::AuditLog;
+use rutile_monitor::slow_log::SlowLog;
+use rutile_monitor::statements::StatementSummaries;
+use rutile_planner::context::ProcessInfo;
+use rutile_planner::plan::Plan;
+
+/// Server version string: the compatible MySQL version followed by the Rutile version.
+pub const VERSION: &str = concat!("8.4.6-rutile-", env!("CARGO_PKG_VERSION"));
+/// Value of `@@version_comment`.
+pub const VERSION_COMMENT: &str = "Rutile, a distributed SQL database (Apache License 2.0)";
+
+/// Number of logins that can be in progress while `max_connections` clients are connected.
+const SPARE_LOGINS: usize = 32;
+
+/// State shared by all sessions of one SQL server.
+pub struct Instance {
+    /// KV client for the cluster.
+    pub client: Client,
+    /// Databases and tables, reloaded as the schema changes.
+    pub catalog: Arc<Catalog>,
+    /// The locks of `GET_LOCK()`.
+    pub named_locks: Arc<NamedLockManager>,
+    /// Prepared XA transactions.
+    pub xa: Arc<XaManager>,
+    /// The cluster's binary log.
+    pub binlog: Arc<Binlog>,
+    /// Table statistics for the optimizer.
+    pub statistics: Arc<Statistics>,
+    /// Cached plans of text and prepared statements.
+    pub plan_cache: Arc<PlanCache>,
+    /// Startup configuration.
+    pub config: Config,
+    /// Resource usage of accounts that have limits.
+    pub account_limiter: Arc<AccountLimiter>,
+    /// Blocks accounts after failed logins.
+    pub failed_logins: Arc<FailedLogins>,
+    /// The key pair for password exchange.
+    pub rsa_key: Arc<RsaKey>,
+    /// Counters for SHOW STATUS.
+    pub counters: Counters,
+    /// Statement summaries by digest.
+    pub statements: Arc<StatementSummaries>,
+    /// Plan baselines by digest.
+    pub baselines: PlanBaselines,
+    /// The slow-query log.
+    pub slow_log: Arc<SlowLog>,
+    /// Audit log of logins and privilege changes.
+    pub audit: AuditLog,
+    /// Memory quota shared by all statements.
+    pub memory: Arc<MemoryBudget>,
+    /// Description of the last deadlock whose victim ran on this server.
+    pub last_deadlock: Mutex<Option<DeadlockReport>>,
+    retired: Mutex<RetiredStatus>,
+    globals: Globals,
+    connections: DashMap<u64, Arc<ConnectionHandle>>,
+    /// The number of connections whose client has logged in.
+    clients: AtomicUsize,
+    connection_ids: ConnectionIds,
+    started: Instant,
+    /// The progress of closing the connections before the server stops.
+    pub drain: drain::Drain,
+    /// Cancelled when the server stops, after its last connection has closed.
+    pub shutdown: CancellationToken,
+}
+
+/// Server-wide counters for SHOW STATUS and `/metrics`. Frequent events are counted per session instead.
+#[derive(Debug, Default)]
+pub struct Counters {
+    /// Total number of connection attempts.
+    pub connections: AtomicU64,
+    /// Connections that were rejected or closed before login completed.
+    pub aborted_connects: AtomicU64,
+    /// Connections that ended without COM_QUIT, because of a network error or a timeout.
+    pub aborted_clients: AtomicU64,
+    /// Connections that were rejected because of `max_connections`.
+    pub excess_connections: AtomicU64,
+    /// The highest number of simultaneous connections since the last FLUSH STATUS.
+    pub connections_max: AtomicU64,
+    /// Statements that failed.
+    pub errors: AtomicU64,
+    /// Prepared statements that are currently open.
+    pub prepared: AtomicU64,
+    /// Statements retried after a conflict.
+    pub retries: AtomicU64,
+}
+
+impl Counters {
+    /// Increments a counter.
+    pub fn increment(counter: &AtomicU64) {
+        counter.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl Instance {
+    /// Creates the shared state of a server that is connected to a cluster.
+    pub fn new(config: Config, client: Client, catalog: Arc<Catalog>) -> Arc<Instance> {
+        let globals = Globals::new(&config, &catalog);
+        let statistics = Arc::<Statistics>::default();
+        let instance = Arc::new(Instance {
+            rsa_key: RsaKey::new(client.clone()),
+            failed_logins: FailedLogins::new(&catalog),
+            client,
+            named_locks: NamedLockManager::new(Arc::clone(&catalog)),
+            xa: XaManager::new(Arc::clone(&catalog), Arc::clone(&statistics)),
+            connection_ids: ConnectionIds::new(catalog.peers().number()),
+            binlog: Binlog::new(Arc::clone(&catalog)),
+            catalog,
+            statistics,
+            plan_cache: Arc::default(),
+            audit: AuditLog::new(config.audit_log_file.clone()),
+            memory: MemoryBudget::new(config.memory_limit_bytes()),
+            config,
+            account_limiter: Arc::default(),
+            statements: Arc::default(),
+            baselines: PlanBaselines::default(),
+            slow_log: Arc::default(),
+            counters: Counters::default(),
+            last_deadlock: Mutex::default(),
+            retired: Mutex::default(),
+            globals,
+            connections: DashMap::new(),
+            clients: AtomicUsize::new(0),
+            started: Instant::now(),
+            drain: drain::Drain::default(),
+            shutdown: CancellationToken::new(),
+        });
+        instance.register_handlers();
+        instance.follow_stored_variables();
+        instance
+    }
+
+    /// Returns the auto-analyze settings from the global variables.
+    pub fn auto_analyze(&self) -> AutoAnalyze {
+        let globals = self.globals();
+        let value = |name: &str| {
+            super::variables::lookup(name).ok().map(|variable| super::variables::value_in(&globals, variable))
+        };
+        let ratio = match value("rutile_auto_analyze_ratio") {
+            Some(VariableValue::Double(ratio)) => ratio,
+            _ => 0.5,
+        };
+        AutoAnalyze {
+            enabled: value("rutile_auto_analyze").is_some_and(|on| on.is_on()),
+            ratio,
+            rows_min: value("rutile_auto_analyze_min_rows").map_or(1, |rows| rows.as_u64()),
+        }
+    }
+
+    /// Returns `max_connections`, or less if the file descriptors would not last.
+    fn clients_max(&self) -> usize {
+        let max = self
+            .globals()
+            .get("max_connections")
+            .map_or(self.config.max_connections.into(), |max| max.as_u64());
+        (max as usize).min(rutile_net::descriptors::for_mysql_port().saturating_sub(SPARE_LOGINS))
+    }
+
+    fn too_many_connections(&self) -> Error {
+        Counters::increment(&self.counters.excess_connections);
+        Error::TooManyConnections
+    }
+
+    /// Counts a connection whose client has logged in. One beyond `max_connections` is reserved for an administrator.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `TooManyConnections` (1040) if the limit has been reached.
+    pub fn admit_client(&self, connection: &ConnectionHandle) -> Result<()> {
+        if connection.is_client.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let max = self.clients_max() + usize::from(connection.is_admin_session.load(Ordering::Relaxed));
+        let admitted = |clients: usize| (clients < max).then_some(clients + 1);
+        let counted = self.clients.fetch_update(Ordering::Relaxed, Ordering::Relaxed, admitted);
+        counted.map_err(|_| self.too_many_connections())?;
+        connection.is_client.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Registers a new connection. If the server is full, the oldest unfinished login makes room for it, so that clients
+    /// without an account cannot keep an administrator out.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `TooManyConnections` (1040) if there is no room.
+    pub fn connect(&self, host: String) -> Result<Arc<ConnectionHandle>> {
+        Counters::increment(&self.counters.connections);
+        if self.connections.len() >= self.clients_max() + SPARE_LOGINS {
+            let logins =
+                self.connections.iter().filter_map(|entry| Some((entry.login_start()?, Arc::clone(&entry))));
+            match logins.min_by_key(|(start, _)| *start) {
+                Some((_, oldest)) => oldest.kill(),
+                // After `max_connections` has been lowered, there can be more clients than it allows.
+                None if self.connections.len() < rutile_net::descriptors::for_mysql_port() => {}
+                None => return Err(self.too_many_connections()),
+            }
+        }
+        let ended = CancellationToken::new();
+        let id = self
+            .connection_ids
+            .next(|id| self.connections.contains_key(&id))
+            .ok_or(Error::TooManyConnections)?;
+        let activity = ConnectionActivity {
+            user: connection::UNAUTHENTICATED.to_owned(),
+            database: None,
+            command: "Connect",
+            since: Instant::now(),
+            statement: None,
+            transaction: Weak::new(),
+            properties: Default::default(),
+            user_vars: Weak::new(),
+            plan: None,
+            cancel: ended.child_token(),
+        };
+        let connection = Arc::new(ConnectionHandle {
+            id,
+            peer: host,
+            client: OnceLock::new(),
+            ended,
+            killed: Arc::new(AtomicBool::new(false)),
+            stage: Arc::default(),
+            status: Mutex::default(),
+            compression: OnceLock::new(),
+            is_system_session: AtomicBool::new(false),
+            is_admin_session: AtomicBool::new(false),
+            is_client: AtomicBool::new(false),
+            disconnected: AtomicBool::new(false),
+            activity: Mutex::new(activity),
+            leased_locks: Arc::default(),
+            replica: Mutex::default(),
+        });
+        self.connections.insert(id, Arc::clone(&connection));
+        self.counters.connections_max.fetch_max(self.connections.len() as u64, Ordering::Relaxed);
+        Ok(connection)
+    }
+
+    /// The connection with this id.
+    pub fn connection(&self, id: u64) -> Option<Arc<ConnectionHandle>> {
+        self.connections.get(&id).map(|entry| Arc::clone(&entry))
+    }
+
+    /// Returns the text and plan of the statement that a connection of this server runs, for EXPLAIN FOR CONNECTION.
+    pub(crate) fn running_plan(&self, id: u64, access: &SecurityContext) -> Result<(String, Arc<Plan>)> {
+        let target = self.connection(id).ok_or(Error::NoSuchThread { id })?;
+        if target.user() != access.account.user {
+            access.check_global(&[Global::PROCESS])?;
+        }
+        let plan = target.plan().ok_or(Error::ExplainNotSupported)?;
+        Ok((target.statement().unwrap_or_default(), plan))
+    }
+
+    /// Returns the number of connections.
+    pub fn connection_count(&self) -> usize {
+        self.connections.len()
+    }
+
+    /// Returns the number of connections that are running a statement.
+    pub fn running_count(&self) -> usize {
+        self.connections.iter().filter(|entry| entry.is_busy()).count()
+    }
+
+    /// Closes the connections that have lost a named lock or a table lock, until the task is aborted.
+    pub async fn disconnect_former_lock_holders(self: Arc<Self>) {
+        let mut generation = 0;
+        loop {
+            generation = self.catalog.next_generation(generation).await;
+            for connection in
+                self.connections.iter().filter(|entry| entry.leased_locks.are_lost(&self.catalog))
+            {
+                tracing::warn!(connection = connection.id, "closing a connection that has lost its locks");
+                connection.kill();
+            }
+        }
+    }
+
+    /// Kills every connection at shutdown.
+    pub fn kill_all(&self) {
+        for entry in &self.connections {
+            entry.disconnected.store(true, Ordering::Relaxed);
+            entry.kill();
+        }
+    }
+
+    /// Returns this server's rows of SHOW PROCESSLIST, ordered by id.
+    pub fn processes(&self) -> Vec<ProcessInfo> {
+        let mut processes: Vec<_> = self.connections.iter().map(|entry| entry.process()).collect();
+        processes.sort_by_key(|process| process.id);
+        processes
+    }
+
+    /// Seconds since the server started.
+    pub fn uptime_seconds(&self) -> u64 {
+        self.started.elapsed().as_secs()
+    }
+
+    /// Returns the global status variables that the server measures.
+    pub fn status(&self) -> Vec<(String, String)> {
+        let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let counters = &self.counters;
+        let ended = self.catalog.job_counters.totals();
+        let done = |(_, end, _): &&(_, &str, _)| *end == JobState::Done.name();
+        let jobs_done = ended.iter().filter(done).map(|(_, _, ended)| ended.jobs).sum();
+        let numbers = [
+            ("Aborted_clients", get(&counters.aborted_clients)),
+            ("Aborted_connects", get(&counters.aborted_connects)),
+            ("Connection_errors_max_connections", get(&counters.excess_connections)),
+            ("Connections", get(&counters.connections)),
+            ("Ddl_jobs_done", jobs_done),
+            ("Ddl_jobs_failed", ended.iter().map(|(_, _, ended)| ended.jobs).sum::<u64>() - jobs_done),
+            ("Ddl_jobs_running", self.catalog.job_count() as u64),
+            ("Ddl_rows_done", ended.iter().map(|(_, _, ended)| ended.rows).sum()),
+            ("Ddl_schema_version", self.catalog.snapshot().version() as u64),
+            ("Max_used_connections", get(&counters.connections_max)),
+            ("Prepared_stmt_count", get(&counters.prepared)),
+            ("Rutile_memory_limit_bytes", self.memory.limit_bytes() as u64),
+            ("Rutile_memory_used_bytes", self.memory.used_bytes() as u64),
+            ("Rutile_plans_kept", get(&self.baselines.rejected)),
+            ("Rutile_plans_replaced", get(&self.baselines.replaced)),
+            ("Rutile_statement_retries", get(&counters.retries)),
+            ("Slow_queries", get(&self.slow_log.queries)),
+            ("Threads_connected", self.connections.len() as u64),
+            ("Threads_running", self.running_count() as u64),
+            ("Uptime", self.uptime_seconds()),
+            ("Xa_prepared", self.xa.backlog().count),
+            ("Xa_prepared_oldest_seconds", self.xa.backlog().oldest_seconds),
+        ];
+        let numbers = numbers.into_iter().chain(self.activity_status());
+        numbers.map(|(name, value)| (name.to_owned(), value.to_string())).collect()
+    }
+}
+
+/// Returns the current time in microseconds since the Unix epoch.
+pub fn now_micros() -> i64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
+}

@@ -1,0 +1,194 @@
+//! The authorization step: checks a plan's privileges and table locks. It runs before every execution, wherever
+//! the plan came from, because cached plans are shared between accounts and outlive changes of roles and locks.
+
+use rutile_auth::{AccountName, Privileges, SecurityContext};
+use rutile_catalog::model::TableKind;
+use rutile_error::{Error, Result};
+use rutile_planner::plan::{Plan, PlanBody, RoutineUse, TableUse, needs_privileges};
+
+use super::Frame;
+use crate::instance::Instance;
+use crate::transaction::TransactionState;
+use crate::transaction::explicit_locks::check_locked;
+
+/// Privileges that allow any use of a table when they are granted globally.
+const DML_PRIVILEGES: Privileges =
+    Privileges::SELECT.or(Privileges::INSERT).or(Privileges::UPDATE).or(Privileges::DELETE);
+/// `FOR UPDATE` needs one of these privileges.
+const LOCK_PRIVILEGES: Privileges = Privileges::UPDATE.or(Privileges::DELETE).or(Privileges::LOCK_TABLES);
+
+/// Checks that the frame may run the plan now.
+///
+/// # Errors
+///
+/// Fails as [`check_privileges`] does, or if the session's own LOCK TABLES or XA state does not allow the plan.
+pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<()> {
+    frame.state.check_plan_writable(plan)?;
+    check_privileges(plan, frame)?;
+    if let Some(accounts) = txn.open.as_ref().and_then(|open| open.historical_accounts.as_ref()) {
+        // A later grant must not reveal the columns that a table or view had before it.
+        let now = frame.state.security_context();
+        if !now.has_global(Privileges::SELECT) {
+            let then = SecurityContext::new(accounts, &now.account, &now.roles, &now.client);
+            check_objects(plan, false, &then, frame.instance())?;
+        }
+    }
+    if let Some(branch) = txn.xa.as_ref().filter(|_| !plan.uses.is_empty()) {
+        branch.check_table_access(plan.uses.iter().any(|used| used.table.id.is_temporary()))?;
+    }
+    for used in &plan.uses {
+        if let Some(invocation) =
+            frame.invocation.as_ref().filter(|_| used.writes && used.table.kind == TableKind::Base)
+            && invocation.tables.contains(&used.table.id)
+        {
+            return Err(Error::TableUsedByInvoker { table: used.table.name.clone() });
+        }
+        if (txn.locked_tables.is_some() || txn.inherits_table_locks)
+            && used.table.kind == TableKind::Base
+            && !used.table.id.is_temporary()
+        {
+            // LOCK TABLES takes a read lock on the tables that a trigger only queries, also with FOR UPDATE.
+            let is_write = used.writes || used.locks_exclusively && !txn.inherits_table_locks;
+            let checked = check_locked(&frame.locks, &used.db, &used.table.name, is_write);
+            if matches!(checked, Err(Error::TableNotLockedForWrite { .. })) {
+                // MySQL first reports the tables that the statement needs and that are not locked at all.
+                let schema = frame.instance().catalog.snapshot();
+                let (requests, _) =
+                    super::locks::requests(plan, &schema, frame.settings().foreign_key_checks);
+                for (database, table) in requests.iter().filter_map(|request| request.key.table_name()) {
+                    check_locked(&frame.locks, database, table, false)?;
+                }
+            }
+            checked?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks every privilege that the plan needs, of the frame's account and of the definers of views.
+///
+/// # Errors
+///
+/// Fails with error 1142 or 1143 for an object that the statement names, 1356 for one inside a view, 1345 if
+/// EXPLAIN would reveal the inside of a view, and 1045 without the FILE privilege.
+pub fn check_privileges(plan: &Plan, frame: &Frame) -> Result<()> {
+    let access = frame.state.security_context();
+    if plan.properties.accesses_files && !access.has_global(Privileges::FILE) {
+        return Err(frame.state.access_denied_error());
+    }
+    check_objects(plan, matches!(plan.body, PlanBody::Explain(_)), &access, frame.instance())
+}
+
+/// Checks the privileges on the plan's tables, views and routines.
+pub(crate) fn check_objects(
+    plan: &Plan,
+    is_explained: bool,
+    access: &SecurityContext,
+    instance: &Instance,
+) -> Result<()> {
+    let named = || plan.uses.iter().filter(|used| used.view.is_none());
+    if !access.has_global(DML_PRIVILEGES) {
+        named().try_for_each(|used| check_table(access, used))?;
+        named().try_for_each(|used| check_columns(access, used))?;
+    }
+    if is_explained {
+        check_explain(access, plan)?;
+    }
+    for used in &plan.uses {
+        let Some(view) = used.view.map(|index| &plan.uses[index]) else { continue };
+        let definer = used.definer.as_deref().map(|definer| definer_access(definer, instance));
+        let principal = definer.as_ref().unwrap_or(access);
+        if check_table(principal, used).and_then(|()| check_columns(principal, used)).is_err() {
+            // The error must not reveal what the view refers to.
+            return Err(Error::ViewInvalid { view: format!("{}.{}", view.db, view.table.name) });
+        }
+    }
+    plan.routines.iter().try_for_each(|used| check_routine(used, plan, access, instance))
+}
+
+fn definer_access((user, host): &(String, String), instance: &Instance) -> SecurityContext {
+    let (schema, name) = (instance.catalog.snapshot(), AccountName::new(user, host));
+    let account = schema.accounts().resolve_definer(&name);
+    schema.accounts().security_context(account.map_or(&name, |account| &account.name))
+}
+
+/// Checks that the caller of a stored function may execute it, and so may the definer of one that is inlined.
+fn check_routine(
+    used: &RoutineUse,
+    plan: &Plan,
+    access: &SecurityContext,
+    instance: &Instance,
+) -> Result<()> {
+    let routine = &used.routine;
+    let check = |access: &SecurityContext| {
+        access.check_routine(Privileges::EXECUTE, routine.kind(), &used.db, &routine.name)
+    };
+    let definer = used.definer.as_deref().map(|definer| definer_access(definer, instance));
+    check(definer.as_ref().unwrap_or(access)).map_err(|error| {
+        match used.view.map(|index| &plan.uses[index]) {
+            Some(view) => Error::ViewInvalid { view: format!("{}.{}", view.db, view.table.name) },
+            None => error,
+        }
+    })?;
+    let ((user, host), by_invoker) =
+        (&routine.definer, routine.routine().is_some_and(|info| info.by_invoker));
+    let is_caller = used.definer.is_none() && (&access.account.user, &access.account.host) == (user, host);
+    if used.slot.is_some() || by_invoker || is_caller || instance.config.skip_grant_tables {
+        return Ok(());
+    }
+    match instance.catalog.snapshot().accounts().resolve_definer(&AccountName::new(user, host)) {
+        Some(_) => check(&definer_access(&routine.definer, instance)),
+        None => Err(Error::NoSuchDefiner { user: user.clone(), host: host.clone() }),
+    }
+}
+
+fn check_table(access: &SecurityContext, used: &TableUse) -> Result<()> {
+    let (db, table) = (&used.db, &used.table);
+    if !needs_privileges(db, table) {
+        return Ok(());
+    }
+    access.check_table(used.privileges, db, &table.name)?;
+    if used.locks_exclusively && !access.has_any_on_table(LOCK_PRIVILEGES, db, &table.name) {
+        return Err(access.denied_command("SELECT with locking clause", &table.name));
+    }
+    Ok(())
+}
+
+fn check_columns(access: &SecurityContext, used: &TableUse) -> Result<()> {
+    let (db, table) = (&used.db, &used.table);
+    if !needs_privileges(db, table) {
+        return Ok(());
+    }
+    let on_any_column = used.column_privileges.iter().copied().fold(Privileges::NONE, Privileges::or);
+    for privilege in [Privileges::INSERT, Privileges::UPDATE, Privileges::SELECT] {
+        if !on_any_column.has(privilege) {
+            continue;
+        }
+        let columns = table.columns.iter().zip(&used.column_privileges);
+        let columns =
+            columns.filter(|(_, needed)| needed.has(privilege)).map(|(column, _)| column.name.as_str());
+        match access.check_columns(privilege, db, &table.name, columns) {
+            Err(_) if used.wildcard_privileges.has(privilege) => {
+                return Err(access.denied(privilege, &table.name));
+            }
+            checked => checked?,
+        }
+    }
+    Ok(())
+}
+
+/// A plan reveals the definition of its views, so the account needs SHOW VIEW on each view and SELECT on
+/// everything that it refers to. Built-in views have no secrets.
+pub(super) fn check_explain(access: &SecurityContext, plan: &Plan) -> Result<()> {
+    for used in &plan.uses {
+        let named = used.view.map_or(used, |index| &plan.uses[index]);
+        if named.table.kind != TableKind::View || named.table.id.0 < 0 {
+            continue;
+        }
+        let has = |privilege| access.has_any_on_table(privilege, &used.db, &used.table.name);
+        if !has(Privileges::SELECT) || (used.table.kind == TableKind::View && !has(Privileges::SHOW_VIEW)) {
+            return Err(Error::ViewNoExplain);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,295 @@
+//! Frames: the environment in which statements run.
+
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rutile_base::MemoryTracker;
+use rutile_client::{Client, Savepoint};
+use rutile_expr::context::{ConnectionInfo, NamedLocks, UserVars, Warnings};
+use rutile_expr::{EvalContext, OnBadValue};
+use tokio_util::sync::CancellationToken;
+
+use super::baseline::PlanVerification;
+use super::locks::Blocker;
+use super::state::SessionState;
+use super::{StatementRequest, TimeLimit};
+use crate::instance::{Instance, now_micros};
+use crate::transaction::TransactionState;
+use crate::variables::SessionSettings;
+use rutile_catalog::metadata_lock::LockOwner;
+use rutile_catalog::model::{InfoSchema, StoredProgram, TableId};
+use rutile_catalog::temporary::TemporaryTables;
+use rutile_expr::types::{Datum, FieldType};
+use rutile_monitor::statements::Summary;
+use rutile_parser::ast::{AssignmentTarget, BodyKind};
+use rutile_planner::context::{Effects, ExecutionSettings, Programs, StatementContext, StatementTxn};
+use rutile_planner::plan::Plan;
+
+/// The environment in which a sequence of statements runs: whose privileges apply, which variables are
+/// visible, where diagnostics go, and what a failed statement rolls back to. A session has one frame for the
+/// client's statements. The transaction is not part of a frame; see [`TransactionState`].
+pub struct Frame {
+    /// The security context and the system variables.
+    pub state: Arc<SessionState>,
+    /// The values of `USER()`, `CURRENT_USER()`, `DATABASE()` and similar functions.
+    pub info: Arc<ConnectionInfo>,
+    /// The default database.
+    pub database: Option<String>,
+    pub user_vars: Arc<UserVars>,
+
+    /// KV client, overlaid with the session's private keys for temporary tables.
+    pub client: Client,
+    pub temporary: Arc<TemporaryTables>,
+    pub named_locks: Arc<dyn NamedLocks>,
+    /// The owner of the session's metadata locks.
+    pub locks: Arc<LockOwner>,
+    /// Reports matched rows instead of changed rows (CLIENT_FOUND_ROWS).
+    pub client_found_rows: bool,
+
+    /// The conditions of the diagnostics area.
+    pub warnings: Arc<Warnings>,
+    /// Value of `FOUND_ROWS()`.
+    pub found_rows: u64,
+    /// Value of `ROW_COUNT()`.
+    pub row_count: i64,
+
+    /// Whether the last autocommit write met a hot row, so that the next one skips its optimistic attempt.
+    pub writes_hot_row: bool,
+
+    pub statement: StatementState,
+
+    /// Creates the nested sessions of stored functions and triggers.
+    pub programs: Arc<dyn ProgramHost>,
+    /// The stored programs that are running, outermost first.
+    pub call_stack: Vec<Arc<StoredProgram>>,
+    /// Whether the caller of one of them may not read its body. Set only while plans are traced.
+    pub hides_statements: bool,
+    /// The statement in which this frame runs a stored function or trigger, if it does.
+    pub invocation: Option<Invocation>,
+    /// The values that the running statement assigns to variables of its program, by slot.
+    pub assigned_variables: Vec<(usize, Datum, FieldType)>,
+}
+
+/// The provider of [`Programs`], which the runner cannot implement because programs run whole sessions.
+pub trait ProgramHost: Send + Sync {
+    /// Returns the programs for one execution of `plan` in an open transaction.
+    fn nest(
+        self: Arc<Self>,
+        frame: &Frame,
+        txn: &TransactionState,
+        plan: &Arc<Plan>,
+        ctx: &StatementContext,
+    ) -> Arc<dyn Programs>;
+}
+
+/// The effects of the enclosing statements on a stored function or trigger.
+pub struct Invocation {
+    /// The kind of the running program.
+    pub kind: BodyKind,
+    /// The value of `NOW()`, which does not advance.
+    now_micros: i64,
+    /// The tables that the enclosing statements use, which must not be changed.
+    pub(super) tables: Vec<TableId>,
+}
+
+/// The state of a frame's running statement.
+#[derive(Default)]
+pub struct StatementState {
+    /// SQL text as the client sent it.
+    pub text: Bytes,
+    /// The summary that accumulates executions with the same digest, once it is known.
+    pub summary: Option<Arc<Summary>>,
+    /// The statement runs even if the server's catalog is not current.
+    pub(crate) accepts_outdated_catalog: bool,
+    /// The point in the open transaction to which a failure rolls back.
+    pub(super) savepoint: Option<Savepoint>,
+    pub(super) time_limit: Option<TimeLimit>,
+    /// The reason why the last attempt ended with `TableChanging`.
+    pub(super) blocker: Option<Blocker>,
+    /// The last attempt did not start, because the query names a table that is not in the transaction's snapshot.
+    pub(super) has_newer_table: bool,
+    /// Plan verification to start in the background when the statement ends.
+    pub(crate) verification: Option<PlanVerification>,
+}
+
+impl StatementState {
+    /// Creates the state of a statement that is starting.
+    pub fn new(text: Bytes, summary: Option<Arc<Summary>>) -> StatementState {
+        StatementState { text, summary, ..StatementState::default() }
+    }
+
+    /// Returns whether the statement was interrupted by `max_execution_time`.
+    pub fn has_timed_out(&self) -> bool {
+        self.time_limit.as_ref().is_some_and(TimeLimit::is_exceeded)
+    }
+}
+
+impl Frame {
+    /// Returns the frame for the stored functions and triggers of an execution of `plan`.
+    pub fn nested(&self, plan: &Plan, ctx: &StatementContext) -> Frame {
+        let outer_tables = self.invocation.iter().flat_map(|outer| outer.tables.iter().copied());
+        let tables = outer_tables.chain(plan.tables().map(|table| table.id)).collect();
+        let settings = self.settings();
+        Frame {
+            state: Arc::clone(&self.state),
+            info: Arc::clone(&self.info),
+            database: self.database.clone(),
+            user_vars: Arc::clone(&self.user_vars),
+            client: self.client.clone(),
+            temporary: Arc::clone(&self.temporary),
+            named_locks: Arc::clone(&self.named_locks),
+            locks: Arc::clone(&self.locks),
+            warnings: Arc::new(Warnings::new(settings.max_error_count, settings.notes)),
+            statement: StatementState::default(),
+            programs: Arc::clone(&self.programs),
+            call_stack: self.call_stack.clone(),
+            invocation: Some(Invocation {
+                kind: BodyKind::Function,
+                now_micros: ctx.eval.now_micros,
+                tables,
+            }),
+            assigned_variables: Vec::new(),
+            ..*self
+        }
+    }
+
+    /// Assigns a user variable, or a variable of the running program when the statement ends.
+    pub fn assign(&mut self, target: &AssignmentTarget, value: Datum, ty: FieldType) {
+        match target {
+            AssignmentTarget::Local(slot) => self.assigned_variables.push((*slot, value, ty)),
+            AssignmentTarget::User(name) => {
+                let (value, ty) = rutile_expr::timestamp::local_value(&self.settings().time_zone, value, &ty);
+                self.user_vars.set(name, value, FieldType { not_null: false, ..ty });
+            }
+        }
+    }
+
+    /// Returns the server instance.
+    pub fn instance(&self) -> &Arc<Instance> {
+        &self.state.instance
+    }
+
+    /// Returns the settings derived from the system variables.
+    pub fn settings(&self) -> Arc<SessionSettings> {
+        Arc::clone(&self.state.variables.read().derived)
+    }
+
+    /// Returns whether the session's transactions must be left out of the binary log.
+    pub fn skips_binlog(&self) -> bool {
+        !self.state.variables.read().derived.log_bin && self.instance().catalog.snapshot().binlog_enabled()
+    }
+
+    /// Returns the summary that accumulates the executions of `text`. This computes its digest.
+    pub fn summary(&self, text: &[u8]) -> Arc<Summary> {
+        self.instance().statements.summary(text, self.settings().parse, self.database.as_deref())
+    }
+
+    /// Creates the context for one execution of a statement.
+    pub fn context(
+        &self,
+        session_txn: &TransactionState,
+        txn: StatementTxn,
+        request: &StatementRequest,
+        strict: bool,
+        cancel: CancellationToken,
+    ) -> StatementContext {
+        let settings = self.settings();
+        let strict = strict && settings.sql_mode.is_strict();
+        let memory =
+            Arc::new(MemoryTracker::with_budget(&self.instance().memory, settings.memory_quota_bytes));
+        let schema = self.schema(session_txn);
+        let eval = EvalContext {
+            sql_mode: settings.sql_mode,
+            time_zone: settings.time_zone.clone(),
+            now_micros: settings
+                .timestamp_micros
+                .or(self.invocation.as_ref().map(|outer| outer.now_micros))
+                .unwrap_or_else(now_micros),
+            params: request.params.clone(),
+            on_bad_value: if strict { OnBadValue::Fail } else { OnBadValue::Warn },
+            warnings: Arc::clone(&self.warnings),
+            user_vars: Arc::clone(&self.user_vars),
+            connection: Arc::clone(&self.info),
+            connection_collation: settings.connection_collation,
+            client_charset: settings.client_charset,
+            last_insert_id: Arc::clone(&self.state.last_insert_id),
+            last_insert_id_assigned: Arc::default(),
+            found_rows: self.found_rows,
+            row_count: self.row_count,
+            div_precision_increment: settings.div_precision_increment,
+            group_concat_max_len: settings.group_concat_max_len,
+            max_points_in_geometry: settings.max_points_in_geometry,
+            max_allowed_packet: settings.max_allowed_packet,
+            default_week_format: settings.default_week_format,
+            time_names: settings.plan.time_names,
+            cipher_mode: settings.cipher_mode,
+            spatial_systems: schema.spatial_systems().clone(),
+            killed: Arc::clone(&self.state.connection.killed),
+            stage: Arc::clone(&self.state.connection.stage),
+            memory: Arc::clone(&memory),
+            state: Arc::default(),
+            named_locks: Some(Arc::clone(&self.named_locks)),
+            short_uuids: Some(Arc::clone(&self.state.short_uuids) as _),
+            server: Some(Arc::clone(&self.state) as _),
+            query_attributes: Arc::clone(&request.attributes),
+        };
+        StatementContext {
+            connection_id: self.state.connection.id,
+            client: self.client.clone(),
+            catalog: Some(Arc::clone(&self.instance().catalog)),
+            temporary: Arc::clone(&self.temporary),
+            locks: None,
+            lease_expirations: self.instance().catalog.lease().expirations,
+            schema,
+            database: self.database.clone(),
+            text: request.text.clone(),
+            eval: Arc::new(eval),
+            txn,
+            environment: Arc::clone(&self.state) as _,
+            memory,
+            settings: self.executor_settings(&settings),
+            effects: Effects::default(),
+            cancel,
+            local_files: request.local_files.clone(),
+            statistics: Arc::clone(&self.instance().statistics),
+            statistics_override: Mutex::default(),
+            write_reservation: Mutex::default(),
+            definitions: OnceLock::new(),
+            rules: OnceLock::new(),
+            stopwords: OnceLock::new(),
+            variable_types: request.variable_types.clone(),
+            programs: None,
+        }
+    }
+
+    /// Returns the schema that the next statement uses, including temporary tables.
+    pub fn schema(&self, txn: &TransactionState) -> Arc<InfoSchema> {
+        let current = self.instance().catalog.snapshot();
+        self.temporary.overlay(match &txn.open {
+            Some(open) => open.schema(current),
+            None => current,
+        })
+    }
+
+    fn executor_settings(&self, settings: &SessionSettings) -> ExecutionSettings {
+        ExecutionSettings {
+            lock_wait_timeout_ms: settings.lock_wait_timeout_ms,
+            table_wait_timeout_ms: settings.table_wait_timeout_ms,
+            plan: Arc::clone(&settings.plan),
+            auto_increment: settings.auto_increment,
+            foreign_key_checks: settings.foreign_key_checks,
+            unique_checks: settings.unique_checks,
+            log_bin: settings.log_bin,
+            coprocessor: settings.coprocessor,
+            result_cache: settings.result_cache,
+            scan_concurrency: settings.scan_concurrency,
+            vector_search_effort: settings.vector_search_effort,
+            memory_quota_bytes: settings.memory_quota_bytes,
+            recursion_depth_max: settings.recursion_depth_max,
+            found_rows: self.client_found_rows,
+            secure_file_priv: self.instance().config.secure_file_priv.clone(),
+            local_infile: true,
+        }
+    }
+}

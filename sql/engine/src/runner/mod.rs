@@ -1,0 +1,839 @@
+//! The statement runner: the one pipeline of all statements that have a plan.
+//!
+//! [`Runner::run`] takes a parsed statement through these steps:
+//!
+//! 1. Plan: reuse a cached plan, or bind and optimize (`planning`).
+//! 2. Choose the transaction mode from the plan's properties (`retry`), and set the statement's savepoint.
+//! 3. Authorize: check privileges (`authorize`), then take metadata locks (`locks`).
+//! 4. Execute, on a dedicated thread if the plan may block.
+//! 5. Finish: commit an autocommit statement. After an error, roll back to the savepoint and, if the error was
+//!    a conflict of an autocommit statement, start again at step 1.
+//!
+//! An autocommit statement has the outcome of BEGIN, the statement, COMMIT. If it is addressed by key, its first
+//! attempt is optimistic, which saves the lock requests; that attempt never waits, and any conflict leads to a
+//! pessimistic one.
+//!
+//! An autocommit statement that may run stored functions or triggers opens a transaction that ends with it, which
+//! their statements share.
+//!
+//! The runner works on a [`Frame`] and the session's [`TransactionState`], and knows nothing of sessions or the
+//! protocol.
+
+pub mod authorize;
+pub(crate) mod baseline;
+pub mod binlog;
+mod frame;
+mod locks;
+mod plan_counters;
+pub mod planning;
+pub mod point_read;
+pub mod program_plan;
+mod read_only;
+mod retry;
+mod select_into;
+pub mod state;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use arrow::record_batch::RecordBatch;
+use bytes::Bytes;
+use rutile_base::Reservation;
+use rutile_client::TxnMode;
+use rutile_expr::array::datum_at;
+use rutile_expr::context::Warning;
+use rutile_expr::types::{Datum, FieldType};
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+pub use self::frame::{Frame, ProgramHost, StatementState};
+use self::locks::StatementLocks;
+use self::program_plan::ProgramPlan;
+use self::retry::{ATTEMPTS_MAX, Failure, History, Mode, Needs};
+use crate::instance::Counters;
+use crate::plan_cache::CachedStatement;
+use crate::transaction::{OpenTransaction, TransactionScope, TransactionState, commit_error};
+use rutile_base::checkpoint::THREAD_STACK_BYTES;
+use rutile_catalog::meta::binlog::mark_unlogged;
+use rutile_catalog::metadata_lock::LockSet;
+use rutile_catalog::model::{TableId, TableInfo};
+use rutile_catalog::schema_use::SchemaPin;
+use rutile_catalog::service::commit_gate::SchemaGate;
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{Expr, LoadConflict, SetExpr, SetVar, Statement};
+use rutile_planner::binder::{bind_all_rules, is_aggregate};
+use rutile_planner::context::{
+    IsolationLevel, LocalFiles, Output, ResultRows, StatementContext, StatementTxn,
+};
+use rutile_planner::plan::logical::LockClause;
+use rutile_planner::plan::{Plan, PlanBody, PlanProperties, SchemaRef};
+
+/// The text, parameters and other inputs that accompany a parsed statement.
+#[derive(Default)]
+pub struct StatementRequest {
+    /// SQL text of the statement.
+    pub text: Bytes,
+    /// Values of the `?` placeholders.
+    pub params: Vec<Datum>,
+    /// Id of the prepared statement being executed, if any.
+    pub prepared: Option<u32>,
+    /// The statement's entry in the plan cache. Unless the statement is prepared, its text was not parsed, and the
+    /// syntax tree that accompanies the request is that of another text with the same shape.
+    pub cached: Option<CachedStatement>,
+    /// Channel through which LOAD DATA LOCAL requests a file from the client.
+    pub local_files: Option<LocalFiles>,
+    /// Variables set by `SET_VAR` hints.
+    pub set_vars: Arc<[SetVar]>,
+    /// Warnings raised by the parser.
+    pub warnings: Vec<Warning>,
+    /// Query attributes sent by the client.
+    pub attributes: Arc<[(String, Datum)]>,
+    /// The user variables that EXECUTE has bound to the placeholders.
+    pub marker_variables: Vec<String>,
+    /// In a stored program, the types of the variables whose values are `params`.
+    pub variable_types: Option<Arc<[FieldType]>>,
+    /// In a stored program, the statement's plan.
+    pub program_plan: Option<Arc<ProgramPlan>>,
+}
+
+/// A result set to send to the client.
+pub struct ResultSet {
+    /// Column definitions.
+    pub schema: SchemaRef,
+    /// Rows, either materialized or streamed.
+    pub rows: ResultRows,
+    /// Context of the execution that produces the rows.
+    pub context: Arc<StatementContext>,
+}
+
+/// The result of running a statement.
+pub enum Outcome {
+    /// The statement has finished. Its counters are in the context's `effects`.
+    Done(Arc<StatementContext>),
+    /// The statement has a result set. After reading the rows, the caller must end it with [`Runner::finish`]
+    /// or [`Runner::abort`].
+    Rows(ResultSet),
+}
+
+/// The input of the pipeline.
+#[derive(Clone, Copy)]
+enum Source<'a> {
+    /// A query, a DML statement, DO or EXPLAIN.
+    Statement(&'a Statement),
+    /// A condition over constant rows.
+    Filter { columns: &'a [(String, FieldType)], rows: &'a [Vec<Datum>], condition: &'a Expr },
+}
+
+/// Runs statements in a frame.
+pub struct Runner<'a> {
+    pub frame: &'a mut Frame,
+    pub txn: &'a mut TransactionState,
+}
+
+impl Runner<'_> {
+    /// Runs a query, a DML statement, DO or EXPLAIN up to the point where its result is available.
+    ///
+    /// # Errors
+    ///
+    /// Returns the statement's error after rolling the statement back.
+    pub async fn run(
+        &mut self,
+        statement: &Statement,
+        request: &StatementRequest,
+        cancel: CancellationToken,
+    ) -> Result<Outcome> {
+        self.frame.statement.time_limit = self.time_limit(statement, &cancel);
+        match self.run_source(Source::Statement(statement), request, cancel).await? {
+            Outcome::Rows(result) if matches!(statement, Statement::Do(_)) => {
+                let ctx = Arc::clone(&result.context);
+                Box::pin(self.finish_with_rows(result)).await?;
+                Ok(Outcome::Done(ctx))
+            }
+            outcome => Ok(outcome),
+        }
+    }
+
+    /// Evaluates expressions, which may contain subqueries, as one statement.
+    ///
+    /// # Errors
+    ///
+    /// Fails as `DO` with the same expressions would, and for aggregate functions.
+    pub async fn evaluate(
+        &mut self,
+        exprs: Vec<Expr>,
+        request: &StatementRequest,
+        cancel: CancellationToken,
+    ) -> Result<Vec<(Datum, FieldType)>> {
+        self.evaluate_statement(&Statement::Do(exprs), request, cancel).await
+    }
+
+    /// Like [`Runner::evaluate`], for the expressions of a DO statement.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Runner::evaluate`] does.
+    pub async fn evaluate_statement(
+        &mut self,
+        statement: &Statement,
+        request: &StatementRequest,
+        cancel: CancellationToken,
+    ) -> Result<Vec<(Datum, FieldType)>> {
+        let is_aggregate = |expr: &Expr| matches!(expr, Expr::Function(call) if call.schema.is_none() && is_aggregate(&call.name));
+        if matches!(statement, Statement::Do(exprs) if exprs.iter().any(|expr| expr.any(&mut |part| is_aggregate(part))))
+        {
+            return Err(Error::InvalidGroupFunction);
+        }
+        let result = self.query(Source::Statement(statement), request, cancel).await?;
+        let (schema, eval) = (Arc::clone(&result.schema), Arc::clone(&result.context.eval));
+        let row = self.finish_with_rows(result).await?.pop();
+        let values = row.ok_or_else(|| Error::internal("expressions returned no row"))?.into_iter();
+        let values = values.zip(&schema.columns);
+        Ok(values
+            .map(|(value, column)| rutile_expr::timestamp::local_value(&eval.time_zone, value, &column.ty))
+            .collect())
+    }
+
+    /// Returns the indexes of the rows that satisfy `condition`, in ascending order. The condition refers to
+    /// `columns` by name and may contain subqueries.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the condition cannot be bound, authorized or evaluated.
+    pub async fn filter(
+        &mut self,
+        columns: &[(String, FieldType)],
+        rows: &[Vec<Datum>],
+        condition: &Expr,
+        request: &StatementRequest,
+        cancel: CancellationToken,
+    ) -> Result<Vec<usize>> {
+        let result = self.query(Source::Filter { columns, rows, condition }, request, cancel).await?;
+        let matches = self.finish_with_rows(result).await?;
+        let mut indexes: Vec<usize> =
+            matches.iter().filter_map(|row| Some(row[0].as_i64()? as usize)).collect();
+        indexes.sort_unstable();
+        Ok(indexes)
+    }
+
+    async fn query(
+        &mut self,
+        source: Source<'_>,
+        request: &StatementRequest,
+        cancel: CancellationToken,
+    ) -> Result<ResultSet> {
+        match Box::pin(self.run_source(source, request, cancel)).await? {
+            Outcome::Rows(result) => Ok(result),
+            Outcome::Done(_) => Err(Error::internal("query returned no result set")),
+        }
+    }
+
+    /// Reads a whole result set and ends its statement.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the statement fails or its rows exceed the memory quota.
+    pub async fn collect(&mut self, result: ResultSet) -> Result<(Vec<RecordBatch>, Reservation)> {
+        let ResultSet { rows, context, .. } = result;
+        let collected = tokio::select! {
+            biased;
+            collected = rows.collect(&context.memory) => collected,
+            () = context.cancel.cancelled() => Err(Error::QueryInterrupted),
+        };
+        match &collected {
+            Ok(_) => self.finish(&context).await?,
+            Err(error) => self.abort(&context, error).await,
+        }
+        collected
+    }
+
+    /// Reads a small result set and ends its statement.
+    async fn finish_with_rows(&mut self, result: ResultSet) -> Result<Vec<Vec<Datum>>> {
+        let schema = Arc::clone(&result.schema);
+        let (batches, _reservation) = self.collect(result).await?;
+        let mut rows = Vec::new();
+        for batch in &batches {
+            let columns = batch.columns().iter().zip(&schema.columns);
+            let row =
+                |index| columns.clone().map(|(array, column)| datum_at(array, &column.ty, index)).collect();
+            rows.extend((0..batch.num_rows()).map(row));
+        }
+        Ok(rows)
+    }
+
+    /// Runs the pipeline until an attempt succeeds or fails with an error that is not retried.
+    async fn run_source(
+        &mut self,
+        source: Source<'_>,
+        request: &StatementRequest,
+        cancel: CancellationToken,
+    ) -> Result<Outcome> {
+        let mut autocommit = (IsolationLevel::RepeatableRead, false);
+        if source.may_use_tables() {
+            let catalog = &self.frame.instance().catalog;
+            if !catalog.is_current() && !self.frame.statement.accepts_outdated_catalog {
+                let current = Box::pin(cancel.run_until_cancelled(catalog.await_current())).await;
+                current.ok_or(Error::QueryInterrupted)??;
+            }
+            self.txn.open_implicitly(&self.frame.settings());
+            if self.txn.open.is_none() {
+                autocommit = self.take_autocommit_characteristics();
+            }
+        }
+        // The metadata locks last through all attempts.
+        let locks = Arc::new(self.frame.locks.new_set());
+        let (mut attempts, mut history, mut reserved_ids) = (1, History::None, None);
+        // Whether the statement is a snapshot read that has met a table which is newer than the snapshot.
+        let mut reads_before_bulk_loads = false;
+        loop {
+            // Pin the schema so that DDL can see that this statement may be using it.
+            let pin = self.frame.instance().catalog.pin();
+            if let Some(open) = &mut self.txn.open {
+                open.pin(&self.frame.instance().catalog, &pin.schema, &self.frame.locks);
+            }
+            let (ctx, mut plan, properties, mode) = {
+                let txn = self.txn.for_metadata(&self.frame.client);
+                let mut ctx = self.frame.context(self.txn, txn, request, source.is_strict(), cancel.clone());
+                ctx.locks = Some(Arc::clone(&locks));
+                if let Some(open) = self.txn.open.as_ref().filter(|_| reads_before_bulk_loads)
+                    && let Some(schema) = open.before_bulk_loads(&ctx.schema)
+                {
+                    ctx.schema = schema;
+                }
+                let plan = self.plan(source, request, &mut ctx);
+                let properties =
+                    plan.as_ref().map_or_else(|_| PlanProperties::default(), |plan| plan.properties);
+                if properties.runs_programs {
+                    if self.txn.open.is_none() && !source.may_use_tables() && attempts == 1 {
+                        self.txn.open_implicitly(&self.frame.settings());
+                        autocommit = self.take_autocommit_characteristics();
+                    }
+                    let open =
+                        self.txn.open.get_or_insert_with(|| OpenTransaction::for_statement(autocommit));
+                    open.pin(&self.frame.instance().catalog, &pin.schema, &self.frame.locks);
+                }
+                let mode = self.choose_mode(plan.as_deref().ok(), &ctx, history);
+                ctx.txn = self.statement_txn(properties, mode, autocommit);
+                if properties.runs_programs {
+                    // A query without tables is planned before it opens the session's transaction.
+                    let locks_reads =
+                        ctx.txn.locks_reads() && self.txn.scope() == Some(TransactionScope::Session);
+                    ctx.txn
+                        .share_reads(properties.implicit_lock.or(locks_reads.then_some(LockClause::SHARED)));
+                    let nest = |plan| Arc::clone(&self.frame.programs).nest(self.frame, self.txn, plan, &ctx);
+                    ctx.programs = plan.as_ref().ok().map(nest);
+                }
+                if let Some((table, ids)) = reserved_ids.take() {
+                    ctx.effects.reserve_ids(table, ids);
+                }
+                (Arc::new(ctx), plan, properties, mode)
+            };
+            if self.frame.state.gtid_executed.was_missing() {
+                match Box::pin(self.binlog_position(&cancel)).await {
+                    Ok(position) => {
+                        self.frame.state.gtid_executed.provide(position);
+                        self.reset_warnings(request);
+                        continue;
+                    }
+                    Err(error) => plan = Err(error),
+                }
+            }
+            let mut variables = properties.assigns_variables.then(|| {
+                (self.frame.user_vars.snapshot(), self.frame.state.last_insert_id.load(Ordering::Relaxed))
+            });
+            let error = match self.attempt(source, plan, request, &ctx, &locks, pin).await {
+                Ok(outcome) => return Ok(outcome),
+                Err(error) => planning::with_slot_values(error, request.params.len(), &ctx),
+            };
+            // The error may stem from a version whose commit fails.
+            let unconfirmed = match ctx.txn.active_transaction().filter(|_| mode == Mode::Pipelined) {
+                Some(txn) => Box::pin(txn.confirm_reads()).await.err(),
+                None => None,
+            };
+            let error = unconfirmed.map_or(error, Error::from);
+            Box::pin(self.abort(&ctx, &error)).await;
+            let failure = Failure::of(&error);
+            let retry = mode.retry(failure).filter(|_| properties.may_retry());
+            let allocated_ids = ctx.effects.reserved_ids();
+            let is_snapshot_read = !properties.writes
+                && !properties.locks_rows
+                && ctx.txn.effective_lock(properties.implicit_lock).is_none();
+            // Release the statement's definitions before waiting.
+            drop(ctx);
+            let mut restore_variables = |frame: &mut Frame| {
+                if let Some((user_vars, last_insert_id)) = variables.take() {
+                    frame.user_vars.restore(user_vars);
+                    frame.state.last_insert_id.store(last_insert_id, Ordering::Relaxed);
+                }
+            };
+            if mode == Mode::Pipelined {
+                // The attempt may have computed them from a version that never becomes durable.
+                restore_variables(self.frame);
+                self.reset_warnings(request);
+            }
+            let blocker = self.frame.statement.blocker.take();
+            let is_too_new = std::mem::take(&mut self.frame.statement.has_newer_table);
+            if cancel.is_cancelled() {
+                // A client would otherwise see a conflict that only asks for another attempt.
+                let is_conflict = matches!(failure, Failure::WriteConflict | Failure::LockLost);
+                let would_retry = retry.is_some() && is_conflict || blocker.is_some();
+                return Err(if would_retry { Error::QueryInterrupted } else { error });
+            } else if let Some(blocker) = blocker {
+                Box::pin(self.await_blocker(blocker, &locks, &cancel)).await?;
+            } else if is_too_new && is_snapshot_read && !reads_before_bulk_loads {
+                reads_before_bulk_loads = true;
+            } else if let Some(next) = retry.filter(|_| attempts < ATTEMPTS_MAX) {
+                Counters::increment(&self.frame.instance().counters.retries);
+                if let Some(delay) = mode.backoff(attempts) {
+                    Box::pin(tokio::time::sleep(delay)).await;
+                }
+                (attempts, history) = (attempts + 1, next);
+                reserved_ids = allocated_ids.filter(|_| error != Error::SchemaChanged);
+            } else {
+                return Err(error);
+            }
+            self.reset_warnings(request);
+            restore_variables(self.frame);
+        }
+    }
+
+    /// Discards the warnings of a failed attempt.
+    fn reset_warnings(&self, request: &StatementRequest) {
+        self.frame.warnings.clear();
+        for Warning { level, code, message } in &request.warnings {
+            self.frame.warnings.push(*level, *code, message.clone());
+        }
+    }
+
+    /// Returns the isolation level and READ ONLY mode of an autocommit statement. Consumes the settings that SET
+    /// TRANSACTION made for the next transaction.
+    fn take_autocommit_characteristics(&mut self) -> (IsolationLevel, bool) {
+        let (isolation, read_only) = std::mem::take(&mut self.txn.next);
+        let settings = self.frame.settings();
+        (isolation.unwrap_or(settings.isolation), read_only.unwrap_or(settings.read_only))
+    }
+
+    /// Returns the mode of the next attempt. `plan` is `None` if planning has failed.
+    fn choose_mode(&mut self, plan: Option<&Plan>, ctx: &StatementContext, history: History) -> Mode {
+        match &self.txn.open {
+            Some(_) if self.txn.scope() == Some(TransactionScope::Statement) => Mode::WithPrograms,
+            Some(open) if open.is_pessimistic() => Mode::InPessimistic,
+            Some(_) => Mode::InOptimistic,
+            None => {
+                let needs = plan.map_or(Needs::Snapshot, |plan| Needs::of(plan, ctx));
+                let is_hot = (needs, history) == (Needs::Keys, History::None)
+                    && std::mem::take(&mut self.frame.writes_hot_row);
+                Mode::choose(needs, if is_hot { History::HotRow } else { history })
+            }
+        }
+    }
+
+    /// Returns the transaction for one attempt. The last argument applies to an autocommit statement.
+    fn statement_txn(
+        &self,
+        plan: PlanProperties,
+        mode: Mode,
+        (isolation, read_only): (IsolationLevel, bool),
+    ) -> StatementTxn {
+        let client = &self.frame.client;
+        let locks = plan.writes || plan.locks_rows;
+        if let Some(open) = &self.txn.open {
+            return open.statement(client, locks);
+        }
+        let txn_mode = if matches!(mode, Mode::Snapshot | Mode::Optimistic) {
+            TxnMode::Optimistic
+        } else {
+            TxnMode::Pessimistic
+        };
+        let settings = self.frame.settings();
+        // A stale read must not go back before the last schema change, because older data may not match the
+        // schema.
+        let schema_age_s = self.frame.instance().catalog.unchanged_for().as_secs();
+        let allows_stale_read = !locks && schema_age_s > settings.read_staleness_s;
+        StatementTxn::autocommit(client.clone(), txn_mode, read_only)
+            .deferring_write_locks(mode == Mode::Deferred)
+            .pipelined(mode == Mode::Pipelined)
+            .with_isolation(isolation)
+            .with_lock_wait(settings.lock_wait_timeout_ms)
+            .read_from(settings.read_from, if allows_stale_read { settings.read_staleness_s } else { 0 })
+    }
+
+    /// Authorizes and executes a plan once. A statement without a result set is also finished.
+    async fn attempt(
+        &mut self,
+        source: Source<'_>,
+        plan: Result<Arc<Plan>>,
+        request: &StatementRequest,
+        ctx: &Arc<StatementContext>,
+        locks: &LockSet,
+        pin: SchemaPin,
+    ) -> Result<Outcome> {
+        self.frame.statement.savepoint = None;
+        // A bulk load publishes its rows with a catalog change instead of a commit.
+        let may_bulk_load = self.txn.open.is_none() && plan.as_ref().is_ok_and(|plan| plan.properties.writes);
+        let leased = &self.frame.state.connection.leased_locks;
+        let _fence = may_bulk_load.then(|| leased.fence_outermost(&self.frame.instance().catalog));
+        let locks = StatementLocks { set: locks, frame: self.frame, txn: self.txn, pinned: &pin.schema };
+        let locked = match plan {
+            Ok(plan) => {
+                authorize::authorize(&plan, self.frame, self.txn)?;
+                locks.try_lock(&plan, &ctx.schema).map(|related| (plan, related))
+            }
+            Err(error) => Err(locks.blocker_of(&error, source, ctx).ok_or(error)?),
+        };
+        let (plan, related) = locked.map_err(|blocker| {
+            self.frame.statement.blocker = Some(blocker);
+            Error::TableChanging
+        })?;
+        // The cluster may have become read-only just before the locks were granted.
+        self.frame.state.check_plan_writable(&plan)?;
+        if let Some(open) = &mut self.txn.open {
+            if plan.properties.writes || plan.properties.locks_rows || plan.properties.runs_programs {
+                self.frame.statement.savepoint = Some(open.begin_statement(&self.frame.client).await?);
+            }
+            if matches!(plan.body, PlanBody::Query(_)) {
+                open.check_readable(plan.tables())
+                    .inspect_err(|_| self.frame.statement.has_newer_table = true)?;
+            } else if plan.properties.writes
+                && ctx.txn.effective_lock(plan.properties.implicit_lock).is_none()
+            {
+                open.check_readable(plan.uses.iter().filter(|used| !used.writes).map(|used| &used.table))?;
+            }
+            open.activity.add(&plan);
+        }
+        self.hold_definitions(plan.tables().chain(&related), ctx, pin);
+        // A cached plan brings its rules along.
+        if plan.properties.writes && ctx.rules.get().is_none() {
+            let related: Vec<_> =
+                plan.changed_tables().flat_map(|table| ctx.schema.related_tables(table)).collect();
+            let _ = ctx.rules.set(bind_all_rules(plan.changed_tables().chain(&related), ctx)?);
+        }
+        if self.frame.settings().traces_plans && matches!(source, Source::Statement(_)) {
+            self.trace_plan(request, &plan);
+        }
+        self.frame.state.plan_from_binding.store(plan.from_binding, Ordering::Relaxed);
+        self.frame.state.connection.set_plan(Arc::clone(&plan), &ctx.txn, ctx.settings.foreign_key_checks);
+        plan_counters::count(&plan, &mut self.frame.state.connection.status.lock());
+        let output = match plan.properties.may_block {
+            true => Box::pin(execute_on_thread(Arc::clone(&plan), Arc::clone(ctx))).await?,
+            false => tokio::select! {
+                biased;
+                output = rutile_executor::execute(&plan, ctx) => output?,
+                () = ctx.cancel.cancelled() => return Err(Error::QueryInterrupted),
+            },
+        };
+        if let Output::Rows { schema, rows } = output {
+            let into = match source {
+                Source::Statement(Statement::Query(query)) => query.into.as_ref(),
+                Source::Statement(Statement::Explain(explain)) => explain.into.as_ref(),
+                _ => None,
+            };
+            let Some(into) = into else {
+                return Ok(Outcome::Rows(ResultSet { schema, rows, context: Arc::clone(ctx) }));
+            };
+            Box::pin(select_into::store(into, &schema, rows, ctx, self.frame)).await?;
+        }
+        self.finish(ctx).await?;
+        Ok(Outcome::Done(Arc::clone(ctx)))
+    }
+
+    /// Holds the definitions of the statement's tables and releases the pin on the whole schema.
+    fn hold_definitions<'t>(
+        &self,
+        tables: impl Iterator<Item = &'t Arc<TableInfo>>,
+        ctx: &StatementContext,
+        pin: SchemaPin,
+    ) {
+        match &self.txn.open {
+            Some(open) => open.touch(tables),
+            None => {
+                let txn_schema =
+                    self.frame.instance().catalog.begin_transaction(self.frame.state.connection.id);
+                txn_schema.touch(tables);
+                ctx.hold_definitions(txn_schema);
+            }
+        }
+        drop(pin);
+    }
+
+    /// Finishes a successful statement, and commits it if it is an autocommit statement.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the commit fails or the writes exceed the memory quota.
+    pub async fn finish(&mut self, ctx: &StatementContext) -> Result<()> {
+        if self.txn.scope() != Some(TransactionScope::Statement) {
+            return self.finish_statement(ctx).await;
+        }
+        Box::pin(async {
+            let finished = self.finish_statement(ctx).await;
+            match &finished {
+                Ok(()) => self.commit_open().await?,
+                Err(error) => self.abort(ctx, error).await,
+            }
+            finished
+        })
+        .await
+    }
+
+    /// Commits the open transaction, if any.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the commit fails, which ends the transaction too.
+    pub async fn commit_open(&mut self) -> Result<()> {
+        let is_session_transaction = self.txn.scope() == Some(TransactionScope::Session);
+        let Some(open) = self.txn.open.take() else { return Ok(()) };
+        let instance = self.frame.instance();
+        let gate = open.gate(&instance.catalog, &self.frame.state.connection.leased_locks);
+        let admission = async {
+            let Some((gate, txn)) = gate.as_ref().zip(open.started_transaction()) else { return Ok(None) };
+            // An autocommit statement still holds its global lock.
+            let lock = match is_session_transaction && open.has_write_locks() {
+                true => Some(self.frame.lock_commit(open.definitions()).await?),
+                false => None,
+            };
+            self.frame.state.check_commit_writable(txn)?;
+            gate.wait().await.map(|()| lock)
+        };
+        let _lock = match admission.await {
+            Ok(lock) => lock,
+            Err(error) => {
+                open.abort().await?;
+                return Err(error);
+            }
+        };
+        if let Some(txn) = open.started_transaction().filter(|_| self.frame.skips_binlog())
+            && let Err(error) = Box::pin(mark_unlogged(txn)).await
+        {
+            open.abort().await?;
+            return Err(error);
+        }
+        match open.commit(gate).await {
+            Ok(()) => {
+                instance.statistics.record_changes(open.changes());
+                Ok(())
+            }
+            // The transaction stalled until its locks expired and others rolled them back.
+            Err(rutile_client::Error::WriteConflict { .. } | rutile_client::Error::Aborted { .. })
+                if open.is_pessimistic() =>
+            {
+                Err(Error::LockLost)
+            }
+            Err(error) => {
+                let (schema, eval) = (instance.catalog.snapshot(), rutile_expr::EvalContext::default());
+                let error =
+                    commit_error(error, &schema, &self.frame.client, &eval, open.started_transaction()).await;
+                self.txn.is_undetermined |= error == Error::ResultUndetermined;
+                Err(error)
+            }
+        }
+    }
+
+    async fn finish_statement(&mut self, ctx: &StatementContext) -> Result<()> {
+        if let Some(table) = ctx.effects.changed_temporary() {
+            let written = ctx.txn.active_transaction().map_or(0, |txn| txn.memory_bytes());
+            self.frame.temporary.charge(written).map_err(|_| table_full(table, ctx))?;
+        }
+        if !ctx.txn.is_explicit()
+            && let Some(txn) = ctx.txn.active_transaction()
+            // A bulk load ends the transaction itself.
+            && !txn.is_ended()
+        {
+            let gate = txn.is_dirty().then(|| {
+                SchemaGate::new(
+                    &self.frame.instance().catalog,
+                    ctx.lease_expirations,
+                    &self.frame.state.connection.leased_locks,
+                    None,
+                    Some(ctx.cancel.clone()),
+                )
+            });
+            if let Some(gate) = &gate {
+                Box::pin(gate.wait()).await?;
+                if self.frame.skips_binlog() {
+                    Box::pin(mark_unlogged(txn)).await?;
+                }
+            }
+            self.frame.writes_hot_row |= txn.has_unconfirmed_reads();
+            let committed = Box::pin(txn.commit_with_gate(gate.map(|gate| gate as _))).await;
+            if let Err(error) = committed {
+                self.txn.is_undetermined |= matches!(error, rutile_client::Error::ResultUndetermined(_));
+                let client = &self.frame.client;
+                return Err(Box::pin(commit_error(error, &ctx.schema, client, &ctx.eval, Some(txn))).await);
+            }
+        }
+        if ctx.txn.is_explicit()
+            && let Some(open) = &mut self.txn.open
+        {
+            open.charge(&self.frame.instance().memory)?;
+        }
+        let changes = ctx.effects.take_changes();
+        match &mut self.txn.open {
+            Some(open) if ctx.txn.is_explicit() && self.frame.invocation.is_none() => {
+                open.add_changes(changes)
+            }
+            _ => self.frame.instance().statistics.record_changes(&changes),
+        }
+        if ctx.effects.generated_id() != 0 {
+            let id = ctx.effects.generated_id();
+            self.frame.state.last_insert_id.store(id, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Rolls back the changes of a statement that failed with `error`. A deadlock or a lost lock rolls back
+    /// the whole transaction.
+    pub async fn abort(&mut self, ctx: &StatementContext, error: &Error) {
+        if *error == Error::Deadlock
+            && let Some(report) = rutile_executor::system_tables::deadlock_report(ctx).await
+        {
+            *self.frame.instance().last_deadlock.lock() = Some(report);
+        }
+        let savepoint = self.frame.statement.savepoint.take();
+        if ctx.txn.is_explicit() {
+            match (&self.txn.open, savepoint) {
+                (Some(_), _)
+                    if matches!(error, Error::Deadlock | Error::LockLost)
+                        || self.txn.scope() == Some(TransactionScope::Statement) =>
+                {
+                    self.abort_on_deadlock().await;
+                }
+                (Some(open), Some(savepoint)) => open.undo_statement(savepoint).await,
+                _ => {}
+            }
+        } else if let Some(txn) = ctx.txn.active_transaction() {
+            // A commit whose result is unknown must not be rolled back.
+            if *error != Error::ResultUndetermined
+                && let Err(error) = txn.rollback().await
+            {
+                tracing::debug!(%error, "failed to roll back a statement");
+            }
+        }
+    }
+
+    /// Rolls back the whole transaction of a deadlock victim and returns the deadlock error.
+    async fn abort_on_deadlock(&mut self) -> Error {
+        // The error of a nested session reaches the invoking statement, which rolls back.
+        if self.frame.invocation.is_none()
+            && let Err(error) = self.txn.rollback().await
+        {
+            tracing::debug!(%error, "failed to roll back after a deadlock");
+        }
+        Error::Deadlock
+    }
+
+    /// Starts a timer that cancels a SELECT after `max_execution_time`, or after the time given by its hint.
+    fn time_limit(&self, statement: &Statement, cancel: &CancellationToken) -> Option<TimeLimit> {
+        let Statement::Query(query) = statement else { return None };
+        let hinted = rutile_planner::binder::hints::execution_time_ms(query);
+        let limit_ms = hinted.unwrap_or_else(|| self.frame.settings().max_execution_ms);
+        if limit_ms == 0 || !self.frame.call_stack.is_empty() {
+            return None;
+        }
+        let connection = Arc::clone(&self.frame.state.connection);
+        let cancel = cancel.clone();
+        let exceeded = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&exceeded);
+        let task = tokio::spawn(async move {
+            tokio::time::sleep(Duration::from_millis(limit_ms)).await;
+            flag.store(true, Ordering::Relaxed);
+            connection.kill_query();
+            cancel.cancel();
+        });
+        Some(TimeLimit { task, exceeded })
+    }
+}
+
+/// Execution timer of a statement. Dropping it stops the timer.
+struct TimeLimit {
+    task: JoinHandle<()>,
+    exceeded: Arc<AtomicBool>,
+}
+
+impl TimeLimit {
+    /// Returns whether the statement exceeded its time limit.
+    fn is_exceeded(&self) -> bool {
+        self.exceeded.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for TimeLimit {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// Runs a plan that may block to completion on a new thread, so that it stalls no runtime worker and this task
+/// can keep watching the client. A thread pool would let enough sleeping statements hold up all others.
+async fn execute_on_thread(plan: Arc<Plan>, ctx: Arc<StatementContext>) -> Result<Output> {
+    let execution = async move {
+        let materialized = async {
+            Ok(match rutile_executor::execute(&plan, &ctx).await? {
+                Output::Done => Output::Done,
+                Output::Rows { schema, rows } => {
+                    Output::Rows { schema, rows: ResultRows::Batches(rows.collect(&ctx.memory).await?.0) }
+                }
+            })
+        };
+        // As in MySQL, an interrupted SLEEP or GET_LOCK returns a value unless the statement uses tables.
+        if plan.uses.is_empty() {
+            return materialized.await;
+        }
+        let output = ctx.cancel.run_until_cancelled(materialized).await;
+        ctx.check_cancelled()?;
+        output.unwrap_or(Err(Error::QueryInterrupted))
+    };
+    let (runtime, (sender, receiver)) = (Handle::current(), tokio::sync::oneshot::channel());
+    let thread =
+        std::thread::Builder::new().name("blocking-statement".to_owned()).stack_size(THREAD_STACK_BYTES);
+    thread
+        .spawn(move || drop(sender.send(runtime.block_on(execution))))
+        .map_err(|error| Error::internal(format!("cannot start a thread for the statement: {error}")))?;
+    receiver.await.unwrap_or_else(|_| Err(Error::internal("the statement's thread panicked")))
+}
+
+/// Returns error 1114 for a temporary table that exceeds the server's memory quota.
+fn table_full(table: TableId, ctx: &StatementContext) -> Error {
+    let name = ctx.schema.table_by_id(table).map_or("", |(_, table)| &table.name);
+    Error::RecordFileFull { table: name.to_owned() }
+}
+
+impl Source<'_> {
+    /// Returns whether the source can refer to a table, and therefore opens a transaction when autocommit is
+    /// off. The transaction determines the schema, so this must be known before binding.
+    fn may_use_tables(self) -> bool {
+        let is_subquery = &mut Expr::is_subquery;
+        match self {
+            Source::Statement(Statement::Query(query)) => match &query.body {
+                SetExpr::Select(select) if select.from.is_empty() => query.any_expr(is_subquery),
+                SetExpr::Values(_) => query.any_expr(is_subquery),
+                _ => true,
+            },
+            Source::Statement(Statement::Do(exprs)) => exprs.iter().any(|expr| expr.any(is_subquery)),
+            Source::Statement(Statement::Explain(_)) => false,
+            Source::Statement(_) => true,
+            Source::Filter { condition, .. } => condition.any(is_subquery),
+        }
+    }
+
+    fn is_write(self) -> bool {
+        use Statement as S;
+        matches!(self, Source::Statement(S::Insert(_) | S::Update(_) | S::Delete(_) | S::LoadData(_)))
+    }
+
+    /// Returns whether strict `sql_mode` turns invalid values into errors. It does for data-changing statements
+    /// without IGNORE.
+    fn is_strict(self) -> bool {
+        match self {
+            Source::Statement(Statement::Insert(insert)) => !insert.ignore,
+            Source::Statement(Statement::Update(update)) => !update.ignore,
+            Source::Statement(Statement::Delete(delete)) => !delete.ignore,
+            Source::Statement(Statement::LoadData(load)) => {
+                !load.local && load.on_conflict != LoadConflict::Ignore
+            }
+            _ => false,
+        }
+    }
+}

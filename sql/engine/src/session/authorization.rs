@@ -1,0 +1,498 @@
+//! Privilege checks for statements that have no plan, by the objects that they name. Plans are checked by
+//! `runner::authorize`.
+
+use super::Session;
+use rutile_auth::{AccountName, GlobalPrivilege as Global, Privileges, SecurityContext};
+use rutile_catalog::model::InfoSchema;
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{
+    Admin, AlterAction, AlterTable, BackupAction, BinlogStatement, ColumnDef, ColumnOption, CreateTable,
+    FlushTarget, MaintenanceOp, ObjectName, PartitionAction, ProgramKind, Reference, ShowTarget, Statement,
+    TableConstraint, TableLockType, ViewAction,
+};
+use rutile_planner::plan::needs_privileges;
+
+/// Variables whose session value can only be set by a privileged account.
+const RESTRICTED_VARIABLES: &[&str] = &[
+    "binlog_format",
+    "binlog_row_image",
+    "bulk_insert_buffer_size",
+    "character_set_database",
+    "character_set_filesystem",
+    "gtid_next",
+    "innodb_strict_mode",
+    "internal_tmp_mem_storage_engine",
+    "low_priority_updates",
+    "max_error_count",
+    "pseudo_thread_id",
+    "rutile_triggers",
+    "sql_generate_invisible_primary_key",
+    "sql_log_bin",
+    "sql_log_off",
+    "sql_require_primary_key",
+];
+
+impl Session {
+    /// Checks that the account may set the session value of a system variable.
+    pub(super) fn check_session_variable(&self, name: &str) -> Result<()> {
+        match RESTRICTED_VARIABLES.contains(&name) {
+            true => self.frame.state.security_context().check_global(&[
+                Global::SUPER,
+                Global::SYSTEM_VARIABLES_ADMIN,
+                Global::SESSION_VARIABLES_ADMIN,
+            ]),
+            false => Ok(()),
+        }
+    }
+
+    /// Checks that the account may register as a replica and read the binary log.
+    ///
+    /// # Errors
+    ///
+    /// Fails without REPLICATION SLAVE, or if the password has expired.
+    pub fn check_replication(&self) -> Result<()> {
+        if self.password_expired {
+            return Err(Error::MustChangePassword);
+        }
+        self.frame.state.security_context().check_global(&[Global::REPLICATION_SLAVE])
+    }
+
+    /// Checks the privileges for a statement that has no plan, and that `read_only` allows it.
+    pub(super) fn check_statement(&self, statement: &Statement) -> Result<()> {
+        let access = self.frame.state.security_context();
+        let schema = self.frame.temporary.overlay(self.instance.catalog.snapshot());
+        let checker = PrivilegeChecker { access: &access, database: self.database(), schema: &schema };
+        if checker.writes(statement) {
+            self.frame.state.check_writable()?;
+        }
+        checker.statement(statement)
+    }
+}
+
+/// Checks the privileges of a statement that has no plan.
+struct PrivilegeChecker<'a> {
+    access: &'a SecurityContext,
+    database: Option<&'a str>,
+    schema: &'a InfoSchema,
+}
+
+impl PrivilegeChecker<'_> {
+    fn database_of<'n>(&'n self, name: &'n ObjectName) -> Result<&'n str> {
+        name.schema.as_deref().or(self.database).ok_or(Error::NoDatabase)
+    }
+
+    /// Returns whether the name refers to a temporary table, whose use needs no privileges.
+    fn is_temporary(&self, name: &ObjectName) -> bool {
+        let Ok(database) = self.database_of(name) else { return false };
+        self.schema
+            .temporary(database, &name.name)
+            .is_some_and(|(_, table)| !needs_privileges(database, table))
+    }
+
+    /// Returns whether `read_only` forbids a statement that has no plan.
+    fn writes(&self, statement: &Statement) -> bool {
+        use Statement as S;
+        let is_permanent = |name: &ObjectName| !self.is_temporary(name);
+        match statement {
+            S::CreateTable(create) => !create.temporary,
+            S::DropTable(drop) => !drop.temporary && drop.names.iter().any(is_permanent),
+            S::AlterTable(alter) => is_permanent(&alter.table),
+            S::TruncateTable(name) => is_permanent(name),
+            S::CreateIndex(create) => is_permanent(&create.table),
+            S::DropIndex(drop) => is_permanent(&drop.table),
+            S::Analyze(analyze) => analyze.tables.iter().any(is_permanent),
+            S::TableMaintenance { verb, tables } => {
+                matches!(verb, MaintenanceOp::Optimize | MaintenanceOp::Repair)
+                    && tables.iter().any(is_permanent)
+            }
+            S::LockTables(tables) => {
+                tables.iter().any(|(name, _, lock)| *lock == TableLockType::Write && is_permanent(name))
+            }
+            S::Begin(begin) => begin.read_only == Some(false),
+            S::Backup(backup) => matches!(backup.action, BackupAction::Restore { .. }),
+            S::Bind(bind) => bind.global,
+            S::UnlockTables | S::Flush { .. } | S::Binlog(_) | S::Admin(_) => false,
+            // The remaining statements that commit implicitly change definitions or accounts.
+            _ => statement.commits_implicitly(),
+        }
+    }
+
+    /// Checks the permanent table or view with this name, even if a temporary table hides it.
+    fn permanent(&self, required: Privileges, name: &ObjectName) -> Result<()> {
+        self.access.check_table(required, self.database_of(name)?, &name.name)
+    }
+
+    fn table(&self, required: Privileges, name: &ObjectName) -> Result<()> {
+        if self.is_temporary(name) { Ok(()) } else { self.permanent(required, name) }
+    }
+
+    fn tables(&self, required: Privileges, names: &[ObjectName]) -> Result<()> {
+        names.iter().try_for_each(|name| self.table(required, name))
+    }
+
+    fn database(&self, required: Privileges, name: Option<&str>) -> Result<()> {
+        self.access.check_database(required, name.or(self.database).ok_or(Error::NoDatabase)?)
+    }
+
+    /// A rename is checked as a drop of the old name and a create of the new one.
+    fn rename(&self, from: &ObjectName, to: &ObjectName) -> Result<()> {
+        self.permanent(Privileges::ALTER.or(Privileges::DROP), from)?;
+        self.permanent(Privileges::CREATE.or(Privileges::INSERT), to)
+    }
+
+    /// Checks every action of an ALTER TABLE.
+    fn alter_table(&self, alter: &AlterTable) -> Result<()> {
+        use Privileges as P;
+        let table = &alter.table;
+        if self.is_temporary(table) && alter.partition_action().is_none() {
+            return alter.actions.iter().try_for_each(|action| match action {
+                AlterAction::RenameTable(to) => self.permanent(P::CREATE.or(P::INSERT), to),
+                _ => Ok(()),
+            });
+        }
+        if alter.actions.is_empty() {
+            return self.permanent(P::ALTER, table);
+        }
+        for action in &alter.actions {
+            let required = match action {
+                AlterAction::Partition(PartitionAction::Exchange { .. }) => {
+                    P::ALTER.or(P::DROP).or(P::INSERT).or(P::CREATE)
+                }
+                AlterAction::Partition(PartitionAction::Drop(_)) | AlterAction::RenameTable(_) => {
+                    P::ALTER.or(P::DROP)
+                }
+                AlterAction::Partition(PartitionAction::Truncate(_)) => P::DROP,
+                AlterAction::Partition(PartitionAction::Maintain(MaintenanceOp::Check, _)) => P::SELECT,
+                AlterAction::Partition(PartitionAction::Maintain(..) | PartitionAction::Analyze(_)) => {
+                    P::SELECT.or(P::INSERT)
+                }
+                _ => P::ALTER,
+            };
+            self.permanent(required, table)?;
+            match action {
+                AlterAction::Partition(PartitionAction::Exchange { table: other, .. }) => {
+                    self.permanent(required, other)?
+                }
+                AlterAction::RenameTable(to) => self.rename(table, to)?,
+                AlterAction::AddConstraint(constraint) => self.constraint(table, constraint)?,
+                AlterAction::AddColumn { column, .. }
+                | AlterAction::ModifyColumn { column, .. }
+                | AlterAction::ChangeColumn { column, .. } => self.column(table, column)?,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Has no default arm, so that a new statement does not compile until its privileges are declared.
+    fn statement(&self, statement: &Statement) -> Result<()> {
+        use Privileges as P;
+        match statement {
+            Statement::CreateDatabase(create) => self.database(P::CREATE, Some(&create.name)),
+            Statement::DropDatabase(drop) => self.database(P::DROP, Some(&drop.name)),
+            Statement::AlterDatabase(alter) => self.database(P::ALTER, alter.name.as_deref()),
+            Statement::CreateTable(create) => self.create_table(create),
+            Statement::AlterTable(alter) => self.alter_table(alter),
+            Statement::DropTable(drop) if drop.temporary => Ok(()),
+            Statement::DropTable(drop) => self.tables(P::DROP, &drop.names),
+            Statement::DropView(drop) => drop.names.iter().try_for_each(|name| self.permanent(P::DROP, name)),
+            Statement::SpatialSystem(statement) => {
+                let allowed =
+                    self.access.check_global(&[Global::SUPER, Global::CREATE_SPATIAL_REFERENCE_SYSTEM]);
+                allowed.map_err(|_| Error::SrsAccessDenied { command: statement.command() })
+            }
+            Statement::RenameTable(pairs) => pairs.iter().try_for_each(|(from, to)| self.rename(from, to)),
+            Statement::RecoverTable(recover) => {
+                self.permanent(P::CREATE.or(P::DROP), &recover.table)?;
+                let renamed = |name: &String| ObjectName { name: name.clone(), ..recover.table.clone() };
+                recover.to.as_ref().map_or(Ok(()), |name| self.rename(&recover.table, &renamed(name)))
+            }
+            Statement::TruncateTable(name) => self.table(P::DROP, name),
+            Statement::CreateIndex(create) => self.table(P::INDEX, &create.table),
+            Statement::DropIndex(drop) => self.table(P::INDEX, &drop.table),
+            Statement::CreateView(create) => match create.action {
+                ViewAction::Create => self.permanent(P::CREATE_VIEW, &create.name),
+                _ => self.permanent(P::CREATE_VIEW.or(P::DROP), &create.name),
+            },
+            Statement::CreateRoutine(create) => {
+                self.database(P::CREATE_ROUTINE, create.name.schema.as_deref())
+            }
+            Statement::CreateTrigger(create) => {
+                // An unqualified table is in the database of the trigger.
+                let database =
+                    create.table.schema.as_deref().map_or_else(|| self.database_of(&create.name), Ok)?;
+                self.access.check_table(P::TRIGGER, database, &create.table.name)
+            }
+            Statement::CreateEvent(create) => self.database(P::EVENT, create.name.schema.as_deref()),
+            Statement::AlterEvent(alter) => {
+                alter.rename.iter().try_for_each(|to| self.database(P::EVENT, to.schema.as_deref()))?;
+                self.change_program(ProgramKind::Event, &alter.name)
+            }
+            Statement::AlterRoutine { kind, name, .. } | Statement::DropProgram { kind, name, .. } => {
+                self.change_program(*kind, name)
+            }
+            Statement::Analyze(analyze) => self.tables(P::SELECT.or(P::INSERT), &analyze.tables),
+            Statement::TableMaintenance { verb, tables } => match verb {
+                MaintenanceOp::Check => tables.iter().try_for_each(|table| self.check_show_table(table)),
+                MaintenanceOp::Checksum => self.tables(P::SELECT, tables),
+                _ => self.tables(P::SELECT.or(P::INSERT), tables),
+            },
+            Statement::LockTables(tables) => tables.iter().try_for_each(|(name, ..)| self.lock_table(name)),
+            Statement::Flush { targets, .. } => targets.iter().try_for_each(|target| {
+                self.access.check_global(match target {
+                    FlushTarget::Privileges => &[Global::RELOAD, Global::FLUSH_PRIVILEGES],
+                    FlushTarget::Status => &[Global::RELOAD, Global::FLUSH_STATUS],
+                    FlushTarget::Tables { .. } => &[Global::RELOAD, Global::FLUSH_TABLES],
+                    FlushTarget::Other(_) => &[Global::RELOAD],
+                })?;
+                match target {
+                    FlushTarget::Tables { names, read_lock: true } => {
+                        names.iter().try_for_each(|name| self.lock_table(name))
+                    }
+                    _ => Ok(()),
+                }
+            }),
+            Statement::Admin(Admin::Check { tables, .. }) => self.tables(P::SELECT, tables),
+            Statement::Admin(Admin::Import { .. }) => self.access.check_global(&[Global::PROCESS]),
+            // BACKUP and RESTORE read or create any table they name, and access the server's files and
+            // buckets.
+            Statement::Backup(backup) => {
+                let (role, data): (&[Global], _) = match backup.action {
+                    BackupAction::Restore { .. } => (&[Global::SUPER], Global::CREATE),
+                    _ => (&[Global::SUPER, Global::BACKUP_ADMIN], Global::SELECT),
+                };
+                [role, &[data], &[Global::FILE]]
+                    .into_iter()
+                    .try_for_each(|one_of| self.access.check_global(one_of))
+            }
+            Statement::Admin(Admin::Jobs { .. }) => self.access.check_global(&[Global::SUPER]),
+            Statement::Binlog(binlog) => self.access.check_global(match **binlog {
+                BinlogStatement::Reset { .. } => &[Global::RELOAD],
+                _ => &[Global::SUPER, Global::BINLOG_ADMIN],
+            }),
+            Statement::LockInstance { lock: true } => self.access.check_global(&[Global::BACKUP_ADMIN]),
+            Statement::Shutdown => self.access.check_global(&[Global::SHUTDOWN]),
+            Statement::Describe { table, .. } => self.check_show_table(table),
+            Statement::Bind(bind) if bind.global => {
+                self.access.check_global(&[Global::SUPER, Global::SYSTEM_VARIABLES_ADMIN])
+            }
+            Statement::ResetPersist { .. } => {
+                self.access.check_global(&[Global::SUPER, Global::SYSTEM_VARIABLES_ADMIN])
+            }
+            Statement::Show(show) => self.show(&show.target),
+            // Checked by their plans, or by the statements that they run.
+            Statement::Query(_)
+            | Statement::Insert(_)
+            | Statement::Update(_)
+            | Statement::Delete(_)
+            | Statement::LoadData(_)
+            | Statement::Do(_)
+            | Statement::Explain(_)
+            | Statement::Execute { .. } => Err(Error::internal("statement must be authorized by its plan")),
+            // Checked as they run, by the variable, connection, routine, table or accounts that they resolve to.
+            Statement::Set(_)
+            | Statement::SetTransaction(_)
+            | Statement::Use(_)
+            | Statement::Prepare { .. }
+            | Statement::Kill(_)
+            | Statement::Call(_)
+            | Statement::Handler(_)
+            | Statement::Xa(_)
+            | Statement::SetPassword(_)
+            | Statement::CreateUser(_)
+            | Statement::AlterUser(_)
+            | Statement::DropUser { .. }
+            | Statement::RenameUser(_)
+            | Statement::CreateRole { .. }
+            | Statement::DropRole { .. }
+            | Statement::Grant(_)
+            | Statement::Revoke(_)
+            | Statement::GrantRoles { .. }
+            | Statement::RevokeRoles { .. }
+            | Statement::SetRole(_)
+            | Statement::SetDefaultRole { .. } => Ok(()),
+            // These concern only the session.
+            Statement::Empty
+            | Statement::Help(_)
+            | Statement::Signal(_)
+            | Statement::GetDiagnostics(_)
+            | Statement::Begin(_)
+            | Statement::Commit(_)
+            | Statement::Rollback(_)
+            | Statement::Savepoint(_)
+            | Statement::RollbackTo(_)
+            | Statement::ReleaseSavepoint(_)
+            | Statement::UnlockTables
+            | Statement::LockInstance { lock: false }
+            | Statement::Deallocate { .. }
+            | Statement::Bind(_) => Ok(()),
+        }
+    }
+
+    /// Checks the privilege to alter or drop a stored program. SYSTEM_USER protects the programs of the
+    /// accounts that have it.
+    fn change_program(&self, kind: ProgramKind, name: &ObjectName) -> Result<()> {
+        // The statement itself reports that no database is selected.
+        let Ok(database) = self.database_of(name) else { return Ok(()) };
+        match kind {
+            ProgramKind::Function | ProgramKind::Procedure => {
+                self.access.check_routine(Privileges::ALTER_ROUTINE, kind, database, &name.name)?
+            }
+            ProgramKind::Event => self.access.check_database(Privileges::EVENT, database)?,
+            ProgramKind::Trigger => {
+                let table = rutile_ddl::trigger::table_of(self.schema, database, &name.name);
+                return table.map_or(Ok(()), |table| {
+                    self.access.check_table(Privileges::TRIGGER, database, &table.name)
+                });
+            }
+        }
+        let Some((_, program)) = self.schema.program(database, kind, &name.name) else { return Ok(()) };
+        let (user, host) = &program.definer;
+        let definer = self.schema.accounts().resolve_definer(&AccountName::new(user, host));
+        definer.map_or(Ok(()), |definer| self.access.check_system_user(definer))
+    }
+
+    fn create_table(&self, create: &CreateTable) -> Result<()> {
+        if create.temporary {
+            let database = self.database_of(&create.name)?;
+            self.database(Privileges::CREATE_TEMPORARY_TABLES, Some(database))?;
+        } else {
+            let rows = if create.select.is_some() { Privileges::INSERT } else { Privileges::NONE };
+            self.permanent(Privileges::CREATE.or(rows), &create.name)?;
+        }
+        if let Some(source) = &create.like {
+            self.table(Privileges::SELECT, source)?;
+        }
+        create.columns.iter().try_for_each(|column| self.column(&create.name, column))?;
+        create.constraints.iter().try_for_each(|constraint| self.constraint(&create.name, constraint))
+    }
+
+    fn column(&self, table: &ObjectName, column: &ColumnDef) -> Result<()> {
+        column.options.iter().try_for_each(|option| match option {
+            ColumnOption::References(reference) => self.reference(table, reference),
+            _ => Ok(()),
+        })
+    }
+
+    fn constraint(&self, table: &ObjectName, constraint: &TableConstraint) -> Result<()> {
+        match constraint {
+            TableConstraint::ForeignKey { reference, .. } => self.reference(table, reference),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the REFERENCES privilege on the parent of a foreign key. An unqualified parent is in the
+    /// database of the child.
+    fn reference(&self, child: &ObjectName, reference: &Reference) -> Result<()> {
+        let parent = &reference.table;
+        let database = parent.schema.as_deref().map_or_else(|| self.database_of(child), Ok)?;
+        match self.access.on_table(database, &parent.name).has(Privileges::REFERENCES) {
+            true => Ok(()),
+            false => Err(self.access.denied(Privileges::REFERENCES, &format!("{database}.{}", parent.name))),
+        }
+    }
+
+    fn lock_table(&self, name: &ObjectName) -> Result<()> {
+        if self.is_temporary(name) {
+            return Ok(());
+        }
+        self.database(Privileges::LOCK_TABLES, Some(self.database_of(name)?))?;
+        self.permanent(Privileges::SELECT, name)
+    }
+
+    /// Any privilege on a table allows its definition to be shown, and the table to be checked.
+    fn check_show_table(&self, name: &ObjectName) -> Result<()> {
+        if self.is_temporary(name) {
+            return Ok(());
+        }
+        let database = self.database_of(name)?;
+        match self.schema.database(database).is_none() || self.access.can_see_structure(database, &name.name)
+        {
+            true => Ok(()),
+            false => Err(self.access.denied(Privileges::SELECT, &name.name)),
+        }
+    }
+
+    fn check_show_database(&self, name: Option<&String>) -> Result<()> {
+        let name = name.map(String::as_str).or(self.database).ok_or(Error::NoDatabase)?;
+        match self.schema.database(name).is_none() || self.access.can_see_database(name) {
+            true => Ok(()),
+            false => Err(self.access.denied_database(name)),
+        }
+    }
+
+    fn show(&self, target: &ShowTarget) -> Result<()> {
+        match target {
+            ShowTarget::Tasks { .. } => self.access.check_global(&[Global::PROCESS, Global::BACKUP_ADMIN]),
+            // A binding holds a statement with its literals, which may be on any table.
+            ShowTarget::Bindings { global: true } => {
+                self.access.check_global(&[Global::SUPER, Global::SYSTEM_VARIABLES_ADMIN, Global::SELECT])
+            }
+            ShowTarget::DdlJobs { .. } => self.access.check_global(&[Global::SUPER]),
+            ShowTarget::Columns { table, .. } | ShowTarget::Index { table, .. } => {
+                self.check_show_table(table)
+            }
+            ShowTarget::CreateTable(table) if self.is_temporary(table) => Ok(()),
+            ShowTarget::CreateTable(table) | ShowTarget::CreateView(table) => {
+                let database = self.database_of(table)?;
+                let names_view = matches!(target, ShowTarget::CreateView(_));
+                if names_view {
+                    self.permanent(Privileges::SELECT, table)?;
+                }
+                if self.schema.permanent(database, &table.name).is_some_and(|table| table.view.is_some()) {
+                    return self.permanent(Privileges::SHOW_VIEW, table);
+                }
+                match names_view
+                    || self.access.on_table(database, &table.name).has_any(Privileges::TABLE_LEVEL)
+                {
+                    true => Ok(()),
+                    false => Err(self.access.denied_command("SHOW", &table.name)),
+                }
+            }
+            ShowTarget::Tables { schema, .. }
+            | ShowTarget::TableStatus { schema }
+            | ShowTarget::Triggers { schema } => self.check_show_database(schema.as_ref()),
+            ShowTarget::Events { schema } => self.database(Privileges::EVENT, schema.as_deref()),
+            ShowTarget::CreateDatabase { name, .. } => match self.access.can_see_database(name) {
+                true => Ok(()),
+                false => Err(Error::DbAccessDenied {
+                    user: self.access.account.user.clone(),
+                    host: self.access.client.clone(),
+                    db: name.clone(),
+                }),
+            },
+            ShowTarget::Engine { .. } => self.access.check_global(&[Global::PROCESS]),
+            ShowTarget::BinaryLogs | ShowTarget::BinaryLogStatus | ShowTarget::ReplicaStatus => self
+                .access
+                .check_global_as(&[Global::SUPER, Global::REPLICATION_CLIENT], "SUPER, REPLICATION CLIENT"),
+            ShowTarget::Replicas | ShowTarget::BinlogEvents { .. } => {
+                self.access.check_global(&[Global::REPLICATION_SLAVE])
+            }
+            // These show only the objects, accounts or connections that the account may see.
+            ShowTarget::Databases
+            | ShowTarget::OpenTables { .. }
+            | ShowTarget::CreateUser(_)
+            | ShowTarget::CreateRoutine { .. }
+            | ShowTarget::ProcessList { .. }
+            | ShowTarget::Grants { .. }
+            | ShowTarget::ProcedureStatus
+            | ShowTarget::FunctionStatus
+            | ShowTarget::StatsMeta
+            | ShowTarget::StatsHistograms
+            | ShowTarget::StatsHealthy => Ok(()),
+            // These describe the server or the session, and are public.
+            ShowTarget::Bindings { global: false }
+            | ShowTarget::Variables { .. }
+            | ShowTarget::Status { .. }
+            | ShowTarget::Warnings { .. }
+            | ShowTarget::Errors { .. }
+            | ShowTarget::Engines
+            | ShowTarget::CharacterSet
+            | ShowTarget::Collation
+            | ShowTarget::Privileges
+            | ShowTarget::Plugins
+            | ShowTarget::Profiles
+            | ShowTarget::Profile => Ok(()),
+        }
+    }
+}

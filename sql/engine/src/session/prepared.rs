@@ -1,0 +1,342 @@
+//! Prepared statements of a session. A statement is parsed once; its plans are in the server's plan cache.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use ahash::AHashMap;
+use bytes::Bytes;
+use rutile_base::MemoryTracker;
+use rutile_base::checkpoint::interruptible;
+use rutile_client::TxnMode;
+use rutile_expr::context::Warning;
+use tokio_util::sync::CancellationToken;
+
+use super::{QueryResult, Session, StatementRequest};
+use crate::runner::{authorize, planning};
+use rutile_error::{Error, Result};
+use rutile_monitor::statements::Summary;
+use rutile_parser::Parsed;
+use rutile_parser::ast::PrepareSource;
+use rutile_parser::ast::{SetVar, Statement};
+use rutile_parser::parse_first;
+use rutile_parser::text::shape::Shape;
+use rutile_planner::context::{StatementContext, StatementTxn};
+use rutile_planner::plan::DerivedParam;
+use rutile_planner::plan::Schema;
+use rutile_planner::plan::SchemaRef;
+
+/// One prepared statement.
+pub struct Prepared {
+    /// Syntax tree.
+    pub statement: Arc<Statement>,
+    /// SQL text, for the process list.
+    pub text: Bytes,
+    /// The default database at prepare time. It applies to every execution, whatever USE has selected since.
+    pub database: Option<String>,
+    /// Number of `?` placeholders.
+    pub params: usize,
+    /// The parameter types derived at prepare time; see `Plan::derived_params`.
+    pub derived_params: Vec<Option<DerivedParam>>,
+    /// Variables set by `SET_VAR` hints.
+    pub set_vars: Arc<[SetVar]>,
+    /// Result columns, as far as they were known at prepare time.
+    pub columns: SchemaRef,
+    /// Statement summary that accumulates the executions.
+    pub summary: Arc<Summary>,
+    /// The key of the statement in the plan cache, if its plans can be cached.
+    pub shape: Option<Arc<Shape>>,
+}
+
+/// The prepared statements of a session.
+#[derive(Default)]
+pub struct PreparedStatements {
+    by_id: AHashMap<u32, Prepared>,
+    /// Ids of the statements created by PREPARE, by lowercase name.
+    by_name: AHashMap<String, u32>,
+    last_id: u32,
+    /// The statements that EXECUTE is running, outermost first.
+    pub(super) executing: Vec<u32>,
+}
+
+impl PreparedStatements {
+    /// Stores a statement and returns its new id.
+    pub fn add(&mut self, prepared: Prepared) -> u32 {
+        self.last_id = self.last_id.wrapping_add(1).max(1);
+        self.by_id.insert(self.last_id, prepared);
+        self.last_id
+    }
+
+    /// Returns the statement with this id.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `UnknownStatement` (1243), naming `operation`, if the id is unknown.
+    pub fn get(&mut self, id: u32, operation: &'static str) -> Result<&mut Prepared> {
+        self.by_id.get_mut(&id).ok_or_else(|| unknown_statement_error(id.to_string(), operation))
+    }
+
+    /// Returns the statement with this id, if there is one.
+    pub fn peek(&self, id: u32) -> Option<&Prepared> {
+        self.by_id.get(&id)
+    }
+
+    /// Removes a statement. Returns whether it existed.
+    pub fn remove(&mut self, id: u32) -> bool {
+        self.by_id.remove(&id).is_some()
+    }
+
+    /// Stores a statement for `PREPARE name FROM …`. Returns whether it replaced one with the same name.
+    pub fn add_named(&mut self, name: &str, prepared: Prepared) -> bool {
+        let replaced = self.remove_named(name).is_ok();
+        let id = self.add(prepared);
+        self.by_name.insert(name.to_lowercase(), id);
+        replaced
+    }
+
+    /// Returns the id of a named statement.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `UnknownStatement` (1243) if the name is unknown.
+    pub fn id_of(&self, name: &str, operation: &'static str) -> Result<u32> {
+        let id = self.by_name.get(&name.to_lowercase()).copied();
+        id.ok_or_else(|| unknown_statement_error(name.to_owned(), operation))
+    }
+
+    /// Removes a statement for `DEALLOCATE PREPARE name`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `UnknownStatement` (1243) if the name is unknown.
+    pub fn remove_named(&mut self, name: &str) -> Result<()> {
+        let id = self.by_name.remove(&name.to_lowercase());
+        let id = id.ok_or_else(|| unknown_statement_error(name.to_owned(), "DEALLOCATE PREPARE"))?;
+        self.by_id.remove(&id);
+        Ok(())
+    }
+
+    /// Returns the number of prepared statements.
+    pub fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
+    /// Returns whether there are no prepared statements.
+    pub fn is_empty(&self) -> bool {
+        self.by_id.is_empty()
+    }
+
+    /// Removes all statements and returns how many there were.
+    pub fn clear(&mut self) -> usize {
+        self.by_name.clear();
+        let count = self.by_id.len();
+        self.by_id = AHashMap::new();
+        count
+    }
+}
+
+fn unknown_statement_error(handler: String, operation: &'static str) -> Error {
+    Error::UnknownStatement { handler, operation }
+}
+
+/// Returns whether the statement can be prepared.
+pub fn is_preparable(statement: &Statement) -> bool {
+    !matches!(
+        statement,
+        Statement::Prepare { .. }
+            | Statement::Execute { .. }
+            | Statement::Deallocate { .. }
+            | Statement::LoadData(_)
+            | Statement::Handler(_)
+            | Statement::Xa(_)
+            | Statement::Signal(_)
+            | Statement::CreateRoutine(_)
+            | Statement::AlterRoutine { .. }
+            | Statement::CreateTrigger(_)
+            | Statement::CreateEvent(_)
+            | Statement::AlterEvent(_)
+            | Statement::DropProgram { .. }
+            | Statement::SpatialSystem(_)
+            | Statement::Empty
+    )
+}
+
+/// Maximum number of `?` placeholders in a statement. The protocol encodes the count in 16 bits.
+const PARAMS_MAX: usize = 65_535;
+/// Length from which parsing is subject to KILL and the memory quota.
+const LONG_TEXT_BYTES: usize = 16 << 10;
+
+impl Session {
+    /// Parses the first statement of a client's query. A long query is shown in the process list meanwhile, until
+    /// the statement ends or its parse error is recorded.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a syntax error, on KILL, or if the syntax tree exceeds the memory quota.
+    pub fn parse_query(&self, text: &Bytes) -> Result<Parsed> {
+        if text.len() >= LONG_TEXT_BYTES {
+            self.connection.begin("Query", Some(text.clone()));
+        }
+        self.parse_first(text)
+    }
+
+    fn parse_first(&self, text: &[u8]) -> Result<Parsed> {
+        let (settings, killed) = (self.settings(), &self.connection.killed);
+        if text.len() < LONG_TEXT_BYTES {
+            return parse_first(text, settings.parse);
+        }
+        let memory = Arc::new(MemoryTracker::with_budget(&self.instance.memory, settings.memory_quota_bytes));
+        let parsed = interruptible(killed, &memory, || parse_first(text, settings.parse))?;
+        if killed.load(Ordering::Relaxed) { Err(Error::QueryInterrupted) } else { Ok(parsed) }
+    }
+
+    /// Parses SQL text that must contain exactly one statement.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `Parse` on a syntax error or if more text follows the statement.
+    pub fn parse_one(&self, text: &[u8]) -> Result<Parsed> {
+        let parsed = self.parse_first(text)?;
+        if parsed.end < text.len() {
+            let near = String::from_utf8_lossy(&text[parsed.end..]).chars().take(80).collect();
+            let line = memchr::memchr_iter(b'\n', &text[..parsed.end]).count() + 1;
+            return Err(Error::Parse { near, line });
+        }
+        Ok(parsed)
+    }
+
+    /// Prepares a statement and returns its id.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the statement cannot be parsed, bound or prepared, or with `TooManyPrepared` if
+    /// `max_prepared_stmt_count` is reached.
+    pub async fn prepare(&mut self, text: Bytes) -> Result<u32> {
+        self.clear_warnings();
+        // Preparing plans the statement, so it is shown in the process list and can be killed.
+        self.connection.begin("Prepare", Some(text.clone()));
+        let prepared = self.make_prepared(text);
+        self.connection.end(Instant::now());
+        let prepared = prepared?;
+        self.count_prepared()?;
+        Ok(self.prepared.add(prepared))
+    }
+
+    /// Deallocates the prepared statement with this id, if there is one.
+    pub fn close_prepared(&mut self, id: u32) {
+        if self.prepared.remove(id) {
+            self.instance.counters.prepared.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the prepared statement with this id if it was prepared under another default database.
+    pub(super) fn prepared_in_other_database(&self, id: Option<u32>) -> Option<&Prepared> {
+        self.prepared.peek(id?).filter(|prepared| prepared.database != self.frame.database)
+    }
+
+    /// Runs a prepared statement with `database` as the default database, and then restores the session's.
+    pub(super) async fn dispatch_in_database(
+        &mut self,
+        database: Option<String>,
+        statement: Arc<Statement>,
+        request: StatementRequest,
+        cancel: CancellationToken,
+    ) -> Result<QueryResult> {
+        let selected = std::mem::replace(&mut self.frame.database, database);
+        self.refresh_connection_info();
+        let result = self.route(statement, request, cancel).await;
+        self.frame.database = selected;
+        self.refresh_connection_info();
+        result
+    }
+
+    fn count_prepared(&self) -> Result<()> {
+        let max = match self.instance.globals().get("max_prepared_stmt_count") {
+            Some(value) => value.as_u64(),
+            None => 16_382,
+        };
+        if self.instance.counters.prepared.fetch_add(1, Ordering::Relaxed) >= max {
+            self.instance.counters.prepared.fetch_sub(1, Ordering::Relaxed);
+            return Err(Error::TooManyPrepared { max });
+        }
+        Ok(())
+    }
+
+    fn make_prepared(&self, text: Bytes) -> Result<Prepared> {
+        let parsed = self.parse_one(&text)?;
+        if !is_preparable(&parsed.statement) || super::is_diagnostic(&parsed.statement) {
+            return Err(Error::NotPreparable);
+        }
+        if parsed.params > PARAMS_MAX {
+            return Err(Error::TooManyPlaceholders);
+        }
+        let Parsed { statement, params, set_vars, warnings, .. } = parsed;
+        let is_planned = matches!(
+            statement,
+            Statement::Query(_) | Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_)
+        );
+        let mut prepared = Prepared {
+            statement: Arc::new(statement),
+            database: self.frame.database.clone(),
+            params,
+            derived_params: Vec::new(),
+            set_vars,
+            columns: Schema::empty(),
+            summary: self.frame.summary(&text),
+            shape: self.shape(&text, true).filter(|_| is_planned).map(Arc::new),
+            text,
+        };
+        if is_planned {
+            self.describe(&mut prepared)?;
+        } else if let Statement::Call(call) = &*prepared.statement {
+            self.resolve_procedure(call)?;
+        }
+        for Warning { level, code, message } in warnings {
+            self.frame.warnings.push(level, code, message);
+        }
+        Ok(prepared)
+    }
+
+    /// Finds the result columns, as far as they are known without parameter values, and the derived parameter
+    /// types. As in MySQL, unresolved names and missing privileges fail at prepare time.
+    fn describe(&self, prepared: &mut Prepared) -> Result<()> {
+        let txn = StatementTxn::autocommit(self.frame.client.clone(), TxnMode::Optimistic, true);
+        let request = StatementRequest { text: prepared.text.clone(), ..StatementRequest::default() };
+        let mut ctx = self.frame.context(&self.txn, txn, &request, false, CancellationToken::new());
+        let build = |ctx: &StatementContext| planning::plan(&prepared.statement, prepared.params, ctx);
+        // A plan that was built without parameter values serves no execution, unless there are no parameters.
+        let plan = match self.cached_statement(prepared).filter(|_| prepared.params > 0) {
+            None => Arc::new(build(&ctx)?),
+            Some(cached) => {
+                let (cache, settings) = (&self.instance.plan_cache, self.settings());
+                match cached.find(&settings, &mut ctx) {
+                    Some((_, plan)) => plan,
+                    None => cache.plan(&cached, &settings, &mut ctx, |ctx| Ok((build(ctx)?, true)))?.1,
+                }
+            }
+        };
+        authorize::check_privileges(&plan, &self.frame)?;
+        if !matches!(&*prepared.statement, Statement::Query(query) if query.into.is_some()) {
+            prepared.columns = plan.schema();
+        }
+        prepared.derived_params.clone_from(&plan.derived_params);
+        Ok(())
+    }
+
+    /// Runs `PREPARE name FROM 'text' | @var`.
+    pub(super) fn prepare_named(&mut self, name: &str, source: &PrepareSource) -> Result<()> {
+        let text = match source {
+            PrepareSource::Text(text) => Bytes::copy_from_slice(text),
+            PrepareSource::UserVar(variable) => match self.frame.user_vars.get(variable) {
+                Some((datum, _)) => Bytes::from(datum.as_bytes().unwrap_or_default().to_vec()),
+                None => Bytes::from_static(b"NULL"),
+            },
+        };
+        let prepared = self.make_prepared(text)?;
+        self.count_prepared()?;
+        if self.prepared.add_named(name, prepared) {
+            self.instance.counters.prepared.fetch_sub(1, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+}

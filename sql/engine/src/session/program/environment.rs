@@ -1,0 +1,277 @@
+//! The environment of a running program: its definer's privileges, its database, and the `sql_mode` and character
+//! set with which it was created.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use rutile_auth::{AccountName, Privileges, SecurityContext};
+use rutile_catalog::model::ProgramKind;
+use rutile_error::{Error, Result};
+use rutile_executor::system_tables::programs::can_read_routine;
+use rutile_expr::SqlMode;
+use rutile_expr::context::ConnectionInfo;
+use rutile_expr::types::Collation;
+use rutile_parser::ast::VariableKind;
+
+use super::compiled::Compiled;
+use crate::runner::state::SessionState;
+use crate::session::Session;
+use crate::variables::{SessionSettings, VariableValue};
+
+/// Maximum number of programs that are active at once in a connection. It bounds the stack.
+const DEPTH_MAX: usize = 600;
+
+/// The session variables that a program brings along.
+type ProgramVariables = [(&'static str, VariableValue); 4];
+
+fn program_variables(sql_mode: SqlMode, client_charset: &str, collation: Collation) -> ProgramVariables {
+    [
+        ("sql_mode", VariableValue::text(sql_mode.to_string())),
+        ("character_set_client", VariableValue::text(client_charset)),
+        ("character_set_connection", VariableValue::text(collation.charset().name())),
+        ("collation_connection", VariableValue::text(collation.name())),
+    ]
+}
+
+/// The change from a caller's settings to a program's.
+struct SettingsSwitch {
+    outer: (Arc<SessionSettings>, ProgramVariables),
+    inner: (Arc<SessionSettings>, ProgramVariables),
+}
+
+/// An account with its active roles and their privileges.
+#[derive(Clone)]
+struct Identity {
+    account: AccountName,
+    roles: BTreeSet<AccountName>,
+    access: Arc<SecurityContext>,
+}
+
+impl Identity {
+    /// Exchanges this identity with the session's.
+    fn swap(&mut self, state: &SessionState) {
+        std::mem::swap(&mut self.account, &mut *state.account.write());
+        std::mem::swap(&mut self.roles, &mut *state.roles.write());
+        std::mem::swap(&mut self.access, &mut *state.security_context.write());
+    }
+}
+
+/// The parts of a program's environment that are expensive to derive, as of its last run.
+#[derive(Default)]
+pub(super) struct EnvironmentCache {
+    switch: Mutex<Option<Arc<SettingsSwitch>>>,
+    /// The definer, with the version of the accounts in which its privileges were checked.
+    definer: Mutex<Option<(i64, Arc<Identity>)>>,
+}
+
+/// Restores the session's account and settings when it is dropped, also if the statement is cancelled.
+struct Restore {
+    state: Arc<SessionState>,
+    identity: Option<Identity>,
+    settings: Arc<SessionSettings>,
+    switch: Option<Arc<SettingsSwitch>>,
+}
+
+impl Drop for Restore {
+    fn drop(&mut self) {
+        if let Some(identity) = &mut self.identity {
+            identity.swap(&self.state);
+        }
+        let mut variables = self.state.variables.write();
+        match &self.switch {
+            _ if Arc::ptr_eq(&variables.derived, &self.settings) => {}
+            Some(switch) if Arc::ptr_eq(&variables.derived, &switch.inner.0) => {
+                variables.set_derived(switch.outer.1.clone(), Arc::clone(&switch.outer.0));
+            }
+            // The program has set a variable.
+            _ => variables.set(variables_of(&self.settings)),
+        }
+    }
+}
+
+fn variables_of(settings: &SessionSettings) -> ProgramVariables {
+    program_variables(settings.sql_mode, settings.client_charset.name(), settings.connection_collation)
+}
+
+/// The caller's environment, for [`Session::leave_program`].
+pub(super) struct CallerEnvironment {
+    _restore: Restore,
+    names: Option<(Option<String>, Arc<ConnectionInfo>)>,
+    hides_statements: bool,
+}
+
+impl Session {
+    /// Switches to a program's environment. `invoker` is the definer of the view that calls it, if any.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the recursion is not allowed, or the definer does not exist or may not run the program.
+    pub(super) fn enter_program(
+        &mut self,
+        compiled: &Compiled,
+        invoker: Option<&(String, String)>,
+    ) -> Result<CallerEnvironment> {
+        self.check_recursion(compiled)?;
+        let state = Arc::clone(&self.frame.state);
+        let identity = match invoker {
+            _ if self.instance.config.skip_grant_tables => None,
+            _ if compiled.definition.routine().is_none_or(|routine| !routine.by_invoker) => {
+                Some(self.definer(compiled)?)
+            }
+            invoker => invoker.map(|invoker| self.identity(invoker).map(Arc::new)).transpose()?,
+        };
+        let differs = |identity: &Arc<Identity>| {
+            identity.account != *state.account.read() || identity.roles != *state.roles.read()
+        };
+        let (settings, hides_statements) = (self.settings(), self.frame.hides_statements);
+        self.frame.hides_statements |=
+            settings.traces_plans && !can_read_routine(&state.security_context(), &compiled.definition);
+        let mut identity = identity.filter(differs).map(|identity| Identity::clone(&identity));
+        if let Some(identity) = &mut identity {
+            identity.swap(&state);
+        }
+        let mut names = None;
+        if identity.is_some() || self.frame.database.as_deref() != Some(&compiled.database) {
+            names =
+                Some((self.frame.database.replace(compiled.database.clone()), Arc::clone(&self.frame.info)));
+            self.refresh_connection_info();
+        }
+        let switch = switch_settings(compiled, &state, &settings);
+        self.frame.call_stack.push(Arc::clone(&compiled.definition));
+        Ok(CallerEnvironment {
+            _restore: Restore { state, identity, settings, switch },
+            names,
+            hides_statements,
+        })
+    }
+
+    /// Returns to the environment of a program's caller.
+    pub(super) fn leave_program(&mut self, caller: CallerEnvironment) {
+        self.frame.call_stack.pop();
+        self.frame.hides_statements = caller.hides_statements;
+        if let Some(names) = caller.names {
+            (self.frame.database, self.frame.info) = names;
+        }
+    }
+
+    fn check_recursion(&self, compiled: &Compiled) -> Result<()> {
+        let (stack, definition) = (&self.frame.call_stack, &compiled.definition);
+        if stack.len() >= DEPTH_MAX {
+            return Err(Error::TooDeep);
+        }
+        let depth = stack.iter().filter(|active| Arc::ptr_eq(active, definition)).count() as u64;
+        if depth == 0 {
+            return Ok(());
+        }
+        if definition.kind() != ProgramKind::Procedure {
+            return Err(Error::RecursiveFunction);
+        }
+        let limit = self.frame.state.value(None, "max_sp_recursion_depth")?.as_u64();
+        if depth > limit {
+            Err(Error::RecursionLimit { limit, name: definition.name.clone() })
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Checks that a trigger's definer may update a column of NEW that it has assigned. An OUT argument is not known to
+    /// be assigned in advance.
+    pub(super) fn check_assigned_column(&self, compiled: &Compiled, slot: usize) -> Result<()> {
+        let variable = &compiled.program.variables[slot];
+        match (&compiled.table, &variable.kind) {
+            (Some((table, ..)), VariableKind::NewColumn { is_assigned: false, .. })
+                if !self.instance.config.skip_grant_tables =>
+            {
+                let columns = std::iter::once(variable.name.as_str());
+                self.definer(compiled)?.access.check_columns(
+                    Privileges::UPDATE,
+                    &compiled.database,
+                    table,
+                    columns,
+                )
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns an account with its default roles.
+    fn identity(&self, (user, host): &(String, String)) -> Result<Identity> {
+        let schema = self.instance.catalog.snapshot();
+        let account = schema.accounts().resolve_definer(&AccountName::new(user, host));
+        let account =
+            account.ok_or_else(|| Error::NoSuchDefiner { user: user.clone(), host: host.clone() })?;
+        Ok(Identity {
+            account: account.name.clone(),
+            roles: account.default_roles.iter().cloned().collect(),
+            access: Arc::new(schema.accounts().security_context(&account.name)),
+        })
+    }
+
+    /// Returns a program's definer, after checking that it may run the program.
+    fn definer(&self, compiled: &Compiled) -> Result<Arc<Identity>> {
+        let (version, mut cached) =
+            (self.instance.catalog.accounts_version(), compiled.environment.definer.lock());
+        if let Some((_, identity)) = cached.as_ref().filter(|(checked, _)| *checked == version) {
+            return Ok(Arc::clone(identity));
+        }
+        let (definition, database) = (&compiled.definition, &compiled.database);
+        let identity = Arc::new(self.identity(&definition.definer)?);
+        let access = &identity.access;
+        match (&compiled.table, definition.kind()) {
+            (Some((table, ..)), _) => {
+                access.check_table(Privileges::TRIGGER, database, table)?;
+                for variable in &compiled.program.variables {
+                    let (is_read, is_assigned) = match variable.kind {
+                        VariableKind::NewColumn { is_read, is_assigned } => (is_read, is_assigned),
+                        VariableKind::OldColumn => (true, false),
+                        _ => continue,
+                    };
+                    for (privilege, is_needed) in
+                        [(Privileges::UPDATE, is_assigned), (Privileges::SELECT, is_read)]
+                    {
+                        if is_needed {
+                            access.check_columns(
+                                privilege,
+                                database,
+                                table,
+                                std::iter::once(variable.name.as_str()),
+                            )?;
+                        }
+                    }
+                }
+            }
+            (None, ProgramKind::Event) => access.check_database(Privileges::EVENT, database)?,
+            (None, kind) => access.check_routine(Privileges::EXECUTE, kind, database, &definition.name)?,
+        }
+        *cached = Some((version, Arc::clone(&identity)));
+        Ok(identity)
+    }
+}
+
+/// Applies a program's settings if they differ from the `current` ones.
+fn switch_settings(
+    compiled: &Compiled,
+    state: &SessionState,
+    current: &Arc<SessionSettings>,
+) -> Option<Arc<SettingsSwitch>> {
+    let definition = &compiled.definition;
+    let (sql_mode, collation) = (SqlMode(definition.sql_mode), definition.connection_collation);
+    if (current.sql_mode, current.connection_collation, current.client_charset.name())
+        == (sql_mode, collation, &definition.client_charset[..])
+    {
+        return None;
+    }
+    let (mut variables, mut cached) = (state.variables.write(), compiled.environment.switch.lock());
+    match cached.as_ref().filter(|switch| Arc::ptr_eq(&switch.outer.0, current)) {
+        Some(switch) => variables.set_derived(switch.inner.1.clone(), Arc::clone(&switch.inner.0)),
+        None => {
+            let inner = program_variables(sql_mode, &definition.client_charset, collation);
+            variables.set(inner.clone());
+            let outer = (Arc::clone(current), variables_of(current));
+            *cached =
+                Some(Arc::new(SettingsSwitch { outer, inner: (Arc::clone(&variables.derived), inner) }));
+        }
+    }
+    cached.clone()
+}

@@ -1,0 +1,407 @@
+//! GRANT and REVOKE of privileges.
+
+use std::collections::BTreeMap;
+
+use rutile_expr::context::WarningLevel;
+
+use crate::instance::now_micros;
+use crate::session::Session;
+use rutile_auth::{
+    AccountName, AccountSet, DYNAMIC, GlobalPrivilege as Global, Grants, Privileges, SecurityContext, dynamic,
+};
+use rutile_catalog::model::{InfoSchema, ProgramKind};
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+use rutile_parser::ast::{Grant, GrantLevel, Revoke, SetRole};
+
+/// The privilege level of a GRANT or REVOKE.
+enum GrantScope {
+    Server,
+    /// A database name pattern.
+    Database(String),
+    Table {
+        database: String,
+        table: String,
+    },
+    Routine {
+        kind: ProgramKind,
+        database: String,
+        name: String,
+    },
+}
+
+/// The privileges that a statement grants or revokes.
+#[derive(Default)]
+struct PrivilegeList {
+    /// ALL was specified.
+    all: bool,
+    privileges: Privileges,
+    /// Column-level privileges.
+    columns: BTreeMap<String, Privileges>,
+    dynamic: Vec<&'static str>,
+    /// Only dynamic privileges were specified.
+    only_dynamic: bool,
+    /// Names that match no privilege.
+    unknown: Vec<String>,
+}
+
+/// Returns the warning for an account that IGNORE UNKNOWN USER skips.
+pub(super) fn unknown_user_warning(name: &AccountName) -> (u16, String) {
+    let error = Error::UserDoesNotExist { user: name.user.clone() };
+    (error.code(), error.to_string())
+}
+
+/// Returns error 1141, 1147 or 1403 for a grant that does not exist.
+fn no_such_grant(name: &AccountName, scope: &GrantScope) -> Error {
+    let (user, host) = (name.user.clone(), name.host.clone());
+    match scope {
+        GrantScope::Table { table, .. } => Error::NonexistingTableGrant { user, host, table: table.clone() },
+        GrantScope::Routine { name, .. } => {
+            Error::NonexistingRoutineGrant { user, host, routine: name.clone() }
+        }
+        GrantScope::Server | GrantScope::Database(_) => Error::NonexistingGrant { user, host },
+    }
+}
+
+impl PrivilegeList {
+    /// Resolves the privilege names and checks that they are valid at this level.
+    fn new(list: &[ast::Privilege], scope: &GrantScope) -> Result<PrivilegeList> {
+        let mut resolved = PrivilegeList { only_dynamic: true, ..PrivilegeList::default() };
+        for ast::Privilege { name, columns } in list {
+            if let Some(name) = dynamic(name) {
+                if !matches!(scope, GrantScope::Server) {
+                    return Err(Error::IllegalPrivilegeLevel { privilege: name.to_string() });
+                }
+                resolved.dynamic.push(name);
+                continue;
+            }
+            resolved.only_dynamic = false;
+            let privilege = match (name.as_str(), scope) {
+                ("USAGE", _) => Privileges::NONE,
+                ("ALL", GrantScope::Server) => Privileges::GLOBAL_LEVEL,
+                ("ALL", GrantScope::Database(_)) => Privileges::DATABASE_LEVEL,
+                ("ALL", GrantScope::Table { .. }) => Privileges::TABLE_LEVEL,
+                ("ALL", GrantScope::Routine { .. }) => Privileges::ROUTINE_LEVEL,
+                _ => match Privileges::from_name(name) {
+                    Some(privilege) => privilege,
+                    None => {
+                        resolved.unknown.push(name.clone());
+                        continue;
+                    }
+                },
+            };
+            resolved.all |= name == "ALL";
+            match columns.is_empty() {
+                true => resolved.privileges = resolved.privileges.or(privilege),
+                false => columns.iter().for_each(|column| {
+                    let current = resolved.columns.entry(column.clone()).or_default();
+                    *current = current.or(privilege);
+                }),
+            }
+        }
+        let exceeds = |allowed: Privileges| !allowed.or(Privileges::GRANT).has(resolved.privileges);
+        match scope {
+            GrantScope::Database(_) if exceeds(Privileges::DATABASE_LEVEL) => {
+                Err(Error::WrongUsage { left: "DB GRANT".into(), right: "GLOBAL PRIVILEGES".into() })
+            }
+            GrantScope::Table { .. } if exceeds(Privileges::TABLE_LEVEL) => Err(Error::IllegalGrantForTable),
+            GrantScope::Routine { .. } if !resolved.columns.is_empty() => Err(Error::Syntax),
+            GrantScope::Routine { .. } if exceeds(Privileges::ROUTINE_LEVEL) => {
+                Err(Error::IllegalGrantForTable)
+            }
+            GrantScope::Server | GrantScope::Database(_) if !resolved.columns.is_empty() => {
+                Err(Error::IllegalGrantForTable)
+            }
+            _ => Ok(resolved),
+        }
+    }
+
+    /// Returns the union of the table-level and column-level privileges.
+    fn total(&self) -> Privileges {
+        self.columns.values().fold(self.privileges, |union, column| union.or(*column))
+    }
+
+    /// Adds the privileges to `grants`.
+    fn grant_to(&self, grants: &mut Grants, scope: &GrantScope, option: bool, grantor: &SecurityContext) {
+        let privileges = if option { self.privileges.or(Privileges::GRANT) } else { self.privileges };
+        match scope {
+            GrantScope::Server => {
+                if !self.only_dynamic {
+                    grants.global = grants.global.or(privileges);
+                }
+                // GRANT ALL includes only the dynamic privileges that the grantor may grant.
+                let grantable = DYNAMIC
+                    .iter()
+                    .filter(|name| self.all && grantor.grants.dynamic.get(**name) == Some(&true));
+                for name in self.dynamic.iter().chain(grantable) {
+                    *grants.dynamic.entry((*name).to_owned()).or_default() |= option;
+                }
+            }
+            GrantScope::Database(pattern) => {
+                let current = grants.database_mut(pattern);
+                *current = current.or(privileges);
+            }
+            GrantScope::Table { database, table } => {
+                let grant = grants.table_mut(database, table);
+                grant.privileges = grant.privileges.or(privileges);
+                for (column, privileges) in &self.columns {
+                    let current = grant.column_mut(column);
+                    *current = current.or(*privileges);
+                }
+                grant.grantor = format!("{}@{}", grantor.account.user, grantor.account.host);
+                grant.at_ms = now_micros() / 1000;
+            }
+            GrantScope::Routine { kind, database, name } => {
+                grants.routine_mut(*kind, database, name).add(privileges, &grantor.account);
+            }
+        }
+        grants.remove_empty();
+    }
+
+    /// Removes the privileges from `grants`. Returns `None` if they were not granted.
+    fn revoke_from(&self, grants: &mut Grants, scope: &GrantScope) -> Option<()> {
+        let revoke = |current: &mut Privileges| {
+            let is_granted = !current.is_none() && (self.all || current.has(self.privileges));
+            *current = current.without(self.privileges);
+            is_granted.then_some(())
+        };
+        match scope {
+            GrantScope::Server => {
+                grants.global = grants.global.without(self.privileges);
+                grants.dynamic.retain(|name, _| !self.all && !self.dynamic.contains(&name.as_str()));
+            }
+            GrantScope::Database(pattern) => revoke(grants.database_mut(pattern))?,
+            GrantScope::Routine { kind, database, name } => {
+                revoke(&mut grants.routine_mut(*kind, database, name).privileges)?
+            }
+            GrantScope::Table { database, table } => {
+                let grant = grants.tables.iter_mut().find(|grant| grant.is_on(database, table))?;
+                if !self.all && !grant.privileges.or(grant.on_columns()).has(self.privileges) {
+                    return None;
+                }
+                for (column, privileges) in &self.columns {
+                    let current = grant.column_mut(column);
+                    if !current.has(*privileges) {
+                        return None;
+                    }
+                    *current = current.without(*privileges);
+                }
+                grant.privileges = grant.privileges.without(self.privileges);
+                // Revoking a table privilege also revokes it on the table's columns.
+                grant.columns.values_mut().for_each(|current| *current = current.without(self.privileges));
+            }
+        }
+        grants.remove_empty();
+        Some(())
+    }
+}
+
+impl Session {
+    /// Warns that SUPER is deprecated, as MySQL does.
+    fn warn_super_deprecated(&self, privileges: &[ast::Privilege]) {
+        if privileges.iter().any(|privilege| privilege.name == "SUPER") {
+            let warning = Error::DeprecatedSuperPrivilege;
+            self.push_warning(WarningLevel::Warning, warning.code(), warning.to_string());
+        }
+    }
+
+    fn scope(&self, level: &GrantLevel) -> Result<GrantScope> {
+        let current = || self.database().map(str::to_owned).ok_or(Error::NoDatabase);
+        Ok(match level {
+            GrantLevel::Global => GrantScope::Server,
+            GrantLevel::CurrentDatabase => GrantScope::Database(current()?),
+            GrantLevel::Database(pattern) => GrantScope::Database(pattern.clone()),
+            GrantLevel::Table(name) => {
+                let database = name.schema.clone().map_or_else(current, Ok)?;
+                GrantScope::Table { database, table: name.name.clone() }
+            }
+            GrantLevel::Routine { kind, name } => {
+                let database = name.schema.clone().map_or_else(current, Ok)?;
+                GrantScope::Routine { kind: *kind, database, name: name.name.clone() }
+            }
+        })
+    }
+
+    /// Checks that the current account holds the privileges and GRANT OPTION.
+    fn check_grantor(&self, privileges: &PrivilegeList, scope: &GrantScope) -> Result<()> {
+        let access = self.frame.state.security_context();
+        let required = privileges.total().or(Privileges::GRANT);
+        match scope {
+            GrantScope::Server => {
+                let can_grant = |name: &&str| access.grants.dynamic.get(*name) == Some(&true);
+                if !privileges.dynamic.iter().all(can_grant) {
+                    return Err(Error::SpecificAccessDenied { privilege: "GRANT OPTION".to_owned() });
+                }
+                match privileges.only_dynamic || access.has_global(required) {
+                    true => Ok(()),
+                    false => Err(self.frame.state.access_denied_error()),
+                }
+            }
+            GrantScope::Database(pattern) => match access.on_database_pattern(pattern).has(required) {
+                true => Ok(()),
+                false => Err(access.denied_database(pattern)),
+            },
+            GrantScope::Routine { kind, database, name } => {
+                access.check_routine(required, *kind, database, name)
+            }
+            GrantScope::Table { database, table } => {
+                access.check_table(required, database, table)?;
+                // A privilege on some columns does not extend to the others, or to the table.
+                let missing = privileges.privileges.without(access.on_table(database, table));
+                if !missing.is_none() {
+                    return Err(access.denied(missing, table));
+                }
+                privileges.columns.iter().try_for_each(|(column, required)| {
+                    access.check_columns(*required, database, table, [column.as_str()])
+                })
+            }
+        }
+    }
+
+    /// `GRANT privileges ON level TO users`
+    pub(super) async fn grant(&self, grant: &Grant) -> Result<()> {
+        let scope = self.scope(&grant.level)?;
+        let privileges = PrivilegeList::new(&grant.privileges, &scope)?;
+        if !privileges.unknown.is_empty() {
+            return Err(Error::Syntax);
+        }
+        self.check_grantor(&privileges, &scope)?;
+        if let Some((user, roles)) = &grant.as_user {
+            self.check_grant_as(user, roles.as_ref(), &scope)?;
+        }
+        let scope = resolve_object(scope, &privileges, &self.instance.catalog.snapshot())?;
+        let (to, grantor) = (self.resolve_accounts(&grant.to), self.frame.state.security_context());
+        self.check_system_users(&to)?;
+        let change = |accounts: &mut AccountSet| {
+            for name in &to {
+                self.check_killed()?;
+                let unknown = || Error::CantCreateUserWithGrant;
+                let account = accounts.get_mut(name).ok_or_else(unknown)?;
+                privileges.grant_to(&mut account.grants, &scope, grant.with_grant_option, &grantor);
+            }
+            Ok(())
+        };
+        self.commit_accounts(change).await?;
+        self.warn_super_deprecated(&grant.privileges);
+        Ok(())
+    }
+
+    /// Validates `AS user WITH ROLE …`. The clause only matters with partial revokes, which are not
+    /// supported, so it has no effect, as in MySQL without `partial_revokes`.
+    fn check_grant_as(
+        &self,
+        user: &ast::AccountRef,
+        roles: Option<&SetRole>,
+        scope: &GrantScope,
+    ) -> Result<()> {
+        if !matches!(scope, GrantScope::Server) {
+            return Err(Error::UnsupportedUseOfGrantAs);
+        }
+        let snapshot = self.instance.catalog.snapshot();
+        let account = snapshot.accounts().get(&self.resolve_account(user));
+        let named = match roles {
+            Some(SetRole::Roles(roles) | SetRole::AllExcept(roles)) => self.resolve_accounts(roles),
+            _ => Vec::new(),
+        };
+        match account.is_some_and(|account| named.iter().all(|role| account.roles.contains_key(role))) {
+            true => Ok(()),
+            false => Err(Error::UnknownAuthIdOrAccessDeniedForGrantAs),
+        }
+    }
+
+    /// `REVOKE privileges ON level FROM users`, `REVOKE ALL, GRANT OPTION FROM users`
+    pub(super) async fn revoke(&self, revoke: &Revoke) -> Result<()> {
+        let mut warnings = Vec::new();
+        let target = match &revoke.level {
+            None => {
+                self.frame.state.security_context().check_global(&[Global::CREATE_USER])?;
+                None
+            }
+            Some(level) => {
+                let scope = self.scope(level)?;
+                let privileges = PrivilegeList::new(&revoke.privileges, &scope)?;
+                for name in &privileges.unknown {
+                    let error = Error::DynamicPrivilegeNotRegistered { privilege: name.clone() };
+                    match revoke.if_exists {
+                        true => self.push_warning(WarningLevel::Warning, error.code(), error.to_string()),
+                        false => return Err(error),
+                    }
+                }
+                self.check_grantor(&privileges, &scope)?;
+                Some((privileges, scope))
+            }
+        };
+        let from = self.resolve_accounts(&revoke.from);
+        self.check_system_users(&from)?;
+        let change = |accounts: &mut AccountSet| {
+            warnings.clear();
+            for name in &from {
+                self.check_killed()?;
+                let Some(account) = accounts.get_mut(name) else {
+                    if !revoke.ignore_unknown {
+                        return Err(revoke_unknown_user_error(name, target.as_ref()));
+                    }
+                    warnings.push(unknown_user_warning(name));
+                    continue;
+                };
+                let Some((privileges, scope)) = &target else {
+                    account.grants = Grants::default();
+                    continue;
+                };
+                let mut grants = account.grants.clone();
+                if privileges.revoke_from(&mut grants, scope).is_some() {
+                    account.grants = grants;
+                } else {
+                    let error = no_such_grant(name, scope);
+                    if !revoke.if_exists {
+                        return Err(error);
+                    }
+                    warnings.push((error.code(), error.to_string()));
+                }
+            }
+            Ok(())
+        };
+        self.commit_accounts(change).await?;
+        self.warn_super_deprecated(&revoke.privileges);
+        warnings
+            .into_iter()
+            .for_each(|(code, message)| self.push_warning(WarningLevel::Warning, code, message));
+        Ok(())
+    }
+}
+
+/// Returns the error of REVOKE for an account that does not exist.
+fn revoke_unknown_user_error(name: &AccountName, target: Option<&(PrivilegeList, GrantScope)>) -> Error {
+    match target {
+        Some((privileges, scope)) if !(privileges.all && matches!(scope, GrantScope::Server)) => {
+            no_such_grant(name, scope)
+        }
+        _ => Error::RevokeGrants,
+    }
+}
+
+/// Resolves a table or routine to its stored spelling. It must exist, unless the grant is on a table and
+/// includes CREATE.
+fn resolve_object(scope: GrantScope, privileges: &PrivilegeList, schema: &InfoSchema) -> Result<GrantScope> {
+    if let GrantScope::Routine { kind, database, name } = scope {
+        let Some((database, routine)) = schema.program(&database, kind, &name) else {
+            return Err(Error::DoesNotExist { kind: kind.name(), name });
+        };
+        return Ok(GrantScope::Routine { kind, database: database.name.clone(), name: routine.name.clone() });
+    }
+    let GrantScope::Table { database, table } = scope else { return Ok(scope) };
+    let Some(info) = schema.table(&database, &table) else {
+        return match privileges.privileges.has(Privileges::CREATE) {
+            true => Ok(GrantScope::Table { database, table }),
+            false => Err(Error::NoSuchTable { db: database, table }),
+        };
+    };
+    let missing = privileges.columns.keys().find(|column| info.column_offset(column).is_none());
+    match missing {
+        Some(column) => Err(Error::bad_field(column, &info.name)),
+        None => {
+            let database = schema.database(&database).map_or(database, |entry| entry.info.name.clone());
+            Ok(GrantScope::Table { database, table: info.name.clone() })
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! Imports accounts from a dump of another server's `mysql` database.
+//!
+//! The tables in `mysql` are virtual. A session that writes to them, for example while loading a dump, writes
+//! to temporary shadow tables instead. FLUSH PRIVILEGES then creates accounts from their rows, just as it
+//! makes MySQL reload its grant tables.
+
+use std::collections::BTreeMap;
+
+use ahash::AHashMap;
+use rutile_expr::array::datum_at;
+use rutile_expr::context::WarningLevel;
+use rutile_expr::types::format;
+use serde_json::{Map, Value};
+use tokio_util::sync::CancellationToken;
+
+use crate::instance::now_micros;
+use crate::session::{QueryResult, Session, StatementRequest};
+use rutile_auth::{
+    Account, AccountName, AccountOptions, AccountSet, AuthPlugin, GlobalPrivilege as Global, Privileges, Tls,
+};
+use rutile_catalog::model::ProgramKind;
+use rutile_catalog::service::account_changes;
+use rutile_ddl::logging;
+use rutile_error::{Error, Result};
+use rutile_parser::ParseOptions;
+use rutile_parser::parse_one;
+
+/// A row of a grant table, keyed by lowercase column name. NULL values are omitted.
+struct GrantTableRow(AHashMap<String, String>);
+
+impl GrantTableRow {
+    fn text(&self, column: &str) -> &str {
+        self.0.get(column).map_or("", String::as_str)
+    }
+
+    fn number(&self, column: &str) -> Option<u64> {
+        self.0.get(column)?.parse().ok()
+    }
+
+    fn is_yes(&self, column: &str) -> bool {
+        self.text(column) == "Y"
+    }
+
+    fn account(&self) -> AccountName {
+        AccountName::new(self.text("user"), self.text("host"))
+    }
+
+    /// Returns the privileges whose columns are `Y`.
+    fn privileges(&self) -> Privileges {
+        let granted = Privileges::columns().filter(|(_, column)| self.is_yes(&column.to_lowercase()));
+        granted.fold(Privileges::NONE, |union, (privilege, _)| union.or(privilege))
+    }
+
+    /// Returns the privileges listed in a SET column.
+    fn privilege_list(&self, column: &str) -> Privileges {
+        let names =
+            self.text(column).split(',').filter_map(|name| Privileges::from_name(&name.to_uppercase()));
+        names.fold(Privileges::NONE, Privileges::or)
+    }
+}
+
+impl Session {
+    /// Imports the accounts in the session's shadow copies of the grant tables, if it has any.
+    pub(in crate::session) async fn import_accounts(&mut self) -> Result<()> {
+        if self.frame.schema(&self.txn).temporary("mysql", "user").is_none() {
+            return Ok(());
+        }
+        let access = self.frame.state.security_context();
+        access.check_global(&[Global::SUPER])?;
+        access.check_global(&[Global::CREATE_USER])?;
+        let mut imported: BTreeMap<AccountName, Account> = BTreeMap::new();
+        for row in self.shadow_rows("user").await? {
+            match account_from_row(&row) {
+                Ok(account) => {
+                    imported.insert(account.name.clone(), account);
+                }
+                Err(Some(reason)) => {
+                    let warning = Error::AccountSkipped {
+                        account: row.account().to_string(),
+                        reason: reason.to_string(),
+                    };
+                    self.push_warning(WarningLevel::Warning, warning.code(), warning.to_string());
+                }
+                Err(None) => {}
+            }
+        }
+        self.add_grants(&mut imported).await?;
+        let change = |accounts: &mut AccountSet| {
+            imported.values().for_each(|account| accounts.put(account.clone()));
+            Ok(())
+        };
+        let ctx = self.statement_context(&Default::default(), false, Default::default());
+        let committed = self.instance.catalog.change_and_sync(|schema| {
+            self.frame.state.check_writable()?;
+            Ok(logging::with_definitions(account_changes(schema, change)?, schema, &ctx))
+        });
+        committed.await
+    }
+
+    /// Adds the grants and roles from the grant tables other than `user`.
+    async fn add_grants(&mut self, imported: &mut BTreeMap<AccountName, Account>) -> Result<()> {
+        for row in self.shadow_rows("db").await? {
+            if let Some(account) = imported.get_mut(&row.account()) {
+                *account.grants.database_mut(row.text("db")) = row.privileges();
+            }
+        }
+        for row in self.shadow_rows("tables_priv").await? {
+            if let Some(account) = imported.get_mut(&row.account()) {
+                let grant = account.grants.table_mut(row.text("db"), row.text("table_name"));
+                grant.privileges = row.privilege_list("table_priv");
+                grant.grantor = row.text("grantor").to_owned();
+            }
+        }
+        for row in self.shadow_rows("columns_priv").await? {
+            if let Some(account) = imported.get_mut(&row.account()) {
+                let grant = account.grants.table_mut(row.text("db"), row.text("table_name"));
+                *grant.column_mut(row.text("column_name")) = row.privilege_list("column_priv");
+            }
+        }
+        for row in self.shadow_rows("procs_priv").await? {
+            let kinds = [ProgramKind::Function, ProgramKind::Procedure];
+            let kind = kinds.into_iter().find(|kind| kind.name() == row.text("routine_type"));
+            if let (Some(account), Some(kind)) = (imported.get_mut(&row.account()), kind) {
+                let grant = account.grants.routine_mut(kind, row.text("db"), row.text("routine_name"));
+                grant.privileges = row.privilege_list("proc_priv");
+                grant.grantor = row.text("grantor").to_owned();
+            }
+        }
+        for row in self.shadow_rows("global_grants").await? {
+            let privilege = rutile_auth::dynamic(row.text("priv"));
+            if let (Some(account), Some(name)) = (imported.get_mut(&row.account()), privilege) {
+                account.grants.dynamic.insert(name.to_owned(), row.is_yes("with_grant_option"));
+            }
+        }
+        for row in self.shadow_rows("role_edges").await? {
+            let role = AccountName::new(row.text("from_user"), row.text("from_host"));
+            let to = AccountName::new(row.text("to_user"), row.text("to_host"));
+            if imported.contains_key(&role)
+                && let Some(account) = imported.get_mut(&to)
+            {
+                account.roles.insert(role, row.is_yes("with_admin_option"));
+            }
+        }
+        for row in self.shadow_rows("default_roles").await? {
+            let role = AccountName::new(row.text("default_role_user"), row.text("default_role_host"));
+            if let Some(account) = imported.get_mut(&row.account())
+                && account.roles.contains_key(&role)
+            {
+                account.default_roles.insert(role);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns all rows of the session's shadow copy of a `mysql` table, or no rows if there is no copy.
+    async fn shadow_rows(&mut self, table: &str) -> Result<Vec<GrantTableRow>> {
+        if self.frame.schema(&self.txn).temporary("mysql", table).is_none() {
+            return Ok(Vec::new());
+        }
+        let text = format!("SELECT * FROM mysql.{table}");
+        let statement = parse_one(text.as_bytes(), ParseOptions::default())?.statement;
+        let outcome =
+            Box::pin(self.run(&statement, &StatementRequest::default(), CancellationToken::new())).await?;
+        let QueryResult::Rows(result) = outcome else {
+            return Err(Error::internal("SELECT returned no result set"));
+        };
+        let (batches, _reservation) = result.rows.collect(&result.context.memory).await?;
+        self.runner().finish(&result.context).await?;
+        let columns = &result.schema.columns;
+        let row = |batch: &arrow::record_batch::RecordBatch, number: usize| {
+            let cell = |(column, array): (&rutile_planner::plan::OutputColumn, &arrow::array::ArrayRef)| {
+                let value = datum_at(array, &column.ty, number);
+                (!value.is_null()).then(|| (column.name.to_lowercase(), format::to_text(&value, &column.ty)))
+            };
+            GrantTableRow(columns.iter().zip(batch.columns()).filter_map(cell).collect())
+        };
+        Ok(batches
+            .iter()
+            .flat_map(|batch| (0..batch.num_rows()).map(move |number| row(batch, number)))
+            .collect())
+    }
+}
+
+/// Converts a row of `mysql.user` to an account. The error is the reason for skipping it, or `None` for
+/// MySQL's built-in accounts, which are skipped silently.
+fn account_from_row(row: &GrantTableRow) -> Result<Account, Option<String>> {
+    let name = row.account();
+    if name.user.starts_with("mysql.") {
+        return Err(None);
+    }
+    if name.user == "root" {
+        return Err(Some("root is never overwritten".to_owned()));
+    }
+    let mut account = Account::new(name);
+    account.plugin = AuthPlugin::from_name(row.text("plugin")).map_err(|error| Some(error.to_string()))?;
+    account.auth = row.text("authentication_string").as_bytes().to_vec();
+    account.locked = row.is_yes("account_locked");
+    account.grants.global = row.privileges();
+    account.options = AccountOptions {
+        tls: match row.text("ssl_type") {
+            "" => Tls::None,
+            "ANY" => Tls::Ssl,
+            _ => return Err(Some("it requires a client certificate".to_owned())),
+        },
+        queries_per_hour: row.number("max_questions").unwrap_or(0),
+        updates_per_hour: row.number("max_updates").unwrap_or(0),
+        connections_per_hour: row.number("max_connections").unwrap_or(0),
+        connections_max: row.number("max_user_connections").unwrap_or(0),
+        expired: row.is_yes("password_expired"),
+        lifetime_days: row.number("password_lifetime"),
+        changed_ms: now_micros() / 1000,
+        history: row.number("password_reuse_history"),
+        reuse_days: row.number("password_reuse_time"),
+        require_current: row.0.get("password_require_current").map(|value| value == "Y"),
+        ..AccountOptions::default()
+    };
+    let attributes: Map<String, Value> =
+        serde_json::from_str(row.text("user_attributes")).unwrap_or_default();
+    if attributes.contains_key("Restrictions") {
+        return Err(Some("it has partial revokes".to_owned()));
+    }
+    if let Some(old) = attributes.get("additional_password").and_then(Value::as_str) {
+        account.old_auth = old.as_bytes().to_vec();
+    }
+    account.options.attribute = attributes.get("metadata").and_then(Value::as_object).cloned();
+    if let Some(locking) = attributes.get("Password_locking") {
+        account.options.failed_logins = locking["failed_login_attempts"].as_u64().unwrap_or(0);
+        account.options.lock_days = locking["password_lock_time_days"].as_i64().unwrap_or(0);
+    }
+    Ok(account)
+}

@@ -1,0 +1,415 @@
+//! LOCK TABLES, FLUSH TABLES WITH READ LOCK and LOCK INSTANCE FOR BACKUP, the restrictions on a session that
+//! holds these locks, and the metadata locks of statements that have no plan.
+
+use std::sync::Arc;
+
+use tokio_util::sync::CancellationToken;
+
+use crate::runner::{authorize, planning};
+use crate::session::{Session, StatementRequest};
+use crate::transaction::OpenTransaction;
+use crate::transaction::explicit_locks::{ExplicitLocks, check_locked};
+use rutile_auth::Privileges;
+use rutile_catalog::metadata_lock::{LockKey, LockMode, LockOwner, LockRequest, LockWait, RowChanges};
+use rutile_catalog::model::{InfoSchema, TableInfo, TableKind};
+use rutile_catalog::service::liveness::StatementFence;
+use rutile_ddl::locks::{self, Batch, OnDeadlock};
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{
+    AlterAction, FlushTarget, Ident, ObjectName, Query, SetExpr, Statement, TableConstraint, TableLockType,
+};
+use rutile_planner::context::StatementContext;
+
+impl Session {
+    /// Takes the metadata locks of a statement that has no plan. Returns its context, which holds them and has the schema
+    /// from after the wait, and the fence that keeps the statement from changing the catalog once they are lost.
+    pub(crate) async fn lock_for(
+        &self,
+        statement: &Statement,
+        request: &StatementRequest,
+        cancel: CancellationToken,
+    ) -> Result<(Arc<StatementContext>, Option<StatementFence>)> {
+        let (ctx, catalog) = (self.statement_context(request, false, cancel.clone()), &self.instance.catalog);
+        if self.has_named_tables_locked() {
+            check_ddl(&self.frame.locks, statement, &ctx)?;
+            // The table is locked, so it exists, and the statement changes nothing.
+            if matches!(statement, Statement::CreateTable(_)) {
+                return Ok((ctx, None));
+            }
+        }
+        let requests = |schema: &InfoSchema| locks::for_statement(statement, schema, &ctx);
+        let needed = requests(&catalog.snapshot());
+        if needed.iter().all(|batch| batch.requests.is_empty()) {
+            return Ok((ctx, None));
+        }
+        self.check_no_global_read_lock(&needed)?;
+        let (fence, set) = loop {
+            let fence = self.connection.leased_locks.fence_statement(catalog);
+            let set = self.frame.locks.new_set();
+            match locks::acquire(&set, catalog, || ctx.lock_wait(), requests).await {
+                // The server has stalled, but the statement has done nothing yet.
+                Err(Error::LockLost) => {}
+                locked => break locked.map(|()| (fence, set))?,
+            }
+        };
+        // The cluster may have become read-only meanwhile.
+        self.check_statement(statement)?;
+        let txn = self.txn.for_metadata(&self.frame.client);
+        let ctx = StatementContext {
+            locks: Some(Arc::new(set)),
+            ..self.frame.context(&self.txn, txn, request, false, cancel)
+        };
+        Ok((Arc::new(ctx), Some(fence)))
+    }
+
+    fn check_no_global_read_lock(&self, batches: &[Batch]) -> Result<()> {
+        let writes = batches.iter().any(|batch| batch.requests.contains(&LockRequest::WRITE));
+        match self.txn.global_read_lock.is_some() && writes {
+            true => Err(Error::CantUpdateWithReadlock),
+            false => Ok(()),
+        }
+    }
+
+    /// Takes locks that the caller may keep beyond the statement.
+    async fn lock_explicitly(
+        &self,
+        ctx: &StatementContext,
+        requests: impl Fn(&InfoSchema) -> Vec<Batch>,
+    ) -> Result<ExplicitLocks> {
+        let catalog = &self.instance.catalog;
+        let locked = ExplicitLocks {
+            _lease: self.connection.leased_locks.add(catalog),
+            set: self.frame.locks.new_set(),
+        };
+        // LOCK INSTANCE does not commit, so a schema change may be waiting for the session's transaction.
+        let uses = || self.txn.open.as_ref().and_then(OpenTransaction::definitions);
+        locks::acquire(&locked.set, catalog, || LockWait { uses: uses(), ..ctx.lock_wait() }, requests)
+            .await?;
+        Ok(locked)
+    }
+
+    /// Like [`Session::lock_explicitly`], for locks that do not depend on the schema.
+    pub(super) async fn lock_scopes(
+        &self,
+        ctx: &StatementContext,
+        requests: &[LockRequest],
+    ) -> Result<ExplicitLocks> {
+        self.lock_explicitly(ctx, |_| vec![Batch::new(requests.to_vec())]).await
+    }
+
+    /// Runs `LOCK TABLES …` or `FLUSH TABLES … WITH READ LOCK`, releasing any tables that were locked before.
+    pub(crate) async fn lock_tables(
+        &mut self,
+        tables: &[(ObjectName, Option<Ident>, TableLockType)],
+        is_flush: bool,
+        ctx: &Arc<StatementContext>,
+    ) -> Result<()> {
+        self.unlock_named_tables().await;
+        let mut named = Vec::with_capacity(tables.len());
+        for (name, _, lock) in tables {
+            let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+            let is_write = *lock == TableLockType::Write;
+            match ctx.schema.table(database, &name.name) {
+                Some(table) if table.kind == TableKind::System && is_write => {
+                    return Err(ctx.environment.security_context().denied_database(database));
+                }
+                // No other session writes these.
+                Some(table) if table.kind == TableKind::System || table.id.is_temporary() => continue,
+                Some(table) if table.view.is_some() => self.check_view_lock(name, ctx)?,
+                _ => {}
+            }
+            named.push((database, name.name.as_str(), *lock));
+        }
+        let requests = |schema: &InfoSchema| match is_flush {
+            true => flush_locks(&named),
+            false => table_locks(&named, schema, ctx.settings.foreign_key_checks),
+        };
+        self.check_no_global_read_lock(&requests(&ctx.schema))?;
+        let locked = self.lock_explicitly(ctx, requests).await?;
+        if named.iter().any(|(_, _, lock)| *lock == TableLockType::Write) {
+            self.frame.state.check_writable()?;
+        }
+        let schema = self.instance.catalog.snapshot();
+        for (database, table, _) in &named {
+            schema.database(database).ok_or_else(|| Error::BadDb { db: database.to_lowercase() })?;
+            let missing = || Error::NoSuchTable { db: database.to_lowercase(), table: table.to_lowercase() };
+            schema.permanent(database, table).ok_or_else(missing)?;
+        }
+        self.txn.locked_tables = Some(locked);
+        Ok(())
+    }
+
+    /// Locking a view locks its tables, so the account that the view runs as needs SELECT and LOCK TABLES on
+    /// them.
+    fn check_view_lock(&self, view: &ObjectName, ctx: &StatementContext) -> Result<()> {
+        let body = SetExpr::Table(view.clone());
+        let query =
+            Query { with: None, body, order_by: Vec::new(), limit: None, locking: Vec::new(), into: None };
+        let mut plan = planning::plan(&Statement::Query(Box::new(query)), 0, ctx)?;
+        for used in plan.uses.iter_mut().filter(|used| used.view.is_some() && used.table.id.0 > 0) {
+            used.privileges = used.privileges.or(Privileges::LOCK_TABLES);
+        }
+        authorize::check_privileges(&plan, &self.frame)
+    }
+
+    /// Runs FLUSH. Only PRIVILEGES, `[BINARY | SLOW] LOGS` and `TABLES [names] WITH READ LOCK` have an effect.
+    pub(crate) async fn flush(&mut self, statement: &Statement, ctx: &Arc<StatementContext>) -> Result<()> {
+        let Statement::Flush { targets, .. } = statement else { return Ok(()) };
+        if targets.contains(&FlushTarget::Status) {
+            self.instance.flush_status(&self.connection);
+        }
+        if targets.contains(&FlushTarget::Privileges) {
+            self.import_accounts().await?;
+            self.instance.failed_logins.reset_all().await?;
+        }
+        let flushes = |logs: &str| {
+            targets
+                .iter()
+                .any(|target| matches!(target, FlushTarget::Other(text) if text == "LOGS" || text == logs))
+        };
+        if flushes("SLOW LOGS") {
+            self.reopen_slow_log().await?;
+        }
+        if flushes("BINARY LOGS") {
+            Box::pin(self.instance.binlog.flush()).await?;
+        }
+        for target in targets {
+            let FlushTarget::Tables { names, read_lock: true } = target else { continue };
+            if self.has_named_tables_locked() {
+                return Err(Error::LockOrActiveTransaction);
+            }
+            if !names.is_empty() {
+                let tables: Vec<_> =
+                    names.iter().map(|name| (name.clone(), None, TableLockType::Read)).collect();
+                return self.lock_tables(&tables, true, ctx).await;
+            }
+            if self.txn.global_read_lock.is_none() {
+                self.txn.global_read_lock = Some(self.lock_scopes(ctx, &LockRequest::GLOBAL_READ).await?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs `LOCK INSTANCE FOR BACKUP`, which blocks schema changes but not reads and writes.
+    pub(crate) async fn lock_instance(&mut self, ctx: &StatementContext) -> Result<()> {
+        if self.frame.invocation.is_some() {
+            return Err(Error::not_supported("LOCK INSTANCE in a stored function or trigger"));
+        }
+        if self.txn.backup_lock.is_none() {
+            self.txn.backup_lock = Some(self.lock_scopes(ctx, &[LockRequest::BACKUP]).await?);
+        }
+        Ok(())
+    }
+
+    /// Runs `UNLOCK INSTANCE`.
+    pub(crate) async fn unlock_instance(&mut self) {
+        if self.txn.backup_lock.take().is_some() {
+            self.instance.catalog.sync().await;
+        }
+    }
+
+    /// Runs `UNLOCK TABLES`. It returns when the statements that waited on any server have had their turn.
+    pub(crate) async fn unlock_tables(&mut self) {
+        if self.txn.has_locked_tables() {
+            (self.txn.locked_tables, self.txn.global_read_lock) = (None, None);
+            self.instance.catalog.sync().await;
+        }
+    }
+
+    /// Returns whether the session is in LOCK TABLES mode.
+    pub(crate) fn has_named_tables_locked(&self) -> bool {
+        self.txn.locked_tables.is_some()
+    }
+
+    /// Ends LOCK TABLES mode, as starting a transaction does.
+    pub(crate) async fn unlock_named_tables(&mut self) {
+        if self.txn.locked_tables.take().is_some() {
+            self.instance.catalog.sync().await;
+        }
+    }
+
+    /// Extends LOCK TABLES to the names that a statement is about to give to locked tables.
+    pub(crate) async fn lock_new_names(&self, statement: &Statement, ctx: &StatementContext) -> Result<()> {
+        let Some(locked) = &self.txn.locked_tables else { return Ok(()) };
+        let names: Vec<&ObjectName> = match statement {
+            Statement::RenameTable(pairs) => pairs.iter().map(|(_, to)| to).collect(),
+            Statement::AlterTable(alter) if ctx.locks.is_some() => {
+                let new = alter.actions.iter().filter_map(|action| match action {
+                    AlterAction::RenameTable(to) => Some(to),
+                    _ => None,
+                });
+                new.collect()
+            }
+            _ => return Ok(()),
+        };
+        let mut requests = Vec::new();
+        for name in names {
+            let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+            if ctx.schema.permanent(database, &name.name).is_none() {
+                requests.push(LockRequest::table(database, &name.name, LockMode::SharedNoReadWrite));
+            }
+        }
+        locked.set.acquire(&requests, ctx.lock_wait()).await
+    }
+
+    /// Releases the locks of LOCK TABLES on names that no table has any longer. The last one ends LOCK TABLES mode.
+    pub(crate) fn unlock_unused_names(&mut self) {
+        let schema = self.instance.catalog.snapshot();
+        self.txn.locked_tables.take_if(|locked| {
+            let tables = || locked.set.count(|lock| lock.key.table_name().is_some());
+            let had_tables = tables() > 0;
+            locked.set.release(|lock| {
+                lock.key.table_name().is_some_and(|(db, name)| schema.permanent(db, name).is_none())
+            });
+            had_tables && tables() == 0
+        });
+    }
+}
+
+/// Checks that a session in LOCK TABLES mode may run a statement that has no plan.
+fn check_ddl(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -> Result<()> {
+    let names: Vec<&ObjectName> = match statement {
+        Statement::CreateTable(create) if create.temporary => return Ok(()),
+        Statement::DropTable(drop) if drop.temporary => return Ok(()),
+        Statement::CreateTable(create) => {
+            for (position, name) in [&create.name].into_iter().chain(&create.sources()).enumerate() {
+                let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+                let is_own =
+                    |table: &Arc<TableInfo>| table.id.is_temporary() || table.kind == TableKind::System;
+                if position == 0 || !ctx.schema.table(database, &name.name).is_some_and(is_own) {
+                    check_locked(locks, database, &name.name, false)?;
+                }
+            }
+            return Ok(());
+        }
+        Statement::DropTable(drop) => drop.names.iter().collect(),
+        Statement::AlterTable(alter) if alter.partition_maintenance().is_none() => vec![&alter.table],
+        Statement::TruncateTable(name) => vec![name],
+        // A name that an earlier pair has given to a table is locked under the old name.
+        Statement::RenameTable(pairs) => {
+            let (mut old, mut new) = (Vec::new(), Vec::new());
+            for (from, to) in pairs {
+                match new.iter().position(|name| *name == from) {
+                    Some(position) => _ = new.swap_remove(position),
+                    None => old.push(from),
+                }
+                new.push(to);
+            }
+            old
+        }
+        Statement::CreateIndex(create) => vec![&create.table],
+        Statement::DropIndex(drop) => vec![&drop.table],
+        Statement::CreateTrigger(create) => {
+            let database = create.table.schema.as_deref().or(create.name.schema.as_deref());
+            check_locked(
+                locks,
+                database.map_or_else(|| ctx.current_database(), Ok)?,
+                &create.table.name,
+                true,
+            )?;
+            return Ok(());
+        }
+        Statement::DropProgram { kind: rutile_catalog::model::ProgramKind::Trigger, name, .. } => {
+            let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+            if let Some(table) = rutile_ddl::trigger::table_of(&ctx.schema, database, &name.name) {
+                check_locked(locks, database, &table.name, true)?;
+            }
+            return Ok(());
+        }
+        Statement::CreateDatabase(_)
+        | Statement::AlterDatabase(_)
+        | Statement::DropDatabase(_)
+        | Statement::RecoverTable(_)
+        | Statement::CreateView(_)
+        | Statement::DropView(_)
+        | Statement::CreateRoutine(_)
+        | Statement::AlterRoutine { .. }
+        | Statement::CreateEvent(_)
+        | Statement::AlterEvent(_)
+        | Statement::DropProgram { .. }
+        | Statement::SpatialSystem(_) => return Err(Error::LockOrActiveTransaction),
+        _ => return Ok(()),
+    };
+    for name in names {
+        let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+        if ctx.schema.temporary(database, &name.name).is_none() {
+            check_locked(locks, database, &name.name, true)?;
+        }
+    }
+    // Writes to the table will read its new parents.
+    if let Statement::AlterTable(alter) = statement {
+        for action in &alter.actions {
+            if let AlterAction::AddConstraint(TableConstraint::ForeignKey { reference, .. }) = action {
+                let database = reference.table.schema.as_deref().or(alter.table.schema.as_deref());
+                let database = database.map_or_else(|| ctx.current_database(), Ok)?;
+                check_locked(locks, database, &reference.table.name, false)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the locks of `FLUSH TABLES … WITH READ LOCK`, which also excludes the backup lock and a second such statement.
+fn flush_locks(named: &[(&str, &str, TableLockType)]) -> Vec<Batch> {
+    let tables =
+        named.iter().map(|(database, name, _)| LockRequest::table(database, name, LockMode::SharedNoWrite));
+    let mut requests: Vec<LockRequest> = tables.chain([LockRequest::DEFINE]).collect();
+    requests.sort_unstable();
+    vec![Batch::new(requests)]
+}
+
+/// Returns the locks of LOCK TABLES in MySQL's order: the named tables by name, then those that statements on them may
+/// reach. A table with `READ LOCAL` is opened like that of a query, and locked last. `named` has each table with its
+/// database.
+fn table_locks(
+    named: &[(&str, &str, TableLockType)],
+    schema: &InfoSchema,
+    foreign_key_checks: bool,
+) -> Vec<Batch> {
+    let mode = |is_write| if is_write { LockMode::SharedNoReadWrite } else { LockMode::SharedReadOnly };
+    let (mut sorted, mut opened, mut implied, mut local) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut has_failed = false;
+    for &(database, name, lock) in named {
+        let is_write = lock == TableLockType::Write;
+        if lock == TableLockType::ReadLocal {
+            opened.extend((!has_failed).then(|| LockRequest::table(database, name, LockMode::SharedRead)));
+            local.push(LockRequest::table(database, name, LockMode::SharedReadOnly));
+        } else {
+            sorted.push(LockRequest::table(database, name, mode(is_write)));
+        }
+        if is_write {
+            let database = LockRequest { key: LockKey::schema(database), mode: LockMode::IntentionExclusive };
+            sorted.extend([LockRequest::WRITE, database]);
+        }
+        let changes = if is_write { RowChanges::ALL } else { RowChanges::NONE };
+        let table = schema.permanent(database, name);
+        has_failed |= table.is_none();
+        let reached = |changes| {
+            table
+                .and_then(|table| schema.locks_implied_by_table(database, table, changes, foreign_key_checks))
+        };
+        let events = [
+            RowChanges { updates: true, ..RowChanges::NONE },
+            RowChanges { deletes: true, ..RowChanges::NONE },
+        ];
+        let by_event: Vec<_> = events.into_iter().filter(|_| is_write).filter_map(reached).collect();
+        for lock in reached(changes).as_deref().unwrap_or_default() {
+            // A child table that only one of the events writes gets a read lock first.
+            let read = LockRequest { key: lock.key.clone(), mode: LockMode::SharedRead };
+            if lock.mode == LockMode::SharedWrite && by_event.iter().any(|locks| locks.contains(&read)) {
+                implied.push(LockRequest { mode: mode(false), ..read });
+            }
+            implied
+                .push(LockRequest { key: lock.key.clone(), mode: mode(lock.mode == LockMode::SharedWrite) });
+        }
+    }
+    sorted.sort_unstable_by(|a, b| a.key.cmp(&b.key).then(b.mode.cmp(&a.mode)));
+    sorted.dedup_by(|later, earlier| later.key == earlier.key);
+    let opening = |requests| Batch { requests, on_deadlock: OnDeadlock::GiveWay };
+    let mut batches = vec![Batch::new(sorted), opening(opened)];
+    // A statement that is going to fail does not wait for the tables that come later.
+    if !has_failed {
+        batches.extend([opening(implied), Batch { requests: local, on_deadlock: OnDeadlock::BackOff }]);
+    }
+    batches
+}

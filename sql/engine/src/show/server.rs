@@ -1,0 +1,187 @@
+//! SHOW statements for server state: variables, status, warnings, processes, grants and capabilities.
+
+use rutile_expr::context::WarningLevel;
+use rutile_expr::types::{Datum, FieldType};
+
+use super::result::ShowResult;
+use rutile_auth::{AccountName, Privileges, SecurityContext};
+use rutile_catalog::system_schema::text;
+use rutile_error::{Error, Result};
+use rutile_executor::system_tables::{cluster, opt_string, server, string, uint};
+use rutile_parser::ast::{AccountRef, ShowTarget};
+use rutile_planner::context::StatementContext;
+
+/// Maximum statement length in SHOW PROCESSLIST without FULL, in characters.
+const INFO_LENGTH_MAX: usize = 100;
+
+/// Builds the name-value result of SHOW VARIABLES and SHOW STATUS.
+pub fn pairs(pairs: Vec<(String, String)>) -> ShowResult {
+    let rows = pairs.into_iter().map(|(name, value)| vec![string(name), string(value)]).collect();
+    ShowResult::empty("Variable_name:64 Value:1024").with_rows(rows)
+}
+
+/// Lists or counts the previous statement's warnings, or only its errors.
+pub fn warnings(
+    count: bool,
+    limit: Option<(u64, u64)>,
+    errors_only: bool,
+    ctx: &StatementContext,
+) -> ShowResult {
+    let warnings = ctx.environment.previous_warnings();
+    let warnings =
+        warnings.into_iter().filter(|warning| !errors_only || warning.level == WarningLevel::Error);
+    if count {
+        let title = if errors_only { "@@session.error_count" } else { "@@session.warning_count" };
+        let columns = vec![(title.to_string(), FieldType::bigint_unsigned())];
+        return ShowResult { columns, rows: vec![vec![uint(warnings.count() as u64)]] };
+    }
+    let (offset, limit) = limit.unwrap_or((0, u64::MAX));
+    let level = |level| match level {
+        WarningLevel::Note => "Note",
+        WarningLevel::Warning => "Warning",
+        WarningLevel::Error => "Error",
+    };
+    let rows = warnings
+        .skip(usize::try_from(offset).unwrap_or(usize::MAX))
+        .take(usize::try_from(limit).unwrap_or(usize::MAX))
+        .map(|warning| {
+            vec![string(level(warning.level)), uint(u64::from(warning.code)), string(warning.message)]
+        })
+        .collect();
+    ShowResult::empty("Level:7 Code:int Message:512").with_rows(rows)
+}
+
+/// Lists the connections, for SHOW PROCESSLIST.
+pub async fn process_list(full: bool, ctx: &StatementContext) -> ShowResult {
+    let rows = cluster::processes(ctx).await.into_iter().map(|process| {
+        let info = process.info.map(|info| match full {
+            true => info,
+            false => info.chars().take(INFO_LENGTH_MAX).collect(),
+        });
+        vec![
+            uint(process.id),
+            string(process.user),
+            string(process.host),
+            opt_string(process.database),
+            string(process.command),
+            uint(process.seconds),
+            string(process.state),
+            opt_string(info),
+        ]
+    });
+    ShowResult::empty("Id:n User:32 Host:255 db:64 Command:16 Time:int State:30 Info")
+        .with_rows(rows.collect())
+}
+
+/// Lists the grants of `user`, or of the current account.
+///
+/// # Errors
+///
+/// Fails if access is denied, the account does not exist (1141) or a USING role is not granted to it (3530).
+pub fn grants(user: Option<&AccountRef>, using: &[AccountRef], ctx: &StatementContext) -> Result<ShowResult> {
+    let access = ctx.environment.security_context();
+    let name = resolve_account(user, &access);
+    let is_current_user = name == access.account;
+    if !is_current_user && !access.on_table("mysql", "user").has(Privileges::SELECT) {
+        return Err(access.denied(Privileges::SELECT, "user"));
+    }
+    let accounts = ctx.schema.accounts();
+    let account = accounts
+        .get(&name)
+        .ok_or_else(|| Error::NonexistingGrant { user: name.user.clone(), host: name.host.clone() })?;
+    let mandatory = ctx.environment.mandatory_roles();
+    let using: Vec<AccountName> = match is_current_user && using.is_empty() {
+        true => access.roles.iter().cloned().collect(),
+        false => using.iter().map(|role| AccountName::new(&role.user, &role.host)).collect(),
+    };
+    let is_missing = |role: &&AccountName| !account.roles.contains_key(role) && !mandatory.contains(role);
+    if let Some(role) = using.iter().find(is_missing).filter(|_| !is_current_user) {
+        return Err(Error::RoleNotGranted { role: role.quoted(), user: name.quoted() });
+    }
+    let columns = vec![(format!("Grants for {}@{}", name.user, name.host), text(1024))];
+    let lines = account.grant_lines(accounts, &using, if is_current_user { &mandatory } else { &[] });
+    Ok(ShowResult { columns, rows: lines.into_iter().map(|line| vec![string(line)]).collect() })
+}
+
+/// `SHOW CREATE USER`
+///
+/// # Errors
+///
+/// Fails if access is denied or the account does not exist.
+pub fn create_user(user: Option<&AccountRef>, ctx: &StatementContext) -> Result<ShowResult> {
+    let access = ctx.environment.security_context();
+    let name = resolve_account(user, &access);
+    let reads_accounts = access.on_table("mysql", "user").has(Privileges::SELECT);
+    if name != access.account && !reads_accounts {
+        return Err(access.denied_database("mysql"));
+    }
+    let account = ctx.schema.accounts().get(&name).ok_or_else(|| Error::UserOperationFailed {
+        operation: "SHOW CREATE USER",
+        users: name.to_string(),
+    })?;
+    let as_hex = ctx.environment.variable(None, "print_identified_with_as_hex")?.0.as_i64() == Some(1);
+    let columns = vec![(format!("CREATE USER for {}@{}", name.user, name.host), text(1024))];
+    Ok(ShowResult { columns, rows: vec![vec![string(account.create_statement(reads_accounts, as_hex))]] })
+}
+
+fn resolve_account(user: Option<&AccountRef>, access: &SecurityContext) -> AccountName {
+    match user.filter(|user| !user.current) {
+        Some(user) => AccountName::new(&user.user, &user.host),
+        None => access.account.clone(),
+    }
+}
+
+/// `SHOW ENGINE name STATUS`
+///
+/// # Errors
+///
+/// Fails with `UnknownStorageEngine` for any engine other than InnoDB.
+pub async fn engine(name: &str, option: &str, ctx: &StatementContext) -> Result<ShowResult> {
+    if !name.eq_ignore_ascii_case("innodb") {
+        return Err(Error::UnknownStorageEngine { engine: name.into() });
+    }
+    let rows = match option {
+        "STATUS" => vec![vec![
+            string("InnoDB"),
+            string(""),
+            string(rutile_executor::system_tables::engine_status(ctx).await),
+        ]],
+        _ => Vec::new(),
+    };
+    Ok(ShowResult::empty("Type:10 Name:512 Status").with_rows(rows))
+}
+
+/// Lists the supported character sets, collations, engines, plugins or privileges. Some reuse the
+/// `information_schema` rows with the columns reordered.
+pub fn list(target: &ShowTarget) -> ShowResult {
+    match target {
+        ShowTarget::CharacterSet => {
+            let rows = sorted_by_name(server::character_sets());
+            let rows = rows.into_iter().map(|row| project(&row, &[0, 2, 1, 3])).collect();
+            ShowResult::empty("Charset:64 Description:2048 Default~collation:64 Maxlen:int").with_rows(rows)
+        }
+        ShowTarget::Collation => {
+            ShowResult::empty("Collation:64 Charset:64 Id:n Default:3 Compiled:3 Sortlen:int Pad_attribute:9")
+                .with_rows(sorted_by_name(server::collations()))
+        }
+        ShowTarget::Engines => {
+            ShowResult::empty("Engine:64 Support:8 Comment:80 Transactions:3 XA:3 Savepoints:3")
+                .with_rows(server::engines())
+        }
+        ShowTarget::Plugins => {
+            let rows = server::plugins().into_iter().map(|row| project(&row, &[0, 2, 3, 5, 9])).collect();
+            ShowResult::empty("Name:64 Status:10 Type:80 Library:64 License:80").with_rows(rows)
+        }
+        _ => super::privileges::privileges(),
+    }
+}
+
+/// Sorts rows by the name in their first column.
+fn sorted_by_name(mut rows: Vec<Vec<Datum>>) -> Vec<Vec<Datum>> {
+    rows.sort_by_cached_key(|row| row[0].as_str().unwrap_or_default().to_ascii_uppercase());
+    rows
+}
+
+fn project(row: &[Datum], positions: &[usize]) -> Vec<Datum> {
+    positions.iter().map(|position| row[*position].clone()).collect()
+}

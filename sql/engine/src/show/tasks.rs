@@ -1,0 +1,69 @@
+//! SHOW BACKUPS, RESTORES and IMPORTS, and the result sets of BACKUP and RESTORE.
+
+use std::time::Duration;
+
+use rutile_client::Timestamp;
+use rutile_expr::types::Datum;
+
+use super::result::ShowResult;
+use rutile_backup::log::LogBackup;
+use rutile_backup::{BackupSummary, format_utc};
+use rutile_catalog::meta::task::BackgroundTask;
+use rutile_error::Result;
+use rutile_executor::system_tables::{opt_string, string, uint};
+use rutile_planner::context::{Output, StatementContext};
+
+/// Lists continuous backups, followed by the running and most recent tasks of this kind.
+pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ShowResult> {
+    let mut rows = Vec::new();
+    for log in LogBackup::list(&ctx.client).await?.iter().filter(|_| kind == "BACKUP") {
+        let state = log.error.as_deref().unwrap_or("continuous");
+        rows.push(vec![
+            string(log.subject()),
+            string(state),
+            Datum::Null,
+            Datum::Null,
+            Datum::Null,
+            time(log.until()),
+        ]);
+    }
+    for task in
+        BackgroundTask::list(&ctx.client).await?.iter().filter(|task| task.kind.eq_ignore_ascii_case(kind))
+    {
+        let [started, updated] = [task.started_ms, task.updated_ms].map(|ms| time(Timestamp::compose(ms, 0)));
+        rows.push(vec![
+            string(&task.subject),
+            string(task.state()),
+            uint(task.percent()),
+            task.seconds_left().map_or(Datum::Null, uint),
+            started,
+            updated,
+        ]);
+    }
+    Ok(ShowResult::empty("Subject:text State:text Percent:n Seconds_left:n Begun_UTC:32 Until_UTC:32")
+        .with_rows(rows))
+}
+
+/// Builds the single-row result of a finished BACKUP or RESTORE.
+///
+/// # Errors
+///
+/// Fails if the row cannot be converted to the column types.
+pub fn backup_result(summary: &BackupSummary, elapsed: Duration) -> Result<Output> {
+    let checksum = opt_string(summary.checksum.map(|checksum| format!("{checksum:016x}")));
+    let row = vec![
+        string(&summary.location),
+        time(summary.ts),
+        uint(summary.tables as u64),
+        uint(summary.bytes),
+        checksum,
+        string(format!("{:.2}", elapsed.as_secs_f64())),
+    ];
+    ShowResult::empty("Place:text As_of_UTC:32 Tables:n Bytes:n Checksum:16 Seconds:16")
+        .with_rows(vec![row])
+        .output()
+}
+
+fn time(ts: Timestamp) -> Datum {
+    string(format_utc(ts).trim_end_matches(" UTC"))
+}

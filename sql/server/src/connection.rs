@@ -1,0 +1,247 @@
+//! The lifecycle of a connection: login, then the command loop.
+
+use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ahash::AHashMap;
+use arrow::record_batch::RecordBatch;
+use bytes::Bytes;
+use futures::FutureExt;
+use mysql_common::constants::CapabilityFlags;
+use rutile_base::Reservation;
+use rutile_expr::types::Charset;
+use tokio::net::TcpStream;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::Shared;
+use super::command::is_validation;
+use super::compression::Algorithm;
+use super::login::{LOGIN_PAYLOAD_BYTES_MAX, LoginError, connect_timeout, host_name, log_in, reject};
+use super::packet::{PacketError, PacketIo, WaitLimits};
+use super::params::BoundTypes;
+use super::response::write_ok;
+use rutile_engine::instance::Counters;
+use rutile_engine::instance::drain::Phase;
+use rutile_engine::session::Session;
+use rutile_error::Error;
+use rutile_error::panic::panic_error;
+use rutile_planner::plan::SchemaRef;
+
+/// The protocol state of a prepared statement between commands.
+#[derive(Default)]
+pub(super) struct ClientStatement {
+    /// The most recently bound parameter types.
+    pub types: BoundTypes,
+    /// Values sent with COM_STMT_SEND_LONG_DATA, by parameter.
+    pub long_data: Vec<Option<Vec<u8>>>,
+    /// An error from COM_STMT_SEND_LONG_DATA, reported by the next execution.
+    pub long_data_error: Option<Error>,
+    /// The open cursor, if any.
+    pub cursor: Option<Cursor>,
+}
+
+/// An open cursor. Its rows are materialized until they are fetched.
+pub(super) struct Cursor {
+    pub schema: SchemaRef,
+    pub batches: Vec<RecordBatch>,
+    /// The batch being sent and its next row.
+    pub position: (usize, usize),
+    /// Memory reserved for the rows.
+    pub _reservation: Reservation,
+}
+
+/// An authenticated connection.
+pub(super) struct Conn {
+    pub shared: Arc<Shared>,
+    pub io: PacketIo,
+    pub session: Session,
+    pub capabilities: CapabilityFlags,
+    /// The client's address without the port.
+    pub host: String,
+    pub statements: AHashMap<u32, ClientStatement>,
+}
+
+/// Whether a connection continues after a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AfterCommand {
+    Continue,
+    Close,
+}
+
+/// The reason that the server closes a connection.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ConnectionError {
+    #[error(transparent)]
+    Packet(#[from] PacketError),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    /// A command panicked, so the session's state can no longer be trusted.
+    #[error("{0}")]
+    Panicked(Error),
+}
+
+/// Serves one client until the connection closes.
+pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAddr) {
+    let _ = stream.set_nodelay(true);
+    let timeout = connect_timeout(&shared);
+    let limits =
+        WaitLimits { read_timeout: timeout, write_timeout: timeout, ended: CancellationToken::new() };
+    let mut io = PacketIo::new(stream, LOGIN_PAYLOAD_BYTES_MAX, limits);
+    let counters = &shared.instance.counters;
+    let connection = match shared.instance.connect(format!("{}:{}", host_name(peer), peer.port())) {
+        Ok(connection) => connection,
+        Err(error) => {
+            Counters::increment(&counters.aborted_connects);
+            return reject(&mut io, &error, Charset::Utf8mb4).await;
+        }
+    };
+    io.limits.ended = connection.ended.clone();
+    let mut charset = Charset::Utf8mb4;
+    let logged_in = match log_in(&shared, &mut io, &connection, peer, &mut charset).await {
+        Ok(logged_in) => logged_in,
+        Err(reason) => {
+            Counters::increment(&counters.aborted_connects);
+            shared.instance.disconnect(connection.id);
+            if let LoginError::Rejected(error) = reason {
+                reject(&mut io, &error, charset).await;
+            }
+            return;
+        }
+    };
+    let host = logged_in.login.host.clone();
+    let mut session = Session::new(Arc::clone(&shared.instance), connection, logged_in.login);
+    session.set_exemption(logged_in.exemption);
+    let capabilities = logged_in.capabilities;
+    let mut conn = Conn { shared, io, session, capabilities, host, statements: AHashMap::new() };
+    let locks = Arc::clone(&conn.session.connection().leased_locks);
+    let catalog = Arc::clone(&conn.shared.instance.catalog);
+    let admitted = async {
+        conn.session.admit(logged_in.database).await?;
+        conn.session.run_init_connect().await
+    };
+    match locks.fence(&catalog, admitted).await {
+        Ok(()) => {
+            let ok = conn.session.command_ok();
+            write_ok(&mut conn.io, capabilities, 0, &ok);
+            if conn.finish_login(logged_in.compression).await.is_ok() {
+                locks.fence(&catalog, conn.run()).await;
+            }
+        }
+        Err(error) => reject(&mut conn.io, &error, charset).await,
+    }
+    conn.io.shutdown().await;
+    conn.session.close().await;
+}
+
+impl Conn {
+    /// Sends the response to the login, which is the last uncompressed packet.
+    async fn finish_login(&mut self, compression: Option<Algorithm>) -> std::io::Result<()> {
+        self.io.flush().await?;
+        let Some(algorithm) = compression else { return Ok(()) };
+        self.session.connection().compression.get_or_init(|| (algorithm.name(), algorithm.level()));
+        self.io.start_compression(algorithm)
+    }
+
+    async fn run(&mut self) {
+        let ended = self.session.connection().ended.clone();
+        let instance = Arc::clone(&self.shared.instance);
+        let drain = &instance.drain;
+        // These futures outlive the commands, so that a command does not register and deregister them.
+        let (mut on_end, mut on_closing) = (pin!(ended.cancelled()), pin!(drain.closing.cancelled()));
+        let mut idle = pin!(tokio::time::sleep(Duration::ZERO));
+        loop {
+            let settings = self.session.settings();
+            self.io.begin_command();
+            self.io.set_payload_bytes_max(settings.max_allowed_packet as usize);
+            self.io.limits.read_timeout = Duration::from_secs(settings.read_timeout_s);
+            self.io.limits.write_timeout = Duration::from_secs(settings.write_timeout_s);
+            idle.as_mut().reset(Instant::now() + Duration::from_secs(settings.wait_timeout_s));
+            let (session, statements) = (&self.session, &self.statements);
+            let has_unfinished_work =
+                || session.holds_resources() || statements.values().any(|state| state.cursor.is_some());
+            let drained = async {
+                on_closing.as_mut().await;
+                if !drain.has_reached(Phase::Aborting) && has_unfinished_work() {
+                    std::future::pending::<()>().await;
+                }
+            };
+            let payload = tokio::select! {
+                biased;
+                payload = self.io.read() => payload,
+                () = &mut idle => Err(PacketError::TimedOut),
+                () = &mut on_end => return,
+                // No error is sent: pools recognize a closed connection, but pass error 1053 on.
+                () = drained => return,
+            };
+            let outcome = match payload {
+                Ok(payload)
+                    if drain.has_reached(Phase::Handover)
+                        && is_validation(&payload)
+                        && !has_unfinished_work() =>
+                {
+                    return;
+                }
+                // After a stall, a command can arrive before the server has noticed the loss.
+                Ok(_) if self.session.has_lost_locks().await => return,
+                Ok(payload) => {
+                    let command = payload.first().copied();
+                    let result = AssertUnwindSafe(self.dispatch(payload)).catch_unwind().await;
+                    self.count_command(command);
+                    result.unwrap_or_else(|panic| {
+                        Err(ConnectionError::Panicked(panic_error("command", &*panic)))
+                    })
+                }
+                Err(error) => Err(error.into()),
+            };
+            match outcome {
+                Ok(AfterCommand::Continue) if !self.session.is_released() && !ended.is_cancelled() => {}
+                Ok(_) => return,
+                Err(error) => return self.close_with(error).await,
+            }
+        }
+    }
+
+    async fn dispatch(&mut self, payload: Bytes) -> Result<AfterCommand, ConnectionError> {
+        if self.try_point_read(&payload) {
+            self.io.flush().await?;
+            return Ok(AfterCommand::Continue);
+        }
+        // Box the future, so that idle connections do not hold the memory that a command needs.
+        Box::pin(self.command(payload)).await
+    }
+
+    /// Reports the error that closes the connection to the client, if that is still possible.
+    async fn close_with(&mut self, error: ConnectionError) {
+        Counters::increment(&self.shared.instance.counters.aborted_clients);
+        match error {
+            ConnectionError::Packet(PacketError::TooLarge { .. }) => {
+                self.send_final_error(&Error::PacketTooLarge).await;
+                self.io.drain().await;
+            }
+            ConnectionError::Packet(PacketError::OutOfOrder { .. }) => {
+                self.send_final_error(&Error::PacketsOutOfOrder).await
+            }
+            ConnectionError::Packet(PacketError::CorruptFrame) => {
+                self.send_final_error(&Error::UncompressFailed).await
+            }
+            ConnectionError::Packet(PacketError::TimedOut) => {
+                self.send_final_error(&Error::IdleTimeout).await
+            }
+            ConnectionError::Panicked(error) if self.io.discard_response() => {
+                self.send_final_error(&error).await
+            }
+            ConnectionError::Packet(PacketError::Io(_))
+            | ConnectionError::Io(_)
+            | ConnectionError::Panicked(_) => {}
+        }
+    }
+
+    pub(super) async fn send_final_error(&mut self, error: &Error) {
+        self.error(error);
+        let _ = self.io.flush().await;
+    }
+}

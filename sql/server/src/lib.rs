@@ -1,0 +1,281 @@
+//! The MySQL protocol server: listener, handshake, authentication, commands and result sets.
+//!
+//! Each connection has one task, one input buffer and one output buffer. Rows are encoded directly from Arrow
+//! columns into the output buffer, which is flushed once per response. A failure in one connection does not
+//! affect the others.
+
+mod auth;
+mod codec;
+mod command;
+mod compression;
+mod connection;
+mod dump;
+mod handshake;
+mod login;
+mod packet;
+mod params;
+mod point_read;
+mod proxy_protocol;
+mod response;
+mod resultset;
+mod run;
+pub mod status;
+pub mod status_port;
+mod text;
+mod tls;
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rutile_base::MemoryTracker;
+use rutile_base::checkpoint::preemptible;
+use rutile_client::Client;
+use rutile_proto::release::Release;
+use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::task::TaskTracker;
+
+use auth::AuthState;
+use futures::future::BoxFuture;
+use rutile_catalog::Catalog;
+use rutile_catalog::peers::Peers;
+use rutile_catalog::statistics::worker::StatsWorker;
+use rutile_ddl::job::context::JobHost;
+use rutile_ddl::job::failover;
+use rutile_engine::config::Config;
+use rutile_engine::instance::drain::{HANDOVER, Phase};
+use rutile_engine::instance::gc::GcWorker;
+use rutile_engine::instance::{Instance, VERSION};
+use rutile_engine::session::serve_explain_requests;
+use rutile_engine::variables::value_by_name;
+
+/// Time for killed connections to roll back.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A startup error, as a one-line message for the operator.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct StartError(pub String);
+
+/// State shared by all connections of a server.
+pub(crate) struct Shared {
+    instance: Arc<Instance>,
+    tls: Option<TlsAcceptor>,
+    auth: Arc<AuthState>,
+}
+
+/// A running SQL server.
+pub struct Server {
+    shared: Arc<Shared>,
+    local_addr: SocketAddr,
+    acceptor: JoinHandle<()>,
+    tasks: Vec<JoinHandle<()>>,
+    connections: TaskTracker,
+    gc_worker: JoinHandle<()>,
+    statistics: JoinHandle<()>,
+    /// The password generated for root at this startup, if any.
+    root_password: Option<String>,
+}
+
+impl Server {
+    /// Loads the catalog and starts serving.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the TLS or password configuration is invalid, a SQL server of an incompatible release is running,
+    /// or the cluster, catalog or statistics cannot be read.
+    pub fn start(
+        mut config: Config,
+        client: Client,
+        peers: Arc<Peers>,
+        listener: TcpListener,
+    ) -> BoxFuture<'static, Result<Server, StartError>> {
+        Box::pin(async move {
+            let io = |e: std::io::Error| StartError(format!("sql listener: {e}"));
+            let local_addr = listener.local_addr().map_err(io)?;
+
+            config.addr = local_addr;
+            config.validate().map_err(StartError)?;
+            let tls = tls::acceptor(&config.tls).map_err(StartError)?;
+            let configured_password = config.root_password().map_err(StartError)?;
+            let release = client
+                .refresh_release()
+                .await
+                .map_err(|e| StartError(format!("cannot query the stores: {e}")))?;
+            if release == Release::FOREIGN {
+                tracing::info!(
+                    "the stores are not Rutile stores: coprocessor pushdown and bulk load are disabled"
+                );
+            }
+            rutile_catalog::foreign_data::check(&client).await.map_err(|e| StartError(e.to_string()))?;
+            let refused = |e: rutile_error::Error| StartError(e.to_string());
+            rutile_catalog::service::release::check_servers_stopped(&client).await.map_err(refused)?;
+            peers.claim_number().await.map_err(|e| StartError(format!("cannot read the catalog: {e}")))?;
+            let catalog = Catalog::start(client.clone(), config.lease_file.as_deref(), peers).await;
+            let catalog = catalog.map_err(|e| StartError(format!("cannot read the catalog: {e}")))?;
+            rutile_catalog::service::release::exclude_servers(&client).await.map_err(refused)?;
+            let instance = Instance::new(config, client, catalog);
+            serve_explain_requests(&instance);
+            let activated = instance.activate_stored_variables().await;
+            activated.map_err(|e| StartError(format!("cannot update the stored variables: {e}")))?;
+            let statistics = instance.statistics.load(&instance.client).await;
+            statistics.map_err(|e| StartError(format!("cannot read the statistics: {e}")))?;
+            let is_exposed =
+                !local_addr.ip().to_canonical().is_loopback() && !instance.config.skip_grant_tables;
+            let root_password = instance.secure_root(configured_password, is_exposed).await;
+            let root_password =
+                root_password.map_err(|e| StartError(format!("cannot set the root password: {e}")))?;
+            let ended = instance.shutdown.clone();
+            tokio::spawn(Arc::clone(&instance.binlog).run(VERSION, ended.clone()));
+            if (instance.config.binlog || value_by_name(&instance.globals(), "rutile_binlog").is_on())
+                && !instance.catalog.snapshot().binlog_enabled()
+                && let Err(error) = instance.binlog.enable().await
+            {
+                tracing::error!(%error, "cannot enable the binary log: retry with SET GLOBAL rutile_binlog = ON");
+            }
+            let shared = Arc::new(Shared { instance, tls, auth: Arc::default() });
+            let connections = TaskTracker::new();
+            let acceptor = tokio::spawn(accept(Arc::clone(&shared), listener, connections.clone()));
+            let tasks = vec![
+                tokio::spawn(rutile_engine::events::run(Arc::clone(&shared.instance), connections.clone())),
+                tokio::spawn(Arc::clone(&shared.instance).disconnect_former_lock_holders()),
+                tokio::spawn(poll_cluster_version(shared.instance.client.clone())),
+                tokio::spawn(Arc::clone(&shared.instance.rsa_key).preload()),
+                tokio::spawn(Arc::clone(&shared.instance.xa).run_recovery()),
+                tokio::spawn(rutile_backup::log::run(
+                    Arc::clone(&shared.instance.catalog),
+                    shared.instance.config.backup_dir.clone(),
+                )),
+            ];
+            let instance = &shared.instance;
+            let life_time = Duration::from_secs(instance.config.gc_life_time_seconds);
+            let gc_worker =
+                GcWorker::new(Arc::clone(&instance.catalog), Arc::clone(&instance.named_locks), life_time);
+            let gc_worker = tokio::spawn(gc_worker.run(ended.clone()));
+            let worker = StatsWorker {
+                client: instance.client.clone(),
+                catalog: Arc::clone(&instance.catalog),
+                statistics: Arc::clone(&instance.statistics),
+                memory: Arc::clone(&instance.memory),
+                analyzed: HashMap::new(),
+            };
+            let jobs = JobHost {
+                catalog: Arc::clone(&instance.catalog),
+                statistics: Arc::clone(&instance.statistics),
+                memory: Arc::new(MemoryTracker::with_budget(&instance.memory, 0)),
+            };
+            tokio::spawn(failover::run(jobs, ended.clone()));
+            let settings = Arc::clone(instance);
+            let statistics = tokio::spawn(worker.run(move || settings.auto_analyze(), ended));
+            Ok(Server {
+                shared,
+                local_addr,
+                acceptor,
+                tasks,
+                connections,
+                gc_worker,
+                statistics,
+                root_password,
+            })
+        })
+    }
+
+    /// Returns the address on which MySQL clients connect.
+    pub fn local_addr(&self) -> SocketAddr {
+        self.local_addr
+    }
+
+    /// Returns the password generated for root at startup, if any. It should be shown to the operator once.
+    pub fn root_password(&self) -> Option<&str> {
+        self.root_password.as_deref()
+    }
+
+    /// Returns the state shared by the server's sessions.
+    pub fn instance(&self) -> &Arc<Instance> {
+        &self.shared.instance
+    }
+
+    /// Lets the clients move to other servers, and closes their connections; see [`rutile_engine::instance::drain`].
+    pub async fn drain(&self) {
+        let instance = &self.shared.instance;
+        tracing::info!(connections = instance.connection_count(), "draining");
+        instance.drain.advance(Phase::Unready);
+        self.connections.close();
+        let unused = async {
+            self.connections.wait().await;
+            if instance.drain.is_watched() {
+                std::future::pending::<()>().await;
+            }
+        };
+        let _ =
+            tokio::time::timeout(Duration::from_secs(instance.config.shutdown_delay_seconds), unused).await;
+        self.acceptor.abort();
+        instance.drain.advance(Phase::Handover);
+        let _ = tokio::time::timeout(HANDOVER, self.connections.wait()).await;
+        self.close_connections(Phase::Closing).await;
+    }
+
+    /// Closes each connection as soon as it runs no statement, and rolls back its transaction.
+    pub async fn disconnect(&self) {
+        self.close_connections(Phase::Aborting).await;
+    }
+
+    /// Enters a phase in which connections close, and kills those that remain at the deadline.
+    async fn close_connections(&self, phase: Phase) {
+        let instance = &self.shared.instance;
+        self.acceptor.abort();
+        instance.drain.advance(phase);
+        self.connections.close();
+        let timeout = Duration::from_secs(instance.config.graceful_shutdown_seconds);
+        if tokio::time::timeout(timeout, self.connections.wait()).await.is_err() {
+            tracing::warn!(
+                connections = instance.connection_count(),
+                "killing connections that are still busy"
+            );
+            instance.kill_all();
+            let _ = tokio::time::timeout(KILL_TIMEOUT, self.connections.wait()).await;
+        }
+    }
+
+    /// Stops the background tasks and leaves the cluster. Call [`Server::drain`] or [`Server::disconnect`] first.
+    pub async fn shutdown(self) {
+        let instance = &self.shared.instance;
+        instance.shutdown.cancel();
+        self.tasks.iter().for_each(JoinHandle::abort);
+        let _ = self.gc_worker.await;
+        let _ = self.statistics.await;
+        instance.catalog.stop().await;
+    }
+}
+
+/// Polls the cluster version, so that new features are enabled once the last node has been upgraded.
+async fn poll_cluster_version(client: Client) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        if let Err(error) = client.refresh_release().await {
+            tracing::debug!(%error, "failed to refresh the cluster version");
+        }
+    }
+}
+
+async fn accept(shared: Arc<Shared>, listener: TcpListener, connections: TaskTracker) {
+    loop {
+        match listener.accept().await {
+            Ok((stream, peer)) => {
+                connections.spawn(preemptible(Box::pin(connection::serve(
+                    Arc::clone(&shared),
+                    stream,
+                    peer,
+                ))));
+            }
+            Err(error) => {
+                // Most likely out of file descriptors. Wait for some to be released.
+                tracing::warn!(%error, "cannot accept a connection");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,458 @@
+//! Login: the handshake, TLS and the authentication exchange, for new connections and COM_CHANGE_USER.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use mysql_common::constants::CapabilityFlags;
+use tokio::sync::Semaphore;
+
+use super::Shared;
+use super::auth::{NONCE_BYTES, decrypt_password, native_verify, random_nonce};
+use super::compression::Algorithm;
+use super::handshake::{HandshakeResponse, SERVER_CAPABILITIES, greeting};
+use super::packet::{PacketError, PacketIo};
+use super::proxy_protocol;
+use super::response::write_error;
+use rutile_auth::password::verify;
+use rutile_auth::{Account, AccountName, AuthPlugin, Tls};
+use rutile_engine::instance::account_usage::ConnectionGuard;
+use rutile_engine::instance::connection::ConnectionHandle;
+use rutile_engine::instance::{VERSION, now_micros};
+use rutile_engine::session::Login;
+use rutile_engine::session::outage::Exemption;
+use rutile_engine::variables::{lookup, value_in};
+use rutile_error::{Error, Result};
+use rutile_expr::types::Charset;
+use rutile_monitor::audit::Event;
+
+/// Maximum payload size before authentication.
+pub const LOGIN_PAYLOAD_BYTES_MAX: usize = 128 << 10;
+const DEFAULT_PLUGIN: &str = "caching_sha2_password";
+/// AuthMoreData of caching_sha2_password.
+const FAST_AUTH_SUCCESS: [u8; 2] = [1, 3];
+const PERFORM_FULL_AUTHENTICATION: [u8; 2] = [1, 4];
+const REQUEST_PUBLIC_KEY: u8 = 2;
+/// The public key request of `sha256_password`.
+const REQUEST_PUBLIC_KEY_SHA256: u8 = 1;
+
+/// The reason that a login failed.
+pub enum LoginError {
+    /// The login was rejected with this error, which is sent to the client.
+    Rejected(Error),
+    /// The client disconnected or timed out.
+    Disconnected,
+}
+
+impl From<Error> for LoginError {
+    fn from(error: Error) -> Self {
+        LoginError::Rejected(error)
+    }
+}
+
+impl From<PacketError> for LoginError {
+    fn from(error: PacketError) -> Self {
+        match error {
+            PacketError::TooLarge { .. } => LoginError::Rejected(Error::PacketTooLarge),
+            PacketError::OutOfOrder { .. } => LoginError::Rejected(Error::PacketsOutOfOrder),
+            PacketError::CorruptFrame => LoginError::Rejected(Error::UncompressFailed),
+            PacketError::Io(_) | PacketError::TimedOut => LoginError::Disconnected,
+        }
+    }
+}
+
+impl From<std::io::Error> for LoginError {
+    fn from(_: std::io::Error) -> Self {
+        LoginError::Disconnected
+    }
+}
+
+/// A client that has logged in.
+pub struct LoggedIn {
+    /// The negotiated capabilities.
+    pub capabilities: CapabilityFlags,
+    /// The login details for the session.
+    pub login: Login,
+    /// Whether the login was checked against outdated accounts.
+    pub exemption: Exemption,
+    /// The initial database.
+    pub database: Option<String>,
+    /// The compression that starts after the response to a new connection's login.
+    pub compression: Option<Algorithm>,
+}
+
+/// Performs the handshake and authentication within `connect_timeout`. Sets `charset` to the client's as soon
+/// as it is known.
+///
+/// # Errors
+///
+/// Fails if the login is rejected, or the client disconnects or times out.
+pub async fn log_in(
+    shared: &Shared,
+    io: &mut PacketIo,
+    connection: &ConnectionHandle,
+    peer: SocketAddr,
+    charset: &mut Charset,
+) -> Result<LoggedIn, LoginError> {
+    let login = connection.ended.run_until_cancelled(log_in_untimed(shared, io, connection, peer, charset));
+    match tokio::time::timeout(connect_timeout(shared), login).await {
+        Ok(result) => result.unwrap_or(Err(LoginError::Disconnected)),
+        Err(_) if shared.instance.catalog.is_current() => Err(LoginError::Disconnected),
+        Err(_) => Err(Error::SchemaOutOfDate.into()),
+    }
+}
+
+/// Returns the time that a client has for its login.
+pub fn connect_timeout(shared: &Shared) -> Duration {
+    Duration::from_secs(shared.instance.globals().get("connect_timeout").map_or(10, |value| value.as_u64()))
+}
+
+async fn log_in_untimed(
+    shared: &Shared,
+    io: &mut PacketIo,
+    connection: &ConnectionHandle,
+    peer: SocketAddr,
+    charset: &mut Charset,
+) -> Result<LoggedIn, LoginError> {
+    let nonce = random_nonce();
+    let algorithms = value_in(&shared.instance.globals(), lookup("protocol_compression_algorithms")?);
+    let algorithms = algorithms.as_str();
+    let mut offered = SERVER_CAPABILITIES | Algorithm::capabilities(algorithms);
+    offered.set(CapabilityFlags::CLIENT_SSL, shared.tls.is_some());
+    io.write(&greeting(VERSION, connection.id, &nonce, DEFAULT_PLUGIN, offered));
+    io.flush().await?;
+    let client = client_address(shared, io, peer).await?;
+    let host = &host_name(client);
+    connection.set_host(format!("{host}:{}", client.port()));
+    let mut response = HandshakeResponse::decode(&io.read().await?)?;
+    if response.wants_tls {
+        let Some(acceptor) = &shared.tls else { return Err(Error::BadHandshake.into()) };
+        io.upgrade_to_tls(&super::tls::current(acceptor, &shared.instance.config.tls)).await?;
+        response = HandshakeResponse::decode(&io.read().await?)?;
+        if response.wants_tls {
+            return Err(Error::BadHandshake.into());
+        }
+    }
+    *charset = response.charset();
+    let must_encrypt =
+        shared.instance.globals().get("require_secure_transport").is_some_and(|value| value.is_on());
+    if must_encrypt && !io.is_tls() {
+        return Err(Error::SecureTransportRequired.into());
+    }
+    let capabilities = response.capabilities & offered;
+    let compression = Algorithm::negotiate(algorithms, response.capabilities, response.zstd_level)?;
+    let exemption = Exemption::of_login(&shared.instance.catalog, &response.user, host).await?;
+    let authenticated = authenticate(shared, io, &response, host, Some(nonce)).await?;
+    Ok(LoggedIn { compression, exemption, ..logged_in(io, response, authenticated, capabilities, host) })
+}
+
+/// Returns the client's address, which a trusted proxy may send before the first packet.
+async fn client_address(shared: &Shared, io: &mut PacketIo, peer: SocketAddr) -> std::io::Result<SocketAddr> {
+    if !shared.instance.config.proxy_protocol_networks.iter().any(|network| network.contains(peer.ip())) {
+        return Ok(peer);
+    }
+    let source = io.read_proxy_header().await.inspect_err(|error| {
+        if error.kind() == std::io::ErrorKind::InvalidData {
+            tracing::warn!(%peer, %error, "connection rejected");
+        }
+    })?;
+    Ok(source.map_or(peer, |source| proxy_protocol::client_address(peer, source)))
+}
+
+/// Returns the host by which accounts match a client.
+pub fn host_name(client: SocketAddr) -> String {
+    match client.ip().to_canonical() {
+        ip if ip.is_loopback() => "localhost".to_owned(),
+        ip => ip.to_string(),
+    }
+}
+
+fn logged_in(
+    io: &PacketIo,
+    response: HandshakeResponse,
+    authenticated: Authenticated,
+    capabilities: CapabilityFlags,
+    host: &str,
+) -> LoggedIn {
+    let login = Login {
+        user: response.user,
+        account: authenticated.account,
+        password_expired: authenticated.password_expired,
+        connection_guard: authenticated.connection_guard,
+        host: host.to_owned(),
+        collation_id: response.collation_id,
+        client_found_rows: capabilities.contains(CapabilityFlags::CLIENT_FOUND_ROWS),
+        deprecate_eof: capabilities.contains(CapabilityFlags::CLIENT_DEPRECATE_EOF),
+        interactive: capabilities.contains(CapabilityFlags::CLIENT_INTERACTIVE),
+        tls: io.tls_details(),
+    };
+    LoggedIn {
+        capabilities,
+        login,
+        exemption: Exemption::default(),
+        database: response.database,
+        compression: None,
+    }
+}
+
+/// Authenticates COM_CHANGE_USER. The client's response is for the original challenge, which is not retained,
+/// so a new challenge is always sent.
+///
+/// # Errors
+///
+/// Fails if the login is rejected or the client disconnects.
+pub async fn change_user(
+    shared: &Shared,
+    io: &mut PacketIo,
+    response: HandshakeResponse,
+    host: &str,
+) -> Result<LoggedIn, LoginError> {
+    let capabilities = response.capabilities;
+    let exemption = Exemption::of_login(&shared.instance.catalog, &response.user, host).await?;
+    let authenticated = authenticate(shared, io, &response, host, None).await?;
+    Ok(LoggedIn { exemption, ..logged_in(io, response, authenticated, capabilities, host) })
+}
+
+/// Runs `challenge` and records the result in the audit log.
+async fn authenticate(
+    shared: &Shared,
+    io: &mut PacketIo,
+    response: &HandshakeResponse,
+    host: &str,
+    nonce: Option<[u8; NONCE_BYTES]>,
+) -> Result<Authenticated, LoginError> {
+    let result = challenge(shared, io, response, host, nonce).await;
+    let error = match &result {
+        Ok(_) => 0,
+        Err(LoginError::Rejected(error)) => error.code(),
+        Err(LoginError::Disconnected) => Error::BadHandshake.code(),
+    };
+    shared.instance.audit.add(Event { event: "login", user: &response.user, host, error, statement: None });
+    result
+}
+
+/// Finds the account and verifies the client's password. `nonce` is the challenge that `response.auth`
+/// responds to.
+async fn challenge(
+    shared: &Shared,
+    io: &mut PacketIo,
+    response: &HandshakeResponse,
+    host: &str,
+    nonce: Option<[u8; NONCE_BYTES]>,
+) -> Result<Authenticated, LoginError> {
+    if shared.instance.config.skip_grant_tables {
+        return Ok(Authenticated {
+            account: Account::root().name,
+            password_expired: false,
+            connection_guard: None,
+        });
+    }
+    let schema = shared.instance.catalog.snapshot();
+    let accounts = schema.accounts();
+    let matched = accounts.find(&response.user, host);
+    if matched.is_some_and(|account| !accounts.allows_login_from(account, host)) {
+        tracing::warn!(
+            user = response.user,
+            host,
+            "login rejected: an administrative account without a password may connect only from localhost"
+        );
+    }
+    let matched = matched.filter(|account| accounts.allows_login_from(account, host));
+    let access_denied = |auth_data: &[u8]| Error::AccessDenied {
+        user: response.user.clone(),
+        host: host.to_owned(),
+        using_password: if auth_data.is_empty() || auth_data == [0] { "NO" } else { "YES" },
+    };
+    // An unknown user goes through the same exchange as one with a password and fails only at the end.
+    let unknown = || {
+        let mut unknown = Account::new(AccountName::new(&response.user, host));
+        unknown.auth = vec![b'*'];
+        unknown
+    };
+    let account = matched.cloned().unwrap_or_else(|| Arc::new(unknown()));
+    let client_plugin = response.plugin.as_deref().unwrap_or("mysql_native_password");
+    let is_known_plugin = AuthPlugin::from_name(client_plugin).is_ok();
+    let empty = response.auth.is_empty() || response.auth == [0];
+    if account.auth.is_empty() && is_known_plugin && nonce.is_some() {
+        shared.instance.failed_logins.record(&account.name, host, empty).await?;
+        return match empty {
+            true => admit(shared, &account, response, host, io.is_tls()),
+            false => Err(access_denied(&response.auth).into()),
+        };
+    }
+    // A client that lacks the announced plugin, such as a MariaDB replica, sends no data and awaits a new challenge.
+    let awaits_challenge = empty && response.plugin.as_deref().is_some_and(|plugin| plugin != DEFAULT_PLUGIN);
+    let (nonce, auth_data) = match nonce {
+        Some(nonce) if client_plugin == account.plugin.name() && !awaits_challenge => {
+            (nonce, Bytes::copy_from_slice(&response.auth))
+        }
+        _ => switch_auth_plugin(io, account.plugin).await?,
+    };
+    let verified = verify_password(shared, io, &account, &nonce, &auth_data).await?;
+    let Some(account) = matched else { return Err(access_denied(&auth_data).into()) };
+    shared.instance.failed_logins.record(&account.name, host, verified).await?;
+    if !verified {
+        return Err(access_denied(&auth_data).into());
+    }
+    admit(shared, account, response, host, io.is_tls())
+}
+
+/// An authenticated account.
+struct Authenticated {
+    account: AccountName,
+    /// Whether the password has expired, so the session may only change it.
+    password_expired: bool,
+    connection_guard: Option<ConnectionGuard>,
+}
+
+/// Applies the checks that follow password verification: account lock, TLS, password expiration and
+/// connection limits.
+fn admit(
+    shared: &Shared,
+    account: &Account,
+    response: &HandshakeResponse,
+    host: &str,
+    is_tls: bool,
+) -> Result<Authenticated, LoginError> {
+    if account.locked {
+        let user = &response.user;
+        return Err(Error::AccountHasBeenLocked { user: user.clone(), host: host.to_owned() }.into());
+    }
+    if account.options.tls == Tls::Ssl && !is_tls {
+        let using_password = if account.auth.is_empty() { "NO" } else { "YES" };
+        let (user, host) = (response.user.clone(), host.to_owned());
+        return Err(Error::AccessDenied { user, host, using_password }.into());
+    }
+    let globals = shared.instance.globals();
+    let lifetime_days = globals.get("default_password_lifetime").map_or(0, |days| days.as_u64());
+    let password_expired = account.options.is_expired(lifetime_days, now_micros() / 1000);
+    if password_expired
+        && !response.capabilities.contains(CapabilityFlags::CLIENT_CAN_HANDLE_EXPIRED_PASSWORDS)
+    {
+        return Err(Error::MustChangePasswordLogin.into());
+    }
+    let connections_max = globals.get("max_user_connections").map_or(0, |max| max.as_u64());
+    let connection_guard =
+        shared.instance.account_limiter.connect(account, connections_max, Instant::now())?;
+    Ok(Authenticated { account: account.name.clone(), password_expired, connection_guard })
+}
+
+/// Sends an AuthSwitchRequest with a new challenge and reads the response.
+async fn switch_auth_plugin(
+    io: &mut PacketIo,
+    plugin: AuthPlugin,
+) -> Result<([u8; NONCE_BYTES], Bytes), LoginError> {
+    let nonce = random_nonce();
+    let out = io.begin_packet();
+    out.push(0xfe);
+    out.extend_from_slice(plugin.name().as_bytes());
+    out.push(0);
+    out.extend_from_slice(&nonce);
+    out.push(0);
+    io.end_packet();
+    io.flush().await?;
+    Ok((nonce, io.read().await?))
+}
+
+async fn verify_password(
+    shared: &Shared,
+    io: &mut PacketIo,
+    account: &Account,
+    nonce: &[u8; NONCE_BYTES],
+    auth_data: &Bytes,
+) -> Result<bool, LoginError> {
+    if account.auth.is_empty() {
+        return Ok(auth_data.is_empty() || auth_data[..] == [0]);
+    }
+    match account.plugin {
+        AuthPlugin::NativePassword => {
+            let verify = |stored: &Vec<u8>| {
+                std::str::from_utf8(stored).is_ok_and(|stored| native_verify(stored, nonce, auth_data))
+            };
+            Ok(account.password_hashes().any(verify))
+        }
+        AuthPlugin::CachingSha2Password => verify_caching_sha2(shared, io, account, nonce, auth_data).await,
+        AuthPlugin::Sha256Password => {
+            let password = cleartext_password(shared, io, nonce, auth_data.to_vec()).await?;
+            let account = Account::clone(account);
+            run_blocking(move || account.password_hashes().any(|stored| verify(stored, &password))).await
+        }
+    }
+}
+
+async fn verify_caching_sha2(
+    shared: &Shared,
+    io: &mut PacketIo,
+    account: &Account,
+    nonce: &[u8; NONCE_BYTES],
+    auth_data: &Bytes,
+) -> Result<bool, LoginError> {
+    if auth_data.is_empty() || auth_data[..] == [0] {
+        return Ok(false);
+    }
+    if account
+        .password_hashes()
+        .any(|stored| shared.auth.verify_cached(stored, nonce, auth_data) == Some(true))
+    {
+        io.write(&FAST_AUTH_SUCCESS);
+        return Ok(true);
+    }
+    io.write(&PERFORM_FULL_AUTHENTICATION);
+    io.flush().await?;
+    let packet = io.read().await?.to_vec();
+    let password = cleartext_password(shared, io, nonce, packet).await?;
+    let (auth, account) = (Arc::clone(&shared.auth), Account::clone(account));
+    run_blocking(move || account.password_hashes().any(|stored| auth.verify_full(stored, &password))).await
+}
+
+/// Returns the client's password, which is sent in cleartext over TLS and RSA-encrypted otherwise.
+async fn cleartext_password(
+    shared: &Shared,
+    io: &mut PacketIo,
+    nonce: &[u8; NONCE_BYTES],
+    mut data: Vec<u8>,
+) -> Result<Vec<u8>, LoginError> {
+    if !io.is_tls() {
+        let requests_key = data == [REQUEST_PUBLIC_KEY] || data == [REQUEST_PUBLIC_KEY_SHA256];
+        let key = match requests_key {
+            true => shared.instance.rsa_key.get_or_substitute(shared.instance.catalog.is_current()).await?,
+            false => shared.instance.rsa_key.get().await?,
+        };
+        if requests_key {
+            let out = io.begin_packet();
+            out.push(1);
+            out.extend_from_slice(key.public_pem.as_bytes());
+            io.end_packet();
+            io.flush().await?;
+            data = io.read().await?.to_vec();
+        }
+        let nonce = *nonce;
+        data = run_blocking(move || decrypt_password(&key, &nonce, &data)).await??;
+    }
+    if data.last() == Some(&0) {
+        data.pop();
+    }
+    Ok(data)
+}
+
+/// Runs hashing or RSA on a blocking thread, because it takes milliseconds. Logins use at most half of the CPUs, so that
+/// clients without an account cannot starve the others.
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, LoginError> {
+    static THREADS: LazyLock<Semaphore> = LazyLock::new(|| {
+        Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from).div_ceil(2))
+    });
+    let permit = THREADS.acquire().await;
+    let work = move || {
+        let _permit = permit;
+        work()
+    };
+    tokio::task::spawn_blocking(work).await.map_err(|e| Error::internal(e.to_string()).into())
+}
+
+/// Sends a login error in `charset` and closes the connection.
+pub async fn reject(io: &mut PacketIo, error: &Error, charset: Charset) {
+    write_error(io, error, charset);
+    let _ = io.flush().await;
+    io.shutdown().await;
+}

@@ -1,0 +1,163 @@
+//! `rutile import`: loads dumps and data files into a server over the MySQL protocol.
+//!
+//! DDL statements run unchanged. Rows, whether from INSERT statements or from data files, become one LOAD
+//! DATA LOCAL statement per table, which the server runs as a bulk load if the table is empty. Several tables
+//! are imported concurrently. Each is imported atomically and then recorded in the checkpoint.
+
+pub mod args;
+mod checkpoint;
+mod csv;
+pub mod error;
+mod file;
+mod follow;
+mod foreign;
+mod load;
+mod names;
+mod parquet;
+mod progress;
+pub mod remote;
+mod script;
+mod sources;
+mod sql_reader;
+mod values;
+
+use std::future::Future;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures::{StreamExt, TryStreamExt, stream};
+
+use self::checkpoint::Checkpoint;
+use self::load::TableLoad;
+use self::names::SourceNames;
+use self::progress::ImportProgress;
+use self::script::DumpRunner;
+use self::sources::Sources;
+use crate::args::{Dialect, ImportArgs};
+use crate::error::Result;
+use crate::remote::RemoteServer;
+
+/// State shared by all parts of an import.
+pub struct Import {
+    args: ImportArgs,
+    server: RemoteServer,
+    jobs: usize,
+    progress: ImportProgress,
+    checkpoint: Checkpoint,
+    /// The databases, tables and views that the dumps have defined so far.
+    names: SourceNames,
+    /// An earlier run has imported some of the tables.
+    is_resumed: bool,
+}
+
+impl Import {
+    /// Waits for a table's load to finish and records it in the checkpoint.
+    async fn finish(&self, load: TableLoad) -> Result<()> {
+        let name = load.name.to_string();
+        let (rows, warnings) = load.finish().await?;
+        for warning in warnings {
+            self.progress.print_line(&format!("warning: {warning}"));
+        }
+        self.progress.add_rows(rows);
+        self.checkpoint.add(&name)
+    }
+
+    async fn run(self: &Arc<Self>, sources: Sources) -> Result<()> {
+        let database = self.args.database.clone().unwrap_or_default();
+        for (database, path) in &sources.schemas {
+            self.run_file(database, std::slice::from_ref(path)).await?;
+        }
+        for path in &sources.dumps {
+            if self.args.dialect != Dialect::Mysql {
+                Box::pin(foreign::load(self, path, self.args.dialect)).await?;
+                continue;
+            }
+            self.run_file(&database, std::slice::from_ref(path)).await?;
+        }
+        let statements =
+            sources.inserts.iter().filter(|(name, _)| !self.checkpoint.contains(&name.to_string()));
+        let statements = statements.map(|(name, files)| boxed(self.run_file(&name.database, files)));
+        let fields = sources.csv.iter().filter(|(name, _)| !self.checkpoint.contains(&name.to_string()));
+        let fields = fields.map(|(name, files)| boxed(csv::load(self, name.clone(), files)));
+        let columns = sources.parquet.iter().filter(|(name, _)| !self.checkpoint.contains(&name.to_string()));
+        let columns = columns.map(|(name, files)| boxed(parquet::load(self, name.clone(), files)));
+        let tables: Vec<_> = statements.chain(fields).chain(columns).collect();
+        stream::iter(tables).buffer_unordered(self.jobs).try_collect::<()>().await?;
+        for (database, path) in &sources.post_data {
+            self.run_file(database, std::slice::from_ref(path)).await?;
+        }
+        Ok(())
+    }
+
+    async fn run_file(self: &Arc<Self>, database: &str, files: &[PathBuf]) -> Result<()> {
+        let mut script = DumpRunner::new(self, database).await?;
+        for path in files {
+            script.run(path).await?;
+        }
+        script.finish().await
+    }
+}
+
+fn boxed<'a>(
+    load: impl Future<Output = Result<()>> + Send + 'a,
+) -> futures::future::BoxFuture<'a, Result<()>> {
+    Box::pin(load)
+}
+
+/// Runs the command.
+///
+/// # Errors
+///
+/// Fails if a source cannot be read or parsed, the checkpoint is unusable, or the server rejects a statement.
+pub async fn run(args: &ImportArgs) -> Result<()> {
+    if let Some(url) = &args.follow {
+        return Box::pin(follow::run(url, args)).await;
+    }
+    let sources = Sources::find(args)?;
+    let server = RemoteServer::from_args(&args.to)?;
+    let progress = ImportProgress::default();
+    for file in sources.files() {
+        progress.expect_bytes(file.metadata().map_or(0, |metadata| metadata.len()));
+    }
+    let checkpoint = Checkpoint::open(args.checkpoint.clone(), &args.sources)?;
+    let is_resumed = checkpoint.count() > 0;
+    if is_resumed {
+        progress.print_line(&format!(
+            "{} tables are already imported ({})",
+            checkpoint.count(),
+            args.checkpoint.display()
+        ));
+    }
+    let jobs = args.jobs.max(1);
+    let names = SourceNames::default();
+    let import =
+        Arc::new(Import { args: args.clone(), server, jobs, progress, checkpoint, names, is_resumed });
+    let start = Instant::now();
+    import.progress.show();
+    let subject: Vec<_> = args.sources.iter().map(|path| path.display().to_string()).collect();
+    let result = import.progress.run_reported(&import.server, &subject.join(", "), import.run(sources)).await;
+    import.progress.end();
+    match result {
+        Ok(()) => {
+            let (rows, tables) = (import.progress.rows(), import.checkpoint.count());
+            let seconds = start.elapsed().as_secs_f64();
+            let tables = if tables == 1 { "1 table".to_owned() } else { format!("{tables} tables") };
+            import.progress.print_line(&format!("{rows} rows, {tables} in {seconds:.1} s"));
+            import.checkpoint.remove();
+            Ok(())
+        }
+        Err(error) => {
+            match import.checkpoint.count() {
+                0 => import.checkpoint.remove(),
+                count => {
+                    let path = import.args.checkpoint.display();
+                    import.progress.print_line(&format!(
+                        "{count} tables were imported; rerun the command to resume ({path})"
+                    ));
+                }
+            }
+            Err(error)
+        }
+    }
+}

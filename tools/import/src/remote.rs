@@ -1,0 +1,98 @@
+//! MySQL protocol client that the command-line tools use to reach a SQL server.
+
+use std::path::Path;
+
+use mysql_async::{Conn, Opts, OptsBuilder, SslOpts, Value};
+use rutile_net::tls::{AUTHORITY_FILE, certs_dir};
+
+use crate::args::ServerArgs;
+use crate::error::{Error, Result};
+
+/// Address and credentials of a SQL server.
+#[derive(Clone)]
+pub struct RemoteServer(pub Opts);
+
+impl RemoteServer {
+    /// Builds the connection options from command-line arguments.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `Config` if the port is invalid or the password file cannot be read.
+    pub fn from_args(args: &ServerArgs) -> Result<RemoteServer> {
+        let (host, port) = args.server.rsplit_once(':').unwrap_or((&args.server, "4000"));
+        let port = port.parse().map_err(|_| Error::Config(format!("{}: invalid port", args.server)))?;
+        let password = args
+            .password_file
+            .as_deref()
+            .map(read_secret)
+            .transpose()?
+            .or_else(|| std::env::var("RUTILE_PASSWORD").ok());
+        let tls = certs_dir(&args.certs)
+            .map(|dir| SslOpts::default().with_root_certs(vec![dir.join(AUTHORITY_FILE).into()]));
+        Ok(RemoteServer(
+            OptsBuilder::default()
+                .ip_or_hostname(host)
+                .tcp_port(port)
+                .user(Some(&args.user))
+                .pass(password)
+                .ssl_opts(tls)
+                .into(),
+        ))
+    }
+
+    /// Returns `host:port`.
+    pub fn address(&self) -> String {
+        format!("{}:{}", self.0.ip_or_hostname(), self.0.tcp_port())
+    }
+
+    /// Opens a connection. An empty `database` selects none.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `Connection` if the server is unreachable or rejects the login.
+    pub async fn connect(&self, database: &str) -> Result<Conn> {
+        let options = OptsBuilder::from_opts(self.0.clone())
+            .prefer_socket(false)
+            // A load waits for its source, and a read for the loads.
+            .setup(vec!["SET net_read_timeout = 28800, net_write_timeout = 28800"])
+            .db_name((!database.is_empty()).then_some(database));
+        Conn::new(options).await.map_err(|error| Error::Connection(format!("{}: {error}", self.address())))
+    }
+}
+
+/// Reads a secret from a file, without its trailing newline.
+///
+/// # Errors
+///
+/// Fails with `Config` if the file cannot be read.
+pub fn read_secret(path: &Path) -> Result<String> {
+    let text = std::fs::read_to_string(path)
+        .map_err(|error| Error::Config(format!("{}: {error}", path.display())))?;
+    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
+}
+
+/// Converts a MySQL client error to a user-facing error.
+pub fn client_error(error: &mysql_async::Error) -> Error {
+    match error {
+        mysql_async::Error::Server(error) => {
+            Error::Import(format!("ERROR {} ({}): {}", error.code, error.state, error.message))
+        }
+        other => Error::Connection(other.to_string()),
+    }
+}
+
+impl From<mysql_async::Error> for Error {
+    fn from(error: mysql_async::Error) -> Error {
+        client_error(&error)
+    }
+}
+
+/// Quotes an identifier.
+pub fn quoted(name: &str) -> String {
+    format!("`{}`", name.replace('`', "``"))
+}
+
+/// Quotes a string literal.
+pub fn literal(text: &str) -> String {
+    Value::from(text).as_sql(false)
+}
