@@ -415,10 +415,6 @@ impl<'a> Parser<'a> {
     }
 
     /// `[schema.]name`
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn object_name(&mut self) -> Result<ObjectName> {
         if self.is(Tok::Dot) {
             self.bump();
@@ -457,10 +453,6 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses a comma-separated list of object names.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn object_names(&mut self) -> Result<Vec<ObjectName>> {
         self.comma_list(Self::object_name)
     }
@@ -551,10 +543,6 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses an identifier or a string, as used for character set, engine and host names.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn ident_or_string(&mut self) -> Result<String> {
         match self.tok.kind {
             Tok::Str => self.string(),
@@ -563,10 +551,6 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses a character set or collation name in lower case. The keyword `BINARY` is accepted as a name.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn charset_word(&mut self) -> Result<String> {
         if self.eat_kw("BINARY") {
             return Ok("binary".into());
@@ -575,10 +559,6 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses a character set name and warns if it is deprecated.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn charset_name(&mut self) -> Result<String> {
         let name = self.charset_word()?;
         self.warn_deprecated_charset(&name);
@@ -586,10 +566,6 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses a collation name and warns if it is deprecated.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn collation_name(&mut self) -> Result<String> {
         let name = self.charset_word()?;
         self.warn_deprecated_collation(&name);

@@ -11,10 +11,6 @@ use crate::lexer::Tok;
 
 impl Parser<'_> {
     /// Parses INSERT or REPLACE.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn insert(&mut self) -> Result<Statement> {
         self.hints(1);
         let replace = self.upper_word()? == "REPLACE";
@@ -110,10 +106,6 @@ impl Parser<'_> {
     }
 
     /// Parses a comma-separated list of `column = value` assignments.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn assignments(&mut self) -> Result<Vec<Assignment>> {
         self.comma_list(|p| {
             let column = p.column_name()?;
@@ -125,10 +117,6 @@ impl Parser<'_> {
     }
 
     /// Parses UPDATE.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn update(&mut self, with: Option<With>) -> Result<Statement> {
         let hints = self.hints(1);
         self.expect_kw("UPDATE")?;
@@ -166,10 +154,6 @@ impl Parser<'_> {
     }
 
     /// Parses DELETE.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn delete(&mut self, with: Option<With>) -> Result<Statement> {
         let hints = self.hints(1);
         self.expect_kw("DELETE")?;
@@ -242,10 +226,6 @@ impl Parser<'_> {
     }
 
     /// Parses LOAD DATA or LOAD XML.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn load_data(&mut self) -> Result<Statement> {
         self.expect_kw("LOAD")?;
         let is_xml = self.eat_any(&["DATA", "XML"]).ok_or_else(|| self.error())? == "XML";

@@ -22,9 +22,6 @@ enum Parenthesized {
 }
 
 impl Parser<'_> {
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn table_refs(&mut self) -> Result<Vec<TableRef>> {
         self.comma_list(Self::table_ref)
     }
@@ -182,17 +179,10 @@ impl Parser<'_> {
     }
 
     /// Parses an optional `PARTITION (p, …)` clause.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn partition_names(&mut self) -> Result<Vec<Ident>> {
         if self.eat_kw("PARTITION") { self.paren_list(Self::ident) } else { Ok(Vec::new()) }
     }
 
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn table_alias(&mut self) -> Result<Option<Ident>> {
         if self.eat_kw("AS") {
             return Ok(Some(self.alias()?));

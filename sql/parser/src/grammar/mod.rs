@@ -1,4 +1,7 @@
 //! Recursive-descent parser for MySQL's grammar: the entry points, and one module per family of rules.
+//!
+//! Every rule returns a syntax error if the input does not match it.
+#![allow(clippy::missing_errors_doc)]
 
 pub(crate) mod admin;
 pub(crate) mod cursor;

@@ -49,20 +49,12 @@ impl Parser<'_> {
     }
 
     /// Parses a query with its WITH, ORDER BY, LIMIT, INTO and locking clauses.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn query(&mut self) -> Result<Query> {
         let with = if self.is_kw("WITH") { Some(self.with_clause()?) } else { None };
         self.query_after_with(with)
     }
 
     /// Parses a query whose optional WITH clause has been consumed.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn query_after_with(&mut self, with: Option<With>) -> Result<Query> {
         self.query_rest(with, None)
     }
@@ -135,9 +127,6 @@ impl Parser<'_> {
         }
     }
 
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn with_clause(&mut self) -> Result<With> {
         self.expect_kw("WITH")?;
         let recursive = self.eat_kw("RECURSIVE");
@@ -428,10 +417,6 @@ impl Parser<'_> {
     }
 
     /// Parses an optional `LIMIT [offset,] count` or `LIMIT count OFFSET offset`.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn limit(&mut self) -> Result<Option<Limit>> {
         if !self.eat_kw("LIMIT") {
             return Ok(None);

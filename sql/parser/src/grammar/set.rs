@@ -213,10 +213,6 @@ impl Parser<'_> {
     }
 
     /// `DEFAULT | NONE | ALL [EXCEPT roles] | roles`
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn role_set(&mut self) -> Result<SetRole> {
         if self.eat_kw("DEFAULT") {
             return Ok(SetRole::Default);

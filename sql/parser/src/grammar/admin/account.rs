@@ -211,10 +211,6 @@ impl Parser<'_> {
     }
 
     /// Parses the rest of CREATE ROLE.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn create_role(&mut self) -> Result<Statement> {
         let if_not_exists = self.eat_if_not_exists()?;
         Ok(Statement::CreateRole { if_not_exists, roles: self.comma_list(Self::account)? })

@@ -7,10 +7,6 @@ use rutile_error::Result;
 
 impl Parser<'_> {
     /// Parses a BACKUP or RESTORE statement, starting at its first keyword.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn backup(&mut self, is_restore: bool) -> Result<Statement> {
         self.bump();
         let mut options = BackupOptions::default();

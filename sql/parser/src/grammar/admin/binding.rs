@@ -22,10 +22,6 @@ impl Parser<'_> {
     }
 
     /// `[FOR statement] USING statement`
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn create_binding(&mut self, global: bool) -> Result<Statement> {
         let original = if self.eat_kw("FOR") { Some(self.statement_text()?) } else { None };
         self.expect_kw("USING")?;
@@ -41,10 +37,6 @@ impl Parser<'_> {
 
     /// Parses the target of a binding statement: `FOR statement [USING statement]` or `FOR SQL DIGEST
     /// 'digest'`.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn binding_target(&mut self, global: bool, action: BindingAction) -> Result<Statement> {
         self.expect_kw("FOR")?;
         if self.eat_kws(&["SQL", "DIGEST"]) {

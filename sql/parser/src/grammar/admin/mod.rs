@@ -12,10 +12,6 @@ use rutile_error::Result;
 
 impl Parser<'_> {
     /// `RECOVER TABLE table`, `FLASHBACK TABLE table [TO name]`
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn recover_table(&mut self, allows_rename: bool) -> Result<Statement> {
         self.bump();
         self.expect_kw("TABLE")?;
@@ -25,10 +21,6 @@ impl Parser<'_> {
     }
 
     /// Parses an ADMIN statement.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn admin(&mut self) -> Result<Statement> {
         self.bump();
         if self.eat_kw("SHOW") {

@@ -200,10 +200,6 @@ impl Parser<'_> {
     }
 
     /// Parses the value of `ALGORITHM [=]` or `LOCK [=]`.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn algorithm_or_lock_value(&mut self) -> Result<String> {
         self.eat(Tok::Eq);
         if self.eat_kw("DEFAULT") { Ok("DEFAULT".to_owned()) } else { self.ident() }
@@ -367,10 +363,6 @@ impl Parser<'_> {
     }
 
     /// Parses RENAME TABLE and RENAME USER.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn rename(&mut self) -> Result<Statement> {
         self.expect_kw("RENAME")?;
         if self.eat_kw("USER") {

@@ -70,10 +70,6 @@ impl Parser<'_> {
     }
 
     /// Parses the rest of ALTER DATABASE.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn alter_database(&mut self) -> Result<Statement> {
         let options_next =
             self.is_kw("DEFAULT") || self.is_kw("CHARACTER") || self.is_kw("COLLATE") || self.is_kw("READ");
@@ -169,10 +165,6 @@ impl Parser<'_> {
     }
 
     /// Parses a column definition.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn column_def(&mut self) -> Result<ColumnDef> {
         let mut name = self.ident()?;
         // A column name may be qualified with its table.
@@ -183,10 +175,6 @@ impl Parser<'_> {
     }
 
     /// Parses the type and options of a column whose name has been consumed.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn column_def_after(&mut self, name: Ident) -> Result<ColumnDef> {
         let ty = self.data_type()?;
         let mut options = Vec::new();
@@ -293,10 +281,6 @@ impl Parser<'_> {
 
     /// Parses a column default: a literal, a synonym of NOW, or a parenthesized expression. Returns the
     /// expression, its text and whether it was parenthesized.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn default_value(&mut self) -> Result<(Expr, String, bool)> {
         if self.eat(Tok::LParen) {
             let start = self.tok.start;
@@ -402,10 +386,6 @@ impl Parser<'_> {
     }
 
     /// Parses an index or table constraint. Consumes nothing if a column definition follows.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn table_constraint(&mut self) -> Result<Option<TableConstraint>> {
         if !self.is(Tok::Word) {
             return Ok(None);
@@ -451,10 +431,6 @@ impl Parser<'_> {
     }
 
     /// `ALGORITHM = …` and `LOCK = …` after CREATE and DROP INDEX.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn algorithm_and_lock(&mut self) -> Result<Vec<AlterAction>> {
         let mut actions = Vec::new();
         while let Some(word) = self.eat_any(&["ALGORITHM", "LOCK"]) {

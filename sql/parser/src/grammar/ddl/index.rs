@@ -32,10 +32,6 @@ impl Parser<'_> {
     }
 
     /// `name[(n)] | (expr)` with ASC or DESC.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn index_column(&mut self) -> Result<IndexColumn> {
         let part = if self.eat(Tok::LParen) {
             let start = self.tok.start;

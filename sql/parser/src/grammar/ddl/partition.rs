@@ -284,10 +284,6 @@ impl Parser<'_> {
     }
 
     /// Parses a partition operation of ALTER TABLE. Returns `None` if the next action is not one.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn partition_action(&mut self) -> Result<Option<PartitionAction>> {
         use PartitionAction as A;
         if self.is_kw("PARTITION") {

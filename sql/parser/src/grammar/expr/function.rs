@@ -105,10 +105,6 @@ impl Parser<'_> {
     }
 
     /// Parses a call of a function with special syntax. Returns `None` if the current word is not one.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     #[inline(never)]
     pub fn special_call(&mut self) -> Result<Option<Expr>> {
         let token = self.tok;
@@ -341,10 +337,6 @@ impl Parser<'_> {
     }
 
     /// Parses an ordinary function call whose name has been consumed.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     #[inline(never)]
     pub fn call(&mut self, schema: Option<Ident>, name: Ident) -> Result<Expr> {
         self.expect(Tok::LParen)?;
@@ -519,10 +511,6 @@ impl Parser<'_> {
     }
 
     /// Parses an optional `ORDER BY` clause.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn order_by(&mut self) -> Result<Vec<OrderItem>> {
         if !self.eat_kw("ORDER") {
             return Ok(Vec::new());
@@ -531,9 +519,6 @@ impl Parser<'_> {
         self.comma_list(Self::order_item)
     }
 
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn order_item(&mut self) -> Result<OrderItem> {
         let expr = self.expr()?;
         let desc = self.eat_kw("DESC");

@@ -53,10 +53,6 @@ impl Parser<'_> {
     }
 
     /// `INTERVAL value unit` as an argument.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn interval(&mut self) -> Result<Expr> {
         self.expect_kw("INTERVAL")?;
         let value = Box::new(self.expr()?);

@@ -93,10 +93,6 @@ impl Parser<'_> {
     }
 
     /// Parses the arguments of `JSON_VALUE(document, path [RETURNING type] [… ON EMPTY] [… ON ERROR])`.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn json_value(&mut self) -> Result<Expr> {
         let document = self.expr()?;
         self.expect(Tok::Comma)?;

@@ -55,17 +55,10 @@ impl Parser<'_> {
 
     /// Parses an expression without comparison or logical operators (MySQL's `bit_expr`), such as a bound of
     /// BETWEEN.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn bit_expr(&mut self) -> Result<Expr> {
         self.expr_prec(prec::BIT_OR)
     }
 
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn expr_list(&mut self) -> Result<Vec<Expr>> {
         self.comma_list(Self::expr)
     }
@@ -284,10 +277,6 @@ impl Parser<'_> {
     }
 
     /// Parses a primary expression with its unary prefix and postfix operators.
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     #[inline(never)]
     pub fn simple_expr(&mut self) -> Result<Expr> {
         let op = match self.tok.kind {
@@ -560,10 +549,6 @@ impl Parser<'_> {
     }
 
     /// `[[schema.]table.]column`
-    ///
-    /// # Errors
-    ///
-    /// Returns a syntax error if the input does not match this rule.
     pub fn column_name(&mut self) -> Result<ColumnName> {
         let first = self.alias()?;
         match self.column_rest(first)? {
