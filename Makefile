@@ -51,10 +51,10 @@ test: setup ## Run the unit, SQL, cluster, fault and client tests.
 slt: rocksdb ## Run only the SQL cases.
 	scripts/test.sh --workspace --test slt
 
-slt-peer: rocksdb ## Run the SQL cases against another MySQL server: make slt-peer MYSQL_PEER=host:port
-	@[ -n "$(MYSQL_PEER)" ] || { echo "name the server: make slt-peer MYSQL_PEER=host:port"; exit 2; }
+# The comparisons use a temporary MySQL server, unless MYSQL_PEER=host:port names a disposable one.
+slt-peer: setup ## Run the SQL cases against MySQL.
 	cargo build --release --locked --workspace --bin rutile-slt
-	MYSQL_PEER=$(MYSQL_PEER) $(CARGO_TARGET_DIR)/release/rutile-slt check
+	scripts/mysql.sh with $(CARGO_TARGET_DIR)/release/rutile-slt check
 
 fuzz-sql: build ## Run random statements, compared with MYSQL_PEER=host:port if set. Options: FUZZ_SECONDS, FUZZ_SEED.
 	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile $(CARGO_TARGET_DIR)/release/rutile-fuzz
@@ -62,10 +62,8 @@ fuzz-sql: build ## Run random statements, compared with MYSQL_PEER=host:port if 
 fuzz-plans: build ## Compare chosen plans with forced ones. Options: PLAN_ROWS, PLAN_QUERIES, FUZZ_ROUNDS, FUZZ_SEED.
 	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile $(CARGO_TARGET_DIR)/release/rutile-plans
 
-fuzz-schedules: ## Compare concurrent schedules on three nodes with MYSQL_PEER=host:port. Options: SCHEDULES, SCHEDULE_MIX, FUZZ_SEED.
-	@[ -n "$(MYSQL_PEER)" ] || { echo "name a disposable MySQL server: make fuzz-schedules MYSQL_PEER=host:port"; exit 2; }
-	$(MAKE) build
-	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile $(CARGO_TARGET_DIR)/release/rutile-schedules fuzz
+fuzz-schedules: setup build ## Compare concurrent schedules on three nodes with MySQL. Options: SCHEDULES, SCHEDULE_MIX, FUZZ_SEED.
+	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile scripts/mysql.sh with $(CARGO_TARGET_DIR)/release/rutile-schedules fuzz
 
 # The benchmarks measure the executable of build-pgo, unless RUTILE_BIN names another.
 bench: $(if $(RUTILE_BIN),,build-pgo)
@@ -94,17 +92,28 @@ bench-tpch: setup-bench ## Run TPC-H beside MariaDB and check the results agains
 	cargo build --release --locked --workspace --bin rutile
 	scripts/bench-tpch.sh
 
-soak: build ## Run the randomized tests for hours. docs/testing.md lists the options.
+# Release 0.4.0, from which `make soak` upgrades.
+PREVIOUS_RELEASE := 7dc3f038
+$(CARGO_TARGET_DIR)/previous/rutile:
+	rm -rf $(@D) && mkdir -p $(@D)/source
+	git archive $(PREVIOUS_RELEASE) | tar -x -C $(@D)/source
+	$(@D)/source/scripts/rocksdb.sh
+	cd $(@D)/source && CARGO_TARGET_DIR=target cargo build --release --locked --workspace --bin rutile
+	mv $(@D)/source/target/release/rutile $@
+	rm -rf $(@D)/source
+
+soak: export RUTILE_OLD_BIN ?= $(CARGO_TARGET_DIR)/previous/rutile
+soak: setup build $(if $(RUTILE_OLD_BIN),,$(CARGO_TARGET_DIR)/previous/rutile) ## Run the randomized tests for hours. docs/testing.md lists the options.
 	SIM_SEEDS=1-$${SIMULATIONS:-2000} SIM_EDGES=1 cargo test --release --locked --workspace --lib -- sim::tests --nocapture
 	SIM_SEEDS=1-$${SIMULATIONS:-2000} cargo test --release --locked --workspace --lib -- sim::txn::tests::histories --nocapture
 	cargo test --release --locked --workspace --lib -- sim::txn::enumeration::all_schedules --ignored --nocapture
 	SCALE_REGIONS=1000000 cargo test --release --locked --workspace --test integration -- scale:: --nocapture
 	RUTILE_CRASH_ROUNDS=$${ROUNDS:-200} cargo test --release --locked --workspace --test system -- transactions::crash:: sql::vector_index:: --nocapture
-	FAULTS=$${ROUNDS:-200} FAULT_SECONDS=$${FAULT_SECONDS:-3600} KILLS=10 SCALE_OUT_REGIONS=150 SATURATION_SECONDS=120 \
-		cargo test --release --locked --workspace --test system -- fault:: --nocapture --test-threads 1
+	FAULTS=$${ROUNDS:-200} FAULT_SECONDS=$${FAULT_SECONDS:-3600} KILLS=10 SCALE_OUT_REGIONS=150 \
+		cargo test --release --locked --workspace --test system -- fault:: --include-ignored --nocapture --test-threads 1
 	SCHEMA_SOAK_SECONDS=$${SCHEMA_SOAK_SECONDS:-3600} cargo test --release --locked --workspace --test system -- schema::soak:: --nocapture --test-threads 1
 	PORT_FUZZ_SECONDS=$${PORT_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --test system -- operations::port_fuzz:: --nocapture
-	cargo test --release --locked --workspace --test system -- operations::stop_all_upgrade:: $${RUTILE_OLD_BIN:+--ignored}
+	cargo test --release --locked --workspace --test system -- operations::stop_all_upgrade:: --include-ignored
 	cargo test --release --locked --workspace --test system -- operations::rolling_upgrade:: $${RUTILE_PREVIOUS_BIN:+--ignored}
 	XML_FUZZ_SECONDS=$${XML_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --lib -- load_xml::tests::fuzz
 	SPATIAL_FUZZ_SECONDS=$${SPATIAL_FUZZ_SECONDS:-3600} cargo test --release --locked -p rutile-spatial --lib -- fuzz::

@@ -36,6 +36,7 @@ if [ "${1:-}" = bench ] && [ ! -x "$(rustc --print target-libdir)/../bin/llvm-pr
 fi
 
 "$(dirname "$0")/rocksdb.sh"
+[ "${1:-}" = run ] || "$(dirname "$0")/mysql.sh" install
 
 requirements="$(dirname "$0")/../tests/clients/python/requirements.txt"
 stamp="$venv/.requirements"

@@ -16,6 +16,14 @@ export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-1}
 export RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/test-rustc.sh
 options=(--release --locked)
 
+# Tests that need one of these are reported as ignored; see tests/build.rs. `make setup` installs all other programs.
+lacks=()
+command -v go >/dev/null || lacks+=(go)
+scripts/mysql.sh is-installed || lacks+=(mysql)
+unshare --net true 2>/dev/null || lacks+=(namespaces)
+unshare --mount mount -t tmpfs tmpfs /tmp 2>/dev/null || lacks+=(mounts)
+export RUTILE_TEST_LACKS=${lacks[*]}
+
 # Unit tests and the crates' own integration tests do not start the executable.
 if [ -z "${RUTILE_BIN:-}" ] && [[ ! " $* " =~ " "(--lib|--doc|--test\ integration)" " ]]; then
   cargo build "${options[@]}" --workspace --bin rutile

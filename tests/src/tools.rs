@@ -1,4 +1,4 @@
-//! External programs that tests drive. If one is missing, the test prints that it is skipped.
+//! External programs that tests drive. `make setup` installs them; a test fails if one is missing.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -19,19 +19,6 @@ pub fn python() -> PathBuf {
         PathBuf::from,
     );
     venv.join("bin/python")
-}
-
-/// Returns whether a program is on the PATH, and prints a notice if it is not.
-#[must_use]
-pub fn have(program: &str) -> bool {
-    let found = Command::new("sh")
-        .args(["-c", &format!("command -v {program}")])
-        .output()
-        .is_ok_and(|o| o.status.success());
-    if !found {
-        eprintln!("SKIPPED: `{program}` is not installed (run `make setup`)");
-    }
-    found
 }
 
 /// Runs a command to completion and returns its stdout followed by its stderr.

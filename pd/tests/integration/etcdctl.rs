@@ -86,15 +86,6 @@ impl Group {
     }
 }
 
-fn has_etcdctl() -> bool {
-    let installed =
-        Command::new("etcdctl").arg("version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok();
-    if !installed {
-        eprintln!("SKIPPED: etcdctl is not installed; scripts/setup.sh installs it");
-    }
-    installed
-}
-
 fn revision(json: &str) -> i64 {
     let value: serde_json::Value = serde_json::from_str(json).unwrap();
     value["header"]["revision"].as_i64().unwrap()
@@ -102,9 +93,6 @@ fn revision(json: &str) -> i64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_and_older_revisions() {
-    if !has_etcdctl() {
-        return;
-    }
     let group = Group::start(3).await;
     // Send a request to every member; followers forward it to the leader.
     for (i, endpoint) in group.endpoints.iter().enumerate() {
@@ -139,9 +127,6 @@ async fn keys_and_older_revisions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transactions_watches_and_leases() {
-    if !has_etcdctl() {
-        return;
-    }
     let group = Group::start(3).await;
     group.ok(&["put", "a", "1"]).await;
     let script = "value(\"a\") = \"1\"\n\nput a 2\nget a\n\nput a 3\n\n";
@@ -191,9 +176,6 @@ async fn transactions_watches_and_leases() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_and_their_status() {
-    if !has_etcdctl() {
-        return;
-    }
     let group = Group::start(3).await;
     let all_known = async {
         loop {

@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use rutile_tests::deployment::Deployment;
 use rutile_tests::limiter::{Permit, Weight};
-use rutile_tests::tools::{build_java, clients_dir, have, python, run};
+use rutile_tests::tools::{build_java, clients_dir, python, run};
 
 fn python_client(client: &str) -> Result<()> {
     ensure!(python().exists(), "{} is missing: run `make setup`", python().display());
@@ -47,9 +47,6 @@ fn tikv_client_python() -> Result<()> {
 #[test]
 fn connector_j() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
-    if !have("mvn") || !have("javac") {
-        return Ok(());
-    }
     let target = tempfile::tempdir()?;
     let class_path = build_java("jdbc", "Work.java", target.path())?;
     let mut db = Deployment::start()?;
@@ -71,9 +68,6 @@ fn command_line(program: &str, db: &Deployment) -> Result<()> {
 
 #[test]
 fn mysql_command_line() -> Result<()> {
-    if !have("mysql") {
-        return Ok(());
-    }
     let mut db = Deployment::start()?;
     command_line("mysql", &db)?;
     // Optionally test another client, such as MySQL's own.
@@ -93,9 +87,6 @@ fn mysql_command_line() -> Result<()> {
 /// LOAD DATA LOCAL INFILE through the command line.
 #[test]
 fn load_data_local() -> Result<()> {
-    if !have("mysql") {
-        return Ok(());
-    }
     let mut db = Deployment::start()?;
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("rows.csv");
@@ -117,9 +108,6 @@ fn load_data_local() -> Result<()> {
 #[test]
 fn sysbench_read_write() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
-    if !have("sysbench") {
-        return Ok(());
-    }
     let mut db = Deployment::start()?;
     run(Command::new("mysql")
         .args(["-h", "127.0.0.1", "-u", "root", "-e", "CREATE DATABASE sbtest"])

@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use rutile_tests::deployment::Deployment;
 use rutile_tests::process::binary;
-use rutile_tests::tools::{clients_dir, have, run};
+use rutile_tests::tools::{clients_dir, run};
 
 fn client(program: &str, db: &Deployment) -> Command {
     let mut command = Command::new(program);
@@ -62,9 +62,6 @@ fn check_programs(db: &Deployment, database: &str) -> Result<()> {
 /// A dump loads with the client and with `rutile import`. The copies dump to the same bytes, and their programs run.
 #[test]
 fn dumps_round_trip() -> Result<()> {
-    if !have("mysqldump") || !have("mysql") {
-        return Ok(());
-    }
     let mut db = Deployment::start()?;
     let dir = tempfile::tempdir()?;
     let (first, second) = (dir.path().join("first.sql"), dir.path().join("second.sql"));
@@ -103,9 +100,6 @@ fn dumps_round_trip() -> Result<()> {
 /// Tables are imported atomically. After a failure, the same command resumes with the remaining ones.
 #[test]
 fn import_resumes_from_checkpoint() -> Result<()> {
-    if !have("mysql") {
-        return Ok(());
-    }
     let mut db = Deployment::start()?;
     let dir = tempfile::tempdir()?;
     let (file, checkpoint) = (dir.path().join("dump.sql"), dir.path().join("checkpoint"));
@@ -178,9 +172,6 @@ fn refuses_names_that_differ_in_case() -> Result<()> {
 /// Stored programs keep their settings, and imported rows fire no triggers.
 #[test]
 fn imports_stored_programs() -> Result<()> {
-    if !have("mysql") {
-        return Ok(());
-    }
     let mut db = Deployment::start()?;
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("dump.sql");
@@ -200,9 +191,6 @@ fn imports_stored_programs() -> Result<()> {
 /// CSV and Parquet files, compressed or not. Invalid values leave the table unchanged.
 #[test]
 fn imports_csv_and_parquet() -> Result<()> {
-    if !have("mysql") || !have("gzip") {
-        return Ok(());
-    }
     let mut db = Deployment::start()?;
     let dir = tempfile::tempdir()?;
     let checkpoint = dir.path().join("checkpoint");
@@ -248,9 +236,6 @@ fn imports_csv_and_parquet() -> Result<()> {
 /// PostgreSQL and SQLite dumps are imported with their keys and constraints.
 #[test]
 fn imports_postgres_and_sqlite_dumps() -> Result<()> {
-    if !have("mysql") {
-        return Ok(());
-    }
     let mut db = Deployment::start()?;
     let dir = tempfile::tempdir()?;
     let query = |statement: &str| run(client("mysql", &db).args(["-N", "-e", statement]));
@@ -296,9 +281,6 @@ fn imports_postgres_and_sqlite_dumps() -> Result<()> {
 /// PRIVILEGES turns them into accounts.
 #[test]
 fn full_dump_imports_accounts() -> Result<()> {
-    if !have("mysql") {
-        return Ok(());
-    }
     let mut db = Deployment::start()?;
     let query =
         |user: &[&str], statement: &str| run(client("mysql", &db).args(user).args(["-N", "-e", statement]));
@@ -317,10 +299,8 @@ fn full_dump_imports_accounts() -> Result<()> {
     let grants = query(&[], "SHOW GRANTS FOR shop")?;
     ensure!(grants.contains("GRANT SELECT, INSERT ON `shop`.* TO `shop`@`%` WITH GRANT OPTION"), "{grants}");
     // Rutile's own dump can be loaded again.
-    if have("mysqldump") {
-        let full_dump = tempfile::NamedTempFile::new()?;
-        dump("mysqldump", &db, &["--all-databases"], full_dump.path())?;
-        run(client("mysql", &db).stdin(File::open(full_dump.path())?))?;
-    }
+    let full_dump = tempfile::NamedTempFile::new()?;
+    dump("mysqldump", &db, &["--all-databases"], full_dump.path())?;
+    run(client("mysql", &db).stdin(File::open(full_dump.path())?))?;
     db.stop()
 }

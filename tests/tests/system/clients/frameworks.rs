@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use rutile_tests::deployment::Deployment;
 use rutile_tests::limiter::{Permit, Weight};
-use rutile_tests::tools::{build_go, build_java, clients_dir, have, python, run};
+use rutile_tests::tools::{build_go, build_java, clients_dir, python, run};
 
 /// Runs a program with the server's port as its last argument. Uses the port in `MYSQL_PEER` instead if that
 /// is set.
@@ -31,18 +31,13 @@ fn django() -> Result<()> {
 
 #[test]
 fn active_record() -> Result<()> {
-    if !have("ruby") {
-        return Ok(());
-    }
     run_application("ruby", &[clients_dir().join("ruby/shop.rb").display().to_string()])
 }
 
 #[test]
+#[cfg_attr(lacks = "go", ignore = "needs Go")]
 fn gorm() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
-    if !have("go") {
-        return Ok(());
-    }
     let target = tempfile::tempdir()?;
     run_application(build_go("go/gorm", target.path())?, &[])
 }
@@ -50,9 +45,6 @@ fn gorm() -> Result<()> {
 #[test]
 fn hibernate() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
-    if !have("mvn") || !have("javac") {
-        return Ok(());
-    }
     let target = tempfile::tempdir()?;
     let class_path = build_java("hibernate", "Shop.java", target.path())?;
     run_application("java", &["-cp".to_owned(), class_path, "rutile.Shop".to_owned()])

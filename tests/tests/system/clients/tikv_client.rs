@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use rutile_tests::deployment::Deployment;
 use rutile_tests::limiter::{Permit, Weight};
-use rutile_tests::tools::{build_go, build_java, have, run};
+use rutile_tests::tools::{build_go, build_java, run};
 use tikv_client::{RawClient, TransactionClient, TransactionOptions};
 
 fn pd(db: &Deployment) -> Vec<String> {
@@ -98,11 +98,9 @@ async fn conflicting_writers() -> Result<()> {
 }
 
 #[test]
+#[cfg_attr(lacks = "go", ignore = "needs Go")]
 fn go_client() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
-    if !have("go") {
-        return Ok(());
-    }
     let dir = tempfile::tempdir()?;
     let program = build_go("go/tikv", dir.path())?;
     // The program waits until the store has polled the GC safe point.
@@ -115,9 +113,6 @@ fn go_client() -> Result<()> {
 #[test]
 fn java_client() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
-    if !have("mvn") || !have("javac") {
-        return Ok(());
-    }
     let target = tempfile::tempdir()?;
     let class_path = build_java("tikv-java", "TikvWork.java", target.path())?;
     let mut db = Deployment::start()?;

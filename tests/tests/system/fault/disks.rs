@@ -15,18 +15,12 @@ use super::load::WriteLoad;
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Returns `None` if this user cannot mount file systems.
-    fn mount(dir: PathBuf, size: &str) -> Option<SmallDisk> {
-        std::fs::create_dir_all(&dir).ok()?;
-        match tools::run(
+    fn mount(dir: PathBuf, size: &str) -> Result<SmallDisk> {
+        std::fs::create_dir_all(&dir)?;
+        tools::run(
             Command::new("mount").args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"]).arg(&dir),
-        ) {
-            Ok(_) => Some(SmallDisk(dir)),
-            Err(error) => {
-                tools::skip("a small disk", &error.to_string());
-                None
-            }
-        }
+        )?;
+        Ok(SmallDisk(dir))
     }
 
     fn resize(&self, size: &str) -> Result<()> {
@@ -41,12 +35,13 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(lacks = "mounts", ignore = "needs permission to mount a tmpfs")]
 async fn store_with_a_full_disk_stays_up_and_catches_up() -> Result<()> {
     // The reserve must hold a compaction and a rewrite of the Raft log at the same time.
     let settings = "disk-reserve = '64MiB'\nlog-gc-interval = '1s'\nlog-gc-keep = 16\nlog-gc-lag-max = 64\n\
         [raft-log]\nfile-size = '4MiB'\npurge-threshold = '16MiB'\n[engine]\nwrite-buffer-size = '4MiB'\n";
     let mut cluster = Cluster::start_configured(settings)?;
-    let Some(disk) = SmallDisk::mount(cluster.dir().join("kv-3"), "104m") else { return Ok(()) };
+    let disk = SmallDisk::mount(cluster.dir().join("kv-3"), "104m")?;
     cluster.add_stores(3)?;
     cluster.add_sql()?;
     let mut conn = cluster.connect("test").await?;

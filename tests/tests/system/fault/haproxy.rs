@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
 use rutile_tests::cluster::{Cluster, ClusterSpec, NodeId, Role, sql};
-use rutile_tests::tools::{env_number, skip};
+use rutile_tests::tools::env_number;
 use rutile_tests::wait::eventually;
 
 use super::load::WriteLoad;
@@ -47,9 +47,6 @@ impl Proxy {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_behind_haproxy_survive_server_crash() {
-    if let Err(error) = Command::new("haproxy").arg("-v").output() {
-        return skip("SQL servers behind HAProxy", &format!("haproxy: {error}; `make setup` installs it"));
-    }
     let cluster = Cluster::launch(ClusterSpec { pds: 1, ..ClusterSpec::default() }).await;
     cluster.query("CREATE USER 'haproxy_check'@'%'").await;
     let proxy = Proxy::start(&cluster.sql_addresses());

@@ -1,5 +1,5 @@
 //! Nodes whose CPUs are saturated by SQL statements hold no elections. Other load on the machine can cause some, so the
-//! test runs only if `SATURATION_SECONDS` is set.
+//! test runs only in `make soak`.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -29,11 +29,9 @@ async fn elections(cluster: &Cluster) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an idle machine; see `make soak`"]
 async fn busy_statements_cause_no_elections() {
-    let duration = Duration::from_secs(env_number("SATURATION_SECONDS", 0));
-    if duration.is_zero() {
-        return tools::skip("elections on saturated nodes", "SATURATION_SECONDS is not set");
-    }
+    let duration = Duration::from_secs(env_number("SATURATION_SECONDS", 120));
     let cluster = Cluster::launch(ClusterSpec { nodes: 3, ..ClusterSpec::default() }).await;
     // A leader transfer is an election too.
     for scheduler in ["balance-leader", "balance-hot-region", "leader-affinity", "merge-checker"] {

@@ -1,5 +1,5 @@
 //! The binary log as its consumers see it: a MariaDB replica and a stream reader under faults, snapshot positions, and
-//! a MySQL replica given as `MYSQL_PEER=127.0.0.1:port`.
+//! a MySQL replica.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -14,11 +14,12 @@ use mysql_async::binlog::row::BinlogRow;
 use mysql_async::prelude::Queryable;
 use mysql_async::{BinlogStream, BinlogStreamRequest, Conn, Sid, Value};
 use rutile_tests::cluster::{Cluster, ClusterSpec, NodeId, Role, sql as cluster_sql};
+use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::Playground;
 use rutile_tests::tools::env_number;
 use rutile_tests::wait::{TIMEOUT, until_async, wait_until};
 
-use super::machines::{MariaDb, Shell, mysql_peer, numbers, source, sql};
+use super::machines::{MariaDb, MySql, Shell, numbers, source, sql};
 
 const ACCOUNTS: i64 = 40;
 const OPENING_BALANCE: i64 = 100;
@@ -269,23 +270,16 @@ async fn consumers_stay_consistent_under_faults() -> Result<()> {
     Ok(())
 }
 
-/// Replicates every column type and many kinds of statement to MySQL, with GTID auto-positioning. The MySQL server is
-/// left with `gtid_mode = ON`.
+/// Replicates every column type and many kinds of statement to MySQL, with GTID auto-positioning.
 #[test]
+#[cfg_attr(lacks = "mysql", ignore = "needs the MySQL server of `make setup`")]
 fn mysql_replica_applies_everything() -> Result<()> {
-    let Some(replica) = mysql_peer() else { return Ok(()) };
+    let _permit = Permit::acquire(Weight::Cluster);
+    let shell = Shell::new()?;
+    let mysql = MySql::start(&shell, "--gtid-mode=ON --enforce-gtid-consistency=ON")?;
     let db = Playground::start()?;
-    let port = db.ports.sql;
+    let (port, replica) = (db.ports.sql, mysql.port);
     sql(port, "SET GLOBAL rutile_binlog = ON")?;
-    if sql(replica, "SELECT @@gtid_mode")? != "ON" {
-        sql(replica, "SET GLOBAL enforce_gtid_consistency = ON")?;
-        for mode in ["OFF_PERMISSIVE", "ON_PERMISSIVE", "ON"] {
-            sql(replica, &format!("SET GLOBAL gtid_mode = {mode}"))?;
-        }
-    }
-    let reset =
-        "STOP REPLICA; RESET REPLICA ALL; DROP DATABASE IF EXISTS logged; DROP USER IF EXISTS logged_user";
-    sql(replica, reset)?;
     let change = format!(
         "CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {port}, SOURCE_USER = 'root',
            SOURCE_AUTO_POSITION = 1, GET_SOURCE_PUBLIC_KEY = 1; START REPLICA"
@@ -309,5 +303,5 @@ fn mysql_replica_applies_everything() -> Result<()> {
         let (expected, actual) = (sql(port, &query)?, sql(replica, &query)?);
         ensure!(expected == actual, "{query}:\n{expected}\non the replica:\n{actual}");
     }
-    sql(replica, reset).map(drop)
+    Ok(())
 }

@@ -3,16 +3,12 @@
 
 use anyhow::Result;
 use rutile_tests::limiter::{Permit, Weight};
-use rutile_tests::tools;
 
 use super::machines::{TlsCluster, source};
 
 #[test]
 fn console_shows_activity_of_all_servers() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
-    if !tools::have("chromium") {
-        return Ok(());
-    }
     let mut cluster = TlsCluster::start(3)?;
     let (script, sql, console) =
         (source("tests/clients/python/console.py"), cluster.sql[0].port, cluster.other_ports[1][2]);

@@ -1,11 +1,11 @@
-//! Live migration from a running MariaDB, from another Rutile, and from a MySQL server given as `MYSQL_PEER=127.0.0.1:port`.
+//! Live migration from a running MariaDB, from another Rutile, and from MySQL.
 
 use anyhow::{Result, ensure};
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::Playground;
 use rutile_tests::wait::wait_until;
 
-use super::machines::{BackgroundCommand, MariaDb, Shell, expect_contains, mysql_peer, source, sql};
+use super::machines::{BackgroundCommand, MariaDb, MySql, Shell, expect_contains, source, sql};
 
 fn migrate_from(shell: &Shell, from: u16) -> Result<()> {
     let mut db = Playground::start()?;
@@ -72,6 +72,10 @@ fn from_rutile() -> Result<()> {
 }
 
 #[test]
+#[cfg_attr(lacks = "mysql", ignore = "needs the MySQL server of `make setup`")]
 fn from_mysql() -> Result<()> {
-    mysql_peer().map_or(Ok(()), |port| migrate_from(&Shell::new()?, port))
+    let _permit = Permit::acquire(Weight::Cluster);
+    let shell = Shell::new()?;
+    let server = MySql::start(&shell, "")?;
+    migrate_from(&shell, server.port)
 }

@@ -105,13 +105,22 @@ impl MariaDb {
     }
 }
 
-/// Returns the port of the MySQL server given as `MYSQL_PEER=127.0.0.1:port`, or reports that the test is skipped.
-pub fn mysql_peer() -> Option<u16> {
-    let port = std::env::var("MYSQL_PEER").ok().and_then(|peer| peer.rsplit(':').next()?.parse().ok());
-    if port.is_none() {
-        eprintln!("SKIPPED: give a MySQL server as MYSQL_PEER=127.0.0.1:port");
+/// A new instance of the MySQL server that `make setup` installs. It is killed on drop.
+pub struct MySql {
+    pub port: u16,
+    _server: BackgroundCommand,
+}
+
+impl MySql {
+    /// Starts a server with additional command-line options, and waits until it accepts connections.
+    pub fn start(shell: &Shell, options: &str) -> Result<MySql> {
+        let ([port], script) = (ports::free()?, source("scripts/mysql.sh"));
+        let script = script.display();
+        shell.run(&format!("'{script}' initialize \"$PWD/mysql\""))?;
+        let server = shell.spawn(&format!("'{script}' serve \"$PWD/mysql\" {port} {options}"))?;
+        wait_until("MySQL is up", || sql(port, "DO 1").map(|_| true))?;
+        Ok(MySql { port, _server: server })
     }
-    port
 }
 
 /// Checks that a command failed and that its output contains `words`.

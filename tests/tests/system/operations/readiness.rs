@@ -12,9 +12,9 @@ use mysql_async::{Conn, OptsBuilder};
 use nix::sys::signal::Signal;
 use rutile_client::{Client, TxnOptions};
 use rutile_tests::cluster::Cluster;
+use rutile_tests::ports;
 use rutile_tests::process::{Playground, ServerProcess, connect};
 use rutile_tests::wait::{until_async, wait_until};
-use rutile_tests::{ports, tools};
 
 use super::machines::{BackgroundCommand, Shell, source};
 
@@ -132,9 +132,6 @@ async fn list_and_kill(port: u16, victim: u32) -> Result<Conn> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_restart_behind_haproxy_goes_unnoticed() -> Result<()> {
-    if !tools::have("/usr/sbin/haproxy") {
-        return Ok(());
-    }
     let (cluster, shell) = (Cluster::of_nodes(3, "")?, Shell::new()?);
     let settings = cluster.dir().join("node.toml");
     std::fs::write(&settings, std::fs::read_to_string(&settings)? + SETTINGS)?;

@@ -51,14 +51,12 @@ const HAS_THREE_PEERS: &str =
     r#"awk 'NR > 1 && (/learner/ || split($6, peers, ",") != 3) { lacks = 1 } END { exit lacks }'"#;
 
 #[test]
+#[cfg_attr(lacks = "namespaces", ignore = "needs permission to create network namespaces")]
 fn playground_examples_work_as_written() -> Result<()> {
     let _permit = Permit::acquire(Weight::Cluster);
-    if !["ip", "mysql", "curl"].into_iter().all(tools::have) {
-        return Ok(());
-    }
     for (page, expected) in PLAYGROUND_PAGES {
         let root = tempfile::tempdir()?;
-        let Some(network) = Network::new(1) else { return Ok(()) };
+        let network = Network::new(1)?;
         let mut shell = Shell::open(&network, 1, root.path())?;
         shell.run("rutile playground >playground.log 2>&1 &")?;
         shell.wait_for("mysql -h 127.0.0.1 -P 4000 -u root -e 'SELECT 1'")?;
@@ -75,13 +73,11 @@ fn playground_examples_work_as_written() -> Result<()> {
 }
 
 #[test]
+#[cfg_attr(lacks = "namespaces", ignore = "needs permission to create network namespaces")]
 fn cluster_examples_work_as_written() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
-    if !["ip", "mysql", "curl"].into_iter().all(tools::have) {
-        return Ok(());
-    }
     let root = tempfile::tempdir()?;
-    let Some(network) = Network::new(CLUSTER_MACHINES) else { return Ok(()) };
+    let network = Network::new(CLUSTER_MACHINES)?;
     let mut shells =
         (1..=CLUSTER_MACHINES).map(|n| Shell::open(&network, n, root.path())).collect::<Result<Vec<_>>>()?;
     shells[3].run("moto_server -H 10.42.0.4 -p 9000 >s3.log 2>&1 &")?;
@@ -99,13 +95,11 @@ fn cluster_examples_work_as_written() -> Result<()> {
 }
 
 #[test]
+#[cfg_attr(lacks = "namespaces", ignore = "needs permission to create network namespaces")]
 fn separate_roles_examples_work_as_written() -> Result<()> {
     let _permit = Permit::acquire(Weight::Cluster);
-    if !["ip", "mysql", "curl"].into_iter().all(tools::have) {
-        return Ok(());
-    }
     let root = tempfile::tempdir()?;
-    let Some(network) = Network::new(CLUSTER_MACHINES) else { return Ok(()) };
+    let network = Network::new(CLUSTER_MACHINES)?;
     let mut shells =
         (1..=CLUSTER_MACHINES).map(|n| Shell::open(&network, n, root.path())).collect::<Result<Vec<_>>>()?;
     let printed = run_cluster_pages(&mut shells, &[SEPARATE_ROLES_PAGE])?;
@@ -335,16 +329,12 @@ struct Network {
 }
 
 impl Network {
-    /// Creates the machines `10.42.0.1` and up. Returns `None` if namespaces are not permitted.
-    fn new(machines: usize) -> Option<Network> {
+    /// Creates the machines `10.42.0.1` and up.
+    fn new(machines: usize) -> Result<Network> {
         static NEXT_ID: AtomicUsize = AtomicUsize::new(0);
         let prefix = format!("docs{}-{}", std::process::id(), NEXT_ID.fetch_add(1, Ordering::Relaxed));
         let network = Network { prefix, machines };
-        if let Err(error) = network.build() {
-            eprintln!("SKIPPED: the documentation examples need network namespaces: {error:#}");
-            return None;
-        }
-        Some(network)
+        network.build().map(|()| network)
     }
 
     fn build(&self) -> Result<()> {
