@@ -68,29 +68,13 @@ fuzz-schedules: setup build ## Compare concurrent schedules on three nodes with 
 # The benchmarks measure the executable of build-pgo, unless RUTILE_BIN names another.
 bench: $(if $(RUTILE_BIN),,build-pgo)
 bench: export RUTILE_BIN ?= $(CARGO_TARGET_DIR)/pgo/release/rutile
-bench: setup-bench ## Run the benchmarks beside MariaDB, Galera, etcd and, if set, MYSQL_PEER=host:port.
+bench: setup-bench ## Run the benchmarks beside MariaDB, Galera, etcd and, if set, MYSQL_PEER=host:port. Option: BENCH, their names.
 	cargo build --release --locked --workspace --bins --examples
-	scripts/bench-sysbench.sh
-	BENCH_NODES=3 scripts/bench-sysbench.sh
-	scripts/bench-tpcc.sh
-	scripts/bench-hot-row.sh
-	TPCH_DUMP=1 TPCH_QUERIES=6 scripts/bench-tpch.sh
-	scripts/bench-everyday.sh
-	scripts/bench-features.sh
-	scripts/bench-rows.sh
-	scripts/bench-programs.sh
-	scripts/bench-fulltext.sh
-	scripts/bench-vector.sh
-	scripts/bench-binlog.sh
-	scripts/bench-spatial.sh
-	scripts/bench-ddl.sh
-	scripts/bench-raw.sh
-	scripts/bench-raft.sh
-	scripts/bench-operating.sh
+	bench/run.sh $(BENCH)
 
 bench-tpch: setup-bench ## Run TPC-H beside MariaDB and check the results against DuckDB. Option: TPCH_SCALE.
 	cargo build --release --locked --workspace --bin rutile
-	scripts/bench-tpch.sh
+	bench/tpch.sh
 
 # Release 0.4.0, from which `make soak` upgrades.
 PREVIOUS_RELEASE := 7dc3f038

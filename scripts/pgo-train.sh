@@ -8,7 +8,7 @@ export BENCH_MARIADB=0
 train() { # benchmark VARIABLE=value…
   local name=$1 output; shift
   echo "Training with $name $*"
-  output=$(env "$@" "$(dirname "$0")/bench-$name.sh" 2>&1) || { echo "$output" >&2; exit 1; }
+  output=$(env "$@" "$(dirname "$0")/../bench/$name.sh" 2>&1) || { echo "$output" >&2; exit 1; }
 }
 
 train sysbench BENCH_SECONDS=2 BENCH_THREADS=8 BENCH_TABLES=2 BENCH_ROWS=20000

@@ -8,8 +8,8 @@
 #
 # Existing archives are not replaced. RUTILE_BIN names the release's binary.
 set -euo pipefail
-# shellcheck source=scripts/bench-lib.sh
-source "$(dirname "$0")/bench-lib.sh"
+# shellcheck source=bench/lib.sh
+source "$(dirname "$0")/../bench/lib.sh"
 releases=$(realpath "$(dirname "$0")/../tests/releases")
 version=$("$bin" --version | cut -d' ' -f2)
 port=$(free_port)

@@ -1,4 +1,4 @@
-//! Concurrent put and get workload against a Rutile or etcd cluster, used by `scripts/bench-raw.sh`.
+//! Concurrent put and get workload against a Rutile or etcd cluster, used by `bench/raw.sh`.
 //!
 //! Each client is a closed-loop task. All clients draw from the same key set. Gets request only keys that
 //! were written, and a missing value is an error. Gets are linearizable on both systems.

@@ -2,7 +2,7 @@
 //! a canonical spelling, values become `?` and value lists become `...`.
 //!
 //! Both the text and the hash match MySQL's. The hash covers MySQL's token numbers, which
-//! `scripts/digest_tokens.py` extracts from a server into `digest_tokens.txt`. Reductions are applied as
+//! `codegen/digest_tokens.py` extracts from a server into `digest_tokens.txt`. Reductions are applied as
 //! tokens are added, based on the last one or two tokens.
 //!
 //! Source: the MySQL manual, "Performance Schema Statement Digests and Sampling".

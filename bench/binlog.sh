@@ -5,8 +5,8 @@
 #   BENCH_SECONDS=10  BENCH_THREADS=16  BENCH_ROWS=1000000  RUTILE_BIN=…
 set -euo pipefail
 here=$(dirname "$0")
-# shellcheck source=scripts/bench-lib.sh
-source "$here/bench-lib.sh"
+# shellcheck source=bench/lib.sh
+source "$here/lib.sh"
 seconds=${BENCH_SECONDS:-10}
 rows=${BENCH_ROWS:-1000000}
 

@@ -1,4 +1,4 @@
--- sysbench workload for bench-hot-row.sh: every client increments the same row.
+-- sysbench workload for hot-row.sh: every client increments the same row.
 sysbench.cmdline.options = { transaction = { "Wrap each UPDATE in BEGIN and COMMIT", false } }
 
 function thread_init()

@@ -4,8 +4,8 @@
 # password) and prints a Markdown table of per-second rates.
 #   BENCH_SECONDS=10  BENCH_ROWS=1000000  RUTILE_BIN=…
 set -euo pipefail
-# shellcheck source=scripts/bench-lib.sh
-source "$(dirname "$0")/bench-lib.sh"
+# shellcheck source=bench/lib.sh
+source "$(dirname "$0")/lib.sh"
 seconds=${BENCH_SECONDS:-10}
 rows=${BENCH_ROWS:-1000000}
 
@@ -30,7 +30,7 @@ prepare() { # port
 }
 
 events() { # port event threads
-  sysbench "$(dirname "$0")/bench-features.lua" --db-driver=mysql --mysql-host=127.0.0.1 --mysql-user=root --mysql-port="$1" \
+  sysbench "$(dirname "$0")/features.lua" --db-driver=mysql --mysql-host=127.0.0.1 --mysql-user=root --mysql-port="$1" \
     --mysql-db=features --mysql-ssl=off --threads="$3" --time="$seconds" --events=0 --report-interval=0 --event="$2" run |
     awk '/total time:/ { t = $3 } /total number of events:/ { n = $5 } END { printf "%.0f", (t > 0 ? n / t : 0) }'
 }

@@ -4,8 +4,8 @@
 # Prints a Markdown table.
 #   BENCH_SECONDS=10  BENCH_KEYS=400000 (keys of 1 KiB in the snapshot case)  RUTILE_BIN=…
 set -euo pipefail
-# shellcheck source=scripts/bench-lib.sh
-source "$(dirname "$0")/bench-lib.sh"
+# shellcheck source=bench/lib.sh
+source "$(dirname "$0")/lib.sh"
 seconds=${BENCH_SECONDS:-10}
 
 configure() { # optimization true|false delay-ms

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Extracts collation weights from a running MySQL server, as tailorings of the base weight tables.
 
-Usage: scripts/collations.py HOST:PORT
+Usage: codegen/collations.py HOST:PORT
 Requires pymysql. Creates only temporary tables, in a database that is dropped afterwards.
 
 Writes sql/expr/src/types/weights/tailorings.bin, and check.txt in the same directory for the tests.

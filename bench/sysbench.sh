@@ -5,8 +5,8 @@
 # BENCH_NODES=3 compares three `rutile start` nodes with three MariaDB Galera nodes.
 #   BENCH_SECONDS=10  BENCH_THREADS="1 16 64"  BENCH_CASES="…"  BENCH_TABLES=4  BENCH_ROWS=100000  RUTILE_BIN=…
 set -euo pipefail
-# shellcheck source=scripts/bench-lib.sh
-source "$(dirname "$0")/bench-lib.sh"
+# shellcheck source=bench/lib.sh
+source "$(dirname "$0")/lib.sh"
 seconds=${BENCH_SECONDS:-10}
 threads=${BENCH_THREADS:-1 16 64}
 cases=${BENCH_CASES:-point_select read_only read_write write_only update_index update_non_index insert delete}

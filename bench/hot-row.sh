@@ -5,8 +5,8 @@
 #   BENCH_SECONDS=10  BENCH_THREADS=64  RUTILE_BIN=…
 set -euo pipefail
 here=$(dirname "$0")
-# shellcheck source=scripts/bench-lib.sh
-source "$here/bench-lib.sh"
+# shellcheck source=bench/lib.sh
+source "$here/lib.sh"
 
 start_rutile
 start_mariadb
@@ -18,7 +18,7 @@ for case in autocommit transaction; do
   for i in "${!names[@]}"; do
     query "${ports[i]}" 'DROP DATABASE IF EXISTS hot_row; CREATE DATABASE hot_row; USE hot_row;
       CREATE TABLE counter (id INT PRIMARY KEY, n BIGINT NOT NULL); INSERT INTO counter VALUES (1, 0)'
-    out=$(sysbench "$here/bench-hot-row.lua" --transaction="$([ $case = transaction ] && echo on || echo off)" \
+    out=$(sysbench "$here/hot-row.lua" --transaction="$([ $case = transaction ] && echo on || echo off)" \
       --mysql-host=127.0.0.1 --mysql-port="${ports[i]}" --mysql-user=root --mysql-db=hot_row --mysql-ssl=off \
       --threads="${BENCH_THREADS:-64}" --time="${BENCH_SECONDS:-10}" --percentile=99 run)
     read -r count rate < <(sed -n 's/.*transactions: *\([0-9]*\) *(\([0-9]*\).*/\1 \2/p' <<<"$out")

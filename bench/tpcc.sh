@@ -4,8 +4,8 @@
 # second, and fails if Rutile violates a consistency condition afterwards.
 #   TPCC_WAREHOUSES=10  BENCH_SECONDS=20  BENCH_THREADS="16 64"  BENCH_CASES="statements procedures"  RUTILE_BIN=…
 set -euo pipefail
-# shellcheck source=scripts/bench-lib.sh
-source "$(dirname "$0")/bench-lib.sh"
+# shellcheck source=bench/lib.sh
+source "$(dirname "$0")/lib.sh"
 here=$(dirname "$0")/tpcc
 
 tpcc() { sysbench "$here/tpcc.lua" --warehouses="${TPCC_WAREHOUSES:-10}" --dir="$work" "$@"; }

@@ -3,8 +3,8 @@
 # and the memory usage of one large transaction.
 #   BENCH_ROWS=3000000  RUTILE_BIN=…
 set -euo pipefail
-# shellcheck source=scripts/bench-lib.sh
-source "$(dirname "$0")/bench-lib.sh"
+# shellcheck source=bench/lib.sh
+source "$(dirname "$0")/lib.sh"
 rows=${BENCH_ROWS:-3000000}
 
 start_rutile

@@ -1,4 +1,4 @@
-"""The vector search benchmark. See scripts/bench-vector.sh."""
+"""The vector search benchmark. See bench/vector.sh."""
 
 import argparse
 import sys

@@ -6,8 +6,8 @@
 #   TPCH_DUMP=1        also time restoring a mysqldump, with mysql on each server and with rutile import
 #   TPCH_SCALE=0.1  TPCH_QUERIES=1,2,3  TPCH_RUNS=1  TPCH_WRITES=500  TPCH_TIMEOUT=300  RUTILE_BIN=…
 set -euo pipefail
-# shellcheck source=scripts/bench-lib.sh
-source "$(dirname "$0")/bench-lib.sh"
+# shellcheck source=bench/lib.sh
+source "$(dirname "$0")/lib.sh"
 here=$(dirname "$0")/tpch
 cache=${TPCH_FOLDER:-$HOME/.cache/rutile/tpch}
 venv=$cache/venv

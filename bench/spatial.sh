@@ -5,8 +5,8 @@
 #   BENCH_SCALE=1 (divides the sizes)  BENCH_SECONDS=10  BENCH_THREADS="1 8"  RUTILE_BIN=…
 set -euo pipefail
 here=$(dirname "$0")
-# shellcheck source=scripts/bench-lib.sh
-source "$here/bench-lib.sh"
+# shellcheck source=bench/lib.sh
+source "$here/lib.sh"
 
 scale=${BENCH_SCALE:-1}
 
@@ -51,7 +51,7 @@ for i in "${!names[@]}"; do
 done
 
 measure() { # port case threads
-  sysbench "$here/bench-spatial.lua" --event="$2" --mysql-host=127.0.0.1 --mysql-port="$1" --mysql-user=root \
+  sysbench "$here/spatial.lua" --event="$2" --mysql-host=127.0.0.1 --mysql-port="$1" --mysql-user=root \
     --mysql-db=geo --mysql-ssl=off --threads="$3" --time="${BENCH_SECONDS:-10}" run
 }
 

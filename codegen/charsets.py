@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Extracts the byte-to-character mappings of MySQL's character sets from a running server.
 
-Usage: scripts/charsets.py HOST:PORT
+Usage: codegen/charsets.py HOST:PORT
 Requires pymysql. Creates only temporary tables, in a database that is dropped afterwards.
 
 Writes sql/expr/src/types/weights/charsets.bin; sql/expr/src/types/codec.rs documents the format.

@@ -3,8 +3,8 @@
 # MYSQL_PEER=127.0.0.1:port (root, no password), MySQL. Prints a Markdown table, and fails if a result differs.
 #   BENCH_SCALE=1  BENCH_SECONDS=1  BENCH_SHAPES=regex  RUTILE_BIN=…
 set -euo pipefail
-# shellcheck source=scripts/bench-lib.sh
-source "$(dirname "$0")/bench-lib.sh"
+# shellcheck source=bench/lib.sh
+source "$(dirname "$0")/lib.sh"
 venv=${RUTILE_VENV:-$HOME/.cache/rutile/venv}
 
 start_rutile

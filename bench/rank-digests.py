@@ -2,9 +2,9 @@
 """Ranks an application's statements by the time that they lose on Rutile, compared with MySQL.
 
     export MYSQL_PEER=127.0.0.1:3306
-    scripts/rank-digests.py --reset 127.0.0.1:4000
+    bench/rank-digests.py --reset 127.0.0.1:4000
     (run the same workload on both servers)
-    scripts/rank-digests.py --database shop 127.0.0.1:4000
+    bench/rank-digests.py --database shop 127.0.0.1:4000
 
 The figures come from performance_schema.events_statements_summary_by_digest, so they exclude the network. A digest's
 excess time is the difference between its mean times, multiplied by its executions on Rutile. Each SQL server of a

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Extracts the number formats and the day and month names of each locale from a running MySQL server.
 
-Usage: scripts/locales.py HOST:PORT
+Usage: codegen/locales.py HOST:PORT
 Requires pymysql. Does not modify the server.
 
 Writes sql/expr/src/types/locales.txt; sql/expr/src/types/locale.rs documents the format.

@@ -5,8 +5,8 @@
 # pgvector extension, it also measures an HNSW index at the lowest effort that reaches the same recall.
 #   BENCH_SCALE=1 (divides the number of rows)  RUTILE_BIN=…
 set -euo pipefail
-# shellcheck source=scripts/bench-lib.sh
-source "$(dirname "$0")/bench-lib.sh"
+# shellcheck source=bench/lib.sh
+source "$(dirname "$0")/lib.sh"
 here=$(dirname "$0")/vector
 venv=$HOME/.cache/rutile/vector/venv
 

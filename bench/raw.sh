@@ -4,8 +4,8 @@
 # table of operations per second and p99 latency in ms.
 #   BENCH_SECONDS=10  BENCH_CLIENTS="1 16 128"  BENCH_KEYS=100000  BENCH_BYTES=128  RUTILE_BIN=…
 set -euo pipefail
-# shellcheck source=scripts/bench-lib.sh
-source "$(dirname "$0")/bench-lib.sh"
+# shellcheck source=bench/lib.sh
+source "$(dirname "$0")/lib.sh"
 seconds=${BENCH_SECONDS:-10}
 clients=${BENCH_CLIENTS:-1 16 128}
 keys=${BENCH_KEYS:-100000}

@@ -4,8 +4,8 @@
 # workload.
 #   BENCH_ROWS=1000000  BENCH_SECONDS=10  RUTILE_BIN=…
 set -euo pipefail
-# shellcheck source=scripts/bench-lib.sh
-source "$(dirname "$0")/bench-lib.sh"
+# shellcheck source=bench/lib.sh
+source "$(dirname "$0")/lib.sh"
 rows=${BENCH_ROWS:-1000000}
 seconds=${BENCH_SECONDS:-10}
 

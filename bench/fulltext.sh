@@ -5,8 +5,8 @@
 #   BENCH_SCALE=1 (divides the number of documents)  RUTILE_BIN=…
 set -euo pipefail
 here=$(dirname "$0")
-# shellcheck source=scripts/bench-lib.sh
-source "$here/bench-lib.sh"
+# shellcheck source=bench/lib.sh
+source "$here/lib.sh"
 
 python3 - "$((200000 / ${BENCH_SCALE:-1}))" "$work" <<'END'
 import itertools, random, sys

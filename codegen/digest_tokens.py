@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Derives the token numbers of MySQL statement digests from a running server.
 
-Usage: scripts/digest_tokens.py HOST PORT
+Usage: codegen/digest_tokens.py HOST PORT
 Requires pymysql and a root user without a password. Writes sql/parser/src/text/digest_tokens.txt.
 
 A digest is the SHA-256 of the statement's tokens. Each token is a two-byte number; an identifier is followed

@@ -5,8 +5,8 @@
 #   BENCH_SCALE=1 (divides the sizes)  RUTILE_BIN=…
 set -euo pipefail
 here=$(dirname "$0")
-# shellcheck source=scripts/bench-lib.sh
-source "$here/bench-lib.sh"
+# shellcheck source=bench/lib.sh
+source "$here/lib.sh"
 
 scale=${BENCH_SCALE:-1}
 additions=$((10000000 / scale)) rows=$((1000000 / scale)) inserts=$((100000 / scale))

@@ -2,8 +2,8 @@
 # Measures operational overhead: TLS between processes, the console, backup and restore.
 #   BENCH_ROWS=2000000  BENCH_SECONDS=5  RUTILE_BIN=…
 set -euo pipefail
-# shellcheck source=scripts/bench-lib.sh
-source "$(dirname "$0")/bench-lib.sh"
+# shellcheck source=bench/lib.sh
+source "$(dirname "$0")/lib.sh"
 rows=${BENCH_ROWS:-2000000}
 seconds=${BENCH_SECONDS:-5}
 cd "$work"

@@ -1,4 +1,4 @@
--- sysbench events for scripts/bench-features.sh. Each event runs one INSERT or uses one temporary table:
+-- sysbench events for bench/features.sh. Each event runs one INSERT or uses one temporary table:
 -- --event=plain|child|temporary
 
 sysbench.cmdline.options = { event = { "plain, child or temporary", "plain" } }

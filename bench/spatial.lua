@@ -1,4 +1,4 @@
--- sysbench events for scripts/bench-spatial.sh. Each event runs one query at a random place in the data's area:
+-- sysbench events for bench/spatial.sh. Each event runs one query at a random place in the data's area:
 -- --event=window|window_rows|radius|point_in_polygon|polygon_window
 
 sysbench.cmdline.options = { event = { "the query to run", "window" } }
