@@ -18,7 +18,7 @@ start_node() { # name options…; sets $port and $console for its SQL server
   pd=127.0.0.1:$(free_port) port=$(free_port) console=127.0.0.1:$(free_port)
   run_in_background "$name-pd" "$bin" pd --data-dir "$name-pd" --client-addr "$pd" --peer-addr "127.0.0.1:$(free_port)" "$@"
   run_in_background "$name-kv" "$bin" kv --data-dir "$name-kv" --addr "127.0.0.1:$(free_port)" --status-addr "127.0.0.1:$(free_port)" --pd "$pd" "$@"
-  echo "backup_dir = '$work'" >sql.toml
+  echo "backup-dir = '$work'" >sql.toml
   run_in_background "$name-sql" "$bin" sql --config sql.toml --addr "127.0.0.1:$port" --status-addr "$console" --pd "$pd" "$@"
   wait_ready "$port"
   query "$port" 'CREATE DATABASE sbtest'

@@ -96,7 +96,7 @@ transfer() { # Runs until the server is killed.
 write_bank() {
   local pd keys=() locked=0 stores region n
   pd=127.0.0.1:$(free_port)
-  echo "backup_dir = '$PWD'" >"$work/sql.toml"
+  echo "backup-dir = '$PWD'" >"$work/sql.toml"
   run_in_background pd "$bin" pd --data-dir data/pd --client-addr "$pd"
   run_in_background kv "$bin" kv --data-dir data/kv-1 --addr "127.0.0.1:$(free_port)" --status-addr 127.0.0.1:0 --pd "$pd"
   stores=("${pids[@]: -2}")

@@ -1,4 +1,5 @@
-//! Resource control for all servers and tools: memory quotas, cancellation, thread priorities and process exit.
+//! Resource control for all servers and tools: memory quotas, cancellation, thread priorities and process exit,
+//! and the units in which limits are configured.
 
 pub mod background;
 pub mod checkpoint;
@@ -6,6 +7,7 @@ pub mod exit;
 mod memory;
 pub mod signals;
 pub mod system_memory;
+pub mod units;
 
 pub use self::memory::{MemoryBudget, MemoryTracker, Reservation};
 

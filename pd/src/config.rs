@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use rutile_base::units::{ByteSize, ReadableDuration};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
@@ -26,17 +27,17 @@ pub struct Config {
     /// directory.
     pub replace: bool,
     /// Raft election timeout. The actual timeout is randomized between this value and twice this value.
-    pub election_timeout_ms: u64,
+    pub election_timeout: ReadableDuration,
     /// Distance between the clock and the persisted end of the timestamp window.
-    pub tso_window_ms: u64,
+    pub tso_window: ReadableDuration,
     /// Number of replicas per region.
     pub replicas_max: u32,
     /// Raft log size above which the log is compacted into a snapshot, unless the last snapshot is over twice as large.
-    pub log_size_bytes_max: u64,
+    pub log_size_max: ByteSize,
     /// Interval of progress notifications for watches that request them.
-    pub watch_progress_interval_ms: u64,
+    pub watch_progress_interval: ReadableDuration,
     /// Time without a heartbeat after which a store is considered disconnected.
-    pub store_disconnected_ms: u64,
+    pub store_disconnected: ReadableDuration,
 }
 
 impl Default for Config {
@@ -49,12 +50,12 @@ impl Default for Config {
             peer_addr: "127.0.0.1:2380".into(),
             initial_cluster: String::new(),
             replace: false,
-            election_timeout_ms: 600,
-            tso_window_ms: 3_000,
+            election_timeout: ReadableDuration::ms(600),
+            tso_window: ReadableDuration::ms(3_000),
             replicas_max: 3,
-            log_size_bytes_max: 8 << 20,
-            watch_progress_interval_ms: 600_000,
-            store_disconnected_ms: 20_000,
+            log_size_max: ByteSize::mib(8),
+            watch_progress_interval: ReadableDuration::ms(600_000),
+            store_disconnected: ReadableDuration::ms(20_000),
         }
     }
 }
@@ -93,20 +94,20 @@ impl Config {
         if self.name.is_empty() {
             return fail("name must not be empty: clients skip members without a name");
         }
-        if !(100..=60_000).contains(&self.tso_window_ms) {
-            return fail("tso-window-ms must be between 100 and 60000");
+        if !(100..=60_000).contains(&self.tso_window.as_ms()) {
+            return fail("tso-window must be between 100ms and 60s");
         }
         if self.replicas_max == 0 {
             return fail("replicas-max must be at least 1");
         }
-        if self.watch_progress_interval_ms == 0 {
-            return fail("watch-progress-interval-ms must be at least 1");
+        if self.watch_progress_interval.as_ms() == 0 {
+            return fail("watch-progress-interval must be at least 1ms");
         }
-        if self.log_size_bytes_max < 4096 {
-            return fail("log-size-bytes-max must be at least 4096");
+        if self.log_size_max.bytes() < 4096 {
+            return fail("log-size-max must be at least 4KiB");
         }
-        if !(100..=60_000).contains(&self.election_timeout_ms) {
-            return fail("election-timeout-ms must be between 100 and 60000");
+        if !(100..=60_000).contains(&self.election_timeout.as_ms()) {
+            return fail("election-timeout must be between 100ms and 60s");
         }
         initial_members(self)?;
         Ok(())
@@ -166,8 +167,8 @@ mod tests {
     fn unknown_keys_are_reported() {
         let error = toml::from_str::<Config>("nam = 'x'").unwrap_err().to_string();
         assert!(error.contains("nam"), "{error}");
-        let config: Config = toml::from_str("name = 'x'\ntso-window-ms = 500").unwrap();
-        assert_eq!((config.name.as_str(), config.tso_window_ms), ("x", 500));
+        let config: Config = toml::from_str("name = 'x'\ntso-window = '500ms'").unwrap();
+        assert_eq!((config.name.as_str(), config.tso_window.as_ms()), ("x", 500));
         let printed = toml::to_string(&Config::default()).unwrap();
         assert_eq!(toml::from_str::<Config>(&printed).unwrap(), Config::default());
     }
@@ -177,6 +178,6 @@ mod tests {
         assert!(Config::default().validate().is_ok());
         let two = Config { initial_cluster: "pd-1=http://a:1,pd-2=http://b:1".into(), ..Config::default() };
         assert!(two.validate().unwrap_err().to_string().contains("2 members"));
-        assert!(Config { tso_window_ms: 0, ..Config::default() }.validate().is_err());
+        assert!(Config { tso_window: ReadableDuration::ms(0), ..Config::default() }.validate().is_err());
     }
 }

@@ -137,8 +137,8 @@ impl Server {
             raft_id: members.raft_id(),
             voters: members.all().iter().filter(|_| !has_joined).map(|member| member.raft_id).collect(),
             is_elastic: members.is_node,
-            log_size_bytes_max: config.log_size_bytes_max,
-            election_timeout: Duration::from_millis(config.election_timeout_ms),
+            log_size_bytes_max: config.log_size_max.bytes(),
+            election_timeout: config.election_timeout.0,
             transport: Box::new(transport),
         };
         let (dir, channel) = (config.data_dir.join("raft"), (inbox.clone(), receiver));
@@ -147,7 +147,7 @@ impl Server {
             .map_err(|e| Error::Undetermined(format!("opening the log: {e}")))??;
         let store = Arc::new(store);
         let service = Arc::new(PdService {
-            tso: Tso::new(store.clone(), clock.clone(), config.tso_window_ms),
+            tso: Tso::new(store.clone(), clock.clone(), config.tso_window.as_ms()),
             cluster_id: members.joined_cluster_id.into(),
             config,
             members,

@@ -252,7 +252,7 @@ impl PdService {
     pub(super) fn initial_schedule_config(&self) -> ScheduleConfig {
         ScheduleConfig {
             max_replicas: self.config.replicas_max,
-            store_disconnected_s: (self.config.store_disconnected_ms / 1000).max(1),
+            store_disconnected_s: (self.config.store_disconnected.as_ms() / 1000).max(1),
             ..ScheduleConfig::default()
         }
     }

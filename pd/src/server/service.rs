@@ -114,7 +114,7 @@ impl PdService {
     }
 
     pub(super) fn progress_interval(&self) -> std::time::Duration {
-        std::time::Duration::from_millis(self.config.watch_progress_interval_ms)
+        self.config.watch_progress_interval.0
     }
 
     /// Returns the cluster metadata.

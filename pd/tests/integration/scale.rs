@@ -74,7 +74,11 @@ async fn take_timestamps(service: Arc<PdService>, is_done: Arc<AtomicBool>) -> D
 async fn timestamps_flow_while_many_regions_change() {
     let count: u64 = std::env::var("SCALE_REGIONS").map_or(10_000, |text| text.parse().unwrap());
     let dir = tempfile::tempdir().unwrap();
-    let config = Config { data_dir: dir.path().into(), log_size_bytes_max: 1 << 20, ..Config::default() };
+    let config = Config {
+        data_dir: dir.path().into(),
+        log_size_max: rutile_base::units::ByteSize::mib(1),
+        ..Config::default()
+    };
     let server = Server::start(config.clone()).await.unwrap();
     let service = server.service();
     register_stores(&service).await;

@@ -17,7 +17,8 @@ const INTRODUCTION: &str = "\
 
 Each server reads the TOML file given with `--config`. Command-line flags override the file, and unknown keys
 are errors. `--print-config` prints the effective configuration. The file of a playground or a node can contain
-the settings of its servers in the tables `[pd]`, `[kv]` and `[sql]`.
+the settings of its servers in the tables `[pd]`, `[kv]` and `[sql]`. Durations are written like `\"500ms\"` or `\"10m\"`, and
+sizes like `\"64MiB\"`. The [earlier names](../rutile/src/config/old_keys.rs) of keys are accepted too.
 ";
 
 fn repository() -> PathBuf {
@@ -113,8 +114,8 @@ fn configuration_reference_is_up_to_date() -> Result<()> {
         defaults[server] = Value::Table(Default::default());
         node_defaults[server] = Value::Table(Default::default());
     }
-    let playground = section("playground", &["rutile/src/config.rs"], "PlaygroundConfig", &defaults)?;
-    let node = section("start", &["rutile/src/config.rs"], "NodeConfig", &node_defaults)?;
+    let playground = section("playground", &["rutile/src/config/mod.rs"], "PlaygroundConfig", &defaults)?;
+    let node = section("start", &["rutile/src/config/mod.rs"], "NodeConfig", &node_defaults)?;
     let page = format!("{INTRODUCTION}{playground}{node}{}", servers.concat());
 
     let path = repository().join("docs/configuration.md");

@@ -90,7 +90,7 @@ impl BackupStorage {
         let (url, location) = BackupStorage::parse_location(url)?;
         let (store, backup_dir): (Arc<dyn ObjectStore>, _) = match url.scheme() {
             "file" if !url.has_host() && url.query().is_none() => {
-                let not_set = || backup_error("file:// locations need the SQL server's backup_dir setting");
+                let not_set = || backup_error("file:// locations need the SQL server's backup-dir setting");
                 (Arc::new(LocalFileSystem::new()), Some(backup_dir.ok_or_else(not_set)?.to_owned()))
             }
             _ => (bucket::open(&url)?.ok_or_else(|| backup_error(INVALID_LOCATION))?, None),
@@ -212,7 +212,7 @@ impl BackupStorage {
         if let Some(backup_dir) = &self.backup_dir
             && !rutile_executor::confinement::contains(backup_dir, &local_file(&path)?)
         {
-            return Err(self.error("is outside the SQL server's backup_dir"));
+            return Err(self.error("is outside the SQL server's backup-dir"));
         }
         Ok(path)
     }

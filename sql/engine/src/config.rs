@@ -4,33 +4,34 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use rutile_base::units::{ByteSize, ReadableDuration};
 use serde::{Deserialize, Serialize};
 
 /// Settings of a SQL server.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
+#[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
 pub struct Config {
     /// Address on which MySQL clients connect.
     pub addr: SocketAddr,
     /// Address of the console, `/status` and `/metrics`. The other SQL servers must be able to reach it.
     pub status_addr: SocketAddr,
-    /// Address at which the other SQL servers reach the status port, if it differs from `status_addr`.
+    /// Address at which the other SQL servers reach the status port, if it differs from `status-addr`.
     pub advertise_status_addr: Option<String>,
-    /// Maximum number of connections. One extra connection is reserved for root.
+    /// Maximum number of connections. One more is admitted if it has `CONNECTION_ADMIN` or `SUPER`.
     pub max_connections: u32,
     /// Memory quota of one statement, the default of `rutile_mem_quota_query`. Capped at half of the total
     /// quota.
-    pub memory_quota_query_bytes: usize,
-    /// Memory quota of all statements together. 0 means half of the machine's or container's memory.
-    pub memory_quota_total_bytes: usize,
-    /// Time for which a server keeps accepting connections after SIGTERM while `/ready` fails, in seconds. It is
+    pub memory_quota_query: ByteSize,
+    /// Memory quota of all statements together. 0B means half of the machine's or container's memory.
+    pub memory_quota_total: ByteSize,
+    /// Time for which a server keeps accepting connections after SIGTERM while `/ready` fails. It is
     /// skipped if no client is connected and no load balancer checks `/ready`.
-    pub shutdown_delay_seconds: u64,
-    /// Maximum time that a shutdown then waits for open transactions, in seconds. A playground and Ctrl-C wait only
+    pub shutdown_delay: ReadableDuration,
+    /// Maximum time that a shutdown then waits for open transactions. A playground and Ctrl-C wait only
     /// for running statements.
-    pub graceful_shutdown_seconds: u64,
-    /// Minimum retention of old row versions in seconds. Running transactions extend it.
-    pub gc_life_time_seconds: u64,
+    pub graceful_shutdown: ReadableDuration,
+    /// Minimum retention of old row versions. Running transactions extend it.
+    pub gc_life_time: ReadableDuration,
     /// Directory that LOAD DATA INFILE (without LOCAL) may read. If unset, no path is allowed; if empty, any
     /// path is.
     pub secure_file_priv: Option<String>,
@@ -45,8 +46,8 @@ pub struct Config {
     /// Path of the slow query log. Defaults to `slow.log` in a playground's data directory, or else in the
     /// working directory.
     pub slow_query_log_file: Option<PathBuf>,
-    /// Slow query threshold in seconds: `long_query_time`.
-    pub long_query_time_seconds: f64,
+    /// Slow query threshold: `long_query_time`.
+    pub long_query_time: ReadableDuration,
     /// Path of the audit log. Defaults to `audit.log` in a playground's data directory; otherwise audit
     /// events go to the server log.
     pub audit_log_file: Option<PathBuf>,
@@ -72,11 +73,11 @@ pub struct Config {
 }
 
 /// TLS settings for client connections.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
 pub struct TlsConfig {
-    /// Disables TLS.
-    pub off: bool,
+    /// Whether the server offers TLS.
+    pub enabled: bool,
     /// Certificate chain in PEM format. Defaults to the node's certificate, or to a self-signed one generated
     /// at startup.
     pub cert: Option<PathBuf>,
@@ -84,6 +85,12 @@ pub struct TlsConfig {
     pub key: Option<PathBuf>,
     /// Rejects unencrypted connections.
     pub require: bool,
+}
+
+impl Default for TlsConfig {
+    fn default() -> Self {
+        TlsConfig { enabled: true, cert: None, key: None, require: false }
+    }
 }
 
 /// A network in CIDR notation, or a single address.
@@ -134,17 +141,17 @@ impl Default for Config {
             status_addr: SocketAddr::from(([127, 0, 0, 1], 10080)),
             advertise_status_addr: None,
             max_connections: 4096,
-            memory_quota_query_bytes: 1 << 30,
-            memory_quota_total_bytes: 0,
-            shutdown_delay_seconds: 5,
-            graceful_shutdown_seconds: 10,
-            gc_life_time_seconds: 600,
+            memory_quota_query: ByteSize::mib(1024),
+            memory_quota_total: ByteSize(0),
+            shutdown_delay: ReadableDuration::ms(5000),
+            graceful_shutdown: ReadableDuration::ms(10_000),
+            gc_life_time: ReadableDuration::ms(600_000),
             secure_file_priv: None,
             backup_dir: None,
             binlog: false,
             slow_query_log: false,
             slow_query_log_file: None,
-            long_query_time_seconds: 10.0,
+            long_query_time: ReadableDuration::ms(10_000),
             audit_log_file: None,
             root_password_file: None,
             proxy_protocol_networks: Vec::new(),
@@ -171,12 +178,12 @@ impl Config {
     pub fn root_password(&self) -> Result<Option<String>, String> {
         let configured = match &self.root_password_file {
             Some(file) => std::fs::read_to_string(file)
-                .map_err(|error| format!("root_password_file {}: {error}", file.display()))?,
+                .map_err(|error| format!("root-password-file {}: {error}", file.display()))?,
             None => std::env::var(ROOT_PASSWORD_VARIABLE).unwrap_or_default(),
         };
         let password = configured.trim_end_matches(['\r', '\n']);
         match password.is_empty() {
-            true if self.root_password_file.is_some() => Err("root_password_file is empty".to_owned()),
+            true if self.root_password_file.is_some() => Err("root-password-file is empty".to_owned()),
             true => Ok(None),
             false => Ok(Some(password.to_owned())),
         }
@@ -185,7 +192,7 @@ impl Config {
     /// Returns the memory quota of all statements together.
     #[must_use]
     pub fn memory_limit_bytes(&self) -> usize {
-        match self.memory_quota_total_bytes {
+        match self.memory_quota_total.bytes() as usize {
             0 => (rutile_base::system_memory::memory_bytes() / 2).max(MEMORY_TOTAL_BYTES_MIN),
             bytes => bytes,
         }
@@ -194,7 +201,7 @@ impl Config {
     /// Returns the default memory quota of one statement.
     #[must_use]
     pub fn query_quota_bytes(&self) -> usize {
-        self.memory_quota_query_bytes.min(self.memory_limit_bytes() / 2)
+        (self.memory_quota_query.bytes() as usize).min(self.memory_limit_bytes() / 2)
     }
 
     /// Validates the settings.
@@ -206,23 +213,26 @@ impl Config {
         if self.max_connections == 0 {
             return Err("max-connections must be at least 1".to_owned());
         }
-        if (1..MEMORY_TOTAL_BYTES_MIN).contains(&self.memory_quota_total_bytes) {
-            return Err(format!("memory_quota_total_bytes must be 0 or at least {MEMORY_TOTAL_BYTES_MIN}"));
+        if (1..MEMORY_TOTAL_BYTES_MIN).contains(&(self.memory_quota_total.bytes() as usize)) {
+            return Err(format!(
+                "memory-quota-total must be 0B or at least {}MiB",
+                MEMORY_TOTAL_BYTES_MIN >> 20
+            ));
         }
-        if !(0.0..=31_536_000.0).contains(&self.long_query_time_seconds) {
-            return Err("long_query_time_seconds must be between 0 and a year".to_owned());
+        if self.long_query_time.0.as_secs() > 31_536_000 {
+            return Err("long-query-time must be at most a year".to_owned());
         }
-        if self.gc_life_time_seconds == 0 {
-            return Err("gc_life_time_seconds must be at least 1".to_owned());
+        if self.gc_life_time.0.as_secs() == 0 {
+            return Err("gc-life-time must be at least 1s".to_owned());
         }
         if self.backup_dir.as_ref().is_some_and(|dir| dir.as_os_str().is_empty()) {
-            return Err("backup_dir must not be empty".to_owned());
+            return Err("backup-dir must not be empty".to_owned());
         }
         if self.tls.cert.is_some() != self.tls.key.is_some() {
             return Err("tls.cert and tls.key must be set together".to_owned());
         }
-        if self.tls.off && self.tls.require {
-            return Err("tls.require contradicts tls.off".to_owned());
+        if !self.tls.enabled && self.tls.require {
+            return Err("tls.require needs tls.enabled".to_owned());
         }
         crate::variables::layers::configured_values(&self.variables).map(drop)
     }
@@ -248,7 +258,7 @@ mod tests {
         assert_eq!(Config::default().validate(), Ok(()));
         let error = toml::from_str::<Config>("adr = '127.0.0.1:1'").unwrap_err().to_string();
         assert!(error.contains("adr"), "{error}");
-        let config = toml::from_str::<Config>("[tls]\nrequire = true\noff = true").unwrap();
-        assert_eq!(config.validate(), Err("tls.require contradicts tls.off".to_owned()));
+        let config = toml::from_str::<Config>("[tls]\nrequire = true\nenabled = false").unwrap();
+        assert_eq!(config.validate(), Err("tls.require needs tls.enabled".to_owned()));
     }
 }

@@ -40,7 +40,7 @@ impl AuditLog {
         match self.0.as_ref().map(|file| append(&file.lock(), &format!("{line}\n"))) {
             Some(Ok(())) => {}
             Some(Err(error)) => {
-                tracing::error!(target: "audit", %error, "failed to write to audit_log_file: {line}")
+                tracing::error!(target: "audit", %error, "failed to write to audit-log-file: {line}")
             }
             None => tracing::info!(target: "audit", "{line}"),
         }

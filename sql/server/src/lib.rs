@@ -151,7 +151,7 @@ impl Server {
                 )),
             ];
             let instance = &shared.instance;
-            let life_time = Duration::from_secs(instance.config.gc_life_time_seconds);
+            let life_time = instance.config.gc_life_time.0;
             let gc_worker =
                 GcWorker::new(Arc::clone(&instance.catalog), Arc::clone(&instance.named_locks), life_time);
             let gc_worker = tokio::spawn(gc_worker.run(ended.clone()));
@@ -210,8 +210,7 @@ impl Server {
                 std::future::pending::<()>().await;
             }
         };
-        let _ =
-            tokio::time::timeout(Duration::from_secs(instance.config.shutdown_delay_seconds), unused).await;
+        let _ = tokio::time::timeout(instance.config.shutdown_delay.0, unused).await;
         self.acceptor.abort();
         instance.drain.advance(Phase::Handover);
         let _ = tokio::time::timeout(HANDOVER, self.connections.wait()).await;
@@ -229,7 +228,7 @@ impl Server {
         self.acceptor.abort();
         instance.drain.advance(phase);
         self.connections.close();
-        let timeout = Duration::from_secs(instance.config.graceful_shutdown_seconds);
+        let timeout = instance.config.graceful_shutdown.0;
         if tokio::time::timeout(timeout, self.connections.wait()).await.is_err() {
             tracing::warn!(
                 connections = instance.connection_count(),

@@ -19,7 +19,7 @@ use rutile_engine::config::TlsConfig;
 /// Returns a one-line message for the operator if only one of the certificate and key is configured, or if
 /// either is unreadable or invalid.
 pub fn acceptor(config: &TlsConfig) -> Result<Option<TlsAcceptor>, String> {
-    if config.off {
+    if !config.enabled {
         return Ok(None);
     }
     let (chain, key) = match (&config.cert, &config.key) {

@@ -40,7 +40,7 @@ pub struct Options {
     pub split_tables: bool,
     /// Latency added to each `CheckTxnStatus` request.
     pub status_delay: Duration,
-    /// The SQL servers' `gc_life_time_seconds`, if not the default.
+    /// The SQL servers' `gc-life-time`, if not the default.
     pub gc_life_time_s: Option<u32>,
 }
 
@@ -101,7 +101,7 @@ impl TikvStandIn {
             this.proxy.spawn(pd, backend_pd)?;
             this.proxy.spawn(kv, backend_kv)?;
         }
-        let life_time = options.gc_life_time_s.map(|seconds| format!("gc_life_time_seconds = {seconds}\n"));
+        let life_time = options.gc_life_time_s.map(|seconds| format!("gc-life-time = '{seconds}s'\n"));
         let sql_settings = format!("secure_file_priv = \"\"\n{}", life_time.unwrap_or_default());
         std::fs::write(this.dir().join("sql.toml"), sql_settings)?;
         std::fs::write(this.dir().join("kv.toml"), "[gc]\npoll-interval = '24h'\n")?;

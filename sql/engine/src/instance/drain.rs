@@ -2,9 +2,9 @@
 //!
 //! | Phase | New connections | Connections outside a transaction | Lasts at most |
 //! |---|---|---|---|
-//! | `Unready` | Accepted, but `/ready` fails | Served | `shutdown_delay_seconds` |
+//! | `Unready` | Accepted, but `/ready` fails | Served | `shutdown-delay` |
 //! | `Handover` | Refused | Closed when a pool validates them | [`HANDOVER`] |
-//! | `Closing` | Refused | Closed | `graceful_shutdown_seconds` |
+//! | `Closing` | Refused | Closed | `graceful-shutdown` |
 //!
 //! Transactions and statements are interrupted only after the last phase. Each phase ends early if no client needs it.
 //!

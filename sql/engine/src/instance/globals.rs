@@ -169,7 +169,7 @@ fn configured(config: &Config) -> VariableValues {
     let slow_log = config.slow_query_log_file.as_deref().unwrap_or(Path::new("slow.log"));
     values.insert("slow_query_log", VariableValue::Bool(config.slow_query_log));
     values.insert("slow_query_log_file", VariableValue::text(slow_log.display().to_string()));
-    values.insert("long_query_time", VariableValue::Double(config.long_query_time_seconds));
+    values.insert("long_query_time", VariableValue::Double(config.long_query_time.0.as_secs_f64()));
     if let Some(directory) = &config.secure_file_priv {
         values.insert("secure_file_priv", VariableValue::text(directory.as_str()));
     }

@@ -46,7 +46,7 @@ impl Session {
         }
         let safe_point = client.pd().gc_safe_point().await?;
         if ts < safe_point {
-            return Err(invalid_as_of("it is older than the GC safe point (see gc_life_time_seconds)"));
+            return Err(invalid_as_of("it is older than the GC safe point (see gc-life-time)"));
         }
         Ok(ts)
     }

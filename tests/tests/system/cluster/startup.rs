@@ -75,7 +75,7 @@ fn playground_keeps_its_cluster_across_restarts() {
     assert!(
         cluster.starts_with("cluster ") && members.contains(&format!("http://127.0.0.1:{}", first.ports.pd))
     );
-    assert!(first.ctl(&["config"]).contains("tso-window-ms"));
+    assert!(first.ctl(&["config"]).contains("tso-window"));
     first.stop();
 
     let second = DefaultCommand::start(&data);

@@ -71,7 +71,7 @@ fn dump(shell: &Shell, port: u16, databases: &str) -> Result<String> {
 fn backup_restores_into_another_cluster() -> Result<()> {
     let (shell, from, to) = (
         Shell::new()?,
-        Playground::start_configured("sql.gc_life_time_seconds = 1\nkv.gc.poll-interval = '100ms'")?,
+        Playground::start_configured("sql.gc-life-time = '1s'\nkv.gc.poll-interval = '100ms'")?,
         Playground::start()?,
     );
     let (from, to, url) = (from.ports.sql, to.ports.sql, format!("file://{}", shell.path("all")));
@@ -200,8 +200,8 @@ fn local_locations_are_confined_to_the_backup_directory() -> Result<()> {
         "backups/broken/new",
         "backups/inner",
     ] {
-        expect_failure(restore(path), "outside the SQL server's backup_dir").context(path)?;
-        expect_failure(back_up(path), "outside the SQL server's backup_dir").context(path)?;
+        expect_failure(restore(path), "outside the SQL server's backup-dir").context(path)?;
+        expect_failure(back_up(path), "outside the SQL server's backup-dir").context(path)?;
     }
     expect_failure(back_up("backups/..%2Foutside"), "8124")?;
     shell.run("diff -r outside untouched; test ! -e missing; test ! -e backups2")?;

@@ -183,9 +183,9 @@ impl TlsCluster {
         shell.run("rutile cert ca; rutile cert node node 127.0.0.1; rutile cert admin admin; rutile cert client client")?;
         let store = "[gc]\npoll-interval = '500ms'\n[raft]\nstore-heartbeat-interval = '500ms'\nregion-heartbeat-interval = '1s'";
         std::fs::write(shell.path("kv.toml"), store)?;
-        let mut server = "gc_life_time_seconds = 8\n".to_owned();
+        let mut server = "gc-life-time = '8s'\n".to_owned();
         if executable.is_none() {
-            server += &format!("backup_dir = '{}'", shell.path("backups"));
+            server += &format!("backup-dir = '{}'", shell.path("backups"));
         }
         std::fs::write(shell.path("sql.toml"), server)?;
         let ports: Vec<[u16; 6]> = (0..count).map(|_| ports::free()).collect::<Result<_, _>>()?;

@@ -20,8 +20,8 @@ use super::machines::{BackgroundCommand, Shell, source};
 
 const SETTINGS: &str = "
 [sql]
-shutdown_delay_seconds = 3
-graceful_shutdown_seconds = 120
+shutdown-delay = '3s'
+graceful-shutdown = '120s'
 proxy_protocol_networks = ['127.0.0.1']
 ";
 /// Time for which a connection remains usable after its validation.

@@ -35,7 +35,7 @@ const PLAYGROUND_PAGES: &[(&str, &[&str])] = &[
     ("docs/operations/monitoring.md", &["rutile_sql_questions", "SELECT SLEEP(0.6)", "exec_count"]),
     ("docs/operations/schema-changes.md", &["chocolate"]),
     ("docs/operations/security.md", &["tls.key", "GRANT SELECT, INSERT, UPDATE, DELETE"]),
-    ("docs/operations/tuning.md", &["Bind_sql", "memory_quota_total_bytes", "Rutile_memory"]),
+    ("docs/operations/tuning.md", &["Bind_sql", "memory-quota-total", "Rutile_memory"]),
     ("docs/operations/variables.md", &["time_zone\t+05:00"]),
 ];
 /// Pages whose `# on machine` examples run, in this order, on one cluster.

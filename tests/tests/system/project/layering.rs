@@ -9,7 +9,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("base", ""),
     ("proto", ""),
     ("net", "proto"),
-    ("pd", "net proto"),
+    ("pd", "base net proto"),
     ("sql/spatial", ""),
     ("sql/expr", "base proto spatial"),
     ("kv", "base expr net proto"),

@@ -14,7 +14,7 @@ async fn start_populated_cluster() -> Result<(Cluster, Conn, Conn)> {
     let mut cluster = Cluster::start_configured(small)?;
     cluster.add_stores(1)?;
     for _ in 0..2 {
-        cluster.add_sql_configured("gc_life_time_seconds = 1")?;
+        cluster.add_sql_configured("gc-life-time = '1s'")?;
     }
     let connect = |server: usize| rutile_tests::process::connect(cluster.sql[server].port, "test");
     let (mut conn, second_conn) = (connect(0).await?, connect(1).await?);

@@ -41,7 +41,7 @@ const RAFT_SETTINGS: &str = "region-size-max = '256KiB'\nregion-split-size = '12
 const SCHEDULE_SETTINGS: [(&str, &str); 2] =
     [("split-merge-interval-s", "30"), ("max-merge-region-size-bytes", "65536")];
 /// Lets GC run during the test, even though no server lives for long.
-const SQL_SETTINGS: &str = "gc_life_time_seconds = 60";
+const SQL_SETTINGS: &str = "gc-life-time = '60s'";
 const SQL_SERVERS: usize = 3;
 const STORES: usize = 3;
 const WRITERS: usize = 6;

@@ -1,5 +1,7 @@
 //! Configuration loading for every process. Flags override TOML files, and unknown keys are rejected.
 
+mod old_keys;
+
 use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
@@ -74,7 +76,7 @@ impl PlaygroundConfig {
     ///
     /// Fails with `Config` if the file cannot be read or parsed, or a value is invalid.
     pub fn load(args: &PlaygroundArgs) -> Result<Self> {
-        let mut config: PlaygroundConfig = read(args.common.config.as_deref())?;
+        let mut config: PlaygroundConfig = read(args.common.config.as_deref(), "")?;
         set(&mut config.data_dir, &args.data_dir);
         set(&mut config.stores, &args.kv);
         set(&mut config.host, &args.host);
@@ -179,7 +181,7 @@ impl NodeConfig {
     ///
     /// Fails with `Config` if the file cannot be read or parsed, or a value is invalid.
     pub fn load(args: &StartArgs) -> Result<Self> {
-        let mut config: NodeConfig = read(args.common.config.as_deref())?;
+        let mut config: NodeConfig = read(args.common.config.as_deref(), "")?;
         set(&mut config.join, &args.join);
         set(&mut config.data_dir, &args.data_dir);
         set(&mut config.host, &args.host);
@@ -222,7 +224,7 @@ fn set_labels(config: &mut rutile_kv::Config, labels: &[String]) -> Result<()> {
 ///
 /// Fails if the file cannot be read or parsed, or a value is invalid.
 pub fn load_pd(args: &PdArgs) -> Result<rutile_pd::Config> {
-    let mut config: rutile_pd::Config = read(args.common.config.as_deref())?;
+    let mut config: rutile_pd::Config = read(args.common.config.as_deref(), "pd")?;
     set(&mut config.name, &args.name);
     set(&mut config.data_dir, &args.data_dir);
     set(&mut config.client_addr, &args.client_addr);
@@ -240,7 +242,7 @@ pub fn load_pd(args: &PdArgs) -> Result<rutile_pd::Config> {
 ///
 /// Fails with `Config` if the file cannot be read or parsed, or a value is invalid.
 pub fn load_kv(args: &KvArgs) -> Result<rutile_kv::Config> {
-    let mut config: rutile_kv::Config = read(args.common.config.as_deref())?;
+    let mut config: rutile_kv::Config = read(args.common.config.as_deref(), "kv")?;
     set(&mut config.data_dir, &args.data_dir);
     set(&mut config.addr, &args.addr);
     set(&mut config.advertise_addr, &args.advertise_addr);
@@ -256,7 +258,7 @@ pub fn load_kv(args: &KvArgs) -> Result<rutile_kv::Config> {
 ///
 /// Fails with `Config` if the file cannot be read or parsed, or a value is invalid.
 pub fn load_sql(args: &SqlArgs) -> Result<rutile_engine::config::Config> {
-    let mut config: rutile_engine::config::Config = read(args.common.config.as_deref())?;
+    let mut config: rutile_engine::config::Config = read(args.common.config.as_deref(), "sql")?;
     for (field, flag, name) in [
         (&mut config.addr, &args.addr, "--addr"),
         (&mut config.status_addr, &args.status_addr, "--status-addr"),
@@ -272,16 +274,24 @@ pub fn load_sql(args: &SqlArgs) -> Result<rutile_engine::config::Config> {
     Ok(config)
 }
 
-/// Reads a TOML file. Returns the defaults if there is no path.
+/// Reads a TOML file whose top level stands for the table `root` of a node's file. Returns the defaults if there is no path.
 ///
 /// # Errors
 ///
 /// Fails with `Config` if the file cannot be read, is not valid TOML or has an unknown key.
-pub fn read<T: DeserializeOwned + Default>(path: Option<&Path>) -> Result<T> {
+pub fn read<T: DeserializeOwned + Default>(path: Option<&Path>, root: &str) -> Result<T> {
     let Some(path) = path else { return Ok(T::default()) };
     let fail = |reason: String| Error::Config(format!("configuration file {}: {reason}", path.display()));
     let text = std::fs::read_to_string(path).map_err(|e| fail(e.to_string()))?;
-    toml::from_str(&text).map_err(|e| {
+    let parsed = match text.parse::<toml::Table>() {
+        Ok(mut table) => match old_keys::rename(&mut table, root).map_err(fail)? {
+            true => table.try_into(),
+            // Only the text has line numbers.
+            false => toml::from_str(&text),
+        },
+        Err(error) => Err(error),
+    };
+    parsed.map_err(|e| {
         let line =
             e.span().map(|span| text.bytes().take(span.start).filter(|byte| *byte == b'\n').count() + 1);
         fail(line.map_or_else(|| e.message().to_string(), |line| format!("line {line}: {}", e.message())))
