@@ -3,6 +3,8 @@
 
 pub mod definitions;
 pub mod layers;
+#[cfg(test)]
+mod reference;
 
 use std::sync::Arc;
 
