@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use rutile_catalog::model::job::{DdlJob, JobStage, JobState, JobWork};
 use rutile_catalog::model::{
-    CatalogChange, DatabaseInfo, InfoSchema, SchemaState, TableAccess, TableChange, TableId, TableInfo,
+    CatalogChange, DatabaseInfo, ForeignKeyInfo, InfoSchema, SchemaState, TableAccess, TableChange, TableId,
+    TableInfo,
 };
 use rutile_catalog::service::now_ms;
 use rutile_error::{Error, Result};
@@ -50,8 +51,8 @@ pub fn owned_table<'a>(
 pub fn step(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Result<(DdlJob, Vec<CatalogChange>)> {
     let (database, current) = owned_table(job, schema)?;
     let mut work = JobWork::clone(job.work.as_ref().ok_or(Error::SchemaChanged)?);
-    sync_parent_names(&mut work.old, current);
-    sync_parent_names(&mut work.target, current);
+    sync_parent_names(&mut work.old, current, work.stage);
+    sync_parent_names(&mut work.target, current, work.stage);
     let mut changes = Vec::new();
     let (was_visible, is_visible) = (shows_target(&work, work.stage), shows_target(&work, to));
     let checks = work.settings.foreign_key_checks;
@@ -158,21 +159,19 @@ fn schema_state(work: &JobWork, stage: JobStage) -> SchemaState {
 }
 
 /// Copies the parent names of foreign keys from `current`, because parents may be renamed while the job runs.
-fn sync_parent_names(table: &mut Arc<TableInfo>, current: &TableInfo) {
+fn sync_parent_names(table: &mut Arc<TableInfo>, current: &TableInfo, stage: JobStage) {
     for key in &current.foreign_keys {
-        if !table
-            .foreign_keys
-            .iter()
-            .any(|existing| existing.name == key.name && existing.parent_name() != key.parent_name())
-        {
-            continue;
-        }
-        let existing =
-            Arc::make_mut(table).foreign_keys.iter_mut().find(|candidate| candidate.name == key.name);
-        if let Some(current) = existing {
-            current.parent_database.clone_from(&key.parent_database);
-            current.parent.clone_from(&key.parent);
-            current.parent_columns.clone_from(&key.parent_columns);
+        // An added key may have the name of a dropped one, from which its state tells it apart until it is public.
+        let is_renamed = |other: &ForeignKeyInfo| {
+            other.name == key.name
+                && (other.state.is_public() == key.state.is_public() || stage >= JobStage::Public)
+                && other.parent_name() != key.parent_name()
+        };
+        if let Some(at) = table.foreign_keys.iter().position(is_renamed) {
+            let outdated = &mut Arc::make_mut(table).foreign_keys[at];
+            outdated.parent_database.clone_from(&key.parent_database);
+            outdated.parent.clone_from(&key.parent);
+            outdated.parent_columns.clone_from(&key.parent_columns);
         }
     }
 }
