@@ -74,6 +74,20 @@ enum Standing {
 /// The connections that may be closed to make room, by standing and number.
 type Evictable = Arc<Mutex<BTreeMap<(Standing, u64), AbortHandle>>>;
 
+/// Removes the oldest silent connection. If that is still young, and so may be in its handshake, the oldest anonymous one goes
+/// first. `newest` is the number of the last connection.
+fn take_victim(
+    evictable: &mut BTreeMap<(Standing, u64), AbortHandle>,
+    newest: u64,
+    connections_max: usize,
+) -> Option<AbortHandle> {
+    let first = *evictable.keys().next()?;
+    let is_young = newest - first.1 < connections_max as u64 / 2;
+    let anonymous = evictable.range((Standing::Anonymous, 0)..).next().filter(|_| is_young);
+    let victim = anonymous.map_or(first, |(key, _)| *key);
+    evictable.remove(&victim)
+}
+
 /// A connection's place among the [`Evictable`] ones.
 struct Admission {
     evictable: Evictable,
@@ -119,7 +133,7 @@ pub async fn serve(
             accepted = listener.accept(), if connections.len() <= connections_max => match accepted {
                 Ok((stream, from)) => {
                     if connections.len() == connections_max {
-                        let Some((_, task)) = evictable.lock().pop_first() else {
+                        let Some(task) = take_victim(&mut evictable.lock(), number, connections_max) else {
                             tracing::warn!(%from, connections_max, "connection rejected: raise the limit on open files");
                             continue;
                         };
