@@ -183,7 +183,11 @@ impl Timer {
 
 /// Runs the body of an event in a new session, and logs a failure.
 async fn execute(instance: Arc<Instance>, database: String, event: Arc<StoredProgram>) {
-    let result = match instance.connect(event.definer.1.clone()) {
+    let connection = match instance.connection_count() < instance.clients_max() {
+        true => instance.connect(event.definer.1.clone()),
+        false => Err(rutile_error::Error::TooManyConnections),
+    };
+    let result = match connection {
         Ok(connection) => {
             let mut session = Session::for_event(Arc::clone(&instance), Arc::clone(&connection), &event);
             connection.set_database(Some(&database));

@@ -197,7 +197,7 @@ impl Instance {
     }
 
     /// Returns `max_connections`, or less if the file descriptors would not last.
-    fn clients_max(&self) -> usize {
+    pub(crate) fn clients_max(&self) -> usize {
         let max = self
             .globals()
             .get("max_connections")

@@ -289,7 +289,6 @@ impl Frame {
             recursion_depth_max: settings.recursion_depth_max,
             found_rows: self.client_found_rows,
             secure_file_priv: self.instance().config.secure_file_priv.clone(),
-            local_infile: true,
         }
     }
 }

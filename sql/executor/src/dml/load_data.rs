@@ -337,8 +337,7 @@ enum FileSource {
 impl FileSource {
     async fn open(load: &LoadData, ctx: &StatementContext) -> Result<Self> {
         if load.local {
-            let files = ctx.local_files.as_ref().filter(|_| ctx.settings.local_infile);
-            let files = files.ok_or(Error::LocalInfileDisabled)?;
+            let files = ctx.local_files.as_ref().ok_or(Error::LocalInfileDisabled)?;
             return Ok(FileSource::Client(files.open(&load.path).await?));
         }
         let file = tokio::fs::File::open(check_secure_path(&load.path, ctx)?).await;

@@ -271,8 +271,6 @@ pub struct ExecutionSettings {
     /// `secure_file_priv`: the directory that LOAD DATA INFILE may read. `None` disables it; an empty string
     /// allows any path.
     pub secure_file_priv: Option<String>,
-    /// `local_infile`
-    pub local_infile: bool,
 }
 
 impl Default for ExecutionSettings {
@@ -293,7 +291,6 @@ impl Default for ExecutionSettings {
             recursion_depth_max: 1000,
             found_rows: false,
             secure_file_priv: None,
-            local_infile: true,
         }
     }
 }
