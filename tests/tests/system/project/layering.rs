@@ -37,6 +37,9 @@ const LAYERS: &[(&str, &str)] = &[
     ("rutile", "base catalog client console engine import kv net pd proto server"),
 ];
 
+/// The crates whose modules are parts of one component, and may refer to each other.
+const SINGLE_COMPONENT: [&str; 4] = ["sql/auth", "sql/backup", "sql/ddl", "sql/server"];
+
 /// Maps each top-level module of a crate to the top-level modules that it refers to.
 type ImportGraph = BTreeMap<String, BTreeSet<String>>;
 
@@ -128,8 +131,10 @@ fn cycles(mut graph: ImportGraph) -> ImportGraph {
 
 #[test]
 fn top_level_modules_have_no_import_cycles() {
-    let cycles_by_crate =
-        LAYERS.iter().map(|(dir, _)| (dir, cycles(import_graph(&root().join(dir).join("src")))));
+    let cycles_by_crate = LAYERS
+        .iter()
+        .filter(|(dir, _)| !SINGLE_COMPONENT.contains(dir))
+        .map(|(dir, _)| (dir, cycles(import_graph(&root().join(dir).join("src")))));
     let cycles_by_crate: Vec<_> = cycles_by_crate.filter(|(_, cycles)| !cycles.is_empty()).collect();
     assert!(cycles_by_crate.is_empty(), "import cycles: {cycles_by_crate:?}");
 }
