@@ -51,6 +51,12 @@ impl MetadataLock {
         self.conflicts(other).0
     }
 
+    /// Returns whether this request upgrades `held`. An upgrade yields to no pending request: MySQL asks for `EXCLUSIVE`, and an
+    /// online change of Rutile shows as `SHARED_WRITE`.
+    pub fn upgrades(&self, held: &MetadataLock) -> bool {
+        self.object == held.object && self.mode == "SW" && held.mode == "SU"
+    }
+
     /// Returns whether this request lets the pending request `other` go first.
     pub fn yields_to_pending(&self, other: &MetadataLock) -> bool {
         self.conflicts(other).1

@@ -421,9 +421,10 @@ impl Server {
         }
         let mut waits = Vec::new();
         for (waiter, request, _) in locks.iter().filter(|(.., status)| status == "PENDING") {
+            let is_upgrade = locks.iter().any(|(owner, held, _)| owner == waiter && request.upgrades(held));
             for (blocker, lock, status) in locks.iter().filter(|(session, ..)| session != waiter) {
                 if (status == "GRANTED" && request.conflicts_with_granted(lock))
-                    || (status == "PENDING" && request.yields_to_pending(lock))
+                    || (status == "PENDING" && !is_upgrade && request.yields_to_pending(lock))
                 {
                     waits.push(Wait {
                         waiter: *waiter,
