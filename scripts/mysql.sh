@@ -7,7 +7,8 @@
 #   mysql.sh serve DIR PORT [OPTION...]   runs a server in the foreground
 #   mysql.sh with COMMAND...              runs a command with MYSQL_PEER set, to a temporary server unless it already is
 set -euo pipefail
-version=8.4
+# This release has VECTOR columns, and still has the foreign keys and hash functions of 8.4.
+version=9.5
 prefix=$HOME/.cache/rutile/mysql-$version
 mysqld=("$prefix/bin/mysqld" --no-defaults --user="$(id -un)" --innodb-redo-log-capacity=32M --innodb-doublewrite=OFF
   --innodb-flush-log-at-trx-commit=0 --innodb-use-native-aio=OFF)
@@ -29,7 +30,7 @@ case ${1:-} in
   initialize) "${mysqld[@]}" --initialize-insecure --datadir="$2" --log-error="$2.log" || { cat "$2.log" >&2; exit 1; } ;;
   serve)
     exec "${mysqld[@]}" --datadir="$2" --log-error="$2.log" --socket="$2.sock" --bind-address=127.0.0.1 --port="$3" --mysqlx=OFF \
-      --sync-binlog=0 --local-infile --secure-file-priv= --log-bin-trust-function-creators "${@:4}"
+      --sync-binlog=0 --local-infile --secure-file-priv= --log-bin-trust-function-creators --explain-format=TRADITIONAL "${@:4}"
     ;;
   with)
     [ -z "${MYSQL_PEER:-}" ] || exec "${@:2}"
