@@ -155,10 +155,14 @@ impl Search<'_> {
         if !self.foreign_key_checks || table.kind != TableKind::Base {
             return;
         }
-        for key in table.foreign_keys.iter().filter(|_| changes.inserts || changes.updates) {
+        // A key that a job has only announced is not enforced.
+        let keys = table.foreign_keys.iter().filter(|key| key.state.is_writable());
+        for key in keys.filter(|_| changes.inserts || changes.updates) {
             self.table(&key.parent_database, &key.parent, RowChanges::NONE);
         }
-        for child in self.schema.referrers(table.id).iter().filter(|_| changes.updates || changes.deletes) {
+        let children =
+            self.schema.referrers(table.id).iter().filter(|child| child.foreign_key().state.is_writable());
+        for child in children.filter(|_| changes.updates || changes.deletes) {
             let key = child.foreign_key();
             let acts = |action| matches!(action, ReferentialAction::Cascade | ReferentialAction::SetNull);
             let updates = changes.updates && acts(key.on_update)
