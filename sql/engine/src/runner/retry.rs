@@ -24,7 +24,7 @@ pub(super) enum Needs {
     AllLocks,
 }
 
-/// What the earlier attempts have found.
+/// The outcome of the earlier attempts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum History {
     None,
@@ -35,7 +35,7 @@ pub(super) enum History {
     Failed,
 }
 
-/// How an attempt runs.
+/// The transaction and locking of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
     /// An autocommit read without locks.
@@ -52,7 +52,7 @@ pub(super) enum Mode {
     WithPrograms,
     /// A statement in the pessimistic transaction of its session or of the invoking statement.
     InPessimistic,
-    /// The same in an optimistic transaction.
+    /// A statement in an optimistic transaction.
     InOptimistic,
 }
 

@@ -371,7 +371,7 @@ enum KeyForm {
     /// The bytes of a UTF-8 string, as in `c = BINARY 'a'` or under a `_bin` collation. Equal bytes are equal under
     /// any collation.
     Bytes,
-    /// The same, if the comparison ignores trailing spaces and the key does not.
+    /// Like `Bytes`, if the comparison ignores trailing spaces and the key does not.
     PaddedBytes,
 }
 
