@@ -134,7 +134,7 @@ fn import_resumes_from_checkpoint() -> Result<()> {
     db.stop()
 }
 
-/// A dump from a case-sensitive server must not replace one table with another, whoever loads it and however often.
+/// A dump from a case-sensitive server must not replace one table with another, with any client or on a second attempt.
 #[test]
 fn refuses_names_that_differ_in_case() -> Result<()> {
     let mut db = Deployment::start()?;

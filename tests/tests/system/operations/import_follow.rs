@@ -5,7 +5,9 @@ use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::Playground;
 use rutile_tests::wait::wait_until;
 
-use super::machines::{BackgroundCommand, MariaDb, MySql, Shell, expect_contains, source, sql};
+use super::machines::{
+    BackgroundCommand, MariaDb, MySql, Shell, expect_contains, expect_failure, source, sql,
+};
 
 fn migrate_from(shell: &Shell, from: u16) -> Result<()> {
     let mut db = Playground::start()?;
@@ -53,6 +55,15 @@ fn migrate_from(shell: &Shell, from: u16) -> Result<()> {
 
     sql(to, "UPDATE moving.sbtest1 SET k = k + 1 LIMIT 1")?;
     ensure!(!cut_over(follow("DIFFER: moving.sbtest1")?)?.0);
+
+    if sql(from, "SELECT @@lower_case_table_names")? == "0" {
+        sql(from, "DROP TABLE IF EXISTS moving.SEEN")?;
+        let command = format!(
+            "timeout 120 rutile import --follow mysql://root@127.0.0.1:{from}/moving --server 127.0.0.1:{to}"
+        );
+        expect_failure(shell.run(&command), "differ only in letter case")?;
+        sql(to, "SELECT * FROM moving.seen")?;
+    }
     sql(from, "DROP DATABASE moving").map(drop)
 }
 

@@ -25,6 +25,7 @@ use super::state::ReplicationState;
 use super::table::TargetTable;
 use crate::error::{Error, Result};
 use crate::load::TableName;
+use crate::names::SourceNames;
 use crate::remote::{literal, quoted};
 
 /// Source transactions received within this interval are committed together.
@@ -266,10 +267,13 @@ impl<'a> Replay<'a> {
         // The database may not be replicated, or may not exist yet.
         let _ = conn.query_drop(format!("USE {}", quoted(&schema))).await;
         conn.query_drop(settings).await?;
-        match (
-            conn.query_drop(text).await.map_err(Error::from),
-            std::mem::take(&mut self.ddl_was_in_progress),
-        ) {
+        let applied = async {
+            if let Some(statement) = &parsed {
+                self.check_dropped_names(statement, &schema, &mut conn).await?;
+            }
+            Ok(conn.query_drop(text).await?)
+        };
+        match (applied.await, std::mem::take(&mut self.ddl_was_in_progress)) {
             (Err(Error::Import(reason)), true) => self
                 .migration
                 .progress
@@ -282,6 +286,33 @@ impl<'a> Replay<'a> {
             (result, _) => result?,
         }
         Ok(())
+    }
+
+    /// Refuses a DROP from a case-sensitive source if the target has the name only in another letter case. The source
+    /// logs `DROP … IF EXISTS` even if it has dropped nothing.
+    async fn check_dropped_names(
+        &self,
+        statement: &Statement,
+        current: &str,
+        target: &mut Conn,
+    ) -> Result<()> {
+        let qualified =
+            |name: &ObjectName| format!("{}.{}", name.schema.as_deref().unwrap_or(current), name.name);
+        let (dropped, existing): (Vec<_>, _) = match statement {
+            Statement::DropTable(drop) | Statement::DropView(drop) => (
+                drop.names.iter().map(qualified).collect(),
+                "SELECT CONCAT(table_schema, '.', table_name) FROM information_schema.tables",
+            ),
+            Statement::DropDatabase(drop) => (vec![drop.name.clone()], "SHOW DATABASES"),
+            _ => return Ok(()),
+        };
+        let mut source = self.migration.source.server.connect("").await?;
+        if source.query_first("SELECT @@lower_case_table_names").await? != Some(0_u64) {
+            return Ok(());
+        }
+        let names = SourceNames::default();
+        target.query::<String, _>(existing).await?.iter().try_for_each(|name| names.add(name))?;
+        dropped.iter().try_for_each(|name| names.check(name))
     }
 }
 
