@@ -62,7 +62,7 @@ impl AccessPolicy {
 #[derive(Clone, Copy, Debug)]
 pub struct RemoteAddr(pub SocketAddr);
 
-/// How much is known about the caller on a connection.
+/// The state of an unauthenticated connection, in the order of eviction.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Standing {
     /// It has not sent a request.

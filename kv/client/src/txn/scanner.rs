@@ -24,7 +24,7 @@ const FIRST_PAGE_SIZE: usize = 128;
 const FIRST_MULTI_RANGE_PAGE_SIZE: usize = 512;
 /// Maximum number of pairs per page.
 const PAGE_SIZE_MAX: usize = 4096;
-/// Size to which the pages after the first are limited, judging by the values of the previous one.
+/// Size to which the pages after the first are limited, estimated from the values of the previous page.
 const PAGE_BYTES: usize = 16 << 20;
 
 /// A buffered write, where `None` is a delete.
