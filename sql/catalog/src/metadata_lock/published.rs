@@ -37,12 +37,17 @@ pub(super) struct Ticket {
 pub(super) enum TicketState {
     /// The request waits for other locks.
     Pending,
-    /// Like `Pending`, for a request from this timestamp whose earlier locks are still only claimed.
-    Provisional(u64),
-    /// The strong request, made at this timestamp, waits for the acknowledgements of all servers.
-    Claimed(u64),
+    /// Like `Pending`, for a request whose earlier locks are still only claimed.
+    Provisional(Turn),
+    /// The strong request waits for the acknowledgements of all servers.
+    Claimed(Turn),
     Granted,
 }
+
+/// The place of a request among those of equal priority: the timestamp at which its owner began to wait for this lock,
+/// and then the unique one at which it asked for the first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Turn(pub u64, pub u64);
 
 /// The state of a waiting owner that deadlock detection needs besides its tickets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,7 +8,9 @@ use ahash::{AHashMap, AHashSet};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::published::{ChangeId, ClusterView, RegisteredServer, ServerLocks, Ticket, TicketState, Wait};
+use super::published::{
+    ChangeId, ClusterView, RegisteredServer, ServerLocks, Ticket, TicketState, Turn, Wait,
+};
 use super::table::{Entry, LockTable, Party, blocking_changes};
 use super::{ListedLock, LockKey, LockMode, LockRequest};
 use crate::model::InfoSchema;
@@ -120,11 +122,15 @@ impl Waiter {
             let state = match step {
                 Step::Unsent => return None,
                 Step::Pending(_) if position == 0 => TicketState::Pending,
-                Step::Pending(_) => TicketState::Provisional(self.since),
-                Step::Claimed { .. } => TicketState::Claimed(self.since),
+                Step::Pending(_) => TicketState::Provisional(self.turn()),
+                Step::Claimed { .. } => TicketState::Claimed(self.turn()),
             };
             Some(Ticket { owner: self.holder.id, serial: self.set, request: request.clone(), state })
         })
+    }
+
+    fn turn(&self) -> Turn {
+        Turn(self.since.max(self.advanced_at), self.since)
     }
 
     fn has_strong_request(&self) -> bool {
@@ -138,7 +144,7 @@ impl Waiter {
             Goal::NextStep(change, _) => Some(change),
         };
         let delays = held.chain(self.runs).collect();
-        let (since, gives_way) = (self.since.max(self.advanced_at), self.gives_way);
+        let (since, gives_way) = (self.turn().0, self.gives_way);
         Wait { owner: self.holder.id, since, gives_way, change, runs: self.runs, delays }
     }
 }
@@ -462,7 +468,7 @@ impl Queue {
         // gave way at once, they could do so forever.
         let is_claimed = matches!(step, Step::Claimed { .. });
         let will_withdraw = |other: &Entry| {
-            matches!(other.state, TicketState::Claimed(since) | TicketState::Provisional(since) if since > waiter.since)
+            matches!(other.state, TicketState::Claimed(turn) | TicketState::Provisional(turn) if turn > waiter.turn())
                 && (is_claimed || !request.mode.yields_to(other.mode))
         };
         let (strong, weak): (Vec<&Entry>, Vec<&Entry>) =
