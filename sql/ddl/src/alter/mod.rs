@@ -12,6 +12,7 @@ pub(crate) mod indexes;
 pub(crate) mod partitions;
 pub(crate) mod references;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rutile_catalog::metadata_lock::{LockMode, LockRequest};
@@ -240,10 +241,14 @@ async fn start_job(
     let (lock, new_name) = (locks::new_set(ctx)?, planned.renamed.as_ref());
     let mut initial = vec![LockRequest::table(database, name, LockMode::SharedUpgradable)];
     initial.extend(new_name.map(|(database, name)| LockRequest::table(database, name, LockMode::Exclusive)));
+    let added_keys = || planned.table.foreign_keys.iter().filter(|key| !key.state.is_public());
+    // A new key must not overtake a statement that waits to truncate, rename or drop its parent.
+    let parents = added_keys()
+        .map(|key| LockRequest::table(&key.parent_database, &key.parent, LockMode::SharedUpgradable));
+    initial.extend(parents.collect::<BTreeSet<_>>());
     // MySQL waits for read locks before a change in place, but only after a copy. It copies to check a new foreign key.
     let copies = planned.algorithm == DdlAlgorithm::Copy
-        || ctx.settings.foreign_key_checks
-            && planned.table.foreign_keys.iter().any(|key| !key.state.is_public());
+        || ctx.settings.foreign_key_checks && added_keys().next().is_some();
     let online = (!copies).then(|| LockRequest::table(database, name, LockMode::OnlineChange));
     // This saves most statements a second round. One that renames the table usually goes on to an exclusive lock.
     initial.extend(online.clone().filter(|_| new_name.is_none()));
