@@ -601,6 +601,9 @@ impl Runner<'_> {
             Ok(lock) => lock,
             Err(error) => {
                 open.abort().await?;
+                if matches!(error, Error::Deadlock | Error::LockWaitTimeout) {
+                    self.txn.pass_on_locks(open, &self.frame.settings());
+                }
                 return Err(error);
             }
         };

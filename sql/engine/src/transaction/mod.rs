@@ -88,6 +88,15 @@ impl TransactionState {
         }
     }
 
+    /// Ends a transaction that did not get the commit lock. As in MySQL, its metadata locks pass to the next one if autocommit
+    /// is off.
+    pub fn pass_on_locks(&mut self, failed: OpenTransaction, settings: &SessionSettings) {
+        self.open_implicitly(settings);
+        if let Some(next) = &mut self.open {
+            next.locks = failed.locks;
+        }
+    }
+
     /// Returns the transaction for planning, or for a statement that has no plan.
     pub fn for_metadata(&self, client: &Client) -> StatementTxn {
         match &self.open {
