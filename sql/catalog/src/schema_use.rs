@@ -56,20 +56,41 @@ pub struct OutdatedTable {
     pub version: i64,
     /// The connection of one such transaction, for diagnostics.
     pub connection: u64,
+    /// Whether any transaction with an outdated definition has written to the table.
+    pub is_written: bool,
+}
+
+/// The sessions for which a schema change waits: those that use a definition of `tables` older than `version`.
+#[derive(Debug, Clone, Copy)]
+pub struct OlderUsers<'a> {
+    pub tables: &'a [TableId],
+    pub version: i64,
+    /// Leaves out the transactions that have not written to these tables so far.
+    pub only_writers: bool,
+}
+
+impl<'a> OlderUsers<'a> {
+    /// Returns both readers and writers.
+    pub fn all(tables: &'a [TableId], version: i64) -> OlderUsers<'a> {
+        OlderUsers { tables, version, only_writers: false }
+    }
+
+    fn includes(self, table: TableId, version: i64, is_written: bool) -> bool {
+        version < self.version && self.tables.contains(&table) && (is_written || !self.only_writers)
+    }
 }
 
 impl VersionsInUse {
     /// Returns whether both block the same schema changes.
     pub fn has_same_versions(&self, other: &VersionsInUse) -> bool {
-        let definition = |outdated: &OutdatedTable| (outdated.table, outdated.version);
+        let definition = |outdated: &OutdatedTable| (outdated.table, outdated.version, outdated.is_written);
         self.schema == other.schema
             && self.outdated.iter().map(definition).eq(other.outdated.iter().map(definition))
     }
 
-    /// Returns a connection whose transaction uses a definition of `tables` older than `version`.
-    pub fn blocking_connection(&self, tables: &[TableId], version: i64) -> Option<u64> {
-        let is_older =
-            |outdated: &&OutdatedTable| outdated.version < version && tables.contains(&outdated.table);
+    /// Returns the connection of one of `users`.
+    pub fn blocking_connection(&self, users: OlderUsers<'_>) -> Option<u64> {
+        let is_older = |used: &&OutdatedTable| users.includes(used.table, used.version, used.is_written);
         self.outdated.iter().find(is_older).map(|outdated| outdated.connection)
     }
 }
@@ -88,11 +109,17 @@ pub struct SchemaUsers {
 struct AccessedTables {
     connection: u64,
     tables: Mutex<Vec<Arc<TableInfo>>>,
+    /// The tables that it has written to. An autocommit statement lists none.
+    written: Mutex<Vec<TableId>>,
 }
 
 impl AccessedTables {
-    fn uses_older(&self, tables: &[TableId], version: i64) -> bool {
-        self.tables.lock().iter().any(|used| used.version < version && tables.contains(&used.id))
+    fn has_written(&self, table: TableId) -> bool {
+        self.written.lock().contains(&table)
+    }
+
+    fn is_among(&self, users: OlderUsers<'_>) -> bool {
+        self.tables.lock().iter().any(|used| users.includes(used.id, used.version, self.has_written(used.id)))
     }
 }
 
@@ -123,27 +150,29 @@ impl SchemaUsers {
                         table: table.id,
                         version: table.version,
                         connection: transaction.connection,
+                        is_written: transaction.has_written(table.id),
                     };
                     let oldest = outdated.entry(table.id.0).or_insert(used);
+                    let is_written = oldest.is_written || used.is_written;
                     if used.version < oldest.version {
                         *oldest = used;
                     }
+                    oldest.is_written = is_written;
                 }
             }
         }
         VersionsInUse { schema, outdated: outdated.into_values().collect() }
     }
 
-    /// Returns whether a snapshot older than `version` is pinned, or an older definition of `tables` is in
-    /// use.
-    pub fn uses_older(&self, tables: &[TableId], version: i64) -> bool {
-        self.oldest_pinned().is_some_and(|oldest| oldest < version)
-            || self.transactions.iter().any(|transaction| transaction.uses_older(tables, version))
+    /// Returns whether this server has one of `users`, or an older snapshot is pinned.
+    pub fn has(&self, users: OlderUsers<'_>) -> bool {
+        self.oldest_pinned().is_some_and(|oldest| oldest < users.version)
+            || self.transactions.iter().any(|transaction| transaction.is_among(users))
     }
 
-    /// Returns the connections whose transactions use a definition of `tables` older than `version`.
-    pub fn blocking_connections(&self, tables: &[TableId], version: i64) -> Vec<u64> {
-        let blockers = self.transactions.iter().filter(|transaction| transaction.uses_older(tables, version));
+    /// Returns the connections of `users`.
+    pub fn blocking_connections(&self, users: OlderUsers<'_>) -> Vec<u64> {
+        let blockers = self.transactions.iter().filter(|transaction| transaction.is_among(users));
         let mut connections: Vec<u64> = blockers.map(|transaction| transaction.connection).collect();
         connections.sort_unstable();
         connections.dedup();
@@ -239,6 +268,14 @@ impl TransactionSchema {
                     *self.view.lock() = None;
                 }
             }
+        }
+    }
+
+    /// Records that the transaction writes to a table.
+    pub fn mark_written(&self, table: TableId) {
+        let mut written = self.touched.written.lock();
+        if !written.contains(&table) {
+            written.push(table);
         }
     }
 

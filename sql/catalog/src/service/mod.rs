@@ -41,7 +41,7 @@ use crate::model::binding::Bindings;
 use crate::model::job::{DdlJob, JobId};
 use crate::model::variables::StoredVariables;
 use crate::peers::Peers;
-use crate::schema_use::{SchemaPin, SchemaUsers, TransactionSchema};
+use crate::schema_use::{OlderUsers, SchemaPin, SchemaUsers, TransactionSchema};
 use crate::table::index_kind::vector::VectorIndexes;
 use rutile_auth::AccountSet;
 use rutile_error::panic::catch_panic;
@@ -394,7 +394,12 @@ impl Catalog {
             let limit = Duration::from_millis(LEASE_MS);
             if let Err(error) = self
                 .membership
-                .wait_for(&self.schema_users, &[], version, limit, &ExecutionStage::default())
+                .wait_for(
+                    &self.schema_users,
+                    OlderUsers::all(&[], version),
+                    limit,
+                    &ExecutionStage::default(),
+                )
                 .await
             {
                 tracing::warn!(%error, "not all servers have loaded the catalog change yet");
@@ -674,22 +679,21 @@ impl Catalog {
         let schema = self.snapshot();
         let versions = tables.iter().filter_map(|id| Some(schema.table_by_id(*id)?.1.version));
         let version = versions.max().ok_or(Error::SchemaChanged)?;
-        self.wait_for_version(version, tables, timeout, stage).await
+        self.wait_for(OlderUsers::all(tables, version), timeout, stage).await
     }
 
-    /// Waits until no session on any server uses a definition of `tables` older than `version`.
+    /// Waits until no server has one of `users`.
     ///
     /// # Errors
     ///
     /// Returns `LockWaitTimeout` after `timeout`, or fails if the server registry cannot be read.
-    pub async fn wait_for_version(
+    pub async fn wait_for(
         &self,
-        version: i64,
-        tables: &[TableId],
+        users: OlderUsers<'_>,
         timeout: Duration,
         stage: &ExecutionStage,
     ) -> Result<()> {
-        self.membership.wait_for(&self.schema_users, tables, version, timeout, stage).await
+        self.membership.wait_for(&self.schema_users, users, timeout, stage).await
     }
 
     fn is_changing(&self) -> bool {

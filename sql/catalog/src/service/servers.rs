@@ -33,7 +33,7 @@ use crate::meta::{Meta, ServerEntry};
 use crate::metadata_lock::{RegisteredServer, ServerLocks};
 use crate::model::TableId;
 use crate::peers::Peers;
-use crate::schema_use::{SchemaUsers, VersionsInUse};
+use crate::schema_use::{OlderUsers, SchemaUsers, VersionsInUse};
 use rutile_error::{Error, Result};
 
 /// Duration of the schema lease.
@@ -364,8 +364,7 @@ impl Membership {
         Ok(self.has_lease() && self.responsive().await?.first() == Some(&self.id))
     }
 
-    /// Waits until no statement or transaction on any server uses a definition of `tables` older than
-    /// `version`. Reports the blocker in `stage`.
+    /// Waits until no server has one of `users`. Reports the blocker in `stage`.
     ///
     /// # Errors
     ///
@@ -373,15 +372,14 @@ impl Membership {
     pub async fn wait_for(
         &self,
         locks: &Arc<SchemaUsers>,
-        tables: &[TableId],
-        version: i64,
+        users: OlderUsers<'_>,
         timeout: Duration,
         stage: &ExecutionStage,
     ) -> Result<()> {
         let waiting = async {
             let mut reporter = WaitReporter::new(stage);
-            while locks.uses_older(tables, version) {
-                reporter.show(|| match locks.blocking_connections(tables, version).as_slice() {
+            while locks.has(users) {
+                reporter.show(|| match locks.blocking_connections(users).as_slice() {
                     [] => "waiting for a statement that is being planned".to_owned(),
                     [connection] => format!("waiting for the transaction of connection {connection}"),
                     [connection, others @ ..] => {
@@ -396,11 +394,11 @@ impl Membership {
             loop {
                 let servers = self.live().await?;
                 let mut other_servers = servers.iter().filter(|(id, _)| *id != self.id);
-                let holder = match other_servers.find_map(|(_, entry)| blocker(entry, tables, version)) {
+                let holder = match other_servers.find_map(|(_, entry)| blocker(entry, users)) {
                     Some(holder) => holder,
                     // A session gives up its metadata locks only after it has stored its prepared branch, so the
                     // branches are read last.
-                    None if self.has_prepared_user(tables, version).await? => {
+                    None if self.has_prepared_user(users.tables, users.version).await? => {
                         "a prepared XA transaction".to_owned()
                     }
                     None => return Ok(()),
@@ -422,12 +420,12 @@ impl Membership {
     }
 }
 
-/// Describes who on another server may still use a definition of `tables` older than `version`.
-fn blocker(entry: &ServerEntry, tables: &[TableId], version: i64) -> Option<String> {
-    if let Some(connection) = entry.in_use.blocking_connection(tables, version) {
+/// Describes one of `users` on another server.
+fn blocker(entry: &ServerEntry, users: OlderUsers<'_>) -> Option<String> {
+    if let Some(connection) = entry.in_use.blocking_connection(users) {
         return Some(format!("the transaction of connection {connection} of another SQL server"));
     }
-    (entry.in_use.schema < version).then(|| "another SQL server to load the new schema".to_owned())
+    (entry.in_use.schema < users.version).then(|| "another SQL server to load the new schema".to_owned())
 }
 
 /// Shows the blocker in the process list once the wait is long enough to be noticed.

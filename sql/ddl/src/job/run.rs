@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rutile_client::{Timestamp, TxnOptions};
+use rutile_expr::ExecutionStage;
 use rutile_expr::context::Warning;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -27,6 +28,7 @@ use rutile_catalog::model::job::{
     ControlRequest, DdlAlgorithm, DdlJob, JobError, JobStage, JobState, JobWork,
 };
 use rutile_catalog::model::{CatalogChange, InfoSchema, TableAccess};
+use rutile_catalog::schema_use::OlderUsers;
 use rutile_catalog::service::IdAllocator;
 use rutile_catalog::service::active_changes::ChangeGuard;
 use rutile_catalog::service::liveness::LeasedLocks;
@@ -208,7 +210,11 @@ impl Runner {
     /// Runs the remaining stages.
     async fn run_stages(&mut self) -> Result<()> {
         loop {
-            self.wait().await?;
+            tokio::select! {
+                biased;
+                waited = self.wait() => waited?,
+                Some(error) = self.find_orphan() => return Err(error),
+            }
             let work = self.work()?;
             if has_work(&work, work.stage) {
                 self.process_rows(&work).await?;
@@ -248,8 +254,23 @@ impl Runner {
         leased.fence(&catalog, self.step(to)).await
     }
 
+    /// Returns the error for a row that violates an added foreign key, as soon as the older writers have ended. The
+    /// job then fails without waiting for the older readers too, as in MySQL.
+    async fn find_orphan(&self) -> Option<Error> {
+        let work = self.work().ok().filter(|work| stages::can_validate_early(work))?;
+        let scratch = ProgressTracker::default();
+        self.wait_for(true, scratch.stage()).await.ok()?;
+        let (schema, ctx) = (self.host.catalog.snapshot(), self.host.context(&work.settings, &scratch));
+        let validated = validate::validate_foreign_keys(work.old.id, &schema, &scratch, &ctx).await;
+        validated.err().filter(|error| matches!(error, Error::NoReferencedRow { .. }))
+    }
+
     /// Waits until no session uses a definition from before the current stage.
     async fn wait(&self) -> Result<()> {
+        self.wait_for(false, self.progress.stage()).await
+    }
+
+    async fn wait_for(&self, only_writers: bool, stage: &ExecutionStage) -> Result<()> {
         let work = self.work()?;
         let table = step::table_id(&work);
         let mut tables = vec![table];
@@ -271,10 +292,11 @@ impl Runner {
         let stops = |reason: Option<StopReason>| {
             reason.is_some_and(|reason| reason == StopReason::OwnershipLost || !is_irrevocable)
         };
+        let users = OlderUsers { tables: &tables, version: work.since, only_writers };
         tokio::select! {
             biased;
             () = self.progress.wait_until(stops) => Err(Error::QueryInterrupted),
-            waited = self.host.catalog.wait_for_version(work.since, &tables, timeout, self.progress.stage()) => waited,
+            waited = self.host.catalog.wait_for(users, timeout, stage) => waited,
         }
     }
 

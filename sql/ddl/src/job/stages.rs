@@ -115,6 +115,17 @@ pub fn added_keys(work: &JobWork) -> Vec<ForeignKeyInfo> {
     work.target.foreign_keys.iter().filter(|key| !key.state.is_public()).cloned().collect()
 }
 
+/// Returns whether the job has yet to validate foreign keys, and the old columns and indexes suffice to find a violation.
+pub fn can_validate_early(work: &JobWork) -> bool {
+    let keys = added_keys(work);
+    !work.rebuild
+        && work.settings.foreign_key_checks
+        && work.stage < JobStage::Validating
+        && work.old.columns == work.target.columns
+        && !keys.is_empty()
+        && keys.iter().all(|key| key.parent.to_lowercase() != work.old.name.to_lowercase())
+}
+
 /// Returns whether a stage also gives the parents of the added foreign keys a new version, and waits for their users.
 pub fn involves_parents(stage: JobStage) -> bool {
     stage > JobStage::Initial && stage <= JobStage::Validating

@@ -15,7 +15,7 @@ use crate::definition::foreign_key::ForeignKeyContext;
 use crate::test_context;
 use rutile_catalog::model::job::{JobStage, JobWork};
 use rutile_catalog::model::{ColumnDefault, ColumnId, IndexId, TableId, TableInfo};
-use rutile_catalog::schema_use::SchemaUsers;
+use rutile_catalog::schema_use::{OlderUsers, SchemaUsers};
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::Statement;
 use rutile_parser::parse_one;
@@ -63,12 +63,12 @@ fn transaction_reports_oldest_definition_in_use() {
     let transaction = usage.begin(schema(5), 1);
     transaction.touch([&Arc::new(table_at(5))]);
     let table = [table_at(5).id];
-    assert_eq!(usage.in_use(&schema(5)).blocking_connection(&table, 5), None);
+    assert_eq!(usage.in_use(&schema(5)).blocking_connection(OlderUsers::all(&table, 5)), None);
     // A change that waits for users of versions before 8 must wait for this transaction, unless it concerns
     // another table.
     let in_use = usage.in_use(&schema(9));
-    assert_eq!(in_use.blocking_connection(&table, 8), Some(1));
-    assert_eq!(in_use.blocking_connection(&[], 8), None);
+    assert_eq!(in_use.blocking_connection(OlderUsers::all(&table, 8)), Some(1));
+    assert_eq!(in_use.blocking_connection(OlderUsers::all(&[], 8)), None);
     assert_eq!((in_use.schema, in_use.outdated[0].version), (9, 5));
     drop(transaction);
     assert!(usage.in_use(&schema(9)).outdated.is_empty());

@@ -500,7 +500,7 @@ impl Runner<'_> {
             {
                 open.check_readable(plan.uses.iter().filter(|used| !used.writes).map(|used| &used.table))?;
             }
-            open.activity.add(&plan);
+            open.record(&plan);
         }
         self.hold_definitions(plan.tables().chain(&related), ctx, pin);
         // A cached plan brings its rules along.
