@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rutile_catalog::meta;
-use rutile_client::{Client, Feature};
+use rutile_client::Client;
 use rutile_error::Result;
 use rutile_error::panic::catch_panic;
 use rutile_monitor::statements::{PlanSample, Summary, Totals};
@@ -183,7 +183,7 @@ async fn add_stores(sample: &mut HistorySample, survey: &Survey, client: &Client
         .stores
         .iter()
         .filter_map(|store| store.store.id.if_set())
-        .filter(|_| client.supports(Feature::KeySamples));
+        .filter(|_| !client.is_on_tikv());
     let requests: Vec<_> = stores.map(|store| with_timeout(client.take_key_samples(store))).collect();
     let keys = futures::future::join_all(requests).await.into_iter().flatten().flatten();
     sample.spots = keys.map(|key| Spot(hex::encode(key.key), key.reads, key.writes)).collect();

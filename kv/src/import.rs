@@ -111,7 +111,7 @@ impl SstFileSet<'_> {
                 data_key.push(key::DATA_PREFIX);
                 codec::encode_bytes(&mut data_key, &key);
                 codec::encode_u64_desc(&mut data_key, ts.0);
-                let is_short = value.len() <= inline_value::len_max(batch.long_inline_values);
+                let is_short = value.len() <= inline_value::BYTES_MAX;
                 if !is_short {
                     self.put(0, ts, &key, &data_key, &value)?;
                 }

@@ -1,6 +1,5 @@
-//! Release numbers and feature gating for rolling upgrades: a new feature is used only once the oldest
-//! process in the cluster supports it. Releases before [`Release::OLDEST_COMPATIBLE`] cannot run in the same
-//! cluster as this one.
+//! Release numbers, by which processes tell Rutile from TiKV and know whether they can run in one cluster. Releases
+//! before [`Release::OLDEST_COMPATIBLE`] cannot run in the same cluster as this one.
 
 /// Prefix of a store's version string: the compatible TiKV version, followed by the Rutile release. TiKV's PD
 /// uses the TiKV version to decide which requests it sends.
@@ -23,40 +22,11 @@ pub struct IncompatibleRelease {
     pub process: String,
 }
 
-/// A request, plan, log entry or format that TiKV or an older release does not support.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Feature {
-    /// Coprocessor plans as defined in `copr.proto`.
-    Plans,
-    /// Ingestion of SST files below later writes, and scans for changes since a timestamp.
-    Files,
-    /// Shared locks, including on a transaction's primary key.
-    SharedLocks,
-    /// Export of backup files.
-    Export,
-    /// Sampling of accessed keys.
-    KeySamples,
-    /// Range locks, with the `LockRead` and `UpdateLocks` requests.
-    RangeLocks,
-    /// Scans of several ranges, and of index entries together with their rows.
-    MultiRangeScans,
-    /// Prepared XA transactions.
-    PreparedTransactions,
-    /// Values of more than 255 bytes inside lock records and write records.
-    LongInlineValues,
-    /// Locking reads of versions whose commit is proposed but not yet durable.
-    PipelinedCommits,
-    /// `ScanLock` requests for all regions of a store.
-    StoreLockScans,
-    /// The `EventFeed` RPC, which streams committed changes.
-    ChangeFeed,
-}
-
 impl Release {
-    /// Placeholder for a non-Rutile process, such as TiKV, which supports none of the features.
+    /// Placeholder for a non-Rutile process, such as TiKV, which has none of Rutile's extensions.
     pub const FOREIGN: Release = Release(0, 0, 0);
-    /// The first release. A client uses only its features until it has asked the cluster.
-    pub const FIRST: Release = Release(0, 1, 0);
+    /// The first release, whose stores registered without a prefix.
+    const FIRST: Release = Release(0, 1, 0);
     /// The oldest release that can run beside this one. Earlier ones have an unsafe commit protocol.
     pub const OLDEST_COMPATIBLE: Release = Release(0, 5, 0);
 
@@ -115,23 +85,6 @@ impl Release {
     pub fn check_compatible(self, process: impl std::fmt::Display) -> Result<(), IncompatibleRelease> {
         if self.is_compatible() { Ok(()) } else { Err(IncompatibleRelease { process: process.to_string() }) }
     }
-
-    /// Returns whether this release supports a feature.
-    #[must_use]
-    pub fn supports(self, feature: Feature) -> bool {
-        self >= match feature {
-            Feature::Plans | Feature::Files | Feature::SharedLocks => Release::FIRST,
-            Feature::Export
-            | Feature::KeySamples
-            | Feature::RangeLocks
-            | Feature::MultiRangeScans
-            | Feature::PreparedTransactions
-            | Feature::LongInlineValues
-            | Feature::PipelinedCommits
-            | Feature::StoreLockScans
-            | Feature::ChangeFeed => Release(0, 5, 0),
-        }
-    }
 }
 
 impl std::fmt::Display for Release {
@@ -149,7 +102,7 @@ mod tests {
         assert_eq!(Release::from_store_version(&Release(1, 12, 3).store_version()), Release(1, 12, 3));
         assert_eq!(Release::from_store_version("0.1.0"), Release::FIRST);
         for version in ["8.5.3", "9.0.0-beta.2", ""] {
-            assert!(!Release::from_store_version(version).supports(Feature::Plans), "{version}");
+            assert_eq!(Release::from_store_version(version), Release::FOREIGN, "{version}");
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Heat map page: key accesses over time.
 
 use maud::{Markup, html};
-use rutile_client::Feature;
 use rutile_error::Result;
 
 use super::PageRequest;
@@ -33,7 +32,7 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
             (request.switch("Access type", &["both", "reads", "writes"], access_type, |query| &mut query.show))
             span.quiet { "0 " span.scale {} " " (units::count(top)) " keys per second" }
         }
-        @if !instance.client.supports(Feature::KeySamples) {
+        @if instance.client.is_on_tikv() {
             p.quiet { "These stores do not report key access samples." }
         } @else if strips.is_empty() {
             p.quiet { "No table was accessed in this period. The map is updated every ten seconds." }

@@ -10,7 +10,7 @@ use rutile_proto::kvrpcpb::{
     KeySample, MvccGetByKeyRequest, MvccInfo, MvccWrite, Op, SplitRegionRequest, UnsafeDestroyRangeRequest,
     WaitForEntry,
 };
-use rutile_proto::release::{Feature, Release};
+use rutile_proto::release::Release;
 
 use crate::backoff::Backoff;
 use crate::error::{Error, Result};
@@ -99,8 +99,8 @@ impl Client {
         self.core.cluster.pd()
     }
 
-    /// Fetches and caches the oldest release in the cluster. Before the first call, Rutile's first release is
-    /// assumed.
+    /// Fetches and caches the oldest release in the cluster. Before the first call, the client assumes
+    /// Rutile's stores of the [oldest compatible release](Release::OLDEST_COMPATIBLE), so on TiKV this must come first.
     ///
     /// # Errors
     ///
@@ -119,10 +119,10 @@ impl Client {
         Ok(oldest)
     }
 
-    /// Returns whether the whole cluster supports a feature, as of the last [`Client::refresh_release`].
+    /// Returns the oldest release in the cluster, as of the last [`Client::refresh_release`].
     #[must_use]
-    pub fn supports(&self, feature: Feature) -> bool {
-        self.core.supports(feature)
+    pub fn release(&self) -> Release {
+        *self.core.release.read()
     }
 
     /// Takes a liveness lease, which the caller must [keep alive](Lease::keep_alive). Other clients with a lease then
@@ -139,8 +139,7 @@ impl Client {
     ///
     /// Panics if the client already has a lease.
     pub async fn take_lease(&self, predecessor: Option<LeaseId>) -> Result<Option<Lease>> {
-        let is_foreign = *self.core.release.read() == Release::FOREIGN;
-        if is_foreign || !self.pd().members().await?.keeps_leases {
+        if self.is_on_tikv() || !self.pd().members().await?.keeps_leases {
             return Ok(None);
         }
         let (cluster, id) = (&self.core.cluster, LeaseId(self.timestamp().await?.0));
@@ -161,7 +160,8 @@ impl Client {
         self.core.cluster.liveness.has_ended(lease)
     }
 
-    /// Returns whether some store is not a Rutile store, as of the last [`Client::refresh_release`].
+    /// Returns whether some store is not a Rutile store, as of the last [`Client::refresh_release`]. None of
+    /// Rutile's extensions to the protocol may be used then.
     #[must_use]
     pub fn is_on_tikv(&self) -> bool {
         self.core.is_on_tikv()

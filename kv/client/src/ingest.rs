@@ -127,12 +127,8 @@ impl Client {
             ..SstMeta::default()
         };
         let pair = |pair: &KvPair| Pair { key: pair.key.clone(), value: pair.value.clone() };
-        let long_inline_values = self.supports(crate::Feature::LongInlineValues);
-        let batch = |pairs: &[KvPair]| WriteBatch {
-            commit_ts: ts.0,
-            pairs: pairs.iter().map(pair).collect(),
-            long_inline_values,
-        };
+        let batch =
+            |pairs: &[KvPair]| WriteBatch { commit_ts: ts.0, pairs: pairs.iter().map(pair).collect() };
         let batches: Vec<WriteBatch> = pairs.chunks(BATCH_PAIRS).map(batch).collect();
         let transport = self.core.cluster.transport();
         let stores: Vec<StoreId> =

@@ -46,7 +46,6 @@ pub use liveness::Lease;
 pub use raw::{RawClient, RawOptions};
 pub use read_from::ReadFrom;
 pub use rutile_proto::ids::{LeaseId, Timestamp};
-pub use rutile_proto::release::Feature;
 pub use transport::{FeedResponses, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport};
 pub use txn::{
     AbsentKey, CommitGate, CoprPage, CoprRequest, CoprStats, CoprStream, KeyRange, KvPair, LockOptions,

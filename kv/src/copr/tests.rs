@@ -175,8 +175,12 @@ fn decode_rows(response: &coprocessor::Response) -> Vec<Vec<Datum>> {
 
 async fn store_with_rows(count: i64) -> Store {
     let store = Store::new();
-    // Every third value is too long to be inlined in its write record.
-    let text = |i: i64| if i % 3 == 0 { "long".repeat(100) } else { format!("text {i}") };
+    let text = |i: i64| match i {
+        // Too long to be inlined in its write record.
+        3 => "long".repeat(1100),
+        _ if i % 3 == 0 => "long".repeat(100),
+        _ => format!("text {i}"),
+    };
     let rows: Vec<_> = (1..=count).map(|i| (i, encode_row(i % 10, &text(i)))).collect();
     store.write(10, 20, &rows).await;
     store
@@ -192,7 +196,7 @@ async fn filter_returns_complete_rows() {
     let filter = StoreStep::Filter(vec![call("=", vec![column(1), Expr::int(3)])]);
     let (rows, response) = store.rows(request(vec![filter], false, 30)).await;
     assert_eq!(ints(&rows, 0), (0..100).map(|i| i * 10 + 3).collect::<Vec<_>>());
-    assert_eq!(rows[0][2], Datum::Bytes("long".repeat(100).into_bytes()));
+    assert_eq!(rows[0][2], Datum::Bytes("long".repeat(1100).into_bytes()));
     assert_eq!(rows[1][2], Datum::Bytes(b"text 13".to_vec()));
     assert!(response.range.is_none());
     let (before, _) = store.rows(request(Vec::new(), false, 19)).await;

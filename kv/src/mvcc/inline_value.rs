@@ -9,12 +9,8 @@ use super::varint::{decode_slice, decode_u8, decode_var_u64, encode_var_u64};
 pub(super) const TAG_SHORT: u8 = b'v';
 pub(super) const TAG_LONG: u8 = b'V';
 
-/// Returns the maximum length of an inline value. `allows_long` tells whether the cluster supports
-/// [`Feature::LongInlineValues`](rutile_proto::release::Feature::LongInlineValues).
-#[must_use]
-pub fn len_max(allows_long: bool) -> usize {
-    if allows_long { 4 << 10 } else { u8::MAX.into() }
-}
+/// The maximum length of an inline value.
+pub const BYTES_MAX: usize = 4 << 10;
 
 /// Appends a value with its tag.
 pub(super) fn encode(out: &mut Vec<u8>, value: &[u8]) {

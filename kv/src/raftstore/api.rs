@@ -133,8 +133,7 @@ pub enum RegionEvent {
 pub struct Handover {
     /// The term in which the state was read.
     pub term: u64,
-    /// The serialized state. It must be empty unless all stores support
-    /// [`Feature::RangeLocks`](rutile_proto::release::Feature::RangeLocks), which introduced its log entry.
+    /// The serialized state.
     pub state: Bytes,
     /// Keeps the state from changing until it is dropped.
     pub guard: Box<dyn Send + Sync>,

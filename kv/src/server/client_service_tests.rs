@@ -26,7 +26,7 @@ fn sql_keys() -> Vec<Bytes> {
 
 fn prewrite(keys: &[Bytes], start_version: u64) -> PrewriteRequest {
     // Long values are stored in the `default` column family.
-    let put = |key: &Bytes| Mutation { key: key.clone(), value: vec![7; 300].into(), ..Default::default() };
+    let put = |key: &Bytes| Mutation { key: key.clone(), value: vec![7; 5000].into(), ..Default::default() };
     let (mutations, primary_lock) = (keys.iter().map(put).collect(), keys[0].clone());
     PrewriteRequest { mutations, primary_lock, start_version, lock_ttl: 1000, ..Default::default() }
 }
@@ -256,5 +256,5 @@ async fn timestamps_that_pd_has_not_issued_do_not_raise_max_ts() {
     }
     assert!(service.scheduler().concurrency().max_ts() < Timestamp(future));
     let latest = GetRequest { key: "mykey".into(), version: u64::MAX, ..Default::default() };
-    assert_eq!(client.kv_get(latest).await.value.len(), 300);
+    assert_eq!(client.kv_get(latest).await.value.len(), 5000);
 }

@@ -47,11 +47,7 @@ impl World {
         let uuid = self.now.to_be_bytes().to_vec().into();
         let meta =
             SstMeta { uuid, region_id: region.id, region_epoch: region.region_epoch, ..Default::default() };
-        let batch = WriteBatch {
-            commit_ts: self.now,
-            pairs: vec![Pair { key, value: "filed".into() }],
-            long_inline_values: true,
-        };
+        let batch = WriteBatch { commit_ts: self.now, pairs: vec![Pair { key, value: "filed".into() }] };
         let write = |i: usize| {
             let importer = Importer::new(Arc::clone(self.store(i).expect("the store is running")));
             importer.write(&meta, [batch.clone()].into_iter()).expect("a file can be written")

@@ -28,11 +28,7 @@ fn pairs(rows: std::ops::Range<usize>) -> Vec<WriteBatch> {
     let pair = |i| Pair { key: key(i), value: value(i) };
     let rows: Vec<usize> = rows.collect();
     rows.chunks(100)
-        .map(|rows| WriteBatch {
-            commit_ts: TS,
-            pairs: rows.iter().map(|i| pair(*i)).collect(),
-            long_inline_values: true,
-        })
+        .map(|rows| WriteBatch { commit_ts: TS, pairs: rows.iter().map(|i| pair(*i)).collect() })
         .collect()
 }
 

@@ -1,11 +1,10 @@
-//! The `LongInlineValues` feature gate: a value above 255 bytes is stored in its write record only if every store can
-//! decode that record.
+//! A value of up to 4 KiB is stored in its write record.
 
 use std::cell::Cell;
 
 use bytes::Bytes;
 use rutile_client::grpc::GrpcTransport;
-use rutile_client::{Client, Feature, KeyRange, KvPair, StoreRequest, StoreResponse, Transport};
+use rutile_client::{Client, KeyRange, KvPair, StoreRequest, StoreResponse, Transport};
 use rutile_proto::kvrpcpb::{CommandPri, MvccGetByKeyRequest};
 
 use crate::support::*;
@@ -30,29 +29,20 @@ async fn is_inline(transport: &GrpcTransport, client: &Client, key: &Bytes) -> b
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn long_values_are_inline_only_once_the_cluster_supports_it() {
+async fn values_of_up_to_4_kib_are_inline() {
     let playground = playground(|_| ()).await;
     let transport = GrpcTransport::connect(&[playground.addresses().pd.to_string()]).await.unwrap();
-    // A client assumes the first release until it has asked the cluster.
-    let (before, after) = (grpc_client(&playground).await, grpc_client(&playground).await);
-    assert!(!before.supports(Feature::LongInlineValues));
-    assert!(after.refresh_release().await.unwrap().supports(Feature::LongInlineValues));
+    let client = grpc_client(&playground).await;
+    for len in [255, 256, 4096, 4097] {
+        let value = "v".repeat(len);
+        let (committed, ingested) = (key("committed", len), key("ingested", len));
+        write(&client, optimistic(), std::slice::from_ref(&committed), &value).await.unwrap();
+        let pairs = vec![KvPair { key: ingested.clone(), value: value.clone().into() }];
+        client.ingest(client.ingest_timestamp().await.unwrap(), pairs, CommandPri::Normal).await.unwrap();
 
-    for (name, client, inline_len_max) in [("before", &before, 255), ("after", &after, 4096)] {
-        for len in [255, 256, 4096, 4097] {
-            let value = "v".repeat(len);
-            let committed = key(&format!("{name}-committed"), len);
-            write(client, optimistic(), std::slice::from_ref(&committed), &value).await.unwrap();
-            let ingested = key(&format!("{name}-ingested"), len);
-            let pairs = vec![KvPair { key: ingested.clone(), value: value.clone().into() }];
-            client.ingest(client.ingest_timestamp().await.unwrap(), pairs, CommandPri::Normal).await.unwrap();
-
-            for key in [&committed, &ingested] {
-                assert_eq!(is_inline(&transport, client, key).await, len <= inline_len_max, "{key:?}");
-                for reader in [&before, &after] {
-                    assert_eq!(read(reader, key).await.as_ref(), Some(&value), "{key:?}");
-                }
-            }
+        for key in [&committed, &ingested] {
+            assert_eq!(is_inline(&transport, &client, key).await, len <= 4096, "{key:?}");
+            assert_eq!(read(&client, key).await.as_ref(), Some(&value), "{key:?}");
         }
     }
     playground.shutdown().await;

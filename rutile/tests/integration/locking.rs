@@ -1,26 +1,55 @@
 //! Locking reads through the client, with range locks and with the fallback for stores that have none.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use rutile::playground::Playground;
 use rutile_client::grpc::GrpcTransport;
 use rutile_client::{
-    AbsentKey, Client, Error, Feature, KeyRange, LockOptions, LockScanOptions, LockWait, StoreRequest,
-    StoreResponse, Transaction, Transport, TxnOptions,
+    AbsentKey, Client, Error, KeyRange, LockOptions, LockScanOptions, LockWait, PdRequest, PdResponse,
+    StoreRequest, StoreResponse, Timestamp, Transaction, Transport, TransportError, TxnOptions,
 };
+use rutile_proto::ids::{ClusterId, StoreId};
 use rutile_proto::kvrpcpb::{LockInfo, LockReadRequest, lock_read_request};
+use rutile_proto::release::Release;
 
 use crate::support::*;
 
-/// Returns clients with range locks over both transports, and one that has not learned of the feature.
-async fn protocols(playground: &Playground) -> [(&'static str, Client); 3] {
-    let (local, remote) = (playground.client(), grpc_client(playground).await);
-    for client in [&local, &remote] {
-        assert!(client.refresh_release().await.unwrap().supports(Feature::RangeLocks));
+/// A transport that makes its client take the stores for TiKV.
+struct AsTikv(Arc<GrpcTransport>);
+
+#[async_trait]
+impl Transport for AsTikv {
+    fn cluster_id(&self) -> ClusterId {
+        self.0.cluster_id()
     }
-    [("local", local), ("remote", remote), ("fallback", grpc_client(playground).await)]
+
+    async fn tso(&self, count: u32) -> Result<Timestamp, TransportError> {
+        self.0.tso(count).await
+    }
+
+    async fn pd(&self, request: PdRequest) -> Result<PdResponse, TransportError> {
+        let mut response = self.0.pd(request).await?;
+        if let PdResponse::GetMembers(members) = &mut response {
+            members.cluster_release = Release::FOREIGN.to_string();
+        }
+        Ok(response)
+    }
+
+    async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {
+        self.0.store(store, request).await
+    }
+}
+
+/// Returns clients with range locks over both transports, and one that locks as on TiKV.
+async fn protocols(playground: &Playground) -> [(&'static str, Client); 3] {
+    let transport = GrpcTransport::connect(&[playground.addresses().pd.to_string()]).await.unwrap();
+    let fallback = Client::new(Arc::new(AsTikv(transport)));
+    assert_eq!(fallback.refresh_release().await.unwrap(), Release::FOREIGN);
+    [("local", playground.client()), ("remote", grpc_client(playground).await), ("fallback", fallback)]
 }
 
 /// Writes the keys 0, 10, … 50 of `name`, two to a region.
@@ -214,7 +243,7 @@ async fn phantom_waits_or_fails_the_commit() {
                 txn.put(keys[0].clone(), "new").unwrap();
                 txn.lock_writes(LockWait::NoWait).await.unwrap();
             }
-            if client.supports(Feature::RangeLocks) {
+            if !client.is_on_tikv() {
                 assert_eq!(locked(&client, name, [phantom, 99]).await, [phantom, 99], "{name}");
                 txn.commit().await.unwrap();
             } else {

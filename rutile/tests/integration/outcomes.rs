@@ -43,7 +43,6 @@ impl HoldingTransport {
         let inner = GrpcTransport::connect(&[playground.addresses().pd.to_string()]).await.unwrap();
         let transport = Arc::new(HoldingTransport { inner, trap: Mutex::default() });
         let client = Client::new(transport.clone());
-        client.refresh_release().await.unwrap();
         (transport, client)
     }
 

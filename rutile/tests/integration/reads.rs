@@ -189,7 +189,7 @@ async fn scan_of_several_ranges_returns_each_key_once() {
                 let options = ScanOptions { reverse, ..ScanOptions::default() };
                 let mut scanner =
                     txn.view(ts).scan_ranges(ranges.clone().into(), options).with_first_page(first_page);
-                // One call makes one request, which reads a single range until the client knows the release.
+                // One call makes one request, which may read fewer keys.
                 let mut skipped = 0;
                 for _ in 0..3 {
                     skipped += scanner.skip(3 - skipped).await.unwrap();

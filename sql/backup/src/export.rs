@@ -58,7 +58,7 @@ pub async fn back_up(
     let (client, options, scope) =
         (&ctx.client, &backup.options, BackupScope::from_objects(&backup.objects, ctx)?);
     scope.check(&ctx.schema)?;
-    check_stores(client).await?;
+    check_stores(client)?;
     let storage = open_location(backup, backup_dir, &scope, client).await?;
     let progress = BackupProgress::new(options);
     let tables: Vec<_> = ctx

@@ -20,7 +20,7 @@ mod segment;
 mod storage;
 mod target;
 
-use rutile_client::{Client, Feature, Timestamp};
+use rutile_client::{Client, Timestamp};
 
 pub use self::export::back_up;
 pub use self::restore::restore;
@@ -51,10 +51,10 @@ pub fn format_utc(ts: Timestamp) -> String {
     chrono::DateTime::from_timestamp_millis(ts.physical_ms() as i64).unwrap_or_default().to_string()
 }
 
-async fn check_stores(client: &Client) -> Result<()> {
-    match client.refresh_release().await?.supports(Feature::Export) {
-        true => Ok(()),
-        false => Err(backup_error("backup and restore are not available on TiKV; use mysqldump instead")),
+fn check_stores(client: &Client) -> Result<()> {
+    match client.is_on_tikv() {
+        true => Err(backup_error("backup and restore are not available on TiKV; use mysqldump instead")),
+        false => Ok(()),
     }
 }
 

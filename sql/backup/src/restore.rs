@@ -79,7 +79,7 @@ pub async fn restore(
 ) -> Result<BackupSummary> {
     let (client, scope) = (&ctx.client, BackupScope::from_objects(&backup.objects, ctx)?);
     let renaming = renamed.map(|name| renaming(&backup.objects, name, ctx)).transpose()?;
-    check_stores(client).await?;
+    check_stores(client)?;
     let mut storage = BackupStorage::open(&backup.url, backup_dir)?;
     storage
         .unlock(backup.options.password.as_deref())

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use rutile_client::{ChangeFeed, Client, Feature, FeedEvent, FeedOptions, KeyChange, KeyRange, Timestamp};
+use rutile_client::{ChangeFeed, Client, FeedEvent, FeedOptions, KeyChange, KeyRange, Timestamp};
 
 use rutile_error::{Error, Result};
 
@@ -29,7 +29,7 @@ impl ChangeCursor {
         ranges: Vec<KeyRange>,
         since: Timestamp,
     ) -> Option<ChangeCursor> {
-        if ranges.is_empty() || !client.supports(Feature::ChangeFeed) {
+        if ranges.is_empty() || client.is_on_tikv() {
             return None;
         }
         previous.filter(|cursor| cursor.position == since && cursor.ranges == ranges).or_else(|| {

@@ -32,7 +32,6 @@ use std::time::Duration;
 use rutile_base::MemoryTracker;
 use rutile_base::checkpoint::preemptible;
 use rutile_client::Client;
-use rutile_proto::release::Release;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
@@ -101,11 +100,11 @@ impl Server {
             config.validate().map_err(StartError)?;
             let tls = tls::acceptor(&config.tls).map_err(StartError)?;
             let configured_password = config.root_password().map_err(StartError)?;
-            let release = client
+            client
                 .refresh_release()
                 .await
                 .map_err(|e| StartError(format!("cannot query the stores: {e}")))?;
-            if release == Release::FOREIGN {
+            if client.is_on_tikv() {
                 tracing::info!(
                     "the stores are not Rutile stores: coprocessor pushdown and bulk load are disabled"
                 );

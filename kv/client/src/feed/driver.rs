@@ -15,7 +15,6 @@ use rutile_proto::ids::{StoreId, Timestamp};
 use rutile_proto::kvrpcpb::{
     Context, EventFeedRequest, EventFeedResponse, FeedChange, FeedSubscription, LockInfo, SubscriptionEvent,
 };
-use rutile_proto::release::Feature;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -124,9 +123,8 @@ impl Driver {
     }
 
     async fn follow(&mut self, ranges: Vec<KeyRange>) -> Result<std::convert::Infallible> {
-        let is_supported = self.client.supports(Feature::ChangeFeed);
-        if !is_supported && !self.client.refresh_release().await?.supports(Feature::ChangeFeed) {
-            return Err(Error::ChangeFeed("not all stores of the cluster support it".to_owned()));
+        if self.client.is_on_tikv() {
+            return Err(Error::ChangeFeed("it is not available on TiKV".to_owned()));
         }
         for range in ranges.into_iter().filter(|range| !range.is_empty()) {
             let id = self.add_span(Span {

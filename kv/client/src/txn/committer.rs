@@ -26,7 +26,6 @@ use rutile_proto::kvrpcpb::{
     BatchRollbackRequest, CommitRequest, Context, DiskFullOpt, KeyError, LockInfo, Mutation, Op,
     PendingVersion, PrewriteRequest, PrewriteResponse, RangeLock, TxnHeartBeatRequest,
 };
-use rutile_proto::release::{Feature, Release};
 
 use crate::backoff::{Backoff, BackoffKind};
 use crate::batch;
@@ -360,7 +359,7 @@ impl Committer {
 
     /// Returns whether the whole transaction may be prewritten in one request, even if that exceeds the usual batch.
     fn fits_one_phase(&self) -> bool {
-        *self.core.release.read() != Release::FOREIGN
+        !self.core.is_on_tikv()
             && self.items.iter().map(TxnMutation::size_bytes).sum::<usize>() <= ONE_PHASE_BYTES_MAX
             && self.items.iter().map(|item| self.prewrite_entry_bytes(item)).sum::<usize>()
                 <= ONE_PHASE_ENTRY_BYTES_MAX
@@ -485,7 +484,6 @@ impl Committer {
             try_one_pc: one_pc,
             for_update_ts_constraints: batch().enumerate().filter_map(constraint).collect(),
             range_locks: if one_pc { self.range_locks.clone() } else { Vec::new() },
-            long_inline_values: self.core.supports(Feature::LongInlineValues),
             pipelined: self.is_pipelined && one_pc,
             dependent: if one_pc && !pessimistic {
                 batch().map(|i| i.is_dependent).collect()

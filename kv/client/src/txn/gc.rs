@@ -27,7 +27,7 @@ const STORE_SCAN_TIMEOUT: Duration = Duration::from_secs(10);
 /// stores that do not respond are missing.
 async fn unlocked_regions(core: &TxnCore, safe_point: Timestamp) -> Result<BTreeMap<Bytes, Bytes>> {
     let mut regions = BTreeMap::new();
-    if !core.supports(crate::Feature::StoreLockScans) {
+    if core.is_on_tikv() {
         return Ok(regions);
     }
     let request = ScanLockRequest { max_version: safe_point.0, all_regions: true, ..Default::default() };

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
-use rutile_proto::release::{Feature, Release};
+use rutile_proto::release::Release;
 
 use crate::error::Result;
 use crate::region_cache::Region;
@@ -73,7 +73,7 @@ pub(crate) struct TxnCore {
 impl TxnCore {
     pub fn new(cluster: Arc<ClusterHandle>) -> Self {
         let resolver = Arc::new(resolver::LockResolver::new(cluster.clone()));
-        let release = Arc::new(RwLock::new(Release::FIRST));
+        let release = Arc::new(RwLock::new(Release::OLDEST_COMPATIBLE));
         TxnCore {
             resolver,
             cluster,
@@ -85,11 +85,6 @@ impl TxnCore {
             lock_waits: Arc::default(),
             private: None,
         }
-    }
-
-    /// Returns whether the whole cluster supports a feature.
-    pub fn supports(&self, feature: Feature) -> bool {
-        self.release.read().supports(feature)
     }
 
     /// Returns whether some store is not a Rutile store.

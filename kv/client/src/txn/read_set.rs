@@ -127,7 +127,7 @@ impl ReadValidator {
         if read_at >= snapshot.ts() {
             return Ok(());
         }
-        if !self.core.supports(crate::Feature::Files) {
+        if self.core.is_on_tikv() {
             let old_snapshot = Snapshot::new(self.core.clone(), read_at).ignoring_locks_of(self.start_ts);
             return compare_snapshots([&old_snapshot, snapshot], read).await;
         }

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use futures::{Stream, stream};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{RowLookup, ScanRequest};
-use rutile_proto::release::Feature;
 use rutile_proto::{codec, kvrpcpb};
 
 use crate::backoff::Backoff;
@@ -141,8 +140,7 @@ impl TxnScanner {
     /// [`TxnScanner::take_rows`].
     pub fn set_row_lookup(&mut self, lookup: Option<RowLookup>) {
         let is_leader_read = self.snapshot.replica_mode() == ReadFrom::Leader;
-        self.row_lookup =
-            lookup.filter(|_| is_leader_read && self.snapshot.core().supports(Feature::MultiRangeScans));
+        self.row_lookup = lookup.filter(|_| is_leader_read && !self.snapshot.core().is_on_tikv());
     }
 
     /// Returns the row of each of the first entries in the last page, or `None` where the store did not send it.
@@ -342,7 +340,7 @@ impl TxnScanner {
     /// Returns the parts of the ranges after the first that can be read from `region` in the same request.
     fn more_ranges(&self, region: &Region, ranges_max: usize) -> Result<Vec<KeyRange>> {
         let core = self.snapshot.core();
-        if self.ranges.len() < 2 || self.changed_since.is_some() || !core.supports(Feature::MultiRangeScans) {
+        if self.ranges.len() < 2 || self.changed_since.is_some() || core.is_on_tikv() {
             return Ok(Vec::new());
         }
         let (start, end) = region.txn_bounds()?;

@@ -153,9 +153,7 @@ impl Transaction {
 
     /// Returns whether [`TxnOptions::pipelined`] applies.
     pub(crate) fn is_pipelined(&self) -> bool {
-        self.options().pipelined
-            && self.uses_range_locks()
-            && self.core().supports(crate::Feature::PipelinedCommits)
+        self.options().pipelined && self.uses_range_locks()
     }
 
     /// Returns whether a [pipelined](TxnOptions::pipelined) transaction has read a version that was not durable yet,
@@ -615,7 +613,7 @@ impl Transaction {
 
 impl Inner {
     fn uses_range_locks(&self) -> bool {
-        *self.uses_range_locks.get_or_init(|| self.core.supports(crate::Feature::RangeLocks))
+        *self.uses_range_locks.get_or_init(|| !self.core.is_on_tikv())
     }
 
     fn lock_owner(&self, (start_ts, started): (Timestamp, Instant)) -> LockOwner {

@@ -12,8 +12,8 @@ use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{Rng, SeedableRng};
 use rutile_client::backoff::Backoff;
 use rutile_client::{
-    AbsentKey, Client, CommitGate, Error, Feature, LockOptions, LockScanOptions, LockWait, LockedPair,
-    ReadFrom, ReadView, Result, ScanOptions, Timestamp, Transaction, TxnMode, TxnOptions,
+    AbsentKey, Client, CommitGate, Error, LockOptions, LockScanOptions, LockWait, LockedPair, ReadFrom,
+    ReadView, Result, ScanOptions, Timestamp, Transaction, TxnMode, TxnOptions,
 };
 
 use super::checker::{Anomaly, AnomalyKind};
@@ -205,7 +205,7 @@ impl Session {
         let txn = self.client.begin(options).await.expect("the simulated PD is always available");
         let began = Interval { start, end: self.tick() };
         let start_ts = txn.try_start_ts().expect("the transaction is not lazy");
-        let (deferred, range_locks) = (txn.defers_write_locks(), self.client.supports(Feature::RangeLocks));
+        let (deferred, range_locks) = (txn.defers_write_locks(), !self.client.is_on_tikv());
         let index = {
             let mut workload = self.workload.lock();
             workload.history.push(Txn::default());
@@ -302,7 +302,7 @@ impl RunningTxn<'_> {
                 workload.has_faults
                     || self.is_optimistic()
                     || self.pipelined
-                    || !self.session.client.supports(Feature::RangeLocks)
+                    || self.session.client.is_on_tikv()
             }
             _ => true,
         };
@@ -336,7 +336,7 @@ impl RunningTxn<'_> {
         let may_prepare = !self.autocommit
             && !self.is_optimistic()
             && self.txn.is_dirty()
-            && self.session.client.supports(Feature::RangeLocks);
+            && !self.session.client.is_on_tikv();
         let commits = self.chance(0.95);
         if may_prepare && self.chance(0.15) {
             Box::pin(self.prepare_and_finish(commits)).await
@@ -619,7 +619,7 @@ impl RunningTxn<'_> {
     }
 
     fn observe_lock(&mut self, row: Row, is_shared: bool, kind: LockKind) {
-        let kind = if self.session.client.supports(Feature::RangeLocks) { kind } else { LockKind::Foreign };
+        let kind = if self.session.client.is_on_tikv() { LockKind::Foreign } else { kind };
         if !self.is_optimistic() {
             self.record.ops.push(Op::Lock(RowLock { row, is_shared, kind, granted: self.session.tick() }));
         }

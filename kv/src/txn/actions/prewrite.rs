@@ -50,7 +50,6 @@ pub struct PrewriteProps {
     pub skip_constraint_check: bool,
     pub assertion_level: AssertionLevel,
     pub is_retry: bool,
-    pub long_inline_values: bool,
     /// Versions that must be committed before this transaction.
     pub pending_versions: Vec<PendingVersion>,
 }
@@ -418,7 +417,7 @@ fn write_lock(
     lock.shared = mutation.is_shared();
     if let Some(value) = value {
         out.txn.set_adds_data();
-        if value.len() <= inline_value::len_max(props.long_inline_values) {
+        if value.len() <= inline_value::BYTES_MAX {
             lock.short_value = Some(value.clone());
         } else {
             out.txn.put_value(key, props.start_ts, value.clone());

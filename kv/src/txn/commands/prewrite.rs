@@ -291,7 +291,6 @@ fn parse_request(ctx: &Context, mut req: PrewriteRequest) -> Result<(PrewritePro
         skip_constraint_check: req.skip_constraint_check,
         assertion_level: req.assertion_level(),
         is_retry: ctx.is_retry_request,
-        long_inline_values: req.long_inline_values,
         pending_versions: req.pending_versions,
         primary: req.primary_lock,
         secondaries: req.secondaries,

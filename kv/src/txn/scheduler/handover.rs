@@ -52,7 +52,6 @@ impl Scheduler {
         let raw = |bound: &Bytes| codec::decode_bytes_exact(bound).map(Bytes::from).unwrap_or_default();
         let range = KeySpan { start: raw(&region.start_key), end: raw(&region.end_key) };
         let latched = self.start_with_range(ctx, std::iter::empty(), Some(range)).await?;
-        // Clients take range locks only if all stores support them, so the state is empty in an older cluster.
         let state = latched.view.encode_ranges()?;
         Ok(Handover { term: latched.snapshot.term(), state, guard: Box::new(latched.latches) })
     }

@@ -64,10 +64,7 @@ impl History {
             }
         });
         let mutations = mutations.collect();
-        let request = PrewriteRequest {
-            long_inline_values: self.rng.random_bool(0.5),
-            ..prewrite_request(start_ts, mutations)
-        };
+        let request = prewrite_request(start_ts, mutations);
         if self.harness.prewrite(request).await.is_ok() {
             self.open.push(OpenTxn { start_ts, keys: keys.into_iter().map(key).collect() });
         } else {

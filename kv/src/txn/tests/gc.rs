@@ -10,9 +10,11 @@ use super::{TxnHarness, mutation, put};
 use crate::mvcc::key::Key;
 use crate::txn::gc::{Sweep, find_garbage, gc_rule_for};
 
-const LONG: &str = "a value of more than two hundred and fifty-five bytes is stored apart from its write record; \
-    this text is only padding that makes the value longer than the short value limit, so that the tests in this file \
-    also cover the removal of values from the default column family by garbage collection";
+/// A value that is too long to be inlined in its write record.
+const LONG: &str = match std::str::from_utf8(&[b'x'; 5000]) {
+    Ok(text) => text,
+    Err(_) => unreachable!(),
+};
 
 impl TxnHarness {
     /// Removes all garbage, as the GC worker does. Returns the number of keys that had garbage.

@@ -42,7 +42,7 @@ fn steps() -> impl Strategy<Value = Vec<TxnStep>> {
 
 /// Returns a long value for odd numbers, so that some values are not inlined.
 fn value(n: u16) -> String {
-    if n % 2 == 1 { format!("{n}-{}", "v".repeat(300)) } else { n.to_string() }
+    if n % 2 == 1 { format!("{n}-{}", "v".repeat(5000)) } else { n.to_string() }
 }
 
 type Model = BTreeMap<&'static str, BTreeMap<u64, Option<String>>>;

@@ -9,7 +9,7 @@ use crate::engine::Cf;
 #[tokio::test]
 async fn versions_become_visible_at_their_commit() {
     let s = TxnHarness::new();
-    let long = "x".repeat(300);
+    let long = "x".repeat(5000);
     s.write(10, 20, vec![put("a", "1"), put("b", &long)]).await;
     s.write(30, 40, vec![mutation(Op::Del, "a", ""), put("b", "short")]).await;
     s.expect("a", 19, None).await;
@@ -123,7 +123,7 @@ async fn commit_is_idempotent_and_validates_its_lock() {
 #[tokio::test]
 async fn rollback_rejects_late_prewrites() {
     let s = TxnHarness::new();
-    s.prewrite(prewrite_request(10, vec![put("a", &"x".repeat(300))])).await.unwrap();
+    s.prewrite(prewrite_request(10, vec![put("a", &"x".repeat(5000))])).await.unwrap();
     s.rollback(10, &["a", "b"]).await.unwrap();
     s.rollback(10, &["a", "b"]).await.unwrap();
     assert_eq!((s.kv.count(Cf::Lock), s.kv.count(Cf::Default), s.kv.count(Cf::Write)), (0, 0, 2));

@@ -25,7 +25,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use parking_lot::RwLock;
 use rutile_catalog::Catalog;
 use rutile_catalog::model::CatalogChange;
-use rutile_client::{Client, Feature, Snapshot, Timestamp};
+use rutile_client::{Client, Snapshot, Timestamp};
 use rutile_error::{Error, Result};
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
@@ -172,7 +172,7 @@ impl Binlog {
     /// Fails with a not-supported error on TiKV, or if the sequencer does not start.
     pub async fn enable(&self) -> Result<()> {
         let client = self.client();
-        if !client.supports(Feature::ChangeFeed) {
+        if client.is_on_tikv() {
             return Err(Error::not_supported("rutile_binlog on TiKV"));
         }
         if !self.snapshot().await?.1.enabled {

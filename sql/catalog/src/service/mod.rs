@@ -23,7 +23,6 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, RwLock};
 use rutile_client::{Client, Timestamp, TxnOptions};
 use rutile_expr::ExecutionStage;
-use rutile_proto::release::{Feature, Release};
 use tokio_util::sync::CancellationToken;
 
 use self::active_changes::{ActiveChanges, ChangeGuard};
@@ -596,18 +595,6 @@ impl Catalog {
     /// Waits until this server's [generation](liveness) differs from `generation`, and returns the new one.
     pub async fn next_generation(&self, generation: u64) -> u64 {
         self.membership.next_generation(generation).await
-    }
-
-    /// Returns whether every SQL server with a valid lease supports a feature. [`Client::supports`] answers for
-    /// PD and the stores.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server registry cannot be read or updated.
-    pub async fn all_servers_support(&self, feature: Feature) -> Result<bool> {
-        let release = |entry: &meta::ServerEntry| entry.release.as_deref().and_then(Release::parse);
-        let servers = self.membership.live().await?;
-        Ok(servers.iter().all(|(_, entry)| release(entry).is_some_and(|release| release.supports(feature))))
     }
 
     /// Returns the IDs of the servers that have renewed their lease recently.

@@ -77,7 +77,7 @@ pub async fn fill(
     progress: &ProgressTracker,
     ctx: &StatementContext,
 ) -> Result<Option<PendingUniqueCheck>> {
-    if !ctx.client.supports(rutile_client::Feature::Files) || is_small(table, &ctx.client).await? {
+    if ctx.client.is_on_tikv() || is_small(table, &ctx.client).await? {
         return rows::fill(table, indexes, progress, ctx).await.map(|()| None);
     }
     let indexes = indexes_by_id(table, indexes);

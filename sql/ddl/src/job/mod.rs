@@ -78,13 +78,8 @@ impl TableSize {
             };
             rows += snapshot.scan(row::row_range(id), options).collect().await?.len();
             if rows >= ONLINE_REBUILD_ROWS_MIN {
-                // Other store implementations cannot report concurrent changes, so the rebuild must be
-                // offline.
-                return Ok(if client.supports(rutile_client::Feature::Files) {
-                    TableSize::Large
-                } else {
-                    TableSize::Small
-                });
+                // TiKV cannot report concurrent changes, so the rebuild must be offline.
+                return Ok(if client.is_on_tikv() { TableSize::Small } else { TableSize::Large });
             }
         }
         Ok(if rows == 0 { TableSize::Empty } else { TableSize::Small })

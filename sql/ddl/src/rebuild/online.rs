@@ -21,9 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryStreamExt};
-use rutile_client::{
-    Client, Feature, KeyRange, KvPair, ScanOptions, Snapshot, Timestamp, TxnMode, TxnOptions,
-};
+use rutile_client::{Client, KeyRange, KvPair, ScanOptions, Snapshot, Timestamp, TxnMode, TxnOptions};
 
 use rutile_catalog::auto_id;
 use rutile_catalog::model::{HandleKind, TableId, TableInfo};
@@ -150,7 +148,7 @@ impl OnlineRebuild {
         for _ in 0..ROUNDS_MAX {
             let is_small = rebuild.catch_up(ctx, progress).await? < FINAL_ROUND_ROWS_MAX;
             // The last round should find the feed running.
-            if is_small && (rebuild.changes.is_some() || !client.supports(Feature::ChangeFeed)) {
+            if is_small && (rebuild.changes.is_some() || client.is_on_tikv()) {
                 break;
             }
         }

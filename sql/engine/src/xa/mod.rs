@@ -22,7 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dashmap::DashSet;
 use rutile_client::{
-    Client, CommitGate, Feature, PreparedTransaction, PrivateWrites, Timestamp, Transaction, TxnOptions,
+    Client, CommitGate, PreparedTransaction, PrivateWrites, Timestamp, Transaction, TxnOptions,
 };
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
@@ -153,9 +153,9 @@ impl XaManager {
     ///
     /// Fails with a not-supported error on TiKV.
     pub fn check_supported(&self) -> Result<()> {
-        match self.client().supports(Feature::PreparedTransactions) {
-            true => Ok(()),
-            false => Err(Error::not_supported("XA PREPARE on TiKV")),
+        match self.client().is_on_tikv() {
+            true => Err(Error::not_supported("XA PREPARE on TiKV")),
+            false => Ok(()),
         }
     }
 

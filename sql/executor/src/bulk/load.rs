@@ -314,7 +314,7 @@ impl BulkLoad {
 
 fn is_eligible(table: &TableInfo, ctx: &StatementContext) -> bool {
     let txn = &ctx.txn;
-    ctx.client.supports(rutile_client::Feature::Files)
+    !ctx.client.is_on_tikv()
         && !txn.is_explicit()
         && !ctx.schema.binlog_enabled()
         && table.kind == TableKind::Base

@@ -106,9 +106,7 @@ impl StatementContext {
     /// Returns whether plans are pushed down to the coprocessor. This requires stores that support Rutile's
     /// plans, and parameters that can be read without raising diagnostics.
     pub fn uses_coprocessor(&self) -> bool {
-        self.settings.coprocessor
-            && self.client.supports(rutile_client::Feature::Plans)
-            && !self.eval.state.has_deferred()
+        self.settings.coprocessor && !self.client.is_on_tikv() && !self.eval.state.has_deferred()
     }
 
     /// Returns the statistics that the optimizer uses for a table.

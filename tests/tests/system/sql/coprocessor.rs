@@ -189,7 +189,6 @@ async fn store_follows_index_entries_to_rows_in_other_regions() -> Result<()> {
     let rows: Vec<_> = ids.iter().enumerate().map(|(g, id)| format!("({id}, {g}, {g})")).collect();
     conn.query_drop(format!("INSERT INTO c.t VALUES {}", rows.join(","))).await?;
     let client = Client::connect(&[format!("127.0.0.1:{}", db.ports.pd)]).await?;
-    client.refresh_release().await?;
     let prefix = row_key_prefix(&client, ids.len()).await?;
     for handle in [0, 100, 200, 300] {
         client.split_region(&split_key(&prefix, handle)).await?;

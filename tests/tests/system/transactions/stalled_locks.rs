@@ -33,7 +33,6 @@ async fn read_until(feed: &mut ChangeFeed, ts: Timestamp) -> Result<Vec<Bytes>> 
 async fn optimistic_commit_is_the_victim_of_a_deadlock() -> Result<()> {
     let cluster = Cluster::with_stores(1)?;
     let client = Client::connect(&[format!("127.0.0.1:{}", cluster.pds[0].port)]).await?;
-    client.refresh_release().await?;
     client.split_region(b"k2").await?;
     let begin = async |mode| client.begin(TxnOptions { mode, ..TxnOptions::default() }).await;
     let options = || LockOptions { wait: LockWait::TimeoutMs(8000), ..LockOptions::default() };
@@ -56,7 +55,6 @@ async fn optimistic_commit_is_the_victim_of_a_deadlock() -> Result<()> {
 async fn feed_passes_live_and_abandoned_transactions() -> Result<()> {
     let cluster = Cluster::with_stores(1)?;
     let client = Client::connect(&[format!("127.0.0.1:{}", cluster.pds[0].port)]).await?;
-    client.refresh_release().await?;
     client.split_region(b"k2").await?;
     let mut store = TikvClient::connect(format!("http://127.0.0.1:{}", cluster.stores[0].port)).await?;
     // The feed does not cover the region of the primary key `k1`.

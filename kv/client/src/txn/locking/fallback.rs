@@ -101,7 +101,7 @@ fn lock_request(
     let keys = wanted.iter().map(|index| &request.keys[*index]);
     let is_first_lock = request.primary_lock.is_empty();
     let mut lock_request = PessimisticLockRequest {
-        mutations: keys.map(|key| mutation(&key.key, key.shared)).collect(),
+        mutations: keys.map(|key| mutation(&key.key)).collect(),
         primary_lock: if is_first_lock { &request.keys[wanted[0]].key } else { &request.primary_lock }
             .clone(),
         start_version: request.start_version,
@@ -124,9 +124,8 @@ fn lock_request(
     lock_request
 }
 
-fn mutation(key: &Bytes, shared: bool) -> Mutation {
-    let op = if shared { Op::SharedPessimisticLock } else { Op::PessimisticLock };
-    Mutation { op: op.into(), key: key.clone(), ..Default::default() }
+fn mutation(key: &Bytes) -> Mutation {
+    Mutation { op: Op::PessimisticLock.into(), key: key.clone(), ..Default::default() }
 }
 
 /// The reason why a request is not retried.
@@ -270,7 +269,7 @@ pub(super) async fn validate_keys(owner: &LockOwner, held: &HeldLocks) -> Result
     let (cluster, mut backoff) = (&owner.core.cluster, Backoff::new(Backoff::WRITE_MS));
     let primary = held.primary().cloned().unwrap_or_default();
     let mut pending: Vec<(Timestamp, Mutation)> =
-        held.keys().map(|(key, lock)| (lock.locked_at, mutation(key, lock.shared))).collect();
+        held.keys().map(|(key, lock)| (lock.locked_at, mutation(key))).collect();
     while !pending.is_empty() {
         let pd_key = |item: &(Timestamp, Mutation), out: &mut Vec<u8>| codec::encode_bytes(out, &item.1.key);
         let groups = cluster.group_by_region(std::mem::take(&mut pending), pd_key, &mut backoff).await?;

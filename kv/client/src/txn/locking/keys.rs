@@ -76,13 +76,10 @@ pub(super) struct KeyLocker<'a> {
 
 impl<'a> KeyLocker<'a> {
     pub fn new(txn: &'a Transaction, keys: &'a [Bytes], options: LockOptions) -> Self {
-        // `PessimisticLock` cannot choose the mode by whether the key exists.
-        let can_share = txn.uses_range_locks()
-            || (options.absent != AbsentKey::WriteIntent && txn.core().supports(crate::Feature::SharedLocks));
         KeyLocker {
             txn,
             keys,
-            options: LockOptions { shared: options.shared && can_share, ..options },
+            options: LockOptions { shared: options.shared && txn.uses_range_locks(), ..options },
             for_writes: false,
             blind: Vec::new(),
             results: vec![LockedValue::default(); keys.len()],

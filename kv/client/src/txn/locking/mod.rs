@@ -6,8 +6,7 @@
 //! | Pessimistic, on TiKV | `PessimisticLock` | A fresh snapshot, and key locks | Lost locks, scanned ranges |
 //! | Optimistic | The snapshot | The snapshot | The keys and scanned ranges |
 //!
-//! The second row also applies to a cluster with stores that predate range locks. A transaction chooses its row
-//! when it first locks something, and keeps it if the cluster is upgraded meanwhile.
+//! A transaction chooses its row when it first locks something. Without range locks, all locks are exclusive.
 //!
 //! Every lock that a store may have granted is either recorded in [`HeldLocks`] or owned by a [`Tentative`]
 //! guard, so all methods are cancel-safe in the sense that they leak no lock.
@@ -187,7 +186,7 @@ impl Transaction {
             Err(Error::WriteConflict { key, .. }) => return Err(self.require_pessimistic_retry(key)),
             read => read?,
         };
-        let shared = options.shared && core.supports(crate::Feature::SharedLocks);
+        let shared = options.shared && self.uses_range_locks();
         self.with_state(|state| {
             let result = |(key, value): (&Bytes, Option<Bytes>)| {
                 let exists = value.is_some();
@@ -221,7 +220,7 @@ impl Transaction {
     }
 
     fn check_keys_at_commit(&self, keys: impl Iterator<Item = Bytes>, shared: bool) {
-        let shared = shared && self.core().supports(crate::Feature::SharedLocks);
+        let shared = shared && self.uses_range_locks();
         self.with_state(|state| {
             for key in keys.filter(|key| self.core().private_keys_for(key).is_none()) {
                 state.locks.hold(&key, HeldLock { shared, ..HeldLock::default() });
