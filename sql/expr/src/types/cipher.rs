@@ -1,6 +1,11 @@
 //! AES in the modes of `block_encryption_mode`, and key derivation. Source: NIST SP 800-38A.
 
-use aes::cipher::{BlockDecrypt, BlockEncrypt, KeyInit};
+use aes::cipher::block_padding::Pkcs7;
+use aes::cipher::consts::U16;
+use aes::cipher::{
+    AsyncStreamCipher, BlockCipher, BlockDecrypt, BlockDecryptMut, BlockEncrypt, BlockEncryptMut,
+    BlockSizeUser, InnerIvInit, KeyInit, StreamCipher,
+};
 use aes::{Aes128, Aes192, Aes256};
 use hkdf::Hkdf;
 use sha2::Sha512;
@@ -63,133 +68,64 @@ impl CipherMode {
     }
 }
 
-/// AES with one key.
-enum Aes {
-    Bits128(Aes128),
-    Bits192(Aes192),
-    Bits256(Aes256),
-}
-
-impl Aes {
-    fn new(key: &[u8]) -> Aes {
-        match key.len() {
-            16 => Aes::Bits128(Aes128::new(key.into())),
-            24 => Aes::Bits192(Aes192::new(key.into())),
-            _ => Aes::Bits256(Aes256::new(key.into())),
-        }
-    }
-
-    fn encrypt(&self, block: Block) -> Block {
-        let mut block = block.into();
-        match self {
-            Aes::Bits128(aes) => aes.encrypt_block(&mut block),
-            Aes::Bits192(aes) => aes.encrypt_block(&mut block),
-            Aes::Bits256(aes) => aes.encrypt_block(&mut block),
-        }
-        block.into()
-    }
-
-    fn decrypt(&self, block: Block) -> Block {
-        let mut block = block.into();
-        match self {
-            Aes::Bits128(aes) => aes.decrypt_block(&mut block),
-            Aes::Bits192(aes) => aes.decrypt_block(&mut block),
-            Aes::Bits256(aes) => aes.decrypt_block(&mut block),
-        }
-        block.into()
-    }
-}
-
-fn xor(mut block: Block, other: &[u8]) -> Block {
-    block.iter_mut().zip(other).for_each(|(byte, other)| *byte ^= other);
-    block
-}
-
 /// Encrypts `text`. ECB ignores `iv`.
 #[must_use]
 pub fn encrypt(mode: CipherMode, key: &[u8], iv: Block, text: &[u8]) -> Vec<u8> {
-    let aes = Aes::new(key);
-    if !mode.pads() {
-        return stream(mode.chaining, &aes, iv, text, true);
-    }
-    let fill = BLOCK_BYTES - text.len() % BLOCK_BYTES;
-    let padded: Vec<u8> = text.iter().copied().chain(std::iter::repeat_n(fill as u8, fill)).collect();
-    let mut previous = iv;
-    let mut out = Vec::with_capacity(padded.len());
-    for chunk in padded.chunks_exact(BLOCK_BYTES) {
-        let chained = if mode.chaining == Chaining::Cbc { previous } else { [0; BLOCK_BYTES] };
-        previous = aes.encrypt(xor(chained, chunk));
-        out.extend_from_slice(&previous);
-    }
-    out
+    apply(mode, key, iv, text, true).expect("only decryption can fail")
 }
 
 /// Decrypts `text`. Returns `None` if the length or padding is invalid, which usually means a wrong key.
 #[must_use]
 pub fn decrypt(mode: CipherMode, key: &[u8], iv: Block, text: &[u8]) -> Option<Vec<u8>> {
-    let aes = Aes::new(key);
-    if !mode.pads() {
-        return Some(stream(mode.chaining, &aes, iv, text, false));
-    }
-    if text.is_empty() || !text.len().is_multiple_of(BLOCK_BYTES) {
-        return None;
-    }
-    let mut previous = iv;
-    let mut out = Vec::with_capacity(text.len());
-    for chunk in text.chunks_exact(BLOCK_BYTES) {
-        let block: Block = std::array::from_fn(|i| chunk[i]);
-        let chained = if mode.chaining == Chaining::Cbc { previous } else { [0; BLOCK_BYTES] };
-        out.extend_from_slice(&xor(aes.decrypt(block), &chained));
-        previous = block;
-    }
-    let fill = usize::from(*out.last()?);
-    let length = out.len().checked_sub(fill).filter(|_| (1..=BLOCK_BYTES).contains(&fill))?;
-    let is_padding_valid = out[length..].iter().all(|byte| usize::from(*byte) == fill);
-    out.truncate(length);
-    is_padding_valid.then_some(out)
+    apply(mode, key, iv, text, false)
 }
 
-/// Encrypts or decrypts in the stream modes, CFB and OFB.
-fn stream(chaining: Chaining, aes: &Aes, iv: Block, text: &[u8], encrypts: bool) -> Vec<u8> {
-    let mut register = iv;
-    let mut out = Vec::with_capacity(text.len());
-    match chaining {
-        Chaining::Cfb8 => {
-            for byte in text {
-                let output = byte ^ aes.encrypt(register)[0];
-                out.push(output);
-                register.rotate_left(1);
-                register[BLOCK_BYTES - 1] = if encrypts { output } else { *byte };
-            }
+fn apply(mode: CipherMode, key: &[u8], iv: Block, text: &[u8], encrypts: bool) -> Option<Vec<u8>> {
+    match mode.key_bytes {
+        16 => chain(Aes128::new(key.into()), mode, iv, text, encrypts),
+        24 => chain(Aes192::new(key.into()), mode, iv, text, encrypts),
+        _ => chain(Aes256::new(key.into()), mode, iv, text, encrypts),
+    }
+}
+
+fn chain<C>(aes: C, mode: CipherMode, iv: Block, text: &[u8], encrypts: bool) -> Option<Vec<u8>>
+where
+    C: BlockCipher + BlockEncrypt + BlockDecrypt + BlockSizeUser<BlockSize = U16>,
+{
+    let iv = &aes::Block::from(iv);
+    // The modes without padding work in place.
+    let mut out = if mode.pads() { Vec::new() } else { text.to_vec() };
+    match (mode.chaining, encrypts) {
+        (Chaining::Ecb, true) => out = aes.encrypt_padded_vec_mut::<Pkcs7>(text),
+        (Chaining::Ecb, false) => out = aes.decrypt_padded_vec_mut::<Pkcs7>(text).ok()?,
+        (Chaining::Cbc, true) => {
+            out = cbc::Encryptor::<C>::inner_iv_init(aes, iv).encrypt_padded_vec_mut::<Pkcs7>(text)
         }
-        Chaining::Cfb1 => {
-            for byte in text {
-                let mut output_byte = 0;
+        (Chaining::Cbc, false) => {
+            out = cbc::Decryptor::<C>::inner_iv_init(aes, iv).decrypt_padded_vec_mut::<Pkcs7>(text).ok()?
+        }
+        (Chaining::Cfb8, true) => cfb8::Encryptor::<C>::inner_iv_init(aes, iv).encrypt(&mut out),
+        (Chaining::Cfb8, false) => cfb8::Decryptor::<C>::inner_iv_init(aes, iv).decrypt(&mut out),
+        (Chaining::Cfb128, true) => cfb_mode::Encryptor::<C>::inner_iv_init(aes, iv).encrypt(&mut out),
+        (Chaining::Cfb128, false) => cfb_mode::Decryptor::<C>::inner_iv_init(aes, iv).decrypt(&mut out),
+        (Chaining::Ofb, _) => {
+            ofb::Ofb::<C>::from_core(ofb::OfbCore::<C>::inner_iv_init(aes, iv)).apply_keystream(&mut out)
+        }
+        // RustCrypto has no crate for this mode.
+        (Chaining::Cfb1, _) => {
+            let mut register = u128::from_be_bytes((*iv).into());
+            for byte in &mut out {
                 for shift in (0..8).rev() {
-                    let bit = byte >> shift & 1;
-                    let output_bit = bit ^ aes.encrypt(register)[0] >> 7;
-                    output_byte |= output_bit << shift;
-                    let feedback = if encrypts { output_bit } else { bit };
-                    register = (u128::from_be_bytes(register) << 1 | u128::from(feedback)).to_be_bytes();
+                    let (input, mut block) = (*byte, aes::Block::from(register.to_be_bytes()));
+                    aes.encrypt_block(&mut block);
+                    *byte ^= (block[0] >> 7) << shift;
+                    let ciphertext = if encrypts { *byte } else { input };
+                    register = (register << 1) | u128::from((ciphertext >> shift) & 1);
                 }
-                out.push(output_byte);
-            }
-        }
-        _ => {
-            for chunk in text.chunks(BLOCK_BYTES) {
-                let key = aes.encrypt(register);
-                let output = xor(key, chunk);
-                out.extend_from_slice(&output[..chunk.len()]);
-                register = match (chaining, encrypts) {
-                    (Chaining::Ofb, _) => key,
-                    (_, true) => output,
-                    // Only the last block can be partial.
-                    (_, false) => std::array::from_fn(|i| chunk.get(i).copied().unwrap_or(0)),
-                };
             }
         }
     }
-    out
+    Some(out)
 }
 
 /// Folds a key of any length to `length` bytes with XOR, as MySQL does.
