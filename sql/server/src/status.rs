@@ -1,6 +1,5 @@
 //! HTTP status port: serves `/status` (liveness) and `/ready` (readiness) as JSON, and `/metrics` for Prometheus.
 
-use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,6 +9,9 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::{Json, Router};
+use prometheus::core::Collector as _;
+use prometheus::proto::{Bucket, Histogram, Metric, MetricFamily, MetricType};
+use prometheus::{Counter, CounterVec, Gauge, Opts, TEXT_FORMAT, TextEncoder};
 
 use rutile_backup::log::LogBackup;
 use rutile_catalog::JobTotals;
@@ -33,54 +35,77 @@ pub fn router(instance: Arc<Instance>, extra_metrics: fn() -> String) -> Router 
         .with_state(instance)
 }
 
-fn statement_metrics(instance: &Instance, text: &mut String) {
-    let (mut buckets, mut seconds) = ([0; BUCKETS], 0.0);
+fn opts(name: &str, help: &str) -> Opts {
+    Opts::new(name, help).namespace("rutile_sql")
+}
+
+fn gauge(name: &str, help: &str, value: f64) -> Vec<MetricFamily> {
+    let gauge = Gauge::with_opts(opts(name, help)).expect("the name is valid");
+    gauge.set(value);
+    gauge.collect()
+}
+
+fn counter(name: &str, help: &str, value: u64) -> Vec<MetricFamily> {
+    let counter = Counter::with_opts(opts(name, help)).expect("the name is valid");
+    counter.inc_by(value as f64);
+    counter.collect()
+}
+
+fn statement_durations(instance: &Instance) -> MetricFamily {
+    let (mut counts, mut seconds) = ([0u64; BUCKETS], 0.0);
     for (_, totals) in instance.statements.list() {
-        buckets.iter_mut().zip(totals.buckets()).for_each(|(total, count)| *total += count);
+        counts.iter_mut().zip(totals.buckets()).for_each(|(total, count)| *total += count);
         seconds += totals.time as f64 / PICOS_PER_SECOND;
     }
-    let (name, mut count) = ("rutile_sql_statement_duration_seconds", 0);
-    let _ = writeln!(text, "# TYPE {name} histogram");
-    for (index, bucket_count) in buckets.iter().enumerate() {
-        count += bucket_count;
-        if index < BUCKETS_EXPORTED && index % BUCKETS_MERGED == 0 {
-            let _ = writeln!(
-                text,
-                "{name}_bucket{{le=\"{:.6}\"}} {count}",
-                BUCKET_ENDS[index] as f64 / PICOS_PER_SECOND
-            );
-        }
-    }
-    let _ =
-        writeln!(text, "{name}_bucket{{le=\"+Inf\"}} {count}\n{name}_sum {seconds}\n{name}_count {count}");
-    let (name, errors) = ("rutile_sql_errors_total", instance.counters.errors.load(Ordering::Relaxed));
-    let _ = writeln!(text, "# TYPE {name} counter\n{name} {errors}");
+    let bucket = |index: usize| {
+        let mut bucket = Bucket::default();
+        // Rounded to microseconds.
+        bucket.set_upper_bound((BUCKET_ENDS[index] as f64 / 1e6).round() / 1e6);
+        bucket.set_cumulative_count(counts[..=index].iter().sum());
+        bucket
+    };
+    let (mut histogram, mut metric, mut family) = <(Histogram, Metric, MetricFamily)>::default();
+    histogram.set_bucket((0..BUCKETS_EXPORTED).step_by(BUCKETS_MERGED).map(bucket).collect());
+    histogram.set_sample_count(counts.iter().sum());
+    histogram.set_sample_sum(seconds);
+    metric.set_histogram(histogram);
+    family.set_name("rutile_sql_statement_duration_seconds".to_owned());
+    family.set_field_type(MetricType::HISTOGRAM);
+    family.set_metric(vec![metric]);
+    family
 }
 
-/// Appends the backup metrics. They are omitted if the cluster does not respond in time, so that the other
+/// Returns the backup metrics. They are omitted if the cluster does not respond in time, so that the other
 /// metrics remain available during an outage.
-async fn backup_metrics(instance: &Instance, text: &mut String) {
+async fn backup_metrics(instance: &Instance) -> Vec<MetricFamily> {
     let Ok(Ok(logs)) = tokio::time::timeout(Duration::from_secs(1), LogBackup::list(&instance.client)).await
     else {
-        return;
+        return Vec::new();
     };
     let lag_ms = logs.iter().map(|log| rutile_net::now_ms().saturating_sub(log.until().physical_ms())).max();
-    let name = "rutile_sql_backup_lag_seconds";
-    let _ = writeln!(text, "# TYPE {name} gauge\n{name} {}", lag_ms.unwrap_or(0) / 1000);
-    let (name, stopped) = ("rutile_sql_backups_stopped", logs.iter().filter(|log| log.is_stopped()).count());
-    let _ = writeln!(text, "# TYPE {name} gauge\n{name} {stopped}");
+    let (lag, stopped) = (lag_ms.unwrap_or(0) / 1000, logs.iter().filter(|log| log.is_stopped()).count());
+    [
+        gauge("backup_lag_seconds", "Largest lag of a continuous backup", lag as f64),
+        gauge("backups_stopped", "Continuous backups that have stopped", stopped as f64),
+    ]
+    .concat()
 }
 
-fn binlog_metrics(instance: &Instance, text: &mut String) {
-    let state = instance.binlog.state();
-    for (name, kind, value) in [
-        ("lag_seconds", "gauge", state.lag.as_secs_f64()),
-        ("stopped", "gauge", f64::from(u8::from(state.incident.is_some()))),
-        ("size_bytes", "gauge", state.size_bytes as f64),
-        ("transactions_total", "counter", state.transactions as f64),
-    ] {
-        let _ = writeln!(text, "# TYPE rutile_sql_binlog_{name} {kind}\nrutile_sql_binlog_{name} {value}");
-    }
+fn job_metrics(instance: &Instance) -> Vec<MetricFamily> {
+    let job_totals = instance.catalog.job_counters.totals();
+    let family = |name: &str, help: &str, value: fn(&JobTotals) -> f64| {
+        let counters = CounterVec::new(opts(name, help), &["kind", "outcome"]).expect("the name is valid");
+        for (kind, outcome, totals) in &job_totals {
+            counters.with_label_values(&[kind.as_str(), *outcome]).inc_by(value(totals));
+        }
+        counters.collect()
+    };
+    [
+        family("ddl_jobs_total", "Schema jobs that have ended", |totals| totals.jobs as f64),
+        family("ddl_job_seconds_total", "Duration of schema jobs", |totals| totals.milliseconds as f64 / 1e3),
+        family("ddl_job_rows_total", "Rows processed by schema jobs", |totals| totals.rows as f64),
+    ]
+    .concat()
 }
 
 /// Returns the name of the state that keeps the server from taking new clients, if any.
@@ -110,26 +135,25 @@ async fn status(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
 }
 
 async fn metrics(State(instance): State<Arc<Instance>>, extra_metrics: fn() -> String) -> impl IntoResponse {
-    let mut text = rutile_net::Vitals::metrics() + &extra_metrics();
-    statement_metrics(&instance, &mut text);
-    backup_metrics(&instance, &mut text).await;
-    binlog_metrics(&instance, &mut text);
+    let backups = backup_metrics(&instance).await;
+    let (binlog, errors) = (instance.binlog.state(), instance.counters.errors.load(Ordering::Relaxed));
+    let mut families = [
+        vec![statement_durations(&instance)],
+        counter("errors_total", "Statements that have failed", errors),
+        backups,
+        gauge("binlog_lag_seconds", "Age of the binary log's checkpoint", binlog.lag.as_secs_f64()),
+        gauge("binlog_stopped", "Whether the binary log has stopped", binlog.incident.is_some().into()),
+        gauge("binlog_size_bytes", "Size of the binary log's files", binlog.size_bytes as f64),
+        counter("binlog_transactions_total", "Number of the last GTID", binlog.transactions),
+        job_metrics(&instance),
+    ]
+    .concat();
     for (name, value) in instance.status() {
-        let name = format!("rutile_sql_{}", name.to_lowercase());
-        let _ = writeln!(text, "# TYPE {name} gauge\n{name} {value}");
+        let help = format!("Status variable {name}");
+        families.extend(gauge(&name.to_lowercase(), &help, value.parse().unwrap_or(f64::NAN)));
     }
-    let job_totals = instance.catalog.job_counters.totals();
-    let job_metrics: [(&str, fn(&JobTotals) -> f64); 3] = [
-        ("jobs", |totals| totals.jobs as f64),
-        ("job_seconds", |totals| totals.milliseconds as f64 / 1e3),
-        ("job_rows", |totals| totals.rows as f64),
-    ];
-    for (name, value) in job_metrics {
-        let _ = writeln!(text, "# TYPE rutile_sql_ddl_{name}_total counter");
-        for (kind, outcome, totals) in &job_totals {
-            let labels = format!("kind=\"{kind}\",outcome=\"{outcome}\"");
-            let _ = writeln!(text, "rutile_sql_ddl_{name}_total{{{labels}}} {}", value(totals));
-        }
-    }
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text)
+    families.retain(|family| !family.get_metric().is_empty());
+    let mut text = rutile_net::Vitals::metrics() + &extra_metrics();
+    TextEncoder::new().encode_utf8(&families, &mut text).expect("every family has a name and a metric");
+    ([(header::CONTENT_TYPE, TEXT_FORMAT)], text)
 }
