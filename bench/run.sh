@@ -3,7 +3,7 @@
 # Each benchmark's script lists its options in its header, and lib.sh lists the common ones.
 set -euo pipefail
 here=$(dirname "$0")
-all=(sysbench sysbench-cluster tpcc hot-row tpch everyday features rows programs fulltext vector binlog spatial ddl raw raft operating)
+all=(sysbench sysbench-cluster tpcc hot-row tpch everyday features rows programs fulltext vector binlog spatial ddl raw operating)
 
 for name in "$@"; do
   [[ " ${all[*]} " == *" $name "* ]] || { echo "unknown benchmark $name; choose from: ${all[*]}" >&2; exit 2; }

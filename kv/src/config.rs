@@ -189,41 +189,6 @@ pub struct RaftConfig {
     pub disk_reserve: ByteSize,
     /// Whether to split a new cluster at the boundaries of the `DEFAULT` keyspace.
     pub split_at_bootstrap: bool,
-    /// Delay added to every Raft message that this store sends, to simulate a network in benchmarks.
-    pub simulated_delay: ReadableDuration,
-    /// Switches for measuring what each optimization gains.
-    pub optimizations: RaftOptimizations,
-}
-
-/// Optimizations of Raft. They are switched off only to measure them.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
-pub struct RaftOptimizations {
-    /// Whether several entries share one message and one sync.
-    pub batching: bool,
-    /// Whether a leader sends entries before the follower has acknowledged the previous ones.
-    pub pipelining: bool,
-    /// Whether a leader sends entries while it writes them to its own log.
-    pub parallel_append: bool,
-    /// Whether Raft continues while committed entries are applied.
-    pub async_apply: bool,
-    /// Whether snapshots are ingested as SST files. Otherwise their keys are also written one by one.
-    pub sst_snapshots: bool,
-    /// Whether a leader serves reads under its lease, without contacting its followers.
-    pub lease_reads: bool,
-}
-
-impl Default for RaftOptimizations {
-    fn default() -> Self {
-        RaftOptimizations {
-            batching: true,
-            pipelining: true,
-            parallel_append: true,
-            async_apply: true,
-            sst_snapshots: true,
-            lease_reads: true,
-        }
-    }
 }
 
 impl Default for Config {
@@ -304,8 +269,6 @@ impl Default for RaftConfig {
             region_heartbeat_interval: ReadableDuration::ms(60_000),
             disk_reserve: ByteSize::mib(128),
             split_at_bootstrap: true,
-            simulated_delay: ReadableDuration::ms(0),
-            optimizations: RaftOptimizations::default(),
         }
     }
 }

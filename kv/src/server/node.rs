@@ -185,7 +185,7 @@ impl StoreNode {
                 engine: engine.clone(),
                 raft_log: raft_log.clone(),
                 pd: Arc::clone(&pd),
-                transport: Arc::new(RaftClient::new(Arc::clone(&pd), config.raft.simulated_delay.0)),
+                transport: Arc::new(RaftClient::new(Arc::clone(&pd))),
                 start_time_s: start_time_s as u32,
             };
             // Register before the threads start, because PD rejects heartbeats from unknown stores.

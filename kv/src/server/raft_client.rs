@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ahash::AHashMap;
-use futures::StreamExt;
 use parking_lot::Mutex;
 use rutile_net::Dial;
 use rutile_proto::ids::{PeerId, StoreId};
@@ -46,8 +45,6 @@ pub struct RaftClient {
 
 struct Inner {
     pd: Arc<dyn PdClient>,
-    /// The simulated network delay.
-    delay: Duration,
     runtime: tokio::runtime::Handle,
     router: Mutex<Option<RaftRouter>>,
     stores: Mutex<AHashMap<StoreId, Connection>>,
@@ -60,13 +57,12 @@ struct Connection {
 }
 
 impl RaftClient {
-    /// Creates a transport that resolves addresses through PD, and holds each message back for `delay`. Must be called within the tokio runtime that
+    /// Creates a transport that resolves addresses through PD. Must be called within the tokio runtime that
     /// will send the messages.
     #[must_use]
-    pub fn new(pd: Arc<dyn PdClient>, delay: Duration) -> Self {
+    pub fn new(pd: Arc<dyn PdClient>) -> Self {
         let inner = Inner {
             pd,
-            delay,
             runtime: tokio::runtime::Handle::current(),
             router: Mutex::default(),
             stores: Mutex::default(),
@@ -80,13 +76,7 @@ impl RaftClient {
         let mut stores = self.inner.stores.lock();
         let connection = stores.entry(store_id).or_insert_with(|| {
             let (queue, messages) = mpsc::channel(QUEUE_MAX);
-            let sender = StoreSender {
-                store_id,
-                pd: Arc::clone(&self.inner.pd),
-                delay: self.inner.delay,
-                router,
-                messages,
-            };
+            let sender = StoreSender { store_id, pd: Arc::clone(&self.inner.pd), router, messages };
             Connection { queue, task: self.inner.runtime.spawn(sender.run()) }
         });
         Some(connection.queue.clone())
@@ -162,7 +152,6 @@ async fn dial(pd: &dyn PdClient, store_id: StoreId) -> Result<TikvClient<Channel
 struct StoreSender {
     store_id: StoreId,
     pd: Arc<dyn PdClient>,
-    delay: Duration,
     router: RaftRouter,
     messages: mpsc::Receiver<RaftMessage>,
 }
@@ -199,16 +188,8 @@ impl StoreSender {
 
     /// Sends over one stream until it breaks. Returns `Ok` when the transport is dropped.
     async fn stream(&mut self, mut client: TikvClient<Channel>, first: RaftMessage) -> Result<(), String> {
-        let capacity = if self.delay.is_zero() { BATCHES_IN_FLIGHT_MAX } else { QUEUE_MAX };
-        let (batches, rx) = mpsc::channel::<(BatchRaftMessage, Option<tokio::time::Instant>)>(capacity);
-        let when_due = |(batch, due)| async move {
-            if let Some(due) = due {
-                tokio::time::sleep_until(due).await;
-            }
-            batch
-        };
-        let mut call =
-            tokio::spawn(async move { client.batch_raft(ReceiverStream::new(rx).then(when_due)).await });
+        let (batches, rx) = mpsc::channel::<BatchRaftMessage>(BATCHES_IN_FLIGHT_MAX);
+        let mut call = tokio::spawn(async move { client.batch_raft(ReceiverStream::new(rx)).await });
         let mut next = Some(first);
         loop {
             let first = match next.take() {
@@ -221,13 +202,10 @@ impl StoreSender {
                     ended = &mut call => return Err(describe_stream_end(ended)),
                 },
             };
-            let batch = (
-                self.batch(first),
-                (!self.delay.is_zero()).then(|| tokio::time::Instant::now() + self.delay),
-            );
+            let batch = self.batch(first);
             tokio::select! {
                 sent = batches.send(batch) => if let Err(unsent) = sent {
-                    self.report_dropped(unsent.0.0.msgs);
+                    self.report_dropped(unsent.0.msgs);
                     return Err(describe_stream_end(call.await));
                 },
                 ended = &mut call => return Err(describe_stream_end(ended)),

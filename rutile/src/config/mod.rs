@@ -284,11 +284,21 @@ pub fn read<T: DeserializeOwned + Default>(path: Option<&Path>, root: &str) -> R
     let fail = |reason: String| Error::Config(format!("configuration file {}: {reason}", path.display()));
     let text = std::fs::read_to_string(path).map_err(|e| fail(e.to_string()))?;
     let parsed = match text.parse::<toml::Table>() {
-        Ok(mut table) => match old_keys::rename(&mut table, root).map_err(fail)? {
-            true => table.try_into(),
-            // Only the text has line numbers.
-            false => toml::from_str(&text),
-        },
+        Ok(mut table) => {
+            let removed = old_keys::remove(&mut table, root);
+            for key in &removed {
+                // Logging starts only once the configuration is known.
+                eprintln!(
+                    "rutile: warning: configuration file {}: {key} no longer has an effect",
+                    path.display()
+                );
+            }
+            match old_keys::rename(&mut table, root).map_err(fail)? || !removed.is_empty() {
+                true => table.try_into(),
+                // Only the text has line numbers.
+                false => toml::from_str(&text),
+            }
+        }
         Err(error) => Err(error),
     };
     parsed.map_err(|e| {

@@ -1,4 +1,4 @@
-//! The names that configuration keys had up to release 0.4, which remain aliases.
+//! The configuration keys of releases up to 0.4 that have been renamed or removed. Old names remain aliases.
 
 use toml::{Table, Value};
 
@@ -40,6 +40,23 @@ const RENAMED: &[(&str, &str, &str, Form)] = &[
     ("pd", "store-disconnected-ms", "store-disconnected", Form::Milliseconds),
 ];
 
+/// The table and the name of each key that no longer has an effect.
+const REMOVED: &[(&str, &str)] = &[("kv.raft", "optimizations"), ("kv.raft", "simulated-delay")];
+
+/// Returns the table `path` of a node's file, in a file whose top level stands for the table `root`.
+fn table_at<'a>(file: &'a mut Table, root: &str, path: &str) -> Option<&'a mut Table> {
+    let mut names = path.strip_prefix(root)?.split('.').filter(|name| !name.is_empty());
+    names.try_fold(file, |table, name| table.get_mut(name)?.as_table_mut())
+}
+
+/// Deletes the removed keys from a file, and returns their full names. `root` is as for [`rename`].
+pub fn remove(file: &mut Table, root: &str) -> Vec<String> {
+    let remove = |&(path, name): &(&str, &str)| {
+        table_at(file, root, path)?.remove(name).map(|_| format!("{path}.{name}"))
+    };
+    REMOVED.iter().filter_map(remove).collect()
+}
+
 /// Gives the old keys of a file their new names. `root` is the table that the file's top level stands for, such as `sql`, or
 /// empty. Returns whether there were any.
 ///
@@ -49,9 +66,7 @@ const RENAMED: &[(&str, &str, &str, Form)] = &[
 pub fn rename(file: &mut Table, root: &str) -> Result<bool, String> {
     let mut has_old_keys = false;
     for (path, old, new, form) in RENAMED {
-        let Some(path) = path.strip_prefix(root) else { continue };
-        let mut names = path.split('.').filter(|name| !name.is_empty());
-        let table = names.try_fold(&mut *file, |table, name| table.get_mut(name)?.as_table_mut());
+        let table = table_at(file, root, path);
         let Some((value, table)) = table.and_then(|table| Some((table.remove(*old)?, table))) else {
             continue;
         };
@@ -93,5 +108,15 @@ mod tests {
         assert_eq!(renamed("tls.off = false", "sql"), renamed("tls.enabled = true", "sql"));
         assert!(renamed("backup_dir = 'a'\nbackup-dir = 'b'", "sql").unwrap_err().contains("remove one"));
         assert!(renamed("tso-window-ms = '1s'", "pd").unwrap_err().contains("tso-window"));
+    }
+
+    #[test]
+    fn removed_keys_are_ignored() {
+        let text =
+            "[raft]\nsimulated-delay = '2ms'\nlog-writer = false\n[raft.optimizations]\nbatching = false";
+        let mut file: Table = text.parse().unwrap();
+        assert_eq!(remove(&mut file, "kv"), ["kv.raft.optimizations", "kv.raft.simulated-delay"]);
+        let config: rutile_kv::Config = file.try_into().unwrap();
+        assert!(!config.raft.log_writer);
     }
 }

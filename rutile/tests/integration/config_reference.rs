@@ -19,6 +19,7 @@ Each server reads the TOML file given with `--config`. Command-line flags overri
 are errors. `--print-config` prints the effective configuration. The file of a playground or a node can contain
 the settings of its servers in the tables `[pd]`, `[kv]` and `[sql]`. Durations are written like `\"500ms\"` or `\"10m\"`, and
 sizes like `\"64MiB\"`. The [earlier names](../rutile/src/config/old_keys.rs) of keys are accepted too.
+Keys that have been removed are ignored with a warning.
 ";
 
 fn repository() -> PathBuf {

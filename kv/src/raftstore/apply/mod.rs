@@ -71,8 +71,6 @@ pub(crate) enum ApplyMsg {
     Resume {
         region_id: RegionId,
     },
-    /// Writes everything that was queued earlier, and then drops the sender.
-    Barrier(Sender<()>),
     Stop,
 }
 
@@ -206,7 +204,6 @@ impl Applier {
                 task.old_region = old;
                 let _ = self.region_tasks.send(RegionTask::Clear(task));
             }
-            ApplyMsg::Barrier(_passed) => return self.flush(),
             ApplyMsg::Stop => {
                 self.flush();
                 return false;

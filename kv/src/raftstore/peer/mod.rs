@@ -167,12 +167,8 @@ impl Peer {
             election_tick: ctx.config.election_ticks,
             heartbeat_tick: ctx.config.heartbeat_ticks,
             applied,
-            max_size_per_msg: if ctx.config.optimizations.batching {
-                APPEND_SIZE_BYTES_MAX as u64
-            } else {
-                0
-            },
-            max_inflight_msgs: if ctx.config.optimizations.pipelining { 256 } else { 1 },
+            max_size_per_msg: APPEND_SIZE_BYTES_MAX as u64,
+            max_inflight_msgs: 256,
             check_quorum: true,
             pre_vote: true,
             skip_bcast_commit: true,

@@ -125,7 +125,6 @@ impl Peer {
     /// Extends the lease after a quorum acknowledged this leader at or after `confirmed_at`.
     pub(super) fn extend_lease(&mut self, ctx: &StoreContext, confirmed_at: Duration) {
         if !self.is_leader
-            || !ctx.config.optimizations.lease_reads
             || self.is_merging()
             || self.pending_splits > 0
             || self.is_only_voter()

@@ -18,8 +18,6 @@ pub(crate) struct PendingReady {
     pub(crate) region_id: RegionId,
     ready: Ready,
     snapshot: Option<SnapshotTask>,
-    /// A leader's messages, if they are not sent in parallel with its write.
-    held_messages: Vec<Message>,
     /// The peer is a leader whose followers must acknowledge its new entries.
     pub(crate) replicates: bool,
 }
@@ -60,10 +58,7 @@ impl Peer {
         self.on_prepares_committed(ctx, ready.committed_entries());
         self.on_splits_committed(ready.committed_entries());
         // A leader replicates in parallel with its own write (raft thesis, 10.2.1).
-        let mut held_messages = ready.take_messages();
-        if ctx.config.optimizations.parallel_append {
-            self.send(ctx, std::mem::take(&mut held_messages));
-        }
+        self.send(ctx, ready.take_messages());
         if ready.ss().is_some() || ready.hs().is_some_and(|hs| hs.term != self.handle.delegate().term) {
             self.on_role_changed(ctx);
             if !self.is_leader {
@@ -85,10 +80,7 @@ impl Peer {
             self.raft.mut_store().set_hard_state(state);
         }
         let sync = ready.must_sync();
-        Ok(Some((
-            PendingReady { region_id: self.region.id(), ready, snapshot, held_messages, replicates },
-            sync,
-        )))
+        Ok(Some((PendingReady { region_id: self.region.id(), ready, snapshot, replicates }, sync)))
     }
 
     /// Advances Raft while the round is written asynchronously.
@@ -99,9 +91,8 @@ impl Peer {
             self.region.id()
         );
         let mut ready = pending.ready;
-        let (number, mut messages, read_states) =
+        let (number, messages, read_states) =
             (ready.number(), ready.take_persisted_messages(), ready.take_read_states());
-        messages.extend(pending.held_messages);
         self.raft.advance_append_async(ready);
         if !read_states.is_empty() {
             self.on_read_states(ctx, read_states);
@@ -119,7 +110,6 @@ impl Peer {
     /// committed entries to the apply thread. Returns whether Raft has more work.
     pub(crate) fn finish_ready(&mut self, ctx: &StoreContext, pending: PendingReady) -> bool {
         let mut ready = pending.ready;
-        self.send(ctx, pending.held_messages);
         self.send(ctx, ready.take_persisted_messages());
         let read_states = ready.take_read_states();
         let mut committed = ready.take_committed_entries();
@@ -165,11 +155,6 @@ impl Peer {
         let queued_at = std::time::Instant::now();
         let task = ApplyTask { region_id: self.region.id(), entries, callbacks, queued_at, backlog_guard };
         let _ = ctx.apply_sender(self.region.id()).send(ApplyMsg::Apply(task));
-        if !ctx.config.optimizations.async_apply {
-            let (barrier, passed) = crossbeam_channel::bounded(1);
-            let _ = ctx.apply_sender(self.region.id()).send(ApplyMsg::Barrier(barrier));
-            let _ = passed.recv();
-        }
     }
 
     fn send(&mut self, ctx: &StoreContext, messages: Vec<Message>) {

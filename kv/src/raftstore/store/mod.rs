@@ -155,12 +155,7 @@ impl RaftStore {
         let components = StoreComponents {
             loops,
             appliers: build_appliers(&ctx, apply_rxs, &check_tx),
-            region_worker: RegionWorker {
-                engine,
-                rx: region_rx,
-                stores,
-                rewrites_snapshots: !ctx.config.optimizations.sst_snapshots,
-            },
+            region_worker: RegionWorker { engine, rx: region_rx, stores },
             pd_events: pd_rx,
             size_checks: check_rx,
         };

@@ -117,7 +117,7 @@ impl StoreLoop {
 
     /// Waits for messages or the next tick and handles them. Returns false if the thread must stop.
     fn wait(&mut self) -> bool {
-        let mut messages_max = if self.ctx.config.optimizations.batching { MESSAGES_MAX } else { 1 };
+        let mut messages_max = MESSAGES_MAX;
         if self.pending.is_empty() {
             let timeout = self.next_tick.saturating_sub(self.ctx.clock.now());
             match self.rx.recv_timeout(timeout) {
@@ -229,9 +229,7 @@ impl StoreLoop {
         }
         self.ctx.transport.flush();
         // The log writer combines the rounds that arrive during a write.
-        let benefits_from_async = self.ctx.config.log_writer
-            && self.ctx.config.optimizations.batching
-            && readies.iter().any(|ready| ready.replicates);
+        let benefits_from_async = self.ctx.config.log_writer && readies.iter().any(|ready| ready.replicates);
         if self.writer.is_busy()
             || (benefits_from_async && only_replication && readies.iter().all(PendingReady::can_write_async))
         {

@@ -23,8 +23,6 @@ pub(crate) struct RegionWorker {
     pub(crate) engine: Engine,
     pub(crate) rx: Receiver<RegionTask>,
     pub(crate) stores: Vec<Sender<StoreMsg>>,
-    /// Whether snapshots are written key by key after their ingestion, to measure what ingestion saves.
-    pub(crate) rewrites_snapshots: bool,
 }
 
 impl RegionWorker {
@@ -68,11 +66,7 @@ impl RegionWorker {
             }
             RegionTask::ApplySnapshot(task) => {
                 let region_id = task.region_id;
-                let mut result = apply_snapshot(&self.engine, &task);
-                if let Some(region) = task.data.region.as_ref().filter(|_| self.rewrites_snapshots) {
-                    result = result.and_then(|()| rewrite(&self.engine, region));
-                }
-                (region_id, result, StoreMsg::SnapshotApplied { region_id })
+                (region_id, apply_snapshot(&self.engine, &task), StoreMsg::SnapshotApplied { region_id })
             }
             RegionTask::Clear(task) => {
                 let region_id = task.region_id;
@@ -125,32 +119,6 @@ pub(crate) fn apply_snapshot(engine: &Engine, task: &SnapshotTask) -> Result<()>
     crash_point!("raftstore::snapshot::after_flush");
     crate::metrics::SNAPSHOTS_APPLIED.inc();
     Ok(())
-}
-
-/// Writes all keys of a region again through the memtables, and flushes them.
-fn rewrite(engine: &Engine, region: &metapb::Region) -> Result<()> {
-    const BATCH_BYTES: usize = 1 << 20;
-    let ((start, end), snapshot) = (data_range(region), std::sync::Arc::new(engine.snapshot()));
-    let mut batch = engine.batch();
-    for cf in Cf::DATA {
-        let options = IterOptions {
-            lower: start.to_vec(),
-            upper: end.to_vec(),
-            skip_cache: true,
-            ..Default::default()
-        };
-        let mut iter = snapshot.iter(cf, options);
-        let mut valid = iter.seek_to_first()?;
-        while valid {
-            batch.put(cf, iter.key(), iter.value());
-            if batch.size_bytes() >= BATCH_BYTES {
-                engine.write(std::mem::replace(&mut batch, engine.batch()))?;
-            }
-            valid = iter.next()?;
-        }
-    }
-    engine.write(batch)?;
-    engine.flush()
 }
 
 /// Computes a checksum of a region's data, boundaries and membership.
@@ -243,8 +211,7 @@ mod tests {
         }
         let (region_id, from) = (RegionId(1), metapb::Peer::default());
         tasks.send(RegionTask::FlushForSnapshot { region_id, from, message: Box::default() }).unwrap();
-        let worker =
-            RegionWorker { engine, rx, stores: vec![to_checked, to_restored], rewrites_snapshots: false };
+        let worker = RegionWorker { engine, rx, stores: vec![to_checked, to_restored] };
         let worker = std::thread::spawn(|| worker.run());
 
         let timeout = Duration::from_secs(60);
