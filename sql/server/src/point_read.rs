@@ -2,16 +2,14 @@
 //! `session::point_read`.
 
 use mysql_common::constants::CapabilityFlags;
-use rutile_expr::types::{Charset, FieldType};
 
-use super::codec::{PayloadReader, put_lenenc_bytes, put_lenenc_int};
+use super::codec::{PayloadReader, put_lenenc_int};
 use super::connection::Conn;
 use super::params::{Signature, decode_execute};
 use super::response::{write_column, write_end, write_eof};
-use super::resultset::{NULL_CELL, RowFormat, put_binary_int, put_text};
+use super::resultset::{RowFormat, write_point_row};
 use rutile_engine::plan_cache::CachedStatement;
 use rutile_engine::session::point_read::PointReadResult;
-use rutile_executor::operator::scan::point_read::{PointCell, PointRow};
 
 const COM_STMT_EXECUTE: u8 = 23;
 
@@ -70,59 +68,10 @@ impl Conn {
         }
         if let Some(row) = &result.row {
             let charset = charset.map(|(charset, _)| charset);
-            match format {
-                RowFormat::Binary => self.write_point_row(result, row, charset),
-                RowFormat::Text => self.write_point_text(result, row, charset),
-            }
+            write_point_row(&result.read, row, format, charset, self.io.begin_packet());
+            self.io.end_packet();
         }
         write_end(&mut self.io, self.capabilities, &result.ok);
         true
-    }
-
-    fn write_point_text(&mut self, result: &PointReadResult, row: &PointRow, charset: Option<Charset>) {
-        let out = self.io.begin_packet();
-        let mut digits = itoa::Buffer::new();
-        let put = |cell: PointCell<'_>, ty: &FieldType| match cell {
-            PointCell::Null => out.push(NULL_CELL),
-            PointCell::Int(value) => put_lenenc_bytes(out, digits.format(value).as_bytes()),
-            PointCell::UInt(value) => put_lenenc_bytes(out, digits.format(value).as_bytes()),
-            PointCell::Bytes(bytes) => put_bytes(out, bytes, ty, charset),
-        };
-        // The row has already been validated, so decoding cannot fail.
-        let decoded = result.read.cells(row, put);
-        debug_assert!(decoded.is_ok());
-        self.io.end_packet();
-    }
-
-    fn write_point_row(&mut self, result: &PointReadResult, row: &PointRow, charset: Option<Charset>) {
-        let columns = result.read.schema.len();
-        let out = self.io.begin_packet();
-        out.push(0);
-        let bitmap = out.len();
-        out.resize(bitmap + (columns + 9) / 8, 0);
-        let mut bit = 2;
-        let put = |cell: PointCell<'_>, ty: &FieldType| {
-            let column = &result.read.schema.columns[bit - 2];
-            match cell {
-                PointCell::Null => out[bitmap + bit / 8] |= 1 << (bit % 8),
-                PointCell::Int(value) => put_binary_int(out, value as u64, column),
-                PointCell::UInt(value) => put_binary_int(out, value, column),
-                PointCell::Bytes(bytes) => put_bytes(out, bytes, ty, charset),
-            }
-            bit += 1;
-        };
-        // The row has already been validated, so decoding cannot fail.
-        let decoded = result.read.cells(row, put);
-        debug_assert!(decoded.is_ok());
-        self.io.end_packet();
-    }
-}
-
-fn put_bytes(out: &mut Vec<u8>, bytes: &[u8], ty: &FieldType, charset: Option<Charset>) {
-    match std::str::from_utf8(bytes) {
-        Ok(text) if !ty.is_binary_string() => {
-            put_text(out, text, charset.unwrap_or_else(|| ty.collation.charset()));
-        }
-        _ => put_lenenc_bytes(out, bytes),
     }
 }

@@ -1,4 +1,4 @@
-//! Encodes rows from Arrow columns into the output buffer, in the text (COM_QUERY) or binary
+//! Encodes rows from Arrow columns or from a point read into the output buffer, in the text (COM_QUERY) or binary
 //! (COM_STMT_EXECUTE) protocol. Each column's array and type are matched once per batch, and most cells are
 //! written without allocating.
 
@@ -13,6 +13,7 @@ use rutile_expr::types::{Charset, Duration, MysqlType, Time, TimeZone, number};
 
 use super::codec::{put_lenenc_bytes, put_lenenc_int};
 use rutile_error::{Error, Result};
+use rutile_executor::operator::scan::point_read::{PointCell, PointRead, PointRow};
 use rutile_planner::plan::OutputColumn;
 
 /// The encoding of result rows.
@@ -24,7 +25,7 @@ pub enum RowFormat {
     Binary,
 }
 
-pub(super) const NULL_CELL: u8 = 0xfb;
+const NULL_CELL: u8 = 0xfb;
 const NO_ELEMS: &[String] = &[];
 
 /// One column of a batch, ready to write cells.
@@ -148,37 +149,80 @@ impl<'a> BatchWriter<'a> {
 
     /// Appends row `row`'s payload.
     pub fn write_row(&self, row: usize, out: &mut Vec<u8>) {
+        let encoder = RowEncoder::begin(self.format, self.cells.len(), out);
+        for (column, (nulls, cells)) in self.cells.iter().enumerate() {
+            match cells {
+                _ if nulls.is_some_and(|array| array.is_null(row)) => encoder.put_null(column, out),
+                Cells::Null => encoder.put_null(column, out),
+                Cells::Int(array, width) => encoder.put_integer(array.value(row), || *width, out),
+                Cells::UInt(array, width) => encoder.put_integer(array.value(row), || *width, out),
+                _ if self.format == RowFormat::Text => put_text_cell(cells, row, out),
+                _ => put_binary_cell(cells, row, out),
+            }
+        }
+    }
+}
+
+/// Appends the payload of a row that `read` has returned; `charset` is `character_set_results`.
+pub(super) fn write_point_row(
+    read: &PointRead,
+    row: &PointRow,
+    format: RowFormat,
+    charset: Option<Charset>,
+    out: &mut Vec<u8>,
+) {
+    let columns = &read.schema.columns;
+    let encoder = RowEncoder::begin(format, columns.len(), out);
+    let decoded = read.cells(row, |index, cell| {
+        let column = &columns[index];
+        match cell {
+            PointCell::Null => encoder.put_null(index, out),
+            PointCell::Int(value) => encoder.put_integer(value, || int_width(column), out),
+            PointCell::UInt(value) => encoder.put_integer(value, || int_width(column), out),
+            PointCell::Bytes(bytes) => match std::str::from_utf8(bytes) {
+                Ok(text) if !column.ty.is_binary_string() => {
+                    put_text(out, text, charset.unwrap_or_else(|| column.ty.collation.charset()));
+                }
+                _ => put_lenenc_bytes(out, bytes),
+            },
+        }
+    });
+    // The row has already been validated, so decoding cannot fail.
+    debug_assert!(decoded.is_ok());
+}
+
+/// Encodes the header, the NULLs and the integers of one row, whatever its source. Strings are the same in both formats.
+#[derive(Clone, Copy)]
+struct RowEncoder {
+    format: RowFormat,
+    /// The offset of a binary row's NULL bitmap in the output.
+    bitmap: usize,
+}
+
+impl RowEncoder {
+    fn begin(format: RowFormat, columns: usize, out: &mut Vec<u8>) -> RowEncoder {
+        // A binary row starts with a zero byte, and its bitmap with two unused bits.
+        let bitmap = out.len() + 1;
+        if format == RowFormat::Binary {
+            out.resize(bitmap + (columns + 9) / 8, 0);
+        }
+        RowEncoder { format, bitmap }
+    }
+
+    fn put_null(self, column: usize, out: &mut Vec<u8>) {
         match self.format {
-            RowFormat::Text => self.write_text(row, out),
-            RowFormat::Binary => self.write_binary(row, out),
+            RowFormat::Text => out.push(NULL_CELL),
+            RowFormat::Binary => out[self.bitmap + (column + 2) / 8] |= 1 << ((column + 2) % 8),
         }
     }
 
-    fn is_null(&self, column: usize, row: usize) -> bool {
-        let (nulls, cells) = &self.cells[column];
-        matches!(cells, Cells::Null) || nulls.is_some_and(|array| array.is_null(row))
-    }
-
-    fn write_text(&self, row: usize, out: &mut Vec<u8>) {
-        for (column, (_, cells)) in self.cells.iter().enumerate() {
-            if self.is_null(column, row) {
-                out.push(NULL_CELL);
-            } else {
-                put_text_cell(cells, row, out);
-            }
-        }
-    }
-
-    fn write_binary(&self, row: usize, out: &mut Vec<u8>) {
-        out.push(0);
-        let bitmap = out.len();
-        out.resize(bitmap + (self.cells.len() + 9) / 8, 0);
-        for (column, (_, cells)) in self.cells.iter().enumerate() {
-            if self.is_null(column, row) {
-                out[bitmap + (column + 2) / 8] |= 1 << ((column + 2) % 8);
-            } else {
-                put_binary_cell(cells, row, out);
-            }
+    fn put_integer<T>(self, value: T, width: impl FnOnce() -> IntWidth, out: &mut Vec<u8>)
+    where
+        T: itoa::Integer + Into<i128>,
+    {
+        match self.format {
+            RowFormat::Text => put_short(out, itoa::Buffer::new().format(value).as_bytes()),
+            RowFormat::Binary => put_int(out, Into::<i128>::into(value) as u64, width()),
         }
     }
 }
@@ -229,9 +273,6 @@ fn cells<'a>(array: &'a ArrayRef, column: &'a OutputColumn, charset: Option<Char
 fn put_text_cell(cells: &Cells<'_>, row: usize, out: &mut Vec<u8>) {
     let mut buffer = itoa::Buffer::new();
     match cells {
-        Cells::Null => out.push(NULL_CELL),
-        Cells::Int(array, _) => put_short(out, buffer.format(array.value(row)).as_bytes()),
-        Cells::UInt(array, _) => put_short(out, buffer.format(array.value(row)).as_bytes()),
         Cells::ZeroFilled(array, _, width) => {
             let digits = buffer.format(array.value(row)).as_bytes();
             let padding = width.saturating_sub(digits.len());
@@ -314,10 +355,7 @@ fn put_string_cell(cells: &Cells<'_>, row: usize, out: &mut Vec<u8>) {
 
 fn put_binary_cell(cells: &Cells<'_>, row: usize, out: &mut Vec<u8>) {
     match cells {
-        Cells::Int(array, width) => put_int(out, array.value(row) as u64, *width),
-        Cells::UInt(array, width) | Cells::ZeroFilled(array, width, _) => {
-            put_int(out, array.value(row), *width)
-        }
+        Cells::ZeroFilled(array, width, _) => put_int(out, array.value(row), *width),
         // A sum that has overflowed is sent as 0, as it is in text.
         Cells::Double(array, _) => {
             let value = Some(array.value(row)).filter(|value| value.is_finite());
@@ -332,10 +370,6 @@ fn put_binary_cell(cells: &Cells<'_>, row: usize, out: &mut Vec<u8>) {
 }
 
 /// Writes an integer as wide as its type is in binary rows.
-pub(super) fn put_binary_int(out: &mut Vec<u8>, value: u64, column: &OutputColumn) {
-    put_int(out, value, int_width(column));
-}
-
 fn put_int(out: &mut Vec<u8>, value: u64, width: IntWidth) {
     let bytes = match width {
         IntWidth::One => 1,

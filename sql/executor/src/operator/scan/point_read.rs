@@ -108,14 +108,14 @@ impl PointRead {
         self.sources.iter().flatten().all(is_stored).then_some(Some(row))
     }
 
-    /// Calls `put` with each cell of a row and its column's type.
+    /// Calls `put` with the position and the value of each cell of a row.
     ///
     /// # Errors
     ///
     /// Fails if the stored row is corrupt.
-    pub fn cells(&self, row: &PointRow, mut put: impl FnMut(PointCell<'_>, &FieldType)) -> Result<()> {
+    pub fn cells(&self, row: &PointRow, mut put: impl FnMut(usize, PointCell<'_>)) -> Result<()> {
         let stored = RowView::new(&row.value)?;
-        for (source, column) in self.sources.iter().zip(&self.schema.columns) {
+        for (index, (source, column)) in self.sources.iter().zip(&self.schema.columns).enumerate() {
             let ty = &column.ty;
             let cell = match source {
                 None => match row.handle.to_datum(self.unsigned) {
@@ -132,7 +132,7 @@ impl PointRead {
                     },
                 },
             };
-            put(cell, ty);
+            put(index, cell);
         }
         Ok(())
     }
