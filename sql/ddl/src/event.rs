@@ -7,7 +7,7 @@ use rutile_catalog::model::event::{EventInfo, EventStatus, Schedule};
 use rutile_catalog::model::program::ProgramDetail;
 use rutile_catalog::model::{CatalogChange, DatabaseId, InfoSchema, ProgramKey, ProgramKind, StoredProgram};
 use rutile_error::{Error, Result};
-use rutile_expr::func::time::unit::{Interval, Unit};
+use rutile_expr::func::time::unit::Interval;
 use rutile_expr::types::time::zone::UNIX_SECONDS_MAX;
 use rutile_expr::{Collation, Datum, Expr, FieldType, registry};
 use rutile_parser::ast::{self, AlterEvent, CreateEvent, EventSchedule, IntervalUnit, ObjectName};
@@ -220,8 +220,9 @@ fn evaluate_interval(
     unit: IntervalUnit,
     ctx: &StatementContext,
 ) -> Result<(String, Interval)> {
-    let unit = Unit::parse(unit.name()).filter(|unit| !unit.has_micros());
-    let unit = unit.ok_or_else(|| Error::not_supported("MICROSECOND"))?;
+    if unit.has_micros() {
+        return Err(Error::not_supported("MICROSECOND"));
+    }
     let quantity = if unit.fields().is_some() { quantity } else { registry::to_int(quantity) };
     let quantity = text(quantity, ctx)?.ok_or_else(|| incorrect_value("INTERVAL", None))?;
     let check = |count: i128| match count {

@@ -1,5 +1,7 @@
 //! AST of expressions.
 
+pub use rutile_expr::func::time::unit::IntervalUnit;
+
 use super::{DataType, Ident, JsonValue, Query, Window};
 
 /// A literal value.
@@ -422,72 +424,4 @@ pub enum VarScope {
     Session,
     Persist,
     PersistOnly,
-}
-
-/// A unit of `INTERVAL`, `EXTRACT`, `TIMESTAMPDIFF`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum IntervalUnit {
-    Microsecond,
-    Second,
-    Minute,
-    Hour,
-    Day,
-    Week,
-    Month,
-    Quarter,
-    Year,
-    SecondMicrosecond,
-    MinuteMicrosecond,
-    MinuteSecond,
-    HourMicrosecond,
-    HourSecond,
-    HourMinute,
-    DayMicrosecond,
-    DaySecond,
-    DayMinute,
-    DayHour,
-    YearMonth,
-}
-
-impl IntervalUnit {
-    const NAMES: [(&'static str, IntervalUnit); 20] = [
-        ("MICROSECOND", Self::Microsecond),
-        ("SECOND", Self::Second),
-        ("MINUTE", Self::Minute),
-        ("HOUR", Self::Hour),
-        ("DAY", Self::Day),
-        ("WEEK", Self::Week),
-        ("MONTH", Self::Month),
-        ("QUARTER", Self::Quarter),
-        ("YEAR", Self::Year),
-        ("SECOND_MICROSECOND", Self::SecondMicrosecond),
-        ("MINUTE_MICROSECOND", Self::MinuteMicrosecond),
-        ("MINUTE_SECOND", Self::MinuteSecond),
-        ("HOUR_MICROSECOND", Self::HourMicrosecond),
-        ("HOUR_SECOND", Self::HourSecond),
-        ("HOUR_MINUTE", Self::HourMinute),
-        ("DAY_MICROSECOND", Self::DayMicrosecond),
-        ("DAY_SECOND", Self::DaySecond),
-        ("DAY_MINUTE", Self::DayMinute),
-        ("DAY_HOUR", Self::DayHour),
-        ("YEAR_MONTH", Self::YearMonth),
-    ];
-
-    /// Parses a unit name, ignoring case and an optional `SQL_TSI_` prefix.
-    pub fn from_name(name: &str) -> Option<Self> {
-        let name = match name.get(..8) {
-            Some(prefix) if prefix.eq_ignore_ascii_case("SQL_TSI_") => &name[8..],
-            _ => name,
-        };
-        Self::NAMES.iter().find(|(text, _)| text.eq_ignore_ascii_case(name)).map(|(_, unit)| *unit)
-    }
-
-    /// Returns the unit's name in upper case.
-    pub fn name(self) -> &'static str {
-        Self::NAMES
-            .iter()
-            .find(|(_, unit)| *unit == self)
-            .map(|(name, _)| *name)
-            .expect("every unit has a name")
-    }
 }

@@ -1,6 +1,6 @@
 //! Date and time arithmetic, time zone conversion and Unix timestamps.
 
-use super::unit::{Interval, Unit};
+use super::unit::{Interval, IntervalUnit};
 use super::{as_duration, as_time, unit_arg};
 use crate::context::EvalContext;
 use crate::convert;
@@ -80,7 +80,7 @@ fn resolve_date_add(ctx: &EvalContext, entry: &'static FunctionEntry, mut args: 
     let kind = unit_arg(&unit)?;
     let amount = if kind.fields().is_some() {
         registry::to_string(ctx, amount, None)
-    } else if kind == Unit::Second {
+    } else if kind == IntervalUnit::Second {
         let scale = amount.field_type().decimal_scale().min(6);
         registry::cast(amount, FieldType::decimal(30, scale))
     } else {
@@ -88,7 +88,7 @@ fn resolve_date_add(ctx: &EvalContext, entry: &'static FunctionEntry, mut args: 
     };
     let amount_fsp = if kind.has_micros() {
         6
-    } else if kind == Unit::Second {
+    } else if kind == IntervalUnit::Second {
         amount.field_type().decimals
     } else {
         0
@@ -205,9 +205,9 @@ fn timestampdiff(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         return Ok(Datum::Null);
     }
     Ok(Datum::Int(match unit {
-        Unit::Year => months_between(a, b) / 12,
-        Unit::Quarter => months_between(a, b) / 3,
-        Unit::Month => months_between(a, b),
+        IntervalUnit::Year => months_between(a, b) / 12,
+        IntervalUnit::Quarter => months_between(a, b) / 3,
+        IntervalUnit::Month => months_between(a, b),
         unit => (i128::from(b.to_micros() - a.to_micros()) / unit.micros()) as i64,
     }))
 }

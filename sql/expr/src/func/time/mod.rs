@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use arrow::array::{Array, Int64Array, UInt64Array};
 
-use self::unit::Unit;
+use self::unit::IntervalUnit;
 use super::registry::{self, Arg, FunctionEntry, TypeContext, ret};
 use super::string::int;
 use crate::context::EvalContext;
@@ -253,9 +253,9 @@ fn extract_field_vector(value: &EvalValue, get: fn(Time) -> u32) -> Option<Resul
 
 fn extract_vector(scope: &CallContext<'_>, args: &[EvalValue], _: usize) -> Option<Result<EvalValue>> {
     match unit_arg(&scope.call.args[0]).ok()? {
-        Unit::Year => extract_field_vector(&args[1], Time::year),
-        Unit::Month => extract_field_vector(&args[1], Time::month),
-        Unit::Day => extract_field_vector(&args[1], Time::day),
+        IntervalUnit::Year => extract_field_vector(&args[1], Time::year),
+        IntervalUnit::Month => extract_field_vector(&args[1], Time::month),
+        IntervalUnit::Day => extract_field_vector(&args[1], Time::day),
         _ => None,
     }
 }
@@ -446,9 +446,9 @@ fn time(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 /// Returns the time unit named by a literal argument.
-pub(super) fn unit_arg(expr: &Expr) -> Result<Unit> {
+pub(super) fn unit_arg(expr: &Expr) -> Result<IntervalUnit> {
     let name = if let Expr::Literal { value, .. } = expr { value.as_str() } else { None };
-    name.and_then(Unit::parse).ok_or_else(|| Error::WrongArguments { function: "INTERVAL".into() })
+    name.and_then(IntervalUnit::parse).ok_or_else(|| Error::WrongArguments { function: "INTERVAL".into() })
 }
 
 fn resolve_extract(_: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
@@ -498,18 +498,18 @@ fn extract(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         }
     };
     let value = match unit {
-        Unit::Year => fields[0],
-        Unit::Quarter => (fields[1] + 2) / 3,
-        Unit::Month => fields[1],
-        Unit::Week => match complete_date(&args[1..]) {
+        IntervalUnit::Year => fields[0],
+        IntervalUnit::Quarter => (fields[1] + 2) / 3,
+        IntervalUnit::Month => fields[1],
+        IntervalUnit::Week => match complete_date(&args[1..]) {
             Some(t) => i64::from(week_of(t, WeekMode::new(i64::from(scope.ctx.default_week_format))).0),
             None => return Ok(Datum::Null),
         },
-        Unit::Day => fields[2],
-        Unit::Hour => fields[3],
-        Unit::Minute => fields[4],
-        Unit::Second => fields[5],
-        Unit::Microsecond => fields[6],
+        IntervalUnit::Day => fields[2],
+        IntervalUnit::Hour => fields[3],
+        IntervalUnit::Minute => fields[4],
+        IntervalUnit::Second => fields[5],
+        IntervalUnit::Microsecond => fields[6],
         composite => {
             let range = composite.fields().unwrap_or(0..=0);
             range.fold(0, |n, i| n * if i == 6 { 1_000_000 } else { 100 } + fields[i])

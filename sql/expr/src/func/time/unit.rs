@@ -3,8 +3,8 @@
 use crate::types::{Time, time::days_in_month};
 
 /// A time unit of INTERVAL, EXTRACT and TIMESTAMPDIFF.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unit {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum IntervalUnit {
     Microsecond,
     Second,
     Minute,
@@ -27,49 +27,55 @@ pub enum Unit {
     YearMonth,
 }
 
-const NAMES: &[(&str, Unit)] = &[
-    ("MICROSECOND", Unit::Microsecond),
-    ("SECOND", Unit::Second),
-    ("MINUTE", Unit::Minute),
-    ("HOUR", Unit::Hour),
-    ("DAY", Unit::Day),
-    ("WEEK", Unit::Week),
-    ("MONTH", Unit::Month),
-    ("QUARTER", Unit::Quarter),
-    ("YEAR", Unit::Year),
-    ("SECOND_MICROSECOND", Unit::SecondMicrosecond),
-    ("MINUTE_MICROSECOND", Unit::MinuteMicrosecond),
-    ("MINUTE_SECOND", Unit::MinuteSecond),
-    ("HOUR_MICROSECOND", Unit::HourMicrosecond),
-    ("HOUR_SECOND", Unit::HourSecond),
-    ("HOUR_MINUTE", Unit::HourMinute),
-    ("DAY_MICROSECOND", Unit::DayMicrosecond),
-    ("DAY_SECOND", Unit::DaySecond),
-    ("DAY_MINUTE", Unit::DayMinute),
-    ("DAY_HOUR", Unit::DayHour),
-    ("YEAR_MONTH", Unit::YearMonth),
+const NAMES: &[(&str, IntervalUnit)] = &[
+    ("MICROSECOND", IntervalUnit::Microsecond),
+    ("SECOND", IntervalUnit::Second),
+    ("MINUTE", IntervalUnit::Minute),
+    ("HOUR", IntervalUnit::Hour),
+    ("DAY", IntervalUnit::Day),
+    ("WEEK", IntervalUnit::Week),
+    ("MONTH", IntervalUnit::Month),
+    ("QUARTER", IntervalUnit::Quarter),
+    ("YEAR", IntervalUnit::Year),
+    ("SECOND_MICROSECOND", IntervalUnit::SecondMicrosecond),
+    ("MINUTE_MICROSECOND", IntervalUnit::MinuteMicrosecond),
+    ("MINUTE_SECOND", IntervalUnit::MinuteSecond),
+    ("HOUR_MICROSECOND", IntervalUnit::HourMicrosecond),
+    ("HOUR_SECOND", IntervalUnit::HourSecond),
+    ("HOUR_MINUTE", IntervalUnit::HourMinute),
+    ("DAY_MICROSECOND", IntervalUnit::DayMicrosecond),
+    ("DAY_SECOND", IntervalUnit::DaySecond),
+    ("DAY_MINUTE", IntervalUnit::DayMinute),
+    ("DAY_HOUR", IntervalUnit::DayHour),
+    ("YEAR_MONTH", IntervalUnit::YearMonth),
 ];
 
 /// Fields of a composite unit, largest first, by index into `[year, month, day, hour, minute, second, micros]`.
-const FIELD_RANGES: &[(Unit, std::ops::RangeInclusive<usize>)] = &[
-    (Unit::SecondMicrosecond, 5..=6),
-    (Unit::MinuteMicrosecond, 4..=6),
-    (Unit::MinuteSecond, 4..=5),
-    (Unit::HourMicrosecond, 3..=6),
-    (Unit::HourSecond, 3..=5),
-    (Unit::HourMinute, 3..=4),
-    (Unit::DayMicrosecond, 2..=6),
-    (Unit::DaySecond, 2..=5),
-    (Unit::DayMinute, 2..=4),
-    (Unit::DayHour, 2..=3),
-    (Unit::YearMonth, 0..=1),
+const FIELD_RANGES: &[(IntervalUnit, std::ops::RangeInclusive<usize>)] = &[
+    (IntervalUnit::SecondMicrosecond, 5..=6),
+    (IntervalUnit::MinuteMicrosecond, 4..=6),
+    (IntervalUnit::MinuteSecond, 4..=5),
+    (IntervalUnit::HourMicrosecond, 3..=6),
+    (IntervalUnit::HourSecond, 3..=5),
+    (IntervalUnit::HourMinute, 3..=4),
+    (IntervalUnit::DayMicrosecond, 2..=6),
+    (IntervalUnit::DaySecond, 2..=5),
+    (IntervalUnit::DayMinute, 2..=4),
+    (IntervalUnit::DayHour, 2..=3),
+    (IntervalUnit::YearMonth, 0..=1),
 ];
 
-impl Unit {
+impl IntervalUnit {
     /// Finds a unit by name.
     #[must_use]
-    pub fn parse(name: &str) -> Option<Unit> {
+    pub fn parse(name: &str) -> Option<IntervalUnit> {
         NAMES.iter().find(|(n, _)| n.eq_ignore_ascii_case(name)).map(|(_, unit)| *unit)
+    }
+
+    /// Returns the unit's name in upper case.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        NAMES.iter().find(|(_, unit)| *unit == self).expect("every unit has a name").0
     }
 
     /// Returns the field range of a composite unit, or `None` for a simple unit.
@@ -81,30 +87,30 @@ impl Unit {
     /// Returns true if the unit includes a time-of-day field.
     #[must_use]
     pub fn has_time(self) -> bool {
-        !matches!(self, Unit::Day | Unit::Week | Unit::Month | Unit::Quarter | Unit::Year | Unit::YearMonth)
+        !matches!(self, Self::Day | Self::Week | Self::Month | Self::Quarter | Self::Year | Self::YearMonth)
     }
 
     /// Returns true if the unit is measured in months.
     #[must_use]
     pub fn is_month_based(self) -> bool {
-        matches!(self, Unit::Month | Unit::Quarter | Unit::Year | Unit::YearMonth)
+        matches!(self, Self::Month | Self::Quarter | Self::Year | Self::YearMonth)
     }
 
     /// Returns true if the unit includes microseconds.
     #[must_use]
     pub fn has_micros(self) -> bool {
-        self == Unit::Microsecond || self.fields().is_some_and(|f| *f.end() == 6)
+        self == IntervalUnit::Microsecond || self.fields().is_some_and(|f| *f.end() == 6)
     }
 
     /// Returns the length in microseconds of a simple unit shorter than a month.
     #[must_use]
     pub fn micros(self) -> i128 {
         match self {
-            Unit::Microsecond => 1,
-            Unit::Second => 1_000_000,
-            Unit::Minute => 60_000_000,
-            Unit::Hour => 3_600_000_000,
-            Unit::Week => 7 * 86_400_000_000,
+            IntervalUnit::Microsecond => 1,
+            IntervalUnit::Second => 1_000_000,
+            IntervalUnit::Minute => 60_000_000,
+            IntervalUnit::Hour => 3_600_000_000,
+            IntervalUnit::Week => 7 * 86_400_000_000,
             _ => 86_400_000_000,
         }
     }
@@ -120,11 +126,11 @@ pub struct Interval {
 impl Interval {
     /// Creates an interval of `n` simple units.
     #[must_use]
-    pub fn new(n: i64, unit: Unit) -> Interval {
+    pub fn new(n: i64, unit: IntervalUnit) -> Interval {
         match unit {
-            Unit::Month => Interval { months: n, micros: 0 },
-            Unit::Quarter => Interval { months: n.saturating_mul(3), micros: 0 },
-            Unit::Year => Interval { months: n.saturating_mul(12), micros: 0 },
+            IntervalUnit::Month => Interval { months: n, micros: 0 },
+            IntervalUnit::Quarter => Interval { months: n.saturating_mul(3), micros: 0 },
+            IntervalUnit::Year => Interval { months: n.saturating_mul(12), micros: 0 },
             unit => Interval { months: 0, micros: i128::from(n) * unit.micros() },
         }
     }

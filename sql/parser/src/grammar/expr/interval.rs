@@ -38,7 +38,11 @@ impl Parser<'_> {
         if !self.is(Tok::Word) {
             return None;
         }
-        std::str::from_utf8(self.bytes(self.tok)).ok().and_then(IntervalUnit::from_name)
+        let name = std::str::from_utf8(self.bytes(self.tok)).ok()?;
+        match name.split_at_checked(8) {
+            Some((prefix, rest)) if prefix.eq_ignore_ascii_case("SQL_TSI_") => IntervalUnit::parse(rest),
+            _ => IntervalUnit::parse(name),
+        }
     }
 
     /// Parses a time unit.
