@@ -10,6 +10,7 @@ use super::options::AccountOptions;
 use super::privileges::Privileges;
 use super::routine::RoutineGrant;
 use rutile_error::{Error, Result};
+use rutile_parser::ast::quote_name;
 
 /// The `'user'@'host'` name of an account or role. Names sort as in `mysql.user`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -28,7 +29,7 @@ impl AccountName {
 
     /// `` `user`@`host` ``
     pub fn quoted(&self) -> String {
-        format!("{}@{}", quote(&self.user), quote(&self.host))
+        format!("{}@{}", quote_name(&self.user), quote_name(&self.host))
     }
 }
 
@@ -36,11 +37,6 @@ impl fmt::Display for AccountName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "'{}'@'{}'", self.user, self.host)
     }
-}
-
-/// An identifier in backticks.
-pub(super) fn quote(name: &str) -> String {
-    format!("`{}`", name.replace('`', "``"))
 }
 
 /// An authentication plugin.

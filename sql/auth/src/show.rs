@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::account::{Account, AccountName, Grants, TableGrant, quote};
+use rutile_parser::ast::quote_name;
+
+use super::account::{Account, AccountName, Grants, TableGrant};
 use super::account_set::AccountSet;
 use super::options::{AccountOptions, Tls};
 use super::pattern;
@@ -47,9 +49,10 @@ impl Grants {
         for (database, privileges) in databases {
             let granted = format_privileges(*privileges, Privileges::DATABASE_LEVEL);
             let option = grant_option_clause(privileges.has(Privileges::GRANT));
-            lines.push(format!("GRANT {granted} ON {}.* TO {to}{option}", quote(database)));
+            lines.push(format!("GRANT {granted} ON {}.* TO {to}{option}", quote_name(database)));
         }
-        let name = |grant: &TableGrant| format!("{}.{}", quote(&grant.database), quote(&grant.table));
+        let name =
+            |grant: &TableGrant| format!("{}.{}", quote_name(&grant.database), quote_name(&grant.table));
         let tables: BTreeMap<String, &TableGrant> =
             self.tables.iter().map(|grant| (name(grant), grant)).collect();
         for (name, grant) in tables {
@@ -63,7 +66,7 @@ impl Grants {
         for grant in routines {
             // MySQL never prints ALL for a routine.
             let granted = format_privileges(grant.privileges, Privileges::NONE);
-            let name = format!("{}.{}", quote(&grant.database), quote(&grant.name.to_lowercase()));
+            let name = format!("{}.{}", quote_name(&grant.database), quote_name(&grant.name.to_lowercase()));
             let option = grant_option_clause(grant.privileges.has(Privileges::GRANT));
             lines.push(format!("GRANT {granted} ON {} {name} TO {to}{option}", grant.kind.name()));
         }
@@ -82,7 +85,7 @@ fn format_table_privileges(grant: &TableGrant) -> String {
             parts.push(privilege.to_string());
         }
         let columns = grant.columns.iter().filter(|(_, granted)| granted.has(privilege));
-        let columns: Vec<String> = columns.map(|(name, _)| quote(name)).collect();
+        let columns: Vec<String> = columns.map(|(name, _)| quote_name(name)).collect();
         if !columns.is_empty() {
             parts.push(format!("{privilege} ({})", columns.join(", ")));
         }

@@ -10,6 +10,7 @@ use rutile_catalog::model::{CatalogChange, DatabaseId, DatabaseInfo, InfoSchema,
 use rutile_catalog::service::IdAllocator;
 use rutile_ddl::{public_definition, trigger};
 use rutile_error::{Error, Result};
+use rutile_parser::ast::quote_name;
 
 /// The new name of the single restored database and, optionally, of its single table.
 pub struct Renaming {
@@ -206,7 +207,7 @@ impl RestoreTarget {
 }
 
 fn quoted(database: &str, name: &str) -> String {
-    format!("`{}`.`{}`", database.replace('`', "``"), name.replace('`', "``"))
+    format!("{}.{}", quote_name(database), quote_name(name))
 }
 
 /// Updates foreign keys and views to the new names of the restored tables.

@@ -4,6 +4,7 @@
 //! B), the server ID (4 B), the event's length (4 B), the position of the next event (4 B) and flags (2 B).
 
 use rutile_expr::types::gtid::GtidSet;
+use rutile_parser::ast::quote_name;
 
 use crate::encoding::{get_le, put_le};
 
@@ -198,7 +199,7 @@ impl<'a> Event<'a> {
                 let statement = text(rest.get(1..)?);
                 match database.is_empty() || self.header().flags & SUPPRESS_USE != 0 {
                     true => statement.into_owned(),
-                    false => format!("use `{}`; {statement}", text(database).replace('`', "``")),
+                    false => format!("use {}; {statement}", quote_name(&text(database))),
                 }
             }
             kind::ROTATE => format!("{};pos={}", text(body.get(8..)?), int(0, 8)?),

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use mysql_async::{Conn, Opts, OptsBuilder, SslOpts, Value};
 use rutile_net::tls::{AUTHORITY_FILE, certs_dir};
+pub use rutile_parser::ast::quote_name as quoted;
 
 use crate::args::ServerArgs;
 use crate::error::{Error, Result};
@@ -85,11 +86,6 @@ impl From<mysql_async::Error> for Error {
     fn from(error: mysql_async::Error) -> Error {
         client_error(&error)
     }
-}
-
-/// Quotes an identifier.
-pub fn quoted(name: &str) -> String {
-    format!("`{}`", name.replace('`', "``"))
 }
 
 /// Quotes a string literal.

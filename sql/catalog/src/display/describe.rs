@@ -102,11 +102,6 @@ pub fn quote(text: &str) -> String {
     out
 }
 
-/// Quotes an identifier with backticks.
-pub fn quote_name(name: &str) -> String {
-    format!("`{}`", name.replace('`', "``"))
-}
-
 /// Formats `CURRENT_TIMESTAMP` with the column's fractional-second precision.
 fn current_timestamp(column: &ColumnInfo) -> String {
     match column.ty.decimals {

@@ -5,12 +5,13 @@ use std::fmt::Write;
 use rutile_expr::types::{FieldType, Time};
 use rutile_expr::{SqlMode, TimeZone};
 
-use super::describe::{column_type, quote, quote_name};
+use super::describe::{column_type, quote};
 use crate::model::StoredProgram;
 use crate::model::event::{EventInfo, EventStatus, Schedule};
 use crate::model::program::{
     DataAccess, ProgramDetail, RoutineInfo, TriggerEvent, TriggerInfo, TriggerTiming,
 };
+use rutile_parser::ast::quote_name;
 
 /// Returns the CREATE statement of a stored program. `table` is the table of a trigger and is ignored for
 /// other programs. Names are quoted according to `quoting`.

@@ -5,14 +5,14 @@ use std::fmt::Write;
 use rutile_expr::TimeZone;
 use rutile_expr::types::{Charset, Collation, MysqlType};
 
-use super::describe::{column_type, default_clause, on_update_clause, quote, quote_name, table_options};
+use super::describe::{column_type, default_clause, on_update_clause, quote, table_options};
 use super::show_partitions;
 use crate::model::{
     ColumnInfo, DatabaseInfo, FullTextParser, IndexInfo, IndexKind, TableInfo, VectorMetric, ViewInfo,
 };
 use crate::table::foreign_key;
 use rutile_error::Result;
-use rutile_parser::ast::Statement;
+use rutile_parser::ast::{Statement, quote_name};
 
 /// Returns the CREATE TABLE statement of a table. `next_auto_id` is the next AUTO_INCREMENT value, or 0 or 1
 /// if none has been allocated. TIMESTAMP defaults are shown in `zone`.

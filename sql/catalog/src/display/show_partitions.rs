@@ -2,12 +2,13 @@
 
 use std::fmt::Write;
 
-use super::describe::{quote, quote_name};
+use super::describe::quote;
 use crate::model::TableInfo;
 use crate::model::partition::{
     PartitionDeclaration, PartitionFunctionInfo, PartitionInfo, PartitionInput, PartitionMethod,
     PartitionValue, PartitionValues,
 };
+use rutile_parser::ast::quote_name;
 use rutile_parser::keywords;
 
 /// Partition options in output order.

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use rutile_auth::{Account, AccountName};
-use rutile_catalog::display::describe::quote_name;
 use rutile_catalog::display::{programs, show_create};
 use rutile_catalog::model::program::ProgramDetail;
 use rutile_catalog::model::{
@@ -12,6 +11,7 @@ use rutile_catalog::model::{
 use rutile_catalog::service::now_ms;
 use rutile_expr::types::Collation;
 use rutile_expr::{SqlMode, TimeZone};
+use rutile_parser::ast::quote_name;
 
 use super::UTF8MB4_GENERAL_CI;
 

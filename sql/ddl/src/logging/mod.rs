@@ -17,13 +17,13 @@ mod tests;
 mod text;
 
 use rutile_auth::AccountName;
-use rutile_catalog::display::describe::quote_name;
 use rutile_catalog::model::{
     CatalogChange, IndexInfo, IndexKind, InfoSchema, LoggedStatement, TableInfo, TableKind,
 };
 use rutile_error::Result;
 use rutile_expr::types::{Charset, Collation};
 use rutile_parser::ParseOptions;
+use rutile_parser::ast::quote_name;
 use rutile_parser::lexer::Tok;
 use rutile_planner::context::{StatementContext, VariableScope};
 

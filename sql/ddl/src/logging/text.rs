@@ -3,10 +3,10 @@
 use std::ops::Range;
 
 use rutile_auth::{AccountName, AccountSet, AuthPlugin};
-use rutile_catalog::display::describe::{quote, quote_name};
+use rutile_catalog::display::describe::quote;
 use rutile_catalog::model::InfoSchema;
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{AccountRef, AuthOption, Statement};
+use rutile_parser::ast::{AccountRef, AuthOption, Statement, quote_name};
 use rutile_parser::lexer::{Lexer, Tok, Token, unescape, without_version_markers};
 use rutile_parser::{ParseOptions, keywords, parse_one};
 

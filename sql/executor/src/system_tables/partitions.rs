@@ -4,13 +4,13 @@ use rutile_expr::types::Datum;
 
 use super::tables::requested_sizes;
 use super::{CATALOG, Row, TableRequest, datetime_from_ms, opt_uint, string, uint};
-use rutile_catalog::display::describe::quote_name;
 use rutile_catalog::display::show_partitions::{description, is_by_columns};
 use rutile_catalog::model::partition::{
     PartitionFunctionInfo, PartitionInput, PartitionMethod, PartitionValues,
 };
 use rutile_catalog::model::{DatabaseInfo, PartitionInfo, Partitioning, TableInfo};
 use rutile_error::Result;
+use rutile_parser::ast::quote_name;
 
 /// Returns the rows of `PARTITIONS`.
 ///

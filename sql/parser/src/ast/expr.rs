@@ -2,7 +2,7 @@
 
 pub use rutile_expr::func::time::unit::IntervalUnit;
 
-use super::{DataType, Ident, JsonValue, Query, Window};
+use super::{DataType, Ident, JsonValue, Query, Window, quote_name};
 
 /// A literal value.
 #[derive(Debug, Clone, PartialEq)]
@@ -272,10 +272,9 @@ impl Function {
 
     /// Returns the quoted name, qualified if it was written so, if this is a call of a stored function.
     pub fn stored_name(&self) -> Option<String> {
-        let quote = |name: &str| format!("`{}`", name.replace('`', "``"));
         match &self.schema {
-            Some(schema) => Some(format!("{}.{}", quote(schema), quote(&self.name))),
-            None => (self.over.is_none() && !Function::is_native(&self.name)).then(|| quote(&self.name)),
+            Some(schema) => Some(format!("{}.{}", quote_name(schema), quote_name(&self.name))),
+            None => (self.over.is_none() && !Function::is_native(&self.name)).then(|| quote_name(&self.name)),
         }
     }
 

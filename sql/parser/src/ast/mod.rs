@@ -31,6 +31,7 @@ pub use event::*;
 pub use expr::*;
 pub use json::*;
 pub use partition::*;
+pub use print::quote_name;
 pub use program::*;
 pub use query::*;
 pub use table_handler::*;

@@ -19,7 +19,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("sql/auth", "error parser"),
     ("sql/monitor", "expr net parser"),
     ("sql/catalog", "auth base client error expr net parser proto spatial"),
-    ("sql/binlog", "catalog client error expr proto"),
+    ("sql/binlog", "catalog client error expr parser proto"),
     ("sql/planner", "auth base catalog client error expr parser"),
     ("sql/executor", "auth base catalog client error expr monitor parser planner proto"),
     ("sql/ddl", "auth base catalog client error executor expr parser planner proto"),

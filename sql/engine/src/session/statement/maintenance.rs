@@ -22,7 +22,7 @@ use rutile_client::ScanOptions;
 use rutile_error::{Error, Result};
 use rutile_executor::system_tables::{batch, string};
 use rutile_parser::ParseOptions;
-use rutile_parser::ast::{AlterTable, MaintenanceOp, ObjectName, PartitionNames};
+use rutile_parser::ast::{AlterTable, MaintenanceOp, ObjectName, PartitionNames, quote_name};
 use rutile_parser::parse_one;
 use rutile_planner::context::{Output, ResultRows, StatementContext};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
@@ -227,7 +227,7 @@ pub(crate) async fn check_indexes(
         let mut columns: Vec<usize> = index.columns.iter().map(|column| column.offset).collect();
         columns.extend(key.iter().filter(|offset| !index.columns.iter().any(|part| part.offset == **offset)));
         let by_rows = count_and_checksum(db, table, &columns, "USE INDEX ()", ctx).await?;
-        let hint = format!("FORCE INDEX ({})", quoted(&index.name));
+        let hint = format!("FORCE INDEX ({})", quote_name(&index.name));
         let by_index = count_and_checksum(db, table, &columns, &hint, ctx).await?;
         if by_rows[0] != by_index[0] {
             let counts = [&by_index[0], &by_rows[0]].map(|count| count.as_u64().unwrap_or_default());
@@ -289,15 +289,15 @@ async fn count_and_checksum(
     let value = |offset: &usize| match &table.columns[*offset] {
         column if column.hidden => format!("QUOTE({})", column.label()),
         // QUOTE does not accept a vector.
-        column if column.ty.tp == MysqlType::Vector => format!("QUOTE(HEX({}))", quoted(&column.name)),
-        column => format!("QUOTE({})", quoted(&column.name)),
+        column if column.ty.tp == MysqlType::Vector => format!("QUOTE(HEX({}))", quote_name(&column.name)),
+        column => format!("QUOTE({})", quote_name(&column.name)),
     };
     let values: Vec<String> = columns.iter().map(value).collect();
     let text = format!(
         "SELECT COUNT(*), CAST(COALESCE(SUM(CRC32(CONCAT_WS(',', {}))), 0) % 4294967296 AS SIGNED) FROM {}.{} {hint}",
         values.join(", "),
-        quoted(db),
-        quoted(&table.name),
+        quote_name(db),
+        quote_name(&table.name),
     );
     let parsed = parse_one(text.as_bytes(), ParseOptions::default())?;
     let plan = planning::plan(&parsed.statement, 0, ctx)?;
@@ -310,9 +310,4 @@ async fn count_and_checksum(
         .find(|batch| batch.num_rows() > 0)
         .ok_or_else(|| Error::internal("aggregate returned no row"))?;
     Ok([0, 1].map(|index| datum_at(batch.column(index), &schema.columns[index].ty, 0)))
-}
-
-/// Quotes an identifier with backticks.
-fn quoted(name: &str) -> String {
-    format!("`{}`", name.replace('`', "``"))
 }

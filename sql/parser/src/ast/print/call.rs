@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use rutile_expr::types::geometry;
 
-use super::{BinaryOp, Expr, NameStyle, Printer, quoted, quoted_name};
+use super::{BinaryOp, Expr, NameStyle, Printer, quote_name, quoted};
 use crate::ast::{
     DataType, Frame, FrameBound, FrameUnit, Function, IntervalUnit, JsonFallback, Literal, MatchMode,
     OrderItem, Over, TrimSide, TypeName, Window,
@@ -155,7 +155,7 @@ impl Printer<'_> {
         match &function.over {
             None => {}
             Some(Over::Name(name)) => {
-                let _ = write!(text, " OVER {}", quoted_name(name));
+                let _ = write!(text, " OVER {}", quote_name(name));
             }
             Some(Over::Window(window)) => {
                 let _ = write!(text, " OVER {} ", self.window(window)?);
@@ -236,7 +236,7 @@ impl Printer<'_> {
     pub(super) fn window(&self, window: &Window) -> Option<String> {
         let mut text = "(".to_owned();
         if let Some(base) = &window.base {
-            let _ = write!(text, "{} ", quoted_name(base));
+            let _ = write!(text, "{} ", quote_name(base));
         }
         if !window.partition_by.is_empty() {
             let _ = write!(text, "PARTITION BY {} ", self.list(&window.partition_by)?);

@@ -333,11 +333,11 @@ impl Printer<'_> {
 
     fn column(&self, name: &ColumnName) -> Option<String> {
         match self.names {
-            NameStyle::Unqualified => Some(quoted_name(&name.name)),
+            NameStyle::Unqualified => Some(quote_name(&name.name)),
             NameStyle::AsWritten { .. } => Some(self.qualified(name)),
             NameStyle::Resolved(resolved) => match resolved.column(name)? {
                 ResolvedColumn::Column(column) => Some(self.qualified(column)),
-                ResolvedColumn::Title(title) => Some(quoted_name(title)),
+                ResolvedColumn::Title(title) => Some(quote_name(title)),
                 // Only the caller that prints the select list can resolve this.
                 ResolvedColumn::Item(_) => None,
             },
@@ -347,7 +347,7 @@ impl Printer<'_> {
     fn qualified(&self, name: &ColumnName) -> String {
         let schema = name.schema.as_deref().filter(|schema| !self.is_default_database(schema));
         let parts = [schema, name.table.as_deref(), Some(name.name.as_str())];
-        parts.into_iter().flatten().map(quoted_name).collect::<Vec<_>>().join(".")
+        parts.into_iter().flatten().map(quote_name).collect::<Vec<_>>().join(".")
     }
 
     /// Returns whether the qualifier `schema` is omitted from the output.
@@ -389,7 +389,7 @@ fn quoted(text: &str) -> String {
     out
 }
 
-/// Returns `name` quoted with backticks.
-fn quoted_name(name: &str) -> String {
+/// Quotes an identifier with backticks.
+pub fn quote_name(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }

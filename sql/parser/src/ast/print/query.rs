@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::{Expr, Literal, NameStyle, Printer, ResolvedColumn, quoted_name};
+use super::{Expr, Literal, NameStyle, Printer, ResolvedColumn, quote_name};
 use crate::ast::{
     Ident, IndexHintKind, IndexHintScope, Join, JoinConstraint, JoinKind, JsonColumn, JsonTable, Limit,
     OrderItem, Query, Select, SelectItem, SetExpr, SetOp, TableFactor, TableRef,
@@ -55,7 +55,7 @@ impl Printer<'_> {
             for cte in &with.ctes {
                 let columns = names_in_parens(&cte.columns);
                 let inner = self.query(&cte.query, ListStyle::Titled(None))?;
-                ctes.push(format!("{}{columns} as ({inner})", quoted_name(&cte.name)));
+                ctes.push(format!("{}{columns} as ({inner})", quote_name(&cte.name)));
             }
             let recursive = if with.recursive { "recursive " } else { "" };
             let _ = write!(text, "with {recursive}{} ", ctes.join(", "));
@@ -158,7 +158,7 @@ impl Printer<'_> {
                     _ if item.derived => continue,
                     _ => &item.title,
                 };
-                let _ = write!(text, " AS {}", quoted_name(title));
+                let _ = write!(text, " AS {}", quote_name(title));
             }
         }
         match select.from.is_empty() {
@@ -184,7 +184,7 @@ impl Printer<'_> {
         }
         for (position, (name, window)) in select.windows.iter().enumerate() {
             let prefix = if position == 0 { " window " } else { "," };
-            let _ = write!(text, "{prefix}{} AS {} ", quoted_name(name), self.window(window)?);
+            let _ = write!(text, "{prefix}{} AS {} ", quote_name(name), self.window(window)?);
         }
         Some(text)
     }
@@ -221,7 +221,7 @@ impl Printer<'_> {
         let key = |key: &OrderItem| {
             let text = match &key.expr {
                 Expr::Literal(Literal::Int(number), _) => {
-                    quoted_name(titles.get(usize::try_from(*number).ok()?.checked_sub(1)?)?)
+                    quote_name(titles.get(usize::try_from(*number).ok()?.checked_sub(1)?)?)
                 }
                 expr => self.expr(expr)?,
             };
@@ -258,7 +258,7 @@ impl Printer<'_> {
             TableRef::Derived { query, alias, columns, lateral } => {
                 let lateral = if *lateral { "lateral " } else { "" };
                 let inner = self.query(query, ListStyle::Titled(None))?;
-                format!("{lateral}({inner}) {}{}", quoted_name(alias), names_in_parens(columns))
+                format!("{lateral}({inner}) {}{}", quote_name(alias), names_in_parens(columns))
             }
             TableRef::JsonTable(table) => self.json_table(table)?,
             TableRef::Join(join) => self.join(join)?,
@@ -278,13 +278,13 @@ impl Printer<'_> {
             _ => &factor.name,
         };
         let schema = name.schema.as_deref().filter(|schema| !self.is_default_database(schema));
-        let mut text = schema.map(|schema| format!("{}.", quoted_name(schema))).unwrap_or_default()
-            + &quoted_name(&name.name);
+        let mut text = schema.map(|schema| format!("{}.", quote_name(schema))).unwrap_or_default()
+            + &quote_name(&name.name);
         if !factor.partitions.is_empty() {
             let _ = write!(text, " PARTITION {}", names_in_parens(&factor.partitions).trim_start());
         }
         if let Some(alias) = &factor.alias {
-            let _ = write!(text, " {}", quoted_name(alias));
+            let _ = write!(text, " {}", quote_name(alias));
         }
         for hint in &factor.index_hints {
             let kind = match hint.kind {
@@ -300,7 +300,7 @@ impl Printer<'_> {
             };
             let quoted = |name: &Ident| match name.as_str() {
                 "PRIMARY" => name.clone(),
-                name => quoted_name(name),
+                name => quote_name(name),
             };
             let indexes: Vec<String> = hint.indexes.iter().map(quoted).collect();
             let _ = write!(text, " {kind} INDEX{scope} ({})", indexes.join(","));
@@ -343,20 +343,20 @@ impl Printer<'_> {
     fn json_table(&self, table: &JsonTable) -> Option<String> {
         let columns = self.json_columns(&table.columns)?;
         let (document, path) = (self.expr(&table.document)?, self.string_literal(&table.path));
-        Some(format!("json_table({document}, {path} columns ({columns})) {}", quoted_name(&table.alias)))
+        Some(format!("json_table({document}, {path} columns ({columns})) {}", quote_name(&table.alias)))
     }
 
     fn json_columns(&self, columns: &[JsonColumn]) -> Option<String> {
         let column = |column: &JsonColumn| {
             Some(match column {
-                JsonColumn::Ordinality(name) => format!("{} for ordinality", quoted_name(name)),
+                JsonColumn::Ordinality(name) => format!("{} for ordinality", quote_name(name)),
                 JsonColumn::Exists { name, ty, path } => {
                     let ty = self.column_type(ty)?;
-                    format!("{} {ty} exists path {}", quoted_name(name), self.string_literal(path))
+                    format!("{} {ty} exists path {}", quote_name(name), self.string_literal(path))
                 }
                 JsonColumn::Value { name, ty, path, on_empty, on_error } => {
                     let ty = self.column_type(ty)?;
-                    let mut text = format!("{} {ty} path {}", quoted_name(name), self.string_literal(path));
+                    let mut text = format!("{} {ty} path {}", quote_name(name), self.string_literal(path));
                     text.push_str(&self.json_fallback(on_empty, "empty")?);
                     text.push_str(&self.json_fallback(on_error, "error")?);
                     text
@@ -379,7 +379,7 @@ fn names_in_parens(names: &[Ident]) -> String {
     if names.is_empty() {
         return String::new();
     }
-    let names: Vec<String> = names.iter().map(|name| quoted_name(name)).collect();
+    let names: Vec<String> = names.iter().map(|name| quote_name(name)).collect();
     format!(" ({})", names.join(","))
 }
 
