@@ -1,4 +1,7 @@
 //! The PD client: sets request headers, converts header errors and retries during leader changes.
+//!
+//! Every call returns `Error::Pd` if PD stays unreachable or rejects the request.
+#![allow(clippy::missing_errors_doc)]
 
 use std::sync::Arc;
 
@@ -46,10 +49,6 @@ impl PdClient {
     }
 
     /// Returns the region that contains `pd_key`.
-    ///
-    /// # Errors
-    ///
-    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn region(&self, pd_key: &[u8]) -> Result<Option<RegionAndLeader>> {
         let region_key = Bytes::copy_from_slice(pd_key);
@@ -58,10 +57,6 @@ impl PdClient {
     }
 
     /// Returns the left neighbor of the region that contains `pd_key`.
-    ///
-    /// # Errors
-    ///
-    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn prev_region(&self, pd_key: &[u8]) -> Result<Option<RegionAndLeader>> {
         let region_key = Bytes::copy_from_slice(pd_key);
@@ -70,10 +65,6 @@ impl PdClient {
     }
 
     /// Returns the region with the given id.
-    ///
-    /// # Errors
-    ///
-    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn region_by_id(&self, id: RegionId) -> Result<Option<RegionAndLeader>> {
         let response = call!(self, GetRegionById, GetRegionByIdRequest { region_id: id.get() });
@@ -81,10 +72,6 @@ impl PdClient {
     }
 
     /// Returns at most `limit` regions (0 for all) from `start` to `end`, which are in PD form.
-    ///
-    /// # Errors
-    ///
-    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn scan_regions(&self, start: Bytes, end: Bytes, limit: i32) -> Result<Vec<RegionAndLeader>> {
         let response =
@@ -96,60 +83,36 @@ impl PdClient {
     }
 
     /// Returns a store's metadata.
-    ///
-    /// # Errors
-    ///
-    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn store(&self, id: StoreId) -> Result<Option<metapb::Store>> {
         Ok(call!(self, GetStore, GetStoreRequest { store_id: id.get() }).store)
     }
 
     /// Returns all stores except tombstones.
-    ///
-    /// # Errors
-    ///
-    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn all_stores(&self) -> Result<Vec<metapb::Store>> {
         Ok(call!(self, GetAllStores, GetAllStoresRequest { exclude_tombstone_stores: true }).stores)
     }
 
     /// Returns PD's members and leader.
-    ///
-    /// # Errors
-    ///
-    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn members(&self) -> Result<pdpb::GetMembersResponse> {
         Ok(call!(self, GetMembers, GetMembersRequest {}))
     }
 
     /// Allocates a cluster-wide unique id.
-    ///
-    /// # Errors
-    ///
-    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn alloc_id(&self) -> Result<u64> {
         Ok(call!(self, AllocId, AllocIdRequest {}).id)
     }
 
     /// Returns the GC safe point, below which versions may have been collected.
-    ///
-    /// # Errors
-    ///
-    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn gc_safe_point(&self) -> Result<Timestamp> {
         Ok(Timestamp(call!(self, GetGcSafePoint, GetGcSafePointRequest {}).safe_point))
     }
 
     /// Advances the GC safe point and returns its current value.
-    ///
-    /// # Errors
-    ///
-    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn update_gc_safe_point(&self, ts: Timestamp) -> Result<Timestamp> {
         let response = call!(self, UpdateGcSafePoint, UpdateGcSafePointRequest { safe_point: ts.0 });
@@ -159,10 +122,6 @@ impl PdClient {
     /// Registers a service safe point, which keeps snapshots at or above `safe_point` readable for `ttl_s`
     /// seconds. A TTL of 0 or less removes it. Returns the minimum service safe point; if that is above
     /// `safe_point`, the registration was too late.
-    ///
-    /// # Errors
-    ///
-    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn update_service_safe_point(
         &self,

@@ -1,5 +1,8 @@
 //! RocksDB snapshots and iterators that own their database handle, so that they can move between threads and
 //! tasks.
+//!
+//! Every read fails on corruption or an I/O error, which also marks the engine as failed.
+#![allow(clippy::missing_errors_doc)]
 #![allow(unsafe_code)]
 
 use std::sync::Arc;
@@ -54,10 +57,6 @@ impl EngineSnapshot {
     }
 
     /// Returns the value of a key.
-    ///
-    /// # Errors
-    ///
-    /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {
         let handle = self.inner.handle(cf);
         let read = |is_cache_only| self.snapshot.get_pinned_cf_opt(handle, key, read_options(is_cache_only));
@@ -72,10 +71,6 @@ impl EngineSnapshot {
     }
 
     /// Returns the first key in `[lower, upper)`, unless about `tombstones_max` or more deleted entries precede it.
-    ///
-    /// # Errors
-    ///
-    /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn first_key(&self, cf: Cf, lower: &[u8], upper: Vec<u8>, tombstones_max: u64) -> Result<FirstKey> {
         let mut options = ReadOptions::default();
         options.set_iterate_upper_bound(upper);
@@ -148,55 +143,31 @@ pub struct EngineIterator {
 
 impl EngineIterator {
     /// Seeks to the first key at or after `key`. Returns whether there is one.
-    ///
-    /// # Errors
-    ///
-    /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn seek(&mut self, key: &[u8]) -> Result<bool> {
         self.seek_with(|raw| raw.seek(key))
     }
 
     /// Seeks to the last key at or before `key`. Returns whether there is one.
-    ///
-    /// # Errors
-    ///
-    /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn seek_for_prev(&mut self, key: &[u8]) -> Result<bool> {
         self.seek_with(|raw| raw.seek_for_prev(key))
     }
 
     /// Seeks to the first key within the bounds. Returns whether there is one.
-    ///
-    /// # Errors
-    ///
-    /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn seek_to_first(&mut self) -> Result<bool> {
         self.seek_with(RawIterator::seek_to_first)
     }
 
     /// Seeks to the last key within the bounds. Returns whether there is one.
-    ///
-    /// # Errors
-    ///
-    /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn seek_to_last(&mut self) -> Result<bool> {
         self.seek_with(RawIterator::seek_to_last)
     }
 
     /// Moves to the next key and returns whether there is one. The cursor must be valid.
-    ///
-    /// # Errors
-    ///
-    /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn next(&mut self) -> Result<bool> {
         self.step_with(RawIterator::next, |raw, key| raw.seek(key))
     }
 
     /// Moves to the previous key and returns whether there is one. The cursor must be valid.
-    ///
-    /// # Errors
-    ///
-    /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn prev(&mut self) -> Result<bool> {
         self.step_with(RawIterator::prev, |raw, key| raw.seek_for_prev(key))
     }

@@ -1,4 +1,7 @@
 //! The store's client interface to the placement driver (PD).
+//!
+//! Every call fails if PD is unavailable or rejects the request.
+#![allow(clippy::missing_errors_doc)]
 
 mod grpc;
 
@@ -47,10 +50,6 @@ pub trait PdClient: Send + Sync + 'static {
     /// Fails if PD is unavailable.
     async fn cluster_id(&self) -> Result<ClusterId>;
     /// Returns whether the cluster has its first store and region.
-    ///
-    /// # Errors
-    ///
-    /// Fails if PD is unavailable or rejects the request.
     async fn is_bootstrapped(&self) -> Result<bool>;
     /// Bootstraps the cluster with its first store and region.
     ///
@@ -60,10 +59,6 @@ pub trait PdClient: Send + Sync + 'static {
     /// unavailable.
     async fn bootstrap(&self, store: metapb::Store, region: metapb::Region) -> Result<()>;
     /// Allocates `count` consecutive IDs and returns the first.
-    ///
-    /// # Errors
-    ///
-    /// Fails if PD is unavailable or rejects the request.
     async fn alloc_ids(&self, count: u32) -> Result<u64>;
     /// Registers or updates a store.
     ///
@@ -78,37 +73,17 @@ pub trait PdClient: Send + Sync + 'static {
     /// Fails if PD is unavailable or does not know the store.
     async fn get_store(&self, store_id: StoreId) -> Result<metapb::Store>;
     /// Returns all stores that are not tombstones.
-    ///
-    /// # Errors
-    ///
-    /// Fails if PD is unavailable or rejects the request.
     async fn get_all_stores(&self) -> Result<Vec<metapb::Store>>;
     /// Returns the region that contains an encoded key, and its leader if known.
-    ///
-    /// # Errors
-    ///
-    /// Fails if PD is unavailable or rejects the request.
     async fn get_region(&self, key: &[u8]) -> Result<Option<(metapb::Region, Option<metapb::Peer>)>>;
     /// Returns the region with the given ID, and its leader if known.
-    ///
-    /// # Errors
-    ///
-    /// Fails if PD is unavailable or rejects the request.
     async fn get_region_by_id(
         &self,
         region_id: RegionId,
     ) -> Result<Option<(metapb::Region, Option<metapb::Peer>)>>;
     /// Allocates `count` timestamps and returns the largest.
-    ///
-    /// # Errors
-    ///
-    /// Fails if PD is unavailable or rejects the request.
     async fn timestamps(&self, count: u32) -> Result<Timestamp>;
     /// Reports store statistics.
-    ///
-    /// # Errors
-    ///
-    /// Fails if PD is unavailable or rejects the request.
     async fn store_heartbeat(&self, stats: pdpb::StoreStats) -> Result<()>;
     /// Sends region heartbeats until the channel closes, and yields PD's scheduling commands. The client
     /// fills in the request headers.
@@ -127,23 +102,11 @@ pub trait PdClient: Send + Sync + 'static {
     /// Fails if PD is unavailable or rejects the split.
     async fn ask_batch_split(&self, region: metapb::Region, count: u32) -> Result<Vec<pdpb::SplitId>>;
     /// Reports a completed split. `regions` is in key order.
-    ///
-    /// # Errors
-    ///
-    /// Fails if PD is unavailable or rejects the request.
     async fn report_batch_split(&self, regions: Vec<metapb::Region>) -> Result<()>;
     /// Returns the GC safe point. Versions needed only by earlier reads may be removed.
-    ///
-    /// # Errors
-    ///
-    /// Fails if PD is unavailable or rejects the request.
     async fn gc_safe_point(&self) -> Result<Timestamp>;
 
     /// Allocates one timestamp.
-    ///
-    /// # Errors
-    ///
-    /// Fails if PD is unavailable or rejects the request.
     async fn timestamp(&self) -> Result<Timestamp> {
         self.timestamps(1).await
     }

@@ -1,4 +1,7 @@
 //! Region RPCs: lookups, heartbeats and split reports.
+//!
+//! Unless it says otherwise, an RPC fails if this member is not the leader or the cluster id does not match.
+#![allow(clippy::missing_errors_doc)]
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -28,30 +31,18 @@ const KEYSPACE_SPLIT_AFTER_MS: u64 = 10_000;
 
 impl PdService {
     /// Returns the region that contains a key.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_region(&self, request: GetRegionRequest) -> Result<GetRegionResponse, Status> {
         let leader_state = self.validate_request(request.header.as_ref())?;
         Ok(self.lookup(&leader_state, |view| view.regions.by_key(&request.region_key)))
     }
 
     /// Returns the left neighbor of the region that contains a key.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_prev_region(&self, request: GetRegionRequest) -> Result<GetRegionResponse, Status> {
         let leader_state = self.validate_request(request.header.as_ref())?;
         Ok(self.lookup(&leader_state, |view| view.regions.before_key(&request.region_key)))
     }
 
     /// Returns the region with the given id.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_region_by_id(&self, request: GetRegionByIdRequest) -> Result<GetRegionResponse, Status> {
         let leader_state = self.validate_request(request.header.as_ref())?;
         Ok(self.lookup(&leader_state, |view| view.regions.by_id(request.region_id())))
@@ -80,10 +71,6 @@ impl PdService {
     }
 
     /// Returns the regions of a key range, in order.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn scan_regions(&self, request: ScanRegionsRequest) -> Result<ScanRegionsResponse, Status> {
         let leader_state = self.validate_request(request.header.as_ref())?;
         let view = leader_state.cluster.view();
@@ -105,10 +92,6 @@ impl PdService {
     }
 
     /// Returns the distinct regions of several key ranges, in order.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn batch_scan_regions(
         &self,
         request: BatchScanRegionsRequest,
@@ -158,10 +141,6 @@ impl PdService {
     }
 
     /// Handles a region heartbeat and returns a command for the region's leader, if there is one.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this member is not the leader or the cluster id does not match.
     pub fn region_heartbeat(
         &self,
         request: &RegionHeartbeatRequest,
@@ -279,10 +258,6 @@ impl PdService {
     }
 
     /// Returns a region's running or most recently finished operator.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_operator(&self, request: GetOperatorRequest) -> Result<GetOperatorResponse, Status> {
         let leader_state = self.validate_request(request.header.as_ref())?;
         let controller = leader_state.scheduling.controller.lock();
@@ -309,10 +284,6 @@ impl PdService {
     }
 
     /// Records the regions produced by a split.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn report_batch_split(
         &self,
         request: ReportBatchSplitRequest,

@@ -1,6 +1,9 @@
 //! The PD service: one method per RPC, shared by gRPC and in-process callers.
 //!
 //! Region RPCs are in `regions`, and the etcd service is in `etcd_api`.
+//!
+//! Unless it says otherwise, an RPC fails if this member is not the leader or the cluster id does not match.
+#![allow(clippy::missing_errors_doc)]
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -240,10 +243,6 @@ impl PdService {
     }
 
     /// Starts or renews the liveness lease of a SQL server, and reports which leases have ended.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn renew_lease(
         &self,
         request: pdpb::RenewLeaseRequest,
@@ -311,10 +310,6 @@ impl PdService {
     }
 
     /// Returns whether the cluster is bootstrapped.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn is_bootstrapped(
         &self,
         request: IsBootstrappedRequest,
@@ -339,10 +334,6 @@ impl PdService {
     }
 
     /// Returns the store with the given id.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_store(&self, request: GetStoreRequest) -> Result<GetStoreResponse, Status> {
         let leader_state = self.validate_request(request.header.as_ref())?;
         let view = leader_state.cluster.view();
@@ -390,10 +381,6 @@ impl PdService {
     }
 
     /// Returns all stores.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_all_stores(&self, request: GetAllStoresRequest) -> Result<GetAllStoresResponse, Status> {
         let leader_state = self.validate_request(request.header.as_ref())?;
         let view = leader_state.cluster.view();
@@ -444,10 +431,6 @@ impl PdService {
 
     /// Always reports `false`, because restoring from disk snapshots is not supported. TiKV calls this at
     /// startup.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn is_snapshot_recovering(
         &self,
         request: pdpb::IsSnapshotRecoveringRequest,
@@ -457,10 +440,6 @@ impl PdService {
     }
 
     /// Accepts and ignores the report, which TiKV sends every second. Stale reads query the stores directly.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn report_min_resolved_ts(
         &self,
         request: pdpb::ReportMinResolvedTsRequest,
@@ -470,10 +449,6 @@ impl PdService {
     }
 
     /// Returns the GC safe point.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_gc_safe_point(
         &self,
         request: GetGcSafePointRequest,
@@ -520,10 +495,6 @@ impl PdService {
     }
 
     /// Returns the GC and transaction safe points.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_gc_state(&self, request: GetGcStateRequest) -> Result<GetGcStateResponse, Status> {
         let leader_state = self.validate_request(request.header.as_ref())?;
         let scope = request.keyspace_scope.unwrap_or_else(null_keyspace);
@@ -563,10 +534,6 @@ impl PdService {
     }
 
     /// Returns the keyspace with the given name.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn load_keyspace(&self, request: LoadKeyspaceRequest) -> Result<LoadKeyspaceResponse, Status> {
         self.validate_request(request.header.as_ref())?;
         if request.name != DEFAULT_KEYSPACE {

@@ -1,4 +1,7 @@
 //! A consistent snapshot of one region. Keys are encoded, and nothing outside the region is visible.
+//!
+//! Every read fails if the engine cannot be read.
+#![allow(clippy::missing_errors_doc)]
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -102,10 +105,6 @@ impl RegionSnapshot {
     }
 
     /// Starts to verify an empty range around an encoded key. Returns `None` if this snapshot is too old for that.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the engine cannot be read.
     pub fn probe_empty_range(&self, key: &[u8]) -> Result<Option<Probe>> {
         let Some(changes) = &self.changes else { return Ok(None) };
         Ok(changes.probe_empty_range(key, self.applied_index()?))
@@ -132,10 +131,6 @@ impl RegionSnapshot {
 
     /// Returns the index of the last command included in this snapshot. The region's records are unchanged as
     /// long as this index is.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the engine cannot be read.
     pub fn applied_index(&self) -> Result<u64> {
         let stored = self.snapshot.get(Cf::Raft, &keys::apply_state(self.region.id()))?;
         let state = stored.and_then(|bytes| RaftApplyState::decode(bytes).ok());
@@ -154,20 +149,12 @@ impl RegionSnapshot {
     ///
     /// Panics if the key is outside the region. Check keys from clients with [`RegionSnapshot::contains`]
     /// first.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the engine cannot be read.
     pub fn get(&self, cf: Cf, pd_key: &[u8]) -> Result<Option<Bytes>> {
         assert!(self.contains(pd_key), "read of a key outside region {}", self.region.id());
         with_data_key(pd_key, |data_key| self.snapshot.get(cf, data_key))
     }
 
     /// Calls [`EngineSnapshot::first_key`] for the keys of the region from `lower` on. Keys are encoded.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the engine cannot be read.
     pub fn first_key(&self, cf: Cf, lower: &[u8], tombstones_max: u64) -> Result<FirstKey> {
         let (lower, upper) = self.clamp(lower, &[]);
         let mut first =
@@ -192,10 +179,6 @@ impl RegionSnapshot {
 
     /// Calls [`EngineSnapshot::visit_recent_versions`] for the part of a range that lies in the region. Bounds and
     /// visited keys are encoded.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the engine cannot be read.
     pub fn visit_recent_versions(
         &self,
         lower: &[u8],
@@ -319,10 +302,6 @@ impl RegionIterator {
     }
 
     /// Moves to the first key at or after `pd_key`. Returns whether there is one within the bounds.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the engine cannot be read.
     pub fn seek(&mut self, pd_key: &[u8]) -> Result<bool> {
         self.data_key(pd_key);
         self.enter_sought_part();
@@ -330,10 +309,6 @@ impl RegionIterator {
     }
 
     /// Moves to the last key at or before `pd_key`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the engine cannot be read.
     pub fn seek_for_prev(&mut self, pd_key: &[u8]) -> Result<bool> {
         self.data_key(pd_key);
         self.enter_sought_part();
@@ -341,40 +316,24 @@ impl RegionIterator {
     }
 
     /// Moves to the first key within the bounds.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the engine cannot be read.
     pub fn seek_to_first(&mut self) -> Result<bool> {
         self.enter(|_, _| Some(0));
         Ok(self.inner.seek_to_first()? || self.next_part()?)
     }
 
     /// Moves to the last key within the bounds.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the engine cannot be read.
     pub fn seek_to_last(&mut self) -> Result<bool> {
         self.enter(|parts, _| Some(parts.bounds.len() - 1));
         Ok(self.inner.seek_to_last()? || self.previous_part()?)
     }
 
     /// Moves to the next key. The cursor must be valid.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the engine cannot be read.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<bool> {
         Ok(self.inner.next()? || self.next_part()?)
     }
 
     /// Moves to the previous key. The cursor must be valid.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the engine cannot be read.
     pub fn prev(&mut self) -> Result<bool> {
         Ok(self.inner.prev()? || self.previous_part()?)
     }

@@ -30,6 +30,10 @@
 //!
 //! Accounts are stored as JSON at `m_account/` user NUL host. [`rutile_proto::reserved`] lists the prefixes of
 //! the other modules.
+//!
+//! A function that reads fails if the read does or a record is corrupt. One that writes fails if the transaction
+//! rejects the write.
+#![allow(clippy::missing_errors_doc)]
 
 pub mod binlog;
 pub mod endpoint;
@@ -93,10 +97,6 @@ pub const BACKUP_PREFIXES: [&[u8]; 6] =
     [BINDINGS_KEY, DATABASE_PREFIX, SPATIAL_SYSTEMS_KEY, PROGRAM_PREFIX, TABLE_PREFIX, ACCOUNT_PREFIX];
 
 /// Returns the change that recreates a backed-up record, or `None` for any other key.
-///
-/// # Errors
-///
-/// Fails if the record is corrupt.
 pub fn change_from_record(key: &[u8], value: &[u8]) -> Result<Option<CatalogChange>> {
     Ok(Some(match key.strip_prefix(TABLE_PREFIX).and_then(|mut ids| codec::decode_i64(&mut ids).ok()) {
         Some(database) => CatalogChange::PutTable(DatabaseId(database), decode(key, value)?),
@@ -204,10 +204,6 @@ pub fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>> {
 }
 
 /// Deserializes a catalog record. `key` is used only in the error message.
-///
-/// # Errors
-///
-/// Fails if the record is corrupt.
 pub fn decode<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T> {
     let unmarked = MARKERS.into_iter().find_map(|marker| value.strip_prefix(marker));
     serde_json::from_slice(unmarked.unwrap_or(value)).map_err(|error| {
@@ -247,10 +243,6 @@ pub(crate) async fn upgrade_version_record(client: &Client) -> Result<()> {
 }
 
 /// Reads the latest version of all records with this key prefix.
-///
-/// # Errors
-///
-/// Fails if the scan fails or a record is corrupt.
 pub async fn scan_records<T: DeserializeOwned>(client: &Client, prefix: &[u8]) -> Result<Vec<T>> {
     let pairs = client
         .snapshot(client.timestamp().await?)
@@ -286,19 +278,11 @@ pub async fn update<T: Serialize + DeserializeOwned>(
 }
 
 /// Reads only the schema version. Servers poll it to detect changes, without needing a timestamp.
-///
-/// # Errors
-///
-/// Fails if the read fails or the record is corrupt.
 pub async fn latest_version(snapshot: &Snapshot) -> Result<i64> {
     decode_version(snapshot.get(VERSION_KEY).await?)
 }
 
 /// Reads the last allocated database or table ID.
-///
-/// # Errors
-///
-/// Fails if the read fails or the record is corrupt.
 pub async fn last_id(snapshot: &Snapshot) -> Result<i64> {
     number(LAST_ID_KEY, snapshot.get(LAST_ID_KEY).await?)
 }
@@ -333,10 +317,6 @@ pub async fn load(snapshot: &Snapshot) -> Result<LoadedSchema> {
 }
 
 /// Reads the schema diffs of `versions`. Returns `None` if any is missing.
-///
-/// # Errors
-///
-/// Fails if the read fails or a record is corrupt.
 pub async fn schema_diffs(
     snapshot: &Snapshot,
     versions: RangeInclusive<i64>,
@@ -347,10 +327,6 @@ pub async fn schema_diffs(
 }
 
 /// Reads the records of these databases; `None` for a dropped one.
-///
-/// # Errors
-///
-/// Fails if the read fails or a record is corrupt.
 pub async fn get_databases(
     snapshot: &Snapshot,
     databases: impl Iterator<Item = DatabaseId>,
@@ -359,10 +335,6 @@ pub async fn get_databases(
 }
 
 /// Reads the records of these tables; `None` for a dropped one.
-///
-/// # Errors
-///
-/// Fails if the read fails or a record is corrupt.
 pub async fn get_tables(
     snapshot: &Snapshot,
     tables: impl Iterator<Item = (DatabaseId, TableId)>,
@@ -388,10 +360,6 @@ fn program_database(key: &[u8]) -> Result<DatabaseId> {
 }
 
 /// Reads the records of these procedures, functions and events; `None` for a dropped one.
-///
-/// # Errors
-///
-/// Fails if the read fails or a record is corrupt.
 pub async fn get_programs(
     snapshot: &Snapshot,
     keys: Vec<ProgramKey>,
@@ -401,10 +369,6 @@ pub async fn get_programs(
 }
 
 /// Loads all procedures, functions and events, with their databases.
-///
-/// # Errors
-///
-/// Fails if the scan fails or a record is corrupt.
 pub async fn programs(snapshot: &Snapshot) -> Result<Vec<(DatabaseId, Arc<StoredProgram>)>> {
     let pairs = snapshot.scan(KeyRange::prefix(PROGRAM_PREFIX), ScanOptions::default()).collect().await?;
     pairs.iter().map(|pair| Ok((program_database(&pair.key)?, decode(&pair.key, &pair.value)?))).collect()
@@ -422,10 +386,6 @@ async fn records<I, T: DeserializeOwned>(
 }
 
 /// Loads all accounts, or returns `cached` if they have not changed.
-///
-/// # Errors
-///
-/// Fails if a read fails or a record is corrupt.
 pub async fn accounts(snapshot: &Snapshot, cached: &Arc<AccountSet>) -> Result<Arc<AccountSet>> {
     let version = number(ACCOUNTS_VERSION_KEY, snapshot.get(ACCOUNTS_VERSION_KEY).await?)?;
     // Early releases did not record an accounts version.
@@ -438,30 +398,18 @@ pub async fn accounts(snapshot: &Snapshot, cached: &Arc<AccountSet>) -> Result<A
 }
 
 /// Loads the global plan bindings.
-///
-/// # Errors
-///
-/// Fails if the read fails or the record is corrupt.
 pub async fn bindings(snapshot: &Snapshot) -> Result<Arc<Bindings>> {
     let stored = snapshot.get(BINDINGS_KEY).await?;
     stored.map_or_else(|| Ok(Arc::default()), |value| decode(BINDINGS_KEY, &value).map(Arc::new))
 }
 
 /// Loads the spatial reference systems.
-///
-/// # Errors
-///
-/// Fails if the read fails or the record is corrupt.
 pub async fn spatial_systems(snapshot: &Snapshot) -> Result<SpatialSystems> {
     let stored = snapshot.get(SPATIAL_SYSTEMS_KEY).await?;
     stored.map_or_else(|| Ok(SpatialSystems::default()), |value| decode(SPATIAL_SYSTEMS_KEY, &value))
 }
 
 /// Loads the stored values of global variables.
-///
-/// # Errors
-///
-/// Fails if the read fails or the record is corrupt.
 pub async fn variables(snapshot: &Snapshot) -> Result<Arc<StoredVariables>> {
     let stored = snapshot.get(VARIABLES_KEY).await?;
     stored.map_or_else(|| Ok(Arc::default()), |value| decode(VARIABLES_KEY, &value).map(Arc::new))
@@ -489,138 +437,79 @@ impl<'a> Meta<'a> {
     }
 
     /// Reads the schema version.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the read fails or the record is corrupt.
     pub async fn version(&self) -> Result<i64> {
         decode_version(self.view.get(VERSION_KEY).await?)
     }
 
     /// Sets the schema version.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn set_version(&self, version: i64) -> Result<()> {
         Ok(self.txn.put(VERSION_KEY.to_vec(), encode(&format!("{version}{VERSION_SUFFIX}"))?)?)
     }
 
     /// Writes the diff of a schema version and deletes the oldest retained diff.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn put_schema_diff(&self, version: i64, diff: &SchemaDiff) -> Result<()> {
         self.txn.delete(id_key(SCHEMA_DIFF_PREFIX, &[version - VERSIONS_MAX]))?;
         Ok(self.txn.put(id_key(SCHEMA_DIFF_PREFIX, &[version]), encode(diff)?)?)
     }
 
     /// Reads the last allocated ID.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the read fails or the record is corrupt.
     pub async fn last_id(&self) -> Result<i64> {
         number(LAST_ID_KEY, self.view.get(LAST_ID_KEY).await?)
     }
 
     /// Writes the last allocated ID.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn set_last_id(&self, id: i64) -> Result<()> {
         Ok(self.txn.put(LAST_ID_KEY.to_vec(), encode(&id)?)?)
     }
 
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn put_database(&self, info: &DatabaseInfo) -> Result<()> {
         Ok(self.txn.put(id_key(DATABASE_PREFIX, &[info.id.0]), encode(info)?)?)
     }
 
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn delete_database(&self, id: DatabaseId) -> Result<()> {
         Ok(self.txn.delete(id_key(DATABASE_PREFIX, &[id.0]))?)
     }
 
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn put_table(&self, database: DatabaseId, table: &TableInfo) -> Result<()> {
         Ok(self.txn.put(id_key(TABLE_PREFIX, &[database.0, table.id.0]), encode(table)?)?)
     }
 
     /// Writes a procedure, function or event.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn put_program(&self, database: DatabaseId, program: &StoredProgram) -> Result<()> {
         let key = ProgramKey::new(database, program.kind(), &program.name);
         Ok(self.txn.put(program_key(&key), encode(program)?)?)
     }
 
     /// Deletes a procedure, function or event.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn delete_program(&self, key: &ProgramKey) -> Result<()> {
         Ok(self.txn.delete(program_key(key))?)
     }
 
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn delete_table(&self, database: DatabaseId, table: TableId) -> Result<()> {
         Ok(self.txn.delete(id_key(TABLE_PREFIX, &[database.0, table.0]))?)
     }
 
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn put_account(&self, account: &Account) -> Result<()> {
         Ok(self.txn.put(account_key(&account.name), encode(account)?)?)
     }
 
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn delete_account(&self, name: &AccountName) -> Result<()> {
         Ok(self.txn.delete(account_key(name))?)
     }
 
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn put_bindings(&self, bindings: &Bindings) -> Result<()> {
         Ok(self.txn.put(BINDINGS_KEY.to_vec(), encode(bindings)?)?)
     }
 
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn put_spatial_systems(&self, systems: &SpatialSystems) -> Result<()> {
         Ok(self.txn.put(SPATIAL_SYSTEMS_KEY.to_vec(), encode(systems)?)?)
     }
 
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn put_variables(&self, variables: &StoredVariables) -> Result<()> {
         Ok(self.txn.put(VARIABLES_KEY.to_vec(), encode(variables)?)?)
     }
 
     /// Enables or disables the binary log.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn set_binlog(&self, enabled: bool) -> Result<()> {
         match enabled {
             true => Ok(self.txn.put(binlog::ENABLED_KEY.to_vec(), encode(&true)?)?),
@@ -629,56 +518,32 @@ impl<'a> Meta<'a> {
     }
 
     /// Records the last schema version that changed accounts.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn set_accounts_version(&self, version: i64) -> Result<()> {
         Ok(self.txn.put(ACCOUNTS_VERSION_KEY.to_vec(), encode(&version)?)?)
     }
 
     /// Schedules the data of a dropped table or index for deletion.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn put_dropped(&self, dropped: &DroppedTable) -> Result<()> {
         Ok(self.txn.put(dropped_key(dropped), encode(dropped)?)?)
     }
 
     /// Writes a job's record.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn put_job(&self, job: &DdlJob) -> Result<()> {
         Ok(self.txn.put(id_key(JOB_PREFIX, &[job.id.0]), encode(job)?)?)
     }
 
     /// Reads a job's record.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the read fails or the record is corrupt.
     pub async fn job(&self, id: JobId) -> Result<Option<DdlJob>> {
         let key = id_key(JOB_PREFIX, &[id.0]);
         self.view.get(&key).await?.map(|value| decode(&key, &value)).transpose()
     }
 
     /// Writes a job's progress.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn put_progress(&self, id: JobId, progress: &JobProgress) -> Result<()> {
         Ok(self.txn.put(id_key(PROGRESS_PREFIX, &[id.0]), encode(progress)?)?)
     }
 
     /// Sets or clears a job's control request.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn set_control_request(&self, id: JobId, request: Option<ControlRequest>) -> Result<()> {
         let key = id_key(CONTROL_REQUEST_PREFIX, &[id.0]);
         match request {
@@ -688,28 +553,16 @@ impl<'a> Meta<'a> {
     }
 
     /// Sets a job's rate limit in rows per second. 0 means unlimited.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn set_rate_limit(&self, id: JobId, rows_per_s: u64) -> Result<()> {
         Ok(self.txn.put(id_key(RATE_LIMIT_PREFIX, &[id.0]), encode(&rows_per_s)?)?)
     }
 
     /// Writes a job's backfill subtasks.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn put_subtasks(&self, id: JobId, subtasks: &Subtasks) -> Result<()> {
         Ok(self.txn.put(id_key(SUBTASKS_PREFIX, &[id.0]), encode(subtasks)?)?)
     }
 
     /// Deletes all records of a job.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn delete_job(&self, id: JobId) -> Result<()> {
         for prefix in
             [JOB_PREFIX, PROGRESS_PREFIX, CONTROL_REQUEST_PREFIX, RATE_LIMIT_PREFIX, SUBTASKS_PREFIX]
@@ -720,37 +573,21 @@ impl<'a> Meta<'a> {
     }
 
     /// Writes a server's entry.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn put_server(&self, id: u64, entry: &ServerEntry) -> Result<()> {
         Ok(self.txn.put(id_key(SERVER_PREFIX, &[id as i64]), encode(entry)?)?)
     }
 
     /// Returns whether a server has an entry.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the read fails.
     pub async fn has_server(&self, id: u64) -> Result<bool> {
         Ok(self.view.get(&id_key(SERVER_PREFIX, &[id as i64])).await?.is_some())
     }
 
     /// Deletes a server's entry.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn delete_server(&self, id: u64) -> Result<()> {
         Ok(self.txn.delete(id_key(SERVER_PREFIX, &[id as i64]))?)
     }
 
     /// Deletes the record of a dropped table after its data has been deleted.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the transaction rejects the write.
     pub fn delete_dropped(&self, dropped: &DroppedTable) -> Result<()> {
         Ok(self.txn.delete(dropped_key(dropped))?)
     }
@@ -761,10 +598,6 @@ fn dropped_key(dropped: &DroppedTable) -> Vec<u8> {
 }
 
 /// Reads the entries of all SQL servers, ordered by ID.
-///
-/// # Errors
-///
-/// Fails if the scan fails or a record is corrupt.
 pub async fn servers(snapshot: &Snapshot) -> Result<Vec<(u64, ServerEntry)>> {
     let pairs = snapshot.scan(KeyRange::prefix(SERVER_PREFIX), ScanOptions::default()).collect().await?;
     let mut servers = Vec::with_capacity(pairs.len());
@@ -782,46 +615,26 @@ pub fn job_key(id: JobId) -> Vec<u8> {
 }
 
 /// Reads a job's record.
-///
-/// # Errors
-///
-/// Fails if the read fails or the record is corrupt.
 pub async fn job(snapshot: &Snapshot, id: JobId) -> Result<Option<DdlJob>> {
     job_record(snapshot, JOB_PREFIX, id).await
 }
 
 /// Reads a job's progress.
-///
-/// # Errors
-///
-/// Fails if the read fails or the record is corrupt.
 pub async fn progress(snapshot: &Snapshot, id: JobId) -> Result<Option<JobProgress>> {
     job_record(snapshot, PROGRESS_PREFIX, id).await
 }
 
 /// Reads a job's control request.
-///
-/// # Errors
-///
-/// Fails if the read fails or the record is corrupt.
 pub async fn control_request(snapshot: &Snapshot, id: JobId) -> Result<Option<ControlRequest>> {
     job_record(snapshot, CONTROL_REQUEST_PREFIX, id).await
 }
 
 /// Reads a job's rate limit in rows per second. 0 means unlimited.
-///
-/// # Errors
-///
-/// Fails if the read fails or the record is corrupt.
 pub async fn rate_limit(snapshot: &Snapshot, id: JobId) -> Result<u64> {
     Ok(job_record(snapshot, RATE_LIMIT_PREFIX, id).await?.unwrap_or_default())
 }
 
 /// Reads a job's backfill subtasks.
-///
-/// # Errors
-///
-/// Fails if the read fails or the record is corrupt.
 pub async fn subtasks(snapshot: &Snapshot, id: JobId) -> Result<Subtasks> {
     Ok(job_record(snapshot, SUBTASKS_PREFIX, id).await?.unwrap_or_default())
 }
@@ -832,20 +645,12 @@ async fn job_record<T: DeserializeOwned>(snapshot: &Snapshot, prefix: &[u8], id:
 }
 
 /// Reads all job records, newest first.
-///
-/// # Errors
-///
-/// Fails if the scan fails or a record is corrupt.
 pub async fn jobs(snapshot: &Snapshot) -> Result<Vec<DdlJob>> {
     let pairs = snapshot.scan(KeyRange::prefix(JOB_PREFIX), ScanOptions::default()).collect().await?;
     pairs.iter().rev().map(|pair| decode(&pair.key, &pair.value)).collect()
 }
 
 /// Reads all job IDs, oldest first.
-///
-/// # Errors
-///
-/// Fails if the scan fails.
 pub async fn job_ids(snapshot: &Snapshot) -> Result<Vec<JobId>> {
     let options = ScanOptions { key_only: true, ..ScanOptions::default() };
     let pairs = snapshot.scan(KeyRange::prefix(JOB_PREFIX), options).collect().await?;
@@ -854,10 +659,6 @@ pub async fn job_ids(snapshot: &Snapshot) -> Result<Vec<JobId>> {
 }
 
 /// Reads the dropped tables and indexes whose data has not been deleted yet.
-///
-/// # Errors
-///
-/// Fails if the scan fails or a record is corrupt.
 pub async fn dropped_tables(snapshot: &Snapshot) -> Result<Vec<DroppedTable>> {
     let pairs = snapshot.scan(KeyRange::prefix(DROPPED_PREFIX), ScanOptions::default()).collect().await?;
     pairs.iter().map(|pair| decode(&pair.key, &pair.value)).collect()
