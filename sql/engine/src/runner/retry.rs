@@ -70,14 +70,15 @@ pub(super) enum Failure {
 impl Needs {
     pub fn of(plan: &Plan, ctx: &StatementContext) -> Needs {
         let PlanProperties { writes, locks_rows, addressed_by_key, may_block, .. } = plan.properties;
-        let (is_repeatable, removes_rows) = match &plan.body {
+        let (is_repeatable, checks_children) = match &plan.body {
             PlanBody::Insert(insert) => (!matches!(insert.source, InsertSource::File(_)), insert.replace),
-            PlanBody::Update(_) => (true, false),
+            // IGNORE does not run again after a duplicate, and only an attempt with locks checks the children first.
+            PlanBody::Update(update) => (true, update.ignore),
             PlanBody::Delete(_) => (true, true),
             _ => (false, false),
         };
         let searches_children = || {
-            removes_rows
+            checks_children
                 && ctx.settings.foreign_key_checks
                 && plan.changed_tables().any(|table| !ctx.schema.referrers(table.id).is_empty())
         };
