@@ -96,6 +96,8 @@ pub struct StatementRequest {
     pub variable_types: Option<Arc<[FieldType]>>,
     /// In a stored program, the statement's plan.
     pub program_plan: Option<Arc<ProgramPlan>>,
+    /// In a stored program, whether the value is assigned or returned. Strict mode then rejects invalid values.
+    pub is_assigned: bool,
 }
 
 /// A result set to send to the client.
@@ -294,7 +296,8 @@ impl Runner<'_> {
             }
             let (ctx, mut plan, properties, mode) = {
                 let txn = self.txn.for_metadata(&self.frame.client);
-                let mut ctx = self.frame.context(self.txn, txn, request, source.is_strict(), cancel.clone());
+                let is_strict = source.is_strict() || request.is_assigned;
+                let mut ctx = self.frame.context(self.txn, txn, request, is_strict, cancel.clone());
                 ctx.locks = Some(Arc::clone(&locks));
                 if let Some(open) = self.txn.open.as_ref().filter(|_| reads_before_bulk_loads)
                     && let Some(schema) = open.before_bulk_loads(&ctx.schema)

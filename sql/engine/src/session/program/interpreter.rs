@@ -401,7 +401,7 @@ impl Session {
         let Some((expr, is_immutable)) =
             scalar.as_ref().and_then(|scalar| Some((scalar.expr.as_ref()?, scalar.is_immutable)))
         else {
-            let (value, ty) = Box::pin(self.evaluate_fragment(activation, index)).await?;
+            let (value, ty) = Box::pin(self.evaluate_fragment(activation, index, is_assigned)).await?;
             let contexts = self.scalar_contexts();
             return consume(
                 activation,
@@ -451,9 +451,10 @@ impl Session {
         &mut self,
         activation: &Activation<'_>,
         index: usize,
+        is_assigned: bool,
     ) -> Result<(Datum, FieldType)> {
         let statement = &activation.compiled.program.fragments[index].statement;
-        let request = activation.request(index);
+        let request = StatementRequest { is_assigned, ..activation.request(index) };
         let value =
             self.runner().evaluate_statement(statement, &request, activation.cancel.clone()).await?.pop();
         value.ok_or_else(|| Error::internal("expression has no value"))
