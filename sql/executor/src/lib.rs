@@ -82,7 +82,7 @@ pub fn execute<'a>(plan: &'a Plan, statement: &'a Arc<StatementContext>) -> BoxF
                 if plan.properties.locks_rows {
                     // As in MySQL, a failed lock request is reported instead of a small result, not after its
                     // first rows.
-                    let rows = match small_input::read(rows).await? {
+                    let rows = match small_input::read_up_to(small_input::ROWS_MAX, rows).await? {
                         Buffered::Small(batches) => ResultRows::Batches(batches),
                         Buffered::Large(rows) => ResultRows::Stream(cooperative::until_cancelled(rows, &ctx)),
                     };

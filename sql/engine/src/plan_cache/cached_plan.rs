@@ -12,7 +12,7 @@ use rutile_parser::text::hint_transfer::with_hints_of;
 use rutile_parser::text::shape::Shape;
 use rutile_planner::binder::generic::{GenericStatement, Recording, ShapedText, Substitution};
 use rutile_planner::binder::{BindContext, bind_all_rules};
-use rutile_planner::context::{StatementContext, TableRules};
+use rutile_planner::context::{FastPath, StatementContext, TableRules};
 use rutile_planner::plan::Plan;
 use rutile_planner::plan::estimate::are_similar;
 use rutile_planner::plan::explain::{ExplainNode, describe};
@@ -224,10 +224,12 @@ fn plan_generic(
     Some((first, generic))
 }
 
-/// Returns whether the plan that was just built in `ctx` neither embeds a value of this execution nor holds on to
-/// its context.
+/// Returns whether the plan that was just built in `ctx` may be cached. It must neither embed a value of this
+/// execution nor hold on to its context.
 pub(crate) fn is_reusable(ctx: &StatementContext) -> bool {
-    !ctx.eval.state.replace_execution_dependent(false) && Arc::strong_count(&ctx.eval) == 1
+    !ctx.eval.state.replace_execution_dependent(false)
+        && Arc::strong_count(&ctx.eval) == 1
+        && ctx.allows(FastPath::PlanCache)
 }
 
 /// Returns whether a generic plan does the same work as the plan for the values that it was built with. It does not

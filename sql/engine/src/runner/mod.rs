@@ -427,7 +427,7 @@ impl Runner<'_> {
                 let needs = plan.map_or(Needs::Snapshot, |plan| Needs::of(plan, ctx));
                 let is_hot = (needs, history) == (Needs::Keys, History::None)
                     && std::mem::take(&mut self.frame.writes_hot_row);
-                Mode::choose(needs, if is_hot { History::HotRow } else { history })
+                Mode::choose(needs, if is_hot { History::HotRow } else { history }).if_allowed(ctx)
             }
         }
     }

@@ -7,7 +7,7 @@ use rutile_client::{ReadFrom, ReadView, Timestamp};
 use rutile_executor::operator::scan::point_read::{PointRead, PointRow};
 use rutile_expr::types::Datum;
 use rutile_planner::binder::generic::ShapedText;
-use rutile_planner::context::IsolationLevel;
+use rutile_planner::context::{FastPath, IsolationLevel};
 
 use super::Frame;
 use super::authorize::authorize;
@@ -31,6 +31,7 @@ pub fn try_read(
         || settings.read_staleness_s != 0
         || settings.max_execution_ms != 0
         || settings.traces_plans
+        || !settings.plan.fast_paths.has(FastPath::PointRead)
         || txn.next != (None, None)
     {
         return None;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use rutile_error::Error;
-use rutile_planner::context::StatementContext;
+use rutile_planner::context::{FastPath, StatementContext};
 use rutile_planner::plan::{InsertSource, Plan, PlanBody, PlanProperties};
 
 /// Maximum number of attempts for a statement that conflicts with other transactions.
@@ -116,6 +116,17 @@ impl Mode {
             (Needs::ReadLocks, History::None | History::HotRow) => Mode::Deferred,
             (Needs::AllLocks, _) | (_, History::Failed) => Mode::Pessimistic,
         }
+    }
+
+    /// Returns this mode, or `Pessimistic` if the session has turned it off.
+    pub fn if_allowed(self, ctx: &StatementContext) -> Mode {
+        let path = match self {
+            Mode::Optimistic => FastPath::OptimisticWrites,
+            Mode::Deferred => FastPath::DeferredLocks,
+            Mode::Pipelined => FastPath::PipelinedCommits,
+            _ => return self,
+        };
+        if ctx.allows(path) { self } else { Mode::Pessimistic }
     }
 
     /// Returns the history for the next attempt, or `None` if the client gets the error.

@@ -1,6 +1,8 @@
 //! Definitions of all system variables: name, scopes, type and default. Names and defaults are MySQL's unless
 //! a comment says otherwise.
 
+use rutile_planner::context::FastPaths;
+
 /// The scopes in which a variable exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scopes {
@@ -433,6 +435,8 @@ pub const VARIABLES: &[Variable] = &[
     // Pushes filters, aggregation and sorting down to the stores. If off, all rows are sent to the SQL
     // server.
     both("rutile_coprocessor", Bool, "ON"),
+    // Turns fast paths off, so that tests can compare them with the general paths.
+    session("rutile_fast_paths", Flags, FastPaths::DEFAULT),
     // Plan baselines: after ANALYZE, a SELECT keeps its plan until the new one is verified to be faster.
     both("rutile_keep_plans", Bool, "ON"),
     // Limits the process list and the monitoring tables to the sessions and the work of this SQL server.

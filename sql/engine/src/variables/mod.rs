@@ -18,7 +18,7 @@ use self::definitions::{Scopes, VARIABLES, Variable, VariableKind, find};
 use rutile_catalog::model::engine;
 use rutile_error::{Error, Result};
 use rutile_parser::ParseOptions;
-use rutile_planner::context::{IsolationLevel, PlanSettings, VariableScope};
+use rutile_planner::context::{FastPaths, IsolationLevel, PlanSettings, VariableScope};
 
 /// A variable's value.
 #[derive(Debug, Clone, PartialEq)]
@@ -596,6 +596,7 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
         safe_updates: get("sql_safe_updates").is_on(),
         updatable_views_with_limit: get("updatable_views_with_limit").as_str() == "YES",
         auto_is_null: get("sql_auto_is_null").is_on(),
+        fast_paths: FastPaths::parse(get("rutile_fast_paths").as_str()),
     };
     SessionSettings {
         plan: Arc::new(plan),

@@ -23,7 +23,7 @@ use crate::writer::is_row_error;
 use rutile_catalog::model::TableInfo;
 use rutile_catalog::table::Row;
 use rutile_error::{Error, Result};
-use rutile_planner::context::RowCounts;
+use rutile_planner::context::{FastPath, RowCounts};
 use rutile_planner::plan::physical::PointGet;
 use rutile_planner::plan::{PhysicalNode, PhysicalPlan, SchemaRef};
 
@@ -246,7 +246,8 @@ impl TentativePages {
         if let Some(row) = self.retried.take() {
             return self.project(row);
         }
-        let Some(batch) = self.reader.read(self.rows_max).await? else { return Ok(Vec::new()) };
+        let rows_max = if self.ctx.statement.allows(FastPath::TentativeWrites) { self.rows_max } else { 1 };
+        let Some(batch) = self.reader.read(rows_max).await? else { return Ok(Vec::new()) };
         match self.ctx.statement.txn.active_transaction().filter(|_| self.reader.is_ahead()) {
             Some(txn) => {
                 self.undo = Some(PageUndo {

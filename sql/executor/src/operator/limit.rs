@@ -10,7 +10,7 @@ use rutile_expr::{EvalContext, Expr};
 
 use super::{ExecContext, RowStream, demand};
 use rutile_error::{Error, Result};
-use rutile_planner::context::StatementContext;
+use rutile_planner::context::{FastPath, StatementContext};
 use rutile_planner::plan::logical::LimitClause;
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
 
@@ -69,7 +69,11 @@ impl Offset {
 
 pub(crate) fn open(input: &PhysicalPlan, clause: &LimitClause, ctx: &ExecContext) -> Result<RowStream> {
     let bounds = bounds(clause, &ctx.eval)?;
-    if bounds.skip == 0 || bounds.count == 0 || !returns_every_key(input) {
+    if bounds.skip == 0
+        || bounds.count == 0
+        || !returns_every_key(input)
+        || !ctx.statement.allows(FastPath::OffsetSkipping)
+    {
         return Ok(apply(demand::open(input, bounds.fetch(), ctx)?, clause, bounds, ctx));
     }
     let offset = Offset(Arc::new(AtomicUsize::new(bounds.skip)));

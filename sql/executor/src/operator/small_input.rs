@@ -6,9 +6,10 @@ use futures::StreamExt;
 
 use super::RowStream;
 use rutile_error::Result;
+use rutile_planner::context::{FastPath, StatementContext};
 
 /// Maximum number of rows in a small input.
-const ROWS_MAX: usize = 1024;
+pub const ROWS_MAX: usize = 1024;
 /// Maximum size of a small input. Larger inputs need an operator that tracks its memory and can spill.
 const BYTES_MAX: usize = 4 << 20;
 
@@ -25,11 +26,14 @@ pub enum Buffered {
 /// # Errors
 ///
 /// Returns the input's error.
-pub async fn read(input: RowStream) -> Result<Buffered> {
-    read_up_to(ROWS_MAX, input).await
+pub async fn read(input: RowStream, ctx: &StatementContext) -> Result<Buffered> {
+    match ctx.allows(FastPath::SmallInputs) {
+        true => read_up_to(ROWS_MAX, input).await,
+        false => Ok(Buffered::Large(input)),
+    }
 }
 
-/// Like [`read`], with a custom row limit.
+/// Like [`read`], with a custom row limit, and regardless of `rutile_fast_paths`.
 ///
 /// # Errors
 ///

@@ -41,7 +41,7 @@ pub(crate) fn open(
     let (ctx, keys, schema) = (ctx.clone(), keys.to_vec(), input.schema.arrow());
     let fetch = bounds.map(|bounds| bounds.fetch()).filter(|fetch| *fetch != usize::MAX);
     let sorted = async move {
-        match small_input::read(stream.boxed()).await? {
+        match small_input::read(stream.boxed(), &ctx.statement).await? {
             Buffered::Small(batches) => {
                 let batch = concat_batches(&schema, &batches)?;
                 let sorted = sort_batch(&batch, &keys, fetch, &ctx)?;

@@ -30,7 +30,7 @@ use rutile_catalog::table::foreign_key::{
 use rutile_catalog::table::row::Row;
 use rutile_catalog::table::{Handle, index, index_kind, row};
 use rutile_error::{Error, Result};
-use rutile_planner::context::StatementContext;
+use rutile_planner::context::{FastPath, StatementContext};
 
 /// Maximum depth of cascading changes.
 const DEPTH_MAX: usize = 15;
@@ -256,6 +256,7 @@ impl<'a> TableWriter<'a> {
             self.references.children.iter().any(|child| !child.has_same_key(&change.old, &change.new))
         };
         if changes.len() < BATCH_UPDATES_MIN
+            || !self.ctx.allows(FastPath::BatchedCascades)
             || self.txn.mode() != TxnMode::Pessimistic
             || !changes.iter().any(has_actions)
             || !self.descendants_form_tree()
@@ -431,6 +432,7 @@ impl<'a> TableWriter<'a> {
         // The order of the parents must not matter, so no row may be reached in two ways.
         let is_hierarchy = self.references.children.len() == 1 && self.is_self_referencing();
         if !changes.iter().all(|change| change.is_delete() == changes[0].is_delete())
+            || !self.ctx.allows(FastPath::BatchedCascades)
             || self.relies_on_entry_lock(child)
             || !(is_hierarchy || self.descendants_form_tree())
         {

@@ -15,6 +15,7 @@ use rutile_base::{MemoryTracker, Reservation};
 use rutile_client::{AbsentKey, LockOptions, LockWait, LockedValue, Transaction, TxnMode};
 
 use rutile_error::Result;
+use rutile_planner::context::{FastPath, StatementContext};
 
 /// Number of requests that a writer spends on locking its writes before its next key, not counting those that wait.
 const ORDERING_REQUESTS_MAX: usize = 8;
@@ -50,6 +51,7 @@ pub(crate) struct KeyLocks<'a> {
     pub wait: LockWait,
     /// The lock on a parent that does not exist.
     absent_parent: AbsentKey,
+    may_prefetch: bool,
     /// Whether the keys of the next rows have been locked speculatively.
     prefetched: bool,
     /// Whether speculative locking stopped at a key that another transaction has locked.
@@ -61,20 +63,16 @@ pub(crate) struct KeyLocks<'a> {
 }
 
 impl<'a> KeyLocks<'a> {
-    pub fn new(
-        txn: &'a Transaction,
-        wait: LockWait,
-        locks_gaps: bool,
-        memory: &'a Arc<MemoryTracker>,
-    ) -> KeyLocks<'a> {
-        let absent_parent = if locks_gaps { AbsentKey::Gap } else { AbsentKey::Ignore };
+    pub fn new(txn: &'a Transaction, ctx: &'a StatementContext) -> KeyLocks<'a> {
+        let absent_parent = if ctx.txn.locks_gaps() { AbsentKey::Gap } else { AbsentKey::Ignore };
         KeyLocks {
             txn,
             keys: AHashMap::new(),
-            memory,
+            memory: &ctx.memory,
             reservation: None,
-            wait,
+            wait: LockWait::TimeoutMs(ctx.settings.lock_wait_timeout_ms),
             absent_parent,
+            may_prefetch: ctx.allows(FastPath::SpeculativeLocks),
             prefetched: false,
             blocked: false,
             rechecked: Vec::new(),
@@ -144,7 +142,7 @@ impl<'a> KeyLocks<'a> {
                     && self.txn.buffered_write(key).is_none()
             });
         }
-        if keys.len() < 2 {
+        if keys.len() < 2 || !self.may_prefetch {
             return Ok(());
         }
         let blind: Vec<bool> = keys.iter().map(|key| is_blind(key)).collect();

@@ -94,12 +94,7 @@ impl<'a> TableWriter<'a> {
             eval,
             txn,
             effects: &ctx.effects,
-            locks: KeyLocks::new(
-                txn,
-                LockWait::TimeoutMs(ctx.settings.lock_wait_timeout_ms),
-                ctx.txn.locks_gaps(),
-                &ctx.memory,
-            ),
+            locks: KeyLocks::new(txn, ctx),
             references: ForeignKeyState::new(table, ctx)?,
             router: ctx.row_rules(table.id).and_then(|rules| rules.router.as_deref()),
             named_partitions: None,

@@ -5,6 +5,7 @@
 //! counters are in [`Effects`], warnings in the `EvalContext`, and writes in the transaction.
 
 mod effects;
+mod fast_paths;
 mod local_file;
 mod programs;
 mod sessions;
@@ -28,6 +29,7 @@ use rutile_expr::{EvalContext, Expr, SqlMode};
 use tokio_util::sync::CancellationToken;
 
 pub use self::effects::{Effects, RowCounts};
+pub use self::fast_paths::{FastPath, FastPaths};
 pub use self::local_file::{LocalFileReader, LocalFileRequest, LocalFiles};
 pub use self::programs::Programs;
 pub use self::sessions::{RowLockInfo, SessionInfo, TransactionInfo, TransactionProperties};
@@ -103,6 +105,11 @@ pub struct StatementContext {
 }
 
 impl StatementContext {
+    /// Returns whether `rutile_fast_paths` allows a fast path.
+    pub fn allows(&self, path: FastPath) -> bool {
+        self.settings.plan.fast_paths.has(path)
+    }
+
     /// Returns whether plans are pushed down to the coprocessor. This requires stores that support Rutile's
     /// plans, and parameters that can be read without raising diagnostics.
     pub fn uses_coprocessor(&self) -> bool {
@@ -215,6 +222,8 @@ pub struct PlanSettings {
     pub updatable_views_with_limit: bool,
     /// `sql_auto_is_null`
     pub auto_is_null: bool,
+    /// `rutile_fast_paths`
+    pub fast_paths: FastPaths,
 }
 
 impl Default for PlanSettings {
@@ -231,6 +240,7 @@ impl Default for PlanSettings {
             join_rows_max: None,
             updatable_views_with_limit: true,
             auto_is_null: false,
+            fast_paths: FastPaths::default(),
         }
     }
 }

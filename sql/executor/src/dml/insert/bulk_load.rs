@@ -5,6 +5,7 @@ use super::{InsertCounts, Inserter, NewRow, dml};
 use crate::bulk::load::{BulkLoad, LoadOutcome, OnDuplicate};
 use rutile_client::LockWait;
 use rutile_error::Result;
+use rutile_planner::context::FastPath;
 use rutile_planner::plan::InsertPlan;
 
 /// Minimum number of rows for a bulk load. For fewer, a transaction is as fast.
@@ -36,7 +37,7 @@ impl BulkLoadState {
 impl Inserter<'_> {
     /// Starts a bulk load if there are many rows and the table was empty.
     pub(super) async fn begin_load(&mut self) -> Result<()> {
-        if !matches!(self.load, BulkLoadState::Pending) {
+        if !matches!(self.load, BulkLoadState::Pending) || !self.ctx.allows(FastPath::BulkLoad) {
             return Ok(());
         }
         let bytes = self.ctx.txn.active_transaction().map_or(0, |txn| txn.size_bytes());

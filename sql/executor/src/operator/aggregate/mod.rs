@@ -73,7 +73,7 @@ pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext)
         AggregatePhase::Complete | AggregatePhase::Final => {
             let (input_schema, ctx) = (node.input.schema.arrow(), ctx.clone());
             let groups = async move {
-                match small_input::read(input).await? {
+                match small_input::read(input, &ctx.statement).await? {
                     Buffered::Small(batches) => {
                         let rows = futures::stream::iter(batches.into_iter().map(Ok)).boxed();
                         Ok(from_batches(grouping.hash_aggregate(stage, rows)?))
@@ -134,7 +134,7 @@ fn distinct(node: &AggregateNode, input: RowStream, schema: ArrowSchemaRef, ctx:
     let (group, is_streaming) = (node.group.clone(), node.is_streaming);
     let (input_schema, ctx) = (node.input.schema.arrow(), ctx.clone());
     let rows = async move {
-        match small_input::read(input).await? {
+        match small_input::read(input, &ctx.statement).await? {
             Buffered::Small(batches) => {
                 let rows =
                     filter::project(&concat_batches(&input_schema, &batches)?, &group, &schema, &ctx.eval)?;

@@ -33,6 +33,7 @@ use super::{ExecContext, RowStream};
 use super::{datafusion, filter};
 use crate::operator;
 use rutile_error::Result;
+use rutile_planner::context::FastPath;
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::logical::JoinKind;
 use rutile_planner::plan::physical::{HashJoin, LoopJoin, PhysicalPlan};
@@ -63,7 +64,7 @@ pub(crate) fn hash_join(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext)
                 profile.add_copy(if root { &originals.1 } else { &originals.0 }, copy);
             }
         };
-        let build = match &join.lookup {
+        let build = match join.lookup.as_ref().filter(|_| ctx.statement.allows(FastPath::AdaptiveJoins)) {
             None => build,
             Some(lookup) => match small_input::read_up_to(lookup.rows_max, build).await? {
                 Buffered::Large(build_rows) => build_rows,
@@ -115,19 +116,19 @@ fn by_size(
     ctx: &ExecContext,
     join_large: impl FnOnce((RowStream, RowStream)) -> Result<RowStream> + Send + 'static,
 ) -> RowStream {
-    let streams_probe = follows_probe && ctx.has_demand();
+    let (streams_probe, statement) = (follows_probe && ctx.has_demand(), Arc::clone(&ctx.statement));
     let replay = |batches: Vec<RecordBatch>| -> RowStream {
         futures::stream::iter(batches.into_iter().map(Ok)).boxed()
     };
     let joined = async move {
-        let build = match small_input::read(build).await? {
+        let build = match small_input::read(build, &statement).await? {
             Buffered::Small(batches) => batches,
             Buffered::Large(build) => return join_large((build, probe)),
         };
         let (table, rows) = if streams_probe {
             (build, probe)
         } else {
-            match small_input::read(probe).await? {
+            match small_input::read(probe, &statement).await? {
                 Buffered::Small(probe) if follows_probe => (build, replay(probe)),
                 Buffered::Small(probe) => (probe, replay(build)),
                 Buffered::Large(probe) => return join_large((replay(build), probe)),

@@ -13,6 +13,7 @@ use rutile_expr::types::Datum;
 use crate::operator;
 use crate::operator::{ExecContext, RowStream};
 use rutile_error::Result;
+use rutile_planner::context::FastPath;
 use rutile_planner::plan::physical::HashJoin;
 
 /// Maximum number of keys in a runtime filter. A larger set is costly to send with each request and not
@@ -23,7 +24,7 @@ const KEYS_MAX: usize = 1 << 20;
 struct FilterBuilder {
     key: Expr,
     slot: usize,
-    /// The keys so far; `None` once there are too many.
+    /// The keys so far; `None` if there are too many, or runtime filters are off.
     keys: Option<RuntimeFilterBuilder>,
 }
 
@@ -40,7 +41,8 @@ pub(crate) fn with_runtime_filters(
     let new_builder = |(index, slot): &(usize, usize)| {
         let (left, right) = &join.on[*index];
         let key = if join.build_right { right } else { left };
-        FilterBuilder { key: key.clone(), slot: *slot, keys: Some(RuntimeFilterBuilder::default()) }
+        let keys = ctx.statement.allows(FastPath::AdaptiveJoins).then(RuntimeFilterBuilder::default);
+        FilterBuilder { key: key.clone(), slot: *slot, keys }
     };
     let builders: Vec<FilterBuilder> = join.runtime_filters.iter().map(new_builder).collect();
     let builders = Arc::new(Mutex::new((builders, ctx.statement.memory.reserve())));

@@ -29,6 +29,7 @@ use rutile_catalog::model::{IndexInfo, TableInfo};
 use rutile_catalog::table::index_kind::{handle_of_entry, spatial};
 use rutile_catalog::table::row::{row_key, table_of_key};
 use rutile_error::Result;
+use rutile_planner::context::FastPath;
 use rutile_planner::plan::physical::{IndexLookup, PhysicalPlan};
 use rutile_planner::plan::range::AccessConditions;
 
@@ -75,7 +76,10 @@ pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext)
     let may_push_down = (sources.iter().all(|source| matches!(source.entries, Entries::PendingRequest(_)))
         || (in_any_order && reader.feeds_aggregate))
         && gather::can_filter(&reader.filter, ctx);
-    if reader.index.kind.is_btree() && (!may_push_down || expected_rows <= WHOLE_ROWS_MAX as f64) {
+    if reader.index.kind.is_btree()
+        && ctx.statement.allows(FastPath::RowLookups)
+        && (!may_push_down || expected_rows <= WHOLE_ROWS_MAX as f64)
+    {
         for source in &mut sources {
             if let (Some(index), Entries::Scan(pages)) = (&source.index, &mut source.entries) {
                 pages.set_row_lookup(Some(describe_key(&reader.access.table, index)));

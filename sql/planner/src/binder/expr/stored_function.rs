@@ -15,7 +15,7 @@ use rutile_parser::ast;
 
 use crate::binder::scope::{Clause, ScopeChain};
 use crate::binder::{BindContext, Binder, ExprScope, is_aggregate};
-use crate::context::StatementContext;
+use crate::context::{FastPath, StatementContext};
 use crate::plan::RoutineUse;
 
 /// Maximum length of a body that is parsed to find out whether it can be inlined.
@@ -32,7 +32,7 @@ pub fn bind_scalar(
     operands: Vec<Expr>,
     statement: &StatementContext,
 ) -> Result<Option<Expr>> {
-    if expr.any(&mut ast::Expr::is_subquery) {
+    if !statement.allows(FastPath::DirectExpressions) || expr.any(&mut ast::Expr::is_subquery) {
         return Ok(None);
     }
     let mut binder = Binder::new(BindContext { statement, param_types: &[] }, 0);
@@ -99,7 +99,10 @@ impl Binder<'_> {
     /// Returns the value of a function that consists of `RETURN expr`, if evaluating that in place is equivalent.
     fn inline(&mut self, routine: &StoredProgram, args: &[Expr]) -> Option<Expr> {
         let statement = self.ctx.statement;
-        if routine.body.len() > INLINED_BODY_BYTES_MAX || routine.sql_mode != statement.eval.sql_mode.0 {
+        if !statement.allows(FastPath::InlinedFunctions)
+            || routine.body.len() > INLINED_BODY_BYTES_MAX
+            || routine.sql_mode != statement.eval.sql_mode.0
+        {
             return None;
         }
         let program = routine.parse().ok()?;

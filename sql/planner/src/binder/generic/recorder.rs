@@ -19,6 +19,7 @@ use super::text::{ShapedText, has_input, is_standalone, position, positions};
 use super::titles::{self, Title};
 use crate::binder::scope::{Clause, ScopeChain};
 use crate::binder::{Binder, ExprScope, is_aggregate};
+use crate::context::FastPath;
 use crate::plan::exprs::same_expr;
 
 /// Factor by which a number in a LIMIT clause may differ from the one that the plan was built for.
@@ -280,6 +281,7 @@ impl Binder<'_> {
         site.plain = PlainLiterals::find(&site.template, &site.operands, eval, argument_of).filter(|plain| {
             let mut copied = Vec::new();
             !site.keeps_length
+                && ctx.statement.allows(FastPath::PlainLiterals)
                 && plain.copy(text.shape, text.text, &mut copied).is_some()
                 && copied == recorder.values[start..]
         });

@@ -16,6 +16,7 @@ use super::text::{ShapedText, has_input, position};
 use super::titles::{self, Title};
 use crate::binder::scope::{Clause, ScopeChain};
 use crate::binder::{BindContext, Binder, ExprScope};
+use crate::context::FastPath;
 use crate::plan::{InsertSource, InsertValue, Plan, PlanBody};
 
 /// A number in a LIMIT clause, and the values for which the plan is used.
@@ -143,6 +144,7 @@ impl Substitution {
             template.values.iter().map(|value| position(value).is_some() || has_input(value)).collect();
         let chain = Rc::new(ScopeChain::default());
         let mut names = ExprScope::new(&chain, Clause::Values);
+        let allows_plain = ctx.statement.allows(FastPath::PlainLiterals);
         rows.reserve(count);
         let bound = Binder::new(ctx, 0).nested(|binder| {
             for row in 0..count {
@@ -153,10 +155,12 @@ impl Substitution {
                         continue;
                     }
                     let (value, skipped) = (&template.values[index], row * template.literal_count);
-                    let plain = position(value).and_then(|LiteralPosition { element, .. }| {
-                        let element = skipped + usize::from(element);
-                        plain_literals::bind(text, template.argument, element, &ctx.statement.eval)
-                    });
+                    let plain = position(value).filter(|_| allows_plain).and_then(
+                        |LiteralPosition { element, .. }| {
+                            let element = skipped + usize::from(element);
+                            plain_literals::bind(text, template.argument, element, &ctx.statement.eval)
+                        },
+                    );
                     if let Some(literal) = plain {
                         values.push(InsertValue::Expr(literal));
                         continue;
