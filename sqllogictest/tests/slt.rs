@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use rutile_slt::fuzz::{Corpus, FuzzTarget, Limits, fuzz_mutations, partition};
+use anyhow::{Context, Result, bail, ensure};
+use rutile_slt::fuzz::{Corpus, FuzzTarget, Limits, compare_fast_paths, fuzz_mutations, partition};
 use rutile_slt::plans::{self, Session};
 use rutile_slt::schedules::{Case, Engine, Server, Verdict, case_files, replay};
 use rutile_slt::{Mode, cases_dir, files, run_file, run_file_on_cluster, run_file_on_tikv};
@@ -189,6 +189,18 @@ async fn ternary_logic_partitions_cover_the_table() -> Result<()> {
     for seed in 1..=40 {
         let mismatch = partition(&server, seed).await?;
         ensure!(mismatch.is_none(), "{}", mismatch.unwrap_or_default());
+    }
+    db.stop()
+}
+
+/// The first round turns all fast paths off, and the second some of them.
+#[tokio::test]
+async fn fast_paths_agree_with_general_paths() -> Result<()> {
+    let mut db = Playground::start()?;
+    for seed in 0..2 {
+        if let Some(finding) = compare_fast_paths(&db, seed).await? {
+            bail!("seed {seed}: {finding}");
+        }
     }
     db.stop()
 }

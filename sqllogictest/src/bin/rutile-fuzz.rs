@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
-use rutile_slt::fuzz::{Corpus, FuzzTarget, Limits, compare, fuzz_mutations, partition};
+use rutile_slt::fuzz::{Corpus, FuzzTarget, Limits, compare, compare_fast_paths, fuzz_mutations, partition};
 use rutile_slt::{address_from_env, cases_dir, files, number_from_env};
 use rutile_tests::process::Playground;
 
@@ -56,10 +56,12 @@ async fn main() -> Result<ExitCode> {
             findings += 1;
             println!("{mismatch}\n");
         }
+        let difference =
+            compare_fast_paths(&playground, seed).await.with_context(|| format!("seed {seed}"))?;
         let report = fuzz_mutations(&mut playground, &corpus, limits, seed).await;
         let report = report.with_context(|| format!("seed {seed}"))?;
         statements += report.statements;
-        for (number, finding) in report.findings.iter().enumerate() {
+        for (number, finding) in difference.iter().chain(&report.findings).enumerate() {
             findings += 1;
             let file = save(format!("seed_{seed}_{number}.sql"), &finding.script())?;
             println!("{}: {finding}\n", file.display());

@@ -1,4 +1,4 @@
-//! SQL fuzzer with three oracles:
+//! SQL fuzzer with four oracles:
 //!
 //! - Differential testing. Each round creates two tables, modifies their rows and queries both servers. A
 //!   script on which they differ is minimized and saved as an `.slt` case with the peer's results.
@@ -6,11 +6,15 @@
 //!   the whole table, whichever index is used.
 //! - Mutation. No variant of a statement from the `.slt` cases may harm the server or other connections, and its
 //!   result must not depend on how the server executes it.
+//! - Fast paths. A script has the same responses and leaves the same rows if they are turned off.
 
 mod expr;
+mod fast_paths;
 mod mutation;
 mod script;
+mod template;
 
+pub use self::fast_paths::compare_fast_paths;
 pub use self::mutation::{Corpus, Finding, Limits, Report, fuzz_mutations};
 
 use anyhow::Result;
@@ -62,6 +66,11 @@ impl FuzzTarget {
         }
         Ok(conn)
     }
+}
+
+/// Formats a row as a list of SQL literals.
+fn format_row(row: mysql_async::Row) -> String {
+    row.unwrap().iter().map(|value| value.as_sql(true)).collect::<Vec<_>>().join(", ")
 }
 
 async fn execute(conn: &mut SltConnection, statement: &FuzzStatement) -> Result<Response> {

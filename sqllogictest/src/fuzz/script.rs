@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use super::expr::{ExprKind, FuzzExpr};
 
 /// Column types, each with the type of its values.
-const COLUMNS: [(&str, ExprKind); 14] = [
+pub const COLUMNS: [(&str, ExprKind); 14] = [
     ("INT", ExprKind::Number),
     ("INT UNSIGNED", ExprKind::Number),
     ("TINYINT", ExprKind::Number),

@@ -38,7 +38,7 @@ pub async fn change_time_zone(rng: &mut StdRng, watchdog: &mut Watchdog<'_>) -> 
     Ok(statement)
 }
 
-/// Runs a query with and without the plan cache, the binary protocol, pushdown and indexes, and records any
+/// Runs a query with and without the plan cache, the binary protocol, fast paths and indexes, and records any
 /// difference in its result.
 ///
 /// # Errors
@@ -54,7 +54,7 @@ pub async fn check_query(rng: &mut StdRng, watchdog: &mut Watchdog<'_>, sql: &st
     change_time_zone(rng, watchdog).await?;
     watchdog.run(&parameters.other_text).await?;
     let set_zone = change_time_zone(rng, watchdog).await?;
-    let Outcome::Rows(expected) = run_without(watchdog, "rutile_text_plan_cache", sql).await? else {
+    let Outcome::Rows(expected) = run_without(watchdog, &["rutile_text_plan_cache"], sql).await? else {
         return Ok(());
     };
     watchdog.run(&parameters.other_text).await?;
@@ -69,7 +69,8 @@ pub async fn check_query(rng: &mut StdRng, watchdog: &mut Watchdog<'_>, sql: &st
             results.push(("with parameters", true, watchdog.send(&parameters.text, request).await?));
         }
         if let Some(unindexed) = without_indexes(&tokens) {
-            results.push(("without pushdown", true, run_without(watchdog, "rutile_coprocessor", sql).await?));
+            let general = run_without(watchdog, &["rutile_coprocessor", "rutile_fast_paths"], sql).await?;
+            results.push(("without pushdown and fast paths", true, general));
             results.push(("without indexes", true, watchdog.run(&unindexed).await?));
         }
     }
@@ -95,7 +96,7 @@ pub async fn check_query(rng: &mut StdRng, watchdog: &mut Watchdog<'_>, sql: &st
                     || reads_arbitrary_row(watchdog, sql).await?);
         // The query is repeated, because a nested view can hide a volatile function.
         if !is_exempt
-            && run_without(watchdog, "rutile_text_plan_cache", sql).await? == Outcome::Rows(expected)
+            && run_without(watchdog, &["rutile_text_plan_cache"], sql).await? == Outcome::Rows(expected)
         {
             watchdog.find(format!("different result {variant} after {set_zone}: {difference}"), sql);
         }
@@ -130,11 +131,12 @@ async fn reads_arbitrary_row(watchdog: &mut Watchdog<'_>, sql: &str) -> Result<b
     Ok(matches!(outcome, Outcome::Error { code, .. } if NOT_GROUPED.contains(&code)))
 }
 
-/// Runs a query with a Boolean session variable turned off.
-async fn run_without(watchdog: &mut Watchdog<'_>, variable: &str, sql: &str) -> Result<Outcome> {
-    watchdog.run(&format!("SET {variable} = OFF")).await?;
+/// Runs a query with all switches of some session variables turned off.
+async fn run_without(watchdog: &mut Watchdog<'_>, variables: &[&str], sql: &str) -> Result<Outcome> {
+    let set = |value: &str| format!("SET {} = {value}", variables.join(&format!(" = {value}, ")));
+    watchdog.run(&set("0")).await?;
     let outcome = watchdog.run(sql).await?;
-    watchdog.run(&format!("SET {variable} = ON")).await?;
+    watchdog.run(&set("DEFAULT")).await?;
     Ok(outcome)
 }
 

@@ -30,6 +30,7 @@ use rutile_tests::process::Playground;
 
 pub use self::corpus::Corpus;
 use self::tokens::{Tokens, pick};
+pub(super) use self::watchdog::INTERNAL_ERROR;
 use self::watchdog::{Outcome, Watchdog};
 use super::script::FuzzSchema;
 
@@ -60,10 +61,10 @@ impl Default for Limits {
 /// A statement that harmed the server or returned an inconsistent result.
 #[derive(Debug)]
 pub struct Finding {
-    problem: String,
-    statement: String,
+    pub(super) problem: String,
+    pub(super) statement: String,
     /// The earlier statements of the round that may have changed the session or its data.
-    history: Vec<String>,
+    pub(super) history: Vec<String>,
 }
 
 impl Finding {

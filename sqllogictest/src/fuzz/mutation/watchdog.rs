@@ -25,7 +25,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// The server is restarted if a statement exceeds the latency limit by this much.
 const HANG_TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of internal errors, and the start of the messages that have it without being internal errors.
-const INTERNAL_ERROR: u16 = 1105;
+pub const INTERNAL_ERROR: u16 = 1105;
 const ORDINARY_MESSAGES: [&str; 5] =
     ["XPATH", "Only constant XPATH", "Unknown XPATH", "A binding's", "Can't find"];
 
