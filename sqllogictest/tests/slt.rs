@@ -207,7 +207,7 @@ async fn fast_paths_agree_with_general_paths() -> Result<()> {
 
 /// Variants of the statements in a few files neither harm the server nor depend on how they are executed. The
 /// files are fixed, so that a new case does not change the statements. Delays are left to `make fuzz-sql`, because
-/// other tests share the CPUs.
+/// other tests share the CPUs. Only the last round is hostile.
 #[tokio::test]
 async fn server_survives_mutated_statements() -> Result<()> {
     let files = [
@@ -222,6 +222,7 @@ async fn server_survives_mutated_statements() -> Result<()> {
     let mut db = Playground::start()?;
     let mut findings = vec![];
     for seed in 0..files.len() as u64 {
+        let limits = Limits { is_hostile: seed + 1 == files.len() as u64, ..limits };
         let report = fuzz_mutations(&mut db, &corpus, limits, seed).await?;
         findings.extend(report.findings.iter().map(|finding| format!("seed {seed}: {finding}")));
     }

@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | `FUZZ_SEED` | Seed of the first round | The current time |
 //! | `FUZZ_SECONDS`, `FUZZ_ROUNDS` | No round starts after this time or number of rounds | 60, unlimited |
-//! | `FUZZ_SCALE` | Maximum length of scaled lists and depth of scaled nesting | 20000 |
+//! | `FUZZ_SCALE` | Maximum length of scaled lists and depth of scaled nesting; wide values grow with it | 20000 |
 //! | `FUZZ_LATENCY_MS` | Limit for KILL, and for the response to another connection | 1000 |
 //! | `FUZZ_CASES` | Directory for the scripts that reproduce the findings | `fuzz-cases` |
 
@@ -40,7 +40,7 @@ async fn main() -> Result<ExitCode> {
     limits.latency =
         Duration::from_millis(number_from_env("FUZZ_LATENCY_MS", limits.latency.as_millis() as u64)?);
     let mut playground = Playground::start()?;
-    let subject = FuzzTarget::new("127.0.0.1", playground.ports.sql);
+    let subject = |playground: &Playground| FuzzTarget::new("127.0.0.1", playground.ports.sql);
     let peer = address_from_env("MYSQL_PEER")?.map(|(host, port)| FuzzTarget::new(&host, port));
     if peer.is_none() {
         println!("no MYSQL_PEER=host:port: the server is compared with itself only");
@@ -52,7 +52,7 @@ async fn main() -> Result<ExitCode> {
             break;
         }
         rounds += 1;
-        if let Some(mismatch) = partition(&subject, seed).await? {
+        if let Some(mismatch) = partition(&subject(&playground), seed).await? {
             findings += 1;
             println!("{mismatch}\n");
         }
@@ -67,7 +67,7 @@ async fn main() -> Result<ExitCode> {
             println!("{}: {finding}\n", file.display());
         }
         let Some(peer) = &peer else { continue };
-        if let Some(case) = compare(&subject, peer, seed).await? {
+        if let Some(case) = compare(&subject(&playground), peer, seed).await? {
             findings += 1;
             println!("{}:\n{case}", save(format!("seed_{seed}.slt"), &case)?.display());
         }

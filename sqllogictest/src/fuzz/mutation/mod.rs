@@ -11,12 +11,23 @@
 //! | `wrap` | Wraps it in EXPLAIN, PREPARE, a view, a CTE, a subquery or INSERT … SELECT |
 //! | `watchdog` | Detects aborts, internal errors, excess memory, slow KILLs and stalled connections |
 //! | `equivalence` | Compares the ways to execute a query, and runs ADMIN CHECK TABLE |
+//!
+//! The hostile part of a round follows:
+//!
+//! | Module | Role |
+//! |---|---|
+//! | `hostile` | Generates a third script, with wide values, long literals, schema changes and account statements |
+//! | `stall` | Checks that a stalled client loses its locks |
+//! | `restart` | Checks that the server starts again after a crash, with the same data and accounts |
 
 mod client;
 mod corpus;
 mod equivalence;
+mod hostile;
 mod mutate;
+mod restart;
 mod scale;
+mod stall;
 mod tokens;
 mod watchdog;
 mod wrap;
@@ -50,11 +61,18 @@ pub struct Limits {
     pub latency: Duration,
     /// Maximum length of a scaled list, and maximum depth of scaled nesting.
     pub scale: usize,
+    /// Whether a round ends with hostile statements, a stalled client and a restart.
+    pub is_hostile: bool,
 }
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits { run_time: Duration::from_millis(300), latency: Duration::from_secs(1), scale: 20_000 }
+        Limits {
+            run_time: Duration::from_millis(300),
+            latency: Duration::from_secs(1),
+            scale: 20_000,
+            is_hostile: true,
+        }
     }
 }
 
@@ -99,7 +117,7 @@ pub struct Report {
 }
 
 /// Runs one round. The seed determines its statements. It drops the server's databases, and restarts the server
-/// after an abort or a hang.
+/// after an abort or a hang. A server that does not survive the final restart is replaced by one on other ports.
 ///
 /// # Errors
 ///
@@ -117,7 +135,19 @@ pub async fn fuzz_mutations(
     for script in [corpus.script(seed), generated.as_slice()] {
         run_script(&mut rng, &mut watchdog, script, corpus, limits.scale).await?;
     }
-    let mut report = watchdog.finish().await;
+    if limits.is_hostile {
+        for statement in hostile::setup(&mut rng, limits.scale) {
+            watchdog.run(&statement).await?;
+        }
+        let script = hostile::script(&mut rng, limits.scale);
+        run_script(&mut rng, &mut watchdog, &script, corpus, limits.scale).await?;
+    }
+    let (mut report, history) = watchdog.finish().await;
+    if limits.is_hostile {
+        report.findings.extend(stall::check(&mut rng, server, limits, seed.is_multiple_of(2)).await?);
+        let problem = restart::check(server).await?;
+        report.findings.extend(problem.map(|problem| Finding { problem, statement: String::new(), history }));
+    }
     // A panic in a background task reaches no client.
     let log = server.log();
     for line in log.get(log_start..).unwrap_or_default().lines().filter(|line| line.contains("panicked")) {

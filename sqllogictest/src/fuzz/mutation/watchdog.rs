@@ -23,7 +23,7 @@ const RUNAWAY_BYTES: u64 = 2 << 30;
 /// Interval between probes of a server that is running a statement.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// The server is restarted if a statement exceeds the latency limit by this much.
-const HANG_TIMEOUT: Duration = Duration::from_secs(20);
+pub const HANG_TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of internal errors, and the start of the messages that have it without being internal errors.
 pub const INTERNAL_ERROR: u16 = 1105;
 const ORDINARY_MESSAGES: [&str; 5] =
@@ -100,11 +100,11 @@ impl<'a> Watchdog<'a> {
         Ok(Watchdog { server, limits, session, observer, history, is_stopped: false, report })
     }
 
-    /// Closes the connections and returns the report.
-    pub async fn finish(self) -> Report {
+    /// Closes the connections and returns the report, with the history of the session.
+    pub async fn finish(self) -> (Report, Vec<String>) {
         self.session.disconnect().await.ok();
         self.observer.disconnect().await.ok();
-        self.report
+        (self.report, self.history)
     }
 
     /// Records a finding about `statement`.
