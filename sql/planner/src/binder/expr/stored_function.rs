@@ -143,7 +143,8 @@ impl Binder<'_> {
                         .ok()?;
                 (eval.warnings.count() == 0).then(|| Expr::literal(stored, to.clone()))
             }
-            Expr::Column { .. } | Expr::Param { .. } => {
+            // A stored date may be one that the function's `sql_mode` rejects as an argument.
+            Expr::Column { .. } | Expr::Param { .. } if from.family() != Family::Time => {
                 let is_same = from.clone().with_not_null(false) == *to
                     && (!to.is_string() || matches!(arg, Expr::Column { .. }));
                 let is_wider = from.family() == Family::Int
