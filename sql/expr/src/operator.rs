@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::{Arc, LazyLock};
 
 use arrow::array::{ArrayRef, AsArray};
-use arrow::array::{RecordBatch, UInt64Array};
-use arrow::compute::SortOptions;
+use arrow::array::{RecordBatch, UInt32Array, UInt64Array};
+use arrow::compute::{SortOptions, take};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_common::{DataFusionError, Result as DfResult};
@@ -32,21 +32,44 @@ use rutile_base::MemoryTracker;
 
 /// Maximum number of rows per batch.
 pub const BATCH_ROWS_MAX: usize = 8192;
-/// Size to which an operator that repeats rows limits its batches.
-const BATCH_BYTES_MAX: usize = 64 << 20;
+/// Size to which an operator that repeats or combines rows limits its batches.
+pub const BATCH_BYTES_MAX: usize = 64 << 20;
+
+/// Returns the offsets of a column's values, if they are strings.
+fn string_offsets(column: &ArrayRef) -> Option<&[i32]> {
+    match column.data_type() {
+        DataType::Utf8 => Some(column.as_string::<i32>().value_offsets()),
+        DataType::Binary => Some(column.as_binary::<i32>().value_offsets()),
+        _ => None,
+    }
+}
+
+/// Returns the size of all strings in the columns.
+#[must_use]
+pub fn string_bytes(columns: &[ArrayRef]) -> usize {
+    let total = |offsets: &[i32]| (offsets[offsets.len() - 1] - offsets[0]) as usize;
+    columns.iter().filter_map(string_offsets).map(total).sum()
+}
 
 /// Returns an upper bound on the size of the strings in one row of a batch.
 #[must_use]
 pub fn row_bytes_max(batch: &RecordBatch) -> usize {
-    let longest = |column: &ArrayRef| {
-        let offsets = match column.data_type() {
-            DataType::Utf8 => column.as_string::<i32>().value_offsets(),
-            DataType::Binary => column.as_binary::<i32>().value_offsets(),
-            _ => return 0,
-        };
-        offsets.windows(2).map(|ends| ends[1] - ends[0]).max().unwrap_or(0) as usize
-    };
-    batch.columns().iter().map(longest).sum()
+    let longest =
+        |offsets: &[i32]| offsets.windows(2).map(|ends| ends[1] - ends[0]).max().unwrap_or(0) as usize;
+    batch.columns().iter().filter_map(string_offsets).map(longest).sum()
+}
+
+/// Returns the values at `indices`, which may repeat, unless they would exceed the memory quota.
+pub(crate) fn take_within_quota(
+    values: &ArrayRef,
+    indices: &UInt32Array,
+    memory: &MemoryTracker,
+) -> Result<ArrayRef> {
+    if let Some(offsets) = string_offsets(values) {
+        let bytes = |row: u32| (offsets[row as usize + 1] - offsets[row as usize]) as usize;
+        memory.check_available(indices.iter().flatten().map(bytes).sum())?;
+    }
+    Ok(take(values, indices, None)?)
 }
 
 /// Returns the number of rows of up to `row_bytes` that fit in a batch.

@@ -23,8 +23,6 @@ const FIRST_PAGE_SIZE: usize = 128;
 const FIRST_MULTI_RANGE_PAGE_SIZE: usize = 512;
 /// Maximum number of pairs per page.
 const PAGE_SIZE_MAX: usize = 4096;
-/// Size to which the pages after the first are limited, estimated from the values of the previous page.
-const PAGE_BYTES: usize = 16 << 20;
 
 /// A buffered write, where `None` is a delete.
 type BufferedWrite = (Bytes, Option<Bytes>);
@@ -53,6 +51,8 @@ pub struct TxnScanner {
     page_size: usize,
     buffered: VecDeque<BufferedWrite>,
     own_writes: Option<OwnWrites>,
+    /// The pairs that have been read, but did not fit in the last page.
+    surplus: Vec<KvPair>,
     /// Set if the pairs are index entries whose rows the stores should read too.
     row_lookup: Option<RowLookup>,
     /// The rows that arrived with the last page.
@@ -80,6 +80,7 @@ impl TxnScanner {
             limit_left: options.limit.unwrap_or(usize::MAX),
             buffered: VecDeque::new(),
             own_writes: None,
+            surplus: Vec::new(),
             row_lookup: None,
             rows: Vec::new(),
         }
@@ -151,10 +152,11 @@ impl TxnScanner {
         std::mem::take(&mut self.rows).into_iter().map(row)
     }
 
-    /// Returns the ranges that have not been read from the stores, in scan order, unless buffered writes remain.
+    /// Returns the ranges that have not been read from the stores, in scan order, unless pairs in memory remain.
     #[must_use]
     pub fn unread_ranges(&self) -> Option<&VecDeque<KeyRange>> {
-        (self.buffered.is_empty() && self.own_writes.is_none()).then_some(&self.ranges)
+        (self.buffered.is_empty() && self.own_writes.is_none() && self.surplus.is_empty())
+            .then_some(&self.ranges)
     }
 
     /// Passes over at most `pairs_max` pairs, and at most a page, without reading their values. Returns their
@@ -166,21 +168,23 @@ impl TxnScanner {
     pub async fn skip(&mut self, pairs_max: usize) -> Result<usize> {
         let limit = pairs_max.min(self.limit_left).min(PAGE_SIZE_MAX);
         let mut skipped = 0;
-        while skipped == 0 && limit > 0 && self.buffered.is_empty() && !self.ranges.is_empty() {
+        let can_skip = limit > 0 && self.buffered.is_empty() && self.surplus.is_empty();
+        while skipped == 0 && can_skip && !self.ranges.is_empty() {
             skipped = self.fetch(limit, limit, true).await?.len();
         }
         self.limit_left -= skipped;
         Ok(skipped)
     }
 
-    /// Returns the next non-empty page, or `None` at the end.
+    /// Returns the next non-empty page, or `None` at the end. Like a store's response, a page ends with the value that
+    /// reaches the size limit, even if it comes from memory.
     ///
     /// # Errors
     ///
     /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
     /// GC safe point.
     pub async fn next_page(&mut self) -> Result<Option<Vec<KvPair>>> {
-        while self.limit_left > 0 {
+        while self.surplus.is_empty() && self.limit_left > 0 {
             if self.ranges.is_empty() && self.buffered.is_empty() {
                 let Some(own_writes) = self.own_writes.take() else { return Ok(None) };
                 own_writes.txn.with_state(|state| state.check_running())?;
@@ -189,12 +193,16 @@ impl TxnScanner {
             let stored = self.fetch_page().await?;
             let mut merged = if self.buffered.is_empty() { stored } else { self.merge(stored) };
             merged.truncate(self.limit_left);
-            if !merged.is_empty() {
-                self.limit_left -= merged.len();
-                return Ok(Some(merged));
-            }
+            self.limit_left -= merged.len();
+            self.surplus = merged;
         }
-        Ok(None)
+        let mut bytes = 0;
+        let last = self.surplus.iter().position(|pair| {
+            bytes += pair.value.len() as u64;
+            bytes >= RESPONSE_BYTES_MAX
+        });
+        let rest = last.map_or_else(Vec::new, |last| self.surplus.split_off(last + 1));
+        Ok(Some(std::mem::replace(&mut self.surplus, rest)).filter(|page| !page.is_empty()))
     }
 
     /// Returns up to `size` stored pairs from the first region, and the part of the range that is left.
@@ -266,12 +274,8 @@ impl TxnScanner {
     /// Fetches the next page of stored pairs, which may be empty.
     async fn fetch_page(&mut self) -> Result<Vec<KvPair>> {
         let size = self.page_size;
-        let limit = self.limit_left.saturating_add(self.buffered.len()).min(size);
-        let pairs = self.fetch(limit, size, self.key_only).await?;
-        let pair_bytes = pairs.iter().map(|pair| pair.value.len()).sum::<usize>() / pairs.len().max(1);
-        let size_max = (PAGE_BYTES / pair_bytes.max(1)).clamp(1, PAGE_SIZE_MAX);
-        self.page_size = (size * if size < FIRST_PAGE_SIZE { 4 } else { 2 }).min(size_max);
-        Ok(pairs)
+        self.page_size = (size * if size < FIRST_PAGE_SIZE { 4 } else { 2 }).min(PAGE_SIZE_MAX);
+        self.fetch(self.limit_left.saturating_add(self.buffered.len()).min(size), size, self.key_only).await
     }
 
     /// Fetches at most `limit` pairs of at most `ranges_max` ranges from one store, and advances `ranges`. The

@@ -1,10 +1,14 @@
 //! Filters and projections over record batches.
 
-use arrow::array::ArrayRef;
+use arrow::array::{ArrayRef, UInt32Array};
+use arrow::compute::take;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
+use futures::StreamExt;
+use rutile_expr::operator::{row_bytes_max, rows_per_batch};
 use rutile_expr::{EvalContext, Expr};
 
+use super::RowStream;
 use super::datafusion::BATCH_ROWS_MAX;
 use rutile_error::{Error, Result};
 
@@ -77,6 +81,32 @@ pub fn compute_in_slices(
             return Some(part);
         }
     })
+}
+
+/// Returns a copy of the row of `input` at each of `positions`, followed by the next row of `appended`. The copies are made
+/// batch by batch, so that a wide row can be repeated any number of times.
+pub(super) fn append_to_copies(
+    input: RecordBatch,
+    positions: Vec<u32>,
+    appended: Vec<ArrayRef>,
+    schema: SchemaRef,
+) -> RowStream {
+    let (count, step) = (positions.len(), rows_per_batch(row_bytes_max(&input)));
+    let positions = UInt32Array::from(positions);
+    let part = move |start: usize| -> Result<RecordBatch> {
+        let rows = step.min(count - start);
+        let mut columns = Vec::with_capacity(schema.fields().len());
+        for column in input.columns() {
+            columns.push(take(column, &positions.slice(start, rows), None)?);
+        }
+        // Copy the values, as a slice would retain and be charged for the whole array.
+        let range = || UInt32Array::from_iter_values(start as u32..(start + rows) as u32);
+        for column in &appended {
+            columns.push(if rows == count { ArrayRef::clone(column) } else { take(column, &range(), None)? });
+        }
+        batch(&schema, columns, rows)
+    };
+    futures::stream::iter((0..count).step_by(step).map(part)).boxed()
 }
 
 /// Builds a batch with an explicit row count, so that it may have rows but no columns.

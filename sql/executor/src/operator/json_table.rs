@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, UInt32Array};
-use arrow::compute::take;
+use arrow::array::{Array, ArrayRef};
 use arrow::record_batch::RecordBatch;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use rutile_expr::array::{ColumnBuilder, datum_at};
 use rutile_expr::types::Datum;
 use rutile_expr::types::json::JsonView;
@@ -15,7 +14,7 @@ use super::datafusion::BATCH_ROWS_MAX;
 use super::filter;
 use super::{ExecContext, RowStream};
 use crate::operator;
-use rutile_error::Result;
+use rutile_error::{Error, Result};
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::physical::PhysicalJsonTable;
 
@@ -28,28 +27,17 @@ pub(crate) fn open(table: &PhysicalJsonTable, schema: &SchemaRef, ctx: &ExecCont
     // Conversion errors are handled by each column's ON ERROR clause, not by the statement's SQL mode.
     let strict = Arc::new(EvalContext { on_bad_value: OnBadValue::Fail, ..ctx.eval.for_folding() });
     let eval = Arc::clone(&ctx.eval);
-    let rows = input.flat_map(move |batch| {
-        let (table, schema) = (Arc::clone(&table), Arc::clone(&schema));
-        let (strict, eval) = (Arc::clone(&strict), Arc::clone(&eval));
-        let mut parts = batch.and_then(|batch| {
-            let documents = table.document.eval(&eval, &batch)?;
-            Ok(JsonTableBatch { table, schema, strict, batch, documents, next: 0 })
+    let rows = input.map(move |batch| {
+        let (table, schema, strict) = (Arc::clone(&table), Arc::clone(&schema), Arc::clone(&strict));
+        let batch = batch?;
+        let documents = table.document.eval(&eval, &batch)?;
+        let state = JsonTableBatch { table, schema, strict, batch, documents, next: 0 };
+        let parts = futures::stream::try_unfold(state, |mut state| async move {
+            Ok::<_, Error>(state.next()?.map(|rows| (rows, state)))
         });
-        let mut failed = false;
-        futures::stream::iter(std::iter::from_fn(move || match &mut parts {
-            _ if failed => None,
-            Ok(parts) => {
-                let part = parts.next().transpose();
-                failed = matches!(part, Some(Err(_)));
-                part
-            }
-            Err(error) => {
-                failed = true;
-                Some(Err(error.clone()))
-            }
-        }))
+        Ok::<_, Error>(parts.try_flatten())
     });
-    Ok(rows.boxed())
+    Ok(rows.try_flatten().boxed())
 }
 
 /// An input batch that is partially processed.
@@ -64,7 +52,7 @@ struct JsonTableBatch {
 
 impl JsonTableBatch {
     /// Returns the rows of the next documents: about one batch, but always whole documents.
-    fn next(&mut self) -> Result<Option<RecordBatch>> {
+    fn next(&mut self) -> Result<Option<RowStream>> {
         if self.next >= self.batch.num_rows() {
             return Ok(None);
         }
@@ -97,11 +85,7 @@ impl JsonTableBatch {
                 columns.iter_mut().for_each(ColumnBuilder::push_null);
             }
         }
-        let rows = input_indices.len();
-        let input_indices = UInt32Array::from(input_indices);
-        let copies = self.batch.columns().iter().map(|column| Ok(take(column, &input_indices, None)?));
-        let mut arrays = copies.collect::<Result<Vec<_>>>()?;
-        arrays.extend(columns.iter_mut().map(ColumnBuilder::finish));
-        Ok(Some(filter::batch(&self.schema.arrow(), arrays, rows)?))
+        let arrays = columns.iter_mut().map(ColumnBuilder::finish).collect();
+        Ok(Some(filter::append_to_copies(self.batch.clone(), input_indices, arrays, self.schema.arrow())))
     }
 }

@@ -126,11 +126,13 @@ fn column_position(expr: &Expr) -> Option<usize> {
 
 fn values(rows: &[Vec<Expr>], schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
     let eval = &ctx.eval;
-    let mut arrays = Vec::with_capacity(schema.len());
+    let (mut arrays, mut reservation) = (Vec::with_capacity(schema.len()), eval.memory.reserve());
     for (position, column) in schema.columns.iter().enumerate() {
         let mut builder = rutile_expr::array::ColumnBuilder::new(&column.ty, rows.len());
         for row in rows {
-            builder.push(&row[position].eval_scalar(eval)?)?;
+            let value = row[position].eval_scalar(eval)?;
+            reservation.grow(value.as_bytes().map_or(0, <[u8]>::len))?;
+            builder.push(&value)?;
         }
         arrays.push(builder.finish());
     }

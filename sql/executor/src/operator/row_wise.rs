@@ -148,9 +148,11 @@ pub(super) fn values(rows: &[Vec<Expr>], schema: &SchemaRef, ctx: &ExecContext) 
     let batch = async move {
         let mut builders: Vec<_> =
             schema.columns.iter().map(|column| ColumnBuilder::new(&column.ty, rows.len())).collect();
+        let mut reservation = ctx.statement.memory.reserve();
         for row in &rows {
             for (expr, builder) in row.iter().zip(&mut builders) {
                 let value = ctx.eval_row(&ctx.eval, expr, &[]).await?;
+                reservation.grow(value.as_bytes().map_or(0, <[u8]>::len))?;
                 builder.push(&value)?;
             }
         }

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use rutile_base::checkpoint::Charge;
 use rutile_expr::result_metadata::{Metadata, Origin};
 use rutile_expr::types::FieldType;
+use rutile_expr::types::field_type::Family;
 
 /// Identifies a column within one statement. In a logical plan, `Expr::Column` holds this id regardless of
 /// which node computes the column. Physical planning replaces it by the position in the input batch.
@@ -55,6 +56,9 @@ pub struct Schema {
 /// Maximum number of columns for a linear search; wider schemas use a map.
 const LINEAR_SEARCH_COLUMNS_MAX: usize = 16;
 
+/// Declared length of a row's strings above which it says too little about their actual size.
+const DECLARED_BYTES_MAX: usize = 256 << 10;
+
 /// A shared reference to a [`Schema`].
 pub type SchemaRef = Arc<Schema>;
 
@@ -99,6 +103,17 @@ impl Schema {
 
     pub fn empty() -> SchemaRef {
         Arc::new(Schema::default())
+    }
+
+    /// Returns the declared length of a row's strings, or `None` if rows can be very wide, as with LONGTEXT or JSON.
+    /// DataFusion's joins need it, because they fix the number of rows per batch before they have seen any.
+    pub fn declared_row_bytes(&self) -> Option<usize> {
+        let bytes = |column: &OutputColumn| match column.ty.family() {
+            Family::String => Some(column.ty.flen as usize),
+            Family::Json => None,
+            _ => Some(0),
+        };
+        self.columns.iter().map(bytes).sum::<Option<usize>>().filter(|bytes| *bytes <= DECLARED_BYTES_MAX)
     }
 
     /// Returns the Arrow schema of this node's batches. Every field is nullable, because outer joins produce

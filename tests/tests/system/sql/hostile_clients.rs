@@ -187,8 +187,46 @@ async fn wide_values_stay_within_the_memory_quota() -> Result<()> {
         let answer = answer(&mut root, &join).await;
         ensure!(answer == expected, "{answer}");
     }
+    // The last row of `w` has 900 partners. Its column `t` is not wide yet.
+    root.query_drop("CREATE TABLE w (id INT PRIMARY KEY, k INT, t LONGTEXT)").await?;
+    root.query_drop("INSERT INTO w SELECT id, 1800, '' FROM g UNION ALL SELECT id + 900, id, '' FROM g")
+        .await?;
+    let on = "a.id + 0 = b.k AND LENGTH(a.t) < b.id - 100";
+    let exists = format!("EXISTS (SELECT 1 FROM w a WHERE {on})");
+    let outer_join = "SELECT COUNT(*), COUNT(LEFT(a.t, b.id)) FROM w b LEFT JOIN w a ON";
+    for (query, expected) in [
+        (format!("{outer_join} {on}"), "'1800''1700'"),
+        (format!("{outer_join} LENGTH(a.t) + a.id < b.id - 1790"), "'1836''45'"),
+        (format!("SELECT COUNT(*) FROM w b WHERE {exists}"), "'1700'"),
+        (format!("SELECT COUNT(*) FROM w b WHERE NOT {exists}"), "'100'"),
+        (format!("SELECT SUM({exists}) FROM w b"), "'1700'"),
+        ("UPDATE w SET t = REPEAT('a', 3000000) WHERE id = 1800".to_owned(), ""),
+        (format!("{outer_join} a.id + 0 = b.k"), "'1800''1800'"),
+    ] {
+        let answer = answer(&mut root, &query).await;
+        ensure!(answer == expected, "{query}: {answer}");
+    }
+    for repeats in [
+        "LATERAL (SELECT i.id AS n FROM w i WHERE i.id < w.id ORDER BY i.id LIMIT 900)",
+        "JSON_TABLE(CONCAT('[', REPEAT('1,', w.id), '1]'), '$[*]' COLUMNS (n FOR ORDINALITY))",
+    ] {
+        let query = format!("SELECT LEFT(t, n) > '' FROM w, {repeats} r WHERE w.id = 1800 LIMIT 1");
+        let answer = answer(&mut root, &query).await;
+        ensure!(answer == "'1'", "{query}: {answer}");
+    }
+    let merged = "EXPLAIN FORMAT = ROW SELECT /*+ MERGE_JOIN(a) */ a.t FROM w a JOIN w b USING (id)";
+    ensure!(!answer(&mut root, merged).await.contains("MergeJoin"));
+    ensure!(code(root.query_drop("SELECT FIRST_VALUE(t) OVER (ORDER BY id DESC) FROM w").await)? == 8175);
     let copies = format!("DO JSON_EXTRACT(CONCAT('[', REPEAT('1,', 1000000), '1]'){})", ", '$'".repeat(100));
     ensure!(code(root.query_drop(copies).await)? == 8175);
+    // Rows that are in memory are read in pages too.
+    root.query_drop(
+        "CREATE TEMPORARY TABLE m SELECT REPEAT('a', 1000000 + id % 2) AS t FROM g WHERE id <= 12",
+    )
+    .await?;
+    root.query_drop("SET rutile_mem_quota_query = 20000000").await?;
+    let total = answer(&mut root, "SELECT SUM(LENGTH(t)) FROM m").await;
+    ensure!(total == "'12000006'", "{total}");
     db.stop()
 }
 

@@ -15,6 +15,7 @@ use datafusion_physical_plan::SpillManager;
 use datafusion_physical_plan::metrics::{ExecutionPlanMetricsSet, SpillMetrics};
 use futures::StreamExt;
 use rutile_base::Reservation;
+use rutile_expr::operator::string_bytes;
 use rutile_expr::window::{self, Lookahead, PartitionProgress, WindowFunction, WindowRows};
 use rutile_expr::{EvalContext, Expr, registry};
 
@@ -219,7 +220,9 @@ impl WindowState {
         let mut results = Vec::with_capacity(self.functions.len());
         for function in &mut self.functions {
             let (inputs, rest) = values.split_at(function.inputs.len());
-            results.push(function.eval(&self.eval, inputs, &rows)?);
+            let result = function.eval(&self.eval, inputs, &rows)?;
+            reservation.grow(string_bytes(std::slice::from_ref(&result)))?;
+            results.push(result);
             values = rest;
         }
         let files = std::mem::take(&mut self.spill_files).into_iter();

@@ -15,6 +15,7 @@ use rutile_base::Reservation;
 use rutile_expr::array::{ColumnBuilder, DatumReader};
 use rutile_expr::convert::assignment;
 use rutile_expr::convert::assignment::AssignTarget;
+use rutile_expr::operator::{BATCH_BYTES_MAX, string_bytes};
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{EvalContext, OnBadValue};
@@ -133,8 +134,12 @@ impl RecursionRows {
         filter::batch(&self.schema.arrow(), columns.collect::<Result<_>>()?, batch.num_rows())
     }
 
-    /// Merges the recent batches into one.
+    /// Merges the recent batches into one, unless it would be too large.
     fn compact(&mut self) -> Result<()> {
+        if self.recent.iter().map(|batch| string_bytes(batch.columns())).sum::<usize>() > BATCH_BYTES_MAX {
+            self.processed.append(&mut self.recent);
+            return Ok(());
+        }
         let batch = concat_batches(&self.schema.arrow(), &self.recent)?;
         let before: usize = self.recent.iter().map(RecordBatch::get_array_memory_size).sum();
         let reserved_bytes = self.reservation.bytes() - before + batch.get_array_memory_size();

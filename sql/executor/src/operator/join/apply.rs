@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use arrow::array::{UInt32Array, new_null_array};
-use arrow::compute::{concat_batches, take};
+use arrow::array::new_null_array;
+use arrow::compute::concat_batches;
 use arrow::record_batch::RecordBatch;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use rutile_expr::array::{ColumnBuilder, datum_at};
+use rutile_expr::operator::{BATCH_BYTES_MAX, BATCH_ROWS_MAX, string_bytes};
 use rutile_expr::types::Datum;
 
 use crate::operator;
@@ -61,10 +62,12 @@ pub(crate) fn open(apply: &PhysicalApply, schema: &SchemaRef, ctx: &ExecContext)
             let ty = &schema.columns[schema.len() - 1].ty;
             let slots: Vec<usize> = apply.bindings.iter().map(|(_, slot)| *slot).collect();
             let mut values = ColumnBuilder::new(ty, batch.num_rows());
+            let mut reservation = ctx.statement.memory.reserve();
             for row in 0..batch.num_rows() {
                 ctx.statement.check_cancelled()?;
                 let outer = outer_values(&apply, &batch, row);
                 let value = cache.get_or_run(&apply.inner, kind, &slots, outer, &ctx).await?;
+                reservation.grow(value.as_bytes().map_or(0, <[u8]>::len))?;
                 values.push(&value)?;
             }
             let mut columns = batch.columns().to_vec();
@@ -90,43 +93,68 @@ fn open_rows(
     schema: SchemaRef,
     ctx: ExecContext,
 ) -> RowStream {
-    let joined = outer.then(move |batch| {
+    let joined = outer.map_ok(move |outer| {
         let (apply, schema, ctx) = (Arc::clone(&apply), Arc::clone(&schema), ctx.clone());
-        async move { join_rows(&apply, optional, batch?, &schema, &ctx).await }
+        let join = LateralJoin { apply, optional, schema, ctx, outer, row: 0, inner: None };
+        futures::stream::try_unfold(join, LateralJoin::next_rows).try_flatten()
     });
-    joined.boxed()
+    joined.try_flatten().boxed()
 }
 
-async fn join_rows(
-    apply: &Subplan,
+/// The lateral join of one batch of outer rows.
+struct LateralJoin {
+    apply: Arc<Subplan>,
     optional: bool,
-    batch: RecordBatch,
-    schema: &SchemaRef,
-    ctx: &ExecContext,
-) -> Result<RecordBatch> {
-    let inner_schema = apply.inner.schema.arrow();
-    let (mut outer_indices, mut inner_batches) = (Vec::new(), Vec::new());
-    for row in 0..batch.num_rows() {
-        ctx.statement.check_cancelled()?;
-        let slots = apply.bindings.iter().map(|(_, slot)| *slot);
-        let inner = ctx.with_params(slots.zip(outer_values(apply, &batch, row)));
-        let before = outer_indices.len();
-        let mut rows = operator::open(&apply.inner, &inner)?;
-        while let Some(part) = rows.next().await {
-            let part = part?;
-            outer_indices.resize(outer_indices.len() + part.num_rows(), row as u32);
-            inner_batches.push(part);
+    schema: SchemaRef,
+    ctx: ExecContext,
+    outer: RecordBatch,
+    /// The first outer row that is not finished.
+    row: usize,
+    /// Its remaining inner rows, once it has had any.
+    inner: Option<RowStream>,
+}
+
+impl LateralJoin {
+    /// Reads about one batch of inner rows, and joins them.
+    async fn next_rows(mut self) -> Result<Option<(RowStream, LateralJoin)>> {
+        let inner_schema = self.apply.inner.schema.arrow();
+        let (mut positions, mut batches, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while self.row < self.outer.num_rows() && positions.len() < BATCH_ROWS_MAX && bytes < BATCH_BYTES_MAX
+        {
+            let (position, is_first) = (self.row as u32, self.inner.is_none());
+            let mut rows = match self.inner.take() {
+                Some(rows) => rows,
+                None => self.open_inner()?,
+            };
+            let batch = if let Some(batch) = rows.try_next().await? {
+                self.inner = Some(rows);
+                batch
+            } else {
+                self.row += 1;
+                if !(is_first && self.optional) {
+                    continue;
+                }
+                let nulls = inner_schema.fields().iter().map(|field| new_null_array(field.data_type(), 1));
+                filter::batch(&inner_schema, nulls.collect(), 1)?
+            };
+            positions.resize(positions.len() + batch.num_rows(), position);
+            bytes += string_bytes(batch.columns());
+            batches.push(batch);
         }
-        if optional && outer_indices.len() == before {
-            let nulls = inner_schema.fields().iter().map(|field| new_null_array(field.data_type(), 1));
-            inner_batches.push(filter::batch(&inner_schema, nulls.collect(), 1)?);
-            outer_indices.push(row as u32);
+        if batches.is_empty() {
+            return Ok(None);
         }
+        let inner = concat_batches(&inner_schema, &batches)?.columns().to_vec();
+        let rows = filter::append_to_copies(self.outer.clone(), positions, inner, self.schema.arrow());
+        Ok(Some((rows, self)))
     }
-    let rows = outer_indices.len();
-    let outer_indices = UInt32Array::from(outer_indices);
-    let copies = batch.columns().iter().map(|column| Ok(take(column, &outer_indices, None)?));
-    let mut columns = copies.collect::<Result<Vec<_>>>()?;
-    columns.extend(concat_batches(&inner_schema, &inner_batches)?.columns().iter().cloned());
-    filter::batch(&schema.arrow(), columns, rows)
+
+    /// Returns the inner rows of the current outer row, without empty batches.
+    fn open_inner(&self) -> Result<RowStream> {
+        self.ctx.statement.check_cancelled()?;
+        let slots = self.apply.bindings.iter().map(|(_, slot)| *slot);
+        let ctx = self.ctx.with_params(slots.zip(outer_values(&self.apply, &self.outer, self.row)));
+        let rows = operator::open(&self.apply.inner, &ctx)?;
+        Ok(rows.try_filter(|batch| std::future::ready(batch.num_rows() > 0)).boxed())
+    }
 }

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use arrow::record_batch::RecordBatch;
-use datafusion_common::utils::memory::RecordBatchMemoryCounter;
 use futures::{StreamExt, TryStreamExt};
 use rutile_expr::array::datum_at;
+use rutile_expr::operator::{BATCH_BYTES_MAX, string_bytes};
 use rutile_expr::types::Datum;
 use rutile_expr::{Expr, registry};
 
@@ -164,10 +164,12 @@ fn chunks(
         let size = demand.as_ref().map_or(size_max, |demand| demand.batch_rows(returned).min(size_max));
         async move {
             let mut rows: usize = buffered.iter().map(RecordBatch::num_rows).sum();
-            while rows == 0 || (reads_ahead && rows < size) {
+            let mut bytes: usize = buffered.iter().map(|batch| string_bytes(batch.columns())).sum();
+            while rows == 0 || (reads_ahead && rows < size && bytes < BATCH_BYTES_MAX) {
                 let Some(batch) = outer.next().await else { break };
                 let batch = batch?;
                 rows += batch.num_rows();
+                bytes += string_bytes(batch.columns());
                 buffered.push(batch);
             }
             if rows == 0 {
@@ -233,19 +235,10 @@ impl Lookups {
                 Ok(joined.try_flatten().boxed())
             }
             _ => {
-                let mut rows = operator::open(inner, &ctx.without_demand())?;
-                let mut memory = ctx.statement.memory.reserve();
+                let rows = operator::open(inner, &ctx.without_demand())?;
                 let joined = async move {
-                    let (mut batches, mut counter) = (Vec::new(), RecordBatchMemoryCounter::new());
-                    while let Some(batch) = rows.try_next().await? {
-                        // The reader holds the memory of one batch, and the table that of all.
-                        if let Some(previous) = batches.last() {
-                            memory.grow(counter.count_batch(previous))?;
-                        }
-                        batches.push(batch);
-                    }
-                    drop((rows, memory));
-                    matcher.probe(&matcher.table(batches)?, chunk).map(futures::stream::iter)
+                    let table = matcher.read_table(rows).await?;
+                    matcher.probe(&table, chunk).map(futures::stream::iter)
                 };
                 Ok(futures::stream::once(joined).try_flatten().boxed())
             }

@@ -1,19 +1,24 @@
-//! Joins batches directly, which is much cheaper to set up than one of DataFusion's operators.
+//! Joins batches directly. This is much cheaper to set up than one of DataFusion's operators, and sizes each output
+//! batch by the width of its rows.
 //!
 //! One side is held in memory as a [`Table`], and batches of the other side probe it. The result has the order of
-//! a nested loop: that of the probe rows, and for each of them that of the table's rows.
+//! a nested loop: that of the probe rows, and for each of them that of the table's rows. If the table's side
+//! is the preserved one, the rows that depend on all probe rows come last.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, DynComparator, UInt32Array, make_comparator, new_null_array,
 };
 use arrow::buffer::NullBuffer;
-use arrow::compute::{SortOptions, concat_batches, take};
+use arrow::compute::{SortOptions, concat_batches, filter_record_batch, not, take};
 use arrow::datatypes::{DataType, Field, Float64Type, Schema, SchemaRef, UInt32Type};
 use arrow::record_batch::RecordBatch;
 use datafusion_common::hash_utils::{RandomState, create_hashes};
+use datafusion_common::utils::memory::RecordBatchMemoryCounter;
 use futures::{StreamExt, TryStreamExt};
+use parking_lot::Mutex;
 use rutile_base::Reservation;
 use rutile_expr::expr::eval::bools_to_ints;
 use rutile_expr::operator::{row_bytes_max, rows_per_batch};
@@ -35,6 +40,8 @@ const END: u32 = u32::MAX;
 pub(super) struct Matcher {
     /// The join kind, with the probe side as the preserved one: inner, left, semi, anti or mark.
     kind: JoinKind,
+    /// The join kind if the table's side is the preserved one instead. `kind` is then inner.
+    table_kind: Option<JoinKind>,
     probes_with_left: bool,
     probe_keys: Vec<Expr>,
     table_keys: Vec<Expr>,
@@ -64,7 +71,7 @@ pub(super) struct JoinSpec<'p> {
     pub on: &'p [(Expr, Expr)],
     pub null_equal: bool,
     pub filter: &'p [Expr],
-    /// Whether the left side probes. Only an inner join has a choice; otherwise the preserved side must probe.
+    /// Whether the left side probes. Only [`Matcher::join`] supports a preserved side that does not probe.
     pub probes_with_left: bool,
 }
 
@@ -76,6 +83,8 @@ pub(super) struct Table {
     /// The first row of each bucket. The length is a power of two.
     heads: Vec<u32>,
     next: Vec<u32>,
+    /// Whether each row has had a match. Empty unless the table's side is the preserved one.
+    matched: Mutex<Vec<bool>>,
     _memory: Reservation,
 }
 
@@ -83,8 +92,11 @@ impl Matcher {
     pub(super) fn new(spec: &JoinSpec<'_>, schema: SchemaRef, ctx: &ExecContext) -> Arc<Matcher> {
         let JoinSpec { kind, left, right, on, null_equal, filter, probes_with_left } = *spec;
         let keys = |of_left: bool| on.iter().map(|(l, r)| if of_left { l } else { r }).cloned().collect();
+        let preserves_table = kind != JoinKind::Inner && probes_with_left == (kind == JoinKind::Right);
+        let kind = if kind == JoinKind::Right { JoinKind::Left } else { kind };
         Arc::new(Matcher {
-            kind: if kind == JoinKind::Right { JoinKind::Left } else { kind },
+            kind: if preserves_table { JoinKind::Inner } else { kind },
+            table_kind: preserves_table.then_some(kind),
             probes_with_left,
             probe_keys: keys(probes_with_left),
             table_keys: keys(!probes_with_left),
@@ -110,7 +122,7 @@ impl Matcher {
         let count = rows.num_rows();
         let keys = self.keys(&self.table_keys, &rows)?;
         let is_hashed = count > UNHASHED_ROWS_MAX && !keys.is_empty();
-        if is_hashed {
+        if count > UNHASHED_ROWS_MAX {
             let sizes = rows.columns().iter().map(|column| column.to_data().get_slice_memory_size());
             memory.grow(sizes.sum::<Result<usize, _>>()? + count * INDEX_BYTES_PER_ROW)?;
         }
@@ -120,13 +132,65 @@ impl Matcher {
         for row in (0..count).rev().filter(|row| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(*row))) {
             next[row] = std::mem::replace(&mut heads[bucket(&hashes, row, buckets)], row as u32);
         }
-        Ok(Arc::new(Table { row_bytes_max: row_bytes_max(&rows), rows, keys, heads, next, _memory: memory }))
+        let matched = Mutex::new(vec![false; if self.table_kind.is_some() { count } else { 0 }]);
+        Ok(Arc::new(Table {
+            row_bytes_max: row_bytes_max(&rows),
+            rows,
+            keys,
+            heads,
+            next,
+            matched,
+            _memory: memory,
+        }))
+    }
+
+    /// Reads all of `rows`, and builds their table.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `rows` or [`Matcher::table`] does.
+    pub(super) async fn read_table(&self, mut rows: RowStream) -> Result<Arc<Table>> {
+        let mut memory = self.eval.memory.reserve();
+        let (mut batches, mut counter) = (Vec::new(), RecordBatchMemoryCounter::new());
+        while let Some(batch) = rows.try_next().await? {
+            // The reader holds the memory of one batch, and the table that of all.
+            if let Some(previous) = batches.last() {
+                memory.grow(counter.count_batch(previous))?;
+            }
+            batches.push(batch);
+        }
+        drop((rows, memory));
+        self.table(batches)
     }
 
     /// Joins each batch of `rows` with a table.
     pub(super) fn join(self: Arc<Self>, table: Arc<Table>, rows: RowStream) -> RowStream {
+        let last = self.table_kind.map(|kind| (Arc::clone(&self), Arc::clone(&table), kind));
+        let last = futures::stream::iter(last).flat_map(|(matcher, table, kind)| {
+            let (count, step) = (table.rows.num_rows(), rows_per_batch(table.row_bytes_max));
+            let part = move |start| matcher.preserved_rows(&table, start..count.min(start + step), kind);
+            futures::stream::iter((0..count).step_by(step).map(part))
+        });
         let joined = rows.map(move |batch| self.probe(&table, batch?).map(futures::stream::iter));
-        joined.try_flatten().boxed()
+        joined.try_flatten().chain(last).boxed()
+    }
+
+    /// Returns the output for some rows of a preserved table that is known only after the last probe.
+    fn preserved_rows(&self, table: &Table, range: Range<usize>, kind: JoinKind) -> Result<RecordBatch> {
+        let rows = table.rows.slice(range.start, range.len());
+        let matched = BooleanArray::from(table.matched.lock()[range].to_vec());
+        if kind == JoinKind::Mark {
+            let columns = rows.columns().iter().cloned().chain([bools_to_ints(&matched)]);
+            return filter::batch(&self.schema, columns.collect(), matched.len());
+        }
+        let selected = if kind == JoinKind::Semi { matched } else { not(&matched)? };
+        let rows = filter_record_batch(&rows, &selected)?;
+        // An outer join also has the columns of the probe side.
+        let (fields, mut columns) = (self.schema.fields(), rows.columns().to_vec());
+        let start = if self.probes_with_left { 0 } else { columns.len() };
+        let missing = fields.iter().skip(start).take(fields.len() - columns.len());
+        columns.splice(start..start, missing.map(|field| new_null_array(field.data_type(), rows.num_rows())));
+        filter::batch(&self.schema, columns, rows.num_rows())
     }
 
     /// Returns the batches that result from joining `rows` with a table. Some may be empty.
@@ -249,6 +313,13 @@ impl Probe {
         let first = self.row;
         let pairs = self.pairs_with_equal_keys();
         let pairs = self.filtered(pairs)?;
+        if let Some(kind) = self.matcher.table_kind {
+            let mut matched = self.table.matched.lock();
+            pairs.iter().for_each(|(_, row)| matched[*row as usize] = true);
+            if kind != JoinKind::Left {
+                return Ok(RecordBatch::new_empty(Arc::clone(&self.matcher.schema)));
+            }
+        }
         let matched_before = std::mem::take(&mut self.has_matched);
         if self.resume_at.is_some() {
             let has_matched = (matched_before && self.row == first)

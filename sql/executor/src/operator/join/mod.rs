@@ -1,5 +1,6 @@
 //! Join operators: hash join and merge join for equi-joins, and otherwise a nested loop join over one side
 //! held in memory. Small inputs are joined by the `matcher`, and large ones by DataFusion's operators.
+//! Those have a fixed number of rows per batch, so the matcher also joins large inputs whose rows can be very wide.
 
 pub mod apply;
 pub mod index_join;
@@ -21,7 +22,7 @@ use datafusion_physical_plan::joins::{
 };
 use futures::{StreamExt, TryStreamExt};
 use rutile_expr::Expr;
-use rutile_expr::operator::{BATCH_ROWS_MAX, row_bytes_max, rows_per_batch, task_context_with_batches};
+use rutile_expr::operator::{BATCH_ROWS_MAX, rows_per_batch, task_context_with_batches};
 use rutile_expr::physical::PhysicalExpression;
 
 use self::matcher::{JoinSpec, Matcher};
@@ -152,6 +153,18 @@ fn run_hash_join(
         return in_memory(join, sides, 0, schema, ctx);
     }
     let follows_probe = follows_probe(join);
+    let matcher = hash_matcher(join, follows_probe == join.build_right, schema, ctx);
+    let (join, schema, whole) = (join.without_inputs(), Arc::clone(schema), ctx.without_demand());
+    let join_large = move |sides| Ok(spill::run(Arc::new(join), sides, schema, whole, 0));
+    Ok(by_size(matcher, sides, follows_probe, ctx, join_large))
+}
+
+fn hash_matcher(
+    join: &HashJoin,
+    probes_with_left: bool,
+    schema: &SchemaRef,
+    ctx: &ExecContext,
+) -> Arc<Matcher> {
     let spec = JoinSpec {
         kind: join.kind,
         left: &join.left,
@@ -159,16 +172,29 @@ fn run_hash_join(
         on: &join.on,
         null_equal: join.null_equal,
         filter: &join.filter,
-        probes_with_left: follows_probe == join.build_right,
+        probes_with_left,
     };
-    let matcher = Matcher::new(&spec, schema.arrow(), ctx);
-    let (join, schema, whole) = (join.without_inputs(), Arc::clone(schema), ctx.without_demand());
-    let join_large = move |sides| Ok(spill::run(Arc::new(join), sides, schema, whole, 0));
-    Ok(by_size(matcher, sides, follows_probe, ctx, join_large))
+    Matcher::new(&spec, schema.arrow(), ctx)
 }
 
-/// Hash-joins the build and probe streams with the whole build side in memory. `row_bytes` is the expected size of the
-/// widest output row.
+fn loop_matcher(
+    join: &LoopJoin,
+    probes_with_left: bool,
+    schema: &SchemaRef,
+    ctx: &ExecContext,
+) -> Arc<Matcher> {
+    let LoopJoin { kind, left, right, filter } = join;
+    let spec = JoinSpec { kind: *kind, left, right, on: &[], null_equal: false, filter, probes_with_left };
+    Matcher::new(&spec, schema.arrow(), ctx)
+}
+
+/// Returns the declared length of the strings in a pair of rows, unless they can be very wide.
+fn declared_pair_bytes(left: &PhysicalPlan, right: &PhysicalPlan) -> Option<usize> {
+    Some(left.schema.declared_row_bytes()? + right.schema.declared_row_bytes()?)
+}
+
+/// Hash-joins the build and probe streams with the whole build side in memory. `row_bytes` is the size of the widest
+/// output row.
 pub(crate) fn in_memory(
     join: &HashJoin,
     (build, probe): (RowStream, RowStream),
@@ -216,7 +242,8 @@ fn merge_join(join: &HashJoin, schema: &SchemaRef, ctx: &ExecContext) -> Result<
     let order = vec![SortOptions { descending: false, nulls_first: true }; join.on.len()];
     let (kind, nulls) = (join_type(join.kind), NullEquality::NullEqualsNothing);
     let operator = SortMergeJoinExec::try_new(left, right, keys(join, ctx), residual, kind, order, nulls)?;
-    output(Arc::new(operator), 0, schema, ctx)
+    let row_bytes = declared_pair_bytes(&join.left, &join.right).unwrap_or(usize::MAX);
+    output(Arc::new(operator), row_bytes, schema, ctx)
 }
 
 pub(crate) fn loop_join(join: &LoopJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
@@ -228,45 +255,26 @@ pub(crate) fn loop_join(join: &LoopJoin, plan: &PhysicalPlan, ctx: &ExecContext)
         true => operator::open(&join.right, &ctx.with_fan_out())?,
         false => operator::open(&join.right, &whole)?,
     };
-    let spec = JoinSpec {
-        kind: join.kind,
-        left: &join.left,
-        right: &join.right,
-        on: &[],
-        null_equal: false,
-        filter: &join.filter,
-        probes_with_left: !follows_right,
-    };
-    let matcher = Matcher::new(&spec, plan.schema.arrow(), ctx);
+    let matcher = loop_matcher(join, !follows_right, &plan.schema, ctx);
     let (join, schema) = (join.clone(), Arc::clone(&plan.schema));
-    let join_large = move |(mut left, mut right): (RowStream, RowStream)| {
-        let joined = async move {
-            let row_bytes = first_row_bytes(&mut left).await + first_row_bytes(&mut right).await;
-            run_loop_join(&join, (left, right), row_bytes, &schema, &whole)
-        };
-        Ok(futures::stream::once(joined).try_flatten().boxed())
-    };
+    let join_large = move |sides| run_loop_join(&join, sides, &schema, &whole);
     Ok(by_size(matcher, (left, right), follows_right, ctx, join_large))
-}
-
-/// Returns the size of the widest row in the first batch of a stream, which keeps the batch.
-pub(super) async fn first_row_bytes(rows: &mut RowStream) -> usize {
-    let first = rows.next().await;
-    let bytes = first.iter().flatten().map(row_bytes_max).sum();
-    let rest = std::mem::replace(rows, futures::stream::empty().boxed());
-    if let Some(first) = first {
-        *rows = futures::stream::iter([first]).chain(rest).boxed();
-    }
-    bytes
 }
 
 fn run_loop_join(
     join: &LoopJoin,
     (left, right): (RowStream, RowStream),
-    row_bytes: usize,
     schema: &SchemaRef,
     ctx: &ExecContext,
 ) -> Result<RowStream> {
+    let Some(row_bytes) = declared_pair_bytes(&join.left, &join.right) else {
+        let matcher = loop_matcher(join, false, schema, ctx);
+        let joined = async move {
+            let table = matcher.read_table(left).await;
+            table.map(|table| matcher.join(table, right))
+        };
+        return Ok(futures::stream::once(joined).try_flatten().boxed());
+    };
     let left = datafusion::input(left, join.left.schema.arrow());
     let right = with_yielding(in_slices(right), ctx);
     let right = datafusion::input(right, join.right.schema.arrow());

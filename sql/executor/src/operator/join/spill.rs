@@ -9,6 +9,7 @@ use std::sync::Arc;
 use arrow::array::UInt32Array;
 use arrow::compute::{BatchCoalescer, take_record_batch};
 use arrow::datatypes::SchemaRef;
+use arrow::record_batch::RecordBatch;
 use datafusion_common::hash_utils::{RandomState, create_hashes};
 use datafusion_common::utils::memory::RecordBatchMemoryCounter;
 use datafusion_physical_plan::metrics::{ExecutionPlanMetricsSet, SpillMetrics};
@@ -16,6 +17,7 @@ use datafusion_physical_plan::spill::SpillManager;
 use datafusion_physical_plan::spill::spill_pool::{self, SpillPoolSink};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use rutile_expr::Expr;
+use rutile_expr::operator::{row_bytes_max, string_bytes};
 
 use crate::operator::datafusion::BATCH_ROWS_MAX;
 use crate::operator::join;
@@ -29,6 +31,8 @@ use rutile_planner::plan::physical::HashJoin;
 const MEMORY_DIVISOR: usize = 3;
 /// Number of partitions per side.
 const PARTITIONS: usize = 32;
+/// Size of the strings at which the buffered rows of a partition are written, however few they are.
+const BUFFER_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of a spill file. Each file is deleted once it has been read.
 const FILE_BYTES_MAX: usize = 64 << 20;
 /// Maximum depth of repartitioning. More levels would not help, as rows with the same key cannot be
@@ -38,7 +42,7 @@ const DEPTH_MAX: u64 = 2;
 /// Joins the build and probe streams, spilling if necessary. `depth` is the current level of repartitioning.
 pub(crate) fn run(
     join: Arc<HashJoin>,
-    (mut build, mut probe): (RowStream, RowStream),
+    (mut build, probe): (RowStream, RowStream),
     schema: PlanSchemaRef,
     ctx: ExecContext,
     depth: u64,
@@ -50,13 +54,15 @@ pub(crate) fn run(
         let (mut counter, mut bytes, mut buffered) = (RecordBatchMemoryCounter::new(), 0, Vec::new());
         while bytes <= bytes_max || depth == DEPTH_MAX {
             let Some(batch) = build.next().await else {
-                // An empty build side may decide the result, and the probe side is then neither read nor locked.
-                let mut row_bytes =
-                    buffered.iter().map(rutile_expr::operator::row_bytes_max).max().unwrap_or(0);
-                if bytes > 0 {
-                    row_bytes += join::first_row_bytes(&mut probe).await;
-                }
                 drop(memory);
+                // An empty build side repeats no row. It may decide the result, and the probe side is then neither read nor locked.
+                let is_empty = buffered.iter().map(RecordBatch::num_rows).all(|rows| rows == 0);
+                let declared = join.build_and_probe().1.schema.declared_row_bytes();
+                let Some(probe_bytes) = declared.or(is_empty.then_some(0)) else {
+                    let matcher = join::hash_matcher(&join, join.build_right, &schema, &ctx);
+                    return matcher.table(buffered).map(|table| matcher.join(table, probe));
+                };
+                let row_bytes = probe_bytes + buffered.iter().map(row_bytes_max).max().unwrap_or(0);
                 let build_rows = futures::stream::iter(buffered.into_iter().map(Ok)).boxed();
                 return join::in_memory(&join, (build_rows, probe), row_bytes, &schema, &ctx);
             };
@@ -101,6 +107,7 @@ async fn split(
         parts.push(SpillPartition {
             file,
             rows: BatchCoalescer::new(Arc::clone(&schema), BATCH_ROWS_MAX / 8),
+            bytes: 0,
         });
         readers.push(reader.map(|batch| batch.map_err(Error::from)).boxed());
     }
@@ -115,7 +122,13 @@ async fn split(
             row_indices[(hash >> 32) as usize % PARTITIONS].push(row as u32);
         }
         for (part, indices) in parts.iter_mut().zip(row_indices).filter(|(_, places)| !places.is_empty()) {
-            part.rows.push_batch(take_record_batch(&batch, &UInt32Array::from(indices))?)?;
+            let taken = take_record_batch(&batch, &UInt32Array::from(indices))?;
+            part.bytes += string_bytes(taken.columns());
+            part.rows.push_batch(taken)?;
+            if part.bytes > BUFFER_BYTES_MAX {
+                part.bytes = 0;
+                part.rows.finish_buffered_batch()?;
+            }
             part.write()?;
         }
     }
@@ -130,6 +143,8 @@ async fn split(
 struct SpillPartition {
     file: SpillPoolSink,
     rows: BatchCoalescer,
+    /// An upper bound on the size of the buffered strings.
+    bytes: usize,
 }
 
 impl SpillPartition {

@@ -24,6 +24,7 @@ use crate::error::{Error, Result};
 use crate::expr::Expr;
 use crate::func::agg::{AggregateCall, ResolvedAggregate};
 use crate::func::registry;
+use crate::operator::take_within_quota;
 use crate::types::field_type::Family;
 use crate::types::{Datum, Decimal, FieldType};
 
@@ -148,7 +149,7 @@ impl WindowAggregate {
                 })?;
                 carry.put(sums);
             }
-            WindowAggregate::MinMax { max } => return min_max(*max, args, spans, carry),
+            WindowAggregate::MinMax { max } => return min_max(ctx, *max, args, spans, carry),
             WindowAggregate::Bits(combine_bits, empty) => {
                 let value = integer_reader(&args[0]);
                 let row_state = |row: usize| if args[0].is_valid(row) { value(row) as u64 } else { *empty };
@@ -198,7 +199,13 @@ fn integer_reader(array: &ArrayRef) -> Box<dyn Fn(usize) -> i64 + '_> {
 
 /// Computes MIN or MAX by selecting row indexes. The value carried over from earlier rows is prepended to the
 /// input.
-fn min_max(max: bool, args: &[ArrayRef], spans: &[FrameSpan], carry: &mut CarryState) -> Result<ArrayRef> {
+fn min_max(
+    ctx: &EvalContext,
+    max: bool,
+    args: &[ArrayRef],
+    spans: &[FrameSpan],
+    carry: &mut CarryState,
+) -> Result<ArrayRef> {
     let carried_rows: Vec<ArrayRef> = carry.take().unwrap_or_default();
     let with_carried = |index: usize| match carried_rows.get(index) {
         Some(carried) => concat(&[&**carried, &*args[index]]),
@@ -225,7 +232,7 @@ fn min_max(max: bool, args: &[ArrayRef], spans: &[FrameSpan], carry: &mut CarryS
         let last = UInt32Array::from(vec![last as u32]);
         carry.put(vec![take(&values, &last, None)?, take(&keys, &last, None)?]);
     }
-    Ok(take(&values, &UInt32Array::from(indices), None)?)
+    take_within_quota(&values, &UInt32Array::from(indices), &ctx.memory)
 }
 
 /// Count, mean and sum of squared deviations from the mean.

@@ -8,6 +8,7 @@ use super::frame::{FrameSpan, WindowRows};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::Expr;
+use crate::operator::take_within_quota;
 
 /// A window function that returns the value of another row.
 #[derive(Debug)]
@@ -26,7 +27,8 @@ impl ValueFunction {
     ///
     /// # Errors
     ///
-    /// Returns `WrongArguments` or `IllegalFrame` for an invalid position or offset.
+    /// Returns `WrongArguments` or `IllegalFrame` for an invalid position or offset. Also fails if the memory
+    /// quota is exceeded.
     pub fn eval(
         &self,
         ctx: &EvalContext,
@@ -39,7 +41,7 @@ impl ValueFunction {
                 .iter()
                 .map(|span| Some(pick(span)).filter(|at| (span.from..span.to).contains(at)))
                 .collect();
-            Ok(take(&args[0], &indices, None)?)
+            take_within_quota(&args[0], &indices, &ctx.memory)
         };
         match self {
             ValueFunction::First => take_from_frame(&|span| span.from),
