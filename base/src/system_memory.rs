@@ -1,15 +1,27 @@
-//! Detects the memory available to this process from the host and its cgroups.
+//! Detects the memory available to this process from the host and its cgroups, and how much of it is in use.
 
 /// Returns the memory available to this process: the smaller of physical memory and any cgroup limit.
 #[must_use]
 pub fn memory_bytes() -> usize {
     let number = |text: String| text.trim().parse::<usize>().ok();
     let read = |path: &str| std::fs::read_to_string(path).ok();
-    let meminfo = read("/proc/meminfo").unwrap_or_default();
-    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:")?.strip_suffix("kB"));
-    let total = total.and_then(|kib| number(kib.to_owned())).map_or(4 << 30, |kib| kib << 10);
+    let total = field_bytes("/proc/meminfo", "MemTotal:").unwrap_or(4 << 30);
     let limits = limit_files(&read("/proc/self/cgroup").unwrap_or_default());
     limits.iter().filter_map(|file| read(file)).filter_map(number).fold(total, usize::min)
+}
+
+/// Returns the resident memory of this process, without the pages of files, which the kernel can take back. It is 0 if the
+/// operating system does not report it.
+#[must_use]
+pub fn resident_bytes() -> usize {
+    field_bytes("/proc/self/status", "RssAnon:").unwrap_or(0)
+}
+
+/// Reads a size from a file in `/proc`.
+fn field_bytes(path: &str, field: &str) -> Option<usize> {
+    let text = std::fs::read_to_string(path).ok()?;
+    let kib = text.lines().find_map(|line| line.strip_prefix(field)?.strip_suffix("kB"))?;
+    Some(kib.trim().parse::<usize>().ok()? << 10)
 }
 
 /// Returns the paths of the memory limit files for the cgroups in `groups` (the contents of

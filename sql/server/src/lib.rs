@@ -141,6 +141,7 @@ impl Server {
             let tasks = vec![
                 tokio::spawn(rutile_engine::events::run(Arc::clone(&shared.instance), connections.clone())),
                 tokio::spawn(Arc::clone(&shared.instance).disconnect_former_lock_holders()),
+                tokio::spawn(Arc::clone(&shared.instance).watch_memory()),
                 tokio::spawn(poll_cluster_version(shared.instance.client.clone())),
                 tokio::spawn(Arc::clone(&shared.instance.rsa_key).preload()),
                 tokio::spawn(Arc::clone(&shared.instance.xa).run_recovery()),

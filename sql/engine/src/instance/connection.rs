@@ -11,6 +11,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rutile_base::MemoryTracker;
 use rutile_client::Transaction;
 use rutile_client::txn::GrantedLock;
 use rutile_executor::system_tables::cluster::ListSessions;
@@ -20,11 +21,12 @@ use rutile_expr::types::format;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
+use super::memory_backstop::StatementMemory;
 use rutile_catalog::service::liveness::LeasedLocks;
 use rutile_monitor::secrets;
 use rutile_monitor::status::StatusCounters;
 use rutile_planner::context::{ProcessInfo, RowLockInfo, TransactionInfo};
-use rutile_planner::context::{SessionInfo, StatementTxn, TransactionProperties};
+use rutile_planner::context::{SessionInfo, StatementContext, StatementTxn, TransactionProperties};
 use rutile_planner::plan::Plan;
 
 /// The user name of a connection that has not logged in.
@@ -76,13 +78,21 @@ pub(crate) struct ConnectionActivity {
     pub(crate) statement: Option<Bytes>,
     /// Plan of the running statement, once it has one.
     pub(crate) plan: Option<Arc<Plan>>,
+    /// The memory of the running statement, and of the statements of its stored programs.
+    pub(super) memory: Vec<Weak<MemoryTracker>>,
     pub(crate) cancel: CancellationToken,
+    /// Whether `cancel` was cancelled because the server is short of memory.
+    pub(super) is_out_of_memory: bool,
     pub(crate) transaction: Weak<OnceCell<Transaction>>,
     pub(crate) properties: TransactionProperties,
     pub(crate) user_vars: Weak<UserVars>,
 }
 
 impl ConnectionActivity {
+    fn memory_bytes(&self) -> usize {
+        self.memory.iter().filter_map(Weak::upgrade).map(|memory| memory.used_bytes()).sum()
+    }
+
     /// Records the transaction that the session uses.
     pub(crate) fn set_transaction(&mut self, txn: &StatementTxn, foreign_key_checks: bool) {
         let previous = std::mem::replace(&mut self.transaction, txn.downgrade());
@@ -105,16 +115,47 @@ impl ConnectionHandle {
         activity.statement = statement;
         if activity.cancel.is_cancelled() {
             activity.cancel = self.ended.child_token();
+            activity.is_out_of_memory = false;
             self.killed.store(self.ended.is_cancelled(), Ordering::Relaxed);
         }
         activity.cancel.clone()
     }
 
-    /// Records the plan and transaction of the running statement.
-    pub fn set_plan(&self, plan: Arc<Plan>, txn: &StatementTxn, foreign_key_checks: bool) {
+    /// Records the plan, transaction and memory of the running statement.
+    pub fn set_plan(&self, plan: Arc<Plan>, ctx: &StatementContext) {
         let mut activity = self.activity.lock();
         activity.plan = Some(plan);
-        activity.set_transaction(txn, foreign_key_checks);
+        activity.set_transaction(&ctx.txn, ctx.settings.foreign_key_checks);
+        activity
+            .memory
+            .retain(|memory| memory.strong_count() > 0 && memory.as_ptr() != Arc::as_ptr(&ctx.memory));
+        activity.memory.push(Arc::downgrade(&ctx.memory));
+    }
+
+    pub(super) fn statement_memory(&self) -> StatementMemory {
+        let activity = self.activity.lock();
+        StatementMemory {
+            connection: self.id,
+            bytes: activity.memory_bytes(),
+            is_cancelled: activity.cancel.is_cancelled(),
+        }
+    }
+
+    /// Stops the running statement if it holds at least `bytes_min`, and returns whether it does.
+    pub(super) fn cancel_for_memory(&self, bytes_min: usize) -> bool {
+        let mut activity = self.activity.lock();
+        let is_large = activity.command != "Sleep" && activity.memory_bytes() >= bytes_min;
+        if is_large {
+            activity.is_out_of_memory = true;
+            self.killed.store(true, Ordering::Relaxed);
+            activity.cancel.cancel();
+        }
+        is_large
+    }
+
+    /// Returns whether the last statement was stopped because the server is short of memory.
+    pub(crate) fn is_out_of_memory(&self) -> bool {
+        self.activity.lock().is_out_of_memory
     }
 
     /// The plan of the running statement, if it has one.
@@ -138,6 +179,7 @@ impl ConnectionHandle {
         }
         let start = std::mem::replace(&mut activity.since, now);
         activity.statement = None;
+        activity.memory.clear();
         (now.saturating_duration_since(start), activity.plan.take())
     }
 

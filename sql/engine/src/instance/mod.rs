@@ -10,6 +10,7 @@ pub mod gc;
 mod globals;
 mod handlers;
 pub mod kill;
+mod memory_backstop;
 pub mod named_locks;
 pub mod replicas;
 pub mod rsa_key;
@@ -260,6 +261,8 @@ impl Instance {
             properties: Default::default(),
             user_vars: Weak::new(),
             plan: None,
+            memory: Vec::new(),
+            is_out_of_memory: false,
             cancel: ended.child_token(),
         };
         let connection = Arc::new(ConnectionHandle {

@@ -516,7 +516,7 @@ impl Runner<'_> {
             self.trace_plan(request, &plan);
         }
         self.frame.state.plan_from_binding.store(plan.from_binding, Ordering::Relaxed);
-        self.frame.state.connection.set_plan(Arc::clone(&plan), &ctx.txn, ctx.settings.foreign_key_checks);
+        self.frame.state.connection.set_plan(Arc::clone(&plan), ctx);
         plan_counters::count(&plan, &mut self.frame.state.connection.status.lock());
         let output = match plan.properties.may_block {
             true => Box::pin(execute_on_thread(Arc::clone(&plan), Arc::clone(ctx))).await?,

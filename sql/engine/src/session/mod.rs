@@ -422,8 +422,12 @@ impl Session {
         )
     }
 
-    /// Converts an interruption caused by `max_execution_time` into `QueryTimeout`.
+    /// Converts an interruption caused by `max_execution_time` into `QueryTimeout`, and one for lack of memory into
+    /// `ServerMemoryExceeded`.
     fn map_timeout_error(&self, error: Error) -> Error {
+        if error.code() == Error::QueryInterrupted.code() && self.connection.is_out_of_memory() {
+            return Error::ServerMemoryExceeded;
+        }
         let exceeded = self.frame.statement.has_timed_out();
         if exceeded && error.code() == Error::QueryInterrupted.code() { Error::QueryTimeout } else { error }
     }
