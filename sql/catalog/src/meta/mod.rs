@@ -10,6 +10,7 @@
 //! m/r database_id kind name  StoredProgram as JSON: a procedure, function or event
 //! m/e created_ms            scheduled time of an event's last run, decimal; see `event_runs`
 //! m/s server_id             ServerEntry as JSON: an SQL server and the definitions it may use
+//! m/S                       IDs of the last servers that stopped in order while they ran jobs, as JSON
 //! m/N                       the claimed server numbers as JSON; see `peers`
 //! m/a                       last schema version that changed accounts, decimal
 //! m/b                       Bindings as JSON: global plan bindings
@@ -64,6 +65,7 @@ use rutile_auth::{Account, AccountName, AccountSet};
 use rutile_error::{Error, Result};
 
 const UPDATE_RETRIES_MAX: u32 = 10;
+const STOPPED_SERVERS_MAX: usize = 256;
 
 const VERSION_KEY: &[u8] = b"m/v";
 /// Follows the number in the record of the schema version. Incompatible releases expect a plain number, so they can
@@ -82,6 +84,7 @@ const PROGRAM_PREFIX: &[u8] = b"m/r";
 const MARKERS: [&[u8]; 2] = [b"triggers:", b"gated:"];
 const DROPPED_PREFIX: &[u8] = b"m/g";
 const SERVER_PREFIX: &[u8] = b"m/s";
+const STOPPED_SERVERS_KEY: &[u8] = b"m/S";
 const SCHEMA_DIFF_PREFIX: &[u8] = b"m/c";
 const JOB_PREFIX: &[u8] = b"m/j";
 const PROGRESS_PREFIX: &[u8] = b"m/p";
@@ -607,6 +610,24 @@ pub async fn servers(snapshot: &Snapshot) -> Result<Vec<(u64, ServerEntry)>> {
         servers.push((id as u64, decode(&pair.key, &pair.value)?));
     }
     Ok(servers)
+}
+
+/// Records that a server stops in order, so that its jobs are not suspected of having stopped it.
+pub(crate) async fn record_orderly_stop(client: &Client, server: u64) -> Result<()> {
+    let add = |earlier: Option<Vec<u64>>| -> Option<Vec<u64>> {
+        Some([server].into_iter().chain(earlier.unwrap_or_default()).take(STOPPED_SERVERS_MAX).collect())
+    };
+    update(client, STOPPED_SERVERS_KEY, add).await
+}
+
+/// Returns whether a server that ran jobs has stopped in order.
+///
+/// # Errors
+///
+/// Fails if the read fails or the record is corrupt.
+pub async fn has_stopped_in_order(snapshot: &Snapshot, server: u64) -> Result<bool> {
+    let Some(record) = snapshot.get(STOPPED_SERVERS_KEY).await? else { return Ok(false) };
+    Ok(decode::<Vec<u64>>(STOPPED_SERVERS_KEY, &record)?.contains(&server))
 }
 
 /// Returns the key of a job's record.

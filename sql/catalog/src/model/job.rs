@@ -175,7 +175,7 @@ pub struct JobWork {
     pub interruptions: Interruptions,
 }
 
-/// The takeovers of a job since it last made progress.
+/// The takeovers of a job from failed servers since it last made progress.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Interruptions {
     pub count: u32,

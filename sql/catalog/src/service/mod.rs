@@ -60,6 +60,8 @@ const VECTOR_MAINTENANCE_MS: u64 = 100;
 /// Maximum time that a client waits for the catalog to become current. A read retries as long, which outlasts a
 /// failover.
 const CURRENT_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout for recording that a server with jobs stops in order.
+const RECORD_STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for deregistering the server at shutdown.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -159,6 +161,10 @@ impl Catalog {
 
     /// Stops the background tasks and deregisters the server.
     pub async fn stop(&self) {
+        if self.job_count() > 0 {
+            let recorded = meta::record_orderly_stop(&self.client, self.server_id());
+            let _ = tokio::time::timeout(RECORD_STOP_TIMEOUT, recorded).await;
+        }
         let _ = tokio::time::timeout(DEREGISTER_TIMEOUT, self.counters.resign()).await;
         self.stop.cancel();
         let _ = tokio::time::timeout(DEREGISTER_TIMEOUT, self.deregistered.cancelled()).await;

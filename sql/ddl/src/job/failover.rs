@@ -85,7 +85,7 @@ async fn adopt_abandoned(host: &JobHost, idle: &mut HashMap<u64, Instant>) -> Re
     Ok(())
 }
 
-/// Records that a running job has lost its server.
+/// Records that the server of a running job has failed.
 fn count_interruption(mut job: DdlJob, saved: Option<&JobProgress>) -> DdlJob {
     if let Some(work) = job.work.as_mut().filter(|_| job.state == JobState::Running) {
         let rows = saved.filter(|saved| saved.stage == work.stage).map_or(0, |saved| saved.rows_finished);
@@ -102,14 +102,16 @@ async fn adopt(table: TableId, change: TableChange, host: &JobHost) -> Result<()
     // An earlier local task for this job must end first, even if another server owned the job in between.
     // Otherwise both tasks would act as the owner.
     let Some(guard) = catalog.register_job(id) else { return Ok(()) };
-    let saved = meta::progress(&catalog.client().snapshot(Timestamp::MAX), id).await?;
+    let newest = catalog.client().snapshot(Timestamp::MAX);
+    let saved = meta::progress(&newest, id).await?;
+    let is_orderly = meta::has_stopped_in_order(&newest, change.server).await?;
     let mut adopted = None;
     let changed = catalog.change_with_job(Some(id), |schema, _, record| {
         let (database, current) = schema.table_by_id(table).ok_or(Error::SchemaChanged)?;
         let current_change =
             current.change.filter(|marker| marker.is_same_change(change)).ok_or(Error::SchemaChanged)?;
-        adopted = record
-            .map(|record| count_interruption(DdlJob { server: guard.server, ..record }, saved.as_ref()));
+        let job = record.map(|record| DdlJob { server: guard.server, ..record });
+        adopted = if is_orderly { job } else { job.map(|job| count_interruption(job, saved.as_ref())) };
         // The table and the record are written together, so the record has been lost. Leave the definition as
         // it is and make the table usable again.
         let Some(job) = &adopted else { return Ok(vec![current.undo_change(database.id)]) };

@@ -35,7 +35,7 @@ use rutile_catalog::service::liveness::LeasedLocks;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 
-/// Number of takeovers without progress after which a job is rolled back, or paused if it no longer can be.
+/// Number of server failures without progress after which a job is rolled back, or paused if it no longer can be.
 const INTERRUPTIONS_MAX: u32 = 5;
 /// Backoff before retrying a step that must eventually succeed.
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
@@ -149,7 +149,12 @@ impl Runner {
                 self.request_pause().await?;
             }
             self.pause().await?;
-            self.job.error = None;
+            if self.job.state == JobState::Running {
+                // An administrator has resumed it.
+                self.job.error = None;
+                self.edit(|work| work.interruptions.count = 0);
+                self.record(JobState::Running).await?;
+            }
         }
         let mut is_resumed = self.has_copied;
         loop {

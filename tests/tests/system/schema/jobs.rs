@@ -404,6 +404,48 @@ async fn job_that_keeps_being_interrupted_is_rolled_back() -> Result<()> {
     db.stop()
 }
 
+/// A job that can no longer be rolled back has been interrupted four times. One more crash pauses it, but an orderly
+/// restart does not.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn irrevocable_job_is_paused_by_crashes_only() -> Result<()> {
+    let mut db = Playground::start_configured("[sql]\ngraceful-shutdown = \"100ms\"\n")?;
+    db.connect("").await?.query_drop("CREATE DATABASE s; CREATE TABLE s.t (k INT)").await?;
+    for is_crash in [false, true] {
+        let mut conn = db.connect("s").await?;
+        // A prepared transaction holds up the job across restarts.
+        conn.query_drop("XA START 'x'; INSERT INTO t VALUES (1); XA END 'x'; XA PREPARE 'x'").await?;
+        let mut changer = db.connect("s").await?;
+        tokio::spawn(async move { changer.query_drop("ALTER TABLE t ADD INDEX (k)").await });
+        let id = wait_for_running_job(&mut db.connect("").await?).await?.id;
+        let client = TransactionClient::new(vec![format!("127.0.0.1:{}", db.ports.pd)]).await?;
+        let mut txn = client.begin_optimistic().await?;
+        let key = [&b"m/j"[..], &(id ^ (1 << 63)).to_be_bytes()[..]].concat();
+        let record = txn.get(key.clone()).await?.context("the job has no record")?;
+        let mut record: serde_json::Value = serde_json::from_slice(&record)?;
+        record["work"]["is_logged"] = true.into();
+        record["work"]["interruptions"] = serde_json::json!({"count": 4, "position": ["Done", 0]});
+        txn.put(key, record.to_string().into_bytes()).await?;
+        txn.commit().await?;
+
+        match is_crash {
+            true => db.kill()?,
+            false => db.stop()?,
+        }
+        db.spawn()?;
+        let mut conn = db.connect("s").await?;
+        conn.query_drop("XA COMMIT 'x'").await?;
+        let [paused, done] = ["paused", "synced"].map(|state| format!("JOB_ID = {id} AND STATE = '{state}'"));
+        if is_crash {
+            until_async("the job is paused", async || Ok(!jobs(&mut conn, &paused).await?.is_empty()))
+                .await?;
+            conn.query_drop(format!("ADMIN RESUME DDL JOBS {id}")).await?;
+        }
+        until_async("the job is done", async || Ok(!jobs(&mut conn, &done).await?.is_empty())).await?;
+        conn.query_drop("ADMIN CHECK TABLE t").await?;
+    }
+    db.stop()
+}
+
 /// A rebuild is paused during a catch-up round that ends with a duplicate of the new primary key. The repeated
 /// round must report the duplicate instead of deleting the row that has the key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
