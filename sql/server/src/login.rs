@@ -1,6 +1,8 @@
 //! Login: the handshake, TLS and the authentication exchange, for new connections and COM_CHANGE_USER.
 
+use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
@@ -19,6 +21,7 @@ use rutile_auth::password::verify;
 use rutile_auth::{Account, AccountName, AuthPlugin, Tls};
 use rutile_engine::instance::account_usage::ConnectionGuard;
 use rutile_engine::instance::connection::ConnectionHandle;
+use rutile_engine::instance::logins::source_of;
 use rutile_engine::instance::{VERSION, now_micros};
 use rutile_engine::session::Login;
 use rutile_engine::session::outage::Exemption;
@@ -29,6 +32,8 @@ use rutile_monitor::audit::Event;
 
 /// Maximum payload size before authentication.
 pub const LOGIN_PAYLOAD_BYTES_MAX: usize = 128 << 10;
+/// Number of queues for password checks, over which the sources are spread.
+const SOURCE_QUEUES: usize = 64;
 const DEFAULT_PLUGIN: &str = "caching_sha2_password";
 /// AuthMoreData of caching_sha2_password.
 const FAST_AUTH_SUCCESS: [u8; 2] = [1, 3];
@@ -126,6 +131,7 @@ async fn log_in_untimed(
     let host = &host_name(client);
     connection.set_host(format!("{host}:{}", client.port()));
     let mut response = HandshakeResponse::decode(&io.read().await?)?;
+    connection.has_answered.store(true, Ordering::Relaxed);
     if response.wants_tls {
         let Some(acceptor) = &shared.tls else { return Err(Error::BadHandshake.into()) };
         io.upgrade_to_tls(&super::tls::current(acceptor, &shared.instance.config.tls)).await?;
@@ -289,7 +295,7 @@ async fn challenge(
         }
         _ => switch_auth_plugin(io, account.plugin).await?,
     };
-    let verified = verify_password(shared, io, &account, &nonce, &auth_data).await?;
+    let verified = verify_password(shared, io, host, &account, &nonce, &auth_data).await?;
     let Some(account) = matched else { return Err(access_denied(&auth_data).into()) };
     shared.instance.failed_logins.record(&account.name, host, verified).await?;
     if !verified {
@@ -358,6 +364,7 @@ async fn switch_auth_plugin(
 async fn verify_password(
     shared: &Shared,
     io: &mut PacketIo,
+    host: &str,
     account: &Account,
     nonce: &[u8; NONCE_BYTES],
     auth_data: &Bytes,
@@ -372,11 +379,14 @@ async fn verify_password(
             };
             Ok(account.password_hashes().any(verify))
         }
-        AuthPlugin::CachingSha2Password => verify_caching_sha2(shared, io, account, nonce, auth_data).await,
+        AuthPlugin::CachingSha2Password => {
+            verify_caching_sha2(shared, io, host, account, nonce, auth_data).await
+        }
         AuthPlugin::Sha256Password => {
-            let password = cleartext_password(shared, io, nonce, auth_data.to_vec()).await?;
+            let password = cleartext_password(shared, io, host, nonce, auth_data.to_vec()).await?;
             let account = Account::clone(account);
-            run_blocking(move || account.password_hashes().any(|stored| verify(stored, &password))).await
+            run_blocking(host, move || account.password_hashes().any(|stored| verify(stored, &password)))
+                .await
         }
     }
 }
@@ -384,6 +394,7 @@ async fn verify_password(
 async fn verify_caching_sha2(
     shared: &Shared,
     io: &mut PacketIo,
+    host: &str,
     account: &Account,
     nonce: &[u8; NONCE_BYTES],
     auth_data: &Bytes,
@@ -401,15 +412,17 @@ async fn verify_caching_sha2(
     io.write(&PERFORM_FULL_AUTHENTICATION);
     io.flush().await?;
     let packet = io.read().await?.to_vec();
-    let password = cleartext_password(shared, io, nonce, packet).await?;
+    let password = cleartext_password(shared, io, host, nonce, packet).await?;
     let (auth, account) = (Arc::clone(&shared.auth), Account::clone(account));
-    run_blocking(move || account.password_hashes().any(|stored| auth.verify_full(stored, &password))).await
+    run_blocking(host, move || account.password_hashes().any(|stored| auth.verify_full(stored, &password)))
+        .await
 }
 
 /// Returns the client's password, which is sent in cleartext over TLS and RSA-encrypted otherwise.
 async fn cleartext_password(
     shared: &Shared,
     io: &mut PacketIo,
+    host: &str,
     nonce: &[u8; NONCE_BYTES],
     mut data: Vec<u8>,
 ) -> Result<Vec<u8>, LoginError> {
@@ -428,7 +441,7 @@ async fn cleartext_password(
             data = io.read().await?.to_vec();
         }
         let nonce = *nonce;
-        data = run_blocking(move || decrypt_password(&key, &nonce, &data)).await??;
+        data = run_blocking(host, move || decrypt_password(&key, &nonce, &data)).await??;
     }
     if data.last() == Some(&0) {
         data.pop();
@@ -437,11 +450,20 @@ async fn cleartext_password(
 }
 
 /// Runs hashing or RSA on a blocking thread, because it takes milliseconds. Logins use at most half of the CPUs, so that
-/// clients without an account cannot starve the others.
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, LoginError> {
-    static THREADS: LazyLock<Semaphore> = LazyLock::new(|| {
+/// clients without an account cannot starve the others. Each first waits behind those from its own source, so that one host cannot
+/// fill the common queue.
+async fn run_blocking<T: Send + 'static>(
+    host: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, LoginError> {
+    fn threads() -> Semaphore {
         Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from).div_ceil(2))
-    });
+    }
+    static THREADS: LazyLock<Semaphore> = LazyLock::new(threads);
+    static SOURCES: LazyLock<(RandomState, [Semaphore; SOURCE_QUEUES])> =
+        LazyLock::new(|| (RandomState::new(), std::array::from_fn(|_| threads())));
+    let queue = SOURCES.0.hash_one(source_of(host)) as usize % SOURCE_QUEUES;
+    let _turn = SOURCES.1[queue].acquire().await;
     let permit = THREADS.acquire().await;
     let work = move || {
         let _permit = permit;

@@ -21,6 +21,7 @@ use rutile_expr::types::format;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
+use super::logins::{PendingLogin, source_of};
 use super::memory_backstop::StatementMemory;
 use rutile_catalog::service::liveness::LeasedLocks;
 use rutile_monitor::secrets;
@@ -59,6 +60,8 @@ pub struct ConnectionHandle {
     pub(crate) is_system_session: AtomicBool,
     /// The session had the CONNECTION_ADMIN or SUPER privilege at login or at its last SET ROLE.
     pub(crate) is_admin_session: AtomicBool,
+    /// The client has answered the server's greeting.
+    pub has_answered: AtomicBool,
     /// A client has logged in on the connection.
     pub(crate) is_client: AtomicBool,
     /// The client disconnected or the server is shutting down.
@@ -208,17 +211,25 @@ impl ConnectionHandle {
         self.activity.lock().user.clone()
     }
 
-    /// Returns the user name and the client's host, once the client has logged in.
-    pub(super) fn account(&self) -> Option<(String, &str)> {
-        let host = self.host().rsplit_once(':').map_or(self.host(), |(host, _)| host);
-        Some((self.user(), host)).filter(|(user, _)| user != UNAUTHENTICATED)
+    fn host_without_port(&self) -> &str {
+        self.host().rsplit_once(':').map_or(self.host(), |(host, _)| host)
     }
 
-    /// Returns when the client connected, if it is still logging in.
-    pub(super) fn login_start(&self) -> Option<Instant> {
+    /// Returns the user name and the client's host, once the client has logged in.
+    pub(super) fn account(&self) -> Option<(String, &str)> {
+        Some((self.user(), self.host_without_port())).filter(|(user, _)| user != UNAUTHENTICATED)
+    }
+
+    /// Describes the login, if it is still in progress.
+    pub(super) fn pending_login(&self) -> Option<PendingLogin> {
         let activity = self.activity.lock();
-        (activity.user == UNAUTHENTICATED && activity.command == "Connect" && !self.ended.is_cancelled())
-            .then_some(activity.since)
+        let is_pending = activity.user == UNAUTHENTICATED && activity.command == "Connect";
+        (is_pending && !self.ended.is_cancelled()).then(|| PendingLogin {
+            connection: self.id,
+            start: activity.since,
+            source: source_of(self.host_without_port()),
+            has_answered: self.has_answered.load(Ordering::Relaxed),
+        })
     }
 
     /// Returns whether SYSTEM_USER protects the connection from being killed by an account.

@@ -10,6 +10,7 @@ pub mod gc;
 mod globals;
 mod handlers;
 pub mod kill;
+pub mod logins;
 mod memory_backstop;
 pub mod named_locks;
 pub mod replicas;
@@ -61,7 +62,9 @@ pub const VERSION: &str = concat!("8.4.6-rutile-", env!("CARGO_PKG_VERSION"));
 pub const VERSION_COMMENT: &str = "Rutile, a distributed SQL database (Apache License 2.0)";
 
 /// Number of logins that can be in progress while `max_connections` clients are connected.
-const SPARE_LOGINS: usize = 32;
+const SPARE_LOGINS: usize = 256;
+/// The part of them for which clients must leave file descriptors.
+const SPARE_LOGINS_MIN: usize = 32;
 
 /// State shared by all sessions of one SQL server.
 pub struct Instance {
@@ -203,7 +206,7 @@ impl Instance {
             .globals()
             .get("max_connections")
             .map_or(self.config.max_connections.into(), |max| max.as_u64());
-        (max as usize).min(rutile_net::descriptors::for_mysql_port().saturating_sub(SPARE_LOGINS))
+        (max as usize).min(rutile_net::descriptors::for_mysql_port().saturating_sub(SPARE_LOGINS_MIN))
     }
 
     fn too_many_connections(&self) -> Error {
@@ -228,7 +231,7 @@ impl Instance {
         Ok(())
     }
 
-    /// Registers a new connection. If the server is full, the oldest unfinished login makes room for it, so that clients
+    /// Registers a new connection. If the server is full, an [unfinished login](logins) makes room for it, so that clients
     /// without an account cannot keep an administrator out.
     ///
     /// # Errors
@@ -236,13 +239,17 @@ impl Instance {
     /// Fails with `TooManyConnections` (1040) if there is no room.
     pub fn connect(&self, host: String) -> Result<Arc<ConnectionHandle>> {
         Counters::increment(&self.counters.connections);
-        if self.connections.len() >= self.clients_max() + SPARE_LOGINS {
-            let logins =
-                self.connections.iter().filter_map(|entry| Some((entry.login_start()?, Arc::clone(&entry))));
-            match logins.min_by_key(|(start, _)| *start) {
-                Some((_, oldest)) => oldest.kill(),
+        let descriptors = rutile_net::descriptors::for_mysql_port();
+        if self.connections.len() >= descriptors.min(self.clients_max() + SPARE_LOGINS) {
+            let pending = self.connections.iter().filter_map(|entry| entry.pending_login()).collect();
+            match logins::victim(pending) {
+                Some(id) => {
+                    if let Some(victim) = self.connection(id) {
+                        victim.kill();
+                    }
+                }
                 // After `max_connections` has been lowered, there can be more clients than it allows.
-                None if self.connections.len() < rutile_net::descriptors::for_mysql_port() => {}
+                None if self.connections.len() < descriptors => {}
                 None => return Err(self.too_many_connections()),
             }
         }
@@ -276,6 +283,7 @@ impl Instance {
             compression: OnceLock::new(),
             is_system_session: AtomicBool::new(false),
             is_admin_session: AtomicBool::new(false),
+            has_answered: AtomicBool::new(false),
             is_client: AtomicBool::new(false),
             disconnected: AtomicBool::new(false),
             activity: Mutex::new(activity),

@@ -77,7 +77,7 @@ async fn administrator_can_connect_to_a_full_server() -> Result<()> {
     held.push(log_in(&db).await?);
     ensure!(code(log_in(&db).await)? == 1040);
     let silent =
-        (0..100).map(|_| TcpStream::connect(localhost(db.ports.sql))).collect::<Result<Vec<_>, _>>()?;
+        (0..300).map(|_| TcpStream::connect(localhost(db.ports.sql))).collect::<Result<Vec<_>, _>>()?;
     db.connect("").await?.query_drop(format!("KILL {}", held[0].id())).await?;
     drop(silent);
     until_async("there is room again", async || Ok(log_in(&db).await.is_ok())).await?;
