@@ -114,6 +114,11 @@ async fn accounts_cannot_make_the_server_slow_or_unreadable() -> Result<()> {
     ensure!(
         code(log_in(&db).await?.query_drop(format!("SET PASSWORD = '{}'", "a".repeat(257))).await)? == 1819
     );
+    // A hash chooses its number of rounds, and each password of a list is hashed while the catalog is locked.
+    for costly in [format!("AS '$A$FFF${}'", "a".repeat(63)), "BY 'a', u IDENTIFIED BY 'b'".to_owned()] {
+        let refused = log_in(&db).await?.query_drop(format!("ALTER USER u IDENTIFIED {costly}")).await;
+        ensure!(code(refused)? == 1227, "{costly}");
+    }
     let nested = format!("ALTER USER u ATTRIBUTE '{{\"a\": {}{}}}'", "[".repeat(126), "]".repeat(126));
     ensure!(code(root.query_drop(nested).await)? != 0);
     db.kill()?;

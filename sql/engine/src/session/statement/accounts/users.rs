@@ -109,9 +109,10 @@ impl Session {
         let only_password =
             *alter == CreateUser { users: alter.users.clone(), ..without_account_options(alter) };
         let sets_password = |(_, option): &(ast::AccountRef, AuthOption)| {
-            *option != AuthOption::default() && option.plugin.is_none()
+            *option != AuthOption::default() && option.plugin.is_none() && option.hash.is_none()
         };
         if !only_password
+            || names.len() > 1
             || names.iter().any(|name| *name != current_user)
             || !alter.users.iter().all(sets_password)
         {
