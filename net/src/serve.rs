@@ -36,6 +36,8 @@ use crate::{descriptors, release};
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_millis(300);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time after which a silent HTTP/2 caller is pinged, and within which it must answer.
+const PING_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum lifetime of a connection without a client certificate.
 const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(300);
 /// First byte of a TLS handshake record.
@@ -223,6 +225,10 @@ async fn serve_connection(
     if role > CertRole::Anonymous {
         builder
             .http2()
+            // These connections are never evicted, so those of vanished machines would fill the port.
+            .timer(TokioTimer::new())
+            .keep_alive_interval(PING_TIMEOUT)
+            .keep_alive_timeout(PING_TIMEOUT)
             .max_concurrent_streams(None)
             .initial_stream_window_size(2 << 20)
             .initial_connection_window_size(16 << 20)

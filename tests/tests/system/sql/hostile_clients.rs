@@ -1,5 +1,6 @@
 //! Clients that stall, take all connections, or try to learn or break what is not theirs.
 
+use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use anyhow::{Result, bail, ensure};
@@ -236,7 +237,7 @@ async fn wide_values_stay_within_the_memory_quota() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn protective_variables_take_effect() -> Result<()> {
+async fn protective_settings_take_effect() -> Result<()> {
     let mut db = Playground::start()?;
     let mut root = set_up(&db).await?;
     root.query_drop(format!("CREATE TABLE t (PRIMARY KEY (n)) SELECT n FROM {NUMBERS}; ANALYZE TABLE t"))
@@ -246,5 +247,9 @@ async fn protective_variables_take_effect() -> Result<()> {
     root.query_drop("SET sql_big_selects = ON; SELECT COUNT(a.n + b.n) FROM t a, t b").await?;
     root.query_drop("SET GLOBAL local_infile = OFF").await?;
     ensure!(code(root.query_drop("LOAD DATA LOCAL INFILE 'f' INTO TABLE t").await)? == 3948);
+    let (mut page, mut status) = (TcpStream::connect(localhost(db.ports.pd))?, [0; 12]);
+    page.write_all(b"POST / HTTP/1.1\r\nHost: a.example\r\nOrigin: http://a.example\r\n\r\n")?;
+    page.read_exact(&mut status)?;
+    ensure!(&status == b"HTTP/1.1 403", "PD serves a web page's request");
     db.stop()
 }
