@@ -62,6 +62,11 @@ fn migrate_from(shell: &Shell, from: u16) -> Result<()> {
             "timeout 120 rutile import --follow mysql://root@127.0.0.1:{from}/moving --server 127.0.0.1:{to}"
         );
         expect_failure(shell.run(&command), "differ only in letter case")?;
+        // A rerun skips the DROP, but never the CREATE.
+        sql(from, "CREATE TABLE IF NOT EXISTS moving.Seen (id INT PRIMARY KEY)")?;
+        for _ in 0..2 {
+            expect_failure(shell.run(&command), "moving.Seen and moving.seen differ")?;
+        }
         sql(to, "SELECT * FROM moving.seen")?;
     }
     sql(from, "DROP DATABASE moving").map(drop)

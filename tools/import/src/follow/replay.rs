@@ -261,16 +261,23 @@ impl<'a> Replay<'a> {
         if !databases.iter().any(|database| database.is_empty() || self.migration.source.follows(database)) {
             return Ok(());
         }
+        let mut conn = self.migration.connect().await?;
+        let is_drop = matches!(
+            parsed,
+            Some(Statement::DropTable(_) | Statement::DropView(_) | Statement::DropDatabase(_))
+        );
+        let checked = match self.check_letter_case(parsed.as_ref(), &schema, &mut conn).await {
+            // A rerun skips a statement that was in progress, and the new table's rows would then go to the other one.
+            Err(error) if !is_drop => return Err(error),
+            checked => checked,
+        };
         self.commit(true).await?;
         self.tables.clear();
-        let mut conn = self.migration.connect().await?;
         // The database may not be replicated, or may not exist yet.
         let _ = conn.query_drop(format!("USE {}", quoted(&schema))).await;
         conn.query_drop(settings).await?;
         let applied = async {
-            if let Some(statement) = &parsed {
-                self.check_dropped_names(statement, &schema, &mut conn).await?;
-            }
+            checked?;
             Ok(conn.query_drop(text).await?)
         };
         match (applied.await, std::mem::take(&mut self.ddl_was_in_progress)) {
@@ -288,22 +295,26 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Refuses a DROP from a case-sensitive source if the target has the name only in another letter case. The source
-    /// logs `DROP … IF EXISTS` even if it has dropped nothing.
-    async fn check_dropped_names(
+    /// Refuses a CREATE or DROP from a case-sensitive source if the target has the name only in another letter case. With
+    /// `IF [NOT] EXISTS` or `OR REPLACE`, the target would report no error.
+    async fn check_letter_case(
         &self,
-        statement: &Statement,
+        statement: Option<&Statement>,
         current: &str,
         target: &mut Conn,
     ) -> Result<()> {
+        const TABLES: &str = "SELECT CONCAT(table_schema, '.', table_name) FROM information_schema.tables";
+        const DATABASES: &str = "SHOW DATABASES";
         let qualified =
             |name: &ObjectName| format!("{}.{}", name.schema.as_deref().unwrap_or(current), name.name);
-        let (dropped, existing): (Vec<_>, _) = match statement {
-            Statement::DropTable(drop) | Statement::DropView(drop) => (
-                drop.names.iter().map(qualified).collect(),
-                "SELECT CONCAT(table_schema, '.', table_name) FROM information_schema.tables",
-            ),
-            Statement::DropDatabase(drop) => (vec![drop.name.clone()], "SHOW DATABASES"),
+        let (named, existing): (Vec<_>, _) = match statement {
+            Some(Statement::CreateTable(create)) => (vec![qualified(&create.name)], TABLES),
+            Some(Statement::CreateView(create)) => (vec![qualified(&create.name)], TABLES),
+            Some(Statement::DropTable(drop) | Statement::DropView(drop)) => {
+                (drop.names.iter().map(qualified).collect(), TABLES)
+            }
+            Some(Statement::CreateDatabase(create)) => (vec![create.name.clone()], DATABASES),
+            Some(Statement::DropDatabase(drop)) => (vec![drop.name.clone()], DATABASES),
             _ => return Ok(()),
         };
         let mut source = self.migration.source.server.connect("").await?;
@@ -312,7 +323,7 @@ impl<'a> Replay<'a> {
         }
         let names = SourceNames::default();
         target.query::<String, _>(existing).await?.iter().try_for_each(|name| names.add(name))?;
-        dropped.iter().try_for_each(|name| names.check(name))
+        named.iter().try_for_each(|name| names.check(name))
     }
 }
 
