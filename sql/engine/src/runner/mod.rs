@@ -27,6 +27,7 @@ mod locks;
 mod plan_counters;
 pub mod planning;
 pub mod point_read;
+#[path = "../plan_cache/program.rs"]
 pub mod program_plan;
 mod read_only;
 mod retry;

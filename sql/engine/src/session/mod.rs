@@ -6,21 +6,31 @@
 //! is an autocommit statement, in [`Session::finish_rows`].
 
 mod admission;
+#[path = "../commands/privileges.rs"]
 mod authorization;
+#[path = "../commands/created_names.rs"]
 mod created_names;
+#[path = "../commands/dispatch.rs"]
 mod dispatch;
 mod event;
+#[path = "../commands/explain_connection.rs"]
 mod explain_connection;
 mod monitoring;
 mod named_locks;
 pub mod outage;
+#[path = "../commands/outcome.rs"]
 mod outcome;
 mod plan_cache;
 pub mod point_read;
+#[path = "../commands/prepared.rs"]
 pub mod prepared;
+#[path = "../commands/program/mod.rs"]
 pub mod program;
+#[path = "../commands/stale_read.rs"]
 mod stale_read;
+#[path = "../commands/mod.rs"]
 pub mod statement;
+#[path = "../commands/tracking.rs"]
 mod tracking;
 
 use std::sync::Arc;
