@@ -3,8 +3,8 @@
 //! A statement passes through these modules and crates, each of which imports only the layers below it:
 //!
 //! 1. `rutile_server` reads a packet from the connection and decodes the command.
-//! 2. `session` holds the connection's variables and transaction, and dispatches statements. Those that have a
-//!    plan go to `runner`, which drives steps 4 to 6 and checks privileges and table locks.
+//! 2. `session` holds the connection's state, and `commands` dispatches its statements and those of stored programs.
+//!    Those that have a plan go to `runner`, which drives steps 4 to 6 and checks privileges and table locks.
 //! 3. `rutile_parser` turns the SQL text into an AST.
 //! 4. `rutile_planner::binder` resolves names, types and collations, and builds a logical plan.
 //! 5. `rutile_planner::optimizer` uses statistics to choose access paths and joins, and builds a physical
@@ -19,6 +19,7 @@
 //! All state is stored in the key-value cluster, accessed through `rutile_client`, so any number of SQL
 //! servers can run side by side.
 
+pub mod commands;
 pub mod config;
 pub mod events;
 pub mod instance;

@@ -125,7 +125,7 @@ impl Conn {
             COM_INIT_DB => {
                 let name = decode_name(body, self.session.settings().client_charset);
                 self.session.admit_command().await?;
-                self.session.use_database(&name).await
+                self.session.use_database(&name)
             }
             COM_RESET_CONNECTION => {
                 self.statements.clear();
@@ -143,7 +143,7 @@ impl Conn {
             }
             COM_PROCESS_KILL => {
                 let id = u64::from(PayloadReader::new(body).u32()?);
-                self.session.kill_connection(id, false).await
+                self.session.kill_connection(id).await
             }
             COM_FIELD_LIST => self.session.admit_command().await.and_then(|()| self.field_list(body)),
             COM_REGISTER_REPLICA => self.register_replica(body),
@@ -266,7 +266,7 @@ impl Conn {
             Ok(id) => id,
             Err(error) => return self.error(&error),
         };
-        let Some(prepared) = self.session.prepared.peek(id) else { return };
+        let Some(prepared) = self.session.prepared().peek(id) else { return };
         let (params, columns) = (prepared.params, Arc::clone(&prepared.columns));
         let warnings = self.session.warning_count();
         let long_data = (0..params).map(|_| None).collect();
@@ -318,7 +318,7 @@ impl Conn {
         let id = PayloadReader::new(body).u32()?;
         let charset = self.session.settings().client_charset;
         let cached = self.session.cached_prepared(id);
-        let prepared = self.session.prepared.get(id, "mysqld_stmt_execute")?;
+        let prepared = self.session.prepared().get(id, "mysqld_stmt_execute")?;
         let state = self.statements.entry(id).or_default();
         state.cursor = None;
         if let Some(error) = state.long_data_error.take() {
@@ -368,7 +368,7 @@ impl Conn {
 
     fn reset_statement(&mut self, body: &Bytes) -> Result<()> {
         let id = PayloadReader::new(body).u32()?;
-        self.session.prepared.get(id, "mysqld_stmt_reset")?;
+        self.session.prepared().get(id, "mysqld_stmt_reset")?;
         if let Some(state) = self.statements.get_mut(&id) {
             state.long_data.iter_mut().for_each(|value| *value = None);
             state.long_data_error = None;
@@ -388,7 +388,7 @@ impl Conn {
                 self.statements.clear();
                 self.session.set_exemption(logged_in.exemption);
                 match self.session.change_user(logged_in.login).await {
-                    Ok(()) => self.session.admit(logged_in.database).await,
+                    Ok(()) => self.session.admit(logged_in.database),
                     failure => failure,
                 }
             }

@@ -120,7 +120,7 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
     let locks = Arc::clone(&conn.session.connection().leased_locks);
     let catalog = Arc::clone(&conn.shared.instance.catalog);
     let admitted = async {
-        conn.session.admit(logged_in.database).await?;
+        conn.session.admit(logged_in.database)?;
         conn.session.run_init_connect().await
     };
     match locks.fence(&catalog, admitted).await {

@@ -19,7 +19,7 @@ use super::packet::PacketIo;
 use super::response::write_end;
 use rutile_binlog::service::{BinlogReader, EventBatch, FIRST_OFFSET};
 use rutile_engine::instance::replicas::ReplicaRegistration;
-use rutile_engine::session::statement::binlog::DumpSettings;
+use rutile_engine::session::replication::DumpSettings;
 
 /// Request flag: end with an EOF packet instead of waiting for more events.
 const NON_BLOCKING: u16 = 0x01;

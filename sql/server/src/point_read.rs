@@ -25,7 +25,7 @@ impl Conn {
         };
         let charset = self.session.settings().client_charset;
         let (Some(state), Ok(prepared)) =
-            (self.statements.get_mut(&id), self.session.prepared.get(id, "mysqld_stmt_execute"))
+            (self.statements.get_mut(&id), self.session.prepared().get(id, "mysqld_stmt_execute"))
         else {
             return false;
         };

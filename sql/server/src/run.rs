@@ -16,8 +16,8 @@ use super::connection::{Conn, ConnectionError, Cursor};
 use super::packet::PacketIo;
 use super::response::{write_column, write_end, write_eof, write_ok};
 use super::resultset::{BatchWriter, RowFormat, normalize};
-use rutile_engine::session::program::{ProcedureResult, ResultSink};
 use rutile_engine::session::{OkInfo, QueryResult, ResultSet, StatementRequest};
+use rutile_engine::session::{ProcedureResult, ResultSink};
 use rutile_engine::variables::SessionSettings;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::Statement;
@@ -246,7 +246,7 @@ impl Conn {
             self.error(&Error::MalformedPacket);
             return Ok(());
         };
-        if let Err(error) = self.session.prepared.get(id, "mysqld_stmt_fetch") {
+        if let Err(error) = self.session.prepared().get(id, "mysqld_stmt_fetch") {
             self.error(&error);
             return Ok(());
         }

@@ -1,6 +1,4 @@
-//! Statements on the binary log: SHOW, PURGE and RESET. Also the settings of a dump.
-
-use std::time::Duration;
+//! Statements on the binary log: SHOW, PURGE and RESET.
 
 use rutile_binlog::Event;
 use rutile_error::{Error, Result};
@@ -9,190 +7,144 @@ use rutile_expr::types::Datum;
 use rutile_parser::ast::{BinlogStatement, Show, ShowTarget};
 use rutile_planner::context::StatementContext;
 
+use super::Caller;
+use super::stale_read;
 use crate::instance::replicas::{ListReplicas, ReplicaRegistration};
 use crate::runner::binlog::GTID_EXECUTED;
-use crate::session::Session;
 use crate::transaction::OpenTransaction;
 use rutile_binlog::service::{FIRST_OFFSET, Purge};
 
 type Row = Vec<Datum>;
 
-/// The shortest heartbeat period that MySQL accepts.
-const HEARTBEAT_PERIOD_MIN: Duration = Duration::from_millis(1);
 /// The approximate memory that a row of SHOW BINLOG EVENTS needs apart from its `Info`.
 const EVENT_ROW_BYTES: usize = 400;
 
-/// The settings that a replica makes with user variables before it requests a dump.
-pub struct DumpSettings {
-    /// The replica's `server_uuid`, or an empty string.
-    pub uuid: String,
-    /// Whether the first event must have a checksum. `None` if the replica knows nothing of checksums.
-    pub has_checksum: Option<bool>,
-    /// The heartbeat period, if the replica wants heartbeats.
-    pub heartbeat: Option<Duration>,
+/// Runs PURGE BINARY LOGS or RESET BINARY LOGS AND GTIDS.
+pub(crate) async fn delete_binlogs(
+    caller: &mut Caller<'_>,
+    statement: &BinlogStatement,
+    ctx: &StatementContext,
+) -> Result<()> {
+    let purge = match statement {
+        BinlogStatement::PurgeTo(file) => Purge::To(file),
+        BinlogStatement::PurgeBefore(time) => match stale_read::timestamp_of(caller, time, ctx).await {
+            Err(Error::InvalidAsOfTimestamp { .. }) => return Ok(()),
+            ts => Purge::Before(ts?.physical_ms()),
+        },
+        BinlogStatement::Reset { first_number } => {
+            let catalog = &caller.frame.instance().catalog;
+            if catalog.snapshot().variables().persisted().any(|stored| stored.name == "gtid_purged") {
+                let removed = catalog.change_variables(|stored| {
+                    stored.remove("gtid_purged");
+                    Ok(())
+                });
+                removed.await?;
+            }
+            return caller.frame.instance().binlog.reset(*first_number).await;
+        }
+    };
+    caller.frame.instance().binlog.purge(purge).await
 }
 
-impl Session {
-    /// Returns the settings for a dump on this connection.
-    pub fn dump_settings(&self) -> DumpSettings {
-        let get = |names: [&str; 2]| {
-            names.iter().find_map(|name| self.frame.user_vars.get(name).filter(|(value, _)| !value.is_null()))
-        };
-        let text = |value: &Datum| String::from_utf8_lossy(value.as_bytes().unwrap_or_default()).into_owned();
-        let heartbeat_ns =
-            get(["source_heartbeat_period", "master_heartbeat_period"]).map_or(0, |(value, _)| match value {
-                Datum::Decimal(number) => number.to_f64() as u64,
-                Datum::Double(number) => number as u64,
-                other => other.as_u64().or_else(|| text(&other).parse().ok()).unwrap_or(0),
-            });
-        DumpSettings {
-            uuid: get(["replica_uuid", "slave_uuid"]).map(|(value, _)| text(&value)).unwrap_or_default(),
-            has_checksum: get(["source_binlog_checksum", "master_binlog_checksum"])
-                .map(|(value, _)| text(&value).eq_ignore_ascii_case("CRC32")),
-            heartbeat: (heartbeat_ns > 0)
-                .then(|| Duration::from_nanos(heartbeat_ns).max(HEARTBEAT_PERIOD_MIN)),
+/// Completes the filtered rows of SHOW VARIABLES with the statement's value of `gtid_executed`. A list of all
+/// variables does not wait for the log unless the transaction has a snapshot.
+pub(crate) async fn set_gtid_executed(caller: &mut Caller<'_>, show: &Show, rows: &mut [Row]) -> Result<()> {
+    let Some(row) = rows.iter_mut().find(|row| row[0].as_str() == Some(GTID_EXECUTED)) else {
+        return Ok(());
+    };
+    if show.filter.is_none() && caller.txn.open.as_ref().and_then(OpenTransaction::snapshot_ts).is_none() {
+        return Ok(());
+    }
+    row[1] = match caller.runner().binlog_position().await {
+        // A snapshot that is older than the log has no position. The other variables are still of use.
+        Err(Error::BinlogRead { .. }) if show.filter.is_none() => string(""),
+        position => string(position?.map(|position| position.gtid_executed).unwrap_or_default()),
+    };
+    Ok(())
+}
+
+/// Returns the rows of a SHOW statement on the binary log or its replicas, or `None` for other statements.
+pub(crate) async fn binlog_rows(
+    caller: &mut Caller<'_>,
+    target: &ShowTarget,
+    ctx: &StatementContext,
+) -> Result<Option<Vec<Row>>> {
+    let is_enabled = caller.frame.instance().binlog.is_enabled();
+    Ok(Some(match target {
+        ShowTarget::BinaryLogStatus => {
+            let Some(at) = caller.runner().binlog_position().await? else { return Ok(None) };
+            vec![vec![string(at.file), uint(at.offset), string(""), string(""), string(at.gtid_executed)]]
+        }
+        ShowTarget::BinaryLogs if !is_enabled => return Err(Error::NoBinaryLogging),
+        ShowTarget::BinaryLogs => {
+            let synced = ctx.cancel.run_until_cancelled(caller.frame.instance().binlog.sync()).await;
+            synced.ok_or(Error::QueryInterrupted)??;
+            let files = caller.frame.instance().binlog.files().await?.into_iter();
+            files.map(|file| vec![string(file.name), uint(file.size_bytes), string("No")]).collect()
+        }
+        ShowTarget::BinlogEvents { file, position, limit } if is_enabled => {
+            let events = binlog_events(caller, file.as_deref(), position.unwrap_or(0), *limit, ctx);
+            ctx.cancel.run_until_cancelled(events).await.ok_or(Error::QueryInterrupted)??
+        }
+        ShowTarget::Replicas => {
+            let source_id = caller.frame.state.value(None, "server_id")?.as_u64();
+            let row = |(replica, uuid): (ReplicaRegistration, String)| {
+                let ReplicaRegistration { server_id, host, port } = replica;
+                vec![uint(server_id.into()), string(host), uint(port.into()), uint(source_id), string(uuid)]
+            };
+            let mut replicas = cluster::list_all(ListReplicas, ctx).await;
+            replicas.sort_by_key(|(replica, _)| replica.server_id);
+            replicas.into_iter().map(row).collect()
+        }
+        _ => return Ok(None),
+    }))
+}
+
+/// Returns the rows of SHOW BINLOG EVENTS, which lists one file.
+async fn binlog_events(
+    caller: &Caller<'_>,
+    file: Option<&str>,
+    position: u64,
+    limit: Option<(u64, u64)>,
+    ctx: &StatementContext,
+) -> Result<Vec<Row>> {
+    let failure = |reason| Error::ErrorWhenExecutingCommand { command: "SHOW BINLOG EVENTS", reason };
+    let binlog = &caller.frame.instance().binlog;
+    binlog.sync().await?;
+    let name = file.and_then(|path| path.rsplit('/').next()).unwrap_or_default();
+    let file = binlog.files().await?.into_iter().find(|file| name.is_empty() || file.name == name);
+    let file = file.ok_or_else(|| failure("Could not find target log"))?;
+    let (mut position, (mut skipped, count)) = (position.max(FIRST_OFFSET), limit.unwrap_or((0, u64::MAX)));
+    let (mut rows, mut reservation) = (Vec::new(), ctx.memory.reserve());
+    if position >= file.size_bytes {
+        return Ok(rows);
+    }
+    let mut reader = binlog.read_from(&file.name, position).await.map_err(|error| match error {
+        Error::BinlogRead { .. } => failure("Wrong offset or I/O error"),
+        other => other,
+    })?;
+    while let Some(batch) = reader.try_next().await? {
+        for event in batch.events.iter().filter_map(|bytes| Event::parse(bytes)) {
+            if position >= file.size_bytes || rows.len() as u64 >= count {
+                return Ok(rows);
+            }
+            let start = position;
+            position += event.bytes().len() as u64;
+            if skipped > 0 {
+                skipped -= 1;
+                continue;
+            }
+            let info = event.info();
+            reservation.grow(EVENT_ROW_BYTES + info.len())?;
+            rows.push(vec![
+                string(file.name.as_str()),
+                uint(start),
+                string(event.type_name()),
+                uint(event.server_id().into()),
+                uint(position),
+                string(info),
+            ]);
         }
     }
-
-    /// Runs PURGE BINARY LOGS or RESET BINARY LOGS AND GTIDS.
-    pub(crate) async fn delete_binlogs(
-        &mut self,
-        statement: &BinlogStatement,
-        ctx: &StatementContext,
-    ) -> Result<()> {
-        let purge = match statement {
-            BinlogStatement::PurgeTo(file) => Purge::To(file),
-            BinlogStatement::PurgeBefore(time) => match self.timestamp_of(time, ctx).await {
-                Err(Error::InvalidAsOfTimestamp { .. }) => return Ok(()),
-                ts => Purge::Before(ts?.physical_ms()),
-            },
-            BinlogStatement::Reset { first_number } => {
-                let catalog = &self.instance.catalog;
-                if catalog.snapshot().variables().persisted().any(|stored| stored.name == "gtid_purged") {
-                    let removed = catalog.change_variables(|stored| {
-                        stored.remove("gtid_purged");
-                        Ok(())
-                    });
-                    removed.await?;
-                }
-                return self.instance.binlog.reset(*first_number).await;
-            }
-        };
-        self.instance.binlog.purge(purge).await
-    }
-
-    /// Completes the filtered rows of SHOW VARIABLES with the statement's value of `gtid_executed`. A list of all
-    /// variables does not wait for the log unless the transaction has a snapshot.
-    pub(crate) async fn set_gtid_executed(
-        &mut self,
-        show: &Show,
-        rows: &mut [Row],
-        ctx: &StatementContext,
-    ) -> Result<()> {
-        let Some(row) = rows.iter_mut().find(|row| row[0].as_str() == Some(GTID_EXECUTED)) else {
-            return Ok(());
-        };
-        if show.filter.is_none() && self.txn.open.as_ref().and_then(OpenTransaction::snapshot_ts).is_none() {
-            return Ok(());
-        }
-        row[1] = match self.runner().binlog_position(&ctx.cancel).await {
-            // A snapshot that is older than the log has no position. The other variables are still of use.
-            Err(Error::BinlogRead { .. }) if show.filter.is_none() => string(""),
-            position => string(position?.map(|position| position.gtid_executed).unwrap_or_default()),
-        };
-        Ok(())
-    }
-
-    /// Returns the rows of a SHOW statement on the binary log or its replicas, or `None` for other statements.
-    pub(crate) async fn binlog_rows(
-        &mut self,
-        target: &ShowTarget,
-        ctx: &StatementContext,
-    ) -> Result<Option<Vec<Row>>> {
-        let is_enabled = self.instance.binlog.is_enabled();
-        Ok(Some(match target {
-            ShowTarget::BinaryLogStatus => {
-                let Some(at) = self.runner().binlog_position(&ctx.cancel).await? else { return Ok(None) };
-                vec![vec![string(at.file), uint(at.offset), string(""), string(""), string(at.gtid_executed)]]
-            }
-            ShowTarget::BinaryLogs if !is_enabled => return Err(Error::NoBinaryLogging),
-            ShowTarget::BinaryLogs => {
-                let synced = ctx.cancel.run_until_cancelled(self.instance.binlog.sync()).await;
-                synced.ok_or(Error::QueryInterrupted)??;
-                let files = self.instance.binlog.files().await?.into_iter();
-                files.map(|file| vec![string(file.name), uint(file.size_bytes), string("No")]).collect()
-            }
-            ShowTarget::BinlogEvents { file, position, limit } if is_enabled => {
-                let events = self.binlog_events(file.as_deref(), position.unwrap_or(0), *limit, ctx);
-                ctx.cancel.run_until_cancelled(events).await.ok_or(Error::QueryInterrupted)??
-            }
-            ShowTarget::Replicas => {
-                let source_id = self.frame.state.value(None, "server_id")?.as_u64();
-                let row = |(replica, uuid): (ReplicaRegistration, String)| {
-                    let ReplicaRegistration { server_id, host, port } = replica;
-                    vec![
-                        uint(server_id.into()),
-                        string(host),
-                        uint(port.into()),
-                        uint(source_id),
-                        string(uuid),
-                    ]
-                };
-                let mut replicas = cluster::list_all(ListReplicas, ctx).await;
-                replicas.sort_by_key(|(replica, _)| replica.server_id);
-                replicas.into_iter().map(row).collect()
-            }
-            _ => return Ok(None),
-        }))
-    }
-
-    /// Returns the rows of SHOW BINLOG EVENTS, which lists one file.
-    async fn binlog_events(
-        &self,
-        file: Option<&str>,
-        position: u64,
-        limit: Option<(u64, u64)>,
-        ctx: &StatementContext,
-    ) -> Result<Vec<Row>> {
-        let failure = |reason| Error::ErrorWhenExecutingCommand { command: "SHOW BINLOG EVENTS", reason };
-        let binlog = &self.instance.binlog;
-        binlog.sync().await?;
-        let name = file.and_then(|path| path.rsplit('/').next()).unwrap_or_default();
-        let file = binlog.files().await?.into_iter().find(|file| name.is_empty() || file.name == name);
-        let file = file.ok_or_else(|| failure("Could not find target log"))?;
-        let (mut position, (mut skipped, count)) =
-            (position.max(FIRST_OFFSET), limit.unwrap_or((0, u64::MAX)));
-        let (mut rows, mut reservation) = (Vec::new(), ctx.memory.reserve());
-        if position >= file.size_bytes {
-            return Ok(rows);
-        }
-        let mut reader = binlog.read_from(&file.name, position).await.map_err(|error| match error {
-            Error::BinlogRead { .. } => failure("Wrong offset or I/O error"),
-            other => other,
-        })?;
-        while let Some(batch) = reader.try_next().await? {
-            for event in batch.events.iter().filter_map(|bytes| Event::parse(bytes)) {
-                if position >= file.size_bytes || rows.len() as u64 >= count {
-                    return Ok(rows);
-                }
-                let start = position;
-                position += event.bytes().len() as u64;
-                if skipped > 0 {
-                    skipped -= 1;
-                    continue;
-                }
-                let info = event.info();
-                reservation.grow(EVENT_ROW_BYTES + info.len())?;
-                rows.push(vec![
-                    string(file.name.as_str()),
-                    uint(start),
-                    string(event.type_name()),
-                    uint(event.server_id().into()),
-                    uint(position),
-                    string(info),
-                ]);
-            }
-        }
-        Ok(rows)
-    }
+    Ok(rows)
 }

@@ -3,61 +3,58 @@
 
 use std::sync::Arc;
 
-use tokio_util::sync::CancellationToken;
-
+use super::definition;
+use super::table_locks;
+use super::transaction;
+use super::{Caller, QueryResult};
+use crate::runner::StatementRequest;
 use crate::runner::{authorize, planning};
-use crate::session::{QueryResult, Session, StatementRequest};
 use rutile_ddl::create_select;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{CreateTable, Insert, InsertSource, ObjectName, Priority, Statement};
 
-impl Session {
-    /// Runs the statement. No table is left behind on failure.
-    pub(crate) async fn create_table_select(
-        &mut self,
-        create: &CreateTable,
-        request: StatementRequest,
-        cancel: CancellationToken,
-    ) -> Result<QueryResult> {
-        let Some(select) = &create.select else {
-            return Err(Error::internal("CREATE TABLE has no SELECT clause"));
-        };
-        let statement = Statement::CreateTable(Box::new(create.clone()));
-        self.check_statement(&statement)?;
-        self.check_schema_change()?;
-        let (ctx, _fence) = self.lock_for(&statement, &request, cancel.clone()).await?;
-        let query = Statement::Query(select.query.clone());
-        let plan = planning::plan(&query, request.params.len(), &ctx);
-        // MySQL opens the tables of the query before it checks the new name.
-        if !matches!(plan, Err(Error::NoSuchTable { .. })) && create_select::exists(create, &ctx)? {
-            return Ok(QueryResult::Ok(self.ok()));
-        }
-        let plan = plan?;
-        authorize::check_privileges(&plan, &self.frame)?;
-        let columns = &plan.schema().columns;
-        let catalog = Arc::clone(&self.instance.catalog);
-        let pending_table = create_select::begin(create, columns, &ctx, &catalog).await?;
-        self.record_temporary_table_change(&statement);
-        let insert = Insert {
-            replace: select.replace,
-            ignore: select.ignore,
-            priority: Priority::Normal,
-            table: ObjectName { name: pending_table.table.name.clone(), ..create.name.clone() },
-            partitions: Vec::new(),
-            columns: columns.iter().map(|column| column.name.clone()).collect(),
-            has_columns: true,
-            source: InsertSource::Query(select.query.clone()),
-            row_alias: None,
-            on_duplicate: Vec::new(),
-        };
-        let mut insert_result =
-            Box::pin(self.run(&Statement::Insert(Box::new(insert)), &request, cancel)).await;
-        if !create.temporary
-            && let Err(error) = Box::pin(self.commit_open_txn()).await
-        {
-            insert_result = Err(error);
-        }
-        Box::pin(create_select::end(pending_table, insert_result.is_ok(), &ctx, &catalog)).await?;
-        insert_result
+/// Runs the statement. No table is left behind on failure.
+pub(crate) async fn create_table_select(
+    caller: &mut Caller<'_>,
+    create: &CreateTable,
+    request: StatementRequest,
+) -> Result<QueryResult> {
+    let Some(select) = &create.select else {
+        return Err(Error::internal("CREATE TABLE has no SELECT clause"));
+    };
+    let statement = Statement::CreateTable(Box::new(create.clone()));
+    definition::check_schema_change(caller)?;
+    let (ctx, _fence) = table_locks::lock_for(caller, &statement, &request).await?;
+    let query = Statement::Query(select.query.clone());
+    let plan = planning::plan(&query, request.params.len(), &ctx);
+    // MySQL opens the tables of the query before it checks the new name.
+    if !matches!(plan, Err(Error::NoSuchTable { .. })) && create_select::exists(create, &ctx)? {
+        return Ok(QueryResult::Ok(caller.ok()));
     }
+    let plan = plan?;
+    authorize::check_privileges(&plan, caller.frame)?;
+    let columns = &plan.schema().columns;
+    let catalog = Arc::clone(&caller.frame.instance().catalog);
+    let pending_table = create_select::begin(create, columns, &ctx, &catalog).await?;
+    definition::record_temporary_table_change(caller, &statement);
+    let insert = Insert {
+        replace: select.replace,
+        ignore: select.ignore,
+        priority: Priority::Normal,
+        table: ObjectName { name: pending_table.table.name.clone(), ..create.name.clone() },
+        partitions: Vec::new(),
+        columns: columns.iter().map(|column| column.name.clone()).collect(),
+        has_columns: true,
+        source: InsertSource::Query(select.query.clone()),
+        row_alias: None,
+        on_duplicate: Vec::new(),
+    };
+    let mut insert_result = Box::pin(caller.run(&Statement::Insert(Box::new(insert)), &request)).await;
+    if !create.temporary
+        && let Err(error) = Box::pin(transaction::commit_open_txn(caller)).await
+    {
+        insert_result = Err(error);
+    }
+    Box::pin(create_select::end(pending_table, insert_result.is_ok(), &ctx, &catalog)).await?;
+    insert_result
 }

@@ -1,519 +1,283 @@
-//! Statement dispatch: routes a parsed statement to the runner, to DDL or to the session's own handlers.
-//! Also implements transaction control.
+//! The path of every statement: classify, commit implicitly, authorize, lock, run and audit.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use rutile_expr::context::WarningLevel;
-use rutile_expr::types::{Datum, FieldType};
-use tokio_util::sync::CancellationToken;
-
-use super::monitoring::is_audited;
-use super::tracking;
-use super::{OkInfo, QueryResult, Session, StatementRequest};
-use crate::runner::{Outcome, authorize, planning};
-use crate::transaction::{OpenTransaction, no_savepoint};
-use crate::variables::TrackTransaction;
-use rutile_auth::{AccountName, GlobalPrivilege as Global, Privileges};
-use rutile_catalog::service::liveness;
 use rutile_ddl::mysql_tables;
 use rutile_error::{Error, Result};
-use rutile_parser::ast;
-use rutile_parser::ast::{Begin, EndTransaction, Statement};
-use rutile_planner::context::{IsolationLevel, StatementContext};
+use rutile_monitor::status::command_counter;
+use rutile_monitor::{audit, secrets};
+use rutile_parser::ast::{self, Statement};
+use rutile_planner::context::StatementContext;
 
-impl Session {
-    /// Runs one statement of a client or a program up to the point where its result is available, and audits it.
-    pub(super) async fn dispatch(
-        &mut self,
-        statement: Arc<Statement>,
-        request: StatementRequest,
-        cancel: CancellationToken,
-    ) -> Result<QueryResult> {
-        let audited = is_audited(&statement).then(|| request.text.clone());
-        let result = self.route(statement, request, cancel).await;
-        if let Some(text) = audited {
-            self.audit(&text, result.as_ref().map_or_else(Error::code, |_| 0));
-        }
-        result
-    }
+use super::program::{call, diagnostics};
+use super::{
+    Caller, QueryResult, accounts, admin, analyze, bindings, binlog, create_select, definition,
+    explain_connection, globals, handler, maintenance, prepared, privileges, set, table_locks, tracking,
+    transaction, xa,
+};
+use crate::runner::StatementRequest;
+use crate::transaction::no_savepoint;
 
-    /// Rare paths are boxed to keep the future of a point get small, since futures are moved several times.
-    pub(super) async fn route(
-        &mut self,
-        statement: Arc<Statement>,
-        mut request: StatementRequest,
-        cancel: CancellationToken,
-    ) -> Result<QueryResult> {
-        if self.password_expired
-            && !matches!(&*statement, Statement::SetPassword(_) | Statement::AlterUser(_))
-        {
-            return Err(Error::MustChangePassword);
-        }
-        if let Some(prepared) = self.prepared_in_other_database(request.prepared)
-            && !matches!(*statement, Statement::Use(_))
-        {
-            let database = prepared.database.clone();
-            return Box::pin(self.dispatch_in_database(database, statement, request, cancel)).await;
-        }
-        self.count_statement(&statement);
-        self.handlers.yield_locks(&statement);
-        // Only a statement that is one plan may keep it. The others plan several.
-        let is_one_plan = matches!(
-            *statement,
-            Statement::Query(_)
-                | Statement::Insert(_)
-                | Statement::Update(_)
-                | Statement::Delete(_)
-                | Statement::Do(_)
-        );
-        if !is_one_plan {
-            request.program_plan = None;
-        }
-        if !request.set_vars.is_empty() {
-            self.apply_set_var_hints(&request.set_vars);
-        }
-        // Dump tools start their transaction under FLUSH TABLES WITH READ LOCK, or without locks, and
-        // continue it after UNLOCK TABLES.
-        let keeps_transaction =
-            matches!(*statement, Statement::UnlockTables) && !self.has_named_tables_locked();
-        if statement.commits_implicitly() && !keeps_transaction {
-            Box::pin(self.commit_open_txn()).await?;
-        }
-        if let Some(branch) = &self.txn.xa {
-            match &*statement {
-                Statement::CreateTable(_) | Statement::DropTable(_) => branch.check_table_access(true)?,
-                Statement::Savepoint(_) => branch.check_table_access(false)?,
-                Statement::RollbackTo(name) | Statement::ReleaseSavepoint(name)
-                    if self.txn.open.as_ref().is_some_and(|open| open.has_savepoint(name)) =>
-                {
-                    branch.check_table_access(false)?;
-                }
-                _ => {}
-            }
-        }
-        if mysql_tables::writes_mysql_tables(&statement, self.frame.database.as_deref()) {
-            self.frame.state.check_writable()?;
-            mysql_tables::shadow(&statement, &self.statement_context(&request, false, cancel.clone()));
-        }
-        match &*statement {
-            Statement::Explain(explain) if let Some(id) = self.remote_connection(explain) => {
-                let ctx = self.statement_context(&request, false, cancel);
-                Box::pin(self.explain_remote(id, explain, ctx)).await
-            }
-            Statement::Query(_)
-            | Statement::Insert(_)
-            | Statement::Update(_)
-            | Statement::Delete(_)
-            | Statement::LoadData(_)
-            | Statement::Explain(_)
-            | Statement::Do(_) => self.run(&statement, &request, cancel).await,
-            Statement::Execute { name, using } => {
-                let id = self.prepared.id_of(name, "EXECUTE")?;
-                let values = using.iter().map(|name| self.frame.user_vars.get(name).map(|(datum, _)| datum));
-                let params: Vec<_> = values.map(Option::unwrap_or_default).collect();
-                let prepared = self.prepared.get(id, "EXECUTE")?;
-                if params.len() != prepared.params {
-                    return Err(Error::WrongArguments { to: "EXECUTE".to_owned() });
-                }
-                let inner = Arc::clone(&prepared.statement);
-                let set_vars = Arc::clone(&prepared.set_vars);
-                let text = prepared.text.clone();
-                let cached = self.cached_prepared(id);
-                let request = StatementRequest {
-                    text,
-                    params,
-                    prepared: Some(id),
-                    cached,
-                    set_vars,
-                    marker_variables: using.clone(),
-                    variable_types: None,
-                    program_plan: None,
-                    ..request
-                };
-                if self.prepared.executing.contains(&id) {
-                    return Err(Error::RecursivePreparedStatement);
-                }
-                self.prepared.executing.push(id);
-                let result = Box::pin(self.dispatch(inner, request, cancel)).await;
-                self.prepared.executing.pop();
-                result
-            }
-            Statement::Handler(handler) => Box::pin(self.table_handler(handler, &request, cancel)).await,
-            Statement::Call(call) => Box::pin(self.call(call, &request, cancel)).await,
-            Statement::Show(_) | Statement::Describe { .. } | Statement::Help(_) => {
-                Box::pin(self.show(&statement, &request, cancel)).await
-            }
-            Statement::CreateTable(create) if create.select.is_some() => {
-                self.handlers.release_for(&statement, self.frame.database.as_deref());
-                Box::pin(self.create_table_select(create, request, cancel)).await
-            }
-            _ => {
-                self.check_statement(&statement)?;
-                self.handlers.release_for(&statement, self.frame.database.as_deref());
-                let (ctx, _fence) = Box::pin(self.lock_for(&statement, &request, cancel)).await?;
-                self.handlers.flush_exclusively_locked(&self.frame.locks);
-                Box::pin(self.execute_unplanned(&statement, &ctx)).await
-            }
-        }
-    }
+/// The kind of a statement, which decides how it is authorized, run and audited.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Class {
+    /// The statement has a plan, which lists the privileges that it needs. Those of all others are in [`privileges`].
+    Plan,
+    /// It changes definitions.
+    Definition,
+    /// It changes accounts, and is audited.
+    Account,
+    /// It concerns the server's logs, files or caches, and is audited.
+    Administration,
+    Other,
+}
 
-    /// Runs a statement that has a plan.
-    pub(super) async fn run(
-        &mut self,
-        statement: &Statement,
-        request: &StatementRequest,
-        cancel: CancellationToken,
-    ) -> Result<QueryResult> {
-        Ok(match self.runner().run(statement, request, cancel).await? {
-            Outcome::Done(ctx) => QueryResult::Ok(self.effects_ok(&ctx)),
-            Outcome::Rows(rows) => QueryResult::Rows(rows),
-        })
-    }
-
-    /// Evaluates the expressions of a statement that has no plan of its own, such as the values of SET.
-    pub(super) async fn evaluate(
-        &mut self,
-        exprs: Vec<ast::Expr>,
-        ctx: &StatementContext,
-    ) -> Result<Vec<(Datum, FieldType)>> {
-        if exprs.is_empty() {
-            return Ok(Vec::new());
-        }
-        let request = StatementRequest {
-            text: ctx.text.clone(),
-            params: ctx.eval.params.clone(),
-            attributes: Arc::clone(&ctx.eval.query_attributes),
-            variable_types: ctx.variable_types.clone(),
-            ..StatementRequest::default()
-        };
-        Box::pin(self.runner().evaluate(exprs, &request, ctx.cancel.clone())).await
-    }
-
-    /// Evaluates one expression; see [`Session::evaluate`].
-    pub(super) async fn evaluate_one(
-        &mut self,
-        expr: &ast::Expr,
-        ctx: &StatementContext,
-    ) -> Result<(Datum, FieldType)> {
-        let value = self.evaluate(vec![expr.clone()], ctx).await?.pop();
-        value.ok_or_else(|| Error::internal("expression has no value"))
-    }
-
-    /// Runs SHOW, DESCRIBE or HELP.
-    async fn show(
-        &mut self,
-        statement: &Statement,
-        request: &StatementRequest,
-        cancel: CancellationToken,
-    ) -> Result<QueryResult> {
-        self.check_statement(statement)?;
-        let ctx = self.statement_context(request, false, cancel.clone());
-        let mut result = crate::show::execute(statement, &ctx).await?;
-        if let Statement::Show(show) = statement
-            && let Some(rows) = self.binlog_rows(&show.target, &ctx).await?
-        {
-            result = result.with_rows(rows);
-        }
-        if let Some(condition) = result.condition(statement) {
-            let matches =
-                self.runner().filter(&result.columns, &result.rows, &condition, request, cancel).await?;
-            result.rows = matches.into_iter().map(|index| std::mem::take(&mut result.rows[index])).collect();
-        }
-        if let Statement::Show(show @ ast::Show { target: ast::ShowTarget::Variables { .. }, .. }) = statement
-        {
-            self.set_gtid_executed(show, &mut result.rows, &ctx).await?;
-        }
-        Ok(self.output_to_result(result.output()?, ctx))
-    }
-
-    /// Runs a statement that has no plan: transaction control, settings, account management or DDL.
-    async fn execute_unplanned(
-        &mut self,
-        statement: &Statement,
-        ctx: &Arc<StatementContext>,
-    ) -> Result<QueryResult> {
+impl Class {
+    /// Has no default arm, so that a new statement does not compile until it is classified.
+    fn of(statement: &Statement) -> Class {
+        use Statement as S;
         match statement {
-            Statement::Begin(begin) => self.begin(begin, ctx).await?,
-            Statement::Commit(end) => self.end_transaction(*end, true).await?,
-            Statement::Rollback(end) => self.end_transaction(*end, false).await?,
-            Statement::Savepoint(name) => {
-                self.txn.open_implicitly(&self.frame.settings());
-                let client = self.frame.client.clone();
-                if let Some(open) = &mut self.txn.open {
-                    open.add_savepoint(&client, name).await?;
-                }
+            S::Query(_)
+            | S::Insert(_)
+            | S::Update(_)
+            | S::Delete(_)
+            | S::LoadData(_)
+            | S::Explain(_)
+            | S::Do(_) => Class::Plan,
+            S::CreateDatabase(_) | S::AlterDatabase(_) | S::DropDatabase(_) | S::SpatialSystem(_) => {
+                Class::Definition
             }
-            Statement::RollbackTo(name) => match &mut self.txn.open {
-                Some(open) => open.rollback_to(&self.frame.client, name).await?,
-                None => return Err(no_savepoint(name)),
-            },
-            Statement::ReleaseSavepoint(name) => match &mut self.txn.open {
-                Some(open) => open.release_savepoint(name)?,
-                None => return Err(no_savepoint(name)),
-            },
-            Statement::Xa(xa) => return Box::pin(self.xa(xa, ctx)).await,
-            Statement::Set(items) => self.set(items, ctx).await?,
-            Statement::SetTransaction(set) => self.set_transaction(set, ctx).await?,
-            Statement::ResetPersist { if_exists, name } => {
-                Box::pin(self.reset_persist(name.as_deref(), *if_exists, ctx)).await?
+            S::CreateTable(_) | S::AlterTable(_) | S::DropTable(_) | S::RenameTable(_) => Class::Definition,
+            S::TruncateTable(_) | S::RecoverTable(_) | S::CreateIndex(_) | S::DropIndex(_) => {
+                Class::Definition
             }
-            Statement::Use(name) => self.use_database(name).await?,
-            Statement::Prepare { name, source } => self.prepare_named(name, source)?,
-            Statement::Deallocate { name } => {
-                self.prepared.remove_named(name)?;
-                self.instance.counters.prepared.fetch_sub(1, std::sync::atomic::Ordering::Relaxed);
+            S::CreateView(_) | S::DropView(_) | S::CreateRoutine(_) | S::AlterRoutine { .. } => {
+                Class::Definition
             }
-            Statement::Kill(kill) => self.kill(kill, ctx).await?,
-            Statement::Empty => {}
-            Statement::Signal(signal) => self.signal(signal, ctx).await?,
-            Statement::GetDiagnostics(get) => self.get_diagnostics(get, ctx).await?,
-            Statement::UnlockTables => self.unlock_tables().await,
-            Statement::LockInstance { lock: true } => self.lock_instance(ctx).await?,
-            Statement::LockInstance { lock: false } => self.unlock_instance().await,
-            Statement::Flush { .. } => self.flush(statement, ctx).await?,
-            Statement::LockTables(tables) => self.lock_tables(tables, false, ctx).await?,
-            Statement::SetPassword(_)
-            | Statement::CreateUser(_)
-            | Statement::AlterUser(_)
-            | Statement::DropUser { .. }
-            | Statement::RenameUser(_)
-            | Statement::Grant(_)
-            | Statement::Revoke(_)
-            | Statement::CreateRole { .. }
-            | Statement::DropRole { .. }
-            | Statement::GrantRoles { .. }
-            | Statement::RevokeRoles { .. }
-            | Statement::SetRole(_)
-            | Statement::SetDefaultRole { .. } => return self.change_accounts(statement, ctx).await,
-            Statement::Analyze(analyze) => return self.analyze(analyze, ctx).await,
-            Statement::Bind(bind) => self.bind(bind).await?,
-            Statement::Binlog(binlog) => Box::pin(self.delete_binlogs(binlog, ctx)).await?,
-            Statement::Backup(backup) => return Box::pin(self.backup(backup, ctx)).await,
-            Statement::Admin(admin) => return self.execute_admin(admin, ctx).await,
-            Statement::TableMaintenance { verb, tables } => {
-                return self.maintain(*verb, tables, ctx).await;
+            S::CreateTrigger(_) | S::CreateEvent(_) | S::AlterEvent(_) | S::DropProgram { .. } => {
+                Class::Definition
             }
-            Statement::AlterTable(alter) if alter.partition_maintenance().is_some() => {
-                return self.maintain_partitions(alter, ctx).await;
+            S::CreateUser(_) | S::AlterUser(_) | S::DropUser { .. } | S::RenameUser(_) => Class::Account,
+            S::CreateRole { .. } | S::DropRole { .. } | S::SetDefaultRole { .. } => Class::Account,
+            S::Grant(_) | S::Revoke(_) | S::GrantRoles { .. } | S::RevokeRoles { .. } => Class::Account,
+            S::SetPassword(_) => Class::Account,
+            S::Flush { .. } | S::Binlog(_) | S::Backup(_) | S::Shutdown => Class::Administration,
+            S::Begin(_) | S::Commit(_) | S::Rollback(_) | S::Xa(_) => Class::Other,
+            S::Savepoint(_) | S::RollbackTo(_) | S::ReleaseSavepoint(_) => Class::Other,
+            S::LockTables(_) | S::UnlockTables | S::LockInstance { .. } | S::Handler(_) => Class::Other,
+            S::Set(_) | S::SetTransaction(_) | S::SetRole(_) | S::ResetPersist { .. } => Class::Other,
+            S::Prepare { .. } | S::Execute { .. } | S::Deallocate { .. } | S::Use(_) | S::Bind(_) => {
+                Class::Other
             }
-            Statement::CreateDatabase(_)
-            | Statement::AlterDatabase(_)
-            | Statement::DropDatabase(_)
-            | Statement::CreateTable(_)
-            | Statement::AlterTable(_)
-            | Statement::DropTable(_)
-            | Statement::RenameTable(_)
-            | Statement::TruncateTable(_)
-            | Statement::RecoverTable(_)
-            | Statement::CreateIndex(_)
-            | Statement::DropIndex(_)
-            | Statement::CreateView(_)
-            | Statement::CreateRoutine(_)
-            | Statement::AlterRoutine { .. }
-            | Statement::CreateTrigger(_)
-            | Statement::CreateEvent(_)
-            | Statement::AlterEvent(_)
-            | Statement::DropProgram { .. }
-            | Statement::SpatialSystem(_)
-            | Statement::DropView(_) => return Box::pin(self.execute_ddl(statement, ctx)).await,
-            other => return Err(Error::not_supported(statement_name(other))),
+            S::Call(_) | S::Signal(_) | S::GetDiagnostics(_) | S::Empty => Class::Other,
+            S::Show(_) | S::Describe { .. } | S::Help(_) | S::Kill(_) => Class::Other,
+            S::Analyze(_) | S::TableMaintenance { .. } | S::Admin(_) => Class::Other,
         }
-        self.track_statement(statement);
-        Ok(QueryResult::Ok(self.ok()))
-    }
-
-    /// Fails if the session is read-only and therefore cannot run DDL.
-    pub(super) fn check_schema_change(&self) -> Result<()> {
-        let txn_read_only = self.txn.open.as_ref().map(OpenTransaction::is_read_only);
-        match txn_read_only.unwrap_or(self.settings().read_only) {
-            true => Err(Error::ReadOnlyTransaction),
-            false => Ok(()),
-        }
-    }
-
-    /// Records that a temporary table was created or dropped.
-    pub(super) fn record_temporary_table_change(&mut self, statement: &Statement) {
-        let created = matches!(statement, Statement::CreateTable(create) if create.temporary);
-        let dropped = matches!(statement, Statement::DropTable(drop) if drop.temporary);
-        self.frame.state.changes.lock().has_changed |= created || dropped;
-        if let Some(open) = &mut self.txn.open {
-            open.changed_temporary.0 |= created;
-            open.changed_temporary.1 |= dropped;
-        }
-    }
-
-    async fn execute_ddl(
-        &mut self,
-        statement: &Statement,
-        ctx: &Arc<StatementContext>,
-    ) -> Result<QueryResult> {
-        self.check_schema_change()?;
-        if let Statement::CreateView(create) = statement {
-            self.check_view(create, ctx)?;
-        }
-        self.created_names.check(
-            statement,
-            self.frame.database.as_deref(),
-            &self.instance.catalog.snapshot(),
-        )?;
-        self.lock_new_names(statement, ctx).await?;
-        let executed = rutile_ddl::execute(statement, ctx, &self.instance.catalog).await;
-        self.unlock_unused_names();
-        executed?;
-        self.record_temporary_table_change(statement);
-        // The statement has taken effect, even if it has lost its locks since.
-        liveness::unfenced(self.refresh_views(statement, ctx)).await?;
-        if let Statement::DropDatabase(drop) = statement
-            && self.frame.database.as_ref().is_some_and(|current| current.eq_ignore_ascii_case(&drop.name))
-        {
-            self.frame.database = None;
-            self.connection.set_database(None);
-            self.refresh_connection_info();
-            self.frame.state.changes.lock().database = Some(String::new());
-        }
-        let affected_rows = ctx.effects.affected_rows();
-        Ok(QueryResult::Ok(OkInfo { affected_rows, info: ctx.effects.info(), ..self.ok() }))
-    }
-
-    /// Checks that the creator of a view may run its query and may specify its definer.
-    fn check_view(&self, create: &ast::CreateView, ctx: &StatementContext) -> Result<()> {
-        let access = self.frame.state.security_context();
-        let (user, host) = rutile_ddl::view_definer(create, ctx);
-        let definer = AccountName::new(&user, &host);
-        if definer != access.account {
-            access.check_global(&[Global::SUPER, Global::SET_ANY_DEFINER])?;
-            self.check_system_users(
-                ctx.schema.accounts().resolve_definer(&definer).map(|account| &account.name),
-            )?;
-        }
-        if access.has_global(Privileges::SELECT) {
-            return Ok(());
-        }
-        let query = Statement::Query(Box::new(create.query.clone()));
-        authorize::check_privileges(&planning::plan(&query, 0, ctx)?, &self.frame)
-    }
-
-    /// Refreshes the columns of views after a change to their underlying tables. Repeats until views on views
-    /// are refreshed too.
-    async fn refresh_views(&self, statement: &Statement, ctx: &StatementContext) -> Result<()> {
-        let affects_views = matches!(
-            statement,
-            Statement::AlterTable(_)
-                | Statement::CreateTable(_)
-                | Statement::CreateView(_)
-                | Statement::RenameTable(_)
-        );
-        if !affects_views {
-            return Ok(());
-        }
-        let catalog = &self.instance.catalog;
-        loop {
-            let version = catalog.snapshot().version();
-            if !catalog.snapshot().all_tables().any(|(_, table)| table.view.is_some() && table.id.0 > 0) {
-                return Ok(());
-            }
-            let request = StatementRequest::default();
-            let current_ctx = self.statement_context(&request, false, ctx.cancel.clone());
-            rutile_ddl::refresh_views(&current_ctx, catalog).await?;
-            if catalog.snapshot().version() == version {
-                return Ok(());
-            }
-        }
-    }
-
-    // Transactions.
-
-    async fn begin(&mut self, begin: &Begin, ctx: &StatementContext) -> Result<()> {
-        self.unlock_named_tables().await;
-        if let Some(expr) = &begin.as_of {
-            self.txn.next = (None, None);
-            let ts = self.stale_read_timestamp(expr, ctx).await?;
-            let schema = self.instance.catalog.snapshot_at(ts).await?;
-            let accounts = self.instance.catalog.accounts_at(ts).await?;
-            self.txn.open = Some(OpenTransaction::as_of(ts, schema, accounts));
-            return Ok(());
-        }
-        let settings = self.settings();
-        let (isolation, read_only) = std::mem::take(&mut self.txn.next);
-        let requested_isolation = isolation;
-        let isolation = isolation.unwrap_or(settings.isolation);
-        let read_only = begin.read_only.or(read_only).unwrap_or(settings.read_only);
-        let open = OpenTransaction::new(settings.optimistic, isolation, read_only, true);
-        let mut open = open.read_from(settings.read_from);
-        if begin.consistent_snapshot {
-            // As in InnoDB, no other isolation level keeps a snapshot.
-            if isolation == IsolationLevel::RepeatableRead {
-                open.pin(&self.instance.catalog, &self.instance.catalog.snapshot(), &self.frame.locks);
-                open.take_snapshot(&self.frame.client).await?;
-            }
-            (open.activity.read, open.activity.uses_storage) = (true, true);
-        }
-        if settings.track_transaction == TrackTransaction::Characteristics {
-            let text = tracking::characteristics(begin, requested_isolation, &open);
-            open.set_characteristics(text);
-        }
-        let txn = open.statement(&self.frame.client, false);
-        self.connection.activity.lock().set_transaction(&txn, ctx.settings.foreign_key_checks);
-        self.txn.open = Some(open);
-        Ok(())
-    }
-
-    async fn end_transaction(&mut self, end: EndTransaction, commit: bool) -> Result<()> {
-        self.txn.check_no_xa()?;
-        let (chain_default, release_default) = self.settings().completion;
-        let next = self.txn.open.as_ref().map(OpenTransaction::chained);
-        match commit {
-            true => self.commit_open_txn().await?,
-            false => {
-                self.warn_temporary_tables_not_rolled_back();
-                self.txn.rollback().await?;
-            }
-        }
-        if end.chain.unwrap_or(chain_default) {
-            self.txn.open = next;
-        }
-        if end.release.unwrap_or(release_default) {
-            self.released = true;
-        }
-        Ok(())
-    }
-
-    /// Warns that ROLLBACK restores the rows of temporary tables but does not undo their creation or removal.
-    pub(super) fn warn_temporary_tables_not_rolled_back(&self) {
-        let Some(open) = &self.txn.open else { return };
-        let (created, dropped) = open.changed_temporary;
-        for (changed, warning) in [
-            (created, Error::NotCompleteRollbackWithCreatedTempTable),
-            (dropped, Error::NotCompleteRollbackWithDroppedTempTable),
-        ] {
-            if changed {
-                self.frame.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
-            }
-        }
-    }
-
-    /// Commits the open transaction, if any.
-    pub(super) async fn commit_open_txn(&mut self) -> Result<()> {
-        self.txn.check_no_xa()?;
-        self.runner().commit_open().await
-    }
-
-    /// Creates the context for a statement that is not retried.
-    pub(super) fn statement_context(
-        &self,
-        request: &StatementRequest,
-        strict: bool,
-        cancel: CancellationToken,
-    ) -> Arc<StatementContext> {
-        let txn = self.txn.for_metadata(&self.frame.client);
-        Arc::new(self.frame.context(&self.txn, txn, request, strict, cancel))
     }
 }
 
-/// Returns the statement's name for a "not supported" error.
-fn statement_name(statement: &Statement) -> &'static str {
-    match statement {
-        Statement::Shutdown => "SHUTDOWN",
-        _ => "this statement",
+/// Runs a statement of a client, a stored program or an event up to the point where its result is available.
+pub(crate) async fn execute(
+    caller: &mut Caller<'_>,
+    statement: Arc<Statement>,
+    request: StatementRequest,
+) -> Result<QueryResult> {
+    let class = Class::of(&statement);
+    let audited = matches!(class, Class::Account | Class::Administration).then(|| request.text.clone());
+    // A prepared statement keeps the default database with which it was prepared.
+    let prepared = caller
+        .objects
+        .as_ref()
+        .and_then(|objects| objects.prepared.in_other_database(request.prepared, caller.frame));
+    let database = prepared
+        .filter(|_| !matches!(*statement, Statement::Use(_)))
+        .map(|prepared| prepared.database.clone());
+    let selected = database.map(|database| std::mem::replace(&mut caller.frame.database, database));
+    if selected.is_some() {
+        caller.frame.refresh_info();
     }
+    let result = authorize_and_run(caller, &statement, class, request).await;
+    if let Some(selected) = selected {
+        caller.frame.database = selected;
+        caller.frame.refresh_info();
+    }
+    if let Some(text) = audited {
+        let state = &caller.frame.state;
+        state.instance.audit.add(audit::Event {
+            event: "statement",
+            user: &state.user.read(),
+            host: &state.host,
+            error: result.as_ref().map_or_else(Error::code, |_| 0),
+            statement: Some(&String::from_utf8_lossy(&secrets::redact(&text))),
+        });
+    }
+    result
+}
+
+/// Rare paths are boxed to keep the future of a point get small, since futures are moved several times.
+async fn authorize_and_run(
+    caller: &mut Caller<'_>,
+    statement: &Statement,
+    class: Class,
+    mut request: StatementRequest,
+) -> Result<QueryResult> {
+    use Statement as S;
+    if caller.frame.state.password_expired.load(Ordering::Relaxed)
+        && !matches!(statement, S::SetPassword(_) | S::AlterUser(_))
+    {
+        return Err(Error::MustChangePassword);
+    }
+    caller.frame.state.connection.status.lock().count_command(command_counter(statement));
+    if let Some(objects) = &mut caller.objects {
+        objects.handlers.yield_locks(statement);
+    }
+    // Only a statement that is one plan may keep it. The others plan several.
+    if !matches!(statement, S::Query(_) | S::Insert(_) | S::Update(_) | S::Delete(_) | S::Do(_)) {
+        request.program_plan = None;
+    }
+    if !request.set_vars.is_empty() {
+        set::apply_set_var_hints(caller, &request.set_vars);
+    }
+    // Dump tools start their transaction under FLUSH TABLES WITH READ LOCK, or without locks, and
+    // continue it after UNLOCK TABLES.
+    let keeps_transaction = matches!(statement, S::UnlockTables) && caller.txn.locked_tables.is_none();
+    if statement.commits_implicitly() && !keeps_transaction {
+        Box::pin(transaction::commit_open_txn(caller)).await?;
+    }
+    if let Some(branch) = &caller.txn.xa {
+        match statement {
+            S::CreateTable(_) | S::DropTable(_) => branch.check_table_access(true)?,
+            S::Savepoint(_) => branch.check_table_access(false)?,
+            S::RollbackTo(name) | S::ReleaseSavepoint(name)
+                if caller.txn.open.as_ref().is_some_and(|open| open.has_savepoint(name)) =>
+            {
+                branch.check_table_access(false)?;
+            }
+            _ => {}
+        }
+    }
+    if mysql_tables::writes_mysql_tables(statement, caller.frame.database.as_deref()) {
+        caller.frame.identity.check_writable()?;
+        mysql_tables::shadow(statement, &caller.statement_context(&request, false));
+    }
+    if class != Class::Plan {
+        privileges::check(caller.frame, statement)?;
+        if let Some(objects) = &mut caller.objects {
+            objects.handlers.release_for(statement, caller.frame.database.as_deref());
+        }
+    }
+    match statement {
+        S::Explain(explain) if let Some(id) = explain_connection::remote_connection(caller, explain) => {
+            let ctx = caller.statement_context(&request, false);
+            Box::pin(explain_connection::explain_remote(caller, id, explain, ctx)).await
+        }
+        _ if class == Class::Plan => caller.run(statement, &request).await,
+        // These run other statements, which take their own locks.
+        S::Execute { name, using } => Box::pin(prepared::execute(caller, name, using, request)).await,
+        S::Handler(handler) => Box::pin(handler::table_handler(caller, handler, &request)).await,
+        S::Call(call) => Box::pin(call::call(caller, call, &request)).await,
+        S::Show(_) | S::Describe { .. } | S::Help(_) => Box::pin(show(caller, statement, &request)).await,
+        S::CreateTable(create) if create.select.is_some() => {
+            Box::pin(create_select::create_table_select(caller, create, request)).await
+        }
+        _ => {
+            let (ctx, _fence) = Box::pin(table_locks::lock_for(caller, statement, &request)).await?;
+            if let Some(objects) = &mut caller.objects {
+                objects.handlers.flush_exclusively_locked(&caller.frame.locks);
+            }
+            Box::pin(run_command(caller, statement, class, &ctx)).await
+        }
+    }
+}
+
+/// Runs an authorized command under its metadata locks.
+async fn run_command(
+    caller: &mut Caller<'_>,
+    statement: &Statement,
+    class: Class,
+    ctx: &Arc<StatementContext>,
+) -> Result<QueryResult> {
+    use Statement as S;
+    match statement {
+        S::Begin(begin) => transaction::begin(caller, begin, ctx).await?,
+        S::Commit(end) => transaction::end_transaction(caller, *end, true).await?,
+        S::Rollback(end) => transaction::end_transaction(caller, *end, false).await?,
+        S::Savepoint(name) => {
+            caller.txn.open_implicitly(&caller.frame.settings());
+            if let Some(open) = &mut caller.txn.open {
+                open.add_savepoint(&caller.frame.client, name).await?;
+            }
+        }
+        S::RollbackTo(name) => {
+            let open = caller.txn.open.as_mut().ok_or_else(|| no_savepoint(name))?;
+            open.rollback_to(&caller.frame.client, name).await?;
+        }
+        S::ReleaseSavepoint(name) => {
+            caller.txn.open.as_mut().ok_or_else(|| no_savepoint(name))?.release_savepoint(name)?
+        }
+        S::Xa(xa) => return Box::pin(xa::xa(caller, xa, ctx)).await,
+        S::Set(items) => set::set(caller, items, ctx).await?,
+        S::SetTransaction(set) => set::set_transaction(caller, set, ctx).await?,
+        S::ResetPersist { if_exists, name } => {
+            Box::pin(globals::reset_persist(caller, name.as_deref(), *if_exists, ctx)).await?
+        }
+        S::Use(name) => set::use_database(caller.frame, name)?,
+        S::Prepare { name, source } => prepared::prepare_named(caller, name, source)?,
+        S::Deallocate { name } => prepared::deallocate(caller, name)?,
+        S::Kill(kill) => admin::kill(caller, kill, ctx).await?,
+        S::Empty => {}
+        S::Signal(signal) => diagnostics::signal(caller, signal, ctx).await?,
+        S::GetDiagnostics(get) => diagnostics::get_diagnostics(caller, get, ctx).await?,
+        S::UnlockTables => table_locks::unlock_tables(caller).await,
+        S::LockInstance { lock: true } => table_locks::lock_instance(caller, ctx).await?,
+        S::LockInstance { lock: false } => table_locks::unlock_instance(caller).await,
+        S::Flush { .. } => table_locks::flush(caller, statement, ctx).await?,
+        S::LockTables(tables) => table_locks::lock_tables(caller, tables, false, ctx).await?,
+        S::Analyze(analyze) => return analyze::analyze(caller, analyze, ctx).await,
+        S::Bind(bind) => bindings::bind(caller, bind).await?,
+        S::Binlog(binlog) => Box::pin(binlog::delete_binlogs(caller, binlog, ctx)).await?,
+        S::Backup(backup) => return Box::pin(admin::backup(caller, backup, ctx)).await,
+        S::Admin(admin) => return admin::execute_admin(caller, admin, ctx).await,
+        S::TableMaintenance { verb, tables } => {
+            return maintenance::maintain(caller, *verb, tables, ctx).await;
+        }
+        S::AlterTable(alter) if alter.partition_maintenance().is_some() => {
+            return maintenance::maintain_partitions(caller, alter, ctx).await;
+        }
+        S::Shutdown => return Err(Error::not_supported("SHUTDOWN")),
+        _ if class == Class::Definition => {
+            return Box::pin(definition::execute_ddl(caller, statement, ctx)).await;
+        }
+        _ if class == Class::Account || matches!(statement, S::SetRole(_)) => {
+            let output = Box::pin(accounts::execute(caller.frame, statement, ctx)).await?;
+            return Ok(caller.output_to_result(output, Arc::clone(ctx)));
+        }
+        _ => return Err(Error::not_supported("this statement")),
+    }
+    tracking::track_statement(caller.frame, statement);
+    Ok(QueryResult::Ok(caller.ok()))
+}
+
+/// Runs SHOW, DESCRIBE or HELP.
+async fn show(
+    caller: &mut Caller<'_>,
+    statement: &Statement,
+    request: &StatementRequest,
+) -> Result<QueryResult> {
+    let ctx = caller.statement_context(request, false);
+    let mut result = crate::show::execute(statement, &ctx).await?;
+    if let Statement::Show(show) = statement
+        && let Some(rows) = binlog::binlog_rows(caller, &show.target, &ctx).await?
+    {
+        result = result.with_rows(rows);
+    }
+    if let Some(condition) = result.condition(statement) {
+        let matches = caller.runner().filter(&result.columns, &result.rows, &condition, request).await?;
+        result.rows = matches.into_iter().map(|index| std::mem::take(&mut result.rows[index])).collect();
+    }
+    if let Statement::Show(show @ ast::Show { target: ast::ShowTarget::Variables { .. }, .. }) = statement {
+        binlog::set_gtid_executed(caller, show, &mut result.rows).await?;
+    }
+    Ok(caller.output_to_result(result.output()?, ctx))
 }

@@ -17,7 +17,7 @@ use rutile_planner::context::StatementContext;
 use rutile_planner::plan::{ExplainPlan, Format, Plan, Schema};
 use serde::{Deserialize, Serialize};
 
-use super::{QueryResult, Session};
+use super::{Caller, QueryResult};
 use crate::instance::Instance;
 use crate::runner::authorize::check_objects;
 use crate::show::ShowResult;
@@ -82,41 +82,39 @@ impl ExplainConnection {
     }
 }
 
-impl Session {
-    /// Returns the connection that `explain` names, if it belongs to another server.
-    pub(super) fn remote_connection(&self, explain: &ast::Explain) -> Option<u64> {
-        match explain.target {
-            ast::ExplainTarget::Connection(id) if !explain.analyze && explain.into.is_none() => {
-                self.instance.is_remote(id).then_some(id)
-            }
-            _ => None,
+/// Returns the connection that `explain` names, if it belongs to another server.
+pub(super) fn remote_connection(caller: &Caller<'_>, explain: &ast::Explain) -> Option<u64> {
+    match explain.target {
+        ast::ExplainTarget::Connection(id) if !explain.analyze && explain.into.is_none() => {
+            caller.frame.instance().is_remote(id).then_some(id)
         }
+        _ => None,
     }
+}
 
-    /// Runs EXPLAIN FOR CONNECTION on the server of connection `id`.
-    pub(super) async fn explain_remote(
-        &mut self,
-        id: u64,
-        explain: &ast::Explain,
-        ctx: Arc<StatementContext>,
-    ) -> Result<QueryResult> {
-        let (format, access) = (explain_format(explain, &ctx)?, self.frame.state.security_context());
-        let (account, roles, client) = (access.account.clone(), access.roles.clone(), access.client.clone());
-        let request = ExplainConnection { id, format, account, roles, client };
-        let answer = self.instance.call_server_of(id, request).await?;
-        let rows = answer.map_err(|(code, sqlstate, message)| {
-            Error::from(rutile_expr::Error::Relayed { code, sqlstate, message })
-        })?;
-        let datum = |cell| match cell {
-            Cell::Null => Datum::Null,
-            Cell::UInt(number) => Datum::UInt(number),
-            Cell::Double(number) => Datum::Double(number),
-            Cell::Text(text) => Datum::String(text),
-        };
-        let result = ShowResult {
-            columns: format.columns(false).into_iter().map(|(title, ty)| (title.to_owned(), ty)).collect(),
-            rows: rows.into_iter().map(|row| row.into_iter().map(datum).collect()).collect(),
-        };
-        Ok(self.output_to_result(result.output()?, ctx))
-    }
+/// Runs EXPLAIN FOR CONNECTION on the server of connection `id`.
+pub(super) async fn explain_remote(
+    caller: &mut Caller<'_>,
+    id: u64,
+    explain: &ast::Explain,
+    ctx: Arc<StatementContext>,
+) -> Result<QueryResult> {
+    let (format, access) = (explain_format(explain, &ctx)?, caller.frame.identity.security_context());
+    let (account, roles, client) = (access.account.clone(), access.roles.clone(), access.client.clone());
+    let request = ExplainConnection { id, format, account, roles, client };
+    let answer = caller.frame.instance().call_server_of(id, request).await?;
+    let rows = answer.map_err(|(code, sqlstate, message)| {
+        Error::from(rutile_expr::Error::Relayed { code, sqlstate, message })
+    })?;
+    let datum = |cell| match cell {
+        Cell::Null => Datum::Null,
+        Cell::UInt(number) => Datum::UInt(number),
+        Cell::Double(number) => Datum::Double(number),
+        Cell::Text(text) => Datum::String(text),
+    };
+    let result = ShowResult {
+        columns: format.columns(false).into_iter().map(|(title, ty)| (title.to_owned(), ty)).collect(),
+        rows: rows.into_iter().map(|row| row.into_iter().map(datum).collect()).collect(),
+    };
+    Ok(caller.output_to_result(result.output()?, ctx))
 }

@@ -8,8 +8,10 @@ use rutile_expr::types::Datum;
 use rutile_parser::ast::VarScope;
 use rutile_planner::context::StatementContext;
 
+use super::Caller;
+use super::set;
+use super::table_locks;
 use crate::instance::Modes;
-use crate::session::Session;
 use crate::variables::definitions::{Variable, find};
 use crate::variables::layers::Assignment;
 use crate::variables::{VariableValue, VariableValues, canonical_name, lookup, value_by_name};
@@ -18,154 +20,152 @@ use rutile_binlog::service::DERIVED_VARIABLES;
 /// The switch of the binary log. The catalog has a flag for it, which RESET PERSIST leaves alone.
 const BINLOG_SWITCH: &str = "rutile_binlog";
 
-impl Session {
-    /// Checks an assignment to a global variable. A `value` of `None` stands for DEFAULT.
-    pub(super) fn global_assignment(
-        &self,
-        scope: VarScope,
-        variable: &'static Variable,
-        value: Option<Datum>,
-    ) -> Result<Assignment> {
-        let (name, access) = (canonical_name(variable.name), self.frame.state.security_context());
-        let is_deferred = scope == VarScope::PersistOnly;
-        if is_deferred {
-            let allowed = access.check_global(&[Global::SYSTEM_VARIABLES_ADMIN]);
-            let allowed = allowed.and_then(|()| access.check_global(&[Global::PERSIST_RO_VARIABLES_ADMIN]));
-            allowed.map_err(|_| Error::PersistOnlyAccessDenied)?;
-        }
-        access.check_global(&[Global::SUPER, Global::SYSTEM_VARIABLES_ADMIN])?;
-        if scope != VarScope::Global && variable.is_per_node() {
-            return Err(Error::not_supported(format!(
-                "persisting {name}, which each node configures for itself"
-            )));
-        }
-        if let Some(datum) = &value {
-            self.warn_if_deprecated(variable, datum);
-        }
-        let value = value.map(|datum| self.variable_value(variable, true, &datum)).transpose()?;
-        let is_busy =
-            self.is_in_transaction() || self.has_named_tables_locked() || self.frame.invocation.is_some();
-        let is_on = value.as_ref().is_some_and(VariableValue::is_on);
-        match name {
-            "offline_mode" if !access.is_connection_admin() => {
-                let privilege = "SYSTEM_VARIABLES_ADMIN plus CONNECTION_ADMIN or SUPER".to_owned();
-                return Err(Error::SpecificAccessDenied { privilege });
-            }
-            "super_read_only" if is_on == self.instance.modes().super_read_only => {}
-            "read_only" | "super_read_only" if is_busy && !is_deferred => {
-                return Err(Error::LockOrActiveTransaction);
-            }
-            BINLOG_SWITCH if is_deferred => {
-                return Err(Error::not_supported("SET PERSIST_ONLY rutile_binlog"));
-            }
-            BINLOG_SWITCH if self.is_in_transaction() || self.frame.invocation.is_some() => {
-                return Err(Error::VariableNotSettableInTransaction { name: name.to_owned() });
-            }
-            _ => {}
-        }
-        if let Some(value) = value.as_ref().filter(|_| DERIVED_VARIABLES.contains(&name))
-            && *value != self.frame.state.value(None, name)?
-        {
-            return Err(Error::not_supported(format!("SET {name} = {}", value.show())));
-        }
-        Ok(Assignment { variable: lookup(name)?, value, is_deferred })
+/// Checks an assignment to a global variable. A `value` of `None` stands for DEFAULT.
+pub(super) fn global_assignment(
+    caller: &Caller<'_>,
+    scope: VarScope,
+    variable: &'static Variable,
+    value: Option<Datum>,
+) -> Result<Assignment> {
+    let (name, access) = (canonical_name(variable.name), caller.frame.identity.security_context());
+    let is_deferred = scope == VarScope::PersistOnly;
+    if is_deferred {
+        let allowed = access.check_global(&[Global::SYSTEM_VARIABLES_ADMIN]);
+        let allowed = allowed.and_then(|()| access.check_global(&[Global::PERSIST_RO_VARIABLES_ADMIN]));
+        allowed.map_err(|_| Error::PersistOnlyAccessDenied)?;
     }
+    access.check_global(&[Global::SUPER, Global::SYSTEM_VARIABLES_ADMIN])?;
+    if scope != VarScope::Global && variable.is_per_node() {
+        return Err(Error::not_supported(format!(
+            "persisting {name}, which each node configures for itself"
+        )));
+    }
+    if let Some(datum) = &value {
+        set::warn_if_deprecated(caller, variable, datum);
+    }
+    let value = value.map(|datum| set::variable_value(caller, variable, true, &datum)).transpose()?;
+    let is_busy = caller.txn.is_in_transaction()
+        || caller.txn.locked_tables.is_some()
+        || caller.frame.invocation.is_some();
+    let is_on = value.as_ref().is_some_and(VariableValue::is_on);
+    match name {
+        "offline_mode" if !access.is_connection_admin() => {
+            let privilege = "SYSTEM_VARIABLES_ADMIN plus CONNECTION_ADMIN or SUPER".to_owned();
+            return Err(Error::SpecificAccessDenied { privilege });
+        }
+        "super_read_only" if is_on == caller.frame.instance().modes().super_read_only => {}
+        "read_only" | "super_read_only" if is_busy && !is_deferred => {
+            return Err(Error::LockOrActiveTransaction);
+        }
+        BINLOG_SWITCH if is_deferred => {
+            return Err(Error::not_supported("SET PERSIST_ONLY rutile_binlog"));
+        }
+        BINLOG_SWITCH if caller.txn.is_in_transaction() || caller.frame.invocation.is_some() => {
+            return Err(Error::VariableNotSettableInTransaction { name: name.to_owned() });
+        }
+        _ => {}
+    }
+    if let Some(value) = value.as_ref().filter(|_| DERIVED_VARIABLES.contains(&name))
+        && *value != caller.frame.state.value(None, name)?
+    {
+        return Err(Error::not_supported(format!("SET {name} = {}", value.show())));
+    }
+    Ok(Assignment { variable: lookup(name)?, value, is_deferred })
+}
 
-    /// Applies the global assignments of one statement. Those that are stored take effect together.
-    pub(super) async fn set_globals(
-        &mut self,
-        mut assignments: Vec<Assignment>,
-        ctx: &StatementContext,
-    ) -> Result<()> {
-        let binlog_switch = assignments.iter().rfind(|assignment| assignment.variable.name == BINLOG_SWITCH);
-        let enables_binlog =
-            binlog_switch.map(|switch| switch.value.as_ref().is_some_and(VariableValue::is_on));
-        assignments.retain(|Assignment { variable, .. }| {
-            variable.name != BINLOG_SWITCH && !DERIVED_VARIABLES.contains(&variable.name)
-        });
-        let globals = self.instance.globals_after(&assignments);
-        self.check_slow_log(&globals)?;
-        let (before, after) = (self.instance.modes(), Modes::of(&globals));
-        // Repeating a statement must fence again, because the first may have failed halfway.
-        let turns_on = |name, was_on: bool, is_on: bool| {
-            let is_assigned = |assignment: &Assignment| {
-                let is_set = assignment.value.as_ref().is_some_and(VariableValue::is_on);
-                assignment.variable.name == name && is_set && !assignment.is_deferred
-            };
-            is_on && (!was_on || assignments.iter().any(is_assigned))
+/// Applies the global assignments of one statement. Those that are stored take effect together.
+pub(super) async fn set_globals(
+    caller: &mut Caller<'_>,
+    mut assignments: Vec<Assignment>,
+    ctx: &StatementContext,
+) -> Result<()> {
+    let binlog_switch = assignments.iter().rfind(|assignment| assignment.variable.name == BINLOG_SWITCH);
+    let enables_binlog = binlog_switch.map(|switch| switch.value.as_ref().is_some_and(VariableValue::is_on));
+    assignments.retain(|Assignment { variable, .. }| {
+        variable.name != BINLOG_SWITCH && !DERIVED_VARIABLES.contains(&variable.name)
+    });
+    let globals = caller.frame.instance().globals_after(&assignments);
+    check_slow_log(caller, &globals)?;
+    let (before, after) = (caller.frame.instance().modes(), Modes::of(&globals));
+    // Repeating a statement must fence again, because the first may have failed halfway.
+    let turns_on = |name, was_on: bool, is_on: bool| {
+        let is_assigned = |assignment: &Assignment| {
+            let is_set = assignment.value.as_ref().is_some_and(VariableValue::is_on);
+            assignment.variable.name == name && is_set && !assignment.is_deferred
         };
-        let stops_writes = turns_on("read_only", before.read_only, after.read_only)
-            || turns_on("super_read_only", before.super_read_only, after.super_read_only);
-        let store = || {
-            self.instance.catalog.change_variables(|stored| {
-                assignments.iter().for_each(|assignment| assignment.store(stored));
-                Ok(())
-            })
-        };
-        if stops_writes {
-            self.with_writes_paused(store(), ctx).await?;
-        } else if assignments.iter().any(|assignment| !assignment.variable.is_per_node()) {
-            store().await?;
-            if turns_on("offline_mode", before.offline, after.offline) {
-                // The servers have interrupted the clients' statements, but some may still be committing.
-                self.with_writes_paused(async { Ok(()) }, ctx).await?;
-            }
-        }
-        self.instance.assign_locally(&assignments);
-        match enables_binlog {
-            Some(true) => self.instance.binlog.enable().await,
-            Some(false) => self.instance.binlog.disable().await,
-            None => Ok(()),
+        is_on && (!was_on || assignments.iter().any(is_assigned))
+    };
+    let stops_writes = turns_on("read_only", before.read_only, after.read_only)
+        || turns_on("super_read_only", before.super_read_only, after.super_read_only);
+    let store = || {
+        caller.frame.instance().catalog.change_variables(|stored| {
+            assignments.iter().for_each(|assignment| assignment.store(stored));
+            Ok(())
+        })
+    };
+    if stops_writes {
+        with_writes_paused(caller, store(), ctx).await?;
+    } else if assignments.iter().any(|assignment| !assignment.variable.is_per_node()) {
+        store().await?;
+        if turns_on("offline_mode", before.offline, after.offline) {
+            // The servers have interrupted the clients' statements, but some may still be committing.
+            with_writes_paused(caller, async { Ok(()) }, ctx).await?;
         }
     }
+    caller.frame.instance().assign_locally(&assignments);
+    match enables_binlog {
+        Some(true) => caller.frame.instance().binlog.enable().await,
+        Some(false) => caller.frame.instance().binlog.disable().await,
+        None => Ok(()),
+    }
+}
 
-    /// Waits for the running writes and commits of all servers, and runs `work` while new ones wait.
-    async fn with_writes_paused(
-        &self,
-        work: impl Future<Output = Result<()>>,
-        ctx: &StatementContext,
-    ) -> Result<()> {
-        let _locks = self.lock_scopes(ctx, &LockRequest::GLOBAL_READ).await?;
-        // A server may have failed after it recorded an XA COMMIT.
-        self.instance.xa.finish_decided().await?;
-        work.await
-    }
+/// Waits for the running writes and commits of all servers, and runs `work` while new ones wait.
+async fn with_writes_paused(
+    caller: &Caller<'_>,
+    work: impl Future<Output = Result<()>>,
+    ctx: &StatementContext,
+) -> Result<()> {
+    let _locks = table_locks::lock_scopes(caller, ctx, &LockRequest::GLOBAL_READ).await?;
+    // A server may have failed after it recorded an XA COMMIT.
+    caller.frame.instance().xa.finish_decided().await?;
+    work.await
+}
 
-    /// Runs RESET PERSIST, which returns one or all stored variables to their defaults at once.
-    pub(crate) async fn reset_persist(
-        &mut self,
-        name: Option<&str>,
-        if_exists: bool,
-        ctx: &StatementContext,
-    ) -> Result<()> {
-        let is_named = |stored: &str| {
-            name.is_none_or(|name| find(name).is_some_and(|named| canonical_name(named.name) == stored))
-        };
-        let schema = self.instance.catalog.snapshot();
-        let stored = schema.variables().persisted().filter(|stored| is_named(&stored.name));
-        let variables = stored.filter_map(|stored| find(&stored.name));
-        let assignments: Vec<_> =
-            variables.map(|variable| Assignment { variable, value: None, is_deferred: false }).collect();
-        if let Some(name) = name.filter(|_| assignments.is_empty()) {
-            let missing = Error::VariableNotPersisted { name: name.to_owned() };
-            if !if_exists {
-                return Err(missing);
-            }
-            self.frame.warnings.push(WarningLevel::Warning, missing.code(), missing.to_string());
+/// Runs RESET PERSIST, which returns one or all stored variables to their defaults at once.
+pub(crate) async fn reset_persist(
+    caller: &mut Caller<'_>,
+    name: Option<&str>,
+    if_exists: bool,
+    ctx: &StatementContext,
+) -> Result<()> {
+    let is_named = |stored: &str| {
+        name.is_none_or(|name| find(name).is_some_and(|named| canonical_name(named.name) == stored))
+    };
+    let schema = caller.frame.instance().catalog.snapshot();
+    let stored = schema.variables().persisted().filter(|stored| is_named(&stored.name));
+    let variables = stored.filter_map(|stored| find(&stored.name));
+    let assignments: Vec<_> =
+        variables.map(|variable| Assignment { variable, value: None, is_deferred: false }).collect();
+    if let Some(name) = name.filter(|_| assignments.is_empty()) {
+        let missing = Error::VariableNotPersisted { name: name.to_owned() };
+        if !if_exists {
+            return Err(missing);
         }
-        self.set_globals(assignments, ctx).await
+        caller.frame.warnings.push(WarningLevel::Warning, missing.code(), missing.to_string());
     }
+    set_globals(caller, assignments, ctx).await
+}
 
-    /// Checks that this server could write the slow-query log under `globals`. The others log their failures.
-    fn check_slow_log(&self, globals: &VariableValues) -> Result<()> {
-        const PATH: &str = "slow_query_log_file";
-        let Err(error) = self.instance.check_slow_log(globals) else { return Ok(()) };
-        let path = value_by_name(globals, PATH);
-        let write_error = Error::CantWriteSlowLog { path: path.show(), reason: error.to_string() };
-        if path == value_by_name(&self.instance.globals(), PATH) {
-            return Err(write_error);
-        }
-        self.frame.warnings.push(WarningLevel::Warning, write_error.code(), write_error.to_string());
-        Err(Error::WrongValueForVariable { name: PATH.to_owned(), value: path.show() })
+/// Checks that this server could write the slow-query log under `globals`. The others log their failures.
+fn check_slow_log(caller: &Caller<'_>, globals: &VariableValues) -> Result<()> {
+    const PATH: &str = "slow_query_log_file";
+    let Err(error) = caller.frame.instance().check_slow_log(globals) else { return Ok(()) };
+    let path = value_by_name(globals, PATH);
+    let write_error = Error::CantWriteSlowLog { path: path.show(), reason: error.to_string() };
+    if path == value_by_name(&caller.frame.instance().globals(), PATH) {
+        return Err(write_error);
     }
+    caller.frame.warnings.push(WarningLevel::Warning, write_error.code(), write_error.to_string());
+    Err(Error::WrongValueForVariable { name: PATH.to_owned(), value: path.show() })
 }

@@ -10,9 +10,10 @@ use arrow::record_batch::RecordBatch;
 use rutile_expr::array::datum_at;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
 
+use super::analyze;
 use super::analyze::{TableMessages, output};
+use super::{Caller, QueryResult};
 use crate::runner::planning;
-use crate::session::{QueryResult, Session};
 use rutile_catalog::model::{IndexInfo, TableInfo, TableKind};
 use rutile_catalog::statistics::build::HistogramRequests;
 use rutile_catalog::table::index::index_range;
@@ -27,144 +28,144 @@ use rutile_parser::parse_one;
 use rutile_planner::context::{Output, ResultRows, StatementContext};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
 
-impl Session {
-    /// Runs a table maintenance statement.
-    pub(crate) async fn maintain(
-        &mut self,
-        verb: MaintenanceOp,
-        tables: &[ObjectName],
-        ctx: &Arc<StatementContext>,
-    ) -> Result<QueryResult> {
-        if verb == MaintenanceOp::Checksum {
-            return self.checksums(tables, ctx).await;
-        }
-        let mut rows = Vec::new();
-        for name in tables {
-            let db = database_of(name, ctx)?;
-            let table = format!("{db}.{}", name.name);
-            let mut messages = TableMessages { rows: Vec::new(), table, op: verb.name() };
-            match ctx.schema.table(&db, &name.name) {
-                None => {
-                    messages.push("Error", format!("Table '{db}.{}' doesn't exist", name.name));
-                    messages.push("status", "Operation failed");
-                }
-                // A system table is computed on read, so it cannot be corrupt.
-                Some(table) if table.kind == TableKind::System => {
-                    if verb == MaintenanceOp::Check && !db.eq_ignore_ascii_case("performance_schema") {
-                        messages.push("status", "OK");
-                    } else {
-                        let note =
-                            format!("The storage engine for the table doesn't support {}", verb.name());
-                        messages.push("note", note);
-                    }
-                }
-                Some(view) if view.kind == TableKind::View && verb == MaintenanceOp::Check => {
-                    match planning::check_view(&db, view, ctx) {
-                        Ok(()) => messages.push("status", "OK"),
-                        Err(error) => {
-                            messages.push("Error", error.to_string());
-                            messages.push("error", "Corrupt");
-                        }
-                    }
-                }
-                Some(view) if view.kind == TableKind::View => messages.reject_view(),
-                Some(table) if verb == MaintenanceOp::Optimize => {
-                    self.collect_statistics(table, &HistogramRequests::new(), ctx).await?;
-                    messages.push("note", "Table does not support optimize, doing analyze instead");
+/// Runs a table maintenance statement.
+pub(crate) async fn maintain(
+    caller: &mut Caller<'_>,
+    verb: MaintenanceOp,
+    tables: &[ObjectName],
+    ctx: &Arc<StatementContext>,
+) -> Result<QueryResult> {
+    if verb == MaintenanceOp::Checksum {
+        return checksums(caller, tables, ctx).await;
+    }
+    let mut rows = Vec::new();
+    for name in tables {
+        let db = database_of(name, ctx)?;
+        let table = format!("{db}.{}", name.name);
+        let mut messages = TableMessages { rows: Vec::new(), table, op: verb.name() };
+        match ctx.schema.table(&db, &name.name) {
+            None => {
+                messages.push("Error", format!("Table '{db}.{}' doesn't exist", name.name));
+                messages.push("status", "Operation failed");
+            }
+            // A system table is computed on read, so it cannot be corrupt.
+            Some(table) if table.kind == TableKind::System => {
+                if verb == MaintenanceOp::Check && !db.eq_ignore_ascii_case("performance_schema") {
                     messages.push("status", "OK");
-                }
-                Some(table) if verb == MaintenanceOp::Check => {
-                    check(&db, table, &mut messages, ctx).await?;
-                }
-                Some(_) => {
+                } else {
                     let note = format!("The storage engine for the table doesn't support {}", verb.name());
                     messages.push("note", note);
                 }
             }
-            rows.append(&mut messages.rows);
-        }
-        Ok(self.output_to_result(output(&rows)?, Arc::clone(ctx)))
-    }
-
-    /// Runs `ALTER TABLE … ANALYZE | CHECK | OPTIMIZE | REPAIR PARTITION`. The operation applies to the whole
-    /// table.
-    pub(crate) async fn maintain_partitions(
-        &mut self,
-        alter: &AlterTable,
-        ctx: &Arc<StatementContext>,
-    ) -> Result<QueryResult> {
-        let (verb, names) = alter.partition_maintenance().ok_or_else(|| Error::internal("no such action"))?;
-        let db = database_of(&alter.table, ctx)?;
-        let missing = || Error::NoSuchTable { db: db.clone(), table: alter.table.name.clone() };
-        let table = Arc::clone(ctx.schema.table(&db, &alter.table.name).ok_or_else(missing)?);
-        let op = verb.map_or("analyze", MaintenanceOp::name);
-        let mut messages =
-            TableMessages { rows: Vec::new(), table: format!("{db}.{}", alter.table.name), op };
-        let partitions_exist = |names: &PartitionNames| match names {
-            PartitionNames::All => true,
-            PartitionNames::Named(names) => table.named_partitions(names).is_ok(),
-        };
-        if table.partitioning.is_none() {
-            messages.push("Error", "Partition management on a not partitioned table is not possible");
-            messages.push("status", "Operation failed");
-        } else if !partitions_exist(names) {
-            messages.push("Error", format!("Error in list of partitions to {db}.{}", alter.table.name));
-            messages.push("status", "Operation failed");
-        } else if verb == Some(MaintenanceOp::Check) {
-            check(&db, &table, &mut messages, ctx).await?;
-        } else {
-            if verb != Some(MaintenanceOp::Repair) {
-                self.collect_statistics(&table, &HistogramRequests::new(), ctx).await?;
+            Some(view) if view.kind == TableKind::View && verb == MaintenanceOp::Check => {
+                match planning::check_view(&db, view, ctx) {
+                    Ok(()) => messages.push("status", "OK"),
+                    Err(error) => {
+                        messages.push("Error", error.to_string());
+                        messages.push("error", "Corrupt");
+                    }
+                }
             }
-            if verb == Some(MaintenanceOp::Optimize) {
-                let note = "Table does not support optimize on partitions. All partitions will be rebuilt and analyzed.";
+            Some(view) if view.kind == TableKind::View => messages.reject_view(),
+            Some(table) if verb == MaintenanceOp::Optimize => {
+                analyze::collect_statistics(caller, table, &HistogramRequests::new(), ctx).await?;
+                messages.push("note", "Table does not support optimize, doing analyze instead");
+                messages.push("status", "OK");
+            }
+            Some(table) if verb == MaintenanceOp::Check => {
+                check(&db, table, &mut messages, ctx).await?;
+            }
+            Some(_) => {
+                let note = format!("The storage engine for the table doesn't support {}", verb.name());
                 messages.push("note", note);
             }
-            messages.push("status", "OK");
         }
-        Ok(self.output_to_result(output(&messages.rows)?, Arc::clone(ctx)))
+        rows.append(&mut messages.rows);
     }
+    Ok(caller.output_to_result(output(&rows)?, Arc::clone(ctx)))
+}
 
-    /// Runs CHECKSUM TABLE. The checksum depends on the rows but not on their order.
-    async fn checksums(&mut self, tables: &[ObjectName], ctx: &Arc<StatementContext>) -> Result<QueryResult> {
-        let mut rows = Vec::with_capacity(tables.len());
-        for name in tables {
-            let db = database_of(name, ctx)?;
-            let title = string(format!("{db}.{}", name.name));
-            let Some(table) = ctx.schema.table(&db, &name.name) else {
-                let error = Error::NoSuchTable { db, table: name.name.clone() };
-                ctx.eval.warnings.push(
-                    rutile_expr::context::WarningLevel::Error,
-                    error.code(),
-                    error.to_string(),
-                );
-                rows.push(vec![title, Datum::Null]);
-                continue;
-            };
-            if table.kind == TableKind::View {
-                let name = format!("{db}.{}", name.name);
-                let error = Error::WrongObject { name, expected: "BASE TABLE" };
-                ctx.eval.warnings.push(
-                    rutile_expr::context::WarningLevel::Error,
-                    error.code(),
-                    error.to_string(),
-                );
-                rows.push(vec![title, Datum::Null]);
-                continue;
-            }
-            let columns: Vec<usize> = table.public_columns().map(|(offset, _)| offset).collect();
-            let [_, sum] = count_and_checksum(&db, table, &columns, "", ctx).await?;
-            rows.push(vec![title, sum]);
+/// Runs `ALTER TABLE … ANALYZE | CHECK | OPTIMIZE | REPAIR PARTITION`. The operation applies to the whole
+/// table.
+pub(crate) async fn maintain_partitions(
+    caller: &mut Caller<'_>,
+    alter: &AlterTable,
+    ctx: &Arc<StatementContext>,
+) -> Result<QueryResult> {
+    let (verb, names) = alter.partition_maintenance().ok_or_else(|| Error::internal("no such action"))?;
+    let db = database_of(&alter.table, ctx)?;
+    let missing = || Error::NoSuchTable { db: db.clone(), table: alter.table.name.clone() };
+    let table = Arc::clone(ctx.schema.table(&db, &alter.table.name).ok_or_else(missing)?);
+    let op = verb.map_or("analyze", MaintenanceOp::name);
+    let mut messages = TableMessages { rows: Vec::new(), table: format!("{db}.{}", alter.table.name), op };
+    let partitions_exist = |names: &PartitionNames| match names {
+        PartitionNames::All => true,
+        PartitionNames::Named(names) => table.named_partitions(names).is_ok(),
+    };
+    if table.partitioning.is_none() {
+        messages.push("Error", "Partition management on a not partitioned table is not possible");
+        messages.push("status", "Operation failed");
+    } else if !partitions_exist(names) {
+        messages.push("Error", format!("Error in list of partitions to {db}.{}", alter.table.name));
+        messages.push("status", "Operation failed");
+    } else if verb == Some(MaintenanceOp::Check) {
+        check(&db, &table, &mut messages, ctx).await?;
+    } else {
+        if verb != Some(MaintenanceOp::Repair) {
+            analyze::collect_statistics(caller, &table, &HistogramRequests::new(), ctx).await?;
         }
-        let columns =
-            [("Table", FieldType::varchar(128, Collation::DEFAULT)), ("Checksum", FieldType::bigint())];
-        let types: Vec<(&str, &FieldType)> = columns.iter().map(|(title, ty)| (*title, ty)).collect();
-        let rows = ResultRows::Batches(vec![batch(&types, &rows)?]);
-        let column =
-            |(id, (title, ty)): (usize, &(&str, FieldType))| OutputColumn::computed(id, *title, ty.clone());
-        let schema = Schema::new(columns.iter().enumerate().map(column).collect());
-        Ok(self.output_to_result(Output::Rows { schema, rows }, Arc::clone(ctx)))
+        if verb == Some(MaintenanceOp::Optimize) {
+            let note =
+                "Table does not support optimize on partitions. All partitions will be rebuilt and analyzed.";
+            messages.push("note", note);
+        }
+        messages.push("status", "OK");
     }
+    Ok(caller.output_to_result(output(&messages.rows)?, Arc::clone(ctx)))
+}
+
+/// Runs CHECKSUM TABLE. The checksum depends on the rows but not on their order.
+async fn checksums(
+    caller: &mut Caller<'_>,
+    tables: &[ObjectName],
+    ctx: &Arc<StatementContext>,
+) -> Result<QueryResult> {
+    let mut rows = Vec::with_capacity(tables.len());
+    for name in tables {
+        let db = database_of(name, ctx)?;
+        let title = string(format!("{db}.{}", name.name));
+        let Some(table) = ctx.schema.table(&db, &name.name) else {
+            let error = Error::NoSuchTable { db, table: name.name.clone() };
+            ctx.eval.warnings.push(
+                rutile_expr::context::WarningLevel::Error,
+                error.code(),
+                error.to_string(),
+            );
+            rows.push(vec![title, Datum::Null]);
+            continue;
+        };
+        if table.kind == TableKind::View {
+            let name = format!("{db}.{}", name.name);
+            let error = Error::WrongObject { name, expected: "BASE TABLE" };
+            ctx.eval.warnings.push(
+                rutile_expr::context::WarningLevel::Error,
+                error.code(),
+                error.to_string(),
+            );
+            rows.push(vec![title, Datum::Null]);
+            continue;
+        }
+        let columns: Vec<usize> = table.public_columns().map(|(offset, _)| offset).collect();
+        let [_, sum] = count_and_checksum(&db, table, &columns, "", ctx).await?;
+        rows.push(vec![title, sum]);
+    }
+    let columns = [("Table", FieldType::varchar(128, Collation::DEFAULT)), ("Checksum", FieldType::bigint())];
+    let types: Vec<(&str, &FieldType)> = columns.iter().map(|(title, ty)| (*title, ty)).collect();
+    let rows = ResultRows::Batches(vec![batch(&types, &rows)?]);
+    let column =
+        |(id, (title, ty)): (usize, &(&str, FieldType))| OutputColumn::computed(id, *title, ty.clone());
+    let schema = Schema::new(columns.iter().enumerate().map(column).collect());
+    Ok(caller.output_to_result(Output::Rows { schema, rows }, Arc::clone(ctx)))
 }
 
 fn database_of(name: &ObjectName, ctx: &StatementContext) -> Result<String> {

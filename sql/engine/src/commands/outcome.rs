@@ -1,8 +1,10 @@
 //! Statement results: OK responses, result sets and session state changes.
 
 use mysql_common::constants::StatusFlags;
+use rutile_expr::SqlMode;
 
-use crate::runner::ResultSet;
+use crate::runner::{Frame, ResultSet};
+use crate::transaction::{OpenTransaction, TransactionState};
 
 /// A session state change that is reported to the client (`CLIENT_SESSION_TRACK`).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +41,29 @@ pub struct OkInfo {
     pub info: String,
     /// Session state changes made by the statement.
     pub state_changes: Vec<StateChange>,
+}
+
+impl OkInfo {
+    /// Builds the response for a statement that affects no rows.
+    pub(crate) fn new(frame: &Frame, txn: &TransactionState) -> OkInfo {
+        OkInfo { status: status_flags(frame, txn), warnings: frame.warning_count(), ..OkInfo::default() }
+    }
+}
+
+/// Returns the server status flags sent with every response.
+pub(crate) fn status_flags(frame: &Frame, txn: &TransactionState) -> StatusFlags {
+    let settings = frame.settings();
+    let mut status = StatusFlags::empty();
+    status.set(StatusFlags::SERVER_STATUS_AUTOCOMMIT, settings.autocommit);
+    let open_txn = txn.open.as_ref().filter(|open| open.is_visible());
+    status.set(StatusFlags::SERVER_STATUS_IN_TRANS, open_txn.is_some() || txn.xa.is_some());
+    status.set(
+        StatusFlags::SERVER_STATUS_IN_TRANS_READONLY,
+        open_txn.is_some_and(OpenTransaction::is_read_only),
+    );
+    let no_escapes = settings.sql_mode.contains(SqlMode::NO_BACKSLASH_ESCAPES);
+    status.set(StatusFlags::SERVER_STATUS_NO_BACKSLASH_ESCAPES, no_escapes);
+    status
 }
 
 /// The result of a statement.

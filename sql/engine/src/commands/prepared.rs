@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use ahash::AHashMap;
 use bytes::Bytes;
@@ -10,9 +9,14 @@ use rutile_base::MemoryTracker;
 use rutile_base::checkpoint::interruptible;
 use rutile_client::TxnMode;
 use rutile_expr::context::Warning;
-use tokio_util::sync::CancellationToken;
 
-use super::{QueryResult, Session, StatementRequest};
+use super::program::call;
+use super::{Caller, QueryResult};
+use super::{dispatch, privileges};
+use crate::instance::Instance;
+use crate::plan_cache::{self, CachedStatement};
+use crate::runner::Frame;
+use crate::runner::StatementRequest;
 use crate::runner::{authorize, planning};
 use rutile_error::{Error, Result};
 use rutile_monitor::statements::Summary;
@@ -48,6 +52,13 @@ pub struct Prepared {
     pub shape: Option<Arc<Shape>>,
 }
 
+impl Prepared {
+    /// Returns the statement's entry in the plan cache, if its plans can be cached.
+    pub(crate) fn cached(&self, instance: &Instance) -> Option<CachedStatement> {
+        Some(instance.plan_cache.get_prepared(Arc::clone(self.shape.as_ref()?), &self.statement, self.params))
+    }
+}
+
 /// The prepared statements of a session.
 #[derive(Default)]
 pub struct PreparedStatements {
@@ -56,7 +67,7 @@ pub struct PreparedStatements {
     by_name: AHashMap<String, u32>,
     last_id: u32,
     /// The statements that EXECUTE is running, outermost first.
-    pub(super) executing: Vec<u32>,
+    executing: Vec<u32>,
 }
 
 impl PreparedStatements {
@@ -72,13 +83,18 @@ impl PreparedStatements {
     /// # Errors
     ///
     /// Fails with `UnknownStatement` (1243), naming `operation`, if the id is unknown.
-    pub fn get(&mut self, id: u32, operation: &'static str) -> Result<&mut Prepared> {
-        self.by_id.get_mut(&id).ok_or_else(|| unknown_statement_error(id.to_string(), operation))
+    pub fn get(&self, id: u32, operation: &'static str) -> Result<&Prepared> {
+        self.by_id.get(&id).ok_or_else(|| unknown_statement_error(id.to_string(), operation))
     }
 
     /// Returns the statement with this id, if there is one.
     pub fn peek(&self, id: u32) -> Option<&Prepared> {
         self.by_id.get(&id)
+    }
+
+    /// Returns the statement with this id if it was prepared under another default database than the frame's.
+    pub(crate) fn in_other_database(&self, id: Option<u32>, frame: &Frame) -> Option<&Prepared> {
+        self.peek(id?).filter(|prepared| prepared.database != frame.database)
     }
 
     /// Removes a statement. Returns whether it existed.
@@ -164,179 +180,165 @@ pub fn is_preparable(statement: &Statement) -> bool {
 /// Maximum number of `?` placeholders in a statement. The protocol encodes the count in 16 bits.
 const PARAMS_MAX: usize = 65_535;
 /// Length from which parsing is subject to KILL and the memory quota.
-const LONG_TEXT_BYTES: usize = 16 << 10;
+pub(crate) const LONG_TEXT_BYTES: usize = 16 << 10;
 
-impl Session {
-    /// Parses the first statement of a client's query. A long query is shown in the process list meanwhile, until
-    /// the statement ends or its parse error is recorded.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a syntax error, on KILL, or if the syntax tree exceeds the memory quota.
-    pub fn parse_query(&self, text: &Bytes) -> Result<Parsed> {
-        if text.len() >= LONG_TEXT_BYTES {
-            self.connection.begin("Query", Some(text.clone()));
-        }
-        self.parse_first(text)
+/// Parses the first statement of a text.
+pub(crate) fn parse(frame: &Frame, text: &[u8]) -> Result<Parsed> {
+    let (settings, killed) = (frame.settings(), &frame.state.connection.killed);
+    if text.len() < LONG_TEXT_BYTES {
+        return parse_first(text, settings.parse);
     }
+    let memory = Arc::new(MemoryTracker::with_budget(&frame.instance().memory, settings.memory_quota_bytes));
+    let parsed = interruptible(killed, &memory, || parse_first(text, settings.parse))?;
+    if killed.load(Ordering::Relaxed) { Err(Error::QueryInterrupted) } else { Ok(parsed) }
+}
 
-    fn parse_first(&self, text: &[u8]) -> Result<Parsed> {
-        let (settings, killed) = (self.settings(), &self.connection.killed);
-        if text.len() < LONG_TEXT_BYTES {
-            return parse_first(text, settings.parse);
-        }
-        let memory = Arc::new(MemoryTracker::with_budget(&self.instance.memory, settings.memory_quota_bytes));
-        let parsed = interruptible(killed, &memory, || parse_first(text, settings.parse))?;
-        if killed.load(Ordering::Relaxed) { Err(Error::QueryInterrupted) } else { Ok(parsed) }
+/// Parses SQL text that must contain exactly one statement.
+fn parse_one(frame: &Frame, text: &[u8]) -> Result<Parsed> {
+    let parsed = parse(frame, text)?;
+    if parsed.end < text.len() {
+        let near = String::from_utf8_lossy(&text[parsed.end..]).chars().take(80).collect();
+        let line = memchr::memchr_iter(b'\n', &text[..parsed.end]).count() + 1;
+        return Err(Error::Parse { near, line });
     }
+    Ok(parsed)
+}
 
-    /// Parses SQL text that must contain exactly one statement.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `Parse` on a syntax error or if more text follows the statement.
-    pub fn parse_one(&self, text: &[u8]) -> Result<Parsed> {
-        let parsed = self.parse_first(text)?;
-        if parsed.end < text.len() {
-            let near = String::from_utf8_lossy(&text[parsed.end..]).chars().take(80).collect();
-            let line = memchr::memchr_iter(b'\n', &text[..parsed.end]).count() + 1;
-            return Err(Error::Parse { near, line });
-        }
-        Ok(parsed)
+/// Counts a new statement against `max_prepared_stmt_count`.
+pub(crate) fn count_prepared(instance: &Instance) -> Result<()> {
+    let max = match instance.globals().get("max_prepared_stmt_count") {
+        Some(value) => value.as_u64(),
+        None => 16_382,
+    };
+    if instance.counters.prepared.fetch_add(1, Ordering::Relaxed) >= max {
+        instance.counters.prepared.fetch_sub(1, Ordering::Relaxed);
+        return Err(Error::TooManyPrepared { max });
     }
+    Ok(())
+}
 
-    /// Prepares a statement and returns its id.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the statement cannot be parsed, bound or prepared, or with `TooManyPrepared` if
-    /// `max_prepared_stmt_count` is reached.
-    pub async fn prepare(&mut self, text: Bytes) -> Result<u32> {
-        self.clear_warnings();
-        // Preparing plans the statement, so it is shown in the process list and can be killed.
-        self.connection.begin("Prepare", Some(text.clone()));
-        let prepared = self.make_prepared(text);
-        self.connection.end(Instant::now());
-        let prepared = prepared?;
-        self.count_prepared()?;
-        Ok(self.prepared.add(prepared))
+/// Parses and describes a statement.
+pub(crate) fn make_prepared(caller: &Caller<'_>, text: Bytes) -> Result<Prepared> {
+    let parsed = parse_one(caller.frame, &text)?;
+    if !is_preparable(&parsed.statement) || super::is_diagnostic(&parsed.statement) {
+        return Err(Error::NotPreparable);
     }
-
-    /// Deallocates the prepared statement with this id, if there is one.
-    pub fn close_prepared(&mut self, id: u32) {
-        if self.prepared.remove(id) {
-            self.instance.counters.prepared.fetch_sub(1, Ordering::Relaxed);
-        }
+    if parsed.params > PARAMS_MAX {
+        return Err(Error::TooManyPlaceholders);
     }
-
-    /// Returns the prepared statement with this id if it was prepared under another default database.
-    pub(super) fn prepared_in_other_database(&self, id: Option<u32>) -> Option<&Prepared> {
-        self.prepared.peek(id?).filter(|prepared| prepared.database != self.frame.database)
+    let Parsed { statement, params, set_vars, warnings, .. } = parsed;
+    let is_planned = matches!(
+        statement,
+        Statement::Query(_) | Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_)
+    );
+    let mut prepared = Prepared {
+        statement: Arc::new(statement),
+        database: caller.frame.database.clone(),
+        params,
+        derived_params: Vec::new(),
+        set_vars,
+        columns: Schema::empty(),
+        summary: caller.frame.summary(&text),
+        shape: plan_cache::shape(&text, caller.frame.database.as_deref(), &caller.frame.settings(), true)
+            .filter(|_| is_planned)
+            .map(Arc::new),
+        text,
+    };
+    if is_planned {
+        describe(caller, &mut prepared)?;
+    } else if let Statement::Call(call) = &*prepared.statement {
+        privileges::check(caller.frame, &prepared.statement)?;
+        call::resolve_procedure(caller, call)?;
     }
-
-    /// Runs a prepared statement with `database` as the default database, and then restores the session's.
-    pub(super) async fn dispatch_in_database(
-        &mut self,
-        database: Option<String>,
-        statement: Arc<Statement>,
-        request: StatementRequest,
-        cancel: CancellationToken,
-    ) -> Result<QueryResult> {
-        let selected = std::mem::replace(&mut self.frame.database, database);
-        self.refresh_connection_info();
-        let result = self.route(statement, request, cancel).await;
-        self.frame.database = selected;
-        self.refresh_connection_info();
-        result
+    for Warning { level, code, message } in warnings {
+        caller.frame.warnings.push(level, code, message);
     }
+    Ok(prepared)
+}
 
-    fn count_prepared(&self) -> Result<()> {
-        let max = match self.instance.globals().get("max_prepared_stmt_count") {
-            Some(value) => value.as_u64(),
-            None => 16_382,
-        };
-        if self.instance.counters.prepared.fetch_add(1, Ordering::Relaxed) >= max {
-            self.instance.counters.prepared.fetch_sub(1, Ordering::Relaxed);
-            return Err(Error::TooManyPrepared { max });
-        }
-        Ok(())
-    }
-
-    fn make_prepared(&self, text: Bytes) -> Result<Prepared> {
-        let parsed = self.parse_one(&text)?;
-        if !is_preparable(&parsed.statement) || super::is_diagnostic(&parsed.statement) {
-            return Err(Error::NotPreparable);
-        }
-        if parsed.params > PARAMS_MAX {
-            return Err(Error::TooManyPlaceholders);
-        }
-        let Parsed { statement, params, set_vars, warnings, .. } = parsed;
-        let is_planned = matches!(
-            statement,
-            Statement::Query(_) | Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_)
-        );
-        let mut prepared = Prepared {
-            statement: Arc::new(statement),
-            database: self.frame.database.clone(),
-            params,
-            derived_params: Vec::new(),
-            set_vars,
-            columns: Schema::empty(),
-            summary: self.frame.summary(&text),
-            shape: self.shape(&text, true).filter(|_| is_planned).map(Arc::new),
-            text,
-        };
-        if is_planned {
-            self.describe(&mut prepared)?;
-        } else if let Statement::Call(call) = &*prepared.statement {
-            self.resolve_procedure(call)?;
-        }
-        for Warning { level, code, message } in warnings {
-            self.frame.warnings.push(level, code, message);
-        }
-        Ok(prepared)
-    }
-
-    /// Finds the result columns, as far as they are known without parameter values, and the derived parameter
-    /// types. As in MySQL, unresolved names and missing privileges fail at prepare time.
-    fn describe(&self, prepared: &mut Prepared) -> Result<()> {
-        let txn = StatementTxn::autocommit(self.frame.client.clone(), TxnMode::Optimistic, true);
-        let request = StatementRequest { text: prepared.text.clone(), ..StatementRequest::default() };
-        let mut ctx = self.frame.context(&self.txn, txn, &request, false, CancellationToken::new());
-        let build = |ctx: &StatementContext| planning::plan(&prepared.statement, prepared.params, ctx);
-        // A plan that was built without parameter values serves no execution, unless there are no parameters.
-        let plan = match self.cached_statement(prepared).filter(|_| prepared.params > 0) {
-            None => Arc::new(build(&ctx)?),
-            Some(cached) => {
-                let (cache, settings) = (&self.instance.plan_cache, self.settings());
-                match cached.find(&settings, &mut ctx) {
-                    Some((_, plan)) => plan,
-                    None => cache.plan(&cached, &settings, &mut ctx, |ctx| Ok((build(ctx)?, true)))?.1,
-                }
+/// Finds the result columns, as far as they are known without parameter values, and the derived parameter
+/// types. As in MySQL, unresolved names and missing privileges fail at prepare time.
+fn describe(caller: &Caller<'_>, prepared: &mut Prepared) -> Result<()> {
+    let txn = StatementTxn::autocommit(caller.frame.client.clone(), TxnMode::Optimistic, true);
+    let request = StatementRequest { text: prepared.text.clone(), ..StatementRequest::default() };
+    let mut ctx = caller.frame.context(caller.txn, txn, &request, false);
+    let build = |ctx: &StatementContext| planning::plan(&prepared.statement, prepared.params, ctx);
+    // A plan that was built without parameter values serves no execution, unless there are no parameters.
+    let plan = match prepared.cached(caller.frame.instance()).filter(|_| prepared.params > 0) {
+        None => Arc::new(build(&ctx)?),
+        Some(cached) => {
+            let (cache, settings) = (&caller.frame.instance().plan_cache, caller.frame.settings());
+            match cached.find(&settings, &mut ctx) {
+                Some((_, plan)) => plan,
+                None => cache.plan(&cached, &settings, &mut ctx, |ctx| Ok((build(ctx)?, true)))?.1,
             }
-        };
-        authorize::check_privileges(&plan, &self.frame)?;
-        if !matches!(&*prepared.statement, Statement::Query(query) if query.into.is_some()) {
-            prepared.columns = plan.schema();
         }
-        prepared.derived_params.clone_from(&plan.derived_params);
-        Ok(())
+    };
+    authorize::check_privileges(&plan, caller.frame)?;
+    if !matches!(&*prepared.statement, Statement::Query(query) if query.into.is_some()) {
+        prepared.columns = plan.schema();
     }
+    prepared.derived_params.clone_from(&plan.derived_params);
+    Ok(())
+}
 
-    /// Runs `PREPARE name FROM 'text' | @var`.
-    pub(super) fn prepare_named(&mut self, name: &str, source: &PrepareSource) -> Result<()> {
-        let text = match source {
-            PrepareSource::Text(text) => Bytes::copy_from_slice(text),
-            PrepareSource::UserVar(variable) => match self.frame.user_vars.get(variable) {
-                Some((datum, _)) => Bytes::from(datum.as_bytes().unwrap_or_default().to_vec()),
-                None => Bytes::from_static(b"NULL"),
-            },
-        };
-        let prepared = self.make_prepared(text)?;
-        self.count_prepared()?;
-        if self.prepared.add_named(name, prepared) {
-            self.instance.counters.prepared.fetch_sub(1, Ordering::Relaxed);
-        }
-        Ok(())
+/// Runs `PREPARE name FROM 'text' | @var`.
+pub(super) fn prepare_named(caller: &mut Caller<'_>, name: &str, source: &PrepareSource) -> Result<()> {
+    let text = match source {
+        PrepareSource::Text(text) => Bytes::copy_from_slice(text),
+        PrepareSource::UserVar(variable) => match caller.frame.user_vars.get(variable) {
+            Some((datum, _)) => Bytes::from(datum.as_bytes().unwrap_or_default().to_vec()),
+            None => Bytes::from_static(b"NULL"),
+        },
+    };
+    let prepared = make_prepared(caller, text)?;
+    count_prepared(caller.frame.instance())?;
+    if caller.objects()?.prepared.add_named(name, prepared) {
+        caller.frame.instance().counters.prepared.fetch_sub(1, Ordering::Relaxed);
     }
+    Ok(())
+}
+
+/// Runs `EXECUTE name USING @a, …`.
+pub(super) async fn execute(
+    caller: &mut Caller<'_>,
+    name: &str,
+    using: &[String],
+    request: StatementRequest,
+) -> Result<QueryResult> {
+    let values = using.iter().map(|name| caller.frame.user_vars.get(name).map(|(datum, _)| datum));
+    let params: Vec<_> = values.map(Option::unwrap_or_default).collect();
+    let instance = Arc::clone(caller.frame.instance());
+    let statements = &mut caller.objects()?.prepared;
+    let id = statements.id_of(name, "EXECUTE")?;
+    let prepared = statements.get(id, "EXECUTE")?;
+    if params.len() != prepared.params {
+        return Err(Error::WrongArguments { to: "EXECUTE".to_owned() });
+    }
+    let statement = Arc::clone(&prepared.statement);
+    let request = StatementRequest {
+        text: prepared.text.clone(),
+        params,
+        prepared: Some(id),
+        cached: prepared.cached(&instance),
+        set_vars: Arc::clone(&prepared.set_vars),
+        marker_variables: using.to_vec(),
+        variable_types: None,
+        program_plan: None,
+        ..request
+    };
+    if statements.executing.contains(&id) {
+        return Err(Error::RecursivePreparedStatement);
+    }
+    statements.executing.push(id);
+    let result = Box::pin(dispatch::execute(caller, statement, request)).await;
+    caller.objects()?.prepared.executing.pop();
+    result
+}
+
+/// Runs `DEALLOCATE PREPARE name`.
+pub(super) fn deallocate(caller: &mut Caller<'_>, name: &str) -> Result<()> {
+    caller.objects()?.prepared.remove_named(name)?;
+    caller.frame.instance().counters.prepared.fetch_sub(1, Ordering::Relaxed);
+    Ok(())
 }

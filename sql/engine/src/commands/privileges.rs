@@ -1,7 +1,6 @@
-//! Privilege checks for statements that have no plan, by the objects that they name. Plans are checked by
-//! `runner::authorize`.
+//! The privileges that each command needs on the objects that it names. A plan lists its own (`runner::authorize`).
 
-use super::Session;
+use crate::runner::Frame;
 use rutile_auth::{AccountName, GlobalPrivilege as Global, Privileges, SecurityContext};
 use rutile_catalog::model::InfoSchema;
 use rutile_error::{Error, Result};
@@ -32,41 +31,27 @@ const RESTRICTED_VARIABLES: &[&str] = &[
     "sql_require_primary_key",
 ];
 
-impl Session {
-    /// Checks that the account may set the session value of a system variable.
-    pub(super) fn check_session_variable(&self, name: &str) -> Result<()> {
-        match RESTRICTED_VARIABLES.contains(&name) {
-            true => self.frame.state.security_context().check_global(&[
-                Global::SUPER,
-                Global::SYSTEM_VARIABLES_ADMIN,
-                Global::SESSION_VARIABLES_ADMIN,
-            ]),
-            false => Ok(()),
-        }
+/// Checks that the account may set the session value of a system variable.
+pub(super) fn check_session_variable(frame: &Frame, name: &str) -> Result<()> {
+    match RESTRICTED_VARIABLES.contains(&name) {
+        true => frame.identity.security_context().check_global(&[
+            Global::SUPER,
+            Global::SYSTEM_VARIABLES_ADMIN,
+            Global::SESSION_VARIABLES_ADMIN,
+        ]),
+        false => Ok(()),
     }
+}
 
-    /// Checks that the account may register as a replica and read the binary log.
-    ///
-    /// # Errors
-    ///
-    /// Fails without REPLICATION SLAVE, or if the password has expired.
-    pub fn check_replication(&self) -> Result<()> {
-        if self.password_expired {
-            return Err(Error::MustChangePassword);
-        }
-        self.frame.state.security_context().check_global(&[Global::REPLICATION_SLAVE])
+/// Checks the privileges for a command, and that `read_only` allows it.
+pub(crate) fn check(frame: &Frame, statement: &Statement) -> Result<()> {
+    let access = frame.identity.security_context();
+    let schema = frame.temporary.overlay(frame.instance().catalog.snapshot());
+    let checker = PrivilegeChecker { access: &access, database: frame.database.as_deref(), schema: &schema };
+    if checker.writes(statement) {
+        frame.identity.check_writable()?;
     }
-
-    /// Checks the privileges for a statement that has no plan, and that `read_only` allows it.
-    pub(super) fn check_statement(&self, statement: &Statement) -> Result<()> {
-        let access = self.frame.state.security_context();
-        let schema = self.frame.temporary.overlay(self.instance.catalog.snapshot());
-        let checker = PrivilegeChecker { access: &access, database: self.database(), schema: &schema };
-        if checker.writes(statement) {
-            self.frame.state.check_writable()?;
-        }
-        checker.statement(statement)
-    }
+    checker.statement(statement)
 }
 
 /// Checks the privileges of a statement that has no plan.
@@ -280,31 +265,37 @@ impl PrivilegeChecker<'_> {
                 self.access.check_global(&[Global::SUPER, Global::SYSTEM_VARIABLES_ADMIN])
             }
             Statement::Show(show) => self.show(&show.target),
-            // Checked by their plans, or by the statements that they run.
+            Statement::Call(call) => {
+                let database = self.database_of(&call.name)?;
+                self.access.check_routine(P::EXECUTE, ProgramKind::Procedure, database, &call.name.name)
+            }
+            Statement::CreateUser(_) | Statement::DropUser { .. } | Statement::RenameUser(_) => {
+                self.access.check_global(&[Global::CREATE_USER])
+            }
+            Statement::CreateRole { .. } => self
+                .access
+                .check_global_as(&[Global::CREATE_USER, Global::CREATE_ROLE], "CREATE USER, CREATE ROLE"),
+            Statement::DropRole { .. } => self
+                .access
+                .check_global_as(&[Global::CREATE_USER, Global::DROP_ROLE], "CREATE USER, DROP ROLE"),
             Statement::Query(_)
             | Statement::Insert(_)
             | Statement::Update(_)
             | Statement::Delete(_)
             | Statement::LoadData(_)
             | Statement::Do(_)
-            | Statement::Explain(_)
-            | Statement::Execute { .. } => Err(Error::internal("statement must be authorized by its plan")),
-            // Checked as they run, by the variable, connection, routine, table or accounts that they resolve to.
+            | Statement::Explain(_) => Err(Error::internal("statement must be authorized by its plan")),
+            // Checked as they run, by the variable, connection, statement, table or accounts that they resolve to.
             Statement::Set(_)
             | Statement::SetTransaction(_)
             | Statement::Use(_)
             | Statement::Prepare { .. }
+            | Statement::Execute { .. }
             | Statement::Kill(_)
-            | Statement::Call(_)
             | Statement::Handler(_)
             | Statement::Xa(_)
             | Statement::SetPassword(_)
-            | Statement::CreateUser(_)
             | Statement::AlterUser(_)
-            | Statement::DropUser { .. }
-            | Statement::RenameUser(_)
-            | Statement::CreateRole { .. }
-            | Statement::DropRole { .. }
             | Statement::Grant(_)
             | Statement::Revoke(_)
             | Statement::GrantRoles { .. }

@@ -1,4 +1,4 @@
-//! SET: system and user variables, NAMES, CHARACTER SET, TRANSACTION.
+//! SET: system and user variables, NAMES, CHARACTER SET, TRANSACTION. Also USE.
 
 use std::sync::Arc;
 
@@ -8,7 +8,11 @@ use rutile_expr::context::{Warning, WarningLevel};
 use rutile_expr::types::Decimal;
 use rutile_expr::types::{Charset, Collation, Datum, FieldType};
 
-use crate::session::Session;
+use super::Caller;
+use super::globals;
+use super::privileges;
+use super::transaction;
+use crate::runner::Frame;
 use crate::variables::definitions::{Scopes, Variable, VariableKind};
 use crate::variables::layers::Assignment;
 use crate::variables::{
@@ -43,252 +47,254 @@ enum VariableChange {
 /// The work of checking or assigning one variable, in the units of [`checkpoint`].
 const ASSIGNMENT_STEPS: usize = 256;
 
-impl Session {
-    /// Runs SET: all values are computed and checked before the first is assigned.
-    pub(crate) async fn set(&mut self, items: &[SetItem], ctx: &Arc<StatementContext>) -> Result<()> {
-        let collation = ctx.eval.connection_collation;
-        let (mut literals, mut computed) = (Vec::with_capacity(items.len()), Vec::new());
-        for item in items {
-            let expr = match item {
-                SetItem::User { value, .. } => Some(value),
-                SetItem::System { name, value, .. } => lookup(name).map(|_| value.as_ref())?,
-                SetItem::Names { .. } | SetItem::CharacterSet(_) => None,
-            };
-            let literal = match (item, expr) {
-                (_, Some(Expr::Literal(literal, _))) => simple_literal(literal, collation),
-                // A bare word is taken as a string, as in `SET sql_mode = ansi`.
-                (SetItem::System { .. }, Some(Expr::Column(word))) if word.table.is_none() => {
-                    simple_literal(&Literal::str(word.name.clone().into_bytes()), collation)
-                }
-                _ => None,
-            };
-            computed.extend(expr.filter(|_| literal.is_none()).cloned());
-            literals.push(literal);
-        }
-        let mut computed = self.evaluate(computed, ctx).await?.into_iter();
-        let mut changes = Vec::with_capacity(items.len());
-        for (item, literal) in items.iter().zip(literals) {
-            checkpoint(ASSIGNMENT_STEPS);
-            ctx.check_cancelled()?;
-            let next_value =
-                || literal.or_else(|| computed.next()).ok_or_else(|| Error::internal("SET has no value"));
-            changes.push(match item {
-                SetItem::User { name, .. } => {
-                    let (datum, field_type) = next_value()?;
-                    VariableChange::User(name.clone(), datum, field_type)
-                }
-                SetItem::System { scope, name, value } => {
-                    let value = if value.is_some() { Some(next_value()?.0) } else { None };
-                    check_stopword_table(name, value.as_ref(), ctx)?;
-                    self.system_change(*scope, name, value)?
-                }
-                SetItem::Names { charset, collate } => names_change(charset.as_deref(), collate.as_deref())?,
-                SetItem::CharacterSet(charset) => self.character_set_change(charset.as_deref())?,
-            });
-        }
-        let global = |change: &VariableChange| match change {
-            VariableChange::Global(assignment) => Some(assignment.clone()),
+/// Runs SET: all values are computed and checked before the first is assigned.
+pub(crate) async fn set(
+    caller: &mut Caller<'_>,
+    items: &[SetItem],
+    ctx: &Arc<StatementContext>,
+) -> Result<()> {
+    let collation = ctx.eval.connection_collation;
+    let (mut literals, mut computed) = (Vec::with_capacity(items.len()), Vec::new());
+    for item in items {
+        let expr = match item {
+            SetItem::User { value, .. } => Some(value),
+            SetItem::System { name, value, .. } => lookup(name).map(|_| value.as_ref())?,
+            SetItem::Names { .. } | SetItem::CharacterSet(_) => None,
+        };
+        let literal = match (item, expr) {
+            (_, Some(Expr::Literal(literal, _))) => simple_literal(literal, collation),
+            // A bare word is taken as a string, as in `SET sql_mode = ansi`.
+            (SetItem::System { .. }, Some(Expr::Column(word))) if word.table.is_none() => {
+                simple_literal(&Literal::str(word.name.clone().into_bytes()), collation)
+            }
             _ => None,
         };
-        let assignments: Vec<_> = changes.iter().filter_map(global).collect();
-        if !assignments.is_empty() {
-            Box::pin(self.set_globals(assignments, ctx)).await?;
-        }
-        // Each call of `assign` derives all settings again, so session values are collected.
-        let mut pending = Vec::new();
-        for change in changes {
-            checkpoint(ASSIGNMENT_STEPS);
-            match change {
-                VariableChange::User(name, datum, field_type) => {
-                    self.frame.user_vars.set(&name, datum, field_type)
-                }
-                VariableChange::Global(_) => {}
-                VariableChange::Session(values) => {
-                    let may_commit = values.iter().any(|(name, _)| *name == "autocommit");
-                    pending.extend(values);
-                    if may_commit {
-                        self.assign(std::mem::take(&mut pending)).await?;
-                    }
-                }
-            }
-        }
-        if pending.is_empty() { Ok(()) } else { self.assign(pending).await }
+        computed.extend(expr.filter(|_| literal.is_none()).cloned());
+        literals.push(literal);
     }
-
-    async fn assign(&mut self, values: Vec<(&'static str, VariableValue)>) -> Result<()> {
-        let old_settings = self.settings();
-        for (name, value) in &values {
-            if matches!(*name, "last_insert_id" | "identity") {
-                self.frame.state.last_insert_id.store(value.as_u64(), std::sync::atomic::Ordering::Relaxed);
+    let mut computed = caller.evaluate(computed, ctx).await?.into_iter();
+    let mut changes = Vec::with_capacity(items.len());
+    for (item, literal) in items.iter().zip(literals) {
+        checkpoint(ASSIGNMENT_STEPS);
+        ctx.check_cancelled()?;
+        let next_value =
+            || literal.or_else(|| computed.next()).ok_or_else(|| Error::internal("SET has no value"));
+        changes.push(match item {
+            SetItem::User { name, .. } => {
+                let (datum, field_type) = next_value()?;
+                VariableChange::User(name.clone(), datum, field_type)
             }
-        }
-        self.frame.state.variables.write().set(values);
-        // Enabling autocommit commits the open transaction.
-        if !old_settings.autocommit && self.settings().autocommit {
-            self.commit_open_txn().await?;
-        }
-        Ok(())
+            SetItem::System { scope, name, value } => {
+                let value = if value.is_some() { Some(next_value()?.0) } else { None };
+                check_stopword_table(name, value.as_ref(), ctx)?;
+                system_change(caller, *scope, name, value)?
+            }
+            SetItem::Names { charset, collate } => names_change(charset.as_deref(), collate.as_deref())?,
+            SetItem::CharacterSet(charset) => character_set_change(caller, charset.as_deref())?,
+        });
     }
-
-    fn system_change(
-        &self,
-        scope: Option<VarScope>,
-        name: &str,
-        value: Option<Datum>,
-    ) -> Result<VariableChange> {
-        let variable = lookup(name)?;
-        if variable.read_only {
-            return Err(Error::IncorrectVariableScope { name: variable.name.to_owned(), scope: "read only" });
-        }
-        let global = matches!(scope, Some(VarScope::Global | VarScope::Persist | VarScope::PersistOnly));
-        match (global, variable.scopes) {
-            (true, Scopes::Session) => return Err(Error::SessionVariable { name: variable.name.to_owned() }),
-            (false, Scopes::Global) => return Err(Error::GlobalVariable { name: variable.name.to_owned() }),
-            _ => {}
-        }
-        if let Some(scope) = scope.filter(|_| global) {
-            return self.global_assignment(scope, variable, value).map(VariableChange::Global);
-        }
-        self.check_session_variable(variable.name)?;
-        let value = match value {
-            Some(datum) => {
-                self.warn_if_deprecated(variable, &datum);
-                self.variable_value(variable, false, &datum)?
-            }
-            None => self.frame.state.variables.read().default_value(variable, &self.instance.globals()),
-        };
-        match variable.name {
-            // Enabling autocommit would commit.
-            "autocommit" if value.is_on() && !self.settings().autocommit => self.txn.check_no_xa()?,
-            "sql_log_bin" if self.frame.invocation.is_some() => return Err(Error::SqlLogBinInStoredFunction),
-            "sql_log_bin" if self.txn.xa.is_some() || self.is_in_transaction() => {
-                return Err(Error::SqlLogBinInTransaction);
-            }
-            "xa_detach_on_prepare" | "session_track_gtids"
-                if self.txn.xa.is_some() || self.is_in_transaction() =>
-            {
-                return Err(Error::VariableNotSettableInTransaction { name: variable.name.to_owned() });
-            }
-            _ => {}
-        }
-        Ok(VariableChange::Session(with_dependents(variable.name, value)))
+    let global = |change: &VariableChange| match change {
+        VariableChange::Global(assignment) => Some(assignment.clone()),
+        _ => None,
+    };
+    let assignments: Vec<_> = changes.iter().filter_map(global).collect();
+    if !assignments.is_empty() {
+        Box::pin(globals::set_globals(caller, assignments, ctx)).await?;
     }
-
-    /// Warns about deprecated values and variables.
-    pub(super) fn warn_if_deprecated(&self, variable: &'static Variable, value: &Datum) {
-        let warn = |code, message: String| self.frame.warnings.push(WarningLevel::Warning, code, message);
-        let word = value.as_str().unwrap_or_default().to_ascii_lowercase();
-        let warning = match variable.kind {
-            VariableKind::Charset | VariableKind::CharsetOrNull => warnings::charset_warning(&word),
-            VariableKind::Collation => warnings::collation_warning(&word),
-            _ => None,
-        };
-        if let Some(Warning { code, message, .. }) = warning {
-            warn(code, message);
-        }
-        match variable.name {
-            "sql_mode" => {
-                let mode = SqlMode::parse(&word).unwrap_or_default();
-                let companions = SqlMode(
-                    SqlMode::NO_ZERO_DATE.0
-                        | SqlMode::NO_ZERO_IN_DATE.0
-                        | SqlMode::ERROR_FOR_DIVISION_BY_ZERO.0,
-                );
-                let expected = if mode.is_strict() { companions.0 } else { 0 };
-                if mode.0 & companions.0 != expected {
-                    let warning = Error::SqlModeMerged;
-                    warn(warning.code(), warning.to_string());
-                }
-                if mode.contains(SqlMode::PAD_CHAR_TO_FULL_LENGTH) {
-                    let warning = Error::DeprecatedSqlMode;
-                    warn(warning.code(), warning.to_string());
+    // Each call of `assign` derives all settings again, so session values are collected.
+    let mut pending = Vec::new();
+    for change in changes {
+        checkpoint(ASSIGNMENT_STEPS);
+        match change {
+            VariableChange::User(name, datum, field_type) => {
+                caller.frame.user_vars.set(&name, datum, field_type)
+            }
+            VariableChange::Global(_) => {}
+            VariableChange::Session(values) => {
+                let may_commit = values.iter().any(|(name, _)| *name == "autocommit");
+                pending.extend(values);
+                if may_commit {
+                    assign(caller, std::mem::take(&mut pending)).await?;
                 }
             }
-            name @ ("character_set_database" | "collation_database" | "default_collation_for_utf8mb4") => {
-                let warning = Error::DeprecatedSysvarUpdate { name: name.to_owned() };
+        }
+    }
+    if pending.is_empty() { Ok(()) } else { assign(caller, pending).await }
+}
+
+async fn assign(caller: &mut Caller<'_>, values: Vec<(&'static str, VariableValue)>) -> Result<()> {
+    let old_settings = caller.frame.settings();
+    for (name, value) in &values {
+        if matches!(*name, "last_insert_id" | "identity") {
+            caller.frame.state.last_insert_id.store(value.as_u64(), std::sync::atomic::Ordering::Relaxed);
+        }
+    }
+    caller.frame.state.variables.write().set(values);
+    // Enabling autocommit commits the open transaction.
+    if !old_settings.autocommit && caller.frame.settings().autocommit {
+        transaction::commit_open_txn(caller).await?;
+    }
+    Ok(())
+}
+
+fn system_change(
+    caller: &Caller<'_>,
+    scope: Option<VarScope>,
+    name: &str,
+    value: Option<Datum>,
+) -> Result<VariableChange> {
+    let variable = lookup(name)?;
+    if variable.read_only {
+        return Err(Error::IncorrectVariableScope { name: variable.name.to_owned(), scope: "read only" });
+    }
+    let global = matches!(scope, Some(VarScope::Global | VarScope::Persist | VarScope::PersistOnly));
+    match (global, variable.scopes) {
+        (true, Scopes::Session) => return Err(Error::SessionVariable { name: variable.name.to_owned() }),
+        (false, Scopes::Global) => return Err(Error::GlobalVariable { name: variable.name.to_owned() }),
+        _ => {}
+    }
+    if let Some(scope) = scope.filter(|_| global) {
+        return globals::global_assignment(caller, scope, variable, value).map(VariableChange::Global);
+    }
+    privileges::check_session_variable(caller.frame, variable.name)?;
+    let value = match value {
+        Some(datum) => {
+            warn_if_deprecated(caller, variable, &datum);
+            variable_value(caller, variable, false, &datum)?
+        }
+        None => {
+            caller.frame.state.variables.read().default_value(variable, &caller.frame.instance().globals())
+        }
+    };
+    match variable.name {
+        // Enabling autocommit would commit.
+        "autocommit" if value.is_on() && !caller.frame.settings().autocommit => caller.txn.check_no_xa()?,
+        "sql_log_bin" if caller.frame.invocation.is_some() => return Err(Error::SqlLogBinInStoredFunction),
+        "sql_log_bin" if caller.txn.xa.is_some() || caller.txn.is_in_transaction() => {
+            return Err(Error::SqlLogBinInTransaction);
+        }
+        "xa_detach_on_prepare" | "session_track_gtids"
+            if caller.txn.xa.is_some() || caller.txn.is_in_transaction() =>
+        {
+            return Err(Error::VariableNotSettableInTransaction { name: variable.name.to_owned() });
+        }
+        _ => {}
+    }
+    Ok(VariableChange::Session(with_dependents(variable.name, value)))
+}
+
+/// Warns about deprecated values and variables.
+pub(super) fn warn_if_deprecated(caller: &Caller<'_>, variable: &'static Variable, value: &Datum) {
+    let warn = |code, message: String| caller.frame.warnings.push(WarningLevel::Warning, code, message);
+    let word = value.as_str().unwrap_or_default().to_ascii_lowercase();
+    let warning = match variable.kind {
+        VariableKind::Charset | VariableKind::CharsetOrNull => warnings::charset_warning(&word),
+        VariableKind::Collation => warnings::collation_warning(&word),
+        _ => None,
+    };
+    if let Some(Warning { code, message, .. }) = warning {
+        warn(code, message);
+    }
+    match variable.name {
+        "sql_mode" => {
+            let mode = SqlMode::parse(&word).unwrap_or_default();
+            let companions = SqlMode(
+                SqlMode::NO_ZERO_DATE.0 | SqlMode::NO_ZERO_IN_DATE.0 | SqlMode::ERROR_FOR_DIVISION_BY_ZERO.0,
+            );
+            let expected = if mode.is_strict() { companions.0 } else { 0 };
+            if mode.0 & companions.0 != expected {
+                let warning = Error::SqlModeMerged;
                 warn(warning.code(), warning.to_string());
             }
-            "max_length_for_sort_data" => {
-                let warning = Error::DeprecatedMaxLengthForSortData;
+            if mode.contains(SqlMode::PAD_CHAR_TO_FULL_LENGTH) {
+                let warning = Error::DeprecatedSqlMode;
                 warn(warning.code(), warning.to_string());
             }
-            name @ "explicit_defaults_for_timestamp" if matches!(value, Datum::Int(0)) || word == "off" => {
-                let warning = Error::DeprecatedVariable { name: name.to_owned() };
-                warn(warning.code(), warning.to_string());
-            }
-            _ => {}
         }
+        name @ ("character_set_database" | "collation_database" | "default_collation_for_utf8mb4") => {
+            let warning = Error::DeprecatedSysvarUpdate { name: name.to_owned() };
+            warn(warning.code(), warning.to_string());
+        }
+        "max_length_for_sort_data" => {
+            let warning = Error::DeprecatedMaxLengthForSortData;
+            warn(warning.code(), warning.to_string());
+        }
+        name @ "explicit_defaults_for_timestamp" if matches!(value, Datum::Int(0)) || word == "off" => {
+            let warning = Error::DeprecatedVariable { name: name.to_owned() };
+            warn(warning.code(), warning.to_string());
+        }
+        _ => {}
     }
+}
 
-    pub(crate) fn variable_value(
-        &self,
-        variable: &'static Variable,
-        global: bool,
-        datum: &Datum,
-    ) -> Result<VariableValue> {
-        let current = match global {
-            true => value_in(&self.instance.globals(), variable),
-            false => self.frame.state.variables.read().get(variable),
+pub(crate) fn variable_value(
+    caller: &Caller<'_>,
+    variable: &'static Variable,
+    global: bool,
+    datum: &Datum,
+) -> Result<VariableValue> {
+    let current = match global {
+        true => value_in(&caller.frame.instance().globals(), variable),
+        false => caller.frame.state.variables.read().get(variable),
+    };
+    let mut truncated = false;
+    let value = coerce(variable, &current, datum, &mut truncated)?;
+    if truncated {
+        let value_text = match datum {
+            Datum::Int(number) => number.to_string(),
+            Datum::UInt(number) => number.to_string(),
+            other => format!("{other:?}"),
         };
-        let mut truncated = false;
-        let value = coerce(variable, &current, datum, &mut truncated)?;
-        if truncated {
-            let value_text = match datum {
-                Datum::Int(number) => number.to_string(),
-                Datum::UInt(number) => number.to_string(),
-                other => format!("{other:?}"),
+        let warning = Error::TruncatedWrongValue { kind: variable.name.to_owned(), value: value_text };
+        caller.frame.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+    }
+    Ok(value)
+}
+
+fn character_set_change(caller: &Caller<'_>, charset: Option<&str>) -> Result<VariableChange> {
+    let charset = charset.map_or(Ok(Charset::Utf8mb4), Charset::from_name)?;
+    check_client_charset(charset)?;
+    let variables = caller.frame.state.variables.read();
+    Ok(VariableChange::Session(vec![
+        ("character_set_client", VariableValue::text(charset.name())),
+        ("character_set_results", VariableValue::text(charset.name())),
+        ("character_set_connection", variables.get_by_name("character_set_database")),
+        ("collation_connection", variables.get_by_name("collation_database")),
+    ]))
+}
+
+/// Runs `SET [GLOBAL | SESSION] TRANSACTION …`.
+pub(crate) async fn set_transaction(
+    caller: &mut Caller<'_>,
+    statement: &SetTransaction,
+    ctx: &StatementContext,
+) -> Result<()> {
+    let mut values = Vec::new();
+    if let Some(isolation) = statement.isolation {
+        values.extend(with_dependents("transaction_isolation", VariableValue::text(isolation.name())));
+    }
+    if let Some(read_only) = statement.read_only {
+        values.extend(with_dependents("transaction_read_only", VariableValue::Bool(read_only)));
+    }
+    match statement.scope {
+        None => {
+            if caller.txn.open.as_ref().is_some_and(|open| open.is_explicit()) {
+                return Err(Error::TransactionInProgress);
+            }
+            let (isolation, read_only) = caller.txn.next;
+            caller.txn.next =
+                (statement.isolation.map(isolation_of).or(isolation), statement.read_only.or(read_only));
+        }
+        Some(VarScope::Session) => caller.frame.state.variables.write().set(values),
+        Some(scope) => {
+            let assignment = |(name, value): (&str, VariableValue)| {
+                globals::global_assignment(caller, scope, lookup(name)?, Some(value.datum().0))
             };
-            let warning = Error::TruncatedWrongValue { kind: variable.name.to_owned(), value: value_text };
-            self.frame.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+            let assignments = values.into_iter().map(assignment).collect::<Result<_>>()?;
+            Box::pin(globals::set_globals(caller, assignments, ctx)).await?;
         }
-        Ok(value)
     }
-
-    fn character_set_change(&self, charset: Option<&str>) -> Result<VariableChange> {
-        let charset = charset.map_or(Ok(Charset::Utf8mb4), Charset::from_name)?;
-        check_client_charset(charset)?;
-        let variables = self.frame.state.variables.read();
-        Ok(VariableChange::Session(vec![
-            ("character_set_client", VariableValue::text(charset.name())),
-            ("character_set_results", VariableValue::text(charset.name())),
-            ("character_set_connection", variables.get_by_name("character_set_database")),
-            ("collation_connection", variables.get_by_name("collation_database")),
-        ]))
-    }
-
-    /// Runs `SET [GLOBAL | SESSION] TRANSACTION …`.
-    pub(crate) async fn set_transaction(
-        &mut self,
-        statement: &SetTransaction,
-        ctx: &StatementContext,
-    ) -> Result<()> {
-        let mut values = Vec::new();
-        if let Some(isolation) = statement.isolation {
-            values.extend(with_dependents("transaction_isolation", VariableValue::text(isolation.name())));
-        }
-        if let Some(read_only) = statement.read_only {
-            values.extend(with_dependents("transaction_read_only", VariableValue::Bool(read_only)));
-        }
-        match statement.scope {
-            None => {
-                if self.txn.open.as_ref().is_some_and(|open| open.is_explicit()) {
-                    return Err(Error::TransactionInProgress);
-                }
-                let (isolation, read_only) = self.txn.next;
-                self.txn.next =
-                    (statement.isolation.map(isolation_of).or(isolation), statement.read_only.or(read_only));
-            }
-            Some(VarScope::Session) => self.frame.state.variables.write().set(values),
-            Some(scope) => {
-                let assignment = |(name, value): (&str, VariableValue)| {
-                    self.global_assignment(scope, lookup(name)?, Some(value.datum().0))
-                };
-                let assignments = values.into_iter().map(assignment).collect::<Result<_>>()?;
-                Box::pin(self.set_globals(assignments, ctx)).await?;
-            }
-        }
-        Ok(())
-    }
+    Ok(())
 }
 
 /// Checks the value of a variable that names a stopword table. An index reveals the table's words, so the account
@@ -412,54 +418,66 @@ const HINTABLE: &[&str] = &[
     "windowing_use_high_precision",
 ];
 
-impl Session {
-    /// Applies the hints until `restore_hinted_variables` is called. A variable that cannot be set raises a
-    /// warning.
-    pub(crate) fn apply_set_var_hints(&mut self, set_vars: &[SetVar]) {
-        let mut values = Vec::with_capacity(set_vars.len());
-        for SetVar { name, value } in set_vars {
-            let variable = match lookup(name) {
-                Ok(variable) => variable,
-                Err(_) => {
-                    let warning = Error::UnresolvedSetVarName { name: name.to_string() };
-                    self.frame.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
-                    continue;
-                }
-            };
-            // Rutile's own variables can be set too.
-            if !HINTABLE.contains(&variable.name) && !variable.name.starts_with("rutile_") {
-                let warning = Error::NotHintUpdatableVariable { name: variable.name.to_owned() };
-                self.frame.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+/// Applies the hints until the statement ends. A variable that cannot be set raises a
+/// warning.
+pub(crate) fn apply_set_var_hints(caller: &mut Caller<'_>, set_vars: &[SetVar]) {
+    let mut values = Vec::with_capacity(set_vars.len());
+    for SetVar { name, value } in set_vars {
+        let variable = match lookup(name) {
+            Ok(variable) => variable,
+            Err(_) => {
+                let warning = Error::UnresolvedSetVarName { name: name.to_string() };
+                caller.frame.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
                 continue;
             }
-            let value = match value {
-                Literal::Int(number) => i64::try_from(*number).map_or(Datum::UInt(*number), Datum::Int),
-                Literal::Decimal(text) => Decimal::parse(text).map_or(Datum::Null, Datum::Decimal),
-                Literal::Float(text) => text.parse().map_or(Datum::Null, Datum::Double),
-                Literal::Str { value, .. } => Datum::from(String::from_utf8_lossy(value).into_owned()),
-                _ => Datum::Null,
-            };
-            match self
-                .check_session_variable(variable.name)
-                .and_then(|()| self.variable_value(variable, false, &value))
-            {
-                Ok(value) => values.push((variable.name, value)),
-                Err(error) => {
-                    self.frame.warnings.push(WarningLevel::Warning, error.code(), error.to_string())
-                }
-            }
+        };
+        // Rutile's own variables can be set too.
+        if !HINTABLE.contains(&variable.name) && !variable.name.starts_with("rutile_") {
+            let warning = Error::NotHintUpdatableVariable { name: variable.name.to_owned() };
+            caller.frame.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+            continue;
         }
-        if !values.is_empty() {
-            let mut variables = self.frame.state.variables.write();
-            self.saved_variables.get_or_insert_with(|| Box::new(variables.clone()));
-            variables.set(values);
+        let value = match value {
+            Literal::Int(number) => i64::try_from(*number).map_or(Datum::UInt(*number), Datum::Int),
+            Literal::Decimal(text) => Decimal::parse(text).map_or(Datum::Null, Datum::Decimal),
+            Literal::Float(text) => text.parse().map_or(Datum::Null, Datum::Double),
+            Literal::Str { value, .. } => Datum::from(String::from_utf8_lossy(value).into_owned()),
+            _ => Datum::Null,
+        };
+        match privileges::check_session_variable(caller.frame, variable.name)
+            .and_then(|()| variable_value(caller, variable, false, &value))
+        {
+            Ok(value) => values.push((variable.name, value)),
+            Err(error) => caller.frame.warnings.push(WarningLevel::Warning, error.code(), error.to_string()),
         }
     }
+    if !values.is_empty() {
+        let mut variables = caller.frame.state.variables.write();
+        caller.frame.statement.saved_variables.get_or_insert_with(|| Box::new(variables.clone()));
+        variables.set(values);
+    }
+}
 
-    /// Restores the variables that hints overrode, at the end of the statement.
-    pub(crate) fn restore_hinted_variables(&mut self) {
-        if let Some(saved) = self.saved_variables.take() {
-            *self.frame.state.variables.write() = *saved;
-        }
+/// Runs USE.
+///
+/// # Errors
+///
+/// Fails with `DbAccessDenied` if the account has no access to the database, or with `BadDb` if it does
+/// not exist.
+pub(crate) fn use_database(frame: &mut Frame, name: &str) -> Result<()> {
+    let access = frame.identity.security_context();
+    if !access.can_use_database(name) {
+        return Err(access.denied_database(name));
     }
+    let schema = frame.instance().catalog.snapshot();
+    let entry = schema.database(name).ok_or_else(|| Error::BadDb { db: name.to_owned() })?;
+    let collation = entry.info.collation;
+    frame.set_database(Some(entry.info.name.clone()));
+    frame.state.variables.write().set([
+        ("character_set_database", VariableValue::text(collation.charset().name())),
+        ("collation_database", VariableValue::text(collation.name())),
+    ]);
+    let mut changes = frame.state.changes.lock();
+    (changes.database, changes.has_changed) = (Some(name.to_owned()), true);
+    Ok(())
 }

@@ -3,7 +3,7 @@
 use rutile_client::Timestamp;
 use rutile_expr::types::Datum;
 
-use crate::session::Session;
+use super::Caller;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{Expr, Function};
 use rutile_planner::context::StatementContext;
@@ -13,41 +13,43 @@ fn invalid_as_of(reason: impl std::fmt::Display) -> Error {
     Error::InvalidAsOfTimestamp { reason: reason.to_string() }
 }
 
-impl Session {
-    /// Converts a datetime in the session's time zone to a timestamp.
-    pub(crate) async fn timestamp_of(&mut self, expr: &Expr, ctx: &StatementContext) -> Result<Timestamp> {
-        // UNIX_TIMESTAMP handles time zones and parses datetime strings.
-        let seconds = Function::call("UNIX_TIMESTAMP", vec![expr.clone()]);
-        let (datum, _) = self.evaluate_one(&seconds, ctx).await?;
-        let millis = match &datum {
-            Datum::Int(seconds) => u64::try_from(*seconds).unwrap_or(0) * 1000,
-            Datum::UInt(seconds) => seconds * 1000,
-            Datum::Decimal(seconds) => (seconds.to_f64() * 1e6).round() as u64 / 1000,
-            Datum::Double(seconds) => (seconds * 1000.0) as u64,
-            _ => 0,
-        };
-        if millis == 0 {
-            return Err(invalid_as_of("not a date and time"));
-        }
-        Ok(Timestamp::compose(millis, 0))
+/// Converts a datetime in the session's time zone to a timestamp.
+pub(crate) async fn timestamp_of(
+    caller: &mut Caller<'_>,
+    expr: &Expr,
+    ctx: &StatementContext,
+) -> Result<Timestamp> {
+    // UNIX_TIMESTAMP handles time zones and parses datetime strings.
+    let seconds = Function::call("UNIX_TIMESTAMP", vec![expr.clone()]);
+    let (datum, _) = caller.evaluate_one(&seconds, ctx).await?;
+    let millis = match &datum {
+        Datum::Int(seconds) => u64::try_from(*seconds).unwrap_or(0) * 1000,
+        Datum::UInt(seconds) => seconds * 1000,
+        Datum::Decimal(seconds) => (seconds.to_f64() * 1e6).round() as u64 / 1000,
+        Datum::Double(seconds) => (seconds * 1000.0) as u64,
+        _ => 0,
+    };
+    if millis == 0 {
+        return Err(invalid_as_of("not a date and time"));
     }
+    Ok(Timestamp::compose(millis, 0))
+}
 
-    /// Returns the read timestamp for `AS OF TIMESTAMP`, given a datetime in the session's time zone. Fails
-    /// if it is in the future or before the GC safe point.
-    pub(crate) async fn stale_read_timestamp(
-        &mut self,
-        expr: &Expr,
-        ctx: &StatementContext,
-    ) -> Result<Timestamp> {
-        let ts = self.timestamp_of(expr, ctx).await?;
-        let client = &self.frame.client;
-        if ts > client.timestamp().await? {
-            return Err(invalid_as_of("cannot set read timestamp to a future time"));
-        }
-        let safe_point = client.pd().gc_safe_point().await?;
-        if ts < safe_point {
-            return Err(invalid_as_of("it is older than the GC safe point (see gc-life-time)"));
-        }
-        Ok(ts)
+/// Returns the read timestamp for `AS OF TIMESTAMP`, given a datetime in the session's time zone. Fails
+/// if it is in the future or before the GC safe point.
+pub(crate) async fn stale_read_timestamp(
+    caller: &mut Caller<'_>,
+    expr: &Expr,
+    ctx: &StatementContext,
+) -> Result<Timestamp> {
+    let ts = timestamp_of(caller, expr, ctx).await?;
+    let client = &caller.frame.client;
+    if ts > client.timestamp().await? {
+        return Err(invalid_as_of("cannot set read timestamp to a future time"));
     }
+    let safe_point = client.pd().gc_safe_point().await?;
+    if ts < safe_point {
+        return Err(invalid_as_of("it is older than the GC safe point (see gc-life-time)"));
+    }
+    Ok(ts)
 }

@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
-use tokio_util::sync::CancellationToken;
-
+use super::Caller;
+use super::accounts::import;
+use super::privileges;
+use crate::runner::StatementRequest;
 use crate::runner::{authorize, planning};
-use crate::session::{Session, StatementRequest};
 use crate::transaction::OpenTransaction;
 use crate::transaction::explicit_locks::{ExplicitLocks, check_locked};
 use rutile_auth::Privileges;
@@ -20,250 +21,249 @@ use rutile_parser::ast::{
 };
 use rutile_planner::context::StatementContext;
 
-impl Session {
-    /// Takes the metadata locks of a statement that has no plan. Returns its context, which holds them and has the schema
-    /// from after the wait, and the fence that keeps the statement from changing the catalog once they are lost.
-    pub(crate) async fn lock_for(
-        &self,
-        statement: &Statement,
-        request: &StatementRequest,
-        cancel: CancellationToken,
-    ) -> Result<(Arc<StatementContext>, Option<StatementFence>)> {
-        let (ctx, catalog) = (self.statement_context(request, false, cancel.clone()), &self.instance.catalog);
-        if self.has_named_tables_locked() {
-            check_ddl(&self.frame.locks, statement, &ctx)?;
-            // The table is locked, so it exists, and the statement changes nothing.
-            if matches!(statement, Statement::CreateTable(_)) {
-                return Ok((ctx, None));
-            }
-        }
-        let requests = |schema: &InfoSchema| locks::for_statement(statement, schema, &ctx);
-        let needed = requests(&catalog.snapshot());
-        if needed.iter().all(|batch| batch.requests.is_empty()) {
+/// Takes the metadata locks of a statement that has no plan. Returns its context, which holds them and has the schema
+/// from after the wait, and the fence that keeps the statement from changing the catalog once they are lost.
+pub(crate) async fn lock_for(
+    caller: &Caller<'_>,
+    statement: &Statement,
+    request: &StatementRequest,
+) -> Result<(Arc<StatementContext>, Option<StatementFence>)> {
+    let (ctx, catalog) = (caller.statement_context(request, false), &caller.frame.instance().catalog);
+    if caller.txn.locked_tables.is_some() {
+        check_ddl(&caller.frame.locks, statement, &ctx)?;
+        // The table is locked, so it exists, and the statement changes nothing.
+        if matches!(statement, Statement::CreateTable(_)) {
             return Ok((ctx, None));
         }
-        self.check_no_global_read_lock(&needed)?;
-        let (fence, set) = loop {
-            let fence = self.connection.leased_locks.fence_statement(catalog);
-            let set = self.frame.locks.new_set();
-            match locks::acquire(&set, catalog, || ctx.lock_wait(), requests).await {
-                // The server has stalled, but the statement has done nothing yet.
-                Err(Error::LockLost) => {}
-                locked => break locked.map(|()| (fence, set))?,
+    }
+    let requests = |schema: &InfoSchema| locks::for_statement(statement, schema, &ctx);
+    let needed = requests(&catalog.snapshot());
+    if needed.iter().all(|batch| batch.requests.is_empty()) {
+        return Ok((ctx, None));
+    }
+    check_no_global_read_lock(caller, &needed)?;
+    let (fence, set) = loop {
+        let fence = caller.frame.state.connection.leased_locks.fence_statement(catalog);
+        let set = caller.frame.locks.new_set();
+        match locks::acquire(&set, catalog, || ctx.lock_wait(), requests).await {
+            // The server has stalled, but the statement has done nothing yet.
+            Err(Error::LockLost) => {}
+            locked => break locked.map(|()| (fence, set))?,
+        }
+    };
+    // The cluster may have become read-only meanwhile.
+    privileges::check(caller.frame, statement)?;
+    let txn = caller.txn.for_metadata(&caller.frame.client);
+    let ctx = StatementContext {
+        locks: Some(Arc::new(set)),
+        ..caller.frame.context(caller.txn, txn, request, false)
+    };
+    Ok((Arc::new(ctx), Some(fence)))
+}
+
+fn check_no_global_read_lock(caller: &Caller<'_>, batches: &[Batch]) -> Result<()> {
+    let writes = batches.iter().any(|batch| batch.requests.contains(&LockRequest::WRITE));
+    match caller.txn.global_read_lock.is_some() && writes {
+        true => Err(Error::CantUpdateWithReadlock),
+        false => Ok(()),
+    }
+}
+
+/// Takes locks that the caller may keep beyond the statement.
+async fn lock_explicitly(
+    caller: &Caller<'_>,
+    ctx: &StatementContext,
+    requests: impl Fn(&InfoSchema) -> Vec<Batch>,
+) -> Result<ExplicitLocks> {
+    let catalog = &caller.frame.instance().catalog;
+    let locked = ExplicitLocks {
+        _lease: caller.frame.state.connection.leased_locks.add(catalog),
+        set: caller.frame.locks.new_set(),
+    };
+    // LOCK INSTANCE does not commit, so a schema change may be waiting for the session's transaction.
+    let uses = || caller.txn.open.as_ref().and_then(OpenTransaction::definitions);
+    locks::acquire(&locked.set, catalog, || LockWait { uses: uses(), ..ctx.lock_wait() }, requests).await?;
+    Ok(locked)
+}
+
+/// Like [`lock_explicitly`], for locks that do not depend on the schema.
+pub(super) async fn lock_scopes(
+    caller: &Caller<'_>,
+    ctx: &StatementContext,
+    requests: &[LockRequest],
+) -> Result<ExplicitLocks> {
+    lock_explicitly(caller, ctx, |_| vec![Batch::new(requests.to_vec())]).await
+}
+
+/// Runs `LOCK TABLES …` or `FLUSH TABLES … WITH READ LOCK`, releasing any tables that were locked before.
+pub(crate) async fn lock_tables(
+    caller: &mut Caller<'_>,
+    tables: &[(ObjectName, Option<Ident>, TableLockType)],
+    is_flush: bool,
+    ctx: &Arc<StatementContext>,
+) -> Result<()> {
+    unlock_named_tables(caller).await;
+    let mut named = Vec::with_capacity(tables.len());
+    for (name, _, lock) in tables {
+        let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+        let is_write = *lock == TableLockType::Write;
+        match ctx.schema.table(database, &name.name) {
+            Some(table) if table.kind == TableKind::System && is_write => {
+                return Err(ctx.environment.security_context().denied_database(database));
             }
-        };
-        // The cluster may have become read-only meanwhile.
-        self.check_statement(statement)?;
-        let txn = self.txn.for_metadata(&self.frame.client);
-        let ctx = StatementContext {
-            locks: Some(Arc::new(set)),
-            ..self.frame.context(&self.txn, txn, request, false, cancel)
-        };
-        Ok((Arc::new(ctx), Some(fence)))
+            // No other session writes these.
+            Some(table) if table.kind == TableKind::System || table.id.is_temporary() => continue,
+            Some(table) if table.view.is_some() => check_view_lock(caller, name, ctx)?,
+            _ => {}
+        }
+        named.push((database, name.name.as_str(), *lock));
     }
-
-    fn check_no_global_read_lock(&self, batches: &[Batch]) -> Result<()> {
-        let writes = batches.iter().any(|batch| batch.requests.contains(&LockRequest::WRITE));
-        match self.txn.global_read_lock.is_some() && writes {
-            true => Err(Error::CantUpdateWithReadlock),
-            false => Ok(()),
-        }
+    let requests = |schema: &InfoSchema| match is_flush {
+        true => flush_locks(&named),
+        false => table_locks(&named, schema, ctx.settings.foreign_key_checks),
+    };
+    check_no_global_read_lock(caller, &requests(&ctx.schema))?;
+    let locked = lock_explicitly(caller, ctx, requests).await?;
+    if named.iter().any(|(_, _, lock)| *lock == TableLockType::Write) {
+        caller.frame.identity.check_writable()?;
     }
-
-    /// Takes locks that the caller may keep beyond the statement.
-    async fn lock_explicitly(
-        &self,
-        ctx: &StatementContext,
-        requests: impl Fn(&InfoSchema) -> Vec<Batch>,
-    ) -> Result<ExplicitLocks> {
-        let catalog = &self.instance.catalog;
-        let locked = ExplicitLocks {
-            _lease: self.connection.leased_locks.add(catalog),
-            set: self.frame.locks.new_set(),
-        };
-        // LOCK INSTANCE does not commit, so a schema change may be waiting for the session's transaction.
-        let uses = || self.txn.open.as_ref().and_then(OpenTransaction::definitions);
-        locks::acquire(&locked.set, catalog, || LockWait { uses: uses(), ..ctx.lock_wait() }, requests)
-            .await?;
-        Ok(locked)
+    let schema = caller.frame.instance().catalog.snapshot();
+    for (database, table, _) in &named {
+        schema.database(database).ok_or_else(|| Error::BadDb { db: database.to_lowercase() })?;
+        let missing = || Error::NoSuchTable { db: database.to_lowercase(), table: table.to_lowercase() };
+        schema.permanent(database, table).ok_or_else(missing)?;
     }
+    caller.txn.locked_tables = Some(locked);
+    Ok(())
+}
 
-    /// Like [`Session::lock_explicitly`], for locks that do not depend on the schema.
-    pub(super) async fn lock_scopes(
-        &self,
-        ctx: &StatementContext,
-        requests: &[LockRequest],
-    ) -> Result<ExplicitLocks> {
-        self.lock_explicitly(ctx, |_| vec![Batch::new(requests.to_vec())]).await
+/// Locking a view locks its tables, so the account that the view runs as needs SELECT and LOCK TABLES on
+/// them.
+fn check_view_lock(caller: &Caller<'_>, view: &ObjectName, ctx: &StatementContext) -> Result<()> {
+    let body = SetExpr::Table(view.clone());
+    let query =
+        Query { with: None, body, order_by: Vec::new(), limit: None, locking: Vec::new(), into: None };
+    let mut plan = planning::plan(&Statement::Query(Box::new(query)), 0, ctx)?;
+    for used in plan.uses.iter_mut().filter(|used| used.view.is_some() && used.table.id.0 > 0) {
+        used.privileges = used.privileges.or(Privileges::LOCK_TABLES);
     }
+    authorize::check_privileges(&plan, caller.frame)
+}
 
-    /// Runs `LOCK TABLES …` or `FLUSH TABLES … WITH READ LOCK`, releasing any tables that were locked before.
-    pub(crate) async fn lock_tables(
-        &mut self,
-        tables: &[(ObjectName, Option<Ident>, TableLockType)],
-        is_flush: bool,
-        ctx: &Arc<StatementContext>,
-    ) -> Result<()> {
-        self.unlock_named_tables().await;
-        let mut named = Vec::with_capacity(tables.len());
-        for (name, _, lock) in tables {
-            let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
-            let is_write = *lock == TableLockType::Write;
-            match ctx.schema.table(database, &name.name) {
-                Some(table) if table.kind == TableKind::System && is_write => {
-                    return Err(ctx.environment.security_context().denied_database(database));
-                }
-                // No other session writes these.
-                Some(table) if table.kind == TableKind::System || table.id.is_temporary() => continue,
-                Some(table) if table.view.is_some() => self.check_view_lock(name, ctx)?,
-                _ => {}
-            }
-            named.push((database, name.name.as_str(), *lock));
-        }
-        let requests = |schema: &InfoSchema| match is_flush {
-            true => flush_locks(&named),
-            false => table_locks(&named, schema, ctx.settings.foreign_key_checks),
-        };
-        self.check_no_global_read_lock(&requests(&ctx.schema))?;
-        let locked = self.lock_explicitly(ctx, requests).await?;
-        if named.iter().any(|(_, _, lock)| *lock == TableLockType::Write) {
-            self.frame.state.check_writable()?;
-        }
-        let schema = self.instance.catalog.snapshot();
-        for (database, table, _) in &named {
-            schema.database(database).ok_or_else(|| Error::BadDb { db: database.to_lowercase() })?;
-            let missing = || Error::NoSuchTable { db: database.to_lowercase(), table: table.to_lowercase() };
-            schema.permanent(database, table).ok_or_else(missing)?;
-        }
-        self.txn.locked_tables = Some(locked);
-        Ok(())
+/// Runs FLUSH. Only PRIVILEGES, `[BINARY | SLOW] LOGS` and `TABLES [names] WITH READ LOCK` have an effect.
+pub(crate) async fn flush(
+    caller: &mut Caller<'_>,
+    statement: &Statement,
+    ctx: &Arc<StatementContext>,
+) -> Result<()> {
+    let Statement::Flush { targets, .. } = statement else { return Ok(()) };
+    if targets.contains(&FlushTarget::Status) {
+        caller.frame.instance().flush_status(&caller.frame.state.connection);
     }
-
-    /// Locking a view locks its tables, so the account that the view runs as needs SELECT and LOCK TABLES on
-    /// them.
-    fn check_view_lock(&self, view: &ObjectName, ctx: &StatementContext) -> Result<()> {
-        let body = SetExpr::Table(view.clone());
-        let query =
-            Query { with: None, body, order_by: Vec::new(), limit: None, locking: Vec::new(), into: None };
-        let mut plan = planning::plan(&Statement::Query(Box::new(query)), 0, ctx)?;
-        for used in plan.uses.iter_mut().filter(|used| used.view.is_some() && used.table.id.0 > 0) {
-            used.privileges = used.privileges.or(Privileges::LOCK_TABLES);
-        }
-        authorize::check_privileges(&plan, &self.frame)
+    if targets.contains(&FlushTarget::Privileges) {
+        import::import_accounts(caller).await?;
+        caller.frame.instance().failed_logins.reset_all().await?;
     }
-
-    /// Runs FLUSH. Only PRIVILEGES, `[BINARY | SLOW] LOGS` and `TABLES [names] WITH READ LOCK` have an effect.
-    pub(crate) async fn flush(&mut self, statement: &Statement, ctx: &Arc<StatementContext>) -> Result<()> {
-        let Statement::Flush { targets, .. } = statement else { return Ok(()) };
-        if targets.contains(&FlushTarget::Status) {
-            self.instance.flush_status(&self.connection);
-        }
-        if targets.contains(&FlushTarget::Privileges) {
-            self.import_accounts().await?;
-            self.instance.failed_logins.reset_all().await?;
-        }
-        let flushes = |logs: &str| {
-            targets
-                .iter()
-                .any(|target| matches!(target, FlushTarget::Other(text) if text == "LOGS" || text == logs))
-        };
-        if flushes("SLOW LOGS") {
-            self.reopen_slow_log().await?;
-        }
-        if flushes("BINARY LOGS") {
-            Box::pin(self.instance.binlog.flush()).await?;
-        }
-        for target in targets {
-            let FlushTarget::Tables { names, read_lock: true } = target else { continue };
-            if self.has_named_tables_locked() {
-                return Err(Error::LockOrActiveTransaction);
-            }
-            if !names.is_empty() {
-                let tables: Vec<_> =
-                    names.iter().map(|name| (name.clone(), None, TableLockType::Read)).collect();
-                return self.lock_tables(&tables, true, ctx).await;
-            }
-            if self.txn.global_read_lock.is_none() {
-                self.txn.global_read_lock = Some(self.lock_scopes(ctx, &LockRequest::GLOBAL_READ).await?);
-            }
-        }
-        Ok(())
+    let flushes = |logs: &str| {
+        targets
+            .iter()
+            .any(|target| matches!(target, FlushTarget::Other(text) if text == "LOGS" || text == logs))
+    };
+    if flushes("SLOW LOGS") {
+        let reopened = caller.frame.instance().slow_log.reopen().await;
+        reopened.map_err(|error| Error::CantReopenSlowLog { reason: error.to_string() })?;
     }
-
-    /// Runs `LOCK INSTANCE FOR BACKUP`, which blocks schema changes but not reads and writes.
-    pub(crate) async fn lock_instance(&mut self, ctx: &StatementContext) -> Result<()> {
-        if self.frame.invocation.is_some() {
-            return Err(Error::not_supported("LOCK INSTANCE in a stored function or trigger"));
-        }
-        if self.txn.backup_lock.is_none() {
-            self.txn.backup_lock = Some(self.lock_scopes(ctx, &[LockRequest::BACKUP]).await?);
-        }
-        Ok(())
+    if flushes("BINARY LOGS") {
+        Box::pin(caller.frame.instance().binlog.flush()).await?;
     }
-
-    /// Runs `UNLOCK INSTANCE`.
-    pub(crate) async fn unlock_instance(&mut self) {
-        if self.txn.backup_lock.take().is_some() {
-            self.instance.catalog.sync().await;
+    for target in targets {
+        let FlushTarget::Tables { names, read_lock: true } = target else { continue };
+        if caller.txn.locked_tables.is_some() {
+            return Err(Error::LockOrActiveTransaction);
+        }
+        if !names.is_empty() {
+            let tables: Vec<_> = names.iter().map(|name| (name.clone(), None, TableLockType::Read)).collect();
+            return lock_tables(caller, &tables, true, ctx).await;
+        }
+        if caller.txn.global_read_lock.is_none() {
+            caller.txn.global_read_lock = Some(lock_scopes(caller, ctx, &LockRequest::GLOBAL_READ).await?);
         }
     }
+    Ok(())
+}
 
-    /// Runs `UNLOCK TABLES`. It returns when the statements that waited on any server have had their turn.
-    pub(crate) async fn unlock_tables(&mut self) {
-        if self.txn.has_locked_tables() {
-            (self.txn.locked_tables, self.txn.global_read_lock) = (None, None);
-            self.instance.catalog.sync().await;
-        }
+/// Runs `LOCK INSTANCE FOR BACKUP`, which blocks schema changes but not reads and writes.
+pub(crate) async fn lock_instance(caller: &mut Caller<'_>, ctx: &StatementContext) -> Result<()> {
+    if caller.frame.invocation.is_some() {
+        return Err(Error::not_supported("LOCK INSTANCE in a stored function or trigger"));
     }
-
-    /// Returns whether the session is in LOCK TABLES mode.
-    pub(crate) fn has_named_tables_locked(&self) -> bool {
-        self.txn.locked_tables.is_some()
+    if caller.txn.backup_lock.is_none() {
+        caller.txn.backup_lock = Some(lock_scopes(caller, ctx, &[LockRequest::BACKUP]).await?);
     }
+    Ok(())
+}
 
-    /// Ends LOCK TABLES mode, as starting a transaction does.
-    pub(crate) async fn unlock_named_tables(&mut self) {
-        if self.txn.locked_tables.take().is_some() {
-            self.instance.catalog.sync().await;
-        }
+/// Runs `UNLOCK INSTANCE`.
+pub(crate) async fn unlock_instance(caller: &mut Caller<'_>) {
+    if caller.txn.backup_lock.take().is_some() {
+        caller.frame.instance().catalog.sync().await;
     }
+}
 
-    /// Extends LOCK TABLES to the names that a statement is about to give to locked tables.
-    pub(crate) async fn lock_new_names(&self, statement: &Statement, ctx: &StatementContext) -> Result<()> {
-        let Some(locked) = &self.txn.locked_tables else { return Ok(()) };
-        let names: Vec<&ObjectName> = match statement {
-            Statement::RenameTable(pairs) => pairs.iter().map(|(_, to)| to).collect(),
-            Statement::AlterTable(alter) if ctx.locks.is_some() => {
-                let new = alter.actions.iter().filter_map(|action| match action {
-                    AlterAction::RenameTable(to) => Some(to),
-                    _ => None,
-                });
-                new.collect()
-            }
-            _ => return Ok(()),
-        };
-        let mut requests = Vec::new();
-        for name in names {
-            let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
-            if ctx.schema.permanent(database, &name.name).is_none() {
-                requests.push(LockRequest::table(database, &name.name, LockMode::SharedNoReadWrite));
-            }
-        }
-        locked.set.acquire(&requests, ctx.lock_wait()).await
+/// Runs `UNLOCK TABLES`. It returns when the statements that waited on any server have had their turn.
+pub(crate) async fn unlock_tables(caller: &mut Caller<'_>) {
+    if caller.txn.has_locked_tables() {
+        (caller.txn.locked_tables, caller.txn.global_read_lock) = (None, None);
+        caller.frame.instance().catalog.sync().await;
     }
+}
 
-    /// Releases the locks of LOCK TABLES on names that no table has any longer. The last one ends LOCK TABLES mode.
-    pub(crate) fn unlock_unused_names(&mut self) {
-        let schema = self.instance.catalog.snapshot();
-        self.txn.locked_tables.take_if(|locked| {
-            let tables = || locked.set.count(|lock| lock.key.table_name().is_some());
-            let had_tables = tables() > 0;
-            locked.set.release(|lock| {
-                lock.key.table_name().is_some_and(|(db, name)| schema.permanent(db, name).is_none())
+/// Ends LOCK TABLES mode, as starting a transaction does.
+pub(crate) async fn unlock_named_tables(caller: &mut Caller<'_>) {
+    if caller.txn.locked_tables.take().is_some() {
+        caller.frame.instance().catalog.sync().await;
+    }
+}
+
+/// Extends LOCK TABLES to the names that a statement is about to give to locked tables.
+pub(crate) async fn lock_new_names(
+    caller: &Caller<'_>,
+    statement: &Statement,
+    ctx: &StatementContext,
+) -> Result<()> {
+    let Some(locked) = &caller.txn.locked_tables else { return Ok(()) };
+    let names: Vec<&ObjectName> = match statement {
+        Statement::RenameTable(pairs) => pairs.iter().map(|(_, to)| to).collect(),
+        Statement::AlterTable(alter) if ctx.locks.is_some() => {
+            let new = alter.actions.iter().filter_map(|action| match action {
+                AlterAction::RenameTable(to) => Some(to),
+                _ => None,
             });
-            had_tables && tables() == 0
-        });
+            new.collect()
+        }
+        _ => return Ok(()),
+    };
+    let mut requests = Vec::new();
+    for name in names {
+        let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+        if ctx.schema.permanent(database, &name.name).is_none() {
+            requests.push(LockRequest::table(database, &name.name, LockMode::SharedNoReadWrite));
+        }
     }
+    locked.set.acquire(&requests, ctx.lock_wait()).await
+}
+
+/// Releases the locks of LOCK TABLES on names that no table has any longer. The last one ends LOCK TABLES mode.
+pub(crate) fn unlock_unused_names(caller: &mut Caller<'_>) {
+    let schema = caller.frame.instance().catalog.snapshot();
+    caller.txn.locked_tables.take_if(|locked| {
+        let tables = || locked.set.count(|lock| lock.key.table_name().is_some());
+        let had_tables = tables() > 0;
+        locked.set.release(|lock| {
+            lock.key.table_name().is_some_and(|(db, name)| schema.permanent(db, name).is_none())
+        });
+        had_tables && tables() == 0
+    });
 }
 
 /// Checks that a session in LOCK TABLES mode may run a statement that has no plan.

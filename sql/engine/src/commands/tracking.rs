@@ -4,9 +4,10 @@
 //!
 //! No GTIDs are reported, because the binary log assigns them after the commit has returned.
 
+use super::outcome::StateChange;
+use crate::runner::Frame;
 use crate::runner::state::SessionChanges;
-use crate::session::{Session, StateChange};
-use crate::transaction::{OpenTransaction, TransactionActivity};
+use crate::transaction::{OpenTransaction, TransactionActivity, TransactionState};
 use crate::variables::{TrackTransaction, lookup};
 use rutile_parser::ast::{Begin, SetItem, Statement, VarScope, Xid};
 use rutile_planner::context::IsolationLevel;
@@ -22,32 +23,32 @@ pub struct SessionTracker {
     characteristics: Option<String>,
 }
 
-impl Session {
-    /// Records the changes of a successful statement that has no plan.
-    pub(super) fn track_statement(&self, statement: &Statement) {
-        let mut changes = self.frame.state.changes.lock();
-        match statement {
-            Statement::Set(items) => items.iter().for_each(|item| track_assignment(&mut changes, item)),
-            Statement::SetTransaction(set) if set.scope == Some(VarScope::Session) => {
-                let isolation = set.isolation.map(|_| "transaction_isolation");
-                let read_only = set.read_only.map(|_| "transaction_read_only");
-                isolation.into_iter().chain(read_only).for_each(|name| changes.add_variable(name));
-            }
-            Statement::Prepare { .. } | Statement::Deallocate { .. } => changes.has_changed = true,
-            Statement::Bind(bind) => changes.has_changed |= !bind.global,
-            _ => {}
+/// Records the changes of a successful statement that has no plan.
+pub(super) fn track_statement(frame: &Frame, statement: &Statement) {
+    let mut changes = frame.state.changes.lock();
+    match statement {
+        Statement::Set(items) => items.iter().for_each(|item| track_assignment(&mut changes, item)),
+        Statement::SetTransaction(set) if set.scope == Some(VarScope::Session) => {
+            let isolation = set.isolation.map(|_| "transaction_isolation");
+            let read_only = set.read_only.map(|_| "transaction_read_only");
+            isolation.into_iter().chain(read_only).for_each(|name| changes.add_variable(name));
         }
+        Statement::Prepare { .. } | Statement::Deallocate { .. } => changes.has_changed = true,
+        Statement::Bind(bind) => changes.has_changed |= !bind.global,
+        _ => {}
     }
+}
 
+impl SessionTracker {
     /// Returns the changes since the last call that the client tracks.
-    pub(super) fn take_state_changes(&mut self) -> Vec<StateChange> {
-        let settings = self.settings();
-        let changes = std::mem::take(&mut *self.frame.state.changes.lock());
+    pub(crate) fn take_changes(&mut self, frame: &Frame, txn: &TransactionState) -> Vec<StateChange> {
+        let settings = frame.settings();
+        let changes = std::mem::take(&mut *frame.state.changes.lock());
         let mut reports = Vec::new();
         for name in changes.variables {
             let names = |tracked: &str| tracked == "*" || tracked.eq_ignore_ascii_case(name);
             if settings.track_variables.split(',').map(str::trim).any(names) {
-                let value = self.frame.state.variables.read().get_by_name(name).show();
+                let value = frame.state.variables.read().get_by_name(name).show();
                 reports.push(StateChange::Variable { name, value });
             }
         }
@@ -55,46 +56,46 @@ impl Session {
         if changes.has_changed && settings.track_state_change {
             reports.push(StateChange::Session);
         }
-        let state = (settings.track_transaction != TrackTransaction::Off).then(|| self.transaction_state());
-        if self.tracker.state.is_some() && self.tracker.state != state {
+        let state = (settings.track_transaction != TrackTransaction::Off).then(|| transaction_state(txn));
+        if self.state.is_some() && self.state != state {
             reports.extend(state.clone().map(StateChange::Transaction));
         }
         let characteristics = (settings.track_transaction == TrackTransaction::Characteristics)
-            .then(|| self.transaction_characteristics());
-        if self.tracker.characteristics != characteristics {
+            .then(|| transaction_characteristics(txn));
+        if self.characteristics != characteristics {
             reports.extend(characteristics.clone().map(StateChange::Characteristics));
         }
-        self.tracker = SessionTracker { state, characteristics };
+        *self = SessionTracker { state, characteristics };
         reports
     }
+}
 
-    /// Returns the statements that restore the characteristics of the open or the next transaction.
-    fn transaction_characteristics(&self) -> String {
-        match (&self.txn.xa, &self.txn.open) {
-            (Some(branch), _) => xa_start(&branch.xid),
-            (None, Some(open)) => open.characteristics().to_owned(),
-            (None, None) => next_transaction(self.txn.next),
-        }
+/// Returns the statements that restore the characteristics of the open or the next transaction.
+fn transaction_characteristics(txn: &TransactionState) -> String {
+    match (&txn.xa, &txn.open) {
+        (Some(branch), _) => xa_start(&branch.xid),
+        (None, Some(open)) => open.characteristics().to_owned(),
+        (None, None) => next_transaction(txn.next),
     }
+}
 
-    /// Returns the eight-character transaction state. The positions are: transaction, non-transactional read,
-    /// transactional read, non-transactional write, transactional write, unsafe statement, result set sent,
-    /// locked tables. An unset position is `_`.
-    fn transaction_state(&self) -> String {
-        let open = self.txn.open.as_ref().filter(|open| open.is_visible());
-        let activity = open.map_or_else(TransactionActivity::default, |open| open.activity);
-        let kind = match open {
-            Some(open) if open.is_explicit() => 'T',
-            Some(_) => 'I',
-            None => '_',
-        };
-        let letter = |is_set, letter| if is_set { letter } else { '_' };
-        let read = letter(activity.read, 'R');
-        let wrote = letter(activity.wrote, 'W');
-        let result_set = letter(activity.sent_result_set, 'S');
-        let locked = letter(self.txn.has_locked_tables(), 'L');
-        [kind, '_', read, '_', wrote, '_', result_set, locked].iter().collect()
-    }
+/// Returns the eight-character transaction state. The positions are: transaction, non-transactional read,
+/// transactional read, non-transactional write, transactional write, unsafe statement, result set sent,
+/// locked tables. An unset position is `_`.
+fn transaction_state(txn: &TransactionState) -> String {
+    let open = txn.open.as_ref().filter(|open| open.is_visible());
+    let activity = open.map_or_else(TransactionActivity::default, |open| open.activity);
+    let kind = match open {
+        Some(open) if open.is_explicit() => 'T',
+        Some(_) => 'I',
+        None => '_',
+    };
+    let letter = |is_set, letter| if is_set { letter } else { '_' };
+    let read = letter(activity.read, 'R');
+    let wrote = letter(activity.wrote, 'W');
+    let result_set = letter(activity.sent_result_set, 'S');
+    let locked = letter(txn.has_locked_tables(), 'L');
+    [kind, '_', read, '_', wrote, '_', result_set, locked].iter().collect()
 }
 
 /// Records the variable that an assignment names, but like MySQL, not those that change with it.

@@ -56,7 +56,7 @@ impl CachedPlan {
         let is_specific_reusable = is_reusable(ctx);
         let original = ctx.text.clone();
         let original = ShapedText { shape, text: &original };
-        let binding = BindingDependency::new(original, &Conditions::new(settings, ctx));
+        let binding = BindingDependency::new(original.text, shape.options, &Conditions::new(settings, ctx));
         let hinted = binding
             .hinted
             .as_ref()
@@ -102,10 +102,7 @@ impl CachedPlan {
             3 * text.len() + CONSTANT_BYTES * shape.arguments[*argument].literal_count()
         };
         let dependencies = Dependencies::new(&plan, binding, lookups, &Conditions::new(settings, ctx));
-        let warnings = ctx.eval.warnings.count();
-        let rules = bind_all_rules(plan.changed_tables().chain(&dependencies.related), ctx).ok();
-        let rules = rules
-            .filter(|_| plan.properties.writes && is_reusable(ctx) && ctx.eval.warnings.count() == warnings);
+        let rules = reusable_rules(&plan, &dependencies, ctx);
         let columns: usize =
             plan.tables().chain(&dependencies.related).map(|table| table.columns.len()).sum();
         let bytes = 2 * super::syntax_bytes(shape)
@@ -166,11 +163,7 @@ impl CachedPlan {
         } else {
             ctx.params_mut().extend(values);
         }
-        if !plan
-            .estimates
-            .iter()
-            .all(|estimate| estimate.holds(&ctx.statistics.table_stats(&estimate.table), &ctx.eval))
-        {
+        if !estimates_hold(&plan, ctx) {
             ctx.params_mut().truncate(params);
             return None;
         }
@@ -230,6 +223,24 @@ pub(crate) fn is_reusable(ctx: &StatementContext) -> bool {
     !ctx.eval.state.replace_execution_dependent(false)
         && Arc::strong_count(&ctx.eval) == 1
         && ctx.allows(FastPath::PlanCache)
+}
+
+/// Binds the rules of the tables that a plan may modify, unless they depend on the execution. May raise warnings.
+pub(super) fn reusable_rules(
+    plan: &Plan,
+    dependencies: &Dependencies,
+    ctx: &StatementContext,
+) -> Option<TableRules> {
+    let warnings = ctx.eval.warnings.count();
+    let rules = bind_all_rules(plan.changed_tables().chain(&dependencies.related), ctx).ok();
+    rules.filter(|_| plan.properties.writes && is_reusable(ctx) && ctx.eval.warnings.count() == warnings)
+}
+
+/// Returns whether the row estimates for the parameters in `ctx` are similar to those of the plan.
+pub(super) fn estimates_hold(plan: &Plan, ctx: &StatementContext) -> bool {
+    plan.estimates
+        .iter()
+        .all(|estimate| estimate.holds(&ctx.statistics.table_stats(&estimate.table), &ctx.eval))
 }
 
 /// Returns whether a generic plan does the same work as the plan for the values that it was built with. It does not

@@ -9,7 +9,8 @@ use rutile_catalog::model::binding::plain_digest;
 use rutile_catalog::model::{InfoSchema, TableInfo};
 use rutile_catalog::statistics::{Statistics, StatsSnapshot};
 use rutile_expr::types::geometry::SpatialSystems;
-use rutile_planner::binder::generic::{ShapedText, TableLookup};
+use rutile_parser::ParseOptions;
+use rutile_planner::binder::generic::TableLookup;
 use rutile_planner::context::{Environment, StatementContext};
 use rutile_planner::plan::{Plan, RoutineUse};
 
@@ -47,9 +48,8 @@ pub(super) struct BindingDependency {
 }
 
 impl BindingDependency {
-    pub(super) fn new(text: ShapedText<'_>, now: &Conditions<'_>) -> BindingDependency {
-        let mut binding =
-            BindingDependency { digest: plain_digest(text.text, text.shape.options), hinted: None };
+    pub(super) fn new(text: &[u8], options: ParseOptions, now: &Conditions<'_>) -> BindingDependency {
+        let mut binding = BindingDependency { digest: plain_digest(text, options), hinted: None };
         binding.hinted = binding.with_current(now, |hinted| hinted.map(str::to_owned));
         binding
     }

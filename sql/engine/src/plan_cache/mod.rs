@@ -16,6 +16,7 @@
 pub mod baseline;
 pub mod cached_plan;
 pub mod dependencies;
+pub mod program;
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Weak};

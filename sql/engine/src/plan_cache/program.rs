@@ -1,15 +1,17 @@
-//! The plans of one statement of a stored program, which are reused while nothing that planning reads has changed.
+//! The plans of one statement of a stored program. Its text does not identify it, because the names of variables and
+//! columns look alike, so the program holds the plans. They are valid under the same conditions as any cached plan.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rutile_error::Result;
-use rutile_planner::binder::bind_all_rules;
+use rutile_planner::binder::generic::TableLookup;
 use rutile_planner::context::{StatementContext, TableRules};
-use rutile_planner::plan::Plan;
 use rutile_planner::plan::logical::LockClause;
+use rutile_planner::plan::{Plan, TableUse};
 
-use crate::plan_cache::cached_plan::is_reusable;
+use super::cached_plan::{estimates_hold, is_reusable, reusable_rules};
+use super::dependencies::{BindingDependency, Conditions, Dependencies};
 use crate::variables::SessionSettings;
 
 /// Maximum number of plans of one statement. Values with different row estimates need different plans.
@@ -17,68 +19,64 @@ const PLANS_MAX: usize = 4;
 
 /// The latest plans of a program's statement, newest first. Its variables are parameters with fixed types.
 #[derive(Default)]
-pub struct ProgramPlan(Mutex<Vec<Entry>>);
+pub struct FragmentPlans(Mutex<Vec<Entry>>);
 
 struct Entry {
     plan: Arc<Plan>,
     rules: Option<TableRules>,
-    settings: Arc<SessionSettings>,
-    inputs: Inputs,
+    dependencies: Dependencies,
     /// The limit on implicit locks, which depends on the statement that has invoked the program.
     implicit_lock_max: Option<LockClause>,
 }
 
-/// The schema version, the generation of the statistics, and whether plain reads take locks.
-type Inputs = (i64, u64, bool);
-
-impl ProgramPlan {
+impl FragmentPlans {
     /// Returns a stored plan that applies to the execution in `ctx`, and otherwise the result of `build`.
-    pub(super) fn get_or_build(
+    pub(crate) fn get_or_build(
         &self,
         settings: &Arc<SessionSettings>,
         ctx: &mut StatementContext,
         build: impl FnOnce(&StatementContext) -> Result<Plan>,
     ) -> Result<Arc<Plan>> {
-        let inputs = (ctx.schema.version(), ctx.statistics.generation(), ctx.txn.locks_reads());
         let implicit_lock_max = ctx.txn.implicit_lock_max();
-        let applies =
-            |entry: &&Entry| {
-                entry.inputs == inputs
-                    && entry.implicit_lock_max == implicit_lock_max
-                    && (Arc::ptr_eq(&entry.settings, settings) || entry.settings == *settings)
-                    && entry.plan.estimates.iter().all(|estimate| {
-                        estimate.holds(&ctx.statistics.table_stats(&estimate.table), &ctx.eval)
-                    })
-            };
+        let applies = |entry: &&Entry| {
+            entry.implicit_lock_max == implicit_lock_max
+                && entry.dependencies.hold(&entry.plan, &Conditions::new(settings, ctx))
+                && estimates_hold(&entry.plan, ctx)
+        };
         if let Some(entry) = self.0.lock().iter().find(applies) {
             if let Some(rules) = &entry.rules {
                 ctx.rules = Arc::clone(rules).into();
             }
             return Ok(Arc::clone(&entry.plan));
         }
-        let warnings = ctx.eval.warnings.count();
+        let (generation, warnings) = (ctx.statistics.generation(), ctx.eval.warnings.count());
         ctx.eval.state.replace_execution_dependent(false);
         let plan = Arc::new(build(ctx)?);
-        if is_reusable(ctx) && ctx.eval.warnings.count() == warnings {
-            let related: Vec<_> =
-                plan.changed_tables().flat_map(|table| ctx.schema.related_tables(table)).collect();
-            let rules = bind_all_rules(plan.changed_tables().chain(&related), ctx).ok();
-            let has_warnings = ctx.eval.warnings.truncate(warnings);
-            let rules = rules.filter(|_| plan.properties.writes && is_reusable(ctx) && !has_warnings);
+        if is_reusable(ctx)
+            && ctx.eval.warnings.count() == warnings
+            && ctx.statistics.generation() == generation
+        {
+            let now = Conditions::new(settings, ctx);
+            let binding = BindingDependency::new(&ctx.text, settings.parse, &now);
+            let dependencies =
+                Dependencies::new(&plan, binding, plan.uses.iter().map(lookup).collect(), &now);
+            let rules = reusable_rules(&plan, &dependencies, ctx);
+            ctx.eval.warnings.truncate(warnings);
             let mut entries = self.0.lock();
-            entries.retain(|entry| entry.inputs == inputs);
             entries.truncate(PLANS_MAX - 1);
-            entries.insert(
-                0,
-                Entry {
-                    plan: Arc::clone(&plan),
-                    rules,
-                    settings: Arc::clone(settings),
-                    inputs,
-                    implicit_lock_max,
-                },
-            );
+            entries.insert(0, Entry { plan: Arc::clone(&plan), rules, dependencies, implicit_lock_max });
         }
         Ok(plan)
+    }
+}
+
+fn lookup(used: &TableUse) -> TableLookup {
+    TableLookup {
+        db: used.db.clone(),
+        name: used.table.name.clone(),
+        is_in_view: used.view.is_some(),
+        privileges: Vec::new(),
+        resolved_db: used.db.clone(),
+        table: Arc::clone(&used.table),
     }
 }

@@ -23,11 +23,11 @@ const LOCK_PRIVILEGES: Privileges = Privileges::UPDATE.or(Privileges::DELETE).or
 ///
 /// Fails as [`check_privileges`] does, or if the session's own LOCK TABLES or XA state does not allow the plan.
 pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<()> {
-    frame.state.check_plan_writable(plan)?;
+    frame.identity.check_plan_writable(plan)?;
     check_privileges(plan, frame)?;
     if let Some(accounts) = txn.open.as_ref().and_then(|open| open.historical_accounts.as_ref()) {
         // A later grant must not reveal the columns that a table or view had before it.
-        let now = frame.state.security_context();
+        let now = frame.identity.security_context();
         if !now.has_global(Privileges::SELECT) {
             let then = SecurityContext::new(accounts, &now.account, &now.roles, &now.client);
             check_objects(plan, false, &then, frame.instance())?;
@@ -72,9 +72,9 @@ pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<(
 /// Fails with error 1142 or 1143 for an object that the statement names, 1356 for one inside a view, 1345 if
 /// EXPLAIN would reveal the inside of a view, and 1045 without the FILE privilege.
 pub fn check_privileges(plan: &Plan, frame: &Frame) -> Result<()> {
-    let access = frame.state.security_context();
+    let access = frame.identity.security_context();
     if plan.properties.accesses_files && !access.has_global(Privileges::FILE) {
-        return Err(frame.state.access_denied_error());
+        return Err(frame.identity.access_denied_error());
     }
     check_objects(plan, matches!(plan.body, PlanBody::Explain(_)), &access, frame.instance())
 }

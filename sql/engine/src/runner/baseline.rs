@@ -124,7 +124,8 @@ impl Runner<'_> {
             return;
         }
         let txn = StatementTxn::autocommit(self.frame.client.clone(), TxnMode::Optimistic, true);
-        let mut ctx = self.frame.context(self.txn, txn, &request, false, CancellationToken::new());
+        let mut ctx = self.frame.context(self.txn, txn, &request, false);
+        ctx.cancel = CancellationToken::new();
         if let Some(eval) = Arc::get_mut(&mut ctx.eval) {
             // The run has no effects that the session can see.
             (eval.warnings, eval.killed, eval.stage) = (Arc::default(), Arc::default(), Arc::default());

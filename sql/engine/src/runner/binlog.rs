@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use rutile_error::{Error, Result};
 use rutile_planner::context::IsolationLevel;
-use tokio_util::sync::CancellationToken;
 
 use super::Runner;
 use crate::instance::Instance;
@@ -83,7 +82,7 @@ impl Runner<'_> {
     /// # Errors
     ///
     /// Fails if the snapshot is older than the log, the log does not catch up or the statement is cancelled.
-    pub async fn binlog_position(&mut self, cancel: &CancellationToken) -> Result<Option<BinlogPosition>> {
+    pub async fn binlog_position(&mut self) -> Result<Option<BinlogPosition>> {
         let instance = self.frame.instance();
         let schema = instance.catalog.snapshot();
         if !schema.binlog_enabled() {
@@ -103,7 +102,7 @@ impl Runner<'_> {
             Some(ts) => ts,
             None => instance.client.timestamp().await?,
         };
-        match cancel.run_until_cancelled(instance.binlog.position_at(ts)).await {
+        match self.frame.cancel.run_until_cancelled(instance.binlog.position_at(ts)).await {
             None => Err(Error::QueryInterrupted),
             Some(Err(Error::NoBinaryLogging)) => Ok(None),
             Some(position) => position.map(Some),

@@ -1,5 +1,6 @@
 //! Frames: the environment in which statements run.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -13,10 +14,10 @@ use tokio_util::sync::CancellationToken;
 use super::baseline::PlanVerification;
 use super::locks::Blocker;
 use super::state::SessionState;
-use super::{StatementRequest, TimeLimit};
-use crate::instance::{Instance, now_micros};
+use super::{Identity, StatementRequest, TimeLimit};
+use crate::instance::{Instance, VERSION, now_micros};
 use crate::transaction::TransactionState;
-use crate::variables::SessionSettings;
+use crate::variables::{SessionSettings, SessionVariables};
 use rutile_catalog::metadata_lock::LockOwner;
 use rutile_catalog::model::{InfoSchema, StoredProgram, TableId};
 use rutile_catalog::temporary::TemporaryTables;
@@ -27,11 +28,15 @@ use rutile_planner::context::{Effects, ExecutionSettings, Programs, StatementCon
 use rutile_planner::plan::Plan;
 
 /// The environment in which a sequence of statements runs: whose privileges apply, which variables are
-/// visible, where diagnostics go, and what a failed statement rolls back to. A session has one frame for the
-/// client's statements. The transaction is not part of a frame; see [`TransactionState`].
+/// visible, where diagnostics go, and what cancels them. A session has one frame for the client's statements, and
+/// every run of a stored program has a [child](Frame::child) of its caller's. The transaction is not part of a frame;
+/// see [`TransactionState`].
 pub struct Frame {
-    /// The security context and the system variables.
+    /// The system variables, and what else all frames of the session share.
     pub state: Arc<SessionState>,
+    pub identity: Arc<Identity>,
+    /// Cancelled when the client's statement is killed.
+    pub cancel: CancellationToken,
     /// The values of `USER()`, `CURRENT_USER()`, `DATABASE()` and similar functions.
     pub info: Arc<ConnectionInfo>,
     /// The default database.
@@ -49,6 +54,8 @@ pub struct Frame {
 
     /// The conditions of the diagnostics area.
     pub warnings: Arc<Warnings>,
+    /// Number of the warnings that a diagnostic statement has kept from earlier statements.
+    pub inherited_warnings: u64,
     /// Value of `FOUND_ROWS()`.
     pub found_rows: u64,
     /// Value of `ROW_COUNT()`.
@@ -59,7 +66,7 @@ pub struct Frame {
 
     pub statement: StatementState,
 
-    /// Creates the nested sessions of stored functions and triggers.
+    /// Runs stored functions and triggers.
     pub programs: Arc<dyn ProgramHost>,
     /// The stored programs that are running, outermost first.
     pub call_stack: Vec<Arc<StoredProgram>>,
@@ -71,7 +78,7 @@ pub struct Frame {
     pub assigned_variables: Vec<(usize, Datum, FieldType)>,
 }
 
-/// The provider of [`Programs`], which the runner cannot implement because programs run whole sessions.
+/// The provider of [`Programs`], which the runner cannot implement because programs also run commands.
 pub trait ProgramHost: Send + Sync {
     /// Returns the programs for one execution of `plan` in an open transaction.
     fn nest(
@@ -84,13 +91,14 @@ pub trait ProgramHost: Send + Sync {
 }
 
 /// The effects of the enclosing statements on a stored function or trigger.
+#[derive(Clone)]
 pub struct Invocation {
     /// The kind of the running program.
     pub kind: BodyKind,
     /// The value of `NOW()`, which does not advance.
     now_micros: i64,
     /// The tables that the enclosing statements use, which must not be changed.
-    pub(super) tables: Vec<TableId>,
+    pub(super) tables: Arc<[TableId]>,
 }
 
 /// The state of a frame's running statement.
@@ -109,6 +117,8 @@ pub struct StatementState {
     pub(super) blocker: Option<Blocker>,
     /// The last attempt did not start, because the query names a table that is not in the transaction's snapshot.
     pub(super) has_newer_table: bool,
+    /// The session variables from before the statement's `SET_VAR` hints.
+    pub(crate) saved_variables: Option<Box<SessionVariables>>,
     /// Plan verification to start in the background when the statement ends.
     pub(crate) verification: Option<PlanVerification>,
 }
@@ -119,6 +129,13 @@ impl StatementState {
         StatementState { text, summary, ..StatementState::default() }
     }
 
+    /// Restores the variables that the statement's hints have overridden.
+    pub fn restore_variables(self, state: &SessionState) {
+        if let Some(saved) = self.saved_variables {
+            *state.variables.write() = *saved;
+        }
+    }
+
     /// Returns whether the statement was interrupted by `max_execution_time`.
     pub fn has_timed_out(&self) -> bool {
         self.time_limit.as_ref().is_some_and(TimeLimit::is_exceeded)
@@ -126,13 +143,12 @@ impl StatementState {
 }
 
 impl Frame {
-    /// Returns the frame for the stored functions and triggers of an execution of `plan`.
-    pub fn nested(&self, plan: &Plan, ctx: &StatementContext) -> Frame {
-        let outer_tables = self.invocation.iter().flat_map(|outer| outer.tables.iter().copied());
-        let tables = outer_tables.chain(plan.tables().map(|table| table.id)).collect();
-        let settings = self.settings();
+    /// Returns a frame with the same identity, database and diagnostics area, and no running statement.
+    pub fn child(&self) -> Frame {
         Frame {
             state: Arc::clone(&self.state),
+            identity: Arc::clone(&self.identity),
+            cancel: self.cancel.clone(),
             info: Arc::clone(&self.info),
             database: self.database.clone(),
             user_vars: Arc::clone(&self.user_vars),
@@ -140,18 +156,70 @@ impl Frame {
             temporary: Arc::clone(&self.temporary),
             named_locks: Arc::clone(&self.named_locks),
             locks: Arc::clone(&self.locks),
-            warnings: Arc::new(Warnings::new(settings.max_error_count, settings.notes)),
+            warnings: Arc::clone(&self.warnings),
             statement: StatementState::default(),
             programs: Arc::clone(&self.programs),
             call_stack: self.call_stack.clone(),
+            invocation: self.invocation.clone(),
+            assigned_variables: Vec::new(),
+            ..*self
+        }
+    }
+
+    /// Returns the frame from which an execution of `plan` calls stored functions and triggers.
+    pub fn nested(&self, plan: &Plan, ctx: &StatementContext) -> Frame {
+        let outer_tables = self.invocation.iter().flat_map(|outer| outer.tables.iter().copied());
+        let tables = outer_tables.chain(plan.tables().map(|table| table.id)).collect();
+        let settings = self.settings();
+        Frame {
+            warnings: Arc::new(Warnings::new(settings.max_error_count, settings.notes)),
             invocation: Some(Invocation {
                 kind: BodyKind::Function,
                 now_micros: ctx.eval.now_micros,
                 tables,
             }),
-            assigned_variables: Vec::new(),
-            ..*self
+            ..self.child()
         }
+    }
+
+    /// Replaces the identity, at a login or for SET ROLE.
+    pub fn set_identity(&mut self, identity: Arc<Identity>) {
+        if self.call_stack.is_empty() {
+            let (access, connection) = (identity.security_context(), &self.state.connection);
+            connection.is_system_session.store(access.is_system_user(), Ordering::Relaxed);
+            connection.is_admin_session.store(access.is_connection_admin(), Ordering::Relaxed);
+        }
+        self.identity = identity;
+        self.refresh_info();
+    }
+
+    /// Replaces the default database, also in the process list.
+    pub fn set_database(&mut self, database: Option<String>) {
+        if self.call_stack.is_empty() {
+            self.state.connection.set_database(database.as_deref());
+        }
+        self.database = database;
+        self.refresh_info();
+    }
+
+    /// Derives [`Frame::info`] from the identity and the default database.
+    pub fn refresh_info(&mut self) {
+        let (account, connection) = (&self.identity.account, &self.state.connection);
+        let host = connection.host().rsplit_once(':').map_or(connection.host(), |(host, _)| host);
+        self.info = Arc::new(ConnectionInfo {
+            connection_id: connection.id,
+            user: format!("{}@{host}", self.state.user.read()),
+            current_user: format!("{}@{}", account.user, account.host),
+            database: self.database.clone(),
+            version: VERSION.to_owned(),
+            current_role: Some(self.identity.current_role()),
+        });
+    }
+
+    /// Returns the number of warnings that the current statement raised. Those that SHOW WARNINGS lists are not
+    /// its own: Connector/J would answer them with another SHOW WARNINGS, without end.
+    pub fn warning_count(&self) -> u16 {
+        u16::try_from(self.warnings.count().saturating_sub(self.inherited_warnings)).unwrap_or(u16::MAX)
     }
 
     /// Assigns a user variable, or a variable of the running program when the statement ends.
@@ -192,7 +260,6 @@ impl Frame {
         txn: StatementTxn,
         request: &StatementRequest,
         strict: bool,
-        cancel: CancellationToken,
     ) -> StatementContext {
         let settings = self.settings();
         let strict = strict && settings.sql_mode.is_strict();
@@ -231,7 +298,7 @@ impl Frame {
             state: Arc::default(),
             named_locks: Some(Arc::clone(&self.named_locks)),
             short_uuids: Some(Arc::clone(&self.state.short_uuids) as _),
-            server: Some(Arc::clone(&self.state) as _),
+            server: Some(Arc::clone(&self.identity) as _),
             query_attributes: Arc::clone(&request.attributes),
         };
         StatementContext {
@@ -246,11 +313,11 @@ impl Frame {
             text: request.text.clone(),
             eval: Arc::new(eval),
             txn,
-            environment: Arc::clone(&self.state) as _,
+            environment: Arc::clone(&self.identity) as _,
             memory,
             settings: self.executor_settings(&settings),
             effects: Effects::default(),
-            cancel,
+            cancel: self.cancel.clone(),
             local_files: request.local_files.clone(),
             statistics: Arc::clone(&self.instance().statistics),
             statistics_override: Mutex::default(),

@@ -13,7 +13,6 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast::{LockStrength, Locking, ObjectReference, Statement};
 use rutile_planner::context::StatementContext;
 use rutile_planner::plan::{Plan, PlanBody};
-use tokio_util::sync::CancellationToken;
 
 use super::{Frame, Runner, Source};
 use crate::transaction::{OpenTransaction, TransactionState};
@@ -206,28 +205,17 @@ impl Runner<'_> {
     /// # Errors
     ///
     /// Fails as [`LockSet::acquire`] does. A deadlock rolls back the transaction.
-    pub async fn acquire(
-        &mut self,
-        locks: &LockSet,
-        requests: Vec<LockRequest>,
-        cancel: &CancellationToken,
-    ) -> Result<()> {
+    pub async fn acquire(&mut self, locks: &LockSet, requests: Vec<LockRequest>) -> Result<()> {
         while !locks.try_acquire(&requests) {
-            self.await_blocker(Blocker::Locks(requests.clone()), locks, cancel).await?;
+            self.await_blocker(Blocker::Locks(requests.clone()), locks).await?;
         }
         Ok(())
     }
 
     /// Waits until a blocked statement may try again. As in MySQL, so does the victim of a deadlock, unless it had locks
     /// before the statement.
-    pub(super) async fn await_blocker(
-        &mut self,
-        blocker: Blocker,
-        locks: &LockSet,
-        cancel: &CancellationToken,
-    ) -> Result<()> {
-        let wait =
-            self.frame.lock_wait(self.txn.open.as_ref().and_then(OpenTransaction::definitions), cancel);
+    pub(super) async fn await_blocker(&mut self, blocker: Blocker, locks: &LockSet) -> Result<()> {
+        let wait = self.frame.lock_wait(self.txn.open.as_ref().and_then(OpenTransaction::definitions));
         let waited = match blocker {
             Blocker::Locks(requests) => locks.acquire(&requests, wait).await,
             Blocker::Change(change, version) => {
@@ -257,14 +245,20 @@ impl Frame {
     pub async fn lock_commit(&self, uses: Option<TouchedTables>) -> Result<LockSet> {
         let locks = self.locks.new_set();
         if !locks.try_acquire(&[LockRequest::COMMIT]) {
-            let cancel = self.state.connection.activity.lock().cancel.clone();
-            locks.acquire(&[LockRequest::COMMIT], self.lock_wait(uses, &cancel)).await?;
+            locks.acquire(&[LockRequest::COMMIT], self.lock_wait(uses)).await?;
         }
         Ok(locks)
     }
 
-    fn lock_wait<'a>(&'a self, uses: Option<TouchedTables>, cancel: &'a CancellationToken) -> LockWait<'a> {
+    fn lock_wait(&self, uses: Option<TouchedTables>) -> LockWait<'_> {
         let timeout = Duration::from_millis(self.settings().table_wait_timeout_ms);
-        LockWait { timeout, cancel, stage: &self.state.connection.stage, uses, runs: None, gives_way: false }
+        LockWait {
+            timeout,
+            cancel: &self.cancel,
+            stage: &self.state.connection.stage,
+            uses,
+            runs: None,
+            gives_way: false,
+        }
     }
 }

@@ -23,12 +23,11 @@ pub mod authorize;
 pub(crate) mod baseline;
 pub mod binlog;
 mod frame;
+mod identity;
 mod locks;
 mod plan_counters;
 pub mod planning;
 pub mod point_read;
-#[path = "../plan_cache/program.rs"]
-pub mod program_plan;
 mod read_only;
 mod retry;
 mod select_into;
@@ -47,14 +46,14 @@ use rutile_expr::context::Warning;
 use rutile_expr::types::{Datum, FieldType};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
 
 pub use self::frame::{Frame, ProgramHost, StatementState};
+pub use self::identity::Identity;
 use self::locks::StatementLocks;
-use self::program_plan::ProgramPlan;
 use self::retry::{ATTEMPTS_MAX, Failure, History, Mode, Needs};
 use crate::instance::Counters;
 use crate::plan_cache::CachedStatement;
+use crate::plan_cache::program::FragmentPlans;
 use crate::transaction::{OpenTransaction, TransactionScope, TransactionState, commit_error};
 use rutile_base::checkpoint::THREAD_STACK_BYTES;
 use rutile_catalog::meta::binlog::mark_unlogged;
@@ -96,7 +95,7 @@ pub struct StatementRequest {
     /// In a stored program, the types of the variables whose values are `params`.
     pub variable_types: Option<Arc<[FieldType]>>,
     /// In a stored program, the statement's plan.
-    pub program_plan: Option<Arc<ProgramPlan>>,
+    pub program_plan: Option<Arc<FragmentPlans>>,
     /// In a stored program, whether the value is assigned or returned. Strict mode then rejects invalid values.
     pub is_assigned: bool,
 }
@@ -141,14 +140,9 @@ impl Runner<'_> {
     /// # Errors
     ///
     /// Returns the statement's error after rolling the statement back.
-    pub async fn run(
-        &mut self,
-        statement: &Statement,
-        request: &StatementRequest,
-        cancel: CancellationToken,
-    ) -> Result<Outcome> {
-        self.frame.statement.time_limit = self.time_limit(statement, &cancel);
-        match self.run_source(Source::Statement(statement), request, cancel).await? {
+    pub async fn run(&mut self, statement: &Statement, request: &StatementRequest) -> Result<Outcome> {
+        self.frame.statement.time_limit = self.time_limit(statement);
+        match self.run_source(Source::Statement(statement), request).await? {
             Outcome::Rows(result) if matches!(statement, Statement::Do(_)) => {
                 let ctx = Arc::clone(&result.context);
                 Box::pin(self.finish_with_rows(result)).await?;
@@ -167,9 +161,8 @@ impl Runner<'_> {
         &mut self,
         exprs: Vec<Expr>,
         request: &StatementRequest,
-        cancel: CancellationToken,
     ) -> Result<Vec<(Datum, FieldType)>> {
-        self.evaluate_statement(&Statement::Do(exprs), request, cancel).await
+        self.evaluate_statement(&Statement::Do(exprs), request).await
     }
 
     /// Like [`Runner::evaluate`], for the expressions of a DO statement.
@@ -181,14 +174,13 @@ impl Runner<'_> {
         &mut self,
         statement: &Statement,
         request: &StatementRequest,
-        cancel: CancellationToken,
     ) -> Result<Vec<(Datum, FieldType)>> {
         let is_aggregate = |expr: &Expr| matches!(expr, Expr::Function(call) if call.schema.is_none() && is_aggregate(&call.name));
         if matches!(statement, Statement::Do(exprs) if exprs.iter().any(|expr| expr.any(&mut |part| is_aggregate(part))))
         {
             return Err(Error::InvalidGroupFunction);
         }
-        let result = self.query(Source::Statement(statement), request, cancel).await?;
+        let result = self.query(Source::Statement(statement), request).await?;
         let (schema, eval) = (Arc::clone(&result.schema), Arc::clone(&result.context.eval));
         let row = self.finish_with_rows(result).await?.pop();
         let values = row.ok_or_else(|| Error::internal("expressions returned no row"))?.into_iter();
@@ -210,9 +202,8 @@ impl Runner<'_> {
         rows: &[Vec<Datum>],
         condition: &Expr,
         request: &StatementRequest,
-        cancel: CancellationToken,
     ) -> Result<Vec<usize>> {
-        let result = self.query(Source::Filter { columns, rows, condition }, request, cancel).await?;
+        let result = self.query(Source::Filter { columns, rows, condition }, request).await?;
         let matches = self.finish_with_rows(result).await?;
         let mut indexes: Vec<usize> =
             matches.iter().filter_map(|row| Some(row[0].as_i64()? as usize)).collect();
@@ -220,13 +211,8 @@ impl Runner<'_> {
         Ok(indexes)
     }
 
-    async fn query(
-        &mut self,
-        source: Source<'_>,
-        request: &StatementRequest,
-        cancel: CancellationToken,
-    ) -> Result<ResultSet> {
-        match Box::pin(self.run_source(source, request, cancel)).await? {
+    async fn query(&mut self, source: Source<'_>, request: &StatementRequest) -> Result<ResultSet> {
+        match Box::pin(self.run_source(source, request)).await? {
             Outcome::Rows(result) => Ok(result),
             Outcome::Done(_) => Err(Error::internal("query returned no result set")),
         }
@@ -266,13 +252,8 @@ impl Runner<'_> {
     }
 
     /// Runs the pipeline until an attempt succeeds or fails with an error that is not retried.
-    async fn run_source(
-        &mut self,
-        source: Source<'_>,
-        request: &StatementRequest,
-        cancel: CancellationToken,
-    ) -> Result<Outcome> {
-        let mut autocommit = (IsolationLevel::RepeatableRead, false);
+    async fn run_source(&mut self, source: Source<'_>, request: &StatementRequest) -> Result<Outcome> {
+        let (cancel, mut autocommit) = (self.frame.cancel.clone(), (IsolationLevel::RepeatableRead, false));
         if source.may_use_tables() {
             let catalog = &self.frame.instance().catalog;
             if !catalog.is_current() && !self.frame.statement.accepts_outdated_catalog {
@@ -298,7 +279,7 @@ impl Runner<'_> {
             let (ctx, mut plan, properties, mode) = {
                 let txn = self.txn.for_metadata(&self.frame.client);
                 let is_strict = source.is_strict() || request.is_assigned;
-                let mut ctx = self.frame.context(self.txn, txn, request, is_strict, cancel.clone());
+                let mut ctx = self.frame.context(self.txn, txn, request, is_strict);
                 ctx.locks = Some(Arc::clone(&locks));
                 if let Some(open) = self.txn.open.as_ref().filter(|_| reads_before_bulk_loads)
                     && let Some(schema) = open.before_bulk_loads(&ctx.schema)
@@ -334,7 +315,7 @@ impl Runner<'_> {
                 (Arc::new(ctx), plan, properties, mode)
             };
             if self.frame.state.gtid_executed.was_missing() {
-                match Box::pin(self.binlog_position(&cancel)).await {
+                match Box::pin(self.binlog_position()).await {
                     Ok(position) => {
                         self.frame.state.gtid_executed.provide(position);
                         self.reset_warnings(request);
@@ -384,7 +365,7 @@ impl Runner<'_> {
                 let would_retry = retry.is_some() && is_conflict || blocker.is_some();
                 return Err(if would_retry { Error::QueryInterrupted } else { error });
             } else if let Some(blocker) = blocker {
-                Box::pin(self.await_blocker(blocker, &locks, &cancel)).await?;
+                Box::pin(self.await_blocker(blocker, &locks)).await?;
             } else if is_too_new && is_snapshot_read && !reads_before_bulk_loads {
                 reads_before_bulk_loads = true;
             } else if let Some(next) = retry.filter(|_| attempts < ATTEMPTS_MAX) {
@@ -491,7 +472,7 @@ impl Runner<'_> {
             Error::TableChanging
         })?;
         // The cluster may have become read-only just before the locks were granted.
-        self.frame.state.check_plan_writable(&plan)?;
+        self.frame.identity.check_plan_writable(&plan)?;
         if let Some(open) = &mut self.txn.open {
             if plan.properties.writes || plan.properties.locks_rows || plan.properties.runs_programs {
                 self.frame.statement.savepoint = Some(open.begin_statement(&self.frame.client).await?);
@@ -598,7 +579,7 @@ impl Runner<'_> {
                 true => Some(self.frame.lock_commit(open.definitions()).await?),
                 false => None,
             };
-            self.frame.state.check_commit_writable(txn)?;
+            self.frame.identity.check_commit_writable(txn)?;
             gate.wait().await.map(|()| lock)
         };
         let _lock = match admission.await {
@@ -722,7 +703,7 @@ impl Runner<'_> {
 
     /// Rolls back the whole transaction of a deadlock victim and returns the deadlock error.
     async fn abort_on_deadlock(&mut self) -> Error {
-        // The error of a nested session reaches the invoking statement, which rolls back.
+        // The error of a function or trigger reaches the invoking statement, which rolls back.
         if self.frame.invocation.is_none()
             && let Err(error) = self.txn.rollback().await
         {
@@ -732,7 +713,7 @@ impl Runner<'_> {
     }
 
     /// Starts a timer that cancels a SELECT after `max_execution_time`, or after the time given by its hint.
-    fn time_limit(&self, statement: &Statement, cancel: &CancellationToken) -> Option<TimeLimit> {
+    fn time_limit(&self, statement: &Statement) -> Option<TimeLimit> {
         let Statement::Query(query) = statement else { return None };
         let hinted = rutile_planner::binder::hints::execution_time_ms(query);
         let limit_ms = hinted.unwrap_or_else(|| self.frame.settings().max_execution_ms);
@@ -740,7 +721,7 @@ impl Runner<'_> {
             return None;
         }
         let connection = Arc::clone(&self.frame.state.connection);
-        let cancel = cancel.clone();
+        let cancel = self.frame.cancel.clone();
         let exceeded = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&exceeded);
         let task = tokio::spawn(async move {

@@ -117,7 +117,9 @@ impl Runner<'_> {
         if plan.tables().any(|table| table.name == OPTIMIZER_TRACE_TABLE) {
             return;
         }
-        if self.frame.hides_statements || check_explain(&self.frame.state.security_context(), plan).is_err() {
+        if self.frame.hides_statements
+            || check_explain(&self.frame.identity.security_context(), plan).is_err()
+        {
             *self.frame.state.optimizer_trace.lock() = Some(Default::default());
             return;
         }

@@ -57,7 +57,7 @@ pub fn try_read(
         locks_reads: false,
         schema: &schema,
         statistics: &instance.statistics,
-        environment: &*frame.state,
+        environment: &*frame.identity,
     };
     let text = ShapedText { shape: &cached.shape, text };
     let (found, read, values) = cached.entry.find_point_read(&conditions, text, params)?;

@@ -12,9 +12,9 @@ use rutile_error::{Error, Result};
 use rutile_planner::plan::{Plan, TableUse};
 use rutile_proto::reserved;
 
-use super::state::SessionState;
+use super::Identity;
 
-impl SessionState {
+impl Identity {
     /// Checks that the session may change stored data or definitions.
     ///
     /// # Errors
@@ -22,8 +22,8 @@ impl SessionState {
     /// Fails with error 1290 if the cluster is read-only for the current account, and with 3032 if `offline_mode`
     /// is closing the connection.
     pub fn check_writable(&self) -> Result<()> {
-        let modes = self.instance.modes();
-        if modes.offline && self.connection.is_ordinary_client() {
+        let modes = self.session.instance.modes();
+        if modes.offline && self.session.connection.is_ordinary_client() {
             return Err(Error::ServerOfflineMode);
         }
         if !modes.read_only {
@@ -41,7 +41,7 @@ impl SessionState {
     ///
     /// # Errors
     ///
-    /// See [`SessionState::check_writable`].
+    /// See [`Identity::check_writable`].
     pub fn check_plan_writable(&self, plan: &Plan) -> Result<()> {
         let writes =
             |used: &TableUse| (used.writes || used.locks_exclusively) && !used.table.id.is_temporary();
@@ -52,7 +52,7 @@ impl SessionState {
     ///
     /// # Errors
     ///
-    /// See [`SessionState::check_writable`].
+    /// See [`Identity::check_writable`].
     pub fn check_commit_writable(&self, txn: &Transaction) -> Result<()> {
         self.check_writable().or_else(|error| {
             let writes = txn.view(Timestamp::MAX).has_local_data(&[KeyRange::prefix(reserved::TABLES)]);

@@ -6,8 +6,7 @@ use bytes::Bytes;
 use rutile_error::{Error, Result};
 use rutile_parser::Parsed;
 
-use super::program::ResultSink;
-use super::{QueryResult, ResultSet, Session, StatementRequest};
+use super::{QueryResult, ResultSet, ResultSink, Session, StatementRequest};
 
 impl Session {
     /// Admits an authenticated client, and selects the database that it has named, if any.
@@ -15,13 +14,13 @@ impl Session {
     /// # Errors
     ///
     /// Fails if the server is full or in offline mode, or if the database does not exist or the account has no access to it.
-    pub async fn admit(&mut self, database: Option<String>) -> Result<()> {
+    pub fn admit(&mut self, database: Option<String>) -> Result<()> {
         self.instance.admit_client(&self.connection)?;
         if self.instance.modes().offline && self.connection.is_ordinary_client() {
             return Err(Error::ServerOfflineMode);
         }
         match database {
-            Some(name) => self.use_database(&name).await,
+            Some(name) => self.use_database(&name),
             None => Ok(()),
         }
     }
@@ -33,7 +32,8 @@ impl Session {
     /// Fails with error 1184 if a statement fails. The cause is logged.
     pub async fn run_init_connect(&mut self) -> Result<()> {
         let text = self.instance.globals().get("init_connect").map(|text| Bytes::from(text.show()));
-        let Some(text) = text.filter(|_| self.connection.is_ordinary_client() && !self.password_expired)
+        let Some(text) =
+            text.filter(|_| self.connection.is_ordinary_client() && !self.has_expired_password())
         else {
             return Ok(());
         };
@@ -41,11 +41,12 @@ impl Session {
         let result = Box::pin(self.run_discarding_results(text)).await;
         self.set_result_sink(ResultSink::Refused);
         result.map_err(|error| {
-            tracing::warn!(connection = self.connection.id, user = self.user, %error, "init_connect failed");
+            let user = self.frame.state.user.read().clone();
+            tracing::warn!(connection = self.connection.id, user, %error, "init_connect failed");
             Error::InitConnectFailed {
                 id: self.connection.id,
                 db: self.database().unwrap_or("unconnected").to_owned(),
-                user: self.user.clone(),
+                user,
                 host: self.frame.state.host.clone(),
             }
         })

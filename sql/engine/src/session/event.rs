@@ -4,8 +4,11 @@ use std::sync::Arc;
 
 use rutile_auth::AccountName;
 use rutile_catalog::model::StoredProgram;
+use rutile_error::Result;
+use tokio_util::sync::CancellationToken;
 
-use super::{Login, Session};
+use super::{Login, ResultSink, Session};
+use crate::commands::program::call;
 use crate::instance::Instance;
 use crate::instance::connection::ConnectionHandle;
 use crate::variables::VariableValue;
@@ -41,5 +44,20 @@ impl Session {
                 .set([("time_zone", time_zone), ("autocommit", VariableValue::Bool(true))]);
         }
         session
+    }
+
+    /// Runs the body of an event as its definer, and discards its result sets.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error that the body does not handle, or fails if the definer may not run the event.
+    pub(crate) async fn run_event(
+        &mut self,
+        database: &str,
+        event: &Arc<StoredProgram>,
+        cancel: CancellationToken,
+    ) -> Result<()> {
+        (self.frame.cancel, self.programs.sink) = (cancel, ResultSink::Discarded);
+        call::run_event(&mut self.caller(), database, event).await
     }
 }

@@ -1,37 +1,17 @@
-//! Sessions: per-connection state (variables, transaction, prepared statements) and the statement lifecycle.
+//! Sessions: the state of a connection, and the beginning and end of the client's statements.
 //!
-//! The connection passes parsed statements to [`Session::execute`] one at a time. Those that have a plan go to
-//! the statement runner (`crate::runner`); the session handles the others. The result is either OK or
-//! a result set. Rows are computed as they are sent, so a statement with a result set ends, and commits if it
-//! is an autocommit statement, in [`Session::finish_rows`].
+//! The connection passes parsed statements to [`Session::execute`] one at a time, which runs them as a stored program
+//! would (`crate::commands`). The result is either OK or a result set. Rows are computed as they are sent, so a
+//! statement with a result set ends, and commits if it is an autocommit statement, in [`Session::finish_rows`].
 
 mod admission;
-#[path = "../commands/privileges.rs"]
-mod authorization;
-#[path = "../commands/created_names.rs"]
-mod created_names;
-#[path = "../commands/dispatch.rs"]
-mod dispatch;
 mod event;
-#[path = "../commands/explain_connection.rs"]
-mod explain_connection;
 mod monitoring;
 mod named_locks;
 pub mod outage;
-#[path = "../commands/outcome.rs"]
-mod outcome;
-mod plan_cache;
 pub mod point_read;
-#[path = "../commands/prepared.rs"]
-pub mod prepared;
-#[path = "../commands/program/mod.rs"]
-pub mod program;
-#[path = "../commands/stale_read.rs"]
-mod stale_read;
-#[path = "../commands/mod.rs"]
-pub mod statement;
-#[path = "../commands/tracking.rs"]
-mod tracking;
+mod prepare;
+pub mod replication;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -39,35 +19,35 @@ use std::time::Instant;
 
 use mysql_common::constants::StatusFlags;
 use parking_lot::{Mutex, RwLock};
-use rutile_expr::SqlMode;
-use rutile_expr::context::{ConnectionInfo, Warning, Warnings};
-use rutile_expr::types::Collation;
-
-use named_locks::SessionLocks;
-
-pub use self::explain_connection::serve_explain_requests;
-pub use self::outcome::{OkInfo, QueryResult, StateChange};
-use self::program::{ProgramCache, ProgramState};
-use self::statement::handler::OpenHandlers;
-use self::statement::set;
-use crate::instance::account_usage::ConnectionGuard;
-use crate::instance::connection::ConnectionHandle;
-use crate::instance::{Counters, Instance, VERSION};
-use crate::runner::state::SessionState;
-use crate::runner::{Frame, Runner, StatementState};
-pub use crate::runner::{ResultSet, StatementRequest};
-use crate::transaction::{OpenTransaction, TransactionState};
-use crate::variables::{SessionSettings, SessionVariables, VariableValue};
-use prepared::PreparedStatements;
-use rutile_auth::{AccountName, SecurityContext};
+use rutile_auth::AccountName;
 use rutile_catalog::model::TableInfo;
 use rutile_catalog::short_uuid::TimestampUuids;
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::{Error, Result};
+use rutile_expr::context::{Warning, Warnings};
+use rutile_expr::types::Collation;
 use rutile_monitor::Execution;
 use rutile_monitor::status::Counter;
 use rutile_parser::ast::{ObjectName, Statement};
-use rutile_planner::context::{Output, StatementContext};
+use rutile_planner::context::StatementContext;
+
+use self::named_locks::SessionLocks;
+pub use crate::commands::explain_connection::serve_explain_requests;
+use crate::commands::outcome::status_flags;
+pub use crate::commands::outcome::{OkInfo, QueryResult, StateChange};
+use crate::commands::prepared::PreparedStatements;
+pub use crate::commands::program::{ProcedureResult, ResultSink};
+use crate::commands::program::{ProgramCache, ProgramState, diagnostics};
+use crate::commands::tracking::SessionTracker;
+use crate::commands::{Caller, SessionObjects, admin, dispatch, is_diagnostic, privileges, set, table_locks};
+use crate::instance::account_usage::ConnectionGuard;
+use crate::instance::connection::ConnectionHandle;
+use crate::instance::{Counters, Instance};
+use crate::runner::state::SessionState;
+use crate::runner::{Frame, Identity, StatementState};
+pub use crate::runner::{ResultSet, StatementRequest};
+use crate::transaction::{OpenTransaction, TransactionState};
+use crate::variables::{SessionSettings, SessionVariables};
 
 /// The state of one client connection.
 pub struct Session {
@@ -76,27 +56,15 @@ pub struct Session {
     /// The frame in which the client's statements run.
     frame: Frame,
     txn: TransactionState,
-    named_locks: Arc<SessionLocks>,
-    /// Number of the frame's warnings that a diagnostic statement kept from earlier statements.
-    inherited_warnings: u64,
-    /// Prepared statements of this session.
-    pub prepared: PreparedStatements,
     programs: ProgramState,
-    handlers: OpenHandlers,
-    created_names: created_names::CreatedNames,
-    user: String,
-    /// The password has expired and must be changed before any other statement runs.
-    password_expired: bool,
+    objects: SessionObjects,
+    named_locks: Arc<SessionLocks>,
     connection_guard: Option<ConnectionGuard>,
     exemption: outage::Exemption,
-    tracker: tracking::SessionTracker,
+    tracker: SessionTracker,
     /// The packet that ends a result set can carry session state changes (CLIENT_DEPRECATE_EOF).
     deprecate_eof: bool,
     running: Option<monitoring::RunningStatement>,
-    /// Session variables saved before the current statement's `SET_VAR` hints were applied.
-    saved_variables: Option<Box<SessionVariables>>,
-    /// The client asked to close the connection, with COMMIT RELEASE or by killing itself.
-    released: bool,
 }
 
 /// The authenticated user and the connection options from the handshake.
@@ -140,10 +108,10 @@ impl Session {
             variables: RwLock::new(variables),
             last_insert_id: Arc::new(AtomicU64::new(0)),
             short_uuids: Arc::new(TimestampUuids::new(instance.catalog.client().clone())),
-            account: RwLock::new(login.account.clone()),
+            user: RwLock::new(login.user),
             host: login.host,
-            roles: RwLock::default(),
-            security_context: RwLock::new(Arc::new(SecurityContext::unrestricted())),
+            password_expired: AtomicBool::new(login.password_expired),
+            is_released: AtomicBool::new(false),
             tls: login.tls,
             plan_from_cache: AtomicBool::new(false),
             last_plan_from_cache: AtomicBool::new(false),
@@ -156,12 +124,14 @@ impl Session {
             dropped_warnings: AtomicU64::new(0),
             changes: Mutex::default(),
         });
-        state.set_account(login.account);
+        let identity = Identity::at_login(&state, login.account);
         let named_locks = Arc::new(SessionLocks::new(&instance, Arc::clone(&connection)));
         let (client, temporary) = TemporaryTables::new(&instance.client, Arc::clone(&instance.memory));
-        let programs = ProgramCache::new(Arc::clone(&named_locks));
-        let frame = Frame {
+        let programs = Arc::new(ProgramCache::default());
+        let mut frame = Frame {
             state,
+            identity: Arc::clone(&identity),
+            cancel: connection.ended.clone(),
             info: Arc::default(),
             database: None,
             user_vars: Arc::default(),
@@ -171,6 +141,7 @@ impl Session {
             locks: instance.catalog.metadata_locks().new_owner(connection.id),
             client_found_rows: login.client_found_rows,
             warnings: Arc::default(),
+            inherited_warnings: 0,
             found_rows: 0,
             row_count: -1,
             writes_hot_row: false,
@@ -181,51 +152,74 @@ impl Session {
             invocation: None,
             assigned_variables: Vec::new(),
         };
-        let mut session = Session {
-            password_expired: login.password_expired,
+        frame.set_identity(identity);
+        connection.activity.lock().user_vars = Arc::downgrade(&frame.user_vars);
+        Session {
+            instance,
+            connection,
+            frame,
+            txn: TransactionState::default(),
+            programs: ProgramState::new(programs),
+            objects: SessionObjects::default(),
+            named_locks,
             connection_guard: login.connection_guard,
+            exemption: outage::Exemption::default(),
+            tracker: SessionTracker::default(),
             deprecate_eof: login.deprecate_eof,
-            ..Session::with_frame(
-                frame,
-                TransactionState::default(),
-                named_locks,
-                ProgramState::new(programs),
-                login.user,
-            )
-        };
-        session.refresh_connection_info();
-        session.connection.activity.lock().user_vars = Arc::downgrade(&session.frame.user_vars);
-        session
+            running: None,
+        }
     }
 
-    fn with_frame(
-        frame: Frame,
-        txn: TransactionState,
-        named_locks: Arc<SessionLocks>,
-        programs: ProgramState,
-        user: String,
-    ) -> Session {
-        Session {
-            instance: Arc::clone(frame.instance()),
-            connection: Arc::clone(&frame.state.connection),
-            frame,
-            txn,
-            inherited_warnings: 0,
-            named_locks,
-            prepared: PreparedStatements::default(),
-            programs,
-            handlers: OpenHandlers::default(),
-            created_names: created_names::CreatedNames::default(),
-            user,
-            password_expired: false,
-            connection_guard: None,
-            exemption: outage::Exemption::default(),
-            tracker: tracking::SessionTracker::default(),
-            deprecate_eof: false,
-            running: None,
-            saved_variables: None,
-            released: false,
+    /// Returns the client as the caller of statements.
+    fn caller(&mut self) -> Caller<'_> {
+        Caller {
+            frame: &mut self.frame,
+            txn: &mut self.txn,
+            programs: &mut self.programs,
+            objects: Some(&mut self.objects),
         }
+    }
+
+    /// Returns the session's prepared statements.
+    pub fn prepared(&self) -> &PreparedStatements {
+        &self.objects.prepared
+    }
+
+    /// Sets the destination of the result sets of procedures.
+    pub fn set_result_sink(&mut self, sink: ResultSink) {
+        self.programs.sink = sink;
+    }
+
+    /// Returns the server status flags sent with every response.
+    pub fn status(&self) -> StatusFlags {
+        status_flags(&self.frame, &self.txn)
+    }
+
+    /// See [`Frame::warning_count`].
+    pub fn warning_count(&self) -> u16 {
+        self.frame.warning_count()
+    }
+
+    fn has_expired_password(&self) -> bool {
+        self.frame.state.password_expired.load(Ordering::Relaxed)
+    }
+
+    /// Handles COM_INIT_DB.
+    ///
+    /// # Errors
+    ///
+    /// Fails as USE does.
+    pub fn use_database(&mut self, name: &str) -> Result<()> {
+        set::use_database(&mut self.frame, name)
+    }
+
+    /// Handles COM_PROCESS_KILL.
+    ///
+    /// # Errors
+    ///
+    /// Fails as KILL does.
+    pub async fn kill_connection(&mut self, id: u64) -> Result<()> {
+        admin::kill_connection(&self.frame, id, false).await
     }
 
     /// Returns the settings derived from the session variables.
@@ -245,7 +239,7 @@ impl Session {
 
     /// Returns whether the connection must be closed after the current response.
     pub fn is_released(&self) -> bool {
-        self.released || self.txn.is_undetermined
+        self.frame.state.is_released.load(Ordering::Relaxed) || self.txn.is_undetermined
     }
 
     /// Returns whether closing the connection would roll back a transaction, or release a table lock or a named lock.
@@ -262,48 +256,9 @@ impl Session {
         async move { locks.generation().is_some() && Box::pin(locks.confirm(catalog)).await.is_err() }
     }
 
-    /// Returns a runner for the session's frame.
-    fn runner(&mut self) -> Runner<'_> {
-        Runner { frame: &mut self.frame, txn: &mut self.txn }
-    }
-
     /// The current database.
     pub fn database(&self) -> Option<&str> {
         self.frame.database.as_deref()
-    }
-
-    fn refresh_connection_info(&mut self) {
-        let account = self.frame.state.account.read();
-        let host = self.connection.host().rsplit_once(':').map_or(self.connection.host(), |(host, _)| host);
-        self.frame.info = Arc::new(ConnectionInfo {
-            connection_id: self.connection.id,
-            user: format!("{}@{host}", self.user),
-            current_user: format!("{}@{}", account.user, account.host),
-            database: self.frame.database.clone(),
-            version: VERSION.to_owned(),
-            current_role: Some(self.frame.state.current_role()),
-        });
-    }
-
-    /// Returns the server status flags sent with every response.
-    pub fn status(&self) -> StatusFlags {
-        let settings = self.settings();
-        let mut status = StatusFlags::empty();
-        status.set(StatusFlags::SERVER_STATUS_AUTOCOMMIT, settings.autocommit);
-        let open_txn = self.txn.open.as_ref().filter(|open| open.is_visible());
-        status.set(StatusFlags::SERVER_STATUS_IN_TRANS, open_txn.is_some() || self.txn.xa.is_some());
-        status.set(
-            StatusFlags::SERVER_STATUS_IN_TRANS_READONLY,
-            open_txn.is_some_and(OpenTransaction::is_read_only),
-        );
-        let no_escapes = settings.sql_mode.contains(SqlMode::NO_BACKSLASH_ESCAPES);
-        status.set(StatusFlags::SERVER_STATUS_NO_BACKSLASH_ESCAPES, no_escapes);
-        status
-    }
-
-    /// Builds the OK response for a statement that affects no rows.
-    fn ok(&self) -> OkInfo {
-        OkInfo { status: self.status(), warnings: self.warning_count(), ..OkInfo::default() }
     }
 
     /// Builds the contents of the packet that ends a result set. An EOF packet cannot carry state changes, so they are
@@ -312,38 +267,18 @@ impl Session {
         if let Some(open) = &mut self.txn.open {
             open.activity.sent_result_set = true;
         }
-        let state_changes = if self.deprecate_eof { self.take_state_changes() } else { Vec::new() };
-        OkInfo { state_changes, ..self.ok() }
-    }
-
-    /// Builds the OK response for a statement that changed rows.
-    fn effects_ok(&mut self, ctx: &StatementContext) -> OkInfo {
-        self.frame.found_rows = ctx.effects.found_rows().unwrap_or(self.frame.found_rows);
-        OkInfo {
-            affected_rows: ctx.effects.affected_rows(),
-            insert_id: ctx.effects.insert_id(),
-            info: ctx.effects.info(),
-            ..self.ok()
-        }
-    }
-
-    /// Converts an already materialized output into a query result.
-    fn output_to_result(&mut self, output: Output, ctx: Arc<StatementContext>) -> QueryResult {
-        match output {
-            Output::Done => QueryResult::Ok(self.effects_ok(&ctx)),
-            Output::Rows { schema, rows } => QueryResult::Rows(ResultSet { schema, rows, context: ctx }),
-        }
+        let state_changes =
+            if self.deprecate_eof { self.tracker.take_changes(&self.frame, &self.txn) } else { Vec::new() };
+        OkInfo { state_changes, ..OkInfo::new(&self.frame, &self.txn) }
     }
 
     /// Builds the OK response for a protocol command that is not a statement.
     pub fn command_ok(&mut self) -> OkInfo {
-        OkInfo { warnings: 0, state_changes: self.take_state_changes(), ..self.ok() }
-    }
-
-    /// Returns the number of warnings that the current statement raised. Those that SHOW WARNINGS lists are not
-    /// its own: Connector/J would answer them with another SHOW WARNINGS, without end.
-    pub fn warning_count(&self) -> u16 {
-        u16::try_from(self.frame.warnings.count().saturating_sub(self.inherited_warnings)).unwrap_or(u16::MAX)
+        OkInfo {
+            warnings: 0,
+            state_changes: self.tracker.take_changes(&self.frame, &self.txn),
+            ..OkInfo::new(&self.frame, &self.txn)
+        }
     }
 
     /// Runs a statement.
@@ -357,7 +292,7 @@ impl Session {
         request: StatementRequest,
     ) -> Result<QueryResult> {
         let command = if request.prepared.is_some() { "Execute" } else { "Query" };
-        let cancel = self.connection.begin(command, Some(request.text.clone()));
+        self.frame.cancel = self.connection.begin(command, Some(request.text.clone()));
         self.begin_record(&statement, &request);
         self.connection.status.lock()[Counter::Questions] += 1;
         self.frame.state.begin_statement();
@@ -365,7 +300,7 @@ impl Session {
         if diagnostic {
             // A diagnostic statement reads the previous statement's warnings and does not clear them.
             *self.frame.state.previous_warnings.lock() = self.frame.warnings.list();
-            self.inherited_warnings = self.frame.warnings.count();
+            self.frame.inherited_warnings = self.frame.warnings.count();
         } else {
             self.clear_warnings();
         }
@@ -373,7 +308,7 @@ impl Session {
             self.frame.warnings.push(*level, *code, message.clone());
         }
         if !self.is_admitted()
-            && let Err(error) = Box::pin(self.admit_statement(&statement, &cancel)).await
+            && let Err(error) = Box::pin(self.admit_statement(&statement)).await
         {
             self.fail(&error);
             return Err(error);
@@ -384,7 +319,7 @@ impl Session {
             self.fail(&error);
             return Err(error);
         }
-        let dispatched = self.dispatch(statement, request, cancel).await;
+        let dispatched = dispatch::execute(&mut self.caller(), statement, request).await;
         // The client's next statement may reach any server.
         if self.connection.leased_locks.take_catalog_change() {
             Box::pin(self.instance.catalog.sync()).await;
@@ -398,7 +333,10 @@ impl Session {
                     self.frame.row_count = ok.affected_rows as i64;
                 }
                 self.end_statement(Execution { rows_affected: ok.affected_rows, ..Execution::default() });
-                Ok(QueryResult::Ok(OkInfo { state_changes: self.take_state_changes(), ..ok }))
+                Ok(QueryResult::Ok(OkInfo {
+                    state_changes: self.tracker.take_changes(&self.frame, &self.txn),
+                    ..ok
+                }))
             }
             Ok(rows) => Ok(rows),
             Err(error) => {
@@ -416,7 +354,7 @@ impl Session {
 
     /// Counts the statement against the account's resource limits.
     fn check_resource_limits(&self, statement: &Statement) -> Result<()> {
-        let access = self.frame.state.security_context();
+        let access = self.frame.identity.security_context();
         let schema = self.instance.catalog.snapshot();
         let Some(account) = schema.accounts().get(&access.account) else { return Ok(()) };
         let is_update = matches!(
@@ -453,13 +391,13 @@ impl Session {
 
     fn fail(&mut self, error: &Error) {
         Counters::increment(&self.instance.counters.errors);
-        self.add_error(error);
+        diagnostics::add_error(&mut self.caller(), error);
         let is_lock_lost = *error == Error::LockLost;
         self.end_statement(Execution { error: error.code(), is_lock_lost, ..Execution::default() });
     }
 
     fn clear_warnings(&mut self) {
-        self.inherited_warnings = 0;
+        self.frame.inherited_warnings = 0;
         let mut previous = self.frame.state.previous_warnings.lock();
         if !previous.is_empty() || self.frame.warnings.count() > 0 {
             *previous = self.frame.warnings.list();
@@ -488,9 +426,9 @@ impl Session {
         result: Result<()>,
     ) -> Result<OkInfo> {
         let result = match result {
-            Ok(()) => self.runner().finish(&context).await,
+            Ok(()) => self.caller().runner().finish(&context).await,
             Err(error) => {
-                Box::pin(self.runner().abort(&context, &error)).await;
+                Box::pin(self.caller().runner().abort(&context, &error)).await;
                 Err(error)
             }
         };
@@ -517,35 +455,12 @@ impl Session {
     /// Fails as DESCRIBE does if the table is missing or the account has no privilege on it.
     pub fn table_to_list(&self, name: String) -> Result<Arc<TableInfo>> {
         let db = self.database().ok_or(Error::NoDatabase)?;
-        self.check_statement(&Statement::Describe { table: ObjectName::bare(name.as_str()), column: None })?;
+        privileges::check(
+            &self.frame,
+            &Statement::Describe { table: ObjectName::bare(name.as_str()), column: None },
+        )?;
         let table = self.frame.schema(&self.txn).table(db, &name).cloned();
         table.ok_or_else(|| Error::NoSuchTable { db: db.to_owned(), table: name })
-    }
-
-    /// Handles USE and COM_INIT_DB.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `DbAccessDenied` if the account has no access to the database, or with `BadDb` if it does
-    /// not exist.
-    pub async fn use_database(&mut self, name: &str) -> Result<()> {
-        let access = self.frame.state.security_context();
-        if !access.can_use_database(name) {
-            return Err(access.denied_database(name));
-        }
-        let schema = self.instance.catalog.snapshot();
-        let entry = schema.database(name).ok_or_else(|| Error::BadDb { db: name.to_owned() })?;
-        let collation = entry.info.collation;
-        self.frame.database = Some(entry.info.name.clone());
-        self.connection.set_database(Some(&entry.info.name));
-        self.frame.state.variables.write().set([
-            ("character_set_database", VariableValue::text(collation.charset().name())),
-            ("collation_database", VariableValue::text(collation.name())),
-        ]);
-        self.refresh_connection_info();
-        let mut changes = self.frame.state.changes.lock();
-        (changes.database, changes.has_changed) = (Some(name.to_owned()), true);
-        Ok(())
     }
 
     /// Handles COM_RESET_CONNECTION: restores the state after login, with the same user and no open
@@ -557,16 +472,16 @@ impl Session {
     pub async fn reset(&mut self) -> Result<()> {
         self.txn.xa = None;
         self.txn.rollback().await?;
-        self.unlock_tables().await;
-        self.unlock_instance().await;
+        table_locks::unlock_tables(&mut self.caller()).await;
+        table_locks::unlock_instance(&mut self.caller()).await;
         self.frame.temporary.clear();
         self.named_locks.reset().await;
-        let closed = self.prepared.clear() as u64;
+        let closed = self.objects.prepared.clear() as u64;
         self.instance.counters.prepared.fetch_sub(closed, Ordering::Relaxed);
         *self.frame.state.variables.write() = SessionVariables::new(self.instance.globals());
-        self.tracker = tracking::SessionTracker::default();
+        self.tracker = SessionTracker::default();
         *self.frame.state.changes.lock() = Default::default();
-        self.handlers = OpenHandlers::default();
+        self.objects.handlers = Default::default();
         self.frame.user_vars = Arc::default();
         self.connection.activity.lock().user_vars = Arc::downgrade(&self.frame.user_vars);
         self.frame.state.last_insert_id.store(0, Ordering::Relaxed);
@@ -583,16 +498,14 @@ impl Session {
     /// Fails if the session cannot be reset.
     pub async fn change_user(&mut self, login: Login) -> Result<()> {
         self.reset().await?;
-        self.user = login.user;
-        self.password_expired = login.password_expired;
+        *self.frame.state.user.write() = login.user;
+        self.frame.state.password_expired.store(login.password_expired, Ordering::Relaxed);
         self.connection_guard = login.connection_guard;
         self.connection.set_user(&login.account.user);
-        self.frame.state.set_account(login.account);
+        self.frame.set_identity(Identity::at_login(&self.frame.state, login.account));
         let collation = Collation::from_id(login.collation_id).unwrap_or(Collation::DEFAULT);
         set::set_names(&mut self.frame.state.variables.write(), collation);
-        self.frame.database = None;
-        self.connection.set_database(None);
-        self.refresh_connection_info();
+        self.frame.set_database(None);
         Ok(())
     }
 
@@ -603,23 +516,11 @@ impl Session {
         if let Err(error) = self.txn.rollback().await {
             tracing::debug!(connection = self.connection.id, %error, "rollback on disconnect failed");
         }
-        (self.txn, self.handlers) = Default::default();
+        (self.txn, self.objects.handlers) = Default::default();
         self.frame.temporary.clear();
         self.named_locks.reset().await;
-        let closed = self.prepared.clear() as u64;
+        let closed = self.objects.prepared.clear() as u64;
         self.instance.counters.prepared.fetch_sub(closed, Ordering::Relaxed);
         self.instance.disconnect(self.connection.id);
-    }
-}
-
-/// Returns whether the statement reads the previous statement's warnings and must therefore preserve them.
-fn is_diagnostic(statement: &Statement) -> bool {
-    use rutile_parser::ast::ShowTarget;
-    match statement {
-        Statement::Show(show) => {
-            matches!(show.target, ShowTarget::Warnings { .. } | ShowTarget::Errors { .. })
-        }
-        Statement::GetDiagnostics(_) => true,
-        _ => false,
     }
 }

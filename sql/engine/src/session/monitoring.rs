@@ -1,5 +1,4 @@
-//! Records finished statements in the status counters, the statement summary, the audit log and the slow-query
-//! log.
+//! Records finished statements in the status counters, the statement summary and the slow-query log.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,10 +11,9 @@ use super::{Session, StatementRequest};
 use crate::instance::now_micros;
 use crate::runner::StatementState;
 use rutile_catalog::model::TableId;
-use rutile_error::{Error, Result};
 use rutile_monitor::statements::Summary;
-use rutile_monitor::status::{Counter, command_counter};
-use rutile_monitor::{Execution, audit, secrets, slow_log};
+use rutile_monitor::status::Counter;
+use rutile_monitor::{Execution, secrets, slow_log};
 use rutile_parser::ast::Statement;
 use rutile_planner::plan::Plan;
 use rutile_planner::plan::explain::describe;
@@ -38,7 +36,7 @@ impl Session {
     /// Captures the information needed to record a statement that is starting.
     pub(super) fn begin_record(&mut self, statement: &Statement, request: &StatementRequest) {
         let summary = match (request.prepared, &request.cached) {
-            (Some(id), _) => self.prepared.peek(id).map(|prepared| Arc::clone(&prepared.summary)),
+            (Some(id), _) => self.objects.prepared.peek(id).map(|prepared| Arc::clone(&prepared.summary)),
             // Otherwise the digest can depend on the arguments, so each cached plan has its own summary.
             (None, Some(cached)) if cached.shape.arguments.is_empty() => {
                 Some(cached.entry.summary.get(|| self.frame.summary(&request.text)))
@@ -57,11 +55,6 @@ impl Session {
         self.running = Some(RunningStatement { is_admin });
     }
 
-    /// Counts a statement of the client or of a stored program.
-    pub(super) fn count_statement(&self, statement: &Statement) {
-        self.connection.status.lock().count_command(command_counter(statement));
-    }
-
     /// Adds a finished statement to the status counters, and publishes what the session still holds.
     fn count_execution(&self, execution: &Execution, plan: Option<&Plan>) {
         let mut counters = self.connection.status.lock();
@@ -73,17 +66,6 @@ impl Session {
             let mut activity = self.connection.activity.lock();
             activity.properties.rows_modified = changes.map(|change| change.modified).sum();
         }
-    }
-
-    /// Writes a statement of the client, of a stored program or of an event to the audit log. `error` is 0 for success.
-    pub(super) fn audit(&self, text: &[u8], error: u16) {
-        self.instance.audit.add(audit::Event {
-            event: "statement",
-            user: &self.user,
-            host: &self.frame.state.host,
-            error,
-            statement: Some(&String::from_utf8_lossy(&secrets::redact(text))),
-        });
     }
 
     /// Ends the statement and records it. `execution` holds the values known only from its result.
@@ -102,10 +84,10 @@ impl Session {
             self.count_execution(&execution, plan.as_deref());
             self.record(&statement, running, plan.as_deref(), &execution, now);
             if let Some(verification) = statement.verification.take() {
-                self.runner().spawn_plan_verification(verification, &execution);
+                self.caller().runner().spawn_plan_verification(verification, &execution);
             }
         }
-        self.restore_hinted_variables();
+        statement.restore_variables(&self.frame.state);
     }
 
     /// Adds the statement to its summary, and writes it to the slow-query log where applicable.
@@ -158,14 +140,14 @@ impl Session {
         let end_micros = now_micros();
         let text = secrets::redact(text);
         let text = text.trim_ascii_end().strip_suffix(b";").unwrap_or(&text).trim_ascii();
-        let account = &self.frame.state.account.read().user;
+        let account = &self.frame.identity.account.user;
         let host = self.connection.host();
         let host = host.rsplit_once(':').map_or(host, |(host, _)| host);
         let (host, address) = if host.parse::<IpAddr>().is_ok() { ("", host) } else { (host, "") };
         let entry = slow_log::SlowLogEntry {
             started: end_micros - execution.elapsed.as_micros() as i64,
             ended: end_micros,
-            user_host: format!("{account}[{}] @ {host} [{address}]", self.user),
+            user_host: format!("{account}[{}] @ {host} [{address}]", self.frame.state.user.read()),
             connection: self.connection.id,
             execution: *execution,
             database: self.frame.database.clone(),
@@ -174,29 +156,6 @@ impl Session {
         };
         log.add(entry, slow);
     }
-}
-
-/// Returns whether the audit log records a statement.
-pub(super) fn is_audited(statement: &Statement) -> bool {
-    use Statement as S;
-    matches!(
-        statement,
-        S::CreateUser(_)
-            | S::AlterUser(_)
-            | S::DropUser { .. }
-            | S::RenameUser(_)
-            | S::CreateRole { .. }
-            | S::DropRole { .. }
-            | S::Grant(_)
-            | S::Revoke(_)
-            | S::GrantRoles { .. }
-            | S::RevokeRoles { .. }
-            | S::SetDefaultRole { .. }
-            | S::SetPassword { .. }
-            | S::Flush { .. }
-            | S::Binlog(_)
-            | S::Backup(_)
-    )
 }
 
 /// Returns the plan's operators, tables and indexes, which do not depend on parameter values.
@@ -210,12 +169,4 @@ fn plan_outline(plan: &Plan) -> String {
         lines.extend(line.inputs.into_iter().rev().map(|input| (depth + 1, input)));
     }
     text
-}
-
-impl Session {
-    /// Runs `FLUSH SLOW LOGS`.
-    pub(super) async fn reopen_slow_log(&self) -> Result<()> {
-        let reopened = self.instance.slow_log.reopen().await;
-        reopened.map_err(|error| Error::CantReopenSlowLog { reason: error.to_string() })
-    }
 }

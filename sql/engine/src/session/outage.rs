@@ -8,13 +8,13 @@
 //!   before the session does anything else.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rutile_auth::{Account, SecurityContext};
 use rutile_catalog::Catalog;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{Expr, Query, SetExpr, SetItem, ShowTarget, Statement, TableRef, VarScope};
-use tokio_util::sync::CancellationToken;
 
 use super::{Session, is_diagnostic};
 
@@ -89,11 +89,7 @@ impl Session {
     }
 
     /// Waits until a statement may run.
-    pub(super) async fn admit_statement(
-        &mut self,
-        statement: &Statement,
-        cancel: &CancellationToken,
-    ) -> Result<()> {
+    pub(super) async fn admit_statement(&mut self, statement: &Statement) -> Result<()> {
         let ends_transaction = match statement {
             Statement::Commit(_) | Statement::Rollback(_) => true,
             Statement::Xa(_) => self.txn.xa.is_some(),
@@ -107,6 +103,7 @@ impl Session {
             self.frame.statement.accepts_outdated_catalog = true;
             return Ok(());
         }
+        let cancel = self.frame.cancel.clone();
         cancel.run_until_cancelled(self.await_catalog()).await.ok_or(Error::QueryInterrupted)?
     }
 
@@ -125,7 +122,7 @@ impl Session {
     }
 
     fn is_local_administrator(&self) -> bool {
-        is_local_administrator(&self.frame.state.security_context(), &self.frame.state.host)
+        is_local_administrator(&self.frame.identity.security_context(), &self.frame.state.host)
     }
 
     /// Waits for a current catalog, and ends the session if that would have refused its login.
@@ -137,8 +134,8 @@ impl Session {
             !account.locked && account.password_hashes().eq(cached.password_hashes())
         };
         if !schema.accounts().get(&cached.name).is_some_and(is_valid) {
-            self.released = true;
-            return Err(self.frame.state.access_denied_error());
+            self.frame.state.is_released.store(true, Ordering::Relaxed);
+            return Err(self.frame.identity.access_denied_error());
         }
         self.exemption.unconfirmed = None;
         Ok(())

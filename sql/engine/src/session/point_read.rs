@@ -33,16 +33,16 @@ impl Session {
         text: &[u8],
         params: &[Datum],
     ) -> Option<PointReadResult> {
-        if !cached.entry.has_point_read() || self.password_expired || self.has_resource_limits() {
+        if !cached.entry.has_point_read() || self.has_expired_password() || self.has_resource_limits() {
             return None;
         }
-        if self.prepared_in_other_database(prepared).is_some() || !self.is_admitted() {
+        if self.objects.prepared.in_other_database(prepared, &self.frame).is_some() || !self.is_admitted() {
             return None;
         }
         let start = Instant::now();
         let (plan, read, row) = point_read::try_read(cached, text, params, &self.frame, &self.txn)?;
         let summary = match prepared {
-            Some(id) => Arc::clone(&self.prepared.peek(id)?.summary),
+            Some(id) => Arc::clone(&self.objects.prepared.peek(id)?.summary),
             None => plan.summary.get(|| self.frame.summary(text)),
         };
         let now = Instant::now();

@@ -105,6 +105,11 @@ impl TransactionState {
         }
     }
 
+    /// Returns whether the client is told that a transaction is open.
+    pub fn is_in_transaction(&self) -> bool {
+        self.open.as_ref().is_some_and(OpenTransaction::is_visible)
+    }
+
     /// Returns whether the session holds LOCK TABLES or FLUSH TABLES WITH READ LOCK.
     pub fn has_locked_tables(&self) -> bool {
         self.locked_tables.is_some() || self.global_read_lock.is_some()
@@ -153,7 +158,7 @@ pub enum TransactionScope {
     Session,
     /// An autocommit statement that may run stored functions or triggers.
     Statement,
-    /// The statement that has invoked this nested session.
+    /// The statement that has invoked this function or trigger.
     Nested,
 }
 
@@ -174,11 +179,11 @@ pub struct OpenTransaction {
     /// True if the transaction was started with BEGIN, false if it was opened because autocommit is off.
     explicit: bool,
     scope: TransactionScope,
-    /// In a nested session, the snapshot and the implicit lock of the outermost statement.
+    /// In a function or trigger, the snapshot and the implicit lock of the outermost statement.
     shared_reads: Option<Arc<SharedReads>>,
-    /// The transaction's view of the schema, set by its first statement. Nested sessions share it.
+    /// The transaction's view of the schema, set by its first statement. Functions and triggers share it.
     schema: Option<Arc<TransactionSchema>>,
-    /// The metadata locks on the tables that the statements have used. Nested sessions share them.
+    /// The metadata locks on the tables that the statements have used. Functions and triggers share them.
     locks: Option<Arc<LockSet>>,
     /// Number of times this server's schema lease had lapsed when the first statement started.
     lease_lapses: u64,

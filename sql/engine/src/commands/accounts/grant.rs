@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use rutile_expr::context::WarningLevel;
 
+use super::AccountCommand;
 use crate::instance::now_micros;
-use crate::session::Session;
 use rutile_auth::{
     AccountName, AccountSet, DYNAMIC, GlobalPrivilege as Global, Grants, Privileges, SecurityContext, dynamic,
 };
@@ -196,7 +196,7 @@ impl PrivilegeList {
     }
 }
 
-impl Session {
+impl AccountCommand<'_> {
     /// Warns that SUPER is deprecated, as MySQL does.
     fn warn_super_deprecated(&self, privileges: &[ast::Privilege]) {
         if privileges.iter().any(|privilege| privilege.name == "SUPER") {
@@ -206,7 +206,7 @@ impl Session {
     }
 
     fn scope(&self, level: &GrantLevel) -> Result<GrantScope> {
-        let current = || self.database().map(str::to_owned).ok_or(Error::NoDatabase);
+        let current = || self.frame.database.clone().ok_or(Error::NoDatabase);
         Ok(match level {
             GrantLevel::Global => GrantScope::Server,
             GrantLevel::CurrentDatabase => GrantScope::Database(current()?),
@@ -224,7 +224,7 @@ impl Session {
 
     /// Checks that the current account holds the privileges and GRANT OPTION.
     fn check_grantor(&self, privileges: &PrivilegeList, scope: &GrantScope) -> Result<()> {
-        let access = self.frame.state.security_context();
+        let access = self.frame.identity.security_context();
         let required = privileges.total().or(Privileges::GRANT);
         match scope {
             GrantScope::Server => {
@@ -234,7 +234,7 @@ impl Session {
                 }
                 match privileges.only_dynamic || access.has_global(required) {
                     true => Ok(()),
-                    false => Err(self.frame.state.access_denied_error()),
+                    false => Err(self.frame.identity.access_denied_error()),
                 }
             }
             GrantScope::Database(pattern) => match access.on_database_pattern(pattern).has(required) {
@@ -269,9 +269,9 @@ impl Session {
         if let Some((user, roles)) = &grant.as_user {
             self.check_grant_as(user, roles.as_ref(), &scope)?;
         }
-        let scope = resolve_object(scope, &privileges, &self.instance.catalog.snapshot())?;
-        let (to, grantor) = (self.resolve_accounts(&grant.to), self.frame.state.security_context());
-        self.check_system_users(&to)?;
+        let scope = resolve_object(scope, &privileges, &self.frame.instance().catalog.snapshot())?;
+        let (to, grantor) = (self.resolve_accounts(&grant.to), self.frame.identity.security_context());
+        self.frame.identity.check_system_users(&to)?;
         let change = |accounts: &mut AccountSet| {
             for name in &to {
                 self.check_killed()?;
@@ -297,7 +297,7 @@ impl Session {
         if !matches!(scope, GrantScope::Server) {
             return Err(Error::UnsupportedUseOfGrantAs);
         }
-        let snapshot = self.instance.catalog.snapshot();
+        let snapshot = self.frame.instance().catalog.snapshot();
         let account = snapshot.accounts().get(&self.resolve_account(user));
         let named = match roles {
             Some(SetRole::Roles(roles) | SetRole::AllExcept(roles)) => self.resolve_accounts(roles),
@@ -314,7 +314,7 @@ impl Session {
         let mut warnings = Vec::new();
         let target = match &revoke.level {
             None => {
-                self.frame.state.security_context().check_global(&[Global::CREATE_USER])?;
+                self.frame.identity.security_context().check_global(&[Global::CREATE_USER])?;
                 None
             }
             Some(level) => {
@@ -332,7 +332,7 @@ impl Session {
             }
         };
         let from = self.resolve_accounts(&revoke.from);
-        self.check_system_users(&from)?;
+        self.frame.identity.check_system_users(&from)?;
         let change = |accounts: &mut AccountSet| {
             warnings.clear();
             for name in &from {

@@ -11,10 +11,10 @@ use rutile_expr::array::datum_at;
 use rutile_expr::context::WarningLevel;
 use rutile_expr::types::format;
 use serde_json::{Map, Value};
-use tokio_util::sync::CancellationToken;
 
+use crate::commands::{Caller, QueryResult};
 use crate::instance::now_micros;
-use crate::session::{QueryResult, Session, StatementRequest};
+use crate::runner::StatementRequest;
 use rutile_auth::{
     Account, AccountName, AccountOptions, AccountSet, AuthPlugin, GlobalPrivilege as Global, Privileges, Tls,
 };
@@ -59,126 +59,118 @@ impl GrantTableRow {
     }
 }
 
-impl Session {
-    /// Imports the accounts in the session's shadow copies of the grant tables, if it has any.
-    pub(in crate::session) async fn import_accounts(&mut self) -> Result<()> {
-        if self.frame.schema(&self.txn).temporary("mysql", "user").is_none() {
-            return Ok(());
-        }
-        let access = self.frame.state.security_context();
-        access.check_global(&[Global::SUPER])?;
-        access.check_global(&[Global::CREATE_USER])?;
-        let mut imported: BTreeMap<AccountName, Account> = BTreeMap::new();
-        for row in self.shadow_rows("user").await? {
-            match account_from_row(&row) {
-                Ok(account) => {
-                    imported.insert(account.name.clone(), account);
-                }
-                Err(Some(reason)) => {
-                    let warning = Error::AccountSkipped {
-                        account: row.account().to_string(),
-                        reason: reason.to_string(),
-                    };
-                    self.push_warning(WarningLevel::Warning, warning.code(), warning.to_string());
-                }
-                Err(None) => {}
-            }
-        }
-        self.add_grants(&mut imported).await?;
-        let change = |accounts: &mut AccountSet| {
-            imported.values().for_each(|account| accounts.put(account.clone()));
-            Ok(())
-        };
-        let ctx = self.statement_context(&Default::default(), false, Default::default());
-        let committed = self.instance.catalog.change_and_sync(|schema| {
-            self.frame.state.check_writable()?;
-            Ok(logging::with_definitions(account_changes(schema, change)?, schema, &ctx))
-        });
-        committed.await
+/// Imports the accounts in the session's shadow copies of the grant tables, if it has any.
+pub(crate) async fn import_accounts(caller: &mut Caller<'_>) -> Result<()> {
+    if caller.frame.schema(caller.txn).temporary("mysql", "user").is_none() {
+        return Ok(());
     }
-
-    /// Adds the grants and roles from the grant tables other than `user`.
-    async fn add_grants(&mut self, imported: &mut BTreeMap<AccountName, Account>) -> Result<()> {
-        for row in self.shadow_rows("db").await? {
-            if let Some(account) = imported.get_mut(&row.account()) {
-                *account.grants.database_mut(row.text("db")) = row.privileges();
+    let access = caller.frame.identity.security_context();
+    access.check_global(&[Global::SUPER])?;
+    access.check_global(&[Global::CREATE_USER])?;
+    let mut imported: BTreeMap<AccountName, Account> = BTreeMap::new();
+    for row in shadow_rows(caller, "user").await? {
+        match account_from_row(&row) {
+            Ok(account) => {
+                imported.insert(account.name.clone(), account);
             }
-        }
-        for row in self.shadow_rows("tables_priv").await? {
-            if let Some(account) = imported.get_mut(&row.account()) {
-                let grant = account.grants.table_mut(row.text("db"), row.text("table_name"));
-                grant.privileges = row.privilege_list("table_priv");
-                grant.grantor = row.text("grantor").to_owned();
+            Err(Some(reason)) => {
+                let warning =
+                    Error::AccountSkipped { account: row.account().to_string(), reason: reason.to_string() };
+                caller.frame.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
             }
+            Err(None) => {}
         }
-        for row in self.shadow_rows("columns_priv").await? {
-            if let Some(account) = imported.get_mut(&row.account()) {
-                let grant = account.grants.table_mut(row.text("db"), row.text("table_name"));
-                *grant.column_mut(row.text("column_name")) = row.privilege_list("column_priv");
-            }
-        }
-        for row in self.shadow_rows("procs_priv").await? {
-            let kinds = [ProgramKind::Function, ProgramKind::Procedure];
-            let kind = kinds.into_iter().find(|kind| kind.name() == row.text("routine_type"));
-            if let (Some(account), Some(kind)) = (imported.get_mut(&row.account()), kind) {
-                let grant = account.grants.routine_mut(kind, row.text("db"), row.text("routine_name"));
-                grant.privileges = row.privilege_list("proc_priv");
-                grant.grantor = row.text("grantor").to_owned();
-            }
-        }
-        for row in self.shadow_rows("global_grants").await? {
-            let privilege = rutile_auth::dynamic(row.text("priv"));
-            if let (Some(account), Some(name)) = (imported.get_mut(&row.account()), privilege) {
-                account.grants.dynamic.insert(name.to_owned(), row.is_yes("with_grant_option"));
-            }
-        }
-        for row in self.shadow_rows("role_edges").await? {
-            let role = AccountName::new(row.text("from_user"), row.text("from_host"));
-            let to = AccountName::new(row.text("to_user"), row.text("to_host"));
-            if imported.contains_key(&role)
-                && let Some(account) = imported.get_mut(&to)
-            {
-                account.roles.insert(role, row.is_yes("with_admin_option"));
-            }
-        }
-        for row in self.shadow_rows("default_roles").await? {
-            let role = AccountName::new(row.text("default_role_user"), row.text("default_role_host"));
-            if let Some(account) = imported.get_mut(&row.account())
-                && account.roles.contains_key(&role)
-            {
-                account.default_roles.insert(role);
-            }
-        }
+    }
+    add_grants(caller, &mut imported).await?;
+    let change = |accounts: &mut AccountSet| {
+        imported.values().for_each(|account| accounts.put(account.clone()));
         Ok(())
-    }
+    };
+    let ctx = caller.statement_context(&Default::default(), false);
+    let committed = caller.frame.instance().catalog.change_and_sync(|schema| {
+        caller.frame.identity.check_writable()?;
+        Ok(logging::with_definitions(account_changes(schema, change)?, schema, &ctx))
+    });
+    committed.await
+}
 
-    /// Returns all rows of the session's shadow copy of a `mysql` table, or no rows if there is no copy.
-    async fn shadow_rows(&mut self, table: &str) -> Result<Vec<GrantTableRow>> {
-        if self.frame.schema(&self.txn).temporary("mysql", table).is_none() {
-            return Ok(Vec::new());
+/// Adds the grants and roles from the grant tables other than `user`.
+async fn add_grants(caller: &mut Caller<'_>, imported: &mut BTreeMap<AccountName, Account>) -> Result<()> {
+    for row in shadow_rows(caller, "db").await? {
+        if let Some(account) = imported.get_mut(&row.account()) {
+            *account.grants.database_mut(row.text("db")) = row.privileges();
         }
-        let text = format!("SELECT * FROM mysql.{table}");
-        let statement = parse_one(text.as_bytes(), ParseOptions::default())?.statement;
-        let outcome =
-            Box::pin(self.run(&statement, &StatementRequest::default(), CancellationToken::new())).await?;
-        let QueryResult::Rows(result) = outcome else {
-            return Err(Error::internal("SELECT returned no result set"));
-        };
-        let (batches, _reservation) = result.rows.collect(&result.context.memory).await?;
-        self.runner().finish(&result.context).await?;
-        let columns = &result.schema.columns;
-        let row = |batch: &arrow::record_batch::RecordBatch, number: usize| {
-            let cell = |(column, array): (&rutile_planner::plan::OutputColumn, &arrow::array::ArrayRef)| {
-                let value = datum_at(array, &column.ty, number);
-                (!value.is_null()).then(|| (column.name.to_lowercase(), format::to_text(&value, &column.ty)))
-            };
-            GrantTableRow(columns.iter().zip(batch.columns()).filter_map(cell).collect())
-        };
-        Ok(batches
-            .iter()
-            .flat_map(|batch| (0..batch.num_rows()).map(move |number| row(batch, number)))
-            .collect())
     }
+    for row in shadow_rows(caller, "tables_priv").await? {
+        if let Some(account) = imported.get_mut(&row.account()) {
+            let grant = account.grants.table_mut(row.text("db"), row.text("table_name"));
+            grant.privileges = row.privilege_list("table_priv");
+            grant.grantor = row.text("grantor").to_owned();
+        }
+    }
+    for row in shadow_rows(caller, "columns_priv").await? {
+        if let Some(account) = imported.get_mut(&row.account()) {
+            let grant = account.grants.table_mut(row.text("db"), row.text("table_name"));
+            *grant.column_mut(row.text("column_name")) = row.privilege_list("column_priv");
+        }
+    }
+    for row in shadow_rows(caller, "procs_priv").await? {
+        let kinds = [ProgramKind::Function, ProgramKind::Procedure];
+        let kind = kinds.into_iter().find(|kind| kind.name() == row.text("routine_type"));
+        if let (Some(account), Some(kind)) = (imported.get_mut(&row.account()), kind) {
+            let grant = account.grants.routine_mut(kind, row.text("db"), row.text("routine_name"));
+            grant.privileges = row.privilege_list("proc_priv");
+            grant.grantor = row.text("grantor").to_owned();
+        }
+    }
+    for row in shadow_rows(caller, "global_grants").await? {
+        let privilege = rutile_auth::dynamic(row.text("priv"));
+        if let (Some(account), Some(name)) = (imported.get_mut(&row.account()), privilege) {
+            account.grants.dynamic.insert(name.to_owned(), row.is_yes("with_grant_option"));
+        }
+    }
+    for row in shadow_rows(caller, "role_edges").await? {
+        let role = AccountName::new(row.text("from_user"), row.text("from_host"));
+        let to = AccountName::new(row.text("to_user"), row.text("to_host"));
+        if imported.contains_key(&role)
+            && let Some(account) = imported.get_mut(&to)
+        {
+            account.roles.insert(role, row.is_yes("with_admin_option"));
+        }
+    }
+    for row in shadow_rows(caller, "default_roles").await? {
+        let role = AccountName::new(row.text("default_role_user"), row.text("default_role_host"));
+        if let Some(account) = imported.get_mut(&row.account())
+            && account.roles.contains_key(&role)
+        {
+            account.default_roles.insert(role);
+        }
+    }
+    Ok(())
+}
+
+/// Returns all rows of the session's shadow copy of a `mysql` table, or no rows if there is no copy.
+async fn shadow_rows(caller: &mut Caller<'_>, table: &str) -> Result<Vec<GrantTableRow>> {
+    if caller.frame.schema(caller.txn).temporary("mysql", table).is_none() {
+        return Ok(Vec::new());
+    }
+    let text = format!("SELECT * FROM mysql.{table}");
+    let statement = parse_one(text.as_bytes(), ParseOptions::default())?.statement;
+    let outcome = Box::pin(caller.run(&statement, &StatementRequest::default())).await?;
+    let QueryResult::Rows(result) = outcome else {
+        return Err(Error::internal("SELECT returned no result set"));
+    };
+    let (batches, _reservation) = result.rows.collect(&result.context.memory).await?;
+    caller.runner().finish(&result.context).await?;
+    let columns = &result.schema.columns;
+    let row = |batch: &arrow::record_batch::RecordBatch, number: usize| {
+        let cell = |(column, array): (&rutile_planner::plan::OutputColumn, &arrow::array::ArrayRef)| {
+            let value = datum_at(array, &column.ty, number);
+            (!value.is_null()).then(|| (column.name.to_lowercase(), format::to_text(&value, &column.ty)))
+        };
+        GrantTableRow(columns.iter().zip(batch.columns()).filter_map(cell).collect())
+    };
+    Ok(batches.iter().flat_map(|batch| (0..batch.num_rows()).map(move |number| row(batch, number))).collect())
 }
 
 /// Converts a row of `mysql.user` to an account. The error is the reason for skipping it, or `None` for

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use rutile_expr::context::WarningLevel;
 
-use crate::session::Session;
+use super::AccountCommand;
+use crate::runner::Identity;
 use rutile_auth::{Account, AccountName, AccountSet, GlobalPrivilege as Global};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_parser::ast::SetRole;
-use rutile_planner::context::Environment;
 
 /// Returns error 3523 for an unknown role.
 pub(super) fn unknown_role_error(name: &AccountName) -> Error {
@@ -27,13 +27,9 @@ fn not_granted(role: &AccountName, to: &AccountName) -> Error {
     Error::RoleNotGranted { role: role.quoted(), user: to.quoted() }
 }
 
-impl Session {
+impl AccountCommand<'_> {
     /// `CREATE ROLE`
     pub(super) async fn create_roles(&self, if_not_exists: bool, roles: &[ast::AccountRef]) -> Result<()> {
-        self.frame
-            .state
-            .security_context()
-            .check_global_as(&[Global::CREATE_USER, Global::CREATE_ROLE], "CREATE USER, CREATE ROLE")?;
         let names = self.resolve_accounts(roles);
         self.check_new_definers("CREATE ROLE", &names)?;
         let mut existing = Vec::new();
@@ -60,10 +56,9 @@ impl Session {
 
     /// `DROP ROLE`
     pub(super) async fn drop_roles(&self, if_exists: bool, roles: &[ast::AccountRef]) -> Result<()> {
-        let (access, names) = (self.frame.state.security_context(), self.resolve_accounts(roles));
-        access.check_global_as(&[Global::CREATE_USER, Global::DROP_ROLE], "CREATE USER, DROP ROLE")?;
+        let (access, names) = (self.frame.identity.security_context(), self.resolve_accounts(roles));
         // An account that can log in is a user, not a role.
-        let schema = self.instance.catalog.snapshot();
+        let schema = self.frame.instance().catalog.snapshot();
         if names.iter().filter_map(|name| schema.accounts().get(name)).any(|account| !account.locked) {
             access.check_global(&[Global::CREATE_USER])?;
         }
@@ -73,17 +68,17 @@ impl Session {
     /// Checks that the account may grant and revoke the roles: it holds them WITH ADMIN OPTION, or has
     /// ROLE_ADMIN.
     pub(super) fn check_role_admin(&self, roles: &[AccountName]) -> Result<()> {
-        let snapshot = self.instance.catalog.snapshot();
-        let account = snapshot.accounts().get(&self.frame.state.account.read());
+        let snapshot = self.frame.instance().catalog.snapshot();
+        let account = snapshot.accounts().get(&self.frame.identity.account);
         let has_admin_option =
             |role: &AccountName| account.is_some_and(|account| account.roles.get(role) == Some(&true));
         if !roles.iter().all(has_admin_option) {
             self.frame
-                .state
+                .identity
                 .security_context()
                 .check_global_as(&[Global::ROLE_ADMIN, Global::SUPER], "WITH ADMIN, ROLE_ADMIN, SUPER")?;
         }
-        self.check_system_users(roles)
+        self.frame.identity.check_system_users(roles)
     }
 
     /// `GRANT role TO user`
@@ -95,7 +90,7 @@ impl Session {
     ) -> Result<()> {
         let (roles, to) = (self.resolve_accounts(roles), self.resolve_accounts(to));
         self.check_role_admin(&roles)?;
-        self.check_system_users(&to)?;
+        self.frame.identity.check_system_users(&to)?;
         let change = |accounts: &mut AccountSet| {
             if let Some(missing) = roles.iter().chain(&to).find(|name| accounts.get(name).is_none()) {
                 return Err(unknown_role_error(missing));
@@ -126,7 +121,7 @@ impl Session {
     ) -> Result<()> {
         let (roles, from) = (self.resolve_accounts(roles), self.resolve_accounts(from));
         self.check_role_admin(&roles)?;
-        self.check_system_users(&from)?;
+        self.frame.identity.check_system_users(&from)?;
         let mandatory = self.frame.state.mandatory_roles();
         if let Some(role) = roles.iter().find(|role| mandatory.contains(role)) {
             return Err(mandatory_role_error(role));
@@ -164,13 +159,12 @@ impl Session {
 
     /// `SET ROLE`
     pub(super) fn set_role(&mut self, set: &SetRole) -> Result<()> {
-        let name = self.frame.state.account.read().clone();
-        let snapshot = self.instance.catalog.snapshot();
+        let name = self.frame.identity.account.clone();
+        let snapshot = self.frame.instance().catalog.snapshot();
         let account = snapshot.accounts().get(&name);
         let defaults = account.map(|account| account.default_roles.clone()).unwrap_or_default();
         let roles = self.select_roles(set, &name, account, defaults)?;
-        self.frame.state.set_roles(roles);
-        self.refresh_connection_info();
+        self.frame.set_identity(Identity::new(&self.frame.state, name, roles));
         Ok(())
     }
 
@@ -210,11 +204,11 @@ impl Session {
 
     /// Sets default roles, also for ALTER USER. Changing one's own default roles needs no privilege.
     pub(super) async fn change_default_roles(&self, roles: &SetRole, users: Vec<AccountName>) -> Result<()> {
-        let current_user = self.frame.state.account.read().clone();
+        let current_user = self.frame.identity.account.clone();
         if users.iter().any(|user| *user != current_user) {
-            self.frame.state.security_context().check_global(&[Global::CREATE_USER])?;
+            self.frame.identity.security_context().check_global(&[Global::CREATE_USER])?;
         }
-        self.check_system_users(&users)?;
+        self.frame.identity.check_system_users(&users)?;
         let change = |accounts: &mut AccountSet| {
             for name in &users {
                 self.check_killed()?;

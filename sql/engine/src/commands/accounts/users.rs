@@ -1,12 +1,13 @@
 //! CREATE USER, ALTER USER, DROP USER, RENAME USER, SET PASSWORD.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use rutile_expr::context::WarningLevel;
 use rutile_expr::types::{Collation, Datum, FieldType};
 
+use super::AccountCommand;
 use crate::instance::now_micros;
-use crate::session::{QueryResult, Session};
 use rutile_auth::{Account, AccountName, AccountOptions, AccountSet, AuthPlugin, PastPassword, Tls};
 use rutile_auth::{
     GlobalPrivilege as Global,
@@ -16,7 +17,7 @@ use rutile_catalog::model::ProgramKind;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_parser::ast::{AuthOption, CreateUser, PasswordOption, SetPassword, TlsRequirement, UserLimit};
-use rutile_planner::context::{Environment, Output, ResultRows};
+use rutile_planner::context::{Output, ResultRows};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
 
 pub(super) const EXISTS: &str = "User account already exists";
@@ -47,10 +48,9 @@ struct GeneratedPassword {
     password: String,
 }
 
-impl Session {
+impl AccountCommand<'_> {
     /// `CREATE USER`
-    pub(super) async fn create_users(&mut self, create: &CreateUser) -> Result<QueryResult> {
-        self.frame.state.security_context().check_global(&[Global::CREATE_USER])?;
+    pub(super) async fn create_users(&mut self, create: &CreateUser) -> Result<Output> {
         let names: Vec<_> = create.users.iter().map(|(account, _)| self.resolve_account(account)).collect();
         let options = apply_account_options(AccountOptions::default(), create)?;
         let roles = match &create.default_roles {
@@ -95,17 +95,17 @@ impl Session {
             let warning = Error::UserAlreadyExists { user: name.to_string() };
             self.push_warning(WarningLevel::Note, warning.code(), warning.to_string());
         }
-        self.generated_passwords_result(generated)
+        generated_passwords_result(generated)
     }
 
     /// Runs `ALTER USER`. Any account may change its own password; everything else requires CREATE USER.
-    pub(super) async fn alter_users(&mut self, alter: &CreateUser) -> Result<QueryResult> {
+    pub(super) async fn alter_users(&mut self, alter: &CreateUser) -> Result<Output> {
         let names: Vec<_> = alter.users.iter().map(|(account, _)| self.resolve_account(account)).collect();
         if let Some(roles) = &alter.default_roles {
             self.change_default_roles(roles, names).await?;
-            return Ok(QueryResult::Ok(self.ok()));
+            return Ok(Output::Done);
         }
-        let current_user = self.frame.state.account.read().clone();
+        let current_user = self.frame.identity.account.clone();
         let only_password =
             *alter == CreateUser { users: alter.users.clone(), ..without_account_options(alter) };
         let sets_password = |(_, option): &(ast::AccountRef, AuthOption)| {
@@ -116,12 +116,12 @@ impl Session {
             || names.iter().any(|name| *name != current_user)
             || !alter.users.iter().all(sets_password)
         {
-            self.frame.state.security_context().check_global(&[Global::CREATE_USER])?;
+            self.frame.identity.security_context().check_global(&[Global::CREATE_USER])?;
         }
         if alter.users.iter().any(|(_, option)| option.retain_current || option.discard_old) {
-            self.frame.state.security_context().check_global(SECOND_PASSWORD_PRIVILEGES)?;
+            self.frame.identity.security_context().check_global(SECOND_PASSWORD_PRIVILEGES)?;
         }
-        self.check_system_users(&names)?;
+        self.frame.identity.check_system_users(&names)?;
         let (mut missing, mut generated) = (Vec::new(), Vec::new());
         let policy = self.password_policy();
         let change = |accounts: &mut AccountSet| {
@@ -154,13 +154,15 @@ impl Session {
             let warning = Error::UserDoesNotExist { user: name.to_string() };
             self.push_warning(WarningLevel::Note, warning.code(), warning.to_string());
         }
-        self.password_expired &= !(only_password && names.contains(&current_user));
-        self.generated_passwords_result(generated)
+        self.frame
+            .state
+            .password_expired
+            .fetch_and(!(only_password && names.contains(&current_user)), Ordering::Relaxed);
+        generated_passwords_result(generated)
     }
 
     /// `DROP USER`
     pub(super) async fn drop_users(&mut self, if_exists: bool, users: &[ast::AccountRef]) -> Result<()> {
-        self.frame.state.security_context().check_global(&[Global::CREATE_USER])?;
         self.drop_accounts("DROP USER", if_exists, self.resolve_accounts(users)).await
     }
 
@@ -175,7 +177,7 @@ impl Session {
         if let Some(role) = names.iter().find(|name| mandatory.contains(name)) {
             return Err(super::roles::mandatory_role_error(role));
         }
-        self.check_system_users(&names)?;
+        self.frame.identity.check_system_users(&names)?;
         self.check_definers(operation, &names)?;
         let mut missing = Vec::new();
         let change = |accounts: &mut AccountSet| {
@@ -208,7 +210,7 @@ impl Session {
     /// Checks that no account is the definer of a view or stored program, which would become unusable. With
     /// ALLOW_NONEXISTENT_DEFINER this is only a warning.
     fn check_definers(&self, operation: &'static str, names: &[AccountName]) -> Result<()> {
-        let schema = self.instance.catalog.snapshot();
+        let schema = self.frame.instance().catalog.snapshot();
         let views = schema.all_tables().filter_map(|(_, table)| table.view.as_ref());
         let triggers = schema.all_tables().flat_map(|(_, table)| &table.triggers);
         let programs = schema.databases().flat_map(|database| schema.programs(database.info.id));
@@ -226,7 +228,7 @@ impl Session {
         }
         for (name, object) in definers {
             let user = name.to_string();
-            if !self.frame.state.security_context().has_any_global(&[Global::ALLOW_NONEXISTENT_DEFINER]) {
+            if !self.frame.identity.security_context().has_any_global(&[Global::ALLOW_NONEXISTENT_DEFINER]) {
                 return Err(Error::CannotUserReferencedAsDefiner { operation, user, object });
             }
             let warning = Error::UserReferencedAsDefiner { user, object };
@@ -237,7 +239,7 @@ impl Session {
 
     /// Checks that no new account would adopt a view or stored program whose definer does not exist.
     pub(super) fn check_new_definers(&self, operation: &'static str, names: &[AccountName]) -> Result<()> {
-        let schema = self.instance.catalog.snapshot();
+        let schema = self.frame.instance().catalog.snapshot();
         let new: Vec<_> =
             names.iter().filter(|name| schema.accounts().get(name).is_none()).cloned().collect();
         self.check_definers(operation, &new)
@@ -245,11 +247,10 @@ impl Session {
 
     /// `RENAME USER`
     pub(super) async fn rename_users(&mut self, pairs: &[(ast::AccountRef, ast::AccountRef)]) -> Result<()> {
-        self.frame.state.security_context().check_global(&[Global::CREATE_USER])?;
         let pairs: Vec<_> =
             pairs.iter().map(|(from, to)| (self.resolve_account(from), self.resolve_account(to))).collect();
         let (old_names, new_names): (Vec<_>, Vec<_>) = pairs.iter().cloned().unzip();
-        self.check_system_users(&old_names)?;
+        self.frame.identity.check_system_users(&old_names)?;
         self.check_definers("RENAME USER", &old_names)?;
         self.check_new_definers("RENAME USER", &new_names)?;
         let change = |accounts: &mut AccountSet| {
@@ -271,8 +272,8 @@ impl Session {
     }
 
     /// `SET PASSWORD`
-    pub(super) async fn set_password(&mut self, set: &SetPassword) -> Result<QueryResult> {
-        let access = self.frame.state.security_context();
+    pub(super) async fn set_password(&mut self, set: &SetPassword) -> Result<Output> {
+        let access = self.frame.identity.security_context();
         let name =
             set.user.as_ref().map_or_else(|| access.account.clone(), |user| self.resolve_account(user));
         let is_current_user = name == access.account;
@@ -282,7 +283,7 @@ impl Session {
         if set.retain_current {
             access.check_global(SECOND_PASSWORD_PRIVILEGES)?;
         }
-        self.check_system_users([&name])?;
+        self.frame.identity.check_system_users([&name])?;
         let option = AuthOption {
             password: set.password.clone(),
             random_password: set.password.is_none(),
@@ -299,8 +300,8 @@ impl Session {
             Ok(())
         };
         self.commit_accounts(change).await?;
-        self.password_expired &= !is_current_user;
-        self.generated_passwords_result(generated.into_iter().collect())
+        self.frame.state.password_expired.fetch_and(!is_current_user, Ordering::Relaxed);
+        generated_passwords_result(generated.into_iter().collect())
     }
 
     fn password_policy(&self) -> PasswordPolicy {
@@ -312,37 +313,6 @@ impl Session {
             reuse_days: number("password_reuse_interval"),
             length: number("generated_random_password_length") as usize,
         }
-    }
-
-    /// Returns the generated passwords as a result set, or OK if there are none.
-    fn generated_passwords_result(&mut self, generated: Vec<GeneratedPassword>) -> Result<QueryResult> {
-        if generated.is_empty() {
-            return Ok(QueryResult::Ok(self.ok()));
-        }
-        let text = || FieldType::varchar(255, Collation::DEFAULT);
-        let columns = [
-            ("user", text()),
-            ("host", text()),
-            ("generated password", text()),
-            ("auth_factor", FieldType::bigint()),
-        ];
-        let row = |entry: GeneratedPassword| {
-            vec![
-                Datum::String(entry.name.user),
-                Datum::String(entry.name.host),
-                Datum::String(entry.password),
-                Datum::Int(1),
-            ]
-        };
-        let rows: Vec<_> = generated.into_iter().map(row).collect();
-        let types: Vec<(&str, &FieldType)> = columns.iter().map(|(title, ty)| (*title, ty)).collect();
-        let batch = rutile_executor::system_tables::batch(&types, &rows)?;
-        let columns = columns.iter().enumerate();
-        let columns = columns.map(|(id, (title, ty))| OutputColumn::computed(id, *title, ty.clone()));
-        let output =
-            Output::Rows { schema: Schema::new(columns.collect()), rows: ResultRows::Batches(vec![batch]) };
-        let ctx = self.statement_context(&Default::default(), false, Default::default());
-        Ok(self.output_to_result(output, ctx))
     }
 }
 
@@ -505,4 +475,32 @@ fn apply_account_options(mut options: AccountOptions, statement: &CreateUser) ->
         attribute.retain(|_, value| !value.is_null());
     }
     Ok(options)
+}
+
+/// Returns the generated passwords as a result set, or OK if there are none.
+fn generated_passwords_result(generated: Vec<GeneratedPassword>) -> Result<Output> {
+    if generated.is_empty() {
+        return Ok(Output::Done);
+    }
+    let text = || FieldType::varchar(255, Collation::DEFAULT);
+    let columns = [
+        ("user", text()),
+        ("host", text()),
+        ("generated password", text()),
+        ("auth_factor", FieldType::bigint()),
+    ];
+    let row = |entry: GeneratedPassword| {
+        vec![
+            Datum::String(entry.name.user),
+            Datum::String(entry.name.host),
+            Datum::String(entry.password),
+            Datum::Int(1),
+        ]
+    };
+    let rows: Vec<_> = generated.into_iter().map(row).collect();
+    let types: Vec<(&str, &FieldType)> = columns.iter().map(|(title, ty)| (*title, ty)).collect();
+    let batch = rutile_executor::system_tables::batch(&types, &rows)?;
+    let columns = columns.iter().enumerate();
+    let columns = columns.map(|(id, (title, ty))| OutputColumn::computed(id, *title, ty.clone()));
+    Ok(Output::Rows { schema: Schema::new(columns.collect()), rows: ResultRows::Batches(vec![batch]) })
 }

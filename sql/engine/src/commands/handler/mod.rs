@@ -11,11 +11,11 @@ use std::sync::Arc;
 use rutile_expr::OnBadValue;
 use rutile_expr::array::datum_at;
 use rutile_expr::types::Datum;
-use tokio_util::sync::CancellationToken;
 
 use self::cursor::{Position, RowOrder, Scan};
+use crate::commands::{Caller, QueryResult};
+use crate::runner::StatementRequest;
 use crate::runner::{authorize, planning};
-use crate::session::{QueryResult, Session, StatementRequest};
 use crate::transaction::OpenTransaction;
 use rutile_catalog::metadata_lock::{LockMode, LockOwner, LockRequest, LockSet};
 use rutile_catalog::model::{IndexInfo, TableInfo, TableKind};
@@ -140,181 +140,184 @@ impl OpenHandlers {
     }
 }
 
-impl Session {
-    /// Runs a HANDLER statement.
-    pub(crate) async fn table_handler(
-        &mut self,
-        handler: &TableHandler,
-        request: &StatementRequest,
-        cancel: CancellationToken,
-    ) -> Result<QueryResult> {
-        if self.has_named_tables_locked() {
-            return Err(Error::LockOrActiveTransaction);
-        }
-        let ctx = self.statement_context(request, false, cancel);
-        match handler {
-            TableHandler::Read(read) => {
-                let handler = self.handlers.get(&read.name)?;
-                if handler.lock.is_none() {
-                    let (database, table) = (handler.database.clone(), handler.table.clone());
-                    let lock = self.lock_handler(&database, &table, &ctx).await?;
-                    self.handlers.get(&read.name)?.lock = Some(lock);
-                }
-                let ctx = self.statement_context(request, false, ctx.cancel.clone());
-                // The lock for reading ends with the statement, also in a transaction.
-                let in_use = self.txn.open.as_ref().map(OpenTransaction::tables_in_use).unwrap_or_default();
-                let result = self.read_handler(read, ctx).await;
-                if let Some(open) = self.txn.open.as_ref().filter(|open| !open.has_write_locks()) {
-                    open.release_tables(in_use);
-                }
-                return result;
+/// Runs a HANDLER statement.
+pub(crate) async fn table_handler(
+    caller: &mut Caller<'_>,
+    handler: &TableHandler,
+    request: &StatementRequest,
+) -> Result<QueryResult> {
+    if caller.txn.locked_tables.is_some() {
+        return Err(Error::LockOrActiveTransaction);
+    }
+    let ctx = caller.statement_context(request, false);
+    match handler {
+        TableHandler::Read(read) => {
+            let handler = caller.objects()?.handlers.get(&read.name)?;
+            if handler.lock.is_none() {
+                let (database, table) = (handler.database.clone(), handler.table.clone());
+                let lock = lock_handler(caller, &database, &table, &ctx).await?;
+                caller.objects()?.handlers.get(&read.name)?.lock = Some(lock);
             }
-            TableHandler::Open { table, alias } => {
-                let name = alias.as_ref().unwrap_or(&table.name);
-                if self.handlers.get(name).is_ok() {
-                    return Err(Error::NonUniqTable { table: name.clone() });
-                }
-                let database = table.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
-                // A missing table may be about to appear.
-                match self.handler_table(database, &table.name, &ctx) {
-                    Ok(_) | Err(Error::NoSuchTable { .. }) => {}
-                    Err(error) => return Err(error),
-                }
-                let lock = Some(self.lock_handler(database, &table.name, &ctx).await?);
-                self.handler_table(
-                    database,
-                    &table.name,
-                    &self.statement_context(request, false, ctx.cancel.clone()),
-                )?;
-                let handler = OpenHandler {
-                    database: database.to_lowercase(),
-                    table: table.name.clone(),
-                    cursor: None,
-                    lock,
-                };
-                self.handlers.0.insert(name.to_lowercase(), handler);
+            let ctx = caller.statement_context(request, false);
+            // The lock for reading ends with the statement, also in a transaction.
+            let in_use = caller.txn.open.as_ref().map(OpenTransaction::tables_in_use).unwrap_or_default();
+            let result = read_handler(caller, read, ctx).await;
+            if let Some(open) = caller.txn.open.as_ref().filter(|open| !open.has_write_locks()) {
+                open.release_tables(in_use);
             }
-            TableHandler::Close(name) => {
-                self.handlers.get(name)?;
-                self.handlers.0.remove(&name.to_lowercase());
+            return result;
+        }
+        TableHandler::Open { table, alias } => {
+            let name = alias.as_ref().unwrap_or(&table.name);
+            if caller.objects()?.handlers.get(name).is_ok() {
+                return Err(Error::NonUniqTable { table: name.clone() });
             }
-        }
-        Ok(QueryResult::Ok(self.ok()))
-    }
-
-    /// Takes the metadata lock of a handler, and checks that the table still exists.
-    async fn lock_handler(&mut self, database: &str, table: &str, ctx: &StatementContext) -> Result<LockSet> {
-        let lock = self.frame.locks.new_set();
-        if ctx.schema.temporary(database, table).is_none() {
-            self.runner()
-                .acquire(&lock, vec![LockRequest::table(database, table, LockMode::Shared)], &ctx.cancel)
-                .await?;
-        }
-        match self.frame.schema(&self.txn).table(database, table) {
-            Some(_) => Ok(lock),
-            None => Err(Error::NoSuchTable { db: database.to_owned(), table: table.to_owned() }),
-        }
-    }
-
-    /// Resolves the table of a handler. The privileges come first, so that no other error reveals its definition.
-    fn handler_table(&self, database: &str, name: &str, ctx: &StatementContext) -> Result<Arc<TableInfo>> {
-        let qualified = ObjectName { schema: Some(database.to_owned()), name: name.to_owned() };
-        let query = Statement::Query(Box::new(Query::plain(SetExpr::Table(qualified))));
-        authorize::check_privileges(&planning::plan(&query, 0, ctx)?, &self.frame)?;
-        let missing = || Error::NoSuchTable { db: database.to_owned(), table: name.to_owned() };
-        let table = ctx.schema.table(database, name).ok_or_else(missing)?;
-        if table.kind != TableKind::Base {
-            let name = format!("{database}.{}", table.name);
-            return Err(Error::WrongObject { name, expected: "BASE TABLE" });
-        }
-        match table.engine() {
-            "InnoDB" | "MyISAM" => Ok(Arc::clone(table)),
-            _ => Err(Error::NoSuchEngineOption { table: table.name.clone() }),
-        }
-    }
-
-    async fn read_handler(&mut self, read: &HandlerRead, ctx: Arc<StatementContext>) -> Result<QueryResult> {
-        let handler = self.handlers.get(&read.name)?;
-        let (database, name, cursor) =
-            (handler.database.clone(), handler.table.clone(), handler.cursor.clone());
-        let table = self.handler_table(&database, &name, &ctx)?;
-        let index =
-            read.index.as_deref().map(|index| ordered_index(&table, index, &read.name)).transpose()?;
-        let key = match (&read.start, index) {
-            (HandlerStart::Key(_, values), Some(index)) => {
-                self.search_key(values, &table, index, &ctx).await?
+            let database = table.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+            // A missing table may be about to appear.
+            match handler_table(caller, database, &table.name, &ctx) {
+                Ok(_) | Err(Error::NoSuchTable { .. }) => {}
+                Err(error) => return Err(error),
             }
-            _ => Vec::new(),
-        };
-        let order = RowOrder::new(&table, index);
-        let position =
-            cursor.as_ref().filter(|(previous, _)| *previous == order).map(|(_, position)| position);
-        let scan = Scan::new(&read.start, key, position);
-
-        let name = ObjectName { schema: Some(database), name };
-        let query = scan_query(read, name, index, &order, &scan);
-        let wanted = match query.limit.as_ref().map(|limit| &limit.count) {
-            Some(Expr::Literal(Literal::Int(count), _)) => *count,
-            _ => 1,
-        };
-        let request = StatementRequest {
-            text: ctx.text.clone(),
-            params: scan.key.clone(),
-            variable_types: Some(order.columns.iter().take(scan.key.len()).map(|c| c.ty.clone()).collect()),
-            // The plan belongs to this read, not to the statement's text.
-            program_plan: Some(Arc::default()),
-            ..StatementRequest::default()
-        };
-        let statement = Statement::Query(Box::new(query));
-        let QueryResult::Rows(result) = self.run(&statement, &request, ctx.cancel.clone()).await? else {
-            return Err(Error::internal("a query returned no result set"));
-        };
-        let schema = Arc::clone(&result.schema);
-        let (batches, _reservation) = self.runner().collect(result).await?;
-
-        let width = schema.len() - order.columns.len();
-        let last_row = batches.iter().rfind(|batch| batch.num_rows() > 0).map(|batch| {
-            let columns = batch.columns().iter().zip(&schema.columns).skip(width);
-            columns.map(|(array, column)| datum_at(array, &column.ty, batch.num_rows() - 1)).collect()
-        });
-        if wanted > 0 {
-            let count: u64 = batches.iter().map(|batch| batch.num_rows() as u64).sum();
-            self.handlers.get(&read.name)?.cursor = Some((order, scan.end(last_row, count < wanted)));
+            let lock = Some(lock_handler(caller, database, &table.name, &ctx).await?);
+            handler_table(caller, database, &table.name, &caller.statement_context(request, false))?;
+            let handler = OpenHandler {
+                database: database.to_lowercase(),
+                table: table.name.clone(),
+                cursor: None,
+                lock,
+            };
+            caller.objects()?.handlers.0.insert(name.to_lowercase(), handler);
         }
-        let visible: Vec<usize> = (0..width).collect();
-        let batches = batches.iter().map(|batch| batch.project(&visible));
-        let batches =
-            batches.collect::<std::result::Result<_, _>>().map_err(|e| Error::internal(e.to_string()))?;
-        let schema = Schema::new(schema.columns[..width].to_vec());
-        Ok(self.output_to_result(Output::Rows { schema, rows: ResultRows::Batches(batches) }, ctx))
+        TableHandler::Close(name) => {
+            caller.objects()?.handlers.get(name)?;
+            caller.objects()?.handlers.0.remove(&name.to_lowercase());
+        }
     }
+    Ok(QueryResult::Ok(caller.ok()))
+}
 
-    /// Evaluates the values of a search. As in MySQL, they are converted as if they were stored in their columns.
-    async fn search_key(
-        &mut self,
-        values: &[Expr],
-        table: &TableInfo,
-        index: &IndexInfo,
-        ctx: &StatementContext,
-    ) -> Result<Vec<Datum>> {
-        if values.len() > index.columns.len() {
-            return Err(Error::TooManyKeyParts { max: index.columns.len() });
-        }
-        let wrong_arguments = || Error::WrongArguments { to: "HANDLER ... READ".to_owned() };
-        if values.iter().flat_map(Expr::column_names).any(|column| table.column(&column.name).is_some()) {
-            return Err(wrong_arguments());
-        }
-        let mut eval = ctx.eval.for_folding();
-        let mut key = Vec::with_capacity(values.len());
-        for (value, part) in values.iter().zip(&index.columns) {
-            let column = &table.columns[part.offset];
-            let (value, ty) = self.evaluate_one(value, ctx).await?;
-            eval.on_bad_value = if column.ty.is_temporal() { OnBadValue::Fail } else { OnBadValue::Warn };
-            let slot = ColumnSlot { table: &table.name, column, row: 1 };
-            key.push(constraint::convert(&eval, value, &ty, slot).map_err(|_| wrong_arguments())?);
-        }
-        Ok(key)
+/// Takes the metadata lock of a handler, and checks that the table still exists.
+async fn lock_handler(
+    caller: &mut Caller<'_>,
+    database: &str,
+    table: &str,
+    ctx: &StatementContext,
+) -> Result<LockSet> {
+    let lock = caller.frame.locks.new_set();
+    if ctx.schema.temporary(database, table).is_none() {
+        caller.runner().acquire(&lock, vec![LockRequest::table(database, table, LockMode::Shared)]).await?;
     }
+    match caller.frame.schema(caller.txn).table(database, table) {
+        Some(_) => Ok(lock),
+        None => Err(Error::NoSuchTable { db: database.to_owned(), table: table.to_owned() }),
+    }
+}
+
+/// Resolves the table of a handler. The privileges come first, so that no other error reveals its definition.
+fn handler_table(
+    caller: &Caller<'_>,
+    database: &str,
+    name: &str,
+    ctx: &StatementContext,
+) -> Result<Arc<TableInfo>> {
+    let qualified = ObjectName { schema: Some(database.to_owned()), name: name.to_owned() };
+    let query = Statement::Query(Box::new(Query::plain(SetExpr::Table(qualified))));
+    authorize::check_privileges(&planning::plan(&query, 0, ctx)?, caller.frame)?;
+    let missing = || Error::NoSuchTable { db: database.to_owned(), table: name.to_owned() };
+    let table = ctx.schema.table(database, name).ok_or_else(missing)?;
+    if table.kind != TableKind::Base {
+        let name = format!("{database}.{}", table.name);
+        return Err(Error::WrongObject { name, expected: "BASE TABLE" });
+    }
+    match table.engine() {
+        "InnoDB" | "MyISAM" => Ok(Arc::clone(table)),
+        _ => Err(Error::NoSuchEngineOption { table: table.name.clone() }),
+    }
+}
+
+async fn read_handler(
+    caller: &mut Caller<'_>,
+    read: &HandlerRead,
+    ctx: Arc<StatementContext>,
+) -> Result<QueryResult> {
+    let handler = caller.objects()?.handlers.get(&read.name)?;
+    let (database, name, cursor) = (handler.database.clone(), handler.table.clone(), handler.cursor.clone());
+    let table = handler_table(caller, &database, &name, &ctx)?;
+    let index = read.index.as_deref().map(|index| ordered_index(&table, index, &read.name)).transpose()?;
+    let key = match (&read.start, index) {
+        (HandlerStart::Key(_, values), Some(index)) => {
+            search_key(caller, values, &table, index, &ctx).await?
+        }
+        _ => Vec::new(),
+    };
+    let order = RowOrder::new(&table, index);
+    let position = cursor.as_ref().filter(|(previous, _)| *previous == order).map(|(_, position)| position);
+    let scan = Scan::new(&read.start, key, position);
+
+    let name = ObjectName { schema: Some(database), name };
+    let query = scan_query(read, name, index, &order, &scan);
+    let wanted = match query.limit.as_ref().map(|limit| &limit.count) {
+        Some(Expr::Literal(Literal::Int(count), _)) => *count,
+        _ => 1,
+    };
+    let request = StatementRequest {
+        text: ctx.text.clone(),
+        params: scan.key.clone(),
+        variable_types: Some(order.columns.iter().take(scan.key.len()).map(|c| c.ty.clone()).collect()),
+        // The plan belongs to this read, not to the statement's text.
+        program_plan: Some(Arc::default()),
+        ..StatementRequest::default()
+    };
+    let statement = Statement::Query(Box::new(query));
+    let QueryResult::Rows(result) = caller.run(&statement, &request).await? else {
+        return Err(Error::internal("a query returned no result set"));
+    };
+    let schema = Arc::clone(&result.schema);
+    let (batches, _reservation) = caller.runner().collect(result).await?;
+
+    let width = schema.len() - order.columns.len();
+    let last_row = batches.iter().rfind(|batch| batch.num_rows() > 0).map(|batch| {
+        let columns = batch.columns().iter().zip(&schema.columns).skip(width);
+        columns.map(|(array, column)| datum_at(array, &column.ty, batch.num_rows() - 1)).collect()
+    });
+    if wanted > 0 {
+        let count: u64 = batches.iter().map(|batch| batch.num_rows() as u64).sum();
+        caller.objects()?.handlers.get(&read.name)?.cursor =
+            Some((order, scan.end(last_row, count < wanted)));
+    }
+    let visible: Vec<usize> = (0..width).collect();
+    let batches = batches.iter().map(|batch| batch.project(&visible));
+    let batches =
+        batches.collect::<std::result::Result<_, _>>().map_err(|e| Error::internal(e.to_string()))?;
+    let schema = Schema::new(schema.columns[..width].to_vec());
+    Ok(caller.output_to_result(Output::Rows { schema, rows: ResultRows::Batches(batches) }, ctx))
+}
+
+/// Evaluates the values of a search. As in MySQL, they are converted as if they were stored in their columns.
+async fn search_key(
+    caller: &mut Caller<'_>,
+    values: &[Expr],
+    table: &TableInfo,
+    index: &IndexInfo,
+    ctx: &StatementContext,
+) -> Result<Vec<Datum>> {
+    if values.len() > index.columns.len() {
+        return Err(Error::TooManyKeyParts { max: index.columns.len() });
+    }
+    let wrong_arguments = || Error::WrongArguments { to: "HANDLER ... READ".to_owned() };
+    if values.iter().flat_map(Expr::column_names).any(|column| table.column(&column.name).is_some()) {
+        return Err(wrong_arguments());
+    }
+    let mut eval = ctx.eval.for_folding();
+    let mut key = Vec::with_capacity(values.len());
+    for (value, part) in values.iter().zip(&index.columns) {
+        let column = &table.columns[part.offset];
+        let (value, ty) = caller.evaluate_one(value, ctx).await?;
+        eval.on_bad_value = if column.ty.is_temporal() { OnBadValue::Fail } else { OnBadValue::Warn };
+        let slot = ColumnSlot { table: &table.name, column, row: 1 };
+        key.push(constraint::convert(&eval, value, &ty, slot).map_err(|_| wrong_arguments())?);
+    }
+    Ok(key)
 }
 
 /// Returns the index that a read follows. It must have one entry for each row.

@@ -13,8 +13,7 @@ use rutile_expr::types::FieldType;
 use rutile_parser::ast::{Program, VariableKind};
 
 use super::environment::EnvironmentCache;
-use crate::runner::program_plan::ProgramPlan;
-use crate::session::named_locks::SessionLocks;
+use crate::plan_cache::program::FragmentPlans;
 use crate::variables::SessionSettings;
 
 /// Maximum number of compiled programs of a session, which is MySQL's default for `stored_program_cache`.
@@ -48,7 +47,7 @@ pub(super) struct CompiledFragment {
     pub text: Bytes,
     /// The types of the fragment's parameters.
     pub types: Arc<[FieldType]>,
-    pub plan: Arc<ProgramPlan>,
+    pub plan: Arc<FragmentPlans>,
     pub scalar: Mutex<Option<Arc<BoundScalar>>>,
 }
 
@@ -106,18 +105,14 @@ impl Compiled {
     }
 }
 
-/// The programs that a session and its nested sessions have run.
-pub(in crate::session) struct ProgramCache {
+/// The programs that a session has run.
+#[derive(Default)]
+pub(crate) struct ProgramCache {
     /// By the address of the definition, which each entry keeps alive. A changed definition has another address.
     programs: Mutex<AHashMap<usize, Arc<Compiled>>>,
-    pub(super) named_locks: Arc<SessionLocks>,
 }
 
 impl ProgramCache {
-    pub fn new(named_locks: Arc<SessionLocks>) -> Arc<ProgramCache> {
-        Arc::new(ProgramCache { programs: Mutex::default(), named_locks })
-    }
-
     /// Returns the compiled form of a program. `table` is that of a trigger.
     pub(super) fn get(
         &self,

@@ -7,7 +7,8 @@ use rutile_expr::types::{Collation, Datum, FieldType};
 use rutile_parser::ast::{GetDiagnostics, Signal};
 use rutile_planner::context::StatementContext;
 
-use crate::session::Session;
+use super::call;
+use crate::commands::Caller;
 
 /// Maximum length of MESSAGE_TEXT and of the other information items, in characters.
 const MESSAGE_CHARS_MAX: usize = 128;
@@ -102,148 +103,143 @@ impl Diagnostics {
     }
 }
 
-impl Session {
-    /// Returns the conditions of the current diagnostics area.
-    pub(super) fn conditions(&self) -> Vec<Condition> {
-        let complete = |warning: Warning| {
-            let details = &self.programs.diagnostics.details;
-            let detail = details.iter().rfind(|other| {
-                (other.level, other.code, &other.message) == (warning.level, warning.code, &warning.message)
-            });
-            detail.cloned().unwrap_or_else(|| Condition::of_warning(warning))
-        };
-        self.frame.warnings.list().into_iter().map(complete).collect()
-    }
-
-    pub(super) fn add_condition(&mut self, condition: Condition) {
-        self.frame.warnings.push(condition.level, condition.code, condition.message.clone());
-        let details = &mut self.programs.diagnostics.details;
-        if details.len() == Diagnostics::DETAILS_MAX {
-            details.remove(0);
-        }
-        details.push(condition);
-    }
-
-    /// Adds a statement's error to the diagnostics area.
-    pub(in crate::session) fn add_error(&mut self, error: &Error) {
-        self.add_condition(Condition::of_error(error));
-    }
-
-    /// Clears the diagnostics area at the start of a program's statement.
-    pub(super) fn clear_conditions(&mut self) {
-        self.programs.diagnostics.clear_count += 1;
-        // `@@warning_count` refers to the previous statement.
-        let mut previous = self.frame.state.previous_warnings.lock();
-        if self.frame.warnings.count() > 0 || !previous.is_empty() {
-            *previous = self.frame.warnings.list();
-            self.frame.warnings.clear();
-        }
-    }
-
-    /// Saves the diagnostics area for a handler that is activated.
-    pub(super) fn stack_diagnostics(&mut self, handled: Condition) {
-        let (conditions, row_count) = (self.conditions(), self.frame.row_count);
-        let diagnostics = &mut self.programs.diagnostics;
-        diagnostics.stack.push(StackedArea {
-            conditions,
-            handled,
-            row_count,
-            clear_count: diagnostics.clear_count,
+/// Returns the conditions of the current diagnostics area.
+pub(super) fn conditions(caller: &Caller<'_>) -> Vec<Condition> {
+    let complete = |warning: Warning| {
+        let details = &caller.programs.diagnostics.details;
+        let detail = details.iter().rfind(|other| {
+            (other.level, other.code, &other.message) == (warning.level, warning.code, &warning.message)
         });
-    }
+        detail.cloned().unwrap_or_else(|| Condition::of_warning(warning))
+    };
+    caller.frame.warnings.list().into_iter().map(complete).collect()
+}
 
-    /// Discards the conditions that the innermost handler has handled. Those that its body raised last remain.
-    pub(super) fn unstack_diagnostics(&mut self) {
-        let diagnostics = &mut self.programs.diagnostics;
-        if diagnostics.stack.pop().is_some_and(|area| area.clear_count == diagnostics.clear_count) {
-            self.frame.warnings.clear();
+pub(super) fn add_condition(caller: &mut Caller<'_>, condition: Condition) {
+    caller.frame.warnings.push(condition.level, condition.code, condition.message.clone());
+    let details = &mut caller.programs.diagnostics.details;
+    if details.len() == Diagnostics::DETAILS_MAX {
+        details.remove(0);
+    }
+    details.push(condition);
+}
+
+/// Adds a statement's error to the diagnostics area.
+pub(crate) fn add_error(caller: &mut Caller<'_>, error: &Error) {
+    add_condition(caller, Condition::of_error(error));
+}
+
+/// Clears the diagnostics area at the start of a program's statement.
+pub(super) fn clear_conditions(caller: &mut Caller<'_>) {
+    caller.programs.diagnostics.clear_count += 1;
+    // `@@warning_count` refers to the previous statement.
+    let mut previous = caller.frame.state.previous_warnings.lock();
+    if caller.frame.warnings.count() > 0 || !previous.is_empty() {
+        *previous = caller.frame.warnings.list();
+        caller.frame.warnings.clear();
+    }
+}
+
+/// Saves the diagnostics area for a handler that is activated.
+pub(super) fn stack_diagnostics(caller: &mut Caller<'_>, handled: Condition) {
+    let (conditions, row_count) = (conditions(caller), caller.frame.row_count);
+    let diagnostics = &mut caller.programs.diagnostics;
+    diagnostics.stack.push(StackedArea {
+        conditions,
+        handled,
+        row_count,
+        clear_count: diagnostics.clear_count,
+    });
+}
+
+/// Discards the conditions that the innermost handler has handled. Those that its body raised last remain.
+pub(super) fn unstack_diagnostics(caller: &mut Caller<'_>) {
+    let diagnostics = &mut caller.programs.diagnostics;
+    if diagnostics.stack.pop().is_some_and(|area| area.clear_count == diagnostics.clear_count) {
+        caller.frame.warnings.clear();
+    }
+}
+
+/// Runs SIGNAL or RESIGNAL.
+pub(crate) async fn signal(caller: &mut Caller<'_>, signal: &Signal, ctx: &StatementContext) -> Result<()> {
+    let (mut earlier, mut base) = (Vec::new(), None);
+    if signal.is_resignal {
+        let area = caller.programs.diagnostics.stack.last().ok_or(Error::ResignalWithoutHandler)?;
+        (earlier, base) = (area.conditions.clone(), Some(area.handled.clone()));
+        if let Some(position) =
+            earlier.iter().rposition(|other| *other == area.handled).filter(|_| signal.sql_state.is_none())
+        {
+            earlier.remove(position);
         }
     }
+    let mut condition = match (&signal.sql_state, base) {
+        (None, base) => base.ok_or(Error::ResignalWithoutHandler)?,
+        (Some(state), base) => {
+            let (level, unhandled) = match &state[..2] {
+                "01" => (WarningLevel::Warning, Error::SignalWarning),
+                "02" => (WarningLevel::Error, Error::SignalNotFound),
+                _ => (WarningLevel::Error, Error::SignalException),
+            };
+            let default = || (unhandled.to_string(), None);
+            let (message, items) = base.map_or_else(default, |base| (base.message, base.items));
+            Condition {
+                level,
+                code: unhandled.code(),
+                state: state.clone(),
+                message,
+                items: Some(items.unwrap_or_default()),
+            }
+        }
+    };
+    let values = call::evaluate_arguments(caller, signal.items.iter().map(|(_, value)| value), ctx).await?;
+    earlier.into_iter().for_each(|condition| add_condition(caller, condition));
+    for ((item, _), (value, ty)) in signal.items.iter().zip(values) {
+        set_item(&mut condition, item, value, &ty, ctx)?;
+    }
+    if condition.level != WarningLevel::Error {
+        add_condition(caller, condition.clone());
+        let conditions = conditions(caller);
+        if let Some(area) = caller.programs.diagnostics.stack.last_mut().filter(|_| signal.is_resignal) {
+            (area.conditions, area.handled) = (conditions, condition);
+            caller.programs.diagnostics.clear_count += 1;
+        }
+        return Ok(());
+    }
+    let Condition { code, state, message, items, .. } = condition;
+    Err(Error::Signal { code, state, message, items: items.unwrap_or_default() })
+}
 
-    /// Runs SIGNAL or RESIGNAL.
-    pub(in crate::session) async fn signal(&mut self, signal: &Signal, ctx: &StatementContext) -> Result<()> {
-        let (mut earlier, mut base) = (Vec::new(), None);
-        if signal.is_resignal {
-            let area = self.programs.diagnostics.stack.last().ok_or(Error::ResignalWithoutHandler)?;
-            (earlier, base) = (area.conditions.clone(), Some(area.handled.clone()));
-            if let Some(position) = earlier
-                .iter()
-                .rposition(|other| *other == area.handled)
-                .filter(|_| signal.sql_state.is_none())
-            {
-                earlier.remove(position);
-            }
-        }
-        let mut condition = match (&signal.sql_state, base) {
-            (None, base) => base.ok_or(Error::ResignalWithoutHandler)?,
-            (Some(state), base) => {
-                let (level, unhandled) = match &state[..2] {
-                    "01" => (WarningLevel::Warning, Error::SignalWarning),
-                    "02" => (WarningLevel::Error, Error::SignalNotFound),
-                    _ => (WarningLevel::Error, Error::SignalException),
-                };
-                let default = || (unhandled.to_string(), None);
-                let (message, items) = base.map_or_else(default, |base| (base.message, base.items));
-                Condition {
-                    level,
-                    code: unhandled.code(),
-                    state: state.clone(),
-                    message,
-                    items: Some(items.unwrap_or_default()),
-                }
-            }
-        };
-        let values = self.evaluate_arguments(signal.items.iter().map(|(_, value)| value), ctx).await?;
-        earlier.into_iter().for_each(|condition| self.add_condition(condition));
-        for ((item, _), (value, ty)) in signal.items.iter().zip(values) {
-            set_item(&mut condition, item, value, &ty, ctx)?;
-        }
-        if condition.level != WarningLevel::Error {
-            self.add_condition(condition.clone());
-            let conditions = self.conditions();
-            if let Some(area) = self.programs.diagnostics.stack.last_mut().filter(|_| signal.is_resignal) {
-                (area.conditions, area.handled) = (conditions, condition);
-                self.programs.diagnostics.clear_count += 1;
-            }
+/// Runs GET DIAGNOSTICS. An invalid condition number adds a condition instead of failing.
+pub(crate) async fn get_diagnostics(
+    caller: &mut Caller<'_>,
+    get: &GetDiagnostics,
+    ctx: &StatementContext,
+) -> Result<()> {
+    let (conditions, row_count) = match caller.programs.diagnostics.stack.last() {
+        _ if !get.is_stacked => (conditions(caller), caller.frame.row_count),
+        Some(area) => (area.conditions.clone(), area.row_count),
+        None => return Err(Error::StackedDiagnosticsWithoutHandler),
+    };
+    let mut condition = None;
+    if let Some((number, ty)) = call::evaluate_arguments(caller, get.condition.iter(), ctx).await?.pop() {
+        let number =
+            convert(number, &ty, &FieldType::bigint(), ctx).as_u64().and_then(|number| number.checked_sub(1));
+        condition = number.and_then(|index| conditions.get(index as usize));
+        if condition.is_none() {
+            add_error(caller, &Error::InvalidConditionNumber);
             return Ok(());
         }
-        let Condition { code, state, message, items, .. } = condition;
-        Err(Error::Signal { code, state, message, items: items.unwrap_or_default() })
     }
-
-    /// Runs GET DIAGNOSTICS. An invalid condition number adds a condition instead of failing.
-    pub(in crate::session) async fn get_diagnostics(
-        &mut self,
-        get: &GetDiagnostics,
-        ctx: &StatementContext,
-    ) -> Result<()> {
-        let (conditions, row_count) = match self.programs.diagnostics.stack.last() {
-            _ if !get.is_stacked => (self.conditions(), self.frame.row_count),
-            Some(area) => (area.conditions.clone(), area.row_count),
-            None => return Err(Error::StackedDiagnosticsWithoutHandler),
+    for (target, item) in &get.items {
+        let value = match (condition, *item) {
+            (Some(condition), item) => condition.item(item),
+            (None, "NUMBER") => Datum::Int(conditions.len() as i64),
+            (None, _) => Datum::Int(row_count),
         };
-        let mut condition = None;
-        if let Some((number, ty)) = self.evaluate_arguments(get.condition.iter(), ctx).await?.pop() {
-            let number = convert(number, &ty, &FieldType::bigint(), ctx)
-                .as_u64()
-                .and_then(|number| number.checked_sub(1));
-            condition = number.and_then(|index| conditions.get(index as usize));
-            if condition.is_none() {
-                self.add_error(&Error::InvalidConditionNumber);
-                return Ok(());
-            }
-        }
-        for (target, item) in &get.items {
-            let value = match (condition, *item) {
-                (Some(condition), item) => condition.item(item),
-                (None, "NUMBER") => Datum::Int(conditions.len() as i64),
-                (None, _) => Datum::Int(row_count),
-            };
-            let ty = rutile_expr::expr::eval::infer_type(&value);
-            self.frame.assign(target, value, ty);
-        }
-        Ok(())
+        let ty = rutile_expr::expr::eval::infer_type(&value);
+        caller.frame.assign(target, value, ty);
     }
+    Ok(())
 }
 
 /// Converts a value without raising a condition.

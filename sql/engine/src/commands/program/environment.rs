@@ -1,22 +1,20 @@
 //! The environment of a running program: its definer's privileges, its database, and the `sql_mode` and character
 //! set with which it was created.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rutile_auth::{AccountName, Privileges, SecurityContext};
+use rutile_auth::{AccountName, Privileges};
 use rutile_catalog::model::ProgramKind;
 use rutile_error::{Error, Result};
 use rutile_executor::system_tables::programs::can_read_routine;
 use rutile_expr::SqlMode;
-use rutile_expr::context::ConnectionInfo;
 use rutile_expr::types::Collation;
 use rutile_parser::ast::VariableKind;
 
 use super::compiled::Compiled;
 use crate::runner::state::SessionState;
-use crate::session::Session;
+use crate::runner::{Frame, Identity};
 use crate::variables::{SessionSettings, VariableValue};
 
 /// Maximum number of programs that are active at once in a connection. It bounds the stack.
@@ -40,23 +38,6 @@ struct SettingsSwitch {
     inner: (Arc<SessionSettings>, ProgramVariables),
 }
 
-/// An account with its active roles and their privileges.
-#[derive(Clone)]
-struct Identity {
-    account: AccountName,
-    roles: BTreeSet<AccountName>,
-    access: Arc<SecurityContext>,
-}
-
-impl Identity {
-    /// Exchanges this identity with the session's.
-    fn swap(&mut self, state: &SessionState) {
-        std::mem::swap(&mut self.account, &mut *state.account.write());
-        std::mem::swap(&mut self.roles, &mut *state.roles.write());
-        std::mem::swap(&mut self.access, &mut *state.security_context.write());
-    }
-}
-
 /// The parts of a program's environment that are expensive to derive, as of its last run.
 #[derive(Default)]
 pub(super) struct EnvironmentCache {
@@ -65,19 +46,15 @@ pub(super) struct EnvironmentCache {
     definer: Mutex<Option<(i64, Arc<Identity>)>>,
 }
 
-/// Restores the session's account and settings when it is dropped, also if the statement is cancelled.
-struct Restore {
+/// Restores the session's settings when it is dropped, also if the statement is cancelled.
+pub(super) struct RestoreSettings {
     state: Arc<SessionState>,
-    identity: Option<Identity>,
     settings: Arc<SessionSettings>,
     switch: Option<Arc<SettingsSwitch>>,
 }
 
-impl Drop for Restore {
+impl Drop for RestoreSettings {
     fn drop(&mut self) {
-        if let Some(identity) = &mut self.identity {
-            identity.swap(&self.state);
-        }
         let mut variables = self.state.variables.write();
         match &self.switch {
             _ if Arc::ptr_eq(&variables.derived, &self.settings) => {}
@@ -94,159 +71,148 @@ fn variables_of(settings: &SessionSettings) -> ProgramVariables {
     program_variables(settings.sql_mode, settings.client_charset.name(), settings.connection_collation)
 }
 
-/// The caller's environment, for [`Session::leave_program`].
-pub(super) struct CallerEnvironment {
-    _restore: Restore,
-    names: Option<(Option<String>, Arc<ConnectionInfo>)>,
-    hides_statements: bool,
+/// The frame of a running program.
+pub(super) struct ProgramFrame {
+    pub frame: Frame,
+    has_own_identity: bool,
+    has_own_database: bool,
+    _restore: RestoreSettings,
 }
 
-impl Session {
-    /// Switches to a program's environment. `invoker` is the definer of the view that calls it, if any.
+impl ProgramFrame {
+    /// Creates the frame of a program that `caller` runs, and applies its settings. `invoker` is the definer of the view
+    /// that calls it, if any.
     ///
     /// # Errors
     ///
     /// Fails if the recursion is not allowed, or the definer does not exist or may not run the program.
-    pub(super) fn enter_program(
-        &mut self,
+    pub fn push(
+        caller: &Frame,
         compiled: &Compiled,
         invoker: Option<&(String, String)>,
-    ) -> Result<CallerEnvironment> {
-        self.check_recursion(compiled)?;
-        let state = Arc::clone(&self.frame.state);
+    ) -> Result<ProgramFrame> {
+        check_recursion(caller, compiled)?;
         let identity = match invoker {
-            _ if self.instance.config.skip_grant_tables => None,
+            _ if caller.instance().config.skip_grant_tables => None,
             _ if compiled.definition.routine().is_none_or(|routine| !routine.by_invoker) => {
-                Some(self.definer(compiled)?)
+                Some(definer(caller, compiled)?)
             }
-            invoker => invoker.map(|invoker| self.identity(invoker).map(Arc::new)).transpose()?,
+            invoker => invoker.map(|invoker| identity(caller, invoker)).transpose()?,
         };
-        let differs = |identity: &Arc<Identity>| {
-            identity.account != *state.account.read() || identity.roles != *state.roles.read()
-        };
-        let (settings, hides_statements) = (self.settings(), self.frame.hides_statements);
-        self.frame.hides_statements |=
-            settings.traces_plans && !can_read_routine(&state.security_context(), &compiled.definition);
-        let mut identity = identity.filter(differs).map(|identity| Identity::clone(&identity));
-        if let Some(identity) = &mut identity {
-            identity.swap(&state);
+        let identity = identity
+            .filter(|own| own.account != caller.identity.account || own.roles != caller.identity.roles);
+        let has_own_identity = identity.is_some();
+        let has_own_database = caller.database.as_ref() != Some(&compiled.database);
+        let (mut frame, settings) = (caller.child(), caller.settings());
+        frame.call_stack.push(Arc::clone(&compiled.definition));
+        frame.hides_statements |= settings.traces_plans
+            && !can_read_routine(&caller.identity.security_context(), &compiled.definition);
+        if has_own_identity || has_own_database {
+            frame.identity = identity.unwrap_or(frame.identity);
+            frame.set_database(Some(compiled.database.clone()));
         }
-        let mut names = None;
-        if identity.is_some() || self.frame.database.as_deref() != Some(&compiled.database) {
-            names =
-                Some((self.frame.database.replace(compiled.database.clone()), Arc::clone(&self.frame.info)));
-            self.refresh_connection_info();
-        }
-        let switch = switch_settings(compiled, &state, &settings);
-        self.frame.call_stack.push(Arc::clone(&compiled.definition));
-        Ok(CallerEnvironment {
-            _restore: Restore { state, identity, settings, switch },
-            names,
-            hides_statements,
-        })
+        let switch = switch_settings(compiled, &caller.state, &settings);
+        let _restore = RestoreSettings { state: Arc::clone(&caller.state), settings, switch };
+        Ok(ProgramFrame { frame, has_own_identity, has_own_database, _restore })
     }
 
-    /// Returns to the environment of a program's caller.
-    pub(super) fn leave_program(&mut self, caller: CallerEnvironment) {
-        self.frame.call_stack.pop();
-        self.frame.hides_statements = caller.hides_statements;
-        if let Some(names) = caller.names {
-            (self.frame.database, self.frame.info) = names;
+    /// Passes on to the caller what the program's statements have changed. As in MySQL, that includes the roles and the default
+    /// database if the program had those of its caller.
+    pub fn pop(self, caller: &mut Frame) {
+        let frame = self.frame;
+        (caller.found_rows, caller.row_count) = (frame.found_rows, frame.row_count);
+        caller.writes_hot_row = frame.writes_hot_row;
+        if !self.has_own_identity && !Arc::ptr_eq(&caller.identity, &frame.identity) {
+            caller.set_identity(frame.identity);
+        }
+        if !self.has_own_database && caller.database != frame.database {
+            caller.set_database(frame.database);
         }
     }
+}
 
-    fn check_recursion(&self, compiled: &Compiled) -> Result<()> {
-        let (stack, definition) = (&self.frame.call_stack, &compiled.definition);
-        if stack.len() >= DEPTH_MAX {
-            return Err(Error::TooDeep);
-        }
-        let depth = stack.iter().filter(|active| Arc::ptr_eq(active, definition)).count() as u64;
-        if depth == 0 {
-            return Ok(());
-        }
-        if definition.kind() != ProgramKind::Procedure {
-            return Err(Error::RecursiveFunction);
-        }
-        let limit = self.frame.state.value(None, "max_sp_recursion_depth")?.as_u64();
-        if depth > limit {
-            Err(Error::RecursionLimit { limit, name: definition.name.clone() })
-        } else {
-            Ok(())
-        }
+fn check_recursion(frame: &Frame, compiled: &Compiled) -> Result<()> {
+    let (stack, definition) = (&frame.call_stack, &compiled.definition);
+    if stack.len() >= DEPTH_MAX {
+        return Err(Error::TooDeep);
     }
-
-    /// Checks that a trigger's definer may update a column of NEW that it has assigned. An OUT argument is not known to
-    /// be assigned in advance.
-    pub(super) fn check_assigned_column(&self, compiled: &Compiled, slot: usize) -> Result<()> {
-        let variable = &compiled.program.variables[slot];
-        match (&compiled.table, &variable.kind) {
-            (Some((table, ..)), VariableKind::NewColumn { is_assigned: false, .. })
-                if !self.instance.config.skip_grant_tables =>
-            {
-                let columns = std::iter::once(variable.name.as_str());
-                self.definer(compiled)?.access.check_columns(
-                    Privileges::UPDATE,
-                    &compiled.database,
-                    table,
-                    columns,
-                )
-            }
-            _ => Ok(()),
-        }
+    let depth = stack.iter().filter(|active| Arc::ptr_eq(active, definition)).count() as u64;
+    if depth == 0 {
+        return Ok(());
     }
-
-    /// Returns an account with its default roles.
-    fn identity(&self, (user, host): &(String, String)) -> Result<Identity> {
-        let schema = self.instance.catalog.snapshot();
-        let account = schema.accounts().resolve_definer(&AccountName::new(user, host));
-        let account =
-            account.ok_or_else(|| Error::NoSuchDefiner { user: user.clone(), host: host.clone() })?;
-        Ok(Identity {
-            account: account.name.clone(),
-            roles: account.default_roles.iter().cloned().collect(),
-            access: Arc::new(schema.accounts().security_context(&account.name)),
-        })
+    if definition.kind() != ProgramKind::Procedure {
+        return Err(Error::RecursiveFunction);
     }
+    let limit = frame.state.value(None, "max_sp_recursion_depth")?.as_u64();
+    if depth > limit { Err(Error::RecursionLimit { limit, name: definition.name.clone() }) } else { Ok(()) }
+}
 
-    /// Returns a program's definer, after checking that it may run the program.
-    fn definer(&self, compiled: &Compiled) -> Result<Arc<Identity>> {
-        let (version, mut cached) =
-            (self.instance.catalog.accounts_version(), compiled.environment.definer.lock());
-        if let Some((_, identity)) = cached.as_ref().filter(|(checked, _)| *checked == version) {
-            return Ok(Arc::clone(identity));
+/// Checks that a trigger's definer may update a column of NEW that it has assigned. An OUT argument is not known to
+/// be assigned in advance.
+pub(super) fn check_assigned_column(frame: &Frame, compiled: &Compiled, slot: usize) -> Result<()> {
+    let variable = &compiled.program.variables[slot];
+    match (&compiled.table, &variable.kind) {
+        (Some((table, ..)), VariableKind::NewColumn { is_assigned: false, .. })
+            if !frame.instance().config.skip_grant_tables =>
+        {
+            let columns = std::iter::once(variable.name.as_str());
+            definer(frame, compiled)?.security_context().check_columns(
+                Privileges::UPDATE,
+                &compiled.database,
+                table,
+                columns,
+            )
         }
-        let (definition, database) = (&compiled.definition, &compiled.database);
-        let identity = Arc::new(self.identity(&definition.definer)?);
-        let access = &identity.access;
-        match (&compiled.table, definition.kind()) {
-            (Some((table, ..)), _) => {
-                access.check_table(Privileges::TRIGGER, database, table)?;
-                for variable in &compiled.program.variables {
-                    let (is_read, is_assigned) = match variable.kind {
-                        VariableKind::NewColumn { is_read, is_assigned } => (is_read, is_assigned),
-                        VariableKind::OldColumn => (true, false),
-                        _ => continue,
-                    };
-                    for (privilege, is_needed) in
-                        [(Privileges::UPDATE, is_assigned), (Privileges::SELECT, is_read)]
-                    {
-                        if is_needed {
-                            access.check_columns(
-                                privilege,
-                                database,
-                                table,
-                                std::iter::once(variable.name.as_str()),
-                            )?;
-                        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns an account with its default roles.
+fn identity(frame: &Frame, (user, host): &(String, String)) -> Result<Arc<Identity>> {
+    let schema = frame.instance().catalog.snapshot();
+    let account = schema.accounts().resolve_definer(&AccountName::new(user, host));
+    let account = account.ok_or_else(|| Error::NoSuchDefiner { user: user.clone(), host: host.clone() })?;
+    Ok(Identity::of_definer(&frame.state, account, schema.accounts()))
+}
+
+/// Returns a program's definer, after checking that it may run the program.
+fn definer(frame: &Frame, compiled: &Compiled) -> Result<Arc<Identity>> {
+    let (version, mut cached) =
+        (frame.instance().catalog.accounts_version(), compiled.environment.definer.lock());
+    if let Some((_, identity)) = cached.as_ref().filter(|(checked, _)| *checked == version) {
+        return Ok(Arc::clone(identity));
+    }
+    let (definition, database) = (&compiled.definition, &compiled.database);
+    let identity = identity(frame, &definition.definer)?;
+    let access = identity.security_context();
+    match (&compiled.table, definition.kind()) {
+        (Some((table, ..)), _) => {
+            access.check_table(Privileges::TRIGGER, database, table)?;
+            for variable in &compiled.program.variables {
+                let (is_read, is_assigned) = match variable.kind {
+                    VariableKind::NewColumn { is_read, is_assigned } => (is_read, is_assigned),
+                    VariableKind::OldColumn => (true, false),
+                    _ => continue,
+                };
+                for (privilege, is_needed) in
+                    [(Privileges::UPDATE, is_assigned), (Privileges::SELECT, is_read)]
+                {
+                    if is_needed {
+                        access.check_columns(
+                            privilege,
+                            database,
+                            table,
+                            std::iter::once(variable.name.as_str()),
+                        )?;
                     }
                 }
             }
-            (None, ProgramKind::Event) => access.check_database(Privileges::EVENT, database)?,
-            (None, kind) => access.check_routine(Privileges::EXECUTE, kind, database, &definition.name)?,
         }
-        *cached = Some((version, Arc::clone(&identity)));
-        Ok(identity)
+        (None, ProgramKind::Event) => access.check_database(Privileges::EVENT, database)?,
+        (None, kind) => access.check_routine(Privileges::EXECUTE, kind, database, &definition.name)?,
     }
+    *cached = Some((version, Arc::clone(&identity)));
+    Ok(identity)
 }
 
 /// Applies a program's settings if they differ from the `current` ones.

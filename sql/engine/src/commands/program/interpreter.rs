@@ -16,13 +16,17 @@ use rutile_parser::ast::{BodyKind, ConditionValue, Handler, Operation, Statement
 use rutile_planner::binder::bind_scalar;
 use rutile_planner::context::{ResultRows, StatementContext};
 use rutile_planner::plan::SchemaRef;
-use tokio_util::sync::CancellationToken;
 
 use super::compiled::{BoundScalar, Compiled};
+use super::diagnostics;
 use super::diagnostics::Condition;
+use super::environment::ProgramFrame;
 use super::{ProcedureResult, ResultSink};
+use crate::commands::dispatch;
+use crate::commands::outcome::status_flags;
+use crate::commands::{Caller, QueryResult, is_diagnostic};
+use crate::runner::StatementRequest;
 use crate::runner::{Outcome, ResultSet, StatementState};
-use crate::session::{QueryResult, Session, StatementRequest, is_diagnostic};
 use crate::variables::SessionSettings;
 
 /// Number of instructions after which other tasks get a turn.
@@ -72,7 +76,6 @@ pub(super) struct Activation<'a> {
     handlers: Vec<ActiveHandler<'a>>,
     /// Memory of the large values among the variables.
     reservation: Option<Reservation>,
-    cancel: &'a CancellationToken,
 }
 
 /// The effect of an instruction on the flow of control.
@@ -83,7 +86,7 @@ enum Flow {
 }
 
 impl<'a> Activation<'a> {
-    pub fn new(compiled: &'a Compiled, cancel: &'a CancellationToken) -> Activation<'a> {
+    pub fn new(compiled: &'a Compiled) -> Activation<'a> {
         Activation {
             compiled,
             values: vec![Datum::Null; compiled.types.len()],
@@ -91,7 +94,6 @@ impl<'a> Activation<'a> {
             cursors: compiled.program.cursors.iter().map(|_| None).collect(),
             handlers: Vec::new(),
             reservation: None,
-            cancel,
         }
     }
 
@@ -172,372 +174,383 @@ impl<'a> Activation<'a> {
     }
 }
 
-impl Session {
-    /// Runs a program in its environment. Returns the value of RETURN, if the program reaches one.
-    pub(super) fn run_program<'a>(
-        &'a mut self,
-        activation: &'a mut Activation<'_>,
-        invoker: Option<&'a (String, String)>,
-    ) -> BoxFuture<'a, Result<Option<Datum>>> {
-        Box::pin(async move {
-            let caller = self.enter_program(activation.compiled, invoker)?;
-            let stacked = self.programs.diagnostics.depth();
-            let result = self.interpret(activation).await;
-            self.programs.diagnostics.truncate(stacked);
-            self.leave_program(caller);
-            result
-        })
-    }
+/// Runs a program in its environment. Returns the value of RETURN, if the program reaches one.
+pub(super) fn run_program<'a>(
+    caller: &'a mut Caller<'_>,
+    activation: &'a mut Activation<'_>,
+    invoker: Option<&'a (String, String)>,
+) -> BoxFuture<'a, Result<Option<Datum>>> {
+    Box::pin(async move {
+        let mut program = ProgramFrame::push(caller.frame, activation.compiled, invoker)?;
+        let stacked = caller.programs.diagnostics.depth();
+        let result = interpret(&mut caller.in_frame(&mut program.frame), activation).await;
+        caller.programs.diagnostics.truncate(stacked);
+        program.pop(caller.frame);
+        result
+    })
+}
 
-    async fn interpret(&mut self, activation: &mut Activation<'_>) -> Result<Option<Datum>> {
-        let (mut position, mut executed) = (0, 0_u32);
-        loop {
-            let Some(instruction) = activation.compiled.program.instructions.get(position) else {
-                return Ok(None);
-            };
-            executed = executed.wrapping_add(1);
-            let yields = executed.is_multiple_of(INSTRUCTIONS_PER_YIELD);
-            if self.connection.killed.load(Ordering::Relaxed) || (yields && activation.cancel.is_cancelled())
-            {
-                return Err(Error::QueryInterrupted);
-            }
-            if yields {
-                tokio::task::yield_now().await;
-            }
-            let mut inherited = None;
-            let result = match &instruction.operation {
-                Operation::Jump { target } => Ok(Flow::Jump(*target)),
-                Operation::EndHandler => Ok(Flow::Jump(self.end_handler(activation))),
-                operation => {
-                    inherited = Some(self.begin_instruction(operation, activation.compiled));
-                    self.run_operation(operation, activation).await
-                }
-            };
-            let raises =
-                result.is_err() || inherited.is_some_and(|count| self.frame.warnings.count() > count);
-            if raises
-                && let Some((handler, block_end)) =
-                    self.activate_handler(activation, instruction.scope, &result, inherited)
-            {
-                let next = match (&instruction.operation, &result) {
-                    (_, Ok(Flow::Jump(target))) => *target,
-                    (Operation::JumpUnless { end, .. } | Operation::Switch { end, .. }, Err(_)) => *end,
-                    _ => position + 1,
-                };
-                activation
-                    .handlers
-                    .push(ActiveHandler { handler, resume: if handler.is_exit { block_end } else { next } });
-                position = handler.body.start;
-                continue;
-            }
-            // After KILL no handler runs, but the client must not see an error that one would have caught.
-            if let Err(error) = &result
-                && activation.cancel.is_cancelled()
-                && !self.txn.is_undetermined
-                && activation.find_handler(instruction.scope, &Condition::of_error(error)).is_some()
-            {
-                return Err(Error::QueryInterrupted);
-            }
-            position = match result? {
-                Flow::Next => position + 1,
-                Flow::Jump(target) => target,
-                Flow::Return(value) => return Ok(Some(value)),
-            };
-        }
-    }
-
-    /// Clears the diagnostics area, unless the operation reads it. Returns the number of conditions that remain.
-    fn begin_instruction(&mut self, operation: &Operation, compiled: &Compiled) -> u64 {
-        match operation {
-            Operation::Execute { fragment }
-                if is_diagnostic(&compiled.program.fragments[*fragment].statement) =>
-            {
-                *self.frame.state.previous_warnings.lock() = self.frame.warnings.list();
-            }
-            Operation::DeclareCursor { .. } => {}
-            _ => self.clear_conditions(),
-        }
-        self.frame.warnings.count()
-    }
-
-    /// Finds the handler for an instruction's error or else for its last new warning that has one, and stacks the
-    /// diagnostics area for it.
-    fn activate_handler<'a>(
-        &mut self,
-        activation: &Activation<'a>,
-        scope: usize,
-        result: &Result<Flow>,
-        inherited: Option<u64>,
-    ) -> Option<(&'a Handler, usize)> {
-        let conditions = match result {
-            _ if scope == 0 => return None,
-            Ok(Flow::Return(_)) => return None,
-            Err(error) if self.is_fatal(error, activation.cancel) => return None,
-            Err(error) => vec![Condition::of_error(error)],
-            Ok(_) => self.conditions().into_iter().skip(inherited.unwrap_or(0) as usize).collect(),
+async fn interpret(caller: &mut Caller<'_>, activation: &mut Activation<'_>) -> Result<Option<Datum>> {
+    let (mut position, mut executed) = (0, 0_u32);
+    loop {
+        let Some(instruction) = activation.compiled.program.instructions.get(position) else {
+            return Ok(None);
         };
-        let handled = |condition: Condition| Some((activation.find_handler(scope, &condition)?, condition));
-        let (found, condition) = conditions.into_iter().rev().find_map(handled)?;
-        if result.is_err() {
-            self.add_condition(condition.clone());
-        }
-        self.stack_diagnostics(condition);
-        Some(found)
-    }
-
-    /// Returns whether no handler may catch an error.
-    fn is_fatal(&self, error: &Error, cancel: &CancellationToken) -> bool {
-        let ends_transaction = matches!(error, Error::Deadlock | Error::LockLost);
-        cancel.is_cancelled()
-            || self.txn.is_undetermined
-            || (ends_transaction && self.frame.invocation.is_some())
-    }
-
-    /// Ends the innermost handler, and the handlers that it leaves. Returns the next instruction.
-    fn end_handler(&mut self, activation: &mut Activation<'_>) -> usize {
-        let Some(ActiveHandler { resume, .. }) = activation.handlers.pop() else { return usize::MAX };
-        self.unstack_diagnostics();
-        while activation.handlers.pop_if(|outer| !outer.handler.body.contains(&resume)).is_some() {
-            self.unstack_diagnostics();
-        }
-        resume
-    }
-
-    async fn run_operation(
-        &mut self,
-        operation: &Operation,
-        activation: &mut Activation<'_>,
-    ) -> Result<Flow> {
-        match operation {
-            Operation::Set { slot, fragment: None } => activation.values[*slot] = Datum::Null,
-            Operation::Set { slot, fragment: Some(fragment) } => {
-                let store = |activation: &mut Activation<'_>, eval: &EvalContext, value, ty: &FieldType| {
-                    activation.store(eval, *slot, value, ty)
-                };
-                if let Err(error) = self.with_value(activation, *fragment, true, store).await {
-                    // MySQL sets the variable to NULL, unless it failed to open the expression's tables.
-                    if !matches!(error.code(), 1142 | 1146) {
-                        let ty = &activation.compiled.types[*slot];
-                        activation.store(self.assignment_context(), *slot, Datum::Null, ty)?;
-                    }
-                    return Err(error);
-                }
-            }
-            Operation::JumpUnless { fragment, target, .. } => {
-                let truth = self.with_value(activation, *fragment, false, |_, eval, value, ty| {
-                    Ok(convert::to_bool(eval, &value, ty)?)
-                });
-                if truth.await? != Some(true) {
-                    return Ok(Flow::Jump(*target));
-                }
-            }
-            Operation::Switch { fragment, targets, .. } => {
-                let branch = self
-                    .with_value(activation, *fragment, false, |_, _, value, _| Ok(value.as_u64()))
-                    .await?;
-                return branch.map(|branch| Flow::Jump(targets[branch as usize])).ok_or(Error::CaseNotFound);
-            }
-            Operation::Return { fragment } => {
-                let definition = &activation.compiled.definition;
-                let returns = definition.routine().and_then(|routine| routine.returns.as_ref());
-                let field_type = returns.ok_or(Error::ReturnOutsideFunction)?;
-                let target = AssignTarget { column: &definition.name, row: 1, field_type };
-                let value = self.with_value(activation, *fragment, true, |_, eval, value, ty| {
-                    Ok(assign(eval, value, ty, &target)?)
-                });
-                return value.await.map(Flow::Return);
-            }
-            Operation::Execute { fragment } => Box::pin(self.execute_fragment(activation, *fragment)).await?,
-            Operation::DeclareCursor { cursor } => activation.cursors[*cursor] = None,
-            Operation::Open { cursor } => Box::pin(self.open_program_cursor(activation, *cursor)).await?,
-            Operation::Fetch { cursor, slots } => {
-                let mut open = activation.cursors[*cursor].take().ok_or(Error::CursorNotOpen)?;
-                let fetched = open.fetch(slots, activation, &self.scalar_contexts().strict);
-                activation.cursors[*cursor] = Some(open);
-                fetched?;
-            }
-            Operation::Close { cursor } => {
-                drop(activation.cursors[*cursor].take().ok_or(Error::CursorNotOpen)?)
-            }
-            Operation::Jump { .. } | Operation::EndHandler => {}
-        }
-        Ok(Flow::Next)
-    }
-
-    /// Returns evaluation contexts that match the current settings.
-    fn scalar_contexts(&mut self) -> &ScalarContexts {
-        let is_current = self.programs.contexts.as_ref().is_some_and(|contexts| {
-            Arc::ptr_eq(&contexts.settings, &self.frame.state.variables.read().derived)
-                && Arc::ptr_eq(&contexts.strict.warnings, &self.frame.warnings)
-        });
-        if !is_current {
-            let eval = |strict| Arc::clone(&self.bare_context(strict).eval);
-            self.programs.contexts =
-                Some(ScalarContexts { settings: self.settings(), lenient: eval(false), strict: eval(true) });
-        }
-        self.programs.contexts.as_ref().expect("the contexts were just created")
-    }
-
-    /// Returns the context in which values are assigned to variables.
-    pub(super) fn assignment_context(&mut self) -> &EvalContext {
-        &self.scalar_contexts().strict
-    }
-
-    fn bare_context(&self, strict: bool) -> Arc<StatementContext> {
-        self.statement_context(&StatementRequest::default(), strict, CancellationToken::new())
-    }
-
-    /// Evaluates the expression of a fragment, and passes its value and type to `consume`. An expression that needs
-    /// no plan is evaluated directly on the variables.
-    async fn with_value<T>(
-        &mut self,
-        activation: &mut Activation<'_>,
-        index: usize,
-        is_assigned: bool,
-        consume: impl FnOnce(&mut Activation<'_>, &EvalContext, Datum, &FieldType) -> Result<T>,
-    ) -> Result<T> {
-        // If binding fails, the runner reloads the schema if it must, and reports the error.
-        let scalar = self.bound_scalar(activation.compiled, index).ok();
-        let Some((expr, is_immutable)) =
-            scalar.as_ref().and_then(|scalar| Some((scalar.expr.as_ref()?, scalar.is_immutable)))
-        else {
-            let (value, ty) = Box::pin(self.evaluate_fragment(activation, index, is_assigned)).await?;
-            let contexts = self.scalar_contexts();
-            return consume(
-                activation,
-                if is_assigned { &contexts.strict } else { &contexts.lenient },
-                value,
-                &ty,
-            );
-        };
-        let fresh;
-        let eval = if is_immutable {
-            let contexts = self.scalar_contexts();
-            if is_assigned { &contexts.strict } else { &contexts.lenient }
-        } else {
-            fresh = self.bare_context(is_assigned);
-            &fresh.eval
-        };
-        let value = expr.eval_row(eval, &activation.values)?;
-        consume(activation, eval, value, expr.field_type())
-    }
-
-    fn bound_scalar(&mut self, compiled: &Compiled, index: usize) -> Result<Arc<BoundScalar>> {
-        let mut cached = compiled.fragments[index].scalar.lock();
-        if let Some(scalar) = &*cached {
-            let current = &self.frame.state.variables.read().derived;
-            if Arc::ptr_eq(&scalar.settings, current) {
-                return Ok(Arc::clone(scalar));
-            }
-        }
-        let fragment = &compiled.program.fragments[index];
-        let Statement::Do(exprs) = &*fragment.statement else {
-            return Err(Error::internal("not an expression"));
-        };
-        let column = |slot: &usize| {
-            Expr::column(*slot, &compiled.program.variables[*slot].name, compiled.types[*slot].clone())
-        };
-        let (ctx, warnings) = (self.bare_context(false), self.frame.warnings.count());
-        let expr = bind_scalar(&exprs[0], fragment.slots.iter().map(column).collect(), &ctx)?;
-        let is_reusable = expr.is_none()
-            || !ctx.eval.state.replace_execution_dependent(false) && self.frame.warnings.count() == warnings;
-        let is_immutable = expr.as_ref().is_some_and(|expr| expr.volatility() == Volatility::Immutable);
-        let scalar = Arc::new(BoundScalar { settings: self.settings(), expr, is_immutable });
-        *cached = is_reusable.then(|| Arc::clone(&scalar));
-        Ok(scalar)
-    }
-
-    async fn evaluate_fragment(
-        &mut self,
-        activation: &Activation<'_>,
-        index: usize,
-        is_assigned: bool,
-    ) -> Result<(Datum, FieldType)> {
-        let statement = &activation.compiled.program.fragments[index].statement;
-        let request = StatementRequest { is_assigned, ..activation.request(index) };
-        let value =
-            self.runner().evaluate_statement(statement, &request, activation.cancel.clone()).await?.pop();
-        value.ok_or_else(|| Error::internal("expression has no value"))
-    }
-
-    /// Runs an ordinary statement as if the client had sent it.
-    async fn execute_fragment(&mut self, activation: &mut Activation<'_>, index: usize) -> Result<()> {
-        let statement = &activation.compiled.program.fragments[index].statement;
-        if let (Some(invocation), BodyKind::Procedure) =
-            (&self.frame.invocation, activation.compiled.definition.body_kind())
+        executed = executed.wrapping_add(1);
+        let yields = executed.is_multiple_of(INSTRUCTIONS_PER_YIELD);
+        if caller.frame.state.connection.killed.load(Ordering::Relaxed)
+            || (yields && caller.frame.cancel.is_cancelled())
         {
-            statement.check_allowed_in(invocation.kind)?;
+            return Err(Error::QueryInterrupted);
         }
-        let request = activation.request(index);
-        let outer =
-            std::mem::replace(&mut self.frame.statement, StatementState::new(request.text.clone(), None));
-        let outer_variables = self.saved_variables.take();
-        let result = match self.dispatch(Arc::clone(statement), request, activation.cancel.clone()).await {
-            Ok(QueryResult::Ok(ok)) => Ok(ok.affected_rows as i64),
-            Ok(QueryResult::Rows(result)) => self.send_result(result, activation.compiled).await.map(|()| -1),
-            Err(error) => Err(error),
-        };
-        self.restore_hinted_variables();
-        (self.frame.statement, self.saved_variables) = (outer, outer_variables);
-        if !is_diagnostic(statement) {
-            self.frame.row_count = *result.as_ref().unwrap_or(&-1);
+        if yields {
+            tokio::task::yield_now().await;
         }
-        for (slot, value, ty) in std::mem::take(&mut self.frame.assigned_variables) {
-            activation.store(self.assignment_context(), slot, value, &ty)?;
-        }
-        result.map(drop)
-    }
-
-    /// Ends a statement that has a result set, and passes that to the client.
-    async fn send_result(&mut self, result: ResultSet, compiled: &Compiled) -> Result<()> {
-        let (schema, context) = (Arc::clone(&result.schema), Arc::clone(&result.context));
-        let (batches, reservation) = self.runner().collect(result).await?;
-        let rows = batches.iter().map(RecordBatch::num_rows).sum::<usize>() as u64;
-        self.frame.found_rows = context.effects.found_rows().unwrap_or(rows);
-        let result = ResultSet { schema, rows: ResultRows::Batches(batches), context };
-        let result = self.procedure_result(result, reservation);
-        self.emit_result(result, compiled).await
-    }
-
-    pub(super) fn procedure_result(&self, result: ResultSet, reservation: Reservation) -> ProcedureResult {
-        let (status, warnings, charset) = (self.status(), self.warning_count(), self.settings().results);
-        ProcedureResult { result, status, warnings, charset, reservation }
-    }
-
-    pub(super) async fn emit_result(&mut self, result: ProcedureResult, compiled: &Compiled) -> Result<()> {
-        match &self.programs.sink {
-            ResultSink::Refused => {
-                Err(Error::ProcedureCannotReturnResultSet { name: compiled.qualified_name() })
+        let mut inherited = None;
+        let result = match &instruction.operation {
+            Operation::Jump { target } => Ok(Flow::Jump(*target)),
+            Operation::EndHandler => Ok(Flow::Jump(end_handler(caller, activation))),
+            operation => {
+                inherited = Some(begin_instruction(caller, operation, activation.compiled));
+                run_operation(caller, operation, activation).await
             }
-            ResultSink::Discarded => Ok(()),
-            ResultSink::Client(sender) => {
-                let cancel = result.result.context.cancel.clone();
-                let sent = cancel.run_until_cancelled(sender.send(result)).await;
-                sent.and_then(std::result::Result::ok).ok_or(Error::QueryInterrupted)
+        };
+        let raises = result.is_err() || inherited.is_some_and(|count| caller.frame.warnings.count() > count);
+        if raises
+            && let Some((handler, block_end)) =
+                activate_handler(caller, activation, instruction.scope, &result, inherited)
+        {
+            let next = match (&instruction.operation, &result) {
+                (_, Ok(Flow::Jump(target))) => *target,
+                (Operation::JumpUnless { end, .. } | Operation::Switch { end, .. }, Err(_)) => *end,
+                _ => position + 1,
+            };
+            activation
+                .handlers
+                .push(ActiveHandler { handler, resume: if handler.is_exit { block_end } else { next } });
+            position = handler.body.start;
+            continue;
+        }
+        // After KILL no handler runs, but the client must not see an error that one would have caught.
+        if let Err(error) = &result
+            && caller.frame.cancel.is_cancelled()
+            && !caller.txn.is_undetermined
+            && activation.find_handler(instruction.scope, &Condition::of_error(error)).is_some()
+        {
+            return Err(Error::QueryInterrupted);
+        }
+        position = match result? {
+            Flow::Next => position + 1,
+            Flow::Jump(target) => target,
+            Flow::Return(value) => return Ok(Some(value)),
+        };
+    }
+}
+
+/// Clears the diagnostics area, unless the operation reads it. Returns the number of conditions that remain.
+fn begin_instruction(caller: &mut Caller<'_>, operation: &Operation, compiled: &Compiled) -> u64 {
+    match operation {
+        Operation::Execute { fragment }
+            if is_diagnostic(&compiled.program.fragments[*fragment].statement) =>
+        {
+            *caller.frame.state.previous_warnings.lock() = caller.frame.warnings.list();
+        }
+        Operation::DeclareCursor { .. } => {}
+        _ => diagnostics::clear_conditions(caller),
+    }
+    caller.frame.warnings.count()
+}
+
+/// Finds the handler for an instruction's error or else for its last new warning that has one, and stacks the
+/// diagnostics area for it.
+fn activate_handler<'a>(
+    caller: &mut Caller<'_>,
+    activation: &Activation<'a>,
+    scope: usize,
+    result: &Result<Flow>,
+    inherited: Option<u64>,
+) -> Option<(&'a Handler, usize)> {
+    let conditions = match result {
+        _ if scope == 0 => return None,
+        Ok(Flow::Return(_)) => return None,
+        Err(error) if is_fatal(caller, error) => return None,
+        Err(error) => vec![Condition::of_error(error)],
+        Ok(_) => diagnostics::conditions(caller).into_iter().skip(inherited.unwrap_or(0) as usize).collect(),
+    };
+    let handled = |condition: Condition| Some((activation.find_handler(scope, &condition)?, condition));
+    let (found, condition) = conditions.into_iter().rev().find_map(handled)?;
+    if result.is_err() {
+        diagnostics::add_condition(caller, condition.clone());
+    }
+    diagnostics::stack_diagnostics(caller, condition);
+    Some(found)
+}
+
+/// Returns whether no handler may catch an error.
+fn is_fatal(caller: &Caller<'_>, error: &Error) -> bool {
+    let ends_transaction = matches!(error, Error::Deadlock | Error::LockLost);
+    caller.frame.cancel.is_cancelled()
+        || caller.txn.is_undetermined
+        || (ends_transaction && caller.frame.invocation.is_some())
+}
+
+/// Ends the innermost handler, and the handlers that it leaves. Returns the next instruction.
+fn end_handler(caller: &mut Caller<'_>, activation: &mut Activation<'_>) -> usize {
+    let Some(ActiveHandler { resume, .. }) = activation.handlers.pop() else { return usize::MAX };
+    diagnostics::unstack_diagnostics(caller);
+    while activation.handlers.pop_if(|outer| !outer.handler.body.contains(&resume)).is_some() {
+        diagnostics::unstack_diagnostics(caller);
+    }
+    resume
+}
+
+async fn run_operation(
+    caller: &mut Caller<'_>,
+    operation: &Operation,
+    activation: &mut Activation<'_>,
+) -> Result<Flow> {
+    match operation {
+        Operation::Set { slot, fragment: None } => activation.values[*slot] = Datum::Null,
+        Operation::Set { slot, fragment: Some(fragment) } => {
+            let store = |activation: &mut Activation<'_>, eval: &EvalContext, value, ty: &FieldType| {
+                activation.store(eval, *slot, value, ty)
+            };
+            if let Err(error) = with_value(caller, activation, *fragment, true, store).await {
+                // MySQL sets the variable to NULL, unless it failed to open the expression's tables.
+                if !matches!(error.code(), 1142 | 1146) {
+                    let ty = &activation.compiled.types[*slot];
+                    activation.store(assignment_context(caller), *slot, Datum::Null, ty)?;
+                }
+                return Err(error);
             }
         }
-    }
-
-    async fn open_program_cursor(&mut self, activation: &mut Activation<'_>, cursor: usize) -> Result<()> {
-        if activation.cursors[cursor].is_some() {
-            return Err(Error::CursorAlreadyOpen);
+        Operation::JumpUnless { fragment, target, .. } => {
+            let truth = with_value(caller, activation, *fragment, false, |_, eval, value, ty| {
+                Ok(convert::to_bool(eval, &value, ty)?)
+            });
+            if truth.await? != Some(true) {
+                return Ok(Flow::Jump(*target));
+            }
         }
-        let index = activation.compiled.program.cursors[cursor];
-        let (query, request) =
-            (&activation.compiled.program.fragments[index].statement, activation.request(index));
-        let Outcome::Rows(result) = self.runner().run(query, &request, activation.cancel.clone()).await?
-        else {
-            return Err(Error::internal("a cursor's query returned no result set"));
-        };
-        let (schema, context) = (Arc::clone(&result.schema), Arc::clone(&result.context));
-        let (mut batches, reservation) = self.runner().collect(result).await?;
-        let rows = batches.iter().map(RecordBatch::num_rows).sum::<usize>() as u64;
-        self.frame.found_rows = context.effects.found_rows().unwrap_or(rows);
-        batches.retain(|batch| batch.num_rows() > 0);
-        let next = CursorPosition::default();
-        activation.cursors[cursor] = Some(Cursor { schema, batches, next, _reservation: reservation });
-        Ok(())
+        Operation::Switch { fragment, targets, .. } => {
+            let branch =
+                with_value(caller, activation, *fragment, false, |_, _, value, _| Ok(value.as_u64())).await?;
+            return branch.map(|branch| Flow::Jump(targets[branch as usize])).ok_or(Error::CaseNotFound);
+        }
+        Operation::Return { fragment } => {
+            let definition = &activation.compiled.definition;
+            let returns = definition.routine().and_then(|routine| routine.returns.as_ref());
+            let field_type = returns.ok_or(Error::ReturnOutsideFunction)?;
+            let target = AssignTarget { column: &definition.name, row: 1, field_type };
+            let value = with_value(caller, activation, *fragment, true, |_, eval, value, ty| {
+                Ok(assign(eval, value, ty, &target)?)
+            });
+            return value.await.map(Flow::Return);
+        }
+        Operation::Execute { fragment } => Box::pin(execute_fragment(caller, activation, *fragment)).await?,
+        Operation::DeclareCursor { cursor } => activation.cursors[*cursor] = None,
+        Operation::Open { cursor } => Box::pin(open_program_cursor(caller, activation, *cursor)).await?,
+        Operation::Fetch { cursor, slots } => {
+            let mut open = activation.cursors[*cursor].take().ok_or(Error::CursorNotOpen)?;
+            let fetched = open.fetch(slots, activation, &scalar_contexts(caller).strict);
+            activation.cursors[*cursor] = Some(open);
+            fetched?;
+        }
+        Operation::Close { cursor } => drop(activation.cursors[*cursor].take().ok_or(Error::CursorNotOpen)?),
+        Operation::Jump { .. } | Operation::EndHandler => {}
     }
+    Ok(Flow::Next)
+}
+
+/// Returns evaluation contexts that match the current settings.
+fn scalar_contexts<'a>(caller: &'a mut Caller<'_>) -> &'a ScalarContexts {
+    let is_current = caller.programs.contexts.as_ref().is_some_and(|contexts| {
+        Arc::ptr_eq(&contexts.settings, &caller.frame.state.variables.read().derived)
+            && Arc::ptr_eq(&contexts.strict.warnings, &caller.frame.warnings)
+    });
+    if !is_current {
+        let eval = |strict| Arc::clone(&bare_context(caller, strict).eval);
+        caller.programs.contexts = Some(ScalarContexts {
+            settings: caller.frame.settings(),
+            lenient: eval(false),
+            strict: eval(true),
+        });
+    }
+    caller.programs.contexts.as_ref().expect("the contexts were just created")
+}
+
+/// Returns the context in which values are assigned to variables.
+pub(super) fn assignment_context<'a>(caller: &'a mut Caller<'_>) -> &'a EvalContext {
+    &scalar_contexts(caller).strict
+}
+
+fn bare_context(caller: &Caller<'_>, strict: bool) -> Arc<StatementContext> {
+    caller.statement_context(&StatementRequest::default(), strict)
+}
+
+/// Evaluates the expression of a fragment, and passes its value and type to `consume`. An expression that needs
+/// no plan is evaluated directly on the variables.
+async fn with_value<T>(
+    caller: &mut Caller<'_>,
+    activation: &mut Activation<'_>,
+    index: usize,
+    is_assigned: bool,
+    consume: impl FnOnce(&mut Activation<'_>, &EvalContext, Datum, &FieldType) -> Result<T>,
+) -> Result<T> {
+    // If binding fails, the runner reloads the schema if it must, and reports the error.
+    let scalar = bound_scalar(caller, activation.compiled, index).ok();
+    let Some((expr, is_immutable)) =
+        scalar.as_ref().and_then(|scalar| Some((scalar.expr.as_ref()?, scalar.is_immutable)))
+    else {
+        let (value, ty) = Box::pin(evaluate_fragment(caller, activation, index, is_assigned)).await?;
+        let contexts = scalar_contexts(caller);
+        return consume(
+            activation,
+            if is_assigned { &contexts.strict } else { &contexts.lenient },
+            value,
+            &ty,
+        );
+    };
+    let fresh;
+    let eval = if is_immutable {
+        let contexts = scalar_contexts(caller);
+        if is_assigned { &contexts.strict } else { &contexts.lenient }
+    } else {
+        fresh = bare_context(caller, is_assigned);
+        &fresh.eval
+    };
+    let value = expr.eval_row(eval, &activation.values)?;
+    consume(activation, eval, value, expr.field_type())
+}
+
+fn bound_scalar(caller: &mut Caller<'_>, compiled: &Compiled, index: usize) -> Result<Arc<BoundScalar>> {
+    let mut cached = compiled.fragments[index].scalar.lock();
+    if let Some(scalar) = &*cached {
+        let current = &caller.frame.state.variables.read().derived;
+        if Arc::ptr_eq(&scalar.settings, current) {
+            return Ok(Arc::clone(scalar));
+        }
+    }
+    let fragment = &compiled.program.fragments[index];
+    let Statement::Do(exprs) = &*fragment.statement else {
+        return Err(Error::internal("not an expression"));
+    };
+    let column = |slot: &usize| {
+        Expr::column(*slot, &compiled.program.variables[*slot].name, compiled.types[*slot].clone())
+    };
+    let (ctx, warnings) = (bare_context(caller, false), caller.frame.warnings.count());
+    let expr = bind_scalar(&exprs[0], fragment.slots.iter().map(column).collect(), &ctx)?;
+    let is_reusable = expr.is_none()
+        || !ctx.eval.state.replace_execution_dependent(false) && caller.frame.warnings.count() == warnings;
+    let is_immutable = expr.as_ref().is_some_and(|expr| expr.volatility() == Volatility::Immutable);
+    let scalar = Arc::new(BoundScalar { settings: caller.frame.settings(), expr, is_immutable });
+    *cached = is_reusable.then(|| Arc::clone(&scalar));
+    Ok(scalar)
+}
+
+async fn evaluate_fragment(
+    caller: &mut Caller<'_>,
+    activation: &Activation<'_>,
+    index: usize,
+    is_assigned: bool,
+) -> Result<(Datum, FieldType)> {
+    let statement = &activation.compiled.program.fragments[index].statement;
+    let request = StatementRequest { is_assigned, ..activation.request(index) };
+    let value = caller.runner().evaluate_statement(statement, &request).await?.pop();
+    value.ok_or_else(|| Error::internal("expression has no value"))
+}
+
+/// Runs an ordinary statement as if the client had sent it.
+async fn execute_fragment(
+    caller: &mut Caller<'_>,
+    activation: &mut Activation<'_>,
+    index: usize,
+) -> Result<()> {
+    let statement = &activation.compiled.program.fragments[index].statement;
+    if let (Some(invocation), BodyKind::Procedure) =
+        (&caller.frame.invocation, activation.compiled.definition.body_kind())
+    {
+        statement.check_allowed_in(invocation.kind)?;
+    }
+    let request = activation.request(index);
+    caller.frame.statement = StatementState::new(request.text.clone(), None);
+    let result = match dispatch::execute(caller, Arc::clone(statement), request).await {
+        Ok(QueryResult::Ok(ok)) => Ok(ok.affected_rows as i64),
+        Ok(QueryResult::Rows(result)) => send_result(caller, result, activation.compiled).await.map(|()| -1),
+        Err(error) => Err(error),
+    };
+    std::mem::take(&mut caller.frame.statement).restore_variables(&caller.frame.state);
+    if !is_diagnostic(statement) {
+        caller.frame.row_count = *result.as_ref().unwrap_or(&-1);
+    }
+    for (slot, value, ty) in std::mem::take(&mut caller.frame.assigned_variables) {
+        activation.store(assignment_context(caller), slot, value, &ty)?;
+    }
+    result.map(drop)
+}
+
+/// Ends a statement that has a result set, and passes that to the client.
+async fn send_result(caller: &mut Caller<'_>, result: ResultSet, compiled: &Compiled) -> Result<()> {
+    let (schema, context) = (Arc::clone(&result.schema), Arc::clone(&result.context));
+    let (batches, reservation) = caller.runner().collect(result).await?;
+    let rows = batches.iter().map(RecordBatch::num_rows).sum::<usize>() as u64;
+    caller.frame.found_rows = context.effects.found_rows().unwrap_or(rows);
+    let result = ResultSet { schema, rows: ResultRows::Batches(batches), context };
+    let result = procedure_result(caller, result, reservation);
+    emit_result(caller, result, compiled).await
+}
+
+pub(super) fn procedure_result(
+    caller: &Caller<'_>,
+    result: ResultSet,
+    reservation: Reservation,
+) -> ProcedureResult {
+    let (status, warnings, charset) = (
+        status_flags(caller.frame, caller.txn),
+        caller.frame.warning_count(),
+        caller.frame.settings().results,
+    );
+    ProcedureResult { result, status, warnings, charset, reservation }
+}
+
+pub(super) async fn emit_result(
+    caller: &mut Caller<'_>,
+    result: ProcedureResult,
+    compiled: &Compiled,
+) -> Result<()> {
+    match &caller.programs.sink {
+        ResultSink::Refused => Err(Error::ProcedureCannotReturnResultSet { name: compiled.qualified_name() }),
+        ResultSink::Discarded => Ok(()),
+        ResultSink::Client(sender) => {
+            let cancel = result.result.context.cancel.clone();
+            let sent = cancel.run_until_cancelled(sender.send(result)).await;
+            sent.and_then(std::result::Result::ok).ok_or(Error::QueryInterrupted)
+        }
+    }
+}
+
+async fn open_program_cursor(
+    caller: &mut Caller<'_>,
+    activation: &mut Activation<'_>,
+    cursor: usize,
+) -> Result<()> {
+    if activation.cursors[cursor].is_some() {
+        return Err(Error::CursorAlreadyOpen);
+    }
+    let index = activation.compiled.program.cursors[cursor];
+    let (query, request) =
+        (&activation.compiled.program.fragments[index].statement, activation.request(index));
+    let Outcome::Rows(result) = caller.runner().run(query, &request).await? else {
+        return Err(Error::internal("a cursor's query returned no result set"));
+    };
+    let (schema, context) = (Arc::clone(&result.schema), Arc::clone(&result.context));
+    let (mut batches, reservation) = caller.runner().collect(result).await?;
+    let rows = batches.iter().map(RecordBatch::num_rows).sum::<usize>() as u64;
+    caller.frame.found_rows = context.effects.found_rows().unwrap_or(rows);
+    batches.retain(|batch| batch.num_rows() > 0);
+    let next = CursorPosition::default();
+    activation.cursors[cursor] = Some(Cursor { schema, batches, next, _reservation: reservation });
+    Ok(())
 }
 
 impl Cursor {

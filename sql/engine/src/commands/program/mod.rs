@@ -3,15 +3,15 @@
 //! | Module | Subject |
 //! |---|---|
 //! | `compiled` | A parsed program with the types of its variables, its bound expressions and its plans |
-//! | `environment` | The account, database and settings with which a program runs |
+//! | `environment` | The frame and the settings with which a program runs |
 //! | `interpreter` | Instructions, cursors and handlers |
 //! | `diagnostics` | SIGNAL, RESIGNAL and GET DIAGNOSTICS |
-//! | `call` | CALL and events, which run in their session itself |
-//! | `nested` | Functions and triggers, which run in a nested session inside a statement |
+//! | `call` | CALL and events, which use the session's transaction as a client would |
+//! | `nested` | Functions and triggers, which run inside a statement |
 
-mod call;
+pub(crate) mod call;
 mod compiled;
-mod diagnostics;
+pub(crate) mod diagnostics;
 mod environment;
 mod interpreter;
 mod nested;
@@ -23,7 +23,7 @@ use rutile_base::Reservation;
 use rutile_expr::types::Charset;
 use tokio::sync::mpsc;
 
-pub(super) use self::compiled::ProgramCache;
+pub(crate) use self::compiled::ProgramCache;
 use self::diagnostics::Diagnostics;
 use self::interpreter::ScalarContexts;
 use crate::runner::ResultSet;
@@ -51,15 +51,15 @@ pub enum ResultSink {
 }
 
 /// The state of a session that only stored programs use.
-pub(super) struct ProgramState {
+pub(crate) struct ProgramState {
     cache: Arc<ProgramCache>,
-    sink: ResultSink,
+    pub sink: ResultSink,
     diagnostics: Diagnostics,
     contexts: Option<ScalarContexts>,
 }
 
 impl ProgramState {
-    pub(super) fn new(cache: Arc<ProgramCache>) -> ProgramState {
+    pub(crate) fn new(cache: Arc<ProgramCache>) -> ProgramState {
         ProgramState {
             cache,
             sink: ResultSink::default(),

@@ -1,5 +1,5 @@
-//! Stored functions and triggers. They run in a nested session, which shares the variables, the temporary tables and
-//! the transaction of the statement that invokes them.
+//! Stored functions and triggers. They share the variables, the temporary tables and the transaction of the statement that
+//! invokes them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,20 +12,33 @@ use rutile_expr::types::Datum;
 use rutile_expr::{Call, Warnings};
 use rutile_planner::context::{Programs, StatementContext};
 use rutile_planner::plan::Plan;
-use tokio_util::sync::CancellationToken;
 
 use super::ProgramState;
 use super::compiled::ProgramCache;
+use super::interpreter;
 use super::interpreter::Activation;
+use super::{diagnostics, environment};
+use crate::commands::Caller;
 use crate::runner::{Frame, ProgramHost};
-use crate::session::Session;
 use crate::transaction::TransactionState;
 
 /// The programs of one execution of a plan.
 struct NestedPrograms {
-    session: tokio::sync::Mutex<Session>,
+    invoker: tokio::sync::Mutex<Invoker>,
     plan: Arc<Plan>,
-    cancel: CancellationToken,
+}
+
+/// The invoking statement, as the caller of programs.
+struct Invoker {
+    frame: Frame,
+    txn: TransactionState,
+    programs: ProgramState,
+}
+
+impl Invoker {
+    fn caller(&mut self) -> Caller<'_> {
+        Caller { frame: &mut self.frame, txn: &mut self.txn, programs: &mut self.programs, objects: None }
+    }
 }
 
 impl ProgramHost for ProgramCache {
@@ -36,46 +49,36 @@ impl ProgramHost for ProgramCache {
         plan: &Arc<Plan>,
         ctx: &StatementContext,
     ) -> Arc<dyn Programs> {
-        let user = frame.info.user.rsplit_once('@').map_or("", |(user, _)| user).to_owned();
-        let named_locks = Arc::clone(&self.named_locks);
-        let session = Session::with_frame(
-            frame.nested(plan, ctx),
-            txn.nested(&ctx.txn),
-            named_locks,
-            ProgramState::new(self),
-            user,
-        );
-        Arc::new(NestedPrograms {
-            session: session.into(),
-            plan: Arc::clone(plan),
-            cancel: ctx.cancel.clone(),
-        })
+        let invoker = Invoker {
+            frame: frame.nested(plan, ctx),
+            txn: txn.nested(&ctx.txn),
+            programs: ProgramState::new(self),
+        };
+        Arc::new(NestedPrograms { invoker: invoker.into(), plan: Arc::clone(plan) })
     }
 }
 
-impl Session {
-    /// Runs a function or trigger. Afterwards the invoking statement again ignores its own writes, and has its own
-    /// `LAST_INSERT_ID()`.
-    async fn run_nested(
-        &mut self,
-        activation: &mut Activation<'_>,
-        invoker: Option<&(String, String)>,
-    ) -> Result<Option<Datum>> {
-        let kind = activation.body_kind();
-        if let Some(invocation) = &mut self.frame.invocation {
-            invocation.kind = kind;
-        }
-        let statement_start =
-            |session: &Session| Some(session.txn.open.as_ref()?.started_transaction()?.statement_start());
-        let (start, insert_id) =
-            (statement_start(self), self.frame.state.last_insert_id.load(Ordering::Relaxed));
-        let result = self.run_program(activation, invoker).await;
-        self.frame.state.last_insert_id.store(insert_id, Ordering::Relaxed);
-        if let Some(open) = &mut self.txn.open {
-            open.end_nested_program(start);
-        }
-        result
+/// Runs a function or trigger. Afterwards the invoking statement again ignores its own writes, and has its own
+/// `LAST_INSERT_ID()`.
+async fn run_nested(
+    caller: &mut Caller<'_>,
+    activation: &mut Activation<'_>,
+    invoker: Option<&(String, String)>,
+) -> Result<Option<Datum>> {
+    let kind = activation.body_kind();
+    if let Some(invocation) = &mut caller.frame.invocation {
+        invocation.kind = kind;
     }
+    let statement_start =
+        |txn: &TransactionState| Some(txn.open.as_ref()?.started_transaction()?.statement_start());
+    let (start, insert_id) =
+        (statement_start(caller.txn), caller.frame.state.last_insert_id.load(Ordering::Relaxed));
+    let result = interpreter::run_program(caller, activation, invoker).await;
+    caller.frame.state.last_insert_id.store(insert_id, Ordering::Relaxed);
+    if let Some(open) = &mut caller.txn.open {
+        open.end_nested_program(start);
+    }
+    result
 }
 
 impl Programs for NestedPrograms {
@@ -88,18 +91,24 @@ impl Programs for NestedPrograms {
         Box::pin(async move {
             let used = self.plan.routines.iter().find(|used| used.slot == call.subquery_slot());
             let used = used.ok_or_else(|| Error::internal("a called function is not in the plan"))?;
-            let mut session = self.session.lock().await;
-            let compiled = session.programs.cache.get(&used.db, &used.routine, None)?;
-            let mut activation = Activation::new(&compiled, &self.cancel);
+            let mut invoker = self.invoker.lock().await;
+            let caller = &mut invoker.caller();
+            let compiled = caller.programs.cache.get(&used.db, &used.routine, None)?;
+            let mut activation = Activation::new(&compiled);
             let result = async {
                 for (slot, (value, arg)) in args.into_iter().zip(&call.args[1..]).enumerate() {
-                    activation.store(session.assignment_context(), slot, value, arg.field_type())?;
+                    activation.store(
+                        interpreter::assignment_context(caller),
+                        slot,
+                        value,
+                        arg.field_type(),
+                    )?;
                 }
-                warnings.take_from(&session.frame.warnings);
-                session.run_nested(&mut activation, used.definer.as_deref()).await
+                warnings.take_from(&caller.frame.warnings);
+                run_nested(caller, &mut activation, used.definer.as_deref()).await
             }
             .await;
-            warnings.take_from(&session.frame.warnings);
+            warnings.take_from(&caller.frame.warnings);
             // An error must not reveal what a view refers to.
             let result =
                 result.map_err(|error| match (used.view.map(|index| &self.plan.uses[index]), error.code()) {
@@ -122,28 +131,29 @@ impl Programs for NestedPrograms {
         Box::pin(async move {
             let used = self.plan.uses.iter().find(|used| used.table.id == table.id);
             let used = used.ok_or_else(|| Error::internal("a changed table is not in the plan"))?;
-            let (mut session, mut assigned) = (self.session.lock().await, Vec::new());
-            if !session.settings().fires_triggers {
+            let mut invoker = self.invoker.lock().await;
+            let (caller, mut assigned) = (&mut invoker.caller(), Vec::new());
+            if !caller.frame.settings().fires_triggers {
                 return Ok(assigned);
             }
             for trigger in table.triggers_for(occasion.timing, occasion.event) {
-                let compiled = session.programs.cache.get(&used.db, trigger, Some(table))?;
-                let mut activation = Activation::new(&compiled, &self.cancel);
+                let compiled = caller.programs.cache.get(&used.db, trigger, Some(table))?;
+                let mut activation = Activation::new(&compiled);
                 for column in &compiled.columns {
                     activation.values[column.slot] =
                         if column.is_new { &new[column.offset] } else { &old[column.offset] }.clone();
                 }
-                session.run_nested(&mut activation, None).await?;
+                run_nested(caller, &mut activation, None).await?;
                 for column in compiled.columns.iter().filter(|_| occasion.timing == TriggerTiming::Before) {
                     if activation.assigned_columns.contains(&column.slot) {
-                        session.check_assigned_column(&compiled, column.slot)?;
+                        environment::check_assigned_column(caller.frame, &compiled, column.slot)?;
                         new[column.offset] = std::mem::take(&mut activation.values[column.slot]);
                         assigned.push(column.offset);
                     }
                 }
             }
             // As in MySQL, the warnings of a trigger that succeeds are discarded.
-            session.clear_conditions();
+            diagnostics::clear_conditions(caller);
             Ok(assigned)
         })
     }

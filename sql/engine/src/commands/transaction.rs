@@ -1,0 +1,100 @@
+//! Transaction control.
+
+use std::sync::atomic::Ordering;
+
+use rutile_error::{Error, Result};
+use rutile_expr::context::WarningLevel;
+use rutile_parser::ast::{Begin, EndTransaction};
+use rutile_planner::context::{IsolationLevel, StatementContext};
+
+use super::Caller;
+use super::stale_read;
+use super::table_locks;
+use super::tracking;
+use crate::transaction::OpenTransaction;
+use crate::variables::TrackTransaction;
+
+/// Runs BEGIN or START TRANSACTION.
+pub(super) async fn begin(caller: &mut Caller<'_>, begin: &Begin, ctx: &StatementContext) -> Result<()> {
+    table_locks::unlock_named_tables(caller).await;
+    if let Some(expr) = &begin.as_of {
+        caller.txn.next = (None, None);
+        let ts = stale_read::stale_read_timestamp(caller, expr, ctx).await?;
+        let schema = caller.frame.instance().catalog.snapshot_at(ts).await?;
+        let accounts = caller.frame.instance().catalog.accounts_at(ts).await?;
+        caller.txn.open = Some(OpenTransaction::as_of(ts, schema, accounts));
+        return Ok(());
+    }
+    let settings = caller.frame.settings();
+    let (isolation, read_only) = std::mem::take(&mut caller.txn.next);
+    let requested_isolation = isolation;
+    let isolation = isolation.unwrap_or(settings.isolation);
+    let read_only = begin.read_only.or(read_only).unwrap_or(settings.read_only);
+    let open = OpenTransaction::new(settings.optimistic, isolation, read_only, true);
+    let mut open = open.read_from(settings.read_from);
+    if begin.consistent_snapshot {
+        // As in InnoDB, no other isolation level keeps a snapshot.
+        if isolation == IsolationLevel::RepeatableRead {
+            open.pin(
+                &caller.frame.instance().catalog,
+                &caller.frame.instance().catalog.snapshot(),
+                &caller.frame.locks,
+            );
+            open.take_snapshot(&caller.frame.client).await?;
+        }
+        (open.activity.read, open.activity.uses_storage) = (true, true);
+    }
+    if settings.track_transaction == TrackTransaction::Characteristics {
+        let text = tracking::characteristics(begin, requested_isolation, &open);
+        open.set_characteristics(text);
+    }
+    let txn = open.statement(&caller.frame.client, false);
+    caller.frame.state.connection.activity.lock().set_transaction(&txn, ctx.settings.foreign_key_checks);
+    caller.txn.open = Some(open);
+    Ok(())
+}
+
+/// Runs COMMIT or ROLLBACK.
+pub(super) async fn end_transaction(
+    caller: &mut Caller<'_>,
+    end: EndTransaction,
+    commit: bool,
+) -> Result<()> {
+    caller.txn.check_no_xa()?;
+    let (chain_default, release_default) = caller.frame.settings().completion;
+    let next = caller.txn.open.as_ref().map(OpenTransaction::chained);
+    match commit {
+        true => commit_open_txn(caller).await?,
+        false => {
+            warn_temporary_tables_not_rolled_back(caller);
+            caller.txn.rollback().await?;
+        }
+    }
+    if end.chain.unwrap_or(chain_default) {
+        caller.txn.open = next;
+    }
+    if end.release.unwrap_or(release_default) {
+        caller.frame.state.is_released.store(true, Ordering::Relaxed);
+    }
+    Ok(())
+}
+
+/// Warns that ROLLBACK restores the rows of temporary tables but does not undo their creation or removal.
+pub(super) fn warn_temporary_tables_not_rolled_back(caller: &Caller<'_>) {
+    let Some(open) = &caller.txn.open else { return };
+    let (created, dropped) = open.changed_temporary;
+    for (changed, warning) in [
+        (created, Error::NotCompleteRollbackWithCreatedTempTable),
+        (dropped, Error::NotCompleteRollbackWithDroppedTempTable),
+    ] {
+        if changed {
+            caller.frame.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+        }
+    }
+}
+
+/// Commits the open transaction, if any.
+pub(super) async fn commit_open_txn(caller: &mut Caller<'_>) -> Result<()> {
+    caller.txn.check_no_xa()?;
+    caller.runner().commit_open().await
+}

@@ -1,0 +1,62 @@
+//! Parsing and preparing the client's statements.
+
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use bytes::Bytes;
+use rutile_error::Result;
+use rutile_parser::Parsed;
+use rutile_parser::text::shape::Shape;
+
+use super::Session;
+use crate::commands::prepared::{self, LONG_TEXT_BYTES};
+use crate::plan_cache::{self, CachedStatement};
+
+impl Session {
+    /// Parses the first statement of a client's query. A long query is shown in the process list meanwhile, until
+    /// the statement ends or its parse error is recorded.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a syntax error, on KILL, or if the syntax tree exceeds the memory quota.
+    pub fn parse_query(&self, text: &Bytes) -> Result<Parsed> {
+        if text.len() >= LONG_TEXT_BYTES {
+            self.connection.begin("Query", Some(text.clone()));
+        }
+        prepared::parse(&self.frame, text)
+    }
+
+    /// Prepares a statement and returns its id.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the statement cannot be parsed, bound or prepared, or with `TooManyPrepared` if
+    /// `max_prepared_stmt_count` is reached.
+    pub async fn prepare(&mut self, text: Bytes) -> Result<u32> {
+        self.clear_warnings();
+        // Preparing plans the statement, so it is shown in the process list and can be killed.
+        self.frame.cancel = self.connection.begin("Prepare", Some(text.clone()));
+        let prepared = prepared::make_prepared(&self.caller(), text);
+        self.connection.end(Instant::now());
+        let prepared = prepared?;
+        prepared::count_prepared(&self.instance)?;
+        Ok(self.objects.prepared.add(prepared))
+    }
+
+    /// Deallocates the prepared statement with this id, if there is one.
+    pub fn close_prepared(&mut self, id: u32) {
+        if self.objects.prepared.remove(id) {
+            self.instance.counters.prepared.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the shape of the first statement in `text`, if the plan cache can hold it.
+    pub fn shape(&self, text: &[u8], is_prepared: bool) -> Option<Shape> {
+        plan_cache::shape(text, self.database(), &self.settings(), is_prepared)
+    }
+
+    /// Returns the entry of the prepared statement with this id, if its plans can be cached.
+    pub fn cached_prepared(&self, id: u32) -> Option<CachedStatement> {
+        self.objects.prepared.peek(id)?.cached(&self.instance)
+    }
+}
