@@ -1,4 +1,4 @@
-//! Client error types.
+//! Client error types, and the MySQL errors that report them.
 
 use bytes::Bytes;
 use rutile_proto::ids::{RegionId, StoreId, Timestamp};
@@ -232,6 +232,42 @@ impl Error {
                 | Error::KeyIsLocked { .. }
                 | Error::Aborted { .. }
         )
+    }
+}
+
+/// `AlreadyExists` is normally intercepted by the table layer, which can decode its key.
+impl From<Error> for rutile_error::Error {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Pd(reason) => Self::PdUnavailable { reason },
+            Error::Store { .. } | Error::RegionUnavailable { .. } => {
+                Self::RegionUnavailable { reason: error.to_string() }
+            }
+            Error::DiskFull { .. } => Self::DiskFull { reason: error.to_string() },
+            Error::EntryTooLarge { size_bytes, .. } => Self::RowTooLargeForStore { bytes: size_bytes },
+            Error::KeyTooLarge { size_bytes, limit_bytes } => {
+                Self::KeyTooLargeForStore { bytes: size_bytes, limit_bytes }
+            }
+            Error::WriteConflict { .. } | Error::Aborted { .. } => {
+                Self::WriteConflict { detail: error.to_string() }
+            }
+            Error::KeyIsLocked { .. } | Error::LockWaitTimeout { .. } => Self::LockWaitTimeout,
+            Error::LockLost { .. } => Self::LockLost,
+            Error::LockNoWait { .. } => Self::LockNowait,
+            Error::Deadlock { .. } => Self::Deadlock,
+            Error::AlreadyExists { key } => Self::DupEntry { entry: hex::encode(&key), key: "?".to_owned() },
+            Error::ResultUndetermined(_) => Self::ResultUndetermined,
+            Error::CommitTsRejected => Self::SchemaChanged,
+            Error::Cancelled => Self::QueryInterrupted,
+            Error::LateCommit { commit_ts, resolved_ts } => {
+                Self::LateCommit { commit_ts: commit_ts.0, resolved_ts: resolved_ts.0 }
+            }
+            Error::TransactionEnded
+            | Error::Raw(_)
+            | Error::Coprocessor(_)
+            | Error::ChangeFeed(_)
+            | Error::Protocol(_) => Self::internal(error.to_string()),
+        }
     }
 }
 

@@ -178,7 +178,7 @@ fn run_catching_panics(task: PageTask) -> Result<page::PageResult, Error> {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
         let text = text.unwrap_or_else(|| "a plan failed".to_owned());
-        Err(rutile_expr::Error::Internal(text).into())
+        Err(rutile_expr::Error::internal(text).into())
     })
 }
 

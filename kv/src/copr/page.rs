@@ -9,7 +9,6 @@ use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
-use datafusion_common::DataFusionError;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use prost::Message;
@@ -160,17 +159,17 @@ fn rows(
     cancelled: Arc<AtomicBool>,
 ) -> rutile_expr::operator::Batches {
     let (source, failure) = (Arc::clone(source), Arc::clone(failure));
-    let next = move || -> Option<Result<RecordBatch, DataFusionError>> {
+    let next = move || -> Option<Result<RecordBatch, ExprError>> {
         let read = match cancelled.load(Ordering::Relaxed) {
             true => Err(Error::Cancelled),
             false => source.lock().next(),
         };
         match read {
             Ok(batch) => batch.map(Ok),
-            Err(Error::Expr(error)) => Some(Err(error.into())),
+            Err(Error::Expr(error)) => Some(Err(error)),
             Err(error) => {
                 *failure.lock() = Some(error);
-                Some(Err(ExprError::Interrupted.into()))
+                Some(Err(ExprError::QueryInterrupted))
             }
         }
     };

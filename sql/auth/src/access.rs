@@ -166,11 +166,10 @@ impl SecurityContext {
         match denied {
             None => Ok(()),
             Some(column) => Err(Error::ColumnAccessDenied {
-                privilege: required.to_string(),
-                user: self.account.user.clone(),
-                host: self.client.clone(),
-                column: column.to_owned(),
-                table: table.to_owned(),
+                privilege: required.to_string().into(),
+                account: format!("'{}'@'{}'", self.account.user, self.client),
+                column: column.into(),
+                table: table.into(),
             }),
         }
     }
@@ -278,10 +277,10 @@ impl SecurityContext {
     /// Returns error 1142 for a command that is not a privilege, such as SHOW or GRANT.
     pub fn denied_command(&self, command: &str, table: &str) -> Error {
         Error::TableAccessDenied {
-            privilege: command.to_owned(),
-            user: self.account.user.clone(),
-            host: self.client.clone(),
-            table: table.to_owned(),
+            privilege: command.into(),
+            user: self.account.user.as_str().into(),
+            host: self.client.as_str().into(),
+            table: table.into(),
         }
     }
 

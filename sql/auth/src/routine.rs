@@ -86,9 +86,9 @@ impl SecurityContext {
         // The message names one privilege, and GRANT only if no other is missing.
         let privilege = missing.without(Privileges::GRANT).names().next().unwrap_or("GRANT");
         Err(Error::RoutineAccessDenied {
-            privilege: privilege.to_lowercase(),
-            user: self.account.user.clone(),
-            host: self.account.host.clone(),
+            privilege: privilege.to_lowercase().into(),
+            user: self.account.user.as_str().into(),
+            host: self.account.host.as_str().into(),
             routine: format!("{database}.{name}"),
         })
     }

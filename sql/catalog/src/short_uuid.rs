@@ -65,9 +65,8 @@ impl ShortUuids for TimestampUuids {
             }
         }
         // The lock is not held meanwhile, because threads that waited for it could occupy all workers.
-        let mut values = self
-            .request(size)
-            .map_err(|error| rutile_expr::Error::Unreachable { message: error.to_string() })?;
+        let mut values =
+            self.request(size).map_err(|error| rutile_expr::Error::internal(error.to_string()))?;
         let value = values.pop_front().expect("a batch is not empty");
         *self.batch.lock() = Some(Batch { values, size, received: Instant::now() });
         Ok(value)

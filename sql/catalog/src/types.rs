@@ -312,7 +312,7 @@ fn enum_or_set(column: &str, ty: &DataType, collate: Option<&str>, table: Collat
             return Err(Error::TooBigSet { column: column.to_string() });
         }
         if let Some(elem) = elems.iter().find(|elem| elem.contains(',')) {
-            return Err(Error::IllegalValueForType { value: elem.to_string() });
+            return Err(Error::IllegalValueForType { kind: "set", value: elem.to_string() });
         }
     }
     let chars = |elem: &String| elem.chars().count() as u32;

@@ -3,63 +3,69 @@
 //! Each entry has the form `Variant { fields } => number, "SQLSTATE", "message";`. The enum, its numbers and
 //! its messages are all generated from that entry, so every variant has a number. Numbers from 8000 up have
 //! no MySQL counterpart; they follow other MySQL-compatible distributed databases, such as TiDB.
+//!
+//! Expressions return a `Result` for each value, so the fields of an entry take at most 72 bytes. A crate with its own
+//! error type implements the conversion to [`Error`].
 
 pub mod panic;
-
-use datafusion_common::DataFusionError;
 
 /// The result type of the SQL layer.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 macro_rules! errors {
-    ($( $(#[$doc:meta])* $name:ident $( { $($field:ident : $ty:ty),* $(,)? } )? => $code:expr, $state:expr, $text:literal; )*) => {
+    ($( [is_evaluation = $is_evaluation:literal] $( $(#[$doc:meta])* $name:ident $( { $($field:ident : $ty:ty),* $(,)? } )? => $code:literal, $state:literal, $text:literal; )+ )+) => {
         /// An error of the SQL layer, as reported to the client.
         #[derive(Debug, Clone, PartialEq)]
         pub enum Error {
-            $( $(#[$doc])* #[allow(missing_docs)] $name $( { $($field: $ty),* } )?, )*
+            $($( $(#[$doc])* #[allow(missing_docs)] $name $( { $($field: $ty),* } )?, )+)+
+            /// A condition raised by SIGNAL or RESIGNAL, with its other information items by name.
+            Signal { code: u16, state: String, message: String, items: Vec<(&'static str, String)> },
+            /// An error that was raised elsewhere, such as by a store's coprocessor or by another server.
+            Relayed { code: u16, state: String, message: String },
         }
 
         impl Error {
             /// MySQL's error number.
-            #[allow(unused_variables)]
             pub fn code(&self) -> u16 {
-                match self { $( Error::$name $( { $($field),* } )? => $code.into_number(), )* }
+                match self {
+                    $($( Error::$name { .. } => $code, )+)+
+                    Error::Signal { code, .. } | Error::Relayed { code, .. } => *code,
+                }
             }
 
             /// The five-character SQLSTATE.
-            #[allow(unused_variables)]
             pub fn sql_state(&self) -> &str {
-                match self { $( Error::$name $( { $($field),* } )? => $state, )* }
+                match self {
+                    $($( Error::$name { .. } => $state, )+)+
+                    Error::Signal { state, .. } | Error::Relayed { state, .. } => state.as_str(),
+                }
+            }
+
+            /// Returns whether the error concerns the computation of a value, rather than a lock, a limit or the
+            /// statement as a whole.
+            pub fn is_evaluation(&self) -> bool {
+                match self {
+                    $($( Error::$name { .. } => $is_evaluation, )+)+
+                    Error::Signal { .. } => false,
+                    Error::Relayed { .. } => true,
+                }
             }
         }
 
         impl std::fmt::Display for Error {
             #[allow(unused_variables)]
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                match self { $( Error::$name $( { $($field),* } )? => write!(f, $text), )* }
+                match self {
+                    $($( Error::$name $( { $($field),* } )? => write!(f, $text), )+)+
+                    Error::Signal { message, .. } | Error::Relayed { message, .. } => f.write_str(message),
+                }
             }
         }
     };
 }
 
-/// Allows a table entry to give its error number as either a literal or a field.
-trait IntoNumber {
-    fn into_number(self) -> u16;
-}
-
-impl IntoNumber for u16 {
-    fn into_number(self) -> u16 {
-        self
-    }
-}
-
-impl IntoNumber for &u16 {
-    fn into_number(self) -> u16 {
-        *self
-    }
-}
-
 errors! {
+    [is_evaluation = false]
     // Connections, packets, accounts.
     TooManyConnections => 1040u16, "08004", "Too many connections";
     BadHandshake => 1043u16, "08S01", "Bad handshake";
@@ -69,8 +75,8 @@ errors! {
     ServerShutdown => 1053u16, "08S01", "Server shutdown in progress";
     NoSuchThread { id: u64 } => 1094u16, "HY000", "Unknown thread id: {id}";
     KillDenied { id: u64 } => 1095u16, "HY000", "You are not owner of thread {id}";
-    TableAccessDenied { privilege: String, user: String, host: String, table: String } => 1142u16, "42000", "{privilege} command denied to user '{user}'@'{host}' for table '{table}'";
-    ColumnAccessDenied { privilege: String, user: String, host: String, column: String, table: String } => 1143u16, "42000", "{privilege} command denied to user '{user}'@'{host}' for column '{column}' in table '{table}'";
+    TableAccessDenied { privilege: Box<str>, user: Box<str>, host: Box<str>, table: Box<str> } => 1142u16, "42000", "{privilege} command denied to user '{user}'@'{host}' for table '{table}'";
+    ColumnAccessDenied { privilege: Box<str>, account: String, column: Box<str>, table: Box<str> } => 1143u16, "42000", "{privilege} command denied to user {account} for column '{column}' in table '{table}'";
     PacketTooLarge => 1153u16, "08S01", "Got a packet bigger than 'max_allowed_packet' bytes";
     PacketsOutOfOrder => 1156u16, "08S01", "Got packets out of order";
     UncompressFailed => 1157u16, "08S01", "Couldn't uncompress communication packet";
@@ -126,7 +132,7 @@ errors! {
     MissingCurrentPassword => 3892u16, "HY000", "Current password needs to be specified in the REPLACE clause in order to change it.";
     CurrentPasswordNotRequired => 3893u16, "HY000", "Do not specify the current password while changing it for other users.";
     DynamicPrivilegeNotRegistered { privilege: String } => 3929u16, "HY000", "Dynamic privilege '{privilege}' is not registered with the server.";
-    AccountBlockedByPasswordLock { user: String, host: String, days: String, remaining: String, failures: u64 } => 3955u16, "HY000", "Access denied for user '{user}'@'{host}'. Account is blocked for {days} day(s) ({remaining} day(s) remaining) due to {failures} consecutive failed logins.";
+    AccountBlockedByPasswordLock { user: Box<str>, host: Box<str>, days: Box<str>, remaining: Box<str>, failures: u64 } => 3955u16, "HY000", "Access denied for user '{user}'@'{host}'. Account is blocked for {days} day(s) ({remaining} day(s) remaining) due to {failures} consecutive failed logins.";
     InvalidUserAttributeJson => 3982u16, "HY000", "The user attribute must be a valid JSON object";
     CannotUserReferencedAsDefiner { operation: &'static str, user: String, object: &'static str } => 4006u16, "HY000", "Operation {operation} failed for {user} as it is referenced as a definer account in {object}.";
     RoleGrantedToItself { user: String, role: String } => 4027u16, "HY000", "User account {user} is directly or indirectly granted to the role {role}. The GRANT would create a loop";
@@ -180,7 +186,6 @@ errors! {
     DuplicateConditionItem { item: &'static str } => 1641u16, "42000", "Duplicate condition information item '{item}'";
     SignalWithoutSqlState => 1646u16, "HY000", "SIGNAL/RESIGNAL can only use a CONDITION defined with SQLSTATE";
     NonIntegerVariable { name: String, near: String, line: usize } => 1064u16, "42000", "The variable \"{name}\" has a non-integer based type near '{near}' at line {line}";
-    AliasInNativeCall { name: String } => 1583u16, "42000", "Incorrect parameters in the call to native function '{name}'";
     AliasInStoredCall { name: String } => 1584u16, "42000", "Incorrect parameters in the call to stored function {name}";
 
     // Stored programs: execution.
@@ -191,7 +196,7 @@ errors! {
     CursorNotOpen => 1326u16, "24000", "Cursor is not open";
     WrongFetchVariableCount => 1328u16, "HY000", "Incorrect number of FETCH variables";
     CaseNotFound => 1339u16, "20000", "Case not found for CASE statement";
-    RoutineAccessDenied { privilege: String, user: String, host: String, routine: String } => 1370u16, "42000", "{privilege} command denied to user '{user}'@'{host}' for routine '{routine}'";
+    RoutineAccessDenied { privilege: Box<str>, user: Box<str>, host: Box<str>, routine: String } => 1370u16, "42000", "{privilege} command denied to user '{user}'@'{host}' for routine '{routine}'";
     OutArgumentNotVariable { position: usize, name: String } => 1414u16, "42000", "OUT or INOUT argument {position} for routine {name} is not a variable or NEW pseudo-variable in BEFORE trigger";
     RecursiveFunction => 1424u16, "HY000", "Recursive stored functions and triggers are not allowed.";
     TableUsedByInvoker { table: String } => 1442u16, "HY000", "Can't update table '{table}' in stored function/trigger because it is already used by statement which invoked this stored function/trigger.";
@@ -205,8 +210,6 @@ errors! {
     ConditionItemTooLong { item: &'static str } => 1648u16, "HY000", "Data too long for condition item '{item}'";
     InvalidConditionNumber => 1758u16, "35000", "Invalid condition number";
     StackedDiagnosticsWithoutHandler => 3004u16, "0Z002", "GET STACKED DIAGNOSTICS when handler not active";
-    /// A condition raised by SIGNAL or RESIGNAL, with its other information items by name.
-    Signal { code: u16, state: String, message: String, items: Vec<(&'static str, String)> } => code, state.as_str(), "{message}";
 
     // Events.
     EventExists { name: String } => 1537u16, "HY000", "Event '{name}' already exists";
@@ -224,7 +227,6 @@ errors! {
     WrongDocumentIdColumn { column: String } => 1797u16, "HY000", "Column '{column}' is of wrong type for an InnoDB FULLTEXT index";
     WrongDocumentIdIndex { index: String } => 1798u16, "HY000", "Index '{index}' is of wrong type for an InnoDB FULLTEXT index";
     FullTextIndexNotFound => 1191u16, "HY000", "Can't find FULLTEXT index matching the column list";
-    WrongArguments { to: String } => 1210u16, "HY000", "Incorrect arguments to {to}";
     TooManyPlaceholders => 1390u16, "HY000", "Prepared statement contains too many placeholders";
     TooManyPrepared { max: u64 } => 1461u16, "42000", "Can't create more than max_prepared_stmt_count statements (current value: {max})";
     NoOpenCursor { id: u32 } => 1421u16, "HY000", "The statement ({id}) has no open cursor.";
@@ -264,7 +266,6 @@ errors! {
     UnknownTable { table: String, clause: String } => 1109u16, "42S02", "Unknown table '{table}' in {clause}";
     FieldSpecifiedTwice { column: String } => 1110u16, "42000", "Column '{column}' specified twice";
     TableMustHaveColumns => 1113u16, "42000", "A table must have at least 1 column";
-    UnknownCharset { charset: String } => 1115u16, "42000", "Unknown character set: '{charset}'";
     TooManyFields => 1117u16, "HY000", "Too many columns";
     TooBigRowSize { max: usize } => 1118u16, "42000", "Row size too large. The maximum row size for the used table type, not counting BLOBs, is {max}. This includes storage overhead, check the manual. You have to change some columns to TEXT or BLOBs";
     NoSuchTable { db: String, table: String } => 1146u16, "42S02", "Table '{db}.{table}' doesn't exist";
@@ -273,8 +274,6 @@ errors! {
     BlobKeyWithoutLength { column: String } => 1170u16, "42000", "BLOB/TEXT column '{column}' used in key specification without a key length";
     PrimaryCantHaveNull => 1171u16, "42000", "All parts of a PRIMARY KEY must be NOT NULL; if you need NULL in a key, use UNIQUE instead";
     KeyDoesNotExist { key: String, table: String } => 1176u16, "42000", "Key '{key}' doesn't exist in table '{table}'";
-    CollationCharsetMismatch { collation: String, charset: String } => 1253u16, "42000", "COLLATION '{collation}' is not valid for CHARACTER SET '{charset}'";
-    UnknownCollation { collation: String } => 1273u16, "HY000", "Unknown collation: '{collation}'";
     WrongNameForIndex { key: String } => 1280u16, "42000", "Incorrect index name '{key}'";
     NoSuchEngineOption { table: String } => 1031u16, "HY000", "Table storage engine for '{table}' doesn't have this option";
     UnknownStorageEngine { engine: String } => 1286u16, "42000", "Unknown storage engine '{engine}'";
@@ -282,14 +281,12 @@ errors! {
     InvalidOnUpdate { column: String } => 1294u16, "HY000", "Invalid ON UPDATE clause for '{column}' column";
     WrongObject { name: String, expected: &'static str } => 1347u16, "HY000", "'{name}' is not {expected}";
     TooBigScale { scale: u64, column: String, max: u64 } => 1425u16, "42000", "Too big scale {scale} specified for column '{column}'. Maximum is {max}.";
-    TooBigPrecision { precision: u64, column: String, max: u64 } => 1426u16, "42000", "Too-big precision {precision} specified for '{column}'. Maximum is {max}.";
     MBiggerThanD { column: String } => 1427u16, "42000", "For float(M,D), double(M,D) or decimal(M,D), M must be >= D (column '{column}').";
     TooBigDisplayWidth { column: String, max: u64 } => 1439u16, "42000", "Display width out of range for column '{column}' (max = {max})";
     TableMustHaveVisibleColumn => 4028u16, "HY000", "A table must have at least one visible column.";
     DropPrimaryInvisible => 3522u16, "HY000", "A primary key index cannot be invisible";
     TooBigSet { column: String } => 1097u16, "HY000", "Too many strings for column {column} and SET";
     TrgDoesNotExist => 1360u16, "HY000", "Trigger does not exist";
-    IllegalValueForType { value: String } => 1367u16, "22007", "Illegal set '{value}' value found during parsing";
     KeyPartZero { column: String } => 1391u16, "HY000", "Key part '{column}' length cannot be 0";
     EventDoesNotExist { name: String } => 1539u16, "HY000", "Unknown event '{name}'";
     TooLongTableComment { table: String, max: usize } => 1628u16, "HY000", "Comment for table '{table}' is too long (max = {max})";
@@ -360,7 +357,6 @@ errors! {
     IndexTypeNotSupportedForSpatialIndex { using: String } => 3729u16, "HY000", "The index type {using} is not supported for spatial indexes.";
     UselessSpatialIndex { column: String } => 3674u16, "HY000", "The spatial index on column '{column}' will not be used by the query optimizer since the column does not have an SRID attribute. Consider adding an SRID attribute to the column.";
     CannotAlterSridDueToIndex { column: String } => 3644u16, "HY000", "The SRID specification on the column '{column}' cannot be changed because there is a spatial index on the column. Please remove the spatial index before altering the SRID specification.";
-    CantCreateGeometryObject => 1416u16, "22003", "Cannot get geometry object from data you send to the GEOMETRY field";
     FulltextFunctionalIndex => 3759u16, "HY000", "Fulltext functional index is not supported.";
     SpatialFunctionalIndex => 3760u16, "HY000", "Spatial functional index is not supported.";
     FunctionalIndexOnField => 3762u16, "HY000", "Functional index on a column is not supported. Consider using a regular index instead.";
@@ -470,7 +466,6 @@ errors! {
     IllegalFrameStart { window: String } => 3584u16, "HY000", "Window '{window}': frame start cannot be UNBOUNDED FOLLOWING.";
     IllegalFrameEnd { window: String } => 3585u16, "HY000", "Window '{window}': frame end cannot be UNBOUNDED PRECEDING.";
     NonConstantFrameBound { window: String } => 3590u16, "HY000", "Window '{window}' has a non-constant frame bound.";
-    IllegalFrame { window: String } => 3586u16, "HY000", "Window '{window}': frame start or end is negative, NULL or of non-integral type";
     RangeFrameOrder { window: String } => 3587u16, "HY000", "Window '{window}' with RANGE N PRECEDING/FOLLOWING frame requires exactly one deterministic ORDER BY expression, of numeric or temporal type";
     WindowRangeFrameTemporalType { window: String } => 3588u16, "HY000", "Window '{window}' with RANGE frame has ORDER BY expression of datetime type. Only INTERVAL bound value allowed.";
     WindowRangeFrameNumericType { window: String } => 3589u16, "HY000", "Window '{window}' with RANGE frame has ORDER BY expression of numeric type, INTERVAL bound value not allowed.";
@@ -492,18 +487,12 @@ errors! {
     WrongPlacement { option: &'static str } => 1234u16, "42000", "Incorrect usage/placement of '{option}'";
     WrongUsage { left: String, right: String } => 1221u16, "HY000", "Incorrect usage of {left} and {right}";
     WrongNumberOfColumns => 1222u16, "21000", "The used SELECT statements have a different number of columns";
-    /// A construct that the parser accepts but Rutile does not support, named by `feature`.
-    NotSupported { feature: String } => 1235u16, "42000", "This version of MySQL doesn't yet support '{feature}'";
     OperandColumns { columns: usize } => 1241u16, "21000", "Operand should contain {columns} column(s)";
-    SubqueryNotOneRow => 1242u16, "21000", "Subquery returns more than 1 row";
     IllegalReference { name: String, reason: String } => 1247u16, "42S22", "Reference '{name}' not supported ({reason})";
     TableFunctionMustHaveAlias => 3667u16, "42000", "Every table function must have an alias";
     DerivedMustHaveAlias => 1248u16, "42000", "Every derived table must have its own alias";
     MultiUpdateKeyConflict { first: String, second: String } => 1706u16, "HY000", "Primary key/partition key update is not allowed since the table is updated both as '{first}' and '{second}'.";
     NonUpdatableTable { table: String, statement: &'static str } => 1288u16, "HY000", "The target table {table} of the {statement} is not updatable";
-    /// `kind` is FUNCTION, PROCEDURE or SAVEPOINT.
-    DoesNotExist { kind: &'static str, name: String } => 1305u16, "42000", "{kind} {name} does not exist";
-    WrongParameterCount { function: String } => 1582u16, "42000", "Incorrect parameter count in the call to native function '{function}'";
     DistinctOrderBy { number: usize, column: String } => 3065u16, "HY000", "Expression #{number} of ORDER BY clause is not in SELECT list, references column '{column}' which is not in SELECT list; this is incompatible with DISTINCT";
     OrderByAggregate { number: usize } => 3029u16, "HY000", "Expression #{number} of ORDER BY contains aggregate function and applies to the result of a non-aggregated query";
     AggregateOrderUnion { number: usize } => 3028u16, "HY000", "Expression #{number} of ORDER BY contains aggregate function and applies to a UNION, EXCEPT or INTERSECT";
@@ -513,7 +502,6 @@ errors! {
     CteRecursiveForbiddenJoinOrder { name: String } => 3576u16, "HY000", "In recursive query block of Recursive Common Table Expression '{name}', the recursive table must neither be in the right argument of a LEFT JOIN, nor be forced to be non-first with join order hints";
     CteRecursiveRequiresSingleReference { name: String } => 3577u16, "HY000", "In recursive query block of Recursive Common Table Expression '{name}', the recursive table must be referenced only once, and not in any subquery";
     RecursionInSetOperation => 4114u16, "HY000", "Recursive table reference in EXCEPT or INTERSECT operand is not allowed.";
-    RecursionTooDeep { steps: u64 } => 3636u16, "HY000", "Recursive query aborted after {steps} iterations. Try increasing @@cte_max_recursion_depth to a larger value.";
     NotGroupingColumn { number: usize } => 3602u16, "HY000", "Argument #{number} of GROUPING function is not in GROUP BY";
     ReservedSyntax => 1382u16, "42000", "The 'NAME_CONST' syntax is reserved for purposes internal to the MySQL server";
     ExplainIntoImplicitFormat => 6006u16, "0A000", "EXPLAIN INTO does not support implicit FORMAT.";
@@ -544,26 +532,13 @@ errors! {
     TooManyTables => 1116u16, "HY000", "Too many tables; MySQL can only use 61 tables in a join";
     TooDeep => 1436u16, "HY000", "Thread stack overrun: the statement is nested too deeply";
 
-    // Values.
-    BadNull { column: String } => 1048u16, "23000", "Column '{column}' cannot be null";
+    // Writes.
     DupEntry { entry: String, key: String } => 1062u16, "23000", "Duplicate entry '{entry}' for key '{key}'";
-    OutOfRange { column: String, row: usize } => 1264u16, "22003", "Out of range value for column '{column}' at row {row}";
-    DataTruncated { column: String, row: usize } => 1265u16, "01000", "Data truncated for column '{column}' at row {row}";
     TooFewRecords { row: usize } => 1261u16, "01000", "Row {row} doesn't contain data for all columns";
     NullToNotNull { column: String, row: usize } => 1263u16, "22004", "Column set to default value; NULL supplied to NOT NULL column '{column}' at row {row}";
     TooManyRecords { row: usize } => 1262u16, "01000", "Row {row} was truncated; it contained more data than there were input columns";
-    TruncatedWrongValue { kind: String, value: String } => 1292u16, "22007", "Truncated incorrect {kind} value: '{value}'";
-    IncorrectTemporalForColumn { kind: String, value: String, column: String, row: usize } => 1292u16, "22007", "Incorrect {kind} value: '{value}' for column '{column}' at row {row}";
-    InvalidCharacterString { charset: String, text: String } => 1300u16, "HY000", "Invalid {charset} character string: '{text}'";
     NoDefaultForField { column: String } => 1364u16, "HY000", "Field '{column}' doesn't have a default value";
-    DivisionByZero => 1365u16, "22012", "Division by 0";
-    IncorrectValueForColumn { kind: String, value: String, column: String, row: usize } => 1366u16, "HY000", "Incorrect {kind} value: '{value}' for column '{column}' at row {row}";
-    DataTooLong { column: String, row: usize } => 1406u16, "22001", "Data too long for column '{column}' at row {row}";
-    IncorrectValue { kind: String, value: String } => 1525u16, "HY000", "Incorrect {kind} value: '{value}'";
     AutoIncrementFailed => 1467u16, "HY000", "Failed to read auto-increment value from storage engine";
-    /// An expression's value is out of range for its type. `kind` is the type, such as BIGINT, and
-    /// `expression` is the SQL text.
-    ValueOutOfRange { kind: String, expression: String } => 1690u16, "22003", "{kind} value is out of range in '{expression}'";
 
     UnknownExplainFormat { name: String } => 1791u16, "HY000", "Unknown EXPLAIN format name: '{name}'";
 
@@ -579,11 +554,9 @@ errors! {
     VariableNotPersisted { name: String } => 3615u16, "HY000", "Variable {name} does not exist in persisted config file";
     PersistOnlyAccessDenied => 3630u16, "42000", "Access denied; you need SYSTEM_VARIABLES_ADMIN and PERSIST_RO_VARIABLES_ADMIN privileges for this operation";
     ServerOfflineMode => 3032u16, "HY000", "The server is currently in offline mode";
-    InitConnectFailed { id: u64, db: String, user: String, host: String } => 1184u16, "08S01", "Aborted connection {id} to db: '{db}' user: '{user}' host: '{host}' (init_connect command failed)";
-    UnknownTimeZone { zone: String } => 1298u16, "HY000", "Unknown or incorrect time zone: '{zone}'";
+    InitConnectFailed { id: u64, db: Box<str>, user: String, host: String } => 1184u16, "08S01", "Aborted connection {id} to db: '{db}' user: '{user}' host: '{host}' (init_connect command failed)";
     InvalidCast { to: &'static str } => 3998u16, "HY000", "Cannot cast value to {to}.";
     UnknownKeyCache { name: String } => 1284u16, "HY000", "Unknown key cache '{name}'";
-    UnknownLocale { locale: String } => 1649u16, "HY000", "Unknown locale: '{locale}'";
 
     // Transactions and execution.
     LockWaitTimeout => 1205u16, "HY000", "Lock wait timeout exceeded; try restarting transaction";
@@ -716,7 +689,6 @@ errors! {
 
     EngineDoesNotSupport { what: &'static str } => 1178u16, "42000", "The storage engine for the table doesn't support {what}";
     SrsNotFoundWarning { srid: u32 } => 3519u16, "01000", "There's no spatial reference system with SRID {srid}.";
-    SrsNotFound { srid: u32 } => 3548u16, "SR001", "There's no spatial reference system with SRID {srid}.";
     WrongSridForColumn { column: String, found: u32, expected: u32 } => 3643u16, "HY000", "The SRID of the geometry does not match the SRID of the column '{column}'. The SRID of the geometry is {found}, but the SRID of the column is {expected}. Consider changing the SRID of the geometry or the SRID property of the column.";
     BadNullNotIgnored { column: String } => 3673u16, "23000", "Column '{column}' cannot be null";
     SrsAttributeMissing { attribute: &'static str } => 3708u16, "SR006", "Missing mandatory attribute {attribute}.";
@@ -732,10 +704,191 @@ errors! {
     SrsAttributeTooLong { attribute: &'static str, chars_max: usize } => 3718u16, "SR006", "Attribute {attribute} is too long. The maximum length is {chars_max} characters.";
     SrsAccessDenied { command: &'static str } => 6427u16, "HY000", "You need the SUPER or CREATE_SPATIAL_REFERENCE_SYSTEM privilege for command '{command}'";
 
-    /// An error with an explicit number, SQLSTATE and message, such as one from expression evaluation.
-    Mysql { code: u16, state: &'static str, message: String } => code, state, "{message}";
-    /// The stored error of a DDL job that another server ran.
-    RemoteJob { code: u16, state: String, message: String } => code, state.as_str(), "{message}";
+    [is_evaluation = true]
+    // Values and conversions.
+    OutOfRangeColumn { column: String, row: u64 } => 1264u16, "22003", "Out of range value for column '{column}' at row {row}";
+    BadNull { column: String } => 1048u16, "23000", "Column '{column}' cannot be null";
+    DataTruncated { column: String, row: u64 } => 1265u16, "01000", "Data truncated for column '{column}' at row {row}";
+    DataTooLong { column: String, row: u64 } => 1406u16, "22001", "Data too long for column '{column}' at row {row}";
+    IncorrectTemporalColumn { kind: &'static str, value: String, column: String, row: u64 } => 1292u16, "22007", "Incorrect {kind} value: '{value}' for column '{column}' at row {row}";
+    IncorrectColumn { kind: &'static str, value: String, column: String, row: u64 } => 1366u16, "HY000", "Incorrect {kind} value: '{value}' for column '{column}' at row {row}";
+    TruncatedWrongValue { kind: &'static str, value: String } => 1292u16, "22007", "Truncated incorrect {kind} value: '{value}'";
+    TruncatedText { kind: &'static str, length: u32, value: String } => 1292u16, "22007", "Truncated incorrect {kind}({length}) value: '{value}'";
+    IncorrectTemporal { kind: &'static str, value: String } => 1292u16, "22007", "Incorrect {kind} value: '{value}'";
+    IllegalValueForType { kind: &'static str, value: String } => 1367u16, "22007", "Illegal {kind} '{value}' value found during parsing";
+    IncorrectValue { kind: String, value: String } => 1525u16, "HY000", "Incorrect {kind} value: '{value}'";
+    WrongValueForFunction { kind: &'static str, value: String, function: String } => 1411u16, "HY000", "Incorrect {kind} value: '{value}' for function {function}";
+    /// `kind` is a type, such as BIGINT, and `expression` is SQL text.
+    ValueOutOfRange { kind: &'static str, expression: String } => 1690u16, "22003", "{kind} value is out of range in '{expression}'";
+    DivisionByZero => 1365u16, "22012", "Division by 0";
+
+    // Functions and operators.
+    InvalidLogarithm => 3020u16, "2201E", "Invalid argument for logarithm";
+    DatetimeOverflow { function: &'static str } => 1441u16, "22008", "Datetime function: {function} field overflow";
+    WrongParamCount { function: String } => 1582u16, "42000", "Incorrect parameter count in the call to native function '{function}'";
+    WrongParametersToNative { function: String } => 1583u16, "42000", "Incorrect parameters in the call to native function '{function}'";
+    CharacterSetMismatch { a: &'static str, b: &'static str, function: String } => 3995u16, "HY000", "Character set '{a}' cannot be used in conjunction with '{b}' in call to {function}.";
+    WrongArguments { to: String } => 1210u16, "HY000", "Incorrect arguments to {to}";
+    IllegalFrame { window: String } => 3586u16, "HY000", "Window '{window}': frame start or end is negative, NULL or of non-integral type";
+    WrongLockName { name: String } => 3057u16, "42000", "Incorrect user-level lock name '{name}'. The name is empty, NULL, or can not be expressed in the current character-set.";
+    TooLongLockName { name: String } => 4163u16, "42000", "User-level lock name '{name}' should not exceed 64 characters.";
+    LockDeadlock => 3058u16, "HY000", "Deadlock found when trying to get user-level lock; try rolling back transaction/releasing locks and restarting lock acquisition.";
+    /// `kind` is FUNCTION, PROCEDURE or SAVEPOINT.
+    DoesNotExist { kind: &'static str, name: String } => 1305u16, "42000", "{kind} {name} does not exist";
+
+    // Character sets, collations and time zones.
+    IllegalMix2 { collations: String, operation: String } => 1267u16, "HY000", "Illegal mix of collations {collations} for operation '{operation}'";
+    IllegalMix3 { collations: String, operation: String } => 1270u16, "HY000", "Illegal mix of collations {collations} for operation '{operation}'";
+    IllegalMix { operation: String } => 1271u16, "HY000", "Illegal mix of collations for operation '{operation}'";
+    UnequalBinaryOperands => 3513u16, "HY000", "Binary operands of bitwise operators must be of equal length";
+    UnknownCollation { collation: String } => 1273u16, "HY000", "Unknown collation: '{collation}'";
+    UnknownCharset { charset: String } => 1115u16, "42000", "Unknown character set: '{charset}'";
+    CollationCharsetMismatch { collation: String, charset: String } => 1253u16, "42000", "COLLATION '{collation}' is not valid for CHARACTER SET '{charset}'";
+    InvalidCharacterString { charset: String, text: String } => 1300u16, "HY000", "Invalid {charset} character string: '{text}'";
+    CannotConvertString { value: String, from: &'static str, to: &'static str } => 3854u16, "HY000", "Cannot convert string '{value}' from {from} to {to}";
+    ResultTooLarge { function: &'static str, limit: u64 } => 1301u16, "HY000", "Result of {function}() was larger than max_allowed_packet ({limit}) - truncated";
+    CutByGroupConcat { row: u64 } => 1260u16, "HY000", "Row {row} was cut by GROUP_CONCAT()";
+    InvalidTimestamp { column: String, row: u64 } => 1299u16, "HY000", "Invalid TIMESTAMP value in column '{column}' at row {row}";
+    UnknownTimeZone { zone: String } => 1298u16, "HY000", "Unknown or incorrect time zone: '{zone}'";
+    TooBigPrecision { precision: u64, column: String, max: u64 } => 1426u16, "42000", "Too-big precision {precision} specified for '{column}'. Maximum is {max}.";
+
+    // Regular expressions.
+    RegexpIllegalArgument => 3685u16, "HY000", "Illegal argument to a regular expression.";
+    RegexpSyntax { position: usize } => 3688u16, "HY000", "Syntax error in regular expression on line 1, character {position}.";
+    RegexpBadEscape => 3689u16, "HY000", "Unrecognized escape sequence in regular expression.";
+    RegexpNotImplemented => 3690u16, "HY000", "The regular expression contains a feature that is not implemented in this library version.";
+    RegexpMismatchedParenthesis => 3691u16, "HY000", "Mismatched parenthesis in regular expression.";
+    RegexpBadInterval => 3692u16, "HY000", "Incorrect description of a {{min,max}} interval.";
+    RegexpMaxBelowMin => 3693u16, "HY000", "The maximum is less than the minumum in a {{min,max}} interval.";
+    RegexpBadBackReference => 3694u16, "HY000", "Invalid back-reference in regular expression.";
+    RegexpUnboundedLookBehind => 3695u16, "HY000", "The look-behind assertion exceeds the limit in regular expression.";
+    RegexpUnclosedBracket => 3696u16, "HY000", "The regular expression contains an unclosed bracket expression.";
+    RegexpBadRange => 3697u16, "HY000", "The regular expression contains an [x-y] character range where x comes after y.";
+    RegexpStackOverflow => 3698u16, "HY000", "Overflow in the regular expression backtrack stack.";
+    RegexpTimeout => 3699u16, "HY000", "Timeout exceeded in regular expression match.";
+    RegexpTooBig => 3700u16, "HY000", "The regular expression pattern exceeds limits on size or complexity.";
+    RegexpResultTooLarge => 3684u16, "HY000", "The result string is larger than the result buffer.";
+    RegexpIndexOutOfBounds => 3686u16, "HY000", "Index out of bounds in regular expression search.";
+    RegexpInvalidGroupName => 3887u16, "HY000", "A capture group has an invalid name.";
+
+    // JSON.
+    InvalidJson { argument: usize, function: &'static str, message: String, position: usize } => 3141u16, "22032", "Invalid JSON text in argument {argument} to function {function}: \"{message}\" at position {position}.";
+    InvalidJsonCast { kind: &'static str, column: String } => 3156u16, "22018", "Invalid JSON value for CAST to {kind} from column {column} at row 1";
+    MissingJsonValue { column: String } => 3665u16, "22035", "Missing value for JSON_TABLE column '{column}'";
+    NoJsonScalar { column: String } => 3666u16, "2203F", "Can't store an array or an object in the scalar JSON_TABLE column '{column}'";
+    OutOfRangeOfTable { column: String } => 3669u16, "22003", "Value is out of range for JSON_TABLE's column '{column}'";
+    BinaryJsonString => 3144u16, "22032", "Cannot create a JSON value from a string with CHARACTER SET 'binary'.";
+    InvalidJsonInColumn { reason: &'static str, position: usize, column: String } => 3140u16, "22032", "Invalid JSON text: \"{reason}\" at position {position} in value for column '{column}'.";
+    InvalidJsonType { argument: usize, function: &'static str } => 3146u16, "22032", "Invalid data type for JSON data in argument {argument} to function {function}; a JSON string or JSON type is required.";
+    JsonObjectRequired { function: &'static str } => 3853u16, "22032", "Invalid JSON type in argument 1 to function {function}; an object is required.";
+    JsonStringRequired { function: &'static str } => 3064u16, "42000", "Incorrect type for argument 1 in function {function}.";
+    NullJsonMemberName => 3158u16, "22032", "JSON documents may not contain NULL member names.";
+    JsonTooDeep => 3157u16, "22032", "The JSON document exceeds the maximum depth.";
+    InvalidJsonPath { position: usize } => 3143u16, "42000", "Invalid JSON path expression. The error is around character position {position}.";
+    JsonPathWildcard => 3149u16, "42000", "In this situation, path expressions may not contain the * and ** tokens or an array range.";
+    JsonPathIsRoot => 3153u16, "42000", "The path expression '$' is not allowed in this context.";
+    JsonPathNotArrayCell => 3165u16, "42000", "A path expression is not a path to a cell in an array.";
+    JsonOneOrAll { function: String } => 3154u16, "42000", "The oneOrAll argument to {function} may take these values: 'one' or 'all'.";
+    JsonValueMissing => 3966u16, "22035", "No value was found by 'json_value' on the specified path.";
+    JsonValueAmbiguous => 3967u16, "22034", "More than one value was found by 'json_value' on the specified path.";
+
+    // Full-text search.
+    FullTextSyntax { detail: String } => 1064u16, "42000", "syntax error, unexpected {detail}";
+    FullTextTooDeep => 209u16, "HY000", "Too many nested sub-expressions in a full-text search";
+    FullTextPhraseTooLong => 191u16, "HY000", "Too many words in a FTS phrase or proximity search";
+
+    // Spatial values and functions.
+    DifferentSrids { function: String, a: u32, b: u32 } => 3033u16, "HY000", "Binary geometry function {function} given two geometries of different srids: {a} and {b}, which should have been identical.";
+    GisUnsupportedArgument { function: String } => 3034u16, "HY000", "Calling geometry function {function} with unsupported types of arguments.";
+    GisUnknownError { function: String } => 3035u16, "HY000", "Unknown GIS error occurred in function {function}.";
+    GisInvalidData { function: String } => 3037u16, "22023", "Invalid GIS data provided to function {function}.";
+    GisWrongEndianness => 3055u16, "HY000", "Geometry byte string must be little endian.";
+    GeoJsonMissingMember { function: String, member: &'static str } => 3070u16, "HY000", "Invalid GeoJSON data provided to function {function}: Missing required member '{member}'";
+    GeoJsonWrongType { function: String, member: &'static str, expected: &'static str } => 3071u16, "HY000", "Invalid GeoJSON data provided to function {function}: Member '{member}' must be of type '{expected}'";
+    GeoJsonInvalid { function: String } => 3072u16, "HY000", "Invalid GeoJSON data provided to function {function}";
+    GeoJsonCrsNotTopLevel { function: String } => 3672u16, "HY000", "Invalid GeoJSON data provided to function {function}: Member 'crs' must be specified in the top level object.";
+    DimensionUnsupported { function: String, found: usize } => 3073u16, "HY000", "Unsupported number of coordinate dimensions in function {function}: Found {found}, expected 2";
+    UnexpectedGeometryType { function: String, expected: &'static str, found: String } => 3516u16, "22S01", "{expected} value is a geometry of unexpected type {found} in {function}.";
+    SrsParse { srid: u32 } => 3517u16, "SR002", "Can't parse the spatial reference system definition of SRID {srid}.";
+    SrsParameterMissing { srid: u32, name: &'static str, epsg: u32 } => 3518u16, "SR003", "The spatial reference system definition for SRID {srid} does not specify the mandatory {name} (EPSG {epsg}) projection parameter.";
+    InvalidOptionKey { function: String, key: String } => 3558u16, "22023", "Invalid option key '{key}' in function {function}.";
+    InvalidOptionValue { function: String, key: String, value: String } => 3559u16, "22023", "Invalid value '{value}' for option '{key}' in function '{function}'.";
+    InvalidOptionPair { function: String, pair: String } => 3560u16, "22023", "The string '{pair}' is not a valid key = value pair in function {function}.";
+    InvalidOptionStart { function: String, sign: char } => 3561u16, "22023", "The options argument in function {function} starts with the invalid character '{sign}'.";
+    InvalidOptionEnd { function: String, sign: char } => 3562u16, "22023", "The options argument in function {function} ends with the invalid character '{sign}'.";
+    InvalidOptionCharacters { function: String, signs: String } => 3563u16, "22023", "The options argument in function {function} contains the invalid character sequence '{signs}'.";
+    /// The misspelling is MySQL's.
+    DuplicateOptionKey { function: String, key: String } => 3564u16, "22023", "Duplicate option key '{key}' in funtion '{function}'.";
+    LongitudeOutOfRange { function: String, value: f64, max: f64 } => 3616u16, "22S02", "Longitude {value:.6} is out of range in function {function}. It must be within (-{max:.6}, {max:.6}].";
+    LatitudeOutOfRange { function: String, value: f64, max: f64 } => 3617u16, "22S03", "Latitude {value:.6} is out of range in function {function}. It must be within [-{max:.6}, {max:.6}].";
+    GeometryLongitudeOutOfRange { function: String, value: f64, max: f64 } => 3731u16, "22S02", "A parameter of function {function} contains a geometry with longitude {value:.6}, which is out of range. It must be within (-{max:.6}, {max:.6}].";
+    GeometryLatitudeOutOfRange { function: String, value: f64, max: f64 } => 3732u16, "22S03", "A parameter of function {function} contains a geometry with latitude {value:.6}, which is out of range. It must be within [-{max:.6}, {max:.6}].";
+    NotImplementedForGeographic { function: String, types: String } => 3618u16, "22S00", "{function}({types}) has not been implemented for geographic spatial reference systems.";
+    NotImplementedForCartesian { function: String, types: String } => 3704u16, "22S00", "{function}({types}) has not been implemented for Cartesian spatial reference systems.";
+    NotImplementedForProjected { function: String, types: String } => 3705u16, "22S00", "{function}({types}) has not been implemented for projected spatial reference systems.";
+    NonPositiveRadius { function: String } => 3706u16, "22003", "Invalid radius provided to function {function}: Radius must be greater than zero.";
+    SrsNotGeographic { function: String, srid: u32 } => 3726u16, "22S00", "Function {function} is only defined for geographic spatial reference systems, but one of its arguments is in SRID {srid}, which is not geographic.";
+    SrsInvalidAxes { srid: u32, first: &'static str, second: &'static str } => 3736u16, "SR002", "The spatial reference system definition for SRID {srid} specifies invalid geographic axes '{first}' and '{second}'. One axis must be NORTH or SOUTH and the other must be EAST or WEST.";
+    SrsInvalidSemiMajorAxis => 3737u16, "SR002", "The length of the semi-major axis must be a positive number.";
+    SrsInvalidInverseFlattening => 3738u16, "SR002", "The inverse flattening must be larger than 1.0, or 0.0 if the ellipsoid is a sphere.";
+    SrsInvalidAngularUnit => 3739u16, "SR002", "The angular unit conversion factor must be a positive number.";
+    SrsInvalidPrimeMeridian => 3740u16, "SR002", "The prime meridian must be within (-180, 180] degrees, specified in the SRS angular unit.";
+    TransformSourceNotSupported { srid: u32 } => 3741u16, "22S00", "Transformation from SRID {srid} is not supported.";
+    TransformTargetNotSupported { srid: u32 } => 3742u16, "22S00", "Transformation to SRID {srid} is not supported.";
+    TransformSourceMissingToWgs84 { srid: u32 } => 3743u16, "22S00", "Transformation from SRID {srid} is not supported. The spatial reference system has no TOWGS84 clause.";
+    TransformTargetMissingToWgs84 { srid: u32 } => 3744u16, "22S00", "Transformation to SRID {srid} is not supported. The spatial reference system has no TOWGS84 clause.";
+    UnknownLengthUnit { function: String, unit: String } => 3882u16, "SU001", "The geometry passed to function {function} is in SRID 0, which doesn't specify a length unit. Can't convert to '{unit}'.";
+    UnitNotFound { unit: String } => 3902u16, "SU001", "There's no unit of measure named '{unit}'.";
+    InvalidCastRingDirection { from: String, to: String } => 4033u16, "22S04", "Invalid cast from {from} to {to}. A polygon ring is in the wrong direction.";
+    SrsInvalidLatitudeOfOrigin => 4105u16, "SR002", "Latitude of origin must be within [-90, 90] degrees, specified in the SRS angular unit.";
+    SrsInvalidLongitudeOfOrigin => 4106u16, "SR002", "Longitude of origin must be within (-180, 180] degrees, specified in the SRS angular unit.";
+    SrsUnusedParameter { srid: u32, name: String } => 4107u16, "SR002", "The spatial reference system definition for SRID {srid} contains unused projection parameter \"{name}\".";
+    SrsInvalidHeight => 4124u16, "SR002", "Height parameter must be non negative.";
+    SrsInvalidScaling => 4125u16, "SR002", "Scaling parameter must be non negative.";
+    SrsInvalidZoneWidth => 4126u16, "SR002", "Zone width parameter must be an integer between 1-60.";
+    SrsInvalidPolarLatitude => 4127u16, "SR002", "Latitude of origin must be +-90 degrees, specified in the SRS angular unit, in Polar Stereographic (variant A) projection method (EPSG:9810).";
+    SrsNotFound { srid: u32 } => 3548u16, "SR001", "There's no spatial reference system with SRID {srid}.";
+    CantCreateGeometryObject => 1416u16, "22003", "Cannot get geometry object from data you send to the GEOMETRY field";
+    IncorrectArgumentType { argument: String, function: String } => 3064u16, "HY000", "Incorrect type for argument {argument} in function {function}.";
+    BitwiseAggregateTooLong => 3514u16, "HY000", "Aggregate bitwise functions cannot accept arguments longer than 511 bytes; consider using the SUBSTRING() function";
+    SpatialException { function: &'static str } => 3036u16, "HY000", "Unknown exception caught in GIS function {function}.";
+    SphereDistanceOverflow => 3049u16, "HY000", "Overflow error: INFINITY in function st_distance_sphere.";
+    TooManyPointsPerCircle { limit: u64 } => 3134u16, "HY000", "Parameter points_per_circle exceeds the maximum number of points in a geometry ({limit}) in function st_buffer_strategy.";
+    UnknownAxisOrder { srid: u32 } => 3565u16, "HY000", "There's no spatial reference system with SRID {srid}. The axis order is unknown.";
+    GeohashSrid => 3682u16, "22S00", "Function st_geohash is only defined for SRID 0 and SRID 4326.";
+    AggregatedSridsDiffer { function: &'static str, first: u32, other: u32 } => 4034u16, "22S05", "Arguments to function {function} contains geometries with different SRIDs: {first} and {other}. All geometries must have the same SRID.";
+    InvalidGeometryCast { from: String, to: String } => 4032u16, "22S01", "Invalid cast from {from} to {to}.";
+
+    // Vectors.
+    NotConvertibleToVector { kind: &'static str, size: usize } => 6136u16, "HY000", "Value of type '{kind}, size: {size}' cannot be converted to 'vector' type.";
+    InvalidVector { input: String } => 6138u16, "HY000", "Data cannot be converted to a valid vector: '{input:.512}'";
+    VectorIndexNotFound => 4206u16, "HY000", "Cannot determine distance type for VEC_DISTANCE, index is not found";
+
+    // Encryption and compression.
+    InvalidKdfName => 3235u16, "HY000", "KDF method name is not valid. Please use hkdf or pbkdf2_hmac method name";
+    InvalidKdfIterations => 3236u16, "HY000", "For KDF method pbkdf2_hmac iterations value less than 1000 or more than 65535 is not allowed due to security reasons. Please provide iterations >= 1000 and iterations < 65535";
+    InvalidKdfOptionSize => 3238u16, "HY000", "KDF option size is invalid, please provide valid size < 256 bytes and not NULL";
+    AesKeyTooLong { length: usize } => 3237u16, "HY000", "AES key size should be {length} bytes length or secure KDF methods hkdf or pbkdf2_hmac should be used, please provide exact AES key size or use KDF methods for better security.";
+    InitVectorIgnored => 1618u16, "HY000", "<IV> option ignored";
+    InitVectorTooShort { function: &'static str, bytes_min: usize } => 1882u16, "HY000", "The initialization vector supplied to {function} is too short. Must be at least {bytes_min} bytes long";
+    RandomBytesLength => 1690u16, "HY000", "length value is out of range in 'random_bytes'";
+    UncompressedTooLarge { limit: u64 } => 1256u16, "HY000", "Uncompressed data size too large; the maximum size is {limit} (probably, length of uncompressed data was corrupted)";
+    CorruptCompressedData => 1259u16, "HY000", "ZLIB: Input data corrupted";
+
+    // Other evaluation errors.
+    UnknownLocale { locale: String } => 1649u16, "HY000", "Unknown locale: '{locale}'";
+    NativeFunctionRejected { name: String } => 3566u16, "HY000", "Access to native function '{name}' is rejected.";
+    DayNumberOutOfRange { number: i64 } => 6527u16, "HY000", "DATE value is out of range in 'from_days({number})'";
+    MalformedGtidSet { detail: String } => 1772u16, "HY000", "Malformed GTID set specification '{detail}'.";
+    XPathNotConstant => 1105u16, "HY000", "Only constant XPATH queries are supported";
+    InvalidXPath { message: String } => 1105u16, "HY000", "{message}";
+    DeprecatedDelimiter { sign: char, position: usize, value: String, row: u64, standard: char } => 4095u16, "HY000", "Delimiter '{sign}' in position {position} in datetime value '{value}' at row {row} is deprecated. Prefer the standard '{standard}'.";
+    SuperfluousDelimiter { sign: char, position: usize, value: String, row: u64 } => 4096u16, "HY000", "Delimiter '{sign}' in position {position} in datetime value '{value}' at row {row} is superfluous and is deprecated. Please remove.";
+    /// A construct that the parser accepts but Rutile does not support, named by `feature`.
+    NotSupported { feature: String } => 1235u16, "42000", "This version of MySQL doesn't yet support '{feature}'";
+    SubqueryNotOneRow => 1242u16, "21000", "Subquery returns more than 1 row";
+    RecursionTooDeep { steps: u64 } => 3636u16, "HY000", "Recursive query aborted after {steps} iterations. Try increasing @@cte_max_recursion_depth to a larger value.";
+    Corrupt { what: String } => 1105u16, "HY000", "Corrupt encoded value: {what}";
     /// A bug or unexpected input, described by `message`.
     Internal { message: String } => 1105u16, "HY000", "{message}";
 }
@@ -761,87 +914,17 @@ impl Error {
 
 impl From<rutile_base::Error> for Error {
     fn from(error: rutile_base::Error) -> Self {
-        rutile_expr::Error::from(error).into()
-    }
-}
-
-impl From<rutile_expr::Error> for Error {
-    fn from(error: rutile_expr::Error) -> Self {
         match error {
-            rutile_expr::Error::MemoryQuotaExceeded => Error::MemoryQuotaExceeded,
-            rutile_expr::Error::Interrupted => Error::QueryInterrupted,
-            rutile_expr::Error::TooDeep => Error::TooDeep,
-            error => Error::Mysql { code: error.code(), state: error.sqlstate(), message: error.to_string() },
+            rutile_base::Error::MemoryQuotaExceeded => Error::MemoryQuotaExceeded,
+            rutile_base::Error::Interrupted => Error::QueryInterrupted,
+            rutile_base::Error::TooDeep => Error::TooDeep,
         }
     }
 }
 
-/// Converts a key-value client error. `AlreadyExists` is normally intercepted by the table layer, which can
-/// decode its key.
-impl From<rutile_client::Error> for Error {
-    fn from(error: rutile_client::Error) -> Self {
-        use rutile_client::Error as E;
-        match error {
-            E::Pd(reason) => Error::PdUnavailable { reason },
-            E::Store { .. } | E::RegionUnavailable { .. } => {
-                Error::RegionUnavailable { reason: error.to_string() }
-            }
-            E::DiskFull { .. } => Error::DiskFull { reason: error.to_string() },
-            E::EntryTooLarge { size_bytes, .. } => Error::RowTooLargeForStore { bytes: size_bytes },
-            E::KeyTooLarge { size_bytes, limit_bytes } => {
-                Error::KeyTooLargeForStore { bytes: size_bytes, limit_bytes }
-            }
-            E::WriteConflict { .. } | E::Aborted { .. } => Error::WriteConflict { detail: error.to_string() },
-            E::KeyIsLocked { .. } | E::LockWaitTimeout { .. } => Error::LockWaitTimeout,
-            E::LockLost { .. } => Error::LockLost,
-            E::LockNoWait { .. } => Error::LockNowait,
-            E::Deadlock { .. } => Error::Deadlock,
-            E::AlreadyExists { key } => Error::DupEntry { entry: hex::encode(&key), key: "?".to_owned() },
-            E::ResultUndetermined(_) => Error::ResultUndetermined,
-            E::CommitTsRejected => Error::SchemaChanged,
-            E::Cancelled => Error::QueryInterrupted,
-            E::LateCommit { commit_ts, resolved_ts } => {
-                Error::LateCommit { commit_ts: commit_ts.0, resolved_ts: resolved_ts.0 }
-            }
-            E::TransactionEnded | E::Raw(_) | E::Coprocessor(_) | E::ChangeFeed(_) | E::Protocol(_) => {
-                Error::internal(error.to_string())
-            }
-        }
-    }
-}
-
-/// Wraps the error so that it passes through DataFusion operators unchanged.
-impl From<Error> for DataFusionError {
-    fn from(error: Error) -> Self {
-        DataFusionError::External(Box::new(error))
-    }
-}
-
-impl From<DataFusionError> for Error {
-    fn from(error: DataFusionError) -> Self {
-        let mut cause: Option<&(dyn std::error::Error + 'static)> = Some(&error);
-        while let Some(inner) = cause {
-            if let Some(sql_error) = inner.downcast_ref::<Error>() {
-                return sql_error.clone();
-            }
-            if let Some(expr_error) = inner.downcast_ref::<rutile_expr::Error>() {
-                return expr_error.clone().into();
-            }
-            if let Some(client_error) = inner.downcast_ref::<rutile_client::Error>() {
-                return client_error.clone().into();
-            }
-            cause = inner.source();
-        }
-        match error.find_root() {
-            DataFusionError::ResourcesExhausted(_) => Error::MemoryQuotaExceeded,
-            root => Error::internal(root.to_string()),
-        }
-    }
-}
-
-impl From<arrow::error::ArrowError> for Error {
-    fn from(error: arrow::error::ArrowError) -> Self {
-        DataFusionError::from(error).into()
+impl From<arrow_schema::ArrowError> for Error {
+    fn from(error: arrow_schema::ArrowError) -> Self {
+        Error::internal(format!("Arrow error: {error}"))
     }
 }
 
@@ -852,19 +935,16 @@ mod tests {
     #[test]
     fn error_has_code_sqlstate_and_message() {
         let error = Error::DupEntry { entry: "1".into(), key: "t.PRIMARY".into() };
-        assert_eq!(error.code(), 1062);
-        assert_eq!(error.sql_state(), "23000");
+        assert_eq!((error.code(), error.sql_state()), (1062, "23000"));
         assert_eq!(error.to_string(), "Duplicate entry '1' for key 't.PRIMARY'");
-        let explicit = Error::Mysql { code: 1690, state: "22003", message: "100% {odd}".into() };
-        assert_eq!(
-            (explicit.code(), explicit.sql_state(), explicit.to_string().as_str()),
-            (1690, "22003", "100% {odd}")
-        );
+        let relayed = Error::Relayed { code: 1690, state: "22003".into(), message: "100% {odd}".into() };
+        assert_eq!((relayed.code(), relayed.sql_state()), (1690, "22003"));
+        assert_eq!(relayed.to_string(), "100% {odd}");
+        assert!(relayed.is_evaluation() && !error.is_evaluation());
     }
 
     #[test]
-    fn error_round_trips_through_datafusion() {
-        let inner = DataFusionError::from(Error::SubqueryNotOneRow).context("while joining");
-        assert_eq!(Error::from(inner), Error::SubqueryNotOneRow);
+    fn error_is_small() {
+        assert!(size_of::<Error>() <= 80, "{} bytes", size_of::<Error>());
     }
 }

@@ -206,7 +206,7 @@ impl ColumnBuilder {
                 b.append_value(v);
             }
             (ColumnBuilder::Bytes(b), Datum::String(v)) => b.append_value(v),
-            (_, value) => return Err(Error::Internal(format!("{value:?} does not fit the column's type"))),
+            (_, value) => return Err(Error::internal(format!("{value:?} does not fit the column's type"))),
         }
         Ok(())
     }
@@ -268,7 +268,7 @@ fn fit_decimal(value: &Datum, precision: u32, scale: u8) -> Result<Decimal> {
         Datum::Decimal(v) => v.rescale(scale),
         Datum::Int(v) => Decimal::from(*v).rescale(scale),
         Datum::UInt(v) => Decimal::from(*v).rescale(scale),
-        other => return Err(Error::Internal(format!("{other:?} does not fit a decimal column"))),
+        other => return Err(Error::internal(format!("{other:?} does not fit a decimal column"))),
     };
     // A type with the maximum precision also holds longer intermediate results.
     if decimal.fits(precision) || precision >= DECIMAL_PRECISION_MAX {

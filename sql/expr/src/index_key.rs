@@ -68,7 +68,7 @@ fn encode_ascending(value: &Datum, part: &KeyPart<'_>, out: &mut Vec<u8>) -> Res
         }
         (_, other) => {
             let message = format!("{other:?} in an index of type {}", part.field_type.sql_name());
-            return Err(Error::Internal(message));
+            return Err(Error::internal(message));
         }
     }
     Ok(())

@@ -22,11 +22,11 @@ use datafusion_physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion_physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
 };
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 
-use crate::error::Result;
+use crate::error::{Result, from_datafusion, to_datafusion};
 use crate::memory_pool::StatementPool;
 use rutile_base::MemoryTracker;
 
@@ -126,7 +126,8 @@ fn context_with_pool(memory: &Arc<MemoryTracker>, is_for_sort: bool, batch_rows:
 ///
 /// Fails if DataFusion cannot start the operator.
 pub fn execute(operator: Arc<dyn ExecutionPlan>, task: &Arc<TaskContext>) -> Result<Batches> {
-    Ok(operator.execute(0, Arc::clone(task))?.boxed())
+    let rows = operator.execute(0, Arc::clone(task)).map_err(from_datafusion)?;
+    Ok(rows.map_err(from_datafusion).boxed())
 }
 
 /// Sorts rows and returns the first `fetch` of them. The sort is stable, so paginated queries neither repeat
@@ -162,11 +163,7 @@ pub fn stable_top_n(
     let schema = Arc::clone(schema);
     let sorted = execute(Arc::new(sort), task)?.map(move |batch| {
         let batch = batch?;
-        Ok(crate::array::from_arrays(
-            &schema,
-            batch.columns()[..row_number_index].to_vec(),
-            batch.num_rows(),
-        )?)
+        crate::array::from_arrays(&schema, batch.columns()[..row_number_index].to_vec(), batch.num_rows())
     });
     Ok(sorted.boxed())
 }
@@ -240,9 +237,9 @@ impl ExecutionPlan for StreamExec {
         let stream = self.stream.lock().take();
         let stream = stream
             .ok_or_else(|| DataFusionError::Internal("operator input was executed twice".to_owned()))?;
-        Ok(Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), stream)))
+        Ok(Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), stream.map_err(to_datafusion))))
     }
 }
 
 /// A stream of record batches.
-pub type Batches = BoxStream<'static, DfResult<RecordBatch>>;
+pub type Batches = BoxStream<'static, Result<RecordBatch>>;

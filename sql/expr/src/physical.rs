@@ -11,6 +11,7 @@ use datafusion_expr::ColumnarValue;
 use datafusion_physical_expr_common::physical_expr::PhysicalExpr;
 
 use crate::context::EvalContext;
+use crate::error::to_datafusion;
 use crate::expr::{Expr, Volatility};
 use crate::types::FieldType;
 
@@ -113,11 +114,12 @@ impl PhysicalExpr for PhysicalExpression {
 
     fn evaluate(&self, batch: &RecordBatch) -> DfResult<ColumnarValue> {
         // A join may evaluate this many times before it polls its input again.
-        self.ctx.check_killed()?;
+        self.ctx.check_killed().map_err(to_datafusion)?;
         if self.predicate {
-            return Ok(ColumnarValue::Array(Arc::new(self.expr.eval_predicate(&self.ctx, batch)?)));
+            let matches = self.expr.eval_predicate(&self.ctx, batch).map_err(to_datafusion)?;
+            return Ok(ColumnarValue::Array(Arc::new(matches)));
         }
-        Ok(ColumnarValue::Array(self.expr.eval(&self.ctx, batch)?))
+        self.expr.eval(&self.ctx, batch).map(ColumnarValue::Array).map_err(to_datafusion)
     }
 
     fn return_field(&self, input_schema: &Schema) -> DfResult<FieldRef> {

@@ -104,8 +104,8 @@ fn wrong_arguments() -> Error {
     Error::WrongArguments { to: "mysqld_stmt_execute".to_owned() }
 }
 
-fn out_of_range(kind: &str) -> Error {
-    Error::ValueOutOfRange { kind: kind.to_owned(), expression: "set_parameter_value".to_owned() }
+fn out_of_range(kind: &'static str) -> Error {
+    Error::ValueOutOfRange { kind, expression: "set_parameter_value".to_owned() }
 }
 
 /// Reads `count` values: the parameters of `signature`, then the attributes.
@@ -264,7 +264,7 @@ fn format_with_offset(time: Time, offset_minutes: i16) -> String {
 }
 
 /// Reads a DATE or DATETIME, as named by `kind`, and its time zone offset in minutes if it has one.
-fn read_datetime(reader: &mut PayloadReader<'_>, kind: &str) -> Result<(Time, Option<i16>)> {
+fn read_datetime(reader: &mut PayloadReader<'_>, kind: &'static str) -> Result<(Time, Option<i16>)> {
     let length = reader.u8()?;
     if !matches!(length, 0 | 4 | 7 | 11 | 13) {
         return Err(Error::MalformedPacket);

@@ -60,9 +60,9 @@ pub fn convert(eval: &EvalContext, value: Datum, from: &FieldType, slot: ColumnS
     }
     if slot.column.ty.tp == MysqlType::Json {
         let name = format!("{}.{}", slot.table, slot.column.name);
-        return Ok(assignment::assign(eval, value, from, &slot.target(&name))?);
+        return assignment::assign(eval, value, from, &slot.target(&name));
     }
-    Ok(assignment::assign(eval, value, from, &slot.target(&slot.column.name))?)
+    assignment::assign(eval, value, from, &slot.target(&slot.column.name))
 }
 
 /// Returns whether the value needs no conversion: it is NULL, or a signed BIGINT stored in a signed BIGINT
@@ -95,9 +95,9 @@ pub fn check_null(
     if slot.column.ty.is_geometry() {
         return Err(Error::BadNullNotIgnored { column: slot.column.name.clone() });
     }
-    let error = rutile_expr::Error::BadNull { column: slot.column.name.clone() };
+    let error = Error::BadNull { column: slot.column.name.clone() };
     if eval.on_bad_value == OnBadValue::Fail || (single_row && !ignore) {
-        return Err(error.into());
+        return Err(error);
     }
     eval.warn(&error);
     Ok(assignment::implicit_default(&slot.column.ty))
@@ -179,7 +179,7 @@ fn constant(eval: &EvalContext, bytes: &[u8], column: &ColumnInfo) -> Result<Dat
         }
     };
     let target = AssignTarget { column: &column.name, row: 1, field_type: &column.ty };
-    Ok(assignment::assign(eval, value, &from, &target)?)
+    assignment::assign(eval, value, &from, &target)
 }
 
 /// Returns `CURRENT_TIMESTAMP` as a value of a DATETIME or TIMESTAMP column.
@@ -211,7 +211,7 @@ pub fn validate_row(
 ) -> Result<()> {
     for (column, value) in table.columns.iter().zip(row) {
         if value.is_null() && column.ty.not_null && column.state.is_public() {
-            return Err(rutile_expr::Error::BadNull { column: column.name.clone() }.into());
+            return Err(Error::BadNull { column: column.name.clone() });
         }
         if let Some(expected) = column.srid
             && let Some(Ok(found)) = value.as_bytes().map(Stored::srid_of)

@@ -61,7 +61,7 @@ pub fn index_range(table: &TableInfo, index: &IndexInfo) -> KeyRange {
 ///
 /// Fails if the value cannot be encoded as a key of this type.
 pub fn encode_value(out: &mut Vec<u8>, value: &Datum, ty: &FieldType, part: &IndexColumnInfo) -> Result<()> {
-    Ok(index_key::encode(value, &key_part(ty, part), out)?)
+    index_key::encode(value, &key_part(ty, part), out)
 }
 
 /// Describes an index column for the key codec.

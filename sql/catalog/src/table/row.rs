@@ -209,7 +209,7 @@ pub fn decode_column(
     match stored.cell(column.id.0)? {
         Cell::Missing => origin_default(eval, column),
         Cell::Null => Ok(Datum::Null),
-        Cell::Value(bytes) => Ok(decode_value(bytes, &column.ty)?),
+        Cell::Value(bytes) => decode_value(bytes, &column.ty),
     }
 }
 

@@ -95,7 +95,7 @@ impl EntryEncoder {
         let response = copr::Answer::decode(page)
             .map_err(|e| Error::internal(format!("failed to decode a coprocessor response: {e}")))?;
         if let Some(error) = response.error {
-            return Err(wire::decode_error(error).into());
+            return Err(wire::decode_error(error));
         }
         let batches =
             if response.rows.is_empty() { Vec::new() } else { wire::decode_batches(response.rows)? };

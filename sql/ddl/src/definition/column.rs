@@ -157,7 +157,7 @@ fn apply_attribute(column: &mut BuiltColumn, option: &ColumnOption, ctx: &EvalCo
 }
 
 fn srid_attribute(srid: u64, ty: &FieldType, ctx: &EvalContext) -> Result<u32> {
-    let out_of_range = |_| Error::ValueOutOfRange { kind: "SRID".into(), expression: "SRID".into() };
+    let out_of_range = |_| Error::ValueOutOfRange { kind: "SRID", expression: "SRID".into() };
     let srid = u32::try_from(srid).map_err(out_of_range)?;
     if !ty.is_geometry() {
         return Err(Error::WrongUsage { left: "SRID".into(), right: "non-geometry column".into() });

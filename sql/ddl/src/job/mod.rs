@@ -296,11 +296,7 @@ async fn wait_for_remote(id: JobId, ctx: &StatementContext, catalog: &Catalog) -
             }
             Ok(Some(DdlJob { error: Some(error), .. })) => {
                 ctx.eval.warnings.push(WarningLevel::Note, error.code, error.message.clone());
-                return Err(Error::RemoteJob {
-                    code: error.code,
-                    state: error.state,
-                    message: error.message,
-                });
+                return Err(Error::Relayed { code: error.code, state: error.state, message: error.message });
             }
             _ => return Err(Error::QueryInterrupted),
         }

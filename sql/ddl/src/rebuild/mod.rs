@@ -320,7 +320,6 @@ impl Copier {
         if [old, column].iter().all(|c| c.ty.tp == MysqlType::Vector) && value.as_bytes() == Some(&[]) {
             return Ok(value);
         }
-        const DATA_TOO_LONG: u16 = 1406;
         // Unlike an assignment, ALTER TABLE reads a string as a number for BIT, and keeps the display format of
         // a number that becomes a string.
         let (value, from) = if old.ty.is_string() && column.ty.tp == MysqlType::Bit {
@@ -337,8 +336,8 @@ impl Copier {
             &from,
             ColumnSlot { table: &self.new.name, column, row: self.row },
         ) {
-            Err(Error::Mysql { code: DATA_TOO_LONG, .. }) => {
-                Err(Error::DataTruncated { column: column.name.clone(), row: self.row })
+            Err(Error::DataTooLong { .. }) => {
+                Err(Error::DataTruncated { column: column.name.clone(), row: self.row as u64 })
             }
             result => result,
         }

@@ -103,9 +103,7 @@ pub(super) async fn explain_remote(
     let (account, roles, client) = (access.account.clone(), access.roles.clone(), access.client.clone());
     let request = ExplainConnection { id, format, account, roles, client };
     let answer = caller.frame.instance().call_server_of(id, request).await?;
-    let rows = answer.map_err(|(code, sqlstate, message)| {
-        Error::from(rutile_expr::Error::Relayed { code, sqlstate, message })
-    })?;
+    let rows = answer.map_err(|(code, state, message)| Error::Relayed { code, state, message })?;
     let datum = |cell| match cell {
         Cell::Null => Datum::Null,
         Cell::UInt(number) => Datum::UInt(number),

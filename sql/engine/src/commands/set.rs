@@ -245,7 +245,7 @@ pub(crate) fn variable_value(
             Datum::UInt(number) => number.to_string(),
             other => format!("{other:?}"),
         };
-        let warning = Error::TruncatedWrongValue { kind: variable.name.to_owned(), value: value_text };
+        let warning = Error::TruncatedWrongValue { kind: variable.name, value: value_text };
         caller.frame.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
     }
     Ok(value)

@@ -179,10 +179,10 @@ fn check_blocked(account: &Account, host: &str, now_ms: i64) -> Result<()> {
     }
     let days = |days: i64| if options.lock_days < 0 { "unlimited".to_owned() } else { days.to_string() };
     Err(Error::AccountBlockedByPasswordLock {
-        user: account.name.user.clone(),
-        host: host.to_owned(),
-        days: days(options.lock_days),
-        remaining: days(remaining_days),
+        user: account.name.user.as_str().into(),
+        host: host.into(),
+        days: days(options.lock_days).into(),
+        remaining: days(remaining_days).into(),
         failures: options.failed_logins,
     })
 }

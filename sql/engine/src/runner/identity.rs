@@ -259,7 +259,7 @@ impl ServerContext for Identity {
         let options = self.session.variables.read().derived.parse;
         rutile_parser::digest(statement.as_bytes(), options).map_err(|error| rutile_expr::Error::Relayed {
             code: error.code(),
-            sqlstate: "HY000".to_owned(),
+            state: "HY000".to_owned(),
             message: error.to_string(),
         })
     }

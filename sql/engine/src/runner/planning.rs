@@ -139,7 +139,11 @@ impl Runner<'_> {
 /// Replaces the slots of a cached plan, which start at `first_slot`, by their values in the expression that an
 /// out-of-range error quotes.
 pub(super) fn with_slot_values(mut error: Error, first_slot: usize, ctx: &StatementContext) -> Error {
-    let Error::Mysql { state: "22003", message, .. } = &mut error else { return error };
+    let message = match &mut error {
+        Error::ValueOutOfRange { expression, .. } => expression,
+        Error::Relayed { state, message, .. } if state.as_str() == "22003" => message,
+        _ => return error,
+    };
     let mut parts = message.split('?');
     let mut replaced = parts.next().unwrap_or_default().to_owned();
     for part in parts {

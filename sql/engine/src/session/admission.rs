@@ -45,7 +45,7 @@ impl Session {
             tracing::warn!(connection = self.connection.id, user, %error, "init_connect failed");
             Error::InitConnectFailed {
                 id: self.connection.id,
-                db: self.database().unwrap_or("unconnected").to_owned(),
+                db: self.database().unwrap_or("unconnected").into(),
                 user,
                 host: self.frame.state.host.clone(),
             }

@@ -104,34 +104,29 @@ fn block_on<F: Future>(operation: F) -> F::Output {
     futures::executor::block_on(tokio::task::coop::unconstrained(operation))
 }
 
-fn to_eval_error(error: &Error) -> rutile_expr::Error {
-    rutile_expr::Error::Unreachable { message: error.to_string() }
+fn to_eval_error(error: &Error) -> Error {
+    Error::internal(error.to_string())
 }
 
 impl NamedLocks for SessionLocks {
-    fn acquire(
-        &self,
-        name: &str,
-        wait: Option<Duration>,
-        killed: &AtomicBool,
-    ) -> rutile_expr::Result<Option<bool>> {
+    fn acquire(&self, name: &str, wait: Option<Duration>, killed: &AtomicBool) -> Result<Option<bool>> {
         match block_on(self.acquire_lock(name, wait, killed)).map_err(|error| to_eval_error(&error))? {
             Acquisition::Granted(()) => Ok(Some(true)),
             Acquisition::TimedOut => Ok(Some(false)),
             Acquisition::Killed => Ok(None),
-            Acquisition::Deadlock => Err(rutile_expr::Error::LockDeadlock),
+            Acquisition::Deadlock => Err(Error::LockDeadlock),
         }
     }
 
-    fn release(&self, name: &str) -> rutile_expr::Result<Option<bool>> {
+    fn release(&self, name: &str) -> Result<Option<bool>> {
         block_on(self.release_lock(name)).map_err(|error| to_eval_error(&error))
     }
 
-    fn release_all(&self) -> rutile_expr::Result<u64> {
+    fn release_all(&self) -> Result<u64> {
         Ok(block_on(self.reset()))
     }
 
-    fn holder(&self, name: &str) -> rutile_expr::Result<Option<u64>> {
+    fn holder(&self, name: &str) -> Result<Option<u64>> {
         block_on(self.find_holder(name)).map_err(|error| to_eval_error(&error))
     }
 }

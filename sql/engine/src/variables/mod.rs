@@ -340,14 +340,14 @@ pub fn check_client_charset(charset: Charset) -> Result<()> {
 fn as_charset(datum: &Datum) -> Result<Charset> {
     match datum {
         Datum::Int(id) => collation_from_id(*id).map(Collation::charset),
-        _ => Ok(Charset::from_name(&format_datum(datum))?),
+        _ => Charset::from_name(&format_datum(datum)),
     }
 }
 
 fn as_collation(datum: &Datum) -> Result<Collation> {
     match datum {
         Datum::Int(id) => collation_from_id(*id),
-        _ => Ok(Collation::from_name(&format_datum(datum))?),
+        _ => Collation::from_name(&format_datum(datum)),
     }
 }
 

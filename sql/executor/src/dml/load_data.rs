@@ -238,7 +238,7 @@ impl Loader<'_> {
             return Ok(Datum::Bytes(bytes));
         }
         let valid = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
-        self.eval.bad_value(rutile_expr::Error::IncorrectColumn {
+        self.eval.bad_value(Error::IncorrectColumn {
             kind: "string",
             value: printable(&bytes[valid.len()..]),
             column: slot.column.name.clone(),

@@ -19,7 +19,7 @@ use rutile_error::{Error, Result};
 ///
 /// Returns a predicate's evaluation error.
 pub fn filter(batch: RecordBatch, predicates: &[Expr], eval: &EvalContext) -> Result<RecordBatch> {
-    Ok(rutile_expr::batch::filter(batch, predicates, eval)?)
+    rutile_expr::batch::filter(batch, predicates, eval)
 }
 
 /// Evaluates `exprs` over a batch.
@@ -33,7 +33,7 @@ pub fn project(
     schema: &SchemaRef,
     eval: &EvalContext,
 ) -> Result<RecordBatch> {
-    Ok(rutile_expr::batch::project(input, exprs, schema, eval)?)
+    rutile_expr::batch::project(input, exprs, schema, eval)
 }
 
 /// Returns the columns of a batch at `positions`.
@@ -115,7 +115,7 @@ pub(super) fn append_to_copies(
 ///
 /// Fails if the arrays do not match the schema or the row count.
 pub fn batch(schema: &SchemaRef, arrays: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
-    Ok(rutile_expr::array::from_arrays(schema, arrays, rows)?)
+    rutile_expr::array::from_arrays(schema, arrays, rows)
 }
 
 #[cfg(test)]

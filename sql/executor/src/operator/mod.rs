@@ -3,7 +3,6 @@
 pub mod aggregate;
 pub(crate) mod cooperative;
 pub mod cte;
-pub mod datafusion;
 pub(crate) mod demand;
 pub mod explain;
 pub mod filter;
@@ -27,6 +26,7 @@ use futures::stream::BoxStream;
 use rutile_client::ReadView;
 use rutile_expr::EvalContext;
 use rutile_expr::Expr;
+use rutile_expr::operator as datafusion;
 use rutile_expr::types::Datum;
 
 use rutile_catalog::model::TableId;

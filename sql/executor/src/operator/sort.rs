@@ -54,10 +54,11 @@ pub(crate) fn open(
                 if bounds.is_some() {
                     // A TopN heap cannot spill to disk.
                     let fetch = fetch.filter(|fetch| *fetch <= HEAP_ROWS_MAX);
-                    return datafusion::top_n(batches, schema, ordering(&keys, &ctx), fetch, &task);
+                    return datafusion::stable_top_n(batches, &schema, ordering(&keys, &ctx), fetch, &task);
                 }
                 let Some(ordering) = LexOrdering::new(ordering(&keys, &ctx)) else { return Ok(batches) };
-                datafusion::run(Arc::new(SortExec::new(ordering, datafusion::input(batches, schema))), task)
+                let sort = SortExec::new(ordering, datafusion::input(batches, schema));
+                datafusion::execute(Arc::new(sort), &task)
             }
         }
     };

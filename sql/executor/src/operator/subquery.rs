@@ -94,10 +94,9 @@ async fn run_ahead(subquery: &SubqueryPlan, ctx: &ExecContext) -> Result<Datum> 
     }
     let (value, error) = match subquery_value(&subquery.plan, subquery.kind, &inner).await {
         Ok(value) => (value, None),
-        Err(error @ (Error::SubqueryNotOneRow | Error::RecursionTooDeep { .. } | Error::Mysql { .. })) => {
+        Err(error) if error.is_evaluation() => {
             ctx.statement.check_cancelled()?;
-            let (code, sqlstate) = (error.code(), error.sql_state().to_owned());
-            (Datum::Null, Some(rutile_expr::Error::Relayed { code, sqlstate, message: error.to_string() }))
+            (Datum::Null, Some(error))
         }
         Err(error) => return Err(error),
     };
@@ -111,7 +110,7 @@ impl ExecContext {
         // A small expression has no checkpoint of its own, but a statement can have thousands for each row.
         eval.check_killed()?;
         if (self.on_demand.is_none() && self.statement.programs.is_none()) || !expr.runs_subquery() {
-            return Ok(expr.eval_row(eval, row)?);
+            return expr.eval_row(eval, row);
         }
         self.eval_with_subqueries(eval, expr, row).await
     }

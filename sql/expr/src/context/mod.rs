@@ -401,9 +401,9 @@ impl EvalContext {
     ///
     /// # Errors
     ///
-    /// Returns `Interrupted` if it has.
+    /// Returns `QueryInterrupted` if it has.
     pub fn check_killed(&self) -> Result<()> {
-        if self.killed.load(Ordering::Relaxed) { Err(Error::Interrupted) } else { Ok(()) }
+        if self.killed.load(Ordering::Relaxed) { Err(Error::QueryInterrupted) } else { Ok(()) }
     }
 }
 

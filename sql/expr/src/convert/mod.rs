@@ -20,7 +20,7 @@ use crate::types::time::parse::{DateRules, ParsedTime};
 use crate::types::time::{Parts, Time};
 
 fn truncated(ctx: &EvalContext, kind: &'static str, value: String) -> Result<()> {
-    ctx.bad_value(Error::TruncatedWrong { kind, value })
+    ctx.bad_value(Error::TruncatedWrongValue { kind, value })
 }
 
 /// Interprets the bytes of a hexadecimal or bit literal as a big-endian number.
@@ -288,7 +288,7 @@ pub fn to_time(
 ) -> Result<Option<Time>> {
     let invalid = || -> Result<Option<Time>> {
         let value = to_text(value, from);
-        ctx.bad_value(Error::IncorrectValue { kind: "datetime", value })?;
+        ctx.bad_value(Error::IncorrectTemporal { kind: "datetime", value })?;
         Ok(None)
     };
     match value {
@@ -420,9 +420,9 @@ fn cast_double(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldTyp
     if to.tp == MysqlType::Float {
         let single = number as f32;
         if single.is_infinite() {
-            return Err(Error::DataOutOfRange {
+            return Err(Error::ValueOutOfRange {
                 kind: "DOUBLE",
-                expr: format!("cast({} as float)", number::format_f64(number)),
+                expression: format!("cast({} as float)", number::format_f64(number)),
             });
         }
         number = f64::from(single);
@@ -481,7 +481,7 @@ fn cast_year(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<Datum
     if is_text && number == 0 && !to_text(value, from).trim_start().starts_with(|c: char| c.is_ascii_digit())
     {
         let value = to_text(value, from);
-        ctx.bad_value(Error::WrongLiteral { kind: "YEAR", value })?;
+        ctx.bad_value(Error::IncorrectValue { kind: "YEAR".to_owned(), value })?;
         return Ok(Datum::Null);
     }
     let Some(year) =
@@ -515,8 +515,8 @@ fn cast_string(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldTyp
             Some(text) => text.into_owned(),
             None => {
                 let hex_prefix = v.iter().take(6).map(|b| format!("{b:02X}")).collect::<String>();
-                let charset = to.collation.charset().name();
-                ctx.bad_value(Error::InvalidCharacterString { charset, value: hex_prefix })?;
+                let charset = to.collation.charset().name().to_owned();
+                ctx.bad_value(Error::InvalidCharacterString { charset, text: hex_prefix })?;
                 return Ok(Datum::Null);
             }
         },

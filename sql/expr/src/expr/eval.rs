@@ -137,13 +137,13 @@ impl Expr {
                 EvalInput::Batch(batch) => {
                     let column = batch.columns().get(*index);
                     let column = column.ok_or_else(|| {
-                        Error::Internal(format!("no column {index} ({field_type:?}) in the input"))
+                        Error::internal(format!("no column {index} ({field_type:?}) in the input"))
                     })?;
                     dictionary::decode(column).map(EvalValue::Array)
                 }
                 EvalInput::Row(row) => {
                     let value = row.get(*index).cloned().map(EvalValue::Scalar);
-                    value.ok_or_else(|| Error::Internal(format!("no column {index} in the input")))
+                    value.ok_or_else(|| Error::internal(format!("no column {index} in the input")))
                 }
             },
             Expr::Literal { value, .. } => Ok(EvalValue::Scalar(value.clone())),
@@ -152,7 +152,7 @@ impl Expr {
                 ctx.state.raise_deferred(*index, &ctx.warnings)?;
                 let value = ctx.params.get(*index);
                 let value =
-                    value.ok_or_else(|| Error::Internal(format!("parameter {index} has no value")))?;
+                    value.ok_or_else(|| Error::internal(format!("parameter {index} has no value")))?;
                 adapt_param(ctx, value, field_type).map(EvalValue::Scalar)
             }
             Expr::Call(call) => match self.eval_on_dictionary(ctx, input)? {

@@ -335,13 +335,13 @@ impl Expr {
     ///
     /// # Errors
     ///
-    /// Returns `IllegalLiteral` if the value overflows DOUBLE, or `TruncatedWrong` if it has more digits than a
+    /// Returns `IllegalValueForType` if the value overflows DOUBLE, or `TruncatedWrongValue` if it has more digits than a
     /// [`Decimal`] holds.
     pub fn number(text: &str) -> Result<Expr> {
         if text.bytes().any(|b| matches!(b, b'e' | b'E')) {
-            let value: f64 = text.parse().map_err(|_| Error::Internal(format!("not a number: {text}")))?;
+            let value: f64 = text.parse().map_err(|_| Error::internal(format!("not a number: {text}")))?;
             if !value.is_finite() {
-                return Err(Error::IllegalLiteral { kind: "double", value: text.to_string() });
+                return Err(Error::IllegalValueForType { kind: "double", value: text.to_string() });
             }
             let field_type = FieldType::double().with_not_null(true);
             return Ok(Expr::Literal { value: Datum::Double(value), field_type });
@@ -358,7 +358,7 @@ impl Expr {
         let value = DecimalLiteral::new(text).to_decimal();
         value
             .map(Expr::decimal)
-            .ok_or_else(|| Error::TruncatedWrong { kind: "DECIMAL", value: text.to_owned() })
+            .ok_or_else(|| Error::TruncatedWrongValue { kind: "DECIMAL", value: text.to_owned() })
     }
 
     /// The expression's type.

@@ -147,7 +147,7 @@ fn out_of_range(scope: &CallContext<'_>) -> Error {
         _ => "BIGINT",
     };
     let expr = scope.ctx.with_param_values(Expr::Call(Box::new(scope.call.clone())));
-    Error::DataOutOfRange { kind, expr: expr.to_string() }
+    Error::ValueOutOfRange { kind, expression: expr.to_string() }
 }
 
 fn as_i128(value: &Datum) -> i128 {

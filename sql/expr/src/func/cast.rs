@@ -89,7 +89,7 @@ pub(crate) fn is_implicit_cast(expr: &Expr) -> bool {
 }
 
 fn unresolvable(_: &EvalContext, entry: &'static FunctionEntry, _: Vec<Expr>) -> Result<Expr> {
-    Err(Error::FunctionDoesNotExist { function: entry.function.name.to_string() })
+    Err(Error::DoesNotExist { kind: "FUNCTION", name: entry.function.name.to_string() })
 }
 
 fn resolve_binary(_: &EvalContext, _: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {

@@ -51,7 +51,7 @@ pub static ENTRIES: &[FunctionEntry] = &[
 ];
 
 pub(super) fn unreachable_scalar(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
-    Err(Error::Internal(format!("{} must be evaluated lazily", scope.call.func.name)))
+    Err(Error::internal(format!("{} must be evaluated lazily", scope.call.func.name)))
 }
 
 /// Converts the branch values to their common type.
@@ -132,7 +132,7 @@ pub fn case_by_position(
     args.push(otherwise.unwrap_or_else(Expr::null));
     args.extend(results);
     let field_type = unify(ctx, &mut args, |index| index > 0, "case")?.with_not_null(false);
-    let entry = registry::lookup("elt").ok_or_else(|| Error::Internal("ELT is not registered".into()))?;
+    let entry = registry::lookup("elt").ok_or_else(|| Error::internal("ELT is not registered"))?;
     let collation = field_type.collation;
     Ok(entry.call(args, field_type, collation))
 }
@@ -141,7 +141,7 @@ pub fn case_by_position(
 pub(super) fn filter_input(input: &EvalInput<'_>, selected: &BooleanArray) -> Result<RecordBatch> {
     match input {
         EvalInput::Batch(batch) => Ok(compute::filter_record_batch(batch, selected)?),
-        EvalInput::Row(_) => Err(Error::Internal("cannot filter a single-row input".into())),
+        EvalInput::Row(_) => Err(Error::internal("cannot filter a single-row input")),
     }
 }
 

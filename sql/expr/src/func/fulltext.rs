@@ -19,7 +19,7 @@ fn scorer(scope: &CallContext<'_>) -> Result<Arc<dyn Scorer>> {
         Some(Expr::Param { index, .. }) => scope.ctx.state.search(*index),
         _ => None,
     };
-    search.ok_or_else(|| Error::Internal("a full-text search has not run".into()))
+    search.ok_or_else(|| Error::internal("a full-text search has not run"))
 }
 
 fn by_text(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {

@@ -86,7 +86,7 @@ fn finite(scope: &CallContext<'_>, _name: &'static str, value: f64) -> Result<Da
     if value.is_finite() {
         return Ok(Datum::Double(value));
     }
-    Err(Error::DataOutOfRange { kind: "DOUBLE", expr: call_text(scope) })
+    Err(Error::ValueOutOfRange { kind: "DOUBLE", expression: call_text(scope) })
 }
 
 fn pi_type(_: &super::registry::TypeContext<'_>) -> FieldType {
@@ -110,7 +110,7 @@ fn abs(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(match &args[0] {
         Datum::Int(v) => match v.checked_abs() {
             Some(v) => Datum::Int(v),
-            None => return Err(Error::DataOutOfRange { kind: "BIGINT", expr: call_text(scope) }),
+            None => return Err(Error::ValueOutOfRange { kind: "BIGINT", expression: call_text(scope) }),
         },
         Datum::Decimal(v) => Datum::Decimal(v.abs()),
         Datum::Double(v) => Datum::Double(v.abs()),
@@ -206,7 +206,7 @@ fn round_int(scope: &CallContext<'_>, value: i128, digits: i64, truncates: bool)
 }
 
 fn int_result(scope: &CallContext<'_>, value: i128) -> Result<Datum> {
-    let out_of_range = |kind| Error::DataOutOfRange { kind, expr: call_text(scope) };
+    let out_of_range = |kind| Error::ValueOutOfRange { kind, expression: call_text(scope) };
     if scope.return_type().unsigned {
         u64::try_from(value).map(Datum::UInt).map_err(|_| out_of_range("BIGINT UNSIGNED"))
     } else {

@@ -251,9 +251,10 @@ pub fn exists(name: &str) -> bool {
 ///
 /// # Errors
 ///
-/// Returns `FunctionDoesNotExist` or `WrongParamCount`, or a type or collation error for invalid arguments.
+/// Returns `DoesNotExist` or `WrongParamCount`, or a type or collation error for invalid arguments.
 pub fn resolve(ctx: &EvalContext, name: &str, args: Vec<Expr>) -> Result<Expr> {
-    let entry = lookup(name).ok_or_else(|| Error::FunctionDoesNotExist { function: name.to_string() })?;
+    let entry =
+        lookup(name).ok_or_else(|| Error::DoesNotExist { kind: "FUNCTION", name: name.to_string() })?;
     if args.len() < entry.min_args || args.len() > entry.max_args {
         return Err(Error::WrongParamCount { function: name.to_string() });
     }
@@ -286,7 +287,7 @@ pub fn connect(ctx: &EvalContext, name: &str, mut conditions: Vec<Expr>) -> Resu
         return resolve(ctx, name, vec![connect(ctx, name, conditions)?, connect(ctx, name, right)?]);
     }
     let mut conditions = conditions.into_iter();
-    let first = conditions.next().ok_or_else(|| Error::Internal(format!("{name} without operands")))?;
+    let first = conditions.next().ok_or_else(|| Error::internal(format!("{name} without operands")))?;
     conditions.try_fold(first, |left, right| resolve(ctx, name, vec![left, right]))
 }
 

@@ -16,7 +16,7 @@ static STORED_FUNCTION: ScalarFunction =
     ScalarFunction::with_nulls("stored_function", scalar).volatility(Volatility::Volatile);
 
 fn scalar(_: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
-    Err(Error::Internal("a subquery cannot be evaluated here".into()))
+    Err(Error::internal("a subquery cannot be evaluated here"))
 }
 
 /// Builds a call of the subquery in `slot`. The result of a `volatile` subquery may differ between calls with

@@ -25,7 +25,7 @@ fn resolve(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Sql>) -> 
     if let Sql::Literal { value, .. } = &args[1]
         && !value.is_null()
     {
-        parse(text(value)).map_err(Error::InvalidXPath)?;
+        parse(text(value)).map_err(|message| Error::InvalidXPath { message })?;
     }
     let field_type = FieldType::varchar(crate::types::field_type::LENGTH_UNSPECIFIED, collation);
     Ok(entry.call(args, field_type, collation))
@@ -55,13 +55,13 @@ struct XPathEvaluator<'a> {
 fn document<'a>(scope: &CallContext<'_>, source: &'a str) -> Option<Document<'a>> {
     let warn = |XmlError { line, position, message }: XmlError| {
         let value = format!("parse error at line {line} pos {position}: {message}");
-        scope.ctx.warn(&Error::WrongLiteral { kind: "XML", value });
+        scope.ctx.warn(&Error::IncorrectValue { kind: "XML".to_owned(), value });
     };
     Document::parse(source).map_err(warn).ok()
 }
 
 fn extract(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let expr = parse(text(&args[1])).map_err(Error::InvalidXPath)?;
+    let expr = parse(text(&args[1])).map_err(|message| Error::InvalidXPath { message })?;
     let Some(document) = document(scope, text(&args[0])) else { return Ok(Datum::Null) };
     let evaluator = XPathEvaluator { scope, document: &document };
     let value = evaluator.value(&expr, None);
@@ -73,7 +73,7 @@ fn extract(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 
 /// UPDATEXML: replaces the matched node. The input is returned unchanged unless exactly one node matches.
 fn update(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let expr = parse(text(&args[1])).map_err(Error::InvalidXPath)?;
+    let expr = parse(text(&args[1])).map_err(|message| Error::InvalidXPath { message })?;
     let (source, new) = (text(&args[0]), text(&args[2]));
     let Some(document) = document(scope, source) else { return Ok(Datum::Null) };
     let XPathExpr::Nodes(nodes) = &expr else { return Ok(Datum::Null) };
@@ -355,7 +355,7 @@ impl XPathEvaluator<'_> {
     fn parse_number(&self, text: &str, kind: &'static str) -> f64 {
         let (value, consumed) = number::parse_f64(text);
         if consumed != Consumed::All {
-            self.scope.ctx.warn(&Error::TruncatedWrong { kind, value: text.to_owned() });
+            self.scope.ctx.warn(&Error::TruncatedWrongValue { kind, value: text.to_owned() });
         }
         value
     }

@@ -9,7 +9,7 @@ use datafusion_physical_plan::ExecutionPlan;
 use datafusion_physical_plan::aggregates::{AggregateExec, AggregateMode, PhysicalGroupBy};
 
 use crate::context::EvalContext;
-use crate::error::Result;
+use crate::error::{Result, from_datafusion};
 use crate::expr::Expr;
 use crate::func::{agg, registry};
 use crate::physical::PhysicalExpression;
@@ -70,7 +70,8 @@ impl Grouping {
                 .schema(Arc::clone(input))
                 .alias(format!("a{index}"))
                 .with_distinct(resolved.distinct);
-            Ok(GroupAggregate { function: Arc::new(builder.build()?), args: resolved.args, is_first })
+            let function = Arc::new(builder.build().map_err(from_datafusion)?);
+            Ok(GroupAggregate { function, args: resolved.args, is_first })
         };
         let mut built = Vec::with_capacity(calls.len());
         let mut order = Vec::with_capacity(group.len() + calls.len());
@@ -121,7 +122,9 @@ impl Grouping {
         let filters = vec![None; self.calls.len()];
         let calls = self.calls.iter().map(|call| Arc::clone(&call.function)).collect();
         let schema = Arc::clone(&self.input);
-        Ok(Arc::new(AggregateExec::try_new(mode, groups, calls, filters, input, schema)?))
+        Ok(Arc::new(
+            AggregateExec::try_new(mode, groups, calls, filters, input, schema).map_err(from_datafusion)?,
+        ))
     }
 
     /// Returns the position of each result column (keys, then calls) in the output of the complete or final
@@ -154,7 +157,9 @@ impl Grouping {
         let mut fields: Vec<_> = self.keys.iter().enumerate().map(key).collect();
         for call in &self.calls {
             match phase {
-                AggregatePhase::Partial => fields.extend(call.function.state_fields()?),
+                AggregatePhase::Partial => {
+                    fields.extend(call.function.state_fields().map_err(from_datafusion)?)
+                }
                 AggregatePhase::Complete | AggregatePhase::Final => fields.push(call.function.field()),
             }
         }

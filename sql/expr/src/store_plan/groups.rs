@@ -12,7 +12,6 @@ use arrow::array::{ArrayRef, AsArray, BooleanBufferBuilder, RecordBatch, UInt32A
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::{concat, partition, take};
 use arrow::datatypes::{SchemaRef, UInt8Type};
-use datafusion_common::DataFusionError;
 use datafusion_expr::{Accumulator, EmitTo, GroupsAccumulator};
 use datafusion_physical_expr::GroupsAccumulatorAdapter;
 use datafusion_physical_plan::aggregates::group_values::{GroupValues, new_group_values};
@@ -20,7 +19,7 @@ use datafusion_physical_plan::aggregates::order::GroupOrdering;
 use futures::{StreamExt, TryStreamExt};
 
 use super::aggregate::{AggregatePhase, GroupAggregate, Grouping};
-use crate::error::Result;
+use crate::error::{Error, Result, from_datafusion};
 use crate::expr::Expr;
 use crate::expr::dictionary;
 use crate::operator::BATCH_ROWS_MAX;
@@ -48,7 +47,7 @@ impl Grouping {
     /// Fails if an accumulator or the output schema cannot be created.
     pub fn single_group(self, phase: AggregatePhase, rows: Batches) -> Result<Batches> {
         let accumulators = self.calls.iter().map(|call| call.function.create_accumulator());
-        let accumulators = accumulators.collect::<Result<_, DataFusionError>>()?;
+        let accumulators = accumulators.collect::<Result<_, _>>().map_err(from_datafusion)?;
         let (schema, memory) = (self.schema(phase)?, self.ctx.memory.reserve());
         Ok(run(SingleGroup { grouping: self, phase, schema, accumulators, memory }, rows))
     }
@@ -102,7 +101,7 @@ fn run(mut grouper: impl Grouper, rows: Batches) -> Batches {
             let starts = (0..groups.num_rows()).step_by(BATCH_ROWS_MAX);
             starts.map(move |start| Ok(groups.slice(start, BATCH_ROWS_MAX.min(groups.num_rows() - start))))
         });
-        Ok::<_, DataFusionError>(futures::stream::iter(slices))
+        Ok::<_, Error>(futures::stream::iter(slices))
     });
     groups.try_flatten().boxed()
 }
@@ -121,12 +120,13 @@ impl Grouper for SingleGroup {
         let mut state = 0;
         for (call, accumulator) in self.grouping.calls.iter().zip(&mut self.accumulators) {
             if self.phase == AggregatePhase::Final {
-                let end = state + call.function.state_fields()?.len();
-                accumulator.merge_batch(&rows.columns()[state..end])?;
+                let end = state + call.function.state_fields().map_err(from_datafusion)?.len();
+                accumulator.merge_batch(&rows.columns()[state..end]).map_err(from_datafusion)?;
                 state = end;
             } else {
                 let args = call.args.iter().map(|arg| arg.eval(&self.grouping.ctx, rows));
-                accumulator.update_batch(&args.collect::<Result<Vec<_>>>()?)?;
+                let args = args.collect::<Result<Vec<_>>>()?;
+                accumulator.update_batch(&args).map_err(from_datafusion)?;
             }
         }
         self.memory.resize(self.accumulators.iter().map(|accumulator| accumulator.size()).sum())?;
@@ -137,11 +137,13 @@ impl Grouper for SingleGroup {
         let mut columns = Vec::with_capacity(self.schema.fields().len());
         for accumulator in &mut self.accumulators {
             if self.phase == AggregatePhase::Partial {
-                for value in accumulator.state()? {
-                    columns.push(value.to_array()?);
+                for value in accumulator.state().map_err(from_datafusion)? {
+                    columns.push(value.to_array().map_err(from_datafusion)?);
                 }
             } else {
-                columns.push(accumulator.evaluate()?.to_array()?);
+                columns.push(
+                    accumulator.evaluate().and_then(|value| value.to_array()).map_err(from_datafusion)?,
+                );
             }
         }
         crate::array::from_arrays(&self.schema, columns, 1).map(Some)
@@ -160,7 +162,7 @@ struct GroupStates {
 fn accumulator(call: &GroupAggregate) -> Result<Box<dyn GroupsAccumulator>> {
     let function = Arc::clone(&call.function);
     Ok(match function.groups_accumulator_supported() {
-        true => function.create_groups_accumulator()?,
+        true => function.create_groups_accumulator().map_err(from_datafusion)?,
         false => Box::new(GroupsAccumulatorAdapter::new(move || function.create_accumulator())),
     })
 }
@@ -174,7 +176,7 @@ impl GroupStates {
 
     fn new_key_table(&self) -> Result<Box<dyn GroupValues>> {
         let keys: Vec<usize> = (0..self.grouping.keys.len()).collect();
-        Ok(new_group_values(Arc::new(self.schema.project(&keys)?), &GroupOrdering::None)?)
+        new_group_values(Arc::new(self.schema.project(&keys)?), &GroupOrdering::None).map_err(from_datafusion)
     }
 
     fn keys(&self, rows: &RecordBatch) -> Result<Vec<ArrayRef>> {
@@ -194,12 +196,15 @@ impl GroupStates {
         for (call, accumulator) in self.grouping.calls.iter().zip(&mut self.accumulators) {
             let (rows, groups) = if call.is_first { first_rows } else { all_rows };
             if self.phase == AggregatePhase::Final {
-                let end = state + call.function.state_fields()?.len();
-                accumulator.merge_batch(&rows.columns()[state..end], groups, total)?;
+                let end = state + call.function.state_fields().map_err(from_datafusion)?.len();
+                accumulator
+                    .merge_batch(&rows.columns()[state..end], groups, total)
+                    .map_err(from_datafusion)?;
                 state = end;
             } else {
                 let args = call.args.iter().map(|arg| arg.eval(&self.grouping.ctx, rows));
-                accumulator.update_batch(&args.collect::<Result<Vec<_>>>()?, groups, None, total)?;
+                let args = args.collect::<Result<Vec<_>>>()?;
+                accumulator.update_batch(&args, groups, None, total).map_err(from_datafusion)?;
             }
         }
         Ok(())
@@ -213,9 +218,11 @@ impl GroupStates {
     fn emit(&mut self, mut columns: Vec<ArrayRef>, emit_to: EmitTo) -> Result<RecordBatch> {
         for accumulator in &mut self.accumulators {
             match self.phase {
-                AggregatePhase::Partial => columns.extend(accumulator.state(emit_to)?),
+                AggregatePhase::Partial => {
+                    columns.extend(accumulator.state(emit_to).map_err(from_datafusion)?)
+                }
                 AggregatePhase::Complete | AggregatePhase::Final => {
-                    columns.push(accumulator.evaluate(emit_to)?)
+                    columns.push(accumulator.evaluate(emit_to).map_err(from_datafusion)?)
                 }
             }
         }
@@ -310,11 +317,11 @@ impl Grouper for HashGrouper {
         let is_partial = self.groups.phase == AggregatePhase::Partial;
         if is_partial && let Some((firsts, mut combination_ids)) = self.combinations(rows) {
             let firsts = dictionary::select(rows, &firsts, &self.first_row_columns)?;
-            self.key_table.intern(&self.groups.keys(&firsts)?, &mut numbers)?;
+            self.key_table.intern(&self.groups.keys(&firsts)?, &mut numbers).map_err(from_datafusion)?;
             combination_ids.iter_mut().for_each(|first| *first = numbers[*first]);
             self.groups.add((rows, &combination_ids), (&firsts, &numbers), self.key_table.len())?;
         } else {
-            self.key_table.intern(&self.groups.keys(rows)?, &mut numbers)?;
+            self.key_table.intern(&self.groups.keys(rows)?, &mut numbers).map_err(from_datafusion)?;
             self.groups.add((rows, &numbers), (rows, &numbers), self.key_table.len())?;
         }
         let bytes = self.groups.bytes() + self.key_table.size();
@@ -332,7 +339,7 @@ impl Grouper for HashGrouper {
         if self.key_table.is_empty() {
             return Ok(None);
         }
-        let keys = self.key_table.emit(EmitTo::All)?;
+        let keys = self.key_table.emit(EmitTo::All).map_err(from_datafusion)?;
         if self.groups.phase == AggregatePhase::Partial {
             self.key_table = self.groups.new_key_table()?;
         }

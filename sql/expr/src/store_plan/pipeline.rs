@@ -6,7 +6,6 @@ use arrow::array::BooleanArray;
 use arrow::compute::{SortOptions, filter_record_batch};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
-use datafusion_common::Result as DfResult;
 use datafusion_execution::TaskContext;
 use datafusion_physical_expr_common::sort_expr::PhysicalSortExpr;
 use futures::StreamExt;
@@ -47,7 +46,7 @@ pub fn run(
 ) -> Result<(Batches, SchemaRef)> {
     if steps.first().and_then(StoreStep::required_columns).is_none() {
         let schema = Arc::clone(&schema);
-        rows = rows.map(move |rows| Ok(dictionary::decode_batch(&rows?, &schema)?)).boxed();
+        rows = rows.map(move |rows| dictionary::decode_batch(&rows?, &schema)).boxed();
     }
     for step in steps {
         (rows, schema) = apply_step(step, rows, schema, ctx, task)?;
@@ -66,12 +65,12 @@ fn apply_step(
     Ok(match step {
         StoreStep::Filter(predicates) => {
             let predicates = predicates.clone();
-            (rows.map(move |rows| Ok(batch::filter(rows?, &predicates, &ctx)?)).boxed(), schema)
+            (rows.map(move |rows| batch::filter(rows?, &predicates, &ctx)).boxed(), schema)
         }
         StoreStep::Project(exprs) => {
             let (exprs, output) = (exprs.clone(), project_schema(exprs));
             let schema = Arc::clone(&output);
-            (rows.map(move |rows| Ok(batch::project(&rows?, &exprs, &schema, &ctx)?)).boxed(), output)
+            (rows.map(move |rows| batch::project(&rows?, &exprs, &schema, &ctx)).boxed(), output)
         }
         StoreStep::Aggregate { group, calls, streaming } => {
             let grouping = Grouping::new(group, calls, &schema, &ctx)?;
@@ -112,7 +111,7 @@ fn apply_limit(rows: Batches, limit: usize) -> Batches {
     .boxed()
 }
 
-fn sample_rows(rows: &RecordBatch, rate: f64) -> DfResult<RecordBatch> {
+fn sample_rows(rows: &RecordBatch, rate: f64) -> Result<RecordBatch> {
     let mut random = rand::rng();
     let keep: BooleanArray = (0..rows.num_rows()).map(|_| Some(random.random_bool(rate))).collect();
     Ok(filter_record_batch(rows, &keep)?)

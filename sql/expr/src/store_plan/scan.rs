@@ -114,7 +114,7 @@ impl ScanSpec {
                 _ => false,
             };
             if !fits {
-                return Err(Error::Internal(format!("scan cannot produce {column:?}")));
+                return Err(Error::internal(format!("scan cannot produce {column:?}")));
             }
         }
         Ok(())

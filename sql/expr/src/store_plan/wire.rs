@@ -320,7 +320,7 @@ pub fn add_warnings(warnings: &Warnings, from_store: Vec<copr::Warning>, count: 
 pub fn encode_error(error: &Error) -> copr::Error {
     copr::Error {
         code: u32::from(error.code()),
-        sqlstate: error.sqlstate().to_owned(),
+        sqlstate: error.sql_state().to_owned(),
         message: error.to_string(),
     }
 }
@@ -329,5 +329,5 @@ pub fn encode_error(error: &Error) -> copr::Error {
 #[must_use]
 pub fn decode_error(error: copr::Error) -> Error {
     let code = u16::try_from(error.code).unwrap_or(1105);
-    Error::Relayed { code, sqlstate: error.sqlstate, message: error.message }
+    Error::Relayed { code, state: error.sqlstate, message: error.message }
 }

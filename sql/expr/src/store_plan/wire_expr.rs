@@ -24,7 +24,7 @@ const BOOLEAN: u32 = 8;
 const GEOMETRY_SHIFT: u32 = 16;
 
 pub(super) fn malformed(reason: impl std::fmt::Display) -> Error {
-    Error::Internal(format!("malformed plan: {reason}"))
+    Error::internal(format!("malformed plan: {reason}"))
 }
 
 /// Types indexed by their wire number. New types must be appended.

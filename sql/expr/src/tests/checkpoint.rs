@@ -17,7 +17,7 @@ fn kill_stops_a_computation() {
     };
     assert_eq!(ctx.interruptible(work), Ok(()));
     ctx.killed.store(true, Ordering::Relaxed);
-    assert_eq!(ctx.interruptible(work), Err(Error::Interrupted));
+    assert_eq!(ctx.interruptible(work), Err(Error::QueryInterrupted));
     assert_eq!(work(), Ok(()));
 }
 
@@ -28,7 +28,7 @@ fn kill_stops_the_sort_key_of_a_long_string() {
     let key = |text: String| -> Result<usize> {
         ctx.interruptible(|| Ok(Collation::DEFAULT.sort_key(text.as_bytes()).len()))
     };
-    assert_eq!(key("é".repeat(100_000)), Err(Error::Interrupted));
+    assert_eq!(key("é".repeat(100_000)), Err(Error::QueryInterrupted));
     assert_eq!(key("é".to_owned()), Ok(2));
 }
 
@@ -63,7 +63,7 @@ fn computed_points_are_charged_and_interruptible() {
     assert_eq!(interpolate(&ctx, "1e-3"), Ok(()));
     assert_eq!(interpolate(&ctx, "1e-5"), Err(Error::MemoryQuotaExceeded));
     ctx.killed.store(true, Ordering::Relaxed);
-    assert_eq!(interpolate(&ctx, "1e-5"), Err(Error::Interrupted));
+    assert_eq!(interpolate(&ctx, "1e-5"), Err(Error::QueryInterrupted));
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn kill_stops_a_regular_expression() {
             ctx.killed.store(true, Ordering::Relaxed);
         });
         let matched = ctx.interruptible(|| call(&ctx, "regexp", &[&subject, "(?=.*[yz])a"]));
-        assert_eq!(matched, Err(Error::Interrupted));
+        assert_eq!(matched, Err(Error::QueryInterrupted));
     });
 }
 

@@ -67,7 +67,7 @@ fn evaluate_batch(ctx: &EvalContext, text: &str) -> Result<Vec<String>> {
 fn outcome<T>(result: std::thread::Result<Result<T>>, ok: impl Fn(T) -> String) -> String {
     match result {
         Ok(Ok(value)) => ok(value),
-        Ok(Err(Error::Internal(text))) => format!("INTERNAL {text}"),
+        Ok(Err(Error::Internal { message: text })) => format!("INTERNAL {text}"),
         Ok(Err(e)) => format!("ERROR {}", e.code()),
         Err(_) => "PANIC".into(),
     }
@@ -115,7 +115,7 @@ fn assign(strict: bool, column_type: &str, text: &str) -> String {
     let assigned =
         expr.eval_scalar(&ctx).and_then(|v| assignment::assign(&ctx, v, expr.field_type(), &target));
     match assigned {
-        Err(Error::Internal(text)) => format!("INTERNAL {text}"),
+        Err(Error::Internal { message: text }) => format!("INTERNAL {text}"),
         Err(e) => format!("{} {e}", e.code()),
         Ok(value) => {
             let warning = ctx.warnings.list().first().map(|w| format!(" ({})", w.code)).unwrap_or_default();

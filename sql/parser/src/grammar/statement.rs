@@ -335,7 +335,7 @@ impl Parser<'_> {
             self.expect_kw("BUCKETS")?;
             if !(1..=HISTOGRAM_BUCKETS_MAX).contains(&number) {
                 return Err(rutile_error::Error::ValueOutOfRange {
-                    kind: "Number of buckets".to_owned(),
+                    kind: "Number of buckets",
                     expression: "ANALYZE TABLE".to_owned(),
                 });
             }

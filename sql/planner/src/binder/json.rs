@@ -24,7 +24,7 @@ use rutile_parser::ast::{JsonColumn, JsonFallback};
 const VALUE_LENGTH: u32 = 512;
 
 fn parse_path(text: &str) -> Result<JsonPath> {
-    Ok(JsonPath::parse(text).map_err(invalid_path_error)?)
+    JsonPath::parse(text).map_err(invalid_path_error)
 }
 
 impl Binder<'_> {
@@ -133,7 +133,7 @@ impl Binder<'_> {
             None => FieldType::varchar(VALUE_LENGTH, Collation::Utf8mb4_0900Bin),
             Some(ast::DataType { name: ast::TypeName::Geometry(Some(target)), .. }) => {
                 let to = geometry::cast_name(*target).to_uppercase();
-                return Err(rutile_expr::Error::InvalidGeometryCast { from: "JSON".to_owned(), to }.into());
+                return Err(Error::InvalidGeometryCast { from: "JSON".to_owned(), to });
             }
             Some(returning) => match self.cast_type(returning)? {
                 ty if ty.has_charset() && !ty.is_binary_string() && returning.charset.is_none() => {

@@ -13,7 +13,7 @@ use rutile_parser::ast::{DataType, TypeName};
 impl Binder<'_> {
     /// Returns the common type of both sides of a UNION, or of all rows of VALUES.
     pub(super) fn unify(&self, values: &[&Expr]) -> Result<FieldType> {
-        Ok(coercion::common_type(&self.ctx.statement.eval, values, "UNION")?)
+        coercion::common_type(&self.ctx.statement.eval, values, "UNION")
     }
 
     /// Casts `expr` to `ty`, unless it already has that representation.

@@ -50,7 +50,7 @@ impl Binder<'_> {
         let with_own_coercibility = |arg: Expr| match self.view_string(&arg) {
             Some(ViewString::ExplicitCollation) => {
                 let collation = arg.field_type().collation;
-                Ok(registry::collate(arg, collation)?)
+                registry::collate(arg, collation)
             }
             // An outer join or ROLLUP can make the column NULL.
             Some(ViewString::Literal(literal)) if !would_conflict => {

@@ -106,7 +106,7 @@ fn convert_element(
         _ => {}
     }
     json_table::convert(eval, element, "", ty).map_err(|error| match error {
-        rutile_expr::Error::InvalidJsonCast { .. } => ElementError::InvalidValue,
+        Error::InvalidJsonCast { .. } => ElementError::InvalidValue,
         _ => ElementError::OutOfRange(ty.family()),
     })
 }

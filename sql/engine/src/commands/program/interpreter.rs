@@ -115,7 +115,7 @@ impl<'a> Activation<'a> {
         };
         let (value, converted) = match assign(eval, value, from, &target) {
             Ok(value) => (value, Ok(())),
-            Err(error) => (Datum::Null, Err(error.into())),
+            Err(error) => (Datum::Null, Err(error)),
         };
         let charged =
             |value: &Datum| value.as_bytes().map(<[u8]>::len).filter(|len| *len >= CHARGED_VALUE_BYTES_MIN);
@@ -326,7 +326,7 @@ async fn run_operation(
         }
         Operation::JumpUnless { fragment, target, .. } => {
             let truth = with_value(caller, activation, *fragment, false, |_, eval, value, ty| {
-                Ok(convert::to_bool(eval, &value, ty)?)
+                convert::to_bool(eval, &value, ty)
             });
             if truth.await? != Some(true) {
                 return Ok(Flow::Jump(*target));
@@ -343,7 +343,7 @@ async fn run_operation(
             let field_type = returns.ok_or(Error::ReturnOutsideFunction)?;
             let target = AssignTarget { column: &definition.name, row: 1, field_type };
             let value = with_value(caller, activation, *fragment, true, |_, eval, value, ty| {
-                Ok(assign(eval, value, ty, &target)?)
+                assign(eval, value, ty, &target)
             });
             return value.await.map(Flow::Return);
         }

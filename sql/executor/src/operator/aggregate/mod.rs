@@ -13,7 +13,6 @@ use arrow::datatypes::SchemaRef as ArrowSchemaRef;
 use arrow::record_batch::RecordBatch;
 use arrow::row::{RowConverter, Rows, SortField};
 use futures::{StreamExt, TryStreamExt};
-use rutile_expr::operator::Batches;
 use rutile_expr::store_plan::aggregate::{AggregatePhase, Grouping};
 use rutile_expr::types::field_type::Family;
 use rutile_expr::{Expr, registry};
@@ -67,16 +66,16 @@ pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext)
     let grouping = grouping(node, ctx)?;
     let order = grouping.order().to_vec();
     let groups = match stage {
-        _ if node.group.is_empty() => from_batches(grouping.single_group(stage, datafusion::batches(input))?),
-        _ if node.is_streaming => from_batches(grouping.stream_aggregate(stage, datafusion::batches(input))?),
-        AggregatePhase::Partial => from_batches(grouping.hash_aggregate(stage, datafusion::batches(input))?),
+        _ if node.group.is_empty() => grouping.single_group(stage, input)?,
+        _ if node.is_streaming => grouping.stream_aggregate(stage, input)?,
+        AggregatePhase::Partial => grouping.hash_aggregate(stage, input)?,
         AggregatePhase::Complete | AggregatePhase::Final => {
             let (input_schema, ctx) = (node.input.schema.arrow(), ctx.clone());
             let groups = async move {
                 match small_input::read(input, &ctx.statement).await? {
                     Buffered::Small(batches) => {
                         let rows = futures::stream::iter(batches.into_iter().map(Ok)).boxed();
-                        Ok(from_batches(grouping.hash_aggregate(stage, rows)?))
+                        grouping.hash_aggregate(stage, rows)
                     }
                     Buffered::Large(rows) => spilling(&grouping, stage, rows, input_schema, &ctx),
                 }
@@ -107,10 +106,6 @@ fn input_context(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext) -
     }
 }
 
-fn from_batches(batches: Batches) -> RowStream {
-    batches.map_err(Error::from).boxed()
-}
-
 /// Runs DataFusion's hash aggregation, which can spill to disk. `input_schema` describes the input of the
 /// complete phase.
 fn spilling(
@@ -121,7 +116,7 @@ fn spilling(
     ctx: &ExecContext,
 ) -> Result<RowStream> {
     let input_schema = if stage == AggregatePhase::Final { grouping.partial_schema()? } else { input_schema };
-    datafusion::run(grouping.operator(stage, datafusion::input(input, input_schema))?, ctx.task())
+    datafusion::execute(grouping.operator(stage, datafusion::input(input, input_schema))?, &ctx.task())
 }
 
 /// Converts complete groups to the plan's schema; see [`Grouping::order`].
@@ -146,7 +141,7 @@ fn distinct(node: &AggregateNode, input: RowStream, schema: ArrowSchemaRef, ctx:
                     (Grouping::new(&group, &[], &input_schema, &ctx.eval)?, AggregatePhase::Complete);
                 let order = grouping.order().to_vec();
                 let groups = match is_streaming {
-                    true => from_batches(grouping.stream_aggregate(stage, datafusion::batches(rows))?),
+                    true => grouping.stream_aggregate(stage, rows)?,
                     false => spilling(&grouping, stage, rows, input_schema, &ctx)?,
                 };
                 Ok(in_plan_order(groups, order, schema))
@@ -177,13 +172,13 @@ pub(crate) fn keys(
 
 /// Returns the output schema of a partial stage.
 pub(crate) fn partial_schema(node: &AggregateNode, ctx: &ExecContext) -> Result<ArrowSchemaRef> {
-    Ok(grouping(node, ctx)?.partial_schema()?)
+    grouping(node, ctx)?.partial_schema()
 }
 
 fn grouping(node: &AggregateNode, ctx: &ExecContext) -> Result<Grouping> {
     let calls: Vec<_> = node.calls.iter().map(BoundAggregateCall::to_agg_call).collect();
     let rows = source_plan(node)?.schema.arrow();
-    Ok(Grouping::new(&node.group, &calls, &rows, &ctx.eval)?)
+    Grouping::new(&node.group, &calls, &rows, &ctx.eval)
 }
 
 /// Returns the plan that produces the rows to aggregate.

@@ -15,6 +15,7 @@ use datafusion_physical_plan::SpillManager;
 use datafusion_physical_plan::metrics::{ExecutionPlanMetricsSet, SpillMetrics};
 use futures::StreamExt;
 use rutile_base::Reservation;
+use rutile_expr::error::from_datafusion;
 use rutile_expr::operator::string_bytes;
 use rutile_expr::window::{self, Lookahead, PartitionProgress, WindowFunction, WindowRows};
 use rutile_expr::{EvalContext, Expr, registry};
@@ -183,7 +184,8 @@ impl WindowState {
                 let runtime = rutile_expr::operator::task_context(&self.eval.memory).runtime_env();
                 SpillManager::new(runtime, metrics, Arc::clone(&self.input_schema))
             });
-            self.spill_files.extend(manager.spill_record_batch_and_finish(&rows, "rows of a window")?);
+            let file = manager.spill_record_batch_and_finish(&rows, "rows of a window");
+            self.spill_files.extend(file.map_err(from_datafusion)?);
         }
         Ok(self.reservation.resize(self.pending.iter().map(|part| part.bytes(&self.exprs)).sum())?)
     }
@@ -228,8 +230,9 @@ impl WindowState {
         let files = std::mem::take(&mut self.spill_files).into_iter();
         let files = files
             .filter_map(|file| Some(self.spill_manager.as_ref()?.read_spill_as_stream(file, None)))
-            .collect::<Result<Vec<_>, _>>()?;
-        let spilled = futures::stream::iter(files).flatten().map(|batch| batch.map_err(Error::from));
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(from_datafusion)?;
+        let spilled = futures::stream::iter(files).flatten().map(|batch| batch.map_err(from_datafusion));
         let spilled = Some(spilled.boxed());
         self.output = WindowOutput {
             parts: parts.into_iter(),

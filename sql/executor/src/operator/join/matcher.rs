@@ -20,6 +20,7 @@ use datafusion_common::utils::memory::RecordBatchMemoryCounter;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use rutile_base::Reservation;
+use rutile_expr::error::from_datafusion;
 use rutile_expr::expr::eval::bools_to_ints;
 use rutile_expr::operator::{row_bytes_max, rows_per_batch};
 use rutile_expr::{EvalContext, Expr};
@@ -248,7 +249,7 @@ fn hashes(keys: &[ArrayRef], rows: usize, buckets: usize) -> Result<Vec<u64>> {
         return Ok(Vec::new());
     }
     let mut hashes = vec![0; rows];
-    create_hashes(keys, &RandomState::with_seed(0), &mut hashes)?;
+    create_hashes(keys, &RandomState::with_seed(0), &mut hashes).map_err(from_datafusion)?;
     Ok(hashes)
 }
 

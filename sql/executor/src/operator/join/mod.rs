@@ -22,6 +22,7 @@ use datafusion_physical_plan::joins::{
 };
 use futures::{StreamExt, TryStreamExt};
 use rutile_expr::Expr;
+use rutile_expr::error::from_datafusion;
 use rutile_expr::operator::{BATCH_ROWS_MAX, rows_per_batch, task_context_with_batches};
 use rutile_expr::physical::PhysicalExpression;
 
@@ -221,7 +222,8 @@ pub(crate) fn in_memory(
     let null_aware = join.kind == JoinKind::NullAwareAnti;
     let mode = PartitionMode::CollectLeft;
     // DataFusion builds on the left side.
-    let operator = HashJoinExec::try_new(build, probe, on, residual, &kind, None, mode, nulls, null_aware)?;
+    let operator = HashJoinExec::try_new(build, probe, on, residual, &kind, None, mode, nulls, null_aware)
+        .map_err(from_datafusion)?;
     output(Arc::new(operator), row_bytes, schema, ctx)
 }
 
@@ -241,7 +243,8 @@ fn merge_join(join: &HashJoin, schema: &SchemaRef, ctx: &ExecContext) -> Result<
     let residual = join_filter(&join.filter, &join.left, &join.right, ctx);
     let order = vec![SortOptions { descending: false, nulls_first: true }; join.on.len()];
     let (kind, nulls) = (join_type(join.kind), NullEquality::NullEqualsNothing);
-    let operator = SortMergeJoinExec::try_new(left, right, keys(join, ctx), residual, kind, order, nulls)?;
+    let operator = SortMergeJoinExec::try_new(left, right, keys(join, ctx), residual, kind, order, nulls)
+        .map_err(from_datafusion)?;
     let row_bytes = declared_pair_bytes(&join.left, &join.right).unwrap_or(usize::MAX);
     output(Arc::new(operator), row_bytes, schema, ctx)
 }
@@ -282,7 +285,8 @@ fn run_loop_join(
         return output(Arc::new(CrossJoinExec::new(left, right)), row_bytes, schema, ctx);
     }
     let condition = join_filter(&join.filter, &join.left, &join.right, ctx);
-    let operator = NestedLoopJoinExec::try_new(left, right, condition, &join_type(join.kind), None)?;
+    let operator = NestedLoopJoinExec::try_new(left, right, condition, &join_type(join.kind), None)
+        .map_err(from_datafusion)?;
     output(Arc::new(operator), row_bytes, schema, ctx)
 }
 
@@ -315,7 +319,7 @@ fn output(
         BATCH_ROWS_MAX => ctx.task(),
         rows => task_context_with_batches(&ctx.statement.memory, rows),
     };
-    let rows = datafusion::run(operator, task)?;
+    let rows = datafusion::execute(operator, &task)?;
     let renamed = rows.map(move |batch| {
         let batch = batch?;
         let mut columns = batch.columns().to_vec();

@@ -17,12 +17,13 @@ use datafusion_physical_plan::spill::SpillManager;
 use datafusion_physical_plan::spill::spill_pool::{self, SpillPoolSink};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use rutile_expr::Expr;
+use rutile_expr::error::from_datafusion;
 use rutile_expr::operator::{row_bytes_max, string_bytes};
 
 use crate::operator::datafusion::BATCH_ROWS_MAX;
 use crate::operator::join;
 use crate::operator::{ExecContext, RowStream};
-use rutile_error::{Error, Result};
+use rutile_error::Result;
 use rutile_planner::plan::SchemaRef as PlanSchemaRef;
 use rutile_planner::plan::physical::HashJoin;
 
@@ -109,14 +110,14 @@ async fn split(
             rows: BatchCoalescer::new(Arc::clone(&schema), BATCH_ROWS_MAX / 8),
             bytes: 0,
         });
-        readers.push(reader.map(|batch| batch.map_err(Error::from)).boxed());
+        readers.push(reader.map(|batch| batch.map_err(from_datafusion)).boxed());
     }
     let state = RandomState::with_seed(depth + 1);
     while let Some(batch) = rows.next().await {
         let batch = batch?;
-        let keys = keys.iter().map(|key| Ok(key.eval(&ctx.eval, &batch)?)).collect::<Result<Vec<_>>>()?;
+        let keys = keys.iter().map(|key| key.eval(&ctx.eval, &batch)).collect::<Result<Vec<_>>>()?;
         let mut hashes = vec![0; batch.num_rows()];
-        create_hashes(&keys, &state, &mut hashes)?;
+        create_hashes(&keys, &state, &mut hashes).map_err(from_datafusion)?;
         let mut row_indices: Vec<Vec<u32>> = vec![Vec::new(); PARTITIONS];
         for (row, hash) in hashes.iter().enumerate() {
             row_indices[(hash >> 32) as usize % PARTITIONS].push(row as u32);
@@ -150,7 +151,7 @@ struct SpillPartition {
 impl SpillPartition {
     fn write(&mut self) -> Result<()> {
         while let Some(batch) = self.rows.next_completed_batch() {
-            self.file.push_batch(&batch)?;
+            self.file.push_batch(&batch).map_err(from_datafusion)?;
         }
         Ok(())
     }

@@ -394,7 +394,7 @@ impl GatherState {
         let warnings: &Warnings = &self.ctx.eval.warnings;
         wire::add_warnings(warnings, response.warnings, response.warning_count);
         if let Some(error) = response.error {
-            return Err(wire::decode_error(error).into());
+            return Err(wire::decode_error(error));
         }
         if let Some(summary) = &response.summary {
             self.ctx.eval.stage.add_fetched(self.target, summary.scanned_keys);

@@ -11,6 +11,7 @@ use datafusion_expr::Accumulator;
 
 use super::single_group::{RetractableGroups, SingleGroup};
 use crate::array::{DatumReader, array_from_datums};
+use crate::error::to_datafusion;
 use crate::index_key::{self, KeyPart};
 use crate::types::{Datum, FieldType};
 
@@ -41,7 +42,7 @@ impl<G: RetractableGroups> Distinct<G> {
         if !self.seen.insert(key) {
             return Ok(());
         }
-        let array = array_from_datums(&self.field_type, [value])?;
+        let array = array_from_datums(&self.field_type, [value]).map_err(to_datafusion)?;
         self.inner.update_batch(&[array])
     }
 }
@@ -56,7 +57,7 @@ impl<G: RetractableGroups> Accumulator for Distinct<G> {
                 continue;
             }
             let mut key = Vec::new();
-            index_key::encode(&value, &KeyPart::new(&field_type), &mut key)?;
+            index_key::encode(&value, &KeyPart::new(&field_type), &mut key).map_err(to_datafusion)?;
             self.add(key, &value)?;
         }
         Ok(())
@@ -68,7 +69,7 @@ impl<G: RetractableGroups> Accumulator for Distinct<G> {
         for mut bytes in state_bytes(states) {
             while !bytes.is_empty() {
                 let start = bytes;
-                let value = index_key::decode(&mut bytes, &part)?.unwrap_or_default();
+                let value = index_key::decode(&mut bytes, &part).map_err(to_datafusion)?.unwrap_or_default();
                 let key = start[..start.len() - bytes.len()].to_vec();
                 self.add(key, &value)?;
             }

@@ -12,7 +12,7 @@ use rutile_spatial::{Geometry, Stored, construct};
 
 use super::{AggregateCall, ResolvedAggregate, collected};
 use crate::context::EvalContext;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, to_datafusion};
 use crate::func::registry;
 use crate::types::geometry::{SpatialSystems, sql_error};
 use crate::types::{Collation, Datum, FieldType};
@@ -132,7 +132,7 @@ impl Accumulator for Collector {
     }
 
     fn evaluate(&mut self) -> DfResult<ScalarValue> {
-        Ok(ScalarValue::Binary(self.collection()?))
+        Ok(ScalarValue::Binary(self.collection().map_err(to_datafusion)?))
     }
 
     fn state(&mut self) -> DfResult<Vec<ScalarValue>> {

@@ -15,7 +15,7 @@ use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Vo
 use super::{AggregateCall, ResolvedAggregate, collected};
 use crate::array::DatumReader;
 use crate::context::EvalContext;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, to_datafusion};
 use crate::expr::Expr;
 use crate::func::compare::compare_datums;
 use crate::func::registry;
@@ -204,16 +204,16 @@ impl Accumulator for GroupConcatAccumulator {
             while let Some((len, rest)) = bytes.split_first_chunk::<4>() {
                 let (entry, rest) = rest.split_at(u32::from_le_bytes(*len) as usize);
                 bytes = rest;
-                let view = RowView::new(entry)?;
+                let view = RowView::new(entry).map_err(to_datafusion)?;
                 let values = types.iter().enumerate().map(|(i, t)| view.datum(i as i64, t, &Datum::Null));
-                self.add(values.collect::<Result<Vec<Datum>>>()?);
+                self.add(values.collect::<Result<Vec<Datum>>>().map_err(to_datafusion)?);
             }
         }
         Ok(())
     }
 
     fn evaluate(&mut self) -> DfResult<ScalarValue> {
-        let joined = self.joined()?;
+        let joined = self.joined().map_err(to_datafusion)?;
         if self.spec.field_type.is_binary_string() {
             return Ok(ScalarValue::Binary(joined));
         }

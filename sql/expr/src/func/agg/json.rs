@@ -8,6 +8,7 @@ use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Vo
 
 use super::{AggregateCall, ResolvedAggregate, collected};
 use crate::array::DatumReader;
+use crate::error::to_datafusion;
 use crate::func::json::member_name;
 use crate::types::json::{Json, JsonView};
 use crate::types::{Datum, FieldType, MysqlType};
@@ -91,7 +92,7 @@ impl Accumulator for JsonAggAccumulator {
         let last = readers.len() - 1;
         for row in 0..values[0].len() {
             if last == 1 {
-                self.names.push(member_name(&readers[0].get(row), &types[0])?);
+                self.names.push(member_name(&readers[0].get(row), &types[0]).map_err(to_datafusion)?);
             }
             let value = readers[last].get(row);
             self.size += size_of::<Json>() + value.as_bytes().map_or(0, <[u8]>::len);
@@ -116,7 +117,8 @@ impl Accumulator for JsonAggAccumulator {
     }
 
     fn evaluate(&mut self) -> DfResult<ScalarValue> {
-        Ok(ScalarValue::Binary(self.document().map(|document| document.to_bytes_checked()).transpose()?))
+        let bytes = self.document().map(|document| document.to_bytes_checked()).transpose();
+        bytes.map(ScalarValue::Binary).map_err(to_datafusion)
     }
 
     fn state(&mut self) -> DfResult<Vec<ScalarValue>> {

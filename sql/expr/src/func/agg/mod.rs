@@ -86,13 +86,13 @@ pub fn is_aggregate(name: &str) -> bool {
 ///
 /// # Errors
 ///
-/// Returns `FunctionDoesNotExist`, `WrongParamCount` or `WrongArguments`, or a collation error for
+/// Returns `DoesNotExist`, `WrongParamCount` or `WrongArguments`, or a collation error for
 /// GROUP_CONCAT.
 pub fn resolve(ctx: &Arc<EvalContext>, call: AggregateCall) -> Result<ResolvedAggregate> {
     let name = call.name.to_ascii_lowercase();
     let is_multi_arg = matches!(name.as_str(), "count" | "group_concat" | "json_objectagg");
     if !is_aggregate(&name) {
-        return Err(Error::FunctionDoesNotExist { function: call.name });
+        return Err(Error::DoesNotExist { kind: "FUNCTION", name: call.name });
     }
     if (!is_multi_arg && call.args.len() != 1) || (name == "group_concat" && call.args.is_empty()) {
         return Err(Error::WrongParamCount { function: call.name });

@@ -15,6 +15,7 @@ use datafusion_expr::{
 use super::bits::BitOp;
 use super::single_group::{RetractableGroups, SingleGroup};
 use crate::array::array_from_datums;
+use crate::error::{Error, to_datafusion};
 use crate::func::compare::ByteArrayView;
 use crate::types::{Datum, FieldType};
 
@@ -102,7 +103,7 @@ impl StringAccumulator {
             StringFold::Min => Ordering::Less,
             StringFold::Max => Ordering::Greater,
             StringFold::Bits(_) if state.len() != value.len() => {
-                return Err(crate::Error::UnequalBinaryOperands.into());
+                return Err(to_datafusion(Error::UnequalBinaryOperands));
             }
             StringFold::Bits(op) => {
                 for (a, b) in state.iter_mut().zip(value) {
@@ -144,13 +145,13 @@ impl GroupsAccumulator for StringAccumulator {
         };
         let groups = emit.take_needed(&mut self.groups).into_iter();
         let values: Vec<Datum> = groups.map(|state| Datum::from(state.or_else(|| empty.clone()))).collect();
-        Ok(array_from_datums(&self.field_type, &values)?)
+        array_from_datums(&self.field_type, &values).map_err(to_datafusion)
     }
 
     fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
         let groups = emit.take_needed(&mut self.groups);
         let values: Vec<Datum> = groups.into_iter().map(Datum::from).collect();
-        Ok(vec![array_from_datums(&self.field_type, &values)?])
+        Ok(vec![array_from_datums(&self.field_type, &values).map_err(to_datafusion)?])
     }
 
     fn merge_batch(&mut self, values: &[ArrayRef], groups: &[usize], total_groups: usize) -> Result<()> {
@@ -171,8 +172,7 @@ impl GroupsAccumulator for StringAccumulator {
 
 impl RetractableGroups for StringAccumulator {
     fn retract(&mut self, _: &[ArrayRef]) -> Result<()> {
-        Err(crate::Error::NotSupported { what: "this aggregate of strings over a sliding window".into() }
-            .into())
+        Err(to_datafusion(Error::not_supported("this aggregate of strings over a sliding window")))
     }
 
     fn can_retract(&self) -> bool {

@@ -18,7 +18,7 @@ use super::single_group::{RetractableGroups, SingleGroup};
 use super::{AggregateCall, ResolvedAggregate, collected, exact_precision};
 use crate::array::{ColumnBuilder, from_arrow_i256, to_arrow_i256};
 use crate::context::EvalContext;
-use crate::error::Error;
+use crate::error::{Error, to_datafusion};
 use crate::expr::Expr;
 use crate::func::registry;
 use crate::types::field_type::{Family, NOT_FIXED_DECIMALS};
@@ -147,7 +147,7 @@ struct SumAccumulator {
 }
 
 fn overflow(name: &str) -> datafusion_common::DataFusionError {
-    Error::DataOutOfRange { kind: "DECIMAL", expr: format!("{name}()") }.into()
+    to_datafusion(Error::ValueOutOfRange { kind: "DECIMAL", expression: format!("{name}()") })
 }
 
 /// Calls `add` for each non-NULL row that passes the filter.
@@ -335,7 +335,7 @@ impl GroupsAccumulator for SumAccumulator {
                 Totals::Small(v) => self.result(I256::new(v[group]), *count)?,
                 Totals::Large(v) => self.result(v[group], *count)?,
             };
-            builder.push(&value)?;
+            builder.push(&value).map_err(to_datafusion)?;
         }
         Ok(builder.finish())
     }

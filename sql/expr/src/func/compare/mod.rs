@@ -129,7 +129,7 @@ fn null_safe_eq(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 fn between(_: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
-    Err(Error::Internal("BETWEEN is resolved into two comparisons".into()))
+    Err(Error::internal("BETWEEN is resolved into two comparisons"))
 }
 
 fn is_in(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {

@@ -162,7 +162,7 @@ fn date_constant(
         _ => "DATETIME",
     };
     match on_invalid {
-        OnInvalidDate::Fail => Err(Error::WrongLiteral { kind, value: text.to_string() }),
+        OnInvalidDate::Fail => Err(Error::IncorrectValue { kind: kind.to_owned(), value: text.to_string() }),
         OnInvalidDate::Zero => Ok(Expr::literal(Datum::Time(Time(0)), FieldType::datetime(0))),
     }
 }
@@ -449,7 +449,7 @@ fn compare(
         false => fold_constant(ctx, convert_to(ctx, e, &kind, &decimal)),
     };
     let args = vec![convert(a), convert(b)];
-    let entry = registry::lookup(name).ok_or_else(|| Error::Internal(format!("no comparison {name}")))?;
+    let entry = registry::lookup(name).ok_or_else(|| Error::internal(format!("no comparison {name}")))?;
     Ok(entry.call(args, FieldType::boolean().with_not_null(name == "<=>"), collation))
 }
 

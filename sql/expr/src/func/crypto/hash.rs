@@ -100,7 +100,7 @@ fn sha1_hex(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 
 fn sha2_hex(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if args[1].is_null() || ![0, 224, 256, 384, 512].contains(&int(&args[1])) {
-        scope.ctx.warn(&Error::WrongParametersToNative { function: "sha2" });
+        scope.ctx.warn(&Error::WrongParametersToNative { function: "sha2".to_owned() });
         return Ok(Datum::Null);
     }
     if args[0].is_null() {
@@ -133,7 +133,7 @@ fn uuid_text(_: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
 }
 
 fn uuid_short(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
-    let unknown = || Error::FunctionDoesNotExist { function: "UUID_SHORT".to_owned() };
+    let unknown = || Error::DoesNotExist { kind: "FUNCTION", name: "UUID_SHORT".to_owned() };
     Ok(Datum::UInt(scope.ctx.short_uuids.as_deref().ok_or_else(unknown)?.next()?))
 }
 
@@ -171,7 +171,7 @@ fn uuid_to_bin(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         return Err(Error::WrongValueForFunction {
             kind: "string",
             value: value.to_string(),
-            function: "uuid_to_bin",
+            function: "uuid_to_bin".to_owned(),
         });
     };
     let raw = parsed.into_bytes();
@@ -183,7 +183,7 @@ fn bin_to_uuid(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         return Err(Error::WrongValueForFunction {
             kind: "string",
             value: String::from_utf8_lossy(bytes(&args[0])).into_owned(),
-            function: "bin_to_uuid",
+            function: "bin_to_uuid".to_owned(),
         });
     };
     let raw = if has_swap_flag(args) { unswap_time_fields(raw) } else { raw };
@@ -195,7 +195,11 @@ pub(crate) fn bad_argument(scope: &CallContext<'_>, kind: &'static str) -> Resul
     let arg = &scope.call.args[0];
     let original = if arg.function_name() == Some("cast") { &arg.args()[0] } else { arg };
     let function = scope.call.func.name;
-    scope.ctx.bad_value(Error::WrongValueForFunction { kind, value: original.to_string(), function })?;
+    scope.ctx.bad_value(Error::WrongValueForFunction {
+        kind,
+        value: original.to_string(),
+        function: function.to_owned(),
+    })?;
     Ok(Datum::Null)
 }
 

@@ -49,9 +49,7 @@ fn schema(scope: &CallContext<'_>, args: &[Datum]) -> Result<Arc<JsonSchema>> {
             return Err(Error::JsonObjectRequired { function });
         }
         let schema = Arc::new(JsonSchema::new(document).map_err(|error| match error {
-            JsonSchemaError::RemoteReference => {
-                Error::NotSupported { what: "references in JSON Schema".to_owned() }
-            }
+            JsonSchemaError::RemoteReference => Error::not_supported("references in JSON Schema"),
             JsonSchemaError::TooDeep => Error::JsonTooDeep,
         })?);
         *last = Some((args[0].clone(), schema.clone()));

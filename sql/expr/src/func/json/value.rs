@@ -82,9 +82,9 @@ fn value(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         Some(value) => Ok(value),
         None => fallback(
             4,
-            Error::DataOutOfRange {
+            Error::ValueOutOfRange {
                 kind: error_type_name(scope.return_type()),
-                expr: "json_value".to_owned(),
+                expression: "json_value".to_owned(),
             },
         ),
     }

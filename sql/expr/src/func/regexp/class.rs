@@ -4,8 +4,8 @@
 //! PCRE2 has no nested sets or set operations, so they become alternations and lookaheads that each match one
 //! character.
 
-use super::syntax::{DEPTH_MAX, RegexError, Translator, push_literal};
-use crate::error::Result;
+use super::syntax::{DEPTH_MAX, Translator, push_literal};
+use crate::error::{Error, Result};
 use rutile_base::checkpoint::checkpoint;
 
 /// A union of set items: those that fit in one PCRE2 bracket expression, and those that need a separate
@@ -42,7 +42,7 @@ impl Translator {
     /// Translates a bracket expression whose `[` has been consumed.
     pub(crate) fn set(&mut self, depth: usize) -> Result<String> {
         if depth >= DEPTH_MAX {
-            return Err(RegexError::TooBig.into());
+            return Err(Error::RegexpTooBig);
         }
         let negated = self.eat("^");
         let mut before: Option<(String, SetOperator)> = None;
@@ -51,7 +51,7 @@ impl Translator {
         let mut from: Option<char> = None;
         let mut first = true;
         loop {
-            let c = self.next_char().ok_or(RegexError::UnclosedBracket)?;
+            let c = self.next_char().ok_or(Error::RegexpUnclosedBracket)?;
             let mut single = None;
             match c {
                 ']' if !first => break,
@@ -72,7 +72,7 @@ impl Translator {
                     self.range(from, &mut union.plain)?;
                 }
                 '\\' => {
-                    let c = self.next_char().ok_or(RegexError::BadEscape)?;
+                    let c = self.next_char().ok_or(Error::RegexpBadEscape)?;
                     match self.class_escape(c)? {
                         Some(class) => union.plain.push_str(&class),
                         None => single = Some(self.escaped_char(c)?),
@@ -98,10 +98,10 @@ impl Translator {
 
     /// Translates the end of a range whose `-` has been consumed. If a class follows, the `-` is a literal.
     fn range(&mut self, from: Option<char>, out: &mut String) -> Result<()> {
-        let c = self.next_char().ok_or(RegexError::UnclosedBracket)?;
+        let c = self.next_char().ok_or(Error::RegexpUnclosedBracket)?;
         let to = match c {
             '\\' => {
-                let c = self.next_char().ok_or(RegexError::BadEscape)?;
+                let c = self.next_char().ok_or(Error::RegexpBadEscape)?;
                 if let Some(class) = self.class_escape(c)? {
                     out.push_str(&format!("\\-{class}"));
                     return Ok(());
@@ -111,7 +111,7 @@ impl Translator {
             c => c,
         };
         if from.is_some_and(|from| from > to) {
-            return Err(RegexError::BadRange.into());
+            return Err(Error::RegexpBadRange);
         }
         out.push('-');
         push_literal(out, to);
@@ -142,7 +142,7 @@ impl Translator {
             "graph" => return Ok(r"[^\s\p{Cc}\p{Cn}]".to_string()),
             "print" if negated => return Ok(r"[\p{Cc}\p{Cn}\p{Zl}\p{Zp}]".to_string()),
             "print" => return Ok(r"[^\p{Cc}\p{Cn}\p{Zl}\p{Zp}]".to_string()),
-            _ => return Err(RegexError::IllegalArgument.into()),
+            _ => return Err(Error::RegexpIllegalArgument),
         };
         Ok(if negated { format!("[^{class}]") } else { format!("[{class}]") })
     }

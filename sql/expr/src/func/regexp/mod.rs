@@ -11,7 +11,7 @@ use std::sync::Arc;
 use pcre2::bytes::{Regex, RegexBuilder};
 
 use self::search::{MATCH_STEPS, RegexMatch, is_match, matches, nth_match};
-use self::syntax::{RegexError, RegexOptions, translate};
+use self::syntax::{RegexOptions, translate};
 use super::registry::{Arg, FunctionEntry, ret};
 use super::string::{int, text};
 use crate::error::{Error, Result};
@@ -67,18 +67,17 @@ thread_local! {
 fn compile_error(error: &pcre2::Error) -> Error {
     match error.code() {
         // Errors about the length of a lookbehind assertion.
-        125 | 136 | 187 => RegexError::UnboundedLookBehind,
-        115 => RegexError::BadBackReference,
-        120 | 186 | 202 => RegexError::TooBig,
-        _ => RegexError::IllegalArgument,
+        125 | 136 | 187 => Error::RegexpUnboundedLookBehind,
+        115 => Error::RegexpBadBackReference,
+        120 | 186 | 202 => Error::RegexpTooBig,
+        _ => Error::RegexpIllegalArgument,
     }
-    .into()
 }
 
 /// Compiles a pattern with MySQL's `match_type` flags: `c`, `i`, `m`, `n` and `u`.
 fn compile(scope: &CallContext<'_>, pattern: &str, match_type: &str) -> Result<Arc<Regex>> {
     if pattern.is_empty() {
-        return Err(RegexError::IllegalArgument.into());
+        return Err(Error::RegexpIllegalArgument);
     }
     checkpoint(MATCH_STEPS);
     let mut insensitive = !scope.collation().is_case_sensitive();
@@ -90,7 +89,7 @@ fn compile(scope: &CallContext<'_>, pattern: &str, match_type: &str) -> Result<A
             'm' => options.multiline = true,
             'n' => options.dot_all = true,
             'u' => options.unix_lines = true,
-            _ => return Err(Error::WrongArguments { function: scope.call.func.name.to_string() }),
+            _ => return Err(Error::WrongArguments { to: scope.call.func.name.to_string() }),
         }
     }
     CACHE.with_borrow_mut(|cache| {
@@ -152,7 +151,7 @@ fn instr(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         1 => true,
         _ => {
             let function = "regexp_instr: return_option must be 1 or 0.".to_string();
-            return Err(Error::WrongArguments { function });
+            return Err(Error::WrongArguments { to: function });
         }
     };
     // Unlike the other REGEXP functions, this one treats the start position as the beginning of the string.
@@ -165,7 +164,7 @@ fn substr(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let regex = compile_args(scope, args, 4)?;
     let subject = text(&args[0]);
     if args.get(2).is_some_and(|position| int(position) < 1) {
-        return Err(Error::WrongParametersToNative { function: "regexp_substr" });
+        return Err(Error::WrongParametersToNative { function: "regexp_substr".to_owned() });
     }
     let from = offset(subject, args.get(2))?;
     let hit = nth_match(&regex, subject, from, occurrence(args.get(3)))?;

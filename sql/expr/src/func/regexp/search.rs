@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use pcre2::bytes::Regex;
 
-use super::syntax::RegexError;
 use crate::error::{Error, Result};
 use rutile_base::background::lower_priority;
 use rutile_base::checkpoint::checkpoint;
@@ -48,8 +47,11 @@ impl RegexMatch {
 
 /// Maps a PCRE2 match error to a MySQL error.
 fn match_error(error: pcre2::Error) -> Error {
-    if MEMORY_LIMIT_ERRORS.contains(&error.code()) { RegexError::StackOverflow } else { RegexError::Timeout }
-        .into()
+    if MEMORY_LIMIT_ERRORS.contains(&error.code()) {
+        Error::RegexpStackOverflow
+    } else {
+        Error::RegexpTimeout
+    }
 }
 
 /// Returns whether the subject contains a match.

@@ -22,58 +22,6 @@ pub(crate) const DEPTH_MAX: usize = 250;
 /// Maximum length of a translated pattern. It bounds the time of compiling, which cannot be interrupted.
 const TRANSLATED_BYTES_MAX: usize = 1 << 20;
 
-/// A regular expression error, corresponding to MySQL errors 3685 to 3700.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RegexError {
-    IllegalArgument,
-    Syntax { position: usize },
-    BadEscape,
-    NotImplemented,
-    MismatchedParenthesis,
-    BadInterval,
-    MaxBelowMin,
-    BadBackReference,
-    UnboundedLookBehind,
-    UnclosedBracket,
-    BadRange,
-    StackOverflow,
-    Timeout,
-    TooBig,
-}
-
-impl From<RegexError> for Error {
-    fn from(error: RegexError) -> Error {
-        use RegexError as R;
-        let (code, message) = match error {
-            R::IllegalArgument => (3685, "Illegal argument to a regular expression."),
-            R::Syntax { position: at } => {
-                let message = format!("Syntax error in regular expression on line 1, character {}.", at + 1);
-                return Error::Regexp { code: 3688, message };
-            }
-            R::BadEscape => (3689, "Unrecognized escape sequence in regular expression."),
-            R::NotImplemented => (
-                3690,
-                "The regular expression contains a feature that is not implemented in this library version.",
-            ),
-            R::MismatchedParenthesis => (3691, "Mismatched parenthesis in regular expression."),
-            R::BadInterval => (3692, "Incorrect description of a {min,max} interval."),
-            R::MaxBelowMin => (3693, "The maximum is less than the minumum in a {min,max} interval."),
-            R::BadBackReference => (3694, "Invalid back-reference in regular expression."),
-            R::UnboundedLookBehind => {
-                (3695, "The look-behind assertion exceeds the limit in regular expression.")
-            }
-            R::UnclosedBracket => (3696, "The regular expression contains an unclosed bracket expression."),
-            R::BadRange => {
-                (3697, "The regular expression contains an [x-y] character range where x comes after y.")
-            }
-            R::StackOverflow => (3698, "Overflow in the regular expression backtrack stack."),
-            R::Timeout => (3699, "Timeout exceeded in regular expression match."),
-            R::TooBig => (3700, "The regular expression pattern exceeds limits on size or complexity."),
-        };
-        Error::Regexp { code, message: message.to_string() }
-    }
-}
-
 /// Flags that inline modifiers can change within a pattern.
 #[derive(Debug, Clone, Copy)]
 struct Flags {
@@ -106,7 +54,7 @@ pub(crate) struct Translator {
 ///
 /// # Errors
 ///
-/// Returns `Error::Regexp` with MySQL's error number if the pattern is invalid or unsupported.
+/// Returns MySQL's error if the pattern is invalid or unsupported.
 pub fn translate(pattern: &str, options: RegexOptions) -> Result<String> {
     let chars: Vec<char> = pattern.chars().collect();
     let RegexOptions { multiline: lines, dot_all, unix_lines } = options;
@@ -122,14 +70,10 @@ pub fn translate(pattern: &str, options: RegexOptions) -> Result<String> {
     while let Some(c) = translator.next_char() {
         translator.item(c)?;
         if translator.out.len() > TRANSLATED_BYTES_MAX {
-            return Err(RegexError::TooBig.into());
+            return Err(Error::RegexpTooBig);
         }
     }
-    if translator.groups.is_empty() {
-        Ok(translator.out)
-    } else {
-        Err(RegexError::MismatchedParenthesis.into())
-    }
+    if translator.groups.is_empty() { Ok(translator.out) } else { Err(Error::RegexpMismatchedParenthesis) }
 }
 
 /// Counts the capturing groups, `(` and `(?<name>`, outside of sets and escapes.
@@ -171,7 +115,7 @@ impl Translator {
     }
 
     fn syntax_error(&self) -> Error {
-        RegexError::Syntax { position: self.pos.saturating_sub(1) }.into()
+        Error::RegexpSyntax { position: self.pos.max(1) }
     }
 
     fn atom(&mut self, text: &str) {
@@ -200,7 +144,7 @@ impl Translator {
             }
             '(' => self.open()?,
             ')' => {
-                let group = self.groups.pop().ok_or(RegexError::MismatchedParenthesis)?;
+                let group = self.groups.pop().ok_or(Error::RegexpMismatchedParenthesis)?;
                 self.out.push(')');
                 (self.flags, self.can_repeat) = (group.flags, group.can_repeat);
             }
@@ -234,7 +178,7 @@ impl Translator {
     /// Handles the optional lazy or possessive suffix of a quantifier.
     fn quantifier_suffix(&mut self, unbounded: bool) -> Result<()> {
         if unbounded && self.groups.iter().any(|group| group.look_behind) {
-            return Err(RegexError::UnboundedLookBehind.into());
+            return Err(Error::RegexpUnboundedLookBehind);
         }
         if let Some(c @ ('?' | '+')) = self.peek() {
             self.out.push(c);
@@ -256,7 +200,7 @@ impl Translator {
         if !self.can_repeat {
             return Err(self.syntax_error());
         }
-        let min = self.number().ok_or(RegexError::BadInterval)?;
+        let min = self.number().ok_or(Error::RegexpBadInterval)?;
         let (mut max, mut bounded) = (min, true);
         if self.eat(",") {
             match self.number() {
@@ -265,10 +209,10 @@ impl Translator {
             }
         }
         if !self.eat("}") {
-            return Err(RegexError::BadInterval.into());
+            return Err(Error::RegexpBadInterval);
         }
         if bounded && max < min {
-            return Err(RegexError::MaxBelowMin.into());
+            return Err(Error::RegexpMaxBelowMin);
         }
         self.out.push_str(&if bounded { format!("{{{min},{max}}}") } else { format!("{{{min},}}") });
         self.quantifier_suffix(!bounded)
@@ -276,7 +220,7 @@ impl Translator {
 
     fn push_group(&mut self, text: &str, can_repeat: bool, look_behind: bool) -> Result<()> {
         if self.groups.len() >= DEPTH_MAX {
-            return Err(RegexError::TooBig.into());
+            return Err(Error::RegexpTooBig);
         }
         self.groups.push(Group { flags: self.flags, can_repeat, look_behind });
         self.assertion(text);
@@ -309,7 +253,7 @@ impl Translator {
                         return Ok(());
                     }
                 }
-                Err(RegexError::MismatchedParenthesis.into())
+                Err(Error::RegexpMismatchedParenthesis)
             }
             Some('<') => {
                 let from = self.pos;
@@ -322,9 +266,9 @@ impl Translator {
                 }
                 self.push_group(&format!("(?<{name}>"), true, false)
             }
-            Some('{' | '(') => Err(RegexError::NotImplemented.into()),
+            Some('{' | '(') => Err(Error::RegexpNotImplemented),
             Some(c @ ('i' | 'm' | 's' | 'x' | 'w' | 'u' | '-')) => self.inline_flags(c),
-            None => Err(RegexError::MismatchedParenthesis.into()),
+            None => Err(Error::RegexpMismatchedParenthesis),
             Some(_) => Err(self.syntax_error()),
         }
     }
@@ -341,7 +285,7 @@ impl Translator {
                 Some('s') => flags.dot_all = on,
                 Some('x') => flags.free_spacing = on,
                 Some('u') => flags.unix_lines = on,
-                Some('w') => return Err(RegexError::NotImplemented.into()),
+                Some('w') => return Err(Error::RegexpNotImplemented),
                 Some(':' | ')') => break,
                 _ => return Err(self.syntax_error()),
             }
@@ -362,7 +306,7 @@ impl Translator {
     }
 
     fn escape(&mut self) -> Result<()> {
-        let c = self.next_char().ok_or(RegexError::BadEscape)?;
+        let c = self.next_char().ok_or(Error::RegexpBadEscape)?;
         match c {
             'Q' => {
                 while self.pos < self.chars.len() && !self.eat(r"\E") {
@@ -390,7 +334,7 @@ impl Translator {
                     self.pos += 1;
                 }
                 if group > self.captures {
-                    return Err(RegexError::BadBackReference.into());
+                    return Err(Error::RegexpBadBackReference);
                 }
                 self.atom(&format!(r"\g{{{group}}}"));
             }
@@ -412,12 +356,12 @@ impl Translator {
             'd' | 'D' | 'w' | 'W' | 's' | 'S' | 'h' | 'H' | 'v' | 'V' => Ok(Some(format!("\\{c}"))),
             'p' | 'P' => {
                 if !self.eat("{") {
-                    return Err(RegexError::BadEscape.into());
+                    return Err(Error::RegexpBadEscape);
                 }
                 let name: String = self.chars[self.pos..].iter().take_while(|c| **c != '}').collect();
                 self.pos += name.chars().count();
                 if !self.eat("}") {
-                    return Err(RegexError::BadEscape.into());
+                    return Err(Error::RegexpBadEscape);
                 }
                 Ok(Some(format!("\\{c}{{{name}}}")))
             }
@@ -434,22 +378,22 @@ impl Translator {
             'n' => 0x0A,
             'r' => 0x0D,
             't' => 0x09,
-            'c' => self.next_char().ok_or(RegexError::BadEscape)? as u32 & 0x1F,
+            'c' => self.next_char().ok_or(Error::RegexpBadEscape)? as u32 & 0x1F,
             '0' => self.digits(8, 1, 3)?,
             'u' => self.digits(16, 4, 4)?,
             'U' => self.digits(16, 8, 8)?,
             'x' if self.eat("{") => {
                 let code = self.digits(16, 1, 6)?;
                 if !self.eat("}") {
-                    return Err(RegexError::BadEscape.into());
+                    return Err(Error::RegexpBadEscape);
                 }
                 code
             }
             'x' => self.digits(16, 1, 2)?,
-            'N' => return Err(RegexError::BadEscape.into()),
+            'N' => return Err(Error::RegexpBadEscape),
             other => other as u32,
         };
-        char::from_u32(code).ok_or_else(|| RegexError::BadEscape.into())
+        char::from_u32(code).ok_or(Error::RegexpBadEscape)
     }
 
     fn digits(&mut self, radix: u32, min: usize, max: usize) -> Result<u32> {
@@ -459,7 +403,7 @@ impl Translator {
             count += 1;
             self.pos += 1;
         }
-        if count < min { Err(RegexError::BadEscape.into()) } else { Ok(code) }
+        if count < min { Err(Error::RegexpBadEscape) } else { Ok(code) }
     }
 }
 

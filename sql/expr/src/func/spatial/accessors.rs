@@ -90,7 +90,7 @@ fn srid(a: &Args<'_>) -> Outcome {
     if let Ok(srs) = a.find_srs(geometry.srid) {
         srs.check_argument(&geometry.shape)?;
     } else {
-        a.scope.ctx.warn(&Error::UnknownSrid { srid: geometry.srid });
+        a.scope.ctx.warn(&Error::SrsNotFoundWarning { srid: geometry.srid });
     }
     Ok(Datum::Int(geometry.srid.into()))
 }

@@ -108,7 +108,7 @@ impl Param {
             Param::Strict(_, param) if param.accepts(&arg) => param.convert(ctx, function, arg)?,
             Param::Strict(name, _) => return Err(incorrect_type(name, function)),
             Param::Members if !self.accepts(&arg) => {
-                return Err(Error::NonGeometricValue { value: arg.to_string() });
+                return Err(Error::IllegalValueForType { kind: "non geometric", value: arg.to_string() });
             }
             Param::Geometry | Param::LegacyGeometry | Param::Members | Param::Bytes => {
                 registry::to_string(ctx, arg, Some(Collation::Binary))
@@ -233,7 +233,7 @@ pub(super) fn check_args(function: &str, args: &[Expr]) -> Result<()> {
         "date_add" | "date_sub" => "date_add_interval",
         other => other,
     };
-    Err(Error::WrongArguments { function: function.to_owned() })
+    Err(Error::WrongArguments { to: function.to_owned() })
 }
 
 /// Checks that an explicit CAST does not convert a geometry to an integer.
@@ -250,5 +250,5 @@ pub fn check_cast(value: &Expr, to: &FieldType) -> Result<()> {
         _ if to.unsigned => "unsigned",
         _ => "signed",
     };
-    Err(Error::WrongArguments { function: format!("cast_as_{target}") })
+    Err(Error::WrongArguments { to: format!("cast_as_{target}") })
 }

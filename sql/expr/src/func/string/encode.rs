@@ -123,7 +123,7 @@ fn conv(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let value = valid.iter().try_fold(0, add);
     if valid.is_empty() || value.is_none() {
         let value = text(&args[0]).to_owned();
-        scope.ctx.warn(&Error::TruncatedWrong { kind: "DECIMAL", value });
+        scope.ctx.warn(&Error::TruncatedWrongValue { kind: "DECIMAL", value });
     }
     let value = match (negative, value) {
         (true, value) => value.unwrap_or(0).wrapping_neg(),
@@ -218,7 +218,7 @@ fn format(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
             let locale = name.as_str().and_then(Locale::find);
             if locale.is_none() {
                 let name = name.as_str().unwrap_or("NULL");
-                scope.ctx.warn(&Error::UnknownLocale { name: name.to_owned() });
+                scope.ctx.warn(&Error::UnknownLocale { locale: name.to_owned() });
             }
             locale.unwrap_or(Locale::english())
         }

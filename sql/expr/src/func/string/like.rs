@@ -201,7 +201,7 @@ fn escape_char(value: Option<&Datum>) -> Result<Option<char>> {
     let mut chars = text.chars();
     match (chars.next(), chars.next()) {
         (first, None) => Ok(first),
-        _ => Err(Error::WrongArguments { function: "ESCAPE".to_string() }),
+        _ => Err(Error::WrongArguments { to: "ESCAPE".to_string() }),
     }
 }
 

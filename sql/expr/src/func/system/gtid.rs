@@ -53,7 +53,7 @@ fn wait_for_set(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let seconds = match args.get(1) {
         Some(Datum::Double(seconds)) if *seconds < 0.0 => {
             let function = "WAIT_FOR_EXECUTED_GTID_SET.".to_owned();
-            return Err(Error::WrongArguments { function });
+            return Err(Error::WrongArguments { to: function });
         }
         Some(Datum::Double(seconds)) if *seconds > 0.0 => *seconds,
         _ => f64::MAX,
@@ -74,7 +74,7 @@ fn wait_for_set(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 fn wait_for_source(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if matches!(args.get(2), Some(Datum::Double(seconds)) if *seconds < 0.0) {
         let function = format!("{}.", scope.call.func.name.to_ascii_uppercase());
-        return Err(Error::WrongArguments { function });
+        return Err(Error::WrongArguments { to: function });
     }
     Ok(Datum::Null)
 }

@@ -202,7 +202,7 @@ const KILL_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 fn sleep(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let seconds = match &args[0] {
         Datum::Double(v) if *v >= 0.0 => *v,
-        _ => return Err(Error::WrongArguments { function: "sleep".to_string() }),
+        _ => return Err(Error::WrongArguments { to: "sleep".to_string() }),
     };
     let _stage = scope.ctx.stage.enter("User sleep");
     let slept = interruptible_sleep(scope, Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
@@ -225,7 +225,7 @@ pub(crate) fn interruptible_sleep(scope: &CallContext<'_>, mut remaining: Durati
 fn benchmark(scope: &CallContext<'_>, input: &EvalInput<'_>) -> Result<EvalValue> {
     let times = match scope.call.args[0].eval_value(scope.ctx, input)? {
         EvalValue::Scalar(times) => int(&times),
-        EvalValue::Array(_) => return Err(Error::WrongArguments { function: "benchmark".to_string() }),
+        EvalValue::Array(_) => return Err(Error::WrongArguments { to: "benchmark".to_string() }),
     };
     for _ in 0..times {
         scope.ctx.check_killed()?;

@@ -29,7 +29,7 @@ pub(crate) const ENTRIES: &[FunctionEntry] = &[
 ];
 
 fn locks<'a>(scope: &CallContext<'a>) -> Result<&'a dyn NamedLocks> {
-    let unknown = || Error::FunctionDoesNotExist { function: "GET_LOCK".to_owned() };
+    let unknown = || Error::DoesNotExist { kind: "FUNCTION", name: "GET_LOCK".to_owned() };
     scope.ctx.named_locks.as_deref().ok_or_else(unknown)
 }
 

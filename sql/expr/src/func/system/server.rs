@@ -73,7 +73,7 @@ fn reject_internal(_: &EvalContext, entry: &'static FunctionEntry, _: Vec<Expr>)
 }
 
 fn server<'a>(scope: &CallContext<'a>) -> Result<&'a dyn ServerContext> {
-    let unknown = || Error::Internal(format!("{} requires a server context", scope.call.func.name));
+    let unknown = || Error::internal(format!("{} requires a server context", scope.call.func.name));
     scope.ctx.server.as_deref().ok_or_else(unknown)
 }
 

@@ -67,7 +67,7 @@ pub static ENTRIES: &[FunctionEntry] = &[
 ];
 
 fn unreachable(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
-    Err(Error::Internal(format!("{} should have been rewritten during resolution", scope.call.func.name)))
+    Err(Error::internal(format!("{} should have been rewritten during resolution", scope.call.func.name)))
 }
 
 fn resolve_date_add(ctx: &EvalContext, entry: &'static FunctionEntry, mut args: Vec<Expr>) -> Result<Expr> {
@@ -161,11 +161,11 @@ fn add_to_text(scope: &CallContext<'_>, base: &Datum, interval: Interval) -> Res
     let parsed = parse_datetime(text, DateRules::fuzzy()).or_else(number);
     convert::warn_deprecated_delimiter(scope.ctx, text, parsed.as_ref());
     let Some(parsed) = parsed.filter(|p| !p.parts.pack().has_zero_in_date()) else {
-        scope.ctx.bad_value(Error::IncorrectValue { kind: "datetime", value: text.to_string() })?;
+        scope.ctx.bad_value(Error::IncorrectTemporal { kind: "datetime", value: text.to_string() })?;
         return Ok(Datum::Null);
     };
     if parsed.truncated {
-        scope.ctx.bad_value(Error::TruncatedWrong { kind: "datetime", value: text.to_string() })?;
+        scope.ctx.bad_value(Error::TruncatedWrongValue { kind: "datetime", value: text.to_string() })?;
     }
     let Some(sum) = interval.add_to(parsed.parts.pack()) else { return overflow(scope) };
     let has_time = parsed.has_time || unit_arg(&scope.call.args[2])?.has_time();
@@ -268,7 +268,7 @@ fn micros_arg(scope: &CallContext<'_>, args: &[Datum], index: usize) -> Result<O
             } else if let Some(parsed) = parse_duration(text) {
                 Some((parsed.value.0, false))
             } else {
-                scope.ctx.bad_value(Error::TruncatedWrong { kind: "time", value: text.to_string() })?;
+                scope.ctx.bad_value(Error::TruncatedWrongValue { kind: "time", value: text.to_string() })?;
                 None
             }
         }
@@ -278,7 +278,9 @@ fn micros_arg(scope: &CallContext<'_>, args: &[Datum], index: usize) -> Result<O
 fn clamp_duration(scope: &CallContext<'_>, micros: i64) -> Result<Datum> {
     let (value, exact) = Duration(micros).clamp();
     if !exact {
-        scope.ctx.bad_value(Error::TruncatedWrong { kind: "time", value: Duration(micros).format(0) })?;
+        scope
+            .ctx
+            .bad_value(Error::TruncatedWrongValue { kind: "time", value: Duration(micros).format(0) })?;
     }
     Ok(value.into())
 }
@@ -417,7 +419,7 @@ fn period_months(scope: &CallContext<'_>, value: &Datum) -> Result<i64> {
     let period = int(value);
     let (mut year, month) = (period / 100, period % 100);
     if period <= 0 || period > i64::from(u32::MAX) || !(1..=12).contains(&month) {
-        return Err(Error::WrongArguments { function: scope.call.func.name.into() });
+        return Err(Error::WrongArguments { to: scope.call.func.name.into() });
     }
     year += match year {
         0..=69 => 2000,

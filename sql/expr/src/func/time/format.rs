@@ -358,13 +358,17 @@ fn str_to_date(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let source = text(&args[0]);
     let invalid = |kind: &'static str| -> Result<Datum> {
         let value = source.to_string();
-        scope.ctx.bad_value(Error::WrongValueForFunction { kind, value, function: "str_to_date" })?;
+        scope.ctx.bad_value(Error::WrongValueForFunction {
+            kind,
+            value,
+            function: "str_to_date".to_owned(),
+        })?;
         Ok(Datum::Null)
     };
     let Some((parts, leftover)) = parse(source, text(&args[1])) else { return invalid("datetime") };
     if leftover {
         let kind = if scope.return_type().tp == MysqlType::Date { "date" } else { "datetime" };
-        scope.ctx.bad_value(Error::TruncatedWrong { kind, value: source.to_string() })?;
+        scope.ctx.bad_value(Error::TruncatedWrongValue { kind, value: source.to_string() })?;
     }
     if scope.return_type().tp == MysqlType::Time {
         let d = Duration::from_parts(false, u64::from(parts.hour), parts.minute, parts.second, parts.micros);

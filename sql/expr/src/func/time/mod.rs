@@ -448,7 +448,7 @@ fn time(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 /// Returns the time unit named by a literal argument.
 pub(super) fn unit_arg(expr: &Expr) -> Result<IntervalUnit> {
     let name = if let Expr::Literal { value, .. } = expr { value.as_str() } else { None };
-    name.and_then(IntervalUnit::parse).ok_or_else(|| Error::WrongArguments { function: "INTERVAL".into() })
+    name.and_then(IntervalUnit::parse).ok_or_else(|| Error::WrongArguments { to: "INTERVAL".into() })
 }
 
 fn resolve_extract(_: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
@@ -531,7 +531,7 @@ fn resolve_date_literal(ctx: &EvalContext, _: &'static FunctionEntry, args: Vec<
     let text = literal_text(&args);
     let parsed =
         parse_datetime(text, DateRules::from_sql_mode(ctx.sql_mode)).filter(|p| !p.truncated && !p.has_time);
-    let invalid = || Error::WrongLiteral { kind: "DATE", value: text.to_string() };
+    let invalid = || Error::IncorrectValue { kind: "DATE".to_owned(), value: text.to_string() };
     crate::convert::warn_deprecated_delimiter(ctx, text, parsed.as_ref());
     let value = parsed.ok_or_else(invalid)?.parts.pack();
     Ok(Expr::literal(value.into(), FieldType::date().with_not_null(true)))
@@ -544,13 +544,14 @@ fn resolve_time_literal(ctx: &EvalContext, _: &'static FunctionEntry, args: Vec<
     let has_date = parse_datetime(text, DateRules::fuzzy()).is_some_and(|p| p.has_time) && text.contains('-');
     let parsed = parsed
         .filter(|_| !has_date || parse_datetime(text, DateRules::from_sql_mode(ctx.sql_mode)).is_some());
-    let parsed = parsed.ok_or_else(|| Error::WrongLiteral { kind: "TIME", value: text.to_string() })?;
+    let parsed =
+        parsed.ok_or_else(|| Error::IncorrectValue { kind: "TIME".to_owned(), value: text.to_string() })?;
     Ok(Expr::literal(parsed.round(6, false).into(), FieldType::time(parsed.fsp).with_not_null(true)))
 }
 
 fn resolve_timestamp_literal(ctx: &EvalContext, _: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let text = literal_text(&args);
-    let invalid = || Error::WrongLiteral { kind: "DATETIME", value: text.to_string() };
+    let invalid = || Error::IncorrectValue { kind: "DATETIME".to_owned(), value: text.to_string() };
     let parsed =
         parse_datetime(text, DateRules::from_sql_mode(ctx.sql_mode)).filter(|p| !p.truncated && p.has_time);
     crate::convert::warn_deprecated_delimiter(ctx, text, parsed.as_ref());

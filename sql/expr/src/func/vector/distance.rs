@@ -95,7 +95,7 @@ fn resolve_named_metric(
 }
 
 fn wrong_arguments(function: &str) -> Error {
-    Error::WrongArguments { function: function.to_owned() }
+    Error::WrongArguments { to: function.to_owned() }
 }
 
 /// Parses a string in brackets. Any other string is a stored vector, which some drivers bind as text.

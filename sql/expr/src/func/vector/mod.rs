@@ -90,7 +90,7 @@ fn ret_vector(_: &TypeContext<'_>) -> FieldType {
 pub fn check_args(function: &str, args: &[Expr]) -> Result<()> {
     let has_vector = args.iter().any(|arg| arg.field_type().tp == MysqlType::Vector);
     match has_vector && !ACCEPTS_VECTORS.contains(&function) && !function.starts_with(EXTENSION_PREFIX) {
-        true => Err(Error::WrongArguments { function: function.to_owned() }),
+        true => Err(Error::WrongArguments { to: function.to_owned() }),
         false => Ok(()),
     }
 }
@@ -143,7 +143,7 @@ fn parse(text: &str) -> Option<Vec<u8>> {
 
 fn from_text(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if args[0].as_bytes().is_none() {
-        return Err(Error::WrongArguments { function: "to_vector".to_owned() });
+        return Err(Error::WrongArguments { to: "to_vector".to_owned() });
     }
     let json =
         (scope.arg_type(0).tp == MysqlType::Json).then(|| format::to_text(&args[0], scope.arg_type(0)));
@@ -153,7 +153,7 @@ fn from_text(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 
 fn numbers(scope: &CallContext<'_>, args: &[Datum], function: &str) -> Result<Vec<f32>> {
     if !scope.arg_type(0).is_binary_string() {
-        return Err(Error::WrongArguments { function: function.to_owned() });
+        return Err(Error::WrongArguments { to: function.to_owned() });
     }
     Ok(kernel::elements(checked(bytes(&args[0]))?).collect())
 }

@@ -20,7 +20,7 @@ use super::frame::FrameSpan;
 use super::slide::WindowFold;
 use crate::array::{ColumnBuilder, from_arrow_i256};
 use crate::context::EvalContext;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, from_datafusion};
 use crate::expr::Expr;
 use crate::func::agg::{AggregateCall, ResolvedAggregate};
 use crate::func::registry;
@@ -140,7 +140,7 @@ impl WindowAggregate {
                         (_, false) => Datum::Decimal(sum),
                         (_, true) => {
                             let overflow =
-                                || Error::DataOutOfRange { kind: "DECIMAL", expr: "avg()".to_owned() };
+                                || Error::ValueOutOfRange { kind: "DECIMAL", expression: "avg()".to_owned() };
                             let average = sum.div(&Decimal::from(count), field_type.decimals);
                             Datum::Decimal(average.ok_or_else(overflow)?)
                         }
@@ -292,7 +292,8 @@ fn eval_with_accumulator(
     let function = AggregateExprBuilder::new(Arc::clone(udaf), columns)
         .schema(Arc::new(Schema::new(fields)))
         .alias("window")
-        .build()?;
+        .build()
+        .map_err(from_datafusion)?;
     let mut reservation = ctx.memory.reserve();
     let mut results: Vec<ScalarValue> = Vec::with_capacity(spans.len());
     let mut accumulator: Option<(FrameSpan, Box<dyn Accumulator>)> = None;
@@ -300,7 +301,10 @@ fn eval_with_accumulator(
         ctx.check_killed()?;
         let (covered, mut state) = match accumulator.take() {
             Some((seen, state)) if seen.from == span.from && seen.to <= span.to => (seen, state),
-            _ => (FrameSpan { from: span.from, to: span.from }, function.create_accumulator()?),
+            _ => (
+                FrameSpan { from: span.from, to: span.from },
+                function.create_accumulator().map_err(from_datafusion)?,
+            ),
         };
         let result = match results.last() {
             Some(last) if covered == *span && covered.from < covered.to => last.clone(),
@@ -309,8 +313,8 @@ fn eval_with_accumulator(
                     .iter()
                     .map(|arg| arg.slice(covered.to as usize, (span.to - covered.to) as usize))
                     .collect();
-                state.update_batch(&new_rows)?;
-                state.evaluate()?
+                state.update_batch(&new_rows).map_err(from_datafusion)?;
+                state.evaluate().map_err(from_datafusion)?
             }
         };
         reservation.grow(result.size())?;
@@ -320,5 +324,5 @@ fn eval_with_accumulator(
     if results.is_empty() {
         return Ok(ColumnBuilder::new(field_type, 0).finish());
     }
-    Ok(ScalarValue::iter_to_array(results)?)
+    ScalarValue::iter_to_array(results).map_err(from_datafusion)
 }

@@ -199,7 +199,7 @@ impl WindowFunction {
 /// Evaluates a constant argument that must be a positive integer.
 fn eval_positive_arg(ctx: &EvalContext, number: &Expr, function: &str) -> Result<usize> {
     let value = number.eval_scalar(ctx)?.as_u64().and_then(|value| usize::try_from(value).ok());
-    value.filter(|value| *value > 0).ok_or_else(|| Error::WrongArguments { function: function.to_owned() })
+    value.filter(|value| *value > 0).ok_or_else(|| Error::WrongArguments { to: function.to_owned() })
 }
 
 fn rank_type() -> FieldType {

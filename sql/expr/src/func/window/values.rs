@@ -68,7 +68,7 @@ impl ValueFunction {
 
 fn distance(ctx: &EvalContext, offset: &Expr, function: &str) -> Result<usize> {
     let steps = offset.eval_scalar(ctx)?.as_u64();
-    let steps = steps.ok_or_else(|| Error::WrongArguments { function: function.to_owned() })?;
+    let steps = steps.ok_or_else(|| Error::WrongArguments { to: function.to_owned() })?;
     Ok(usize::try_from(steps).unwrap_or(usize::MAX))
 }
 

@@ -98,7 +98,7 @@ impl Charset {
             return Ok(Charset::Utf8mb3);
         }
         let charset = Charset::ALL.iter().copied().find(|c| c.name().eq_ignore_ascii_case(name));
-        charset.ok_or_else(|| Error::UnknownCharset { name: name.to_string() })
+        charset.ok_or_else(|| Error::UnknownCharset { charset: name.to_string() })
     }
 
     #[must_use]

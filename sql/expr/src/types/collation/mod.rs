@@ -71,7 +71,7 @@ impl Collation {
             None => lower,
         };
         let collation = Collation::ALL.iter().copied().find(|c| c.name() == lower);
-        collation.ok_or_else(|| Error::UnknownCollation { name: name.to_string() })
+        collation.ok_or_else(|| Error::UnknownCollation { collation: name.to_string() })
     }
 
     /// Finds a collation by its MySQL id.

@@ -57,7 +57,7 @@ impl TimeZone {
     ///
     /// Returns `UnknownTimeZone` for anything else.
     pub fn parse(name: &str) -> Result<TimeZone> {
-        let unknown = || Error::UnknownTimeZone { name: name.to_string() };
+        let unknown = || Error::UnknownTimeZone { zone: name.to_string() };
         if name.eq_ignore_ascii_case("SYSTEM") {
             return Ok(TimeZone::system());
         }

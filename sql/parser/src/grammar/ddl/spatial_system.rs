@@ -59,9 +59,8 @@ impl Parser<'_> {
     }
 }
 
-fn in_range(number: u64, kind: &str, command: &str) -> Result<u32> {
-    u32::try_from(number)
-        .map_err(|_| Error::ValueOutOfRange { kind: kind.to_owned(), expression: command.to_owned() })
+fn in_range(number: u64, kind: &'static str, command: &str) -> Result<u32> {
+    u32::try_from(number).map_err(|_| Error::ValueOutOfRange { kind, expression: command.to_owned() })
 }
 
 fn modifiable_srid(number: u64, command: &str) -> Result<u32> {

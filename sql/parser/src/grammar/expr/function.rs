@@ -365,7 +365,7 @@ impl Parser<'_> {
             if self.is_kw("AS") && !AGGREGATES.iter().any(|name| call.name.eq_ignore_ascii_case(name)) {
                 return Err(match call.stored_name() {
                     Some(name) => Error::AliasInStoredCall { name },
-                    None => Error::AliasInNativeCall { name: call.name },
+                    None => Error::WrongParametersToNative { function: call.name },
                 });
             }
             if call.name.eq_ignore_ascii_case("GROUP_CONCAT") {

@@ -143,7 +143,7 @@ impl Binder<'_> {
             E::Collate { expr, collation } => {
                 let value = self.bind_expr(expr, names)?;
                 let collation = Collation::from_name(collation)?;
-                Ok(registry::collate(value, collation)?)
+                registry::collate(value, collation)
             }
             E::Function(function) => {
                 let bound = self.bind_function(function, names)?;
@@ -233,12 +233,12 @@ impl Binder<'_> {
             }
             _ => self.with_view_coercibility(name, args)?,
         };
-        Ok(registry::resolve(&self.ctx.statement.eval, name, args)?)
+        registry::resolve(&self.ctx.statement.eval, name, args)
     }
 
     /// Joins conditions with `and` or `or`.
     pub(super) fn connect(&self, name: &str, conditions: Vec<Expr>) -> Result<Expr> {
-        Ok(registry::connect(&self.ctx.statement.eval, name, conditions)?)
+        registry::connect(&self.ctx.statement.eval, name, conditions)
     }
 
     /// Converts a value that is used as a condition. A JSON value is true unless it is the number zero.
@@ -427,7 +427,7 @@ impl Binder<'_> {
             return self.case(conditions.into_iter().zip(results).collect(), else_);
         };
         let position = self.call("field", std::iter::once(operand).chain(conditions).collect())?;
-        Ok(control::case_by_position(&self.ctx.statement.eval, position, results, else_)?)
+        control::case_by_position(&self.ctx.statement.eval, position, results, else_)
     }
 
     /// Coerces an operand of `CASE value WHEN other`. A JSON value is compared as a number if `other` is
@@ -525,14 +525,14 @@ impl Binder<'_> {
         self.param_deriver.call(&name, &args);
         let args = self.with_view_coercibility(&name, args)?;
         match registry::resolve(&self.ctx.statement.eval, &name, args) {
-            Err(rutile_expr::Error::FunctionDoesNotExist { .. }) => {
+            Err(Error::DoesNotExist { .. }) => {
                 let db = self.ctx.statement.database.as_deref().unwrap_or_default();
                 Err(Error::DoesNotExist { kind: "FUNCTION", name: format!("{db}.{}", function.name) })
             }
-            Err(rutile_expr::Error::WrongParamCount { .. }) => {
-                Err(Error::WrongParameterCount { function: function.name.clone() })
+            Err(Error::WrongParamCount { .. }) => {
+                Err(Error::WrongParamCount { function: function.name.clone() })
             }
-            other => Ok(other?),
+            other => other,
         }
     }
 

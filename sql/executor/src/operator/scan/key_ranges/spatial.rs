@@ -79,7 +79,7 @@ impl SpatialSearch {
 fn collect_windows(conditions: &[RangeExpr], eval: &EvalContext, windows: &mut Vec<Window>) -> Result<()> {
     match conditions.first() {
         Some(RangeExpr::Near(proximity)) => {
-            windows.extend(proximity.window(eval, |operand| Ok(operand.eval_scalar(eval)?))?);
+            windows.extend(proximity.window(eval, |operand| operand.eval_scalar(eval))?);
             Ok(())
         }
         Some(RangeExpr::Or(branches)) => {
