@@ -41,6 +41,15 @@ macro_rules! errors {
                 }
             }
 
+            /// Returns the SQLSTATE of the first entry with this number, or `HY000` if there is none.
+            #[allow(unreachable_patterns)]
+            pub fn sql_state_of(code: u16) -> &'static str {
+                match code {
+                    $($( $code => $state, )+)+
+                    _ => "HY000",
+                }
+            }
+
             /// Returns whether the error concerns the computation of a value, rather than a lock, a limit or the
             /// statement as a whole.
             pub fn is_evaluation(&self) -> bool {
@@ -941,6 +950,11 @@ mod tests {
         assert_eq!((relayed.code(), relayed.sql_state()), (1690, "22003"));
         assert_eq!(relayed.to_string(), "100% {odd}");
         assert!(relayed.is_evaluation() && !error.is_evaluation());
+    }
+
+    #[test]
+    fn sqlstate_is_found_by_number() {
+        assert_eq!([1064, 1690, 3141, 2].map(Error::sql_state_of), ["42000", "22003", "22032", "HY000"]);
     }
 
     #[test]

@@ -34,21 +34,7 @@ impl Condition {
 
     /// Returns the condition of a warning, which is stored without its SQLSTATE.
     fn of_warning(Warning { level, code, message }: Warning) -> Condition {
-        let state = match code {
-            1249 | 1261 | 1262 | 1265 => "01000",
-            1329 => "02000",
-            1406 => "22001",
-            1264 | 1690 => "22003",
-            1263 => "22004",
-            1292 => "22007",
-            1365 => "22012",
-            1048 | 1052 | 1062 | 1451 | 1452 => "23000",
-            1091 | 1304 | 1305 => "42000",
-            1050 => "42S01",
-            1051 | 1146 => "42S02",
-            _ => "HY000",
-        };
-        Condition { level, code, state: state.to_owned(), message, items: None }
+        Condition { level, code, state: Error::sql_state_of(code).to_owned(), message, items: None }
     }
 
     /// Returns the information item with this name.
