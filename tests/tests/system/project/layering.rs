@@ -156,6 +156,20 @@ fn crates_depend_only_on_lower_layers() {
 }
 
 #[test]
+fn front_end_does_not_depend_on_the_kv_client() {
+    let mut paths = vec![vec!["sql/parser"]];
+    while let Some(path) = paths.pop() {
+        let keys = manifest_keys(path[path.len() - 1], "dependencies");
+        assert!(!keys.iter().any(|key| key == "rutile-client"), "{path:?} leads to the client");
+        for (dir, _) in LAYERS {
+            if keys.iter().any(|key| key.strip_prefix("rutile-") == dir.rsplit('/').next()) {
+                paths.push([path.as_slice(), &[*dir]].concat());
+            }
+        }
+    }
+}
+
+#[test]
 fn workspace_hack_unifies_every_dependency() {
     let mut unified = manifest_keys("workspace-hack", "dependencies");
     unified.extend(manifest_keys("workspace-hack", "build-dependencies"));
