@@ -1,4 +1,4 @@
-//! Key encodings.
+//! Key encodings and key ranges.
 //!
 //! | form | used in | contents |
 //! |---|---|---|
@@ -77,6 +77,57 @@ pub fn data_end_key(pd_end: &[u8]) -> Vec<u8> {
 #[must_use]
 pub fn in_range(key: &[u8], start: &[u8], end: &[u8]) -> bool {
     key >= start && (end.is_empty() || key < end)
+}
+
+/// Keys from `start` (inclusive) to `end` (exclusive); an empty `end` is unbounded.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyRange {
+    /// Inclusive start key.
+    pub start: Bytes,
+    /// Exclusive end key, or empty if unbounded.
+    pub end: Bytes,
+}
+
+impl KeyRange {
+    /// Creates the range `[start, end)`.
+    pub fn new(start: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
+        KeyRange { start: start.into(), end: end.into() }
+    }
+
+    /// Creates the range of all keys that start with `prefix`.
+    #[must_use]
+    pub fn prefix(prefix: &[u8]) -> Self {
+        KeyRange { start: Bytes::copy_from_slice(prefix), end: codec::prefix_next(prefix) }
+    }
+
+    /// Creates the range that contains only `key`.
+    #[must_use]
+    pub fn point(key: &[u8]) -> Self {
+        let mut end = Vec::with_capacity(key.len() + 1);
+        end.extend_from_slice(key);
+        end.push(0);
+        KeyRange { start: Bytes::copy_from_slice(key), end: end.into() }
+    }
+
+    /// Returns whether the range contains `key`.
+    #[must_use]
+    pub fn contains(&self, key: &[u8]) -> bool {
+        in_range(key, &self.start, &self.end)
+    }
+
+    /// Returns whether the range contains no key.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        !self.end.is_empty() && self.start >= self.end
+    }
+
+    /// Returns the part of the range that lies in `[start, end)`, where an empty `end` is unbounded.
+    #[must_use]
+    pub fn intersection(&self, start: &Bytes, end: &Bytes) -> KeyRange {
+        let ends_first = end.is_empty() || (!self.end.is_empty() && self.end <= *end);
+        let (start, end) = (std::cmp::max(&self.start, start), if ends_first { &self.end } else { end });
+        KeyRange::new(start.clone(), end.clone())
+    }
 }
 
 #[cfg(test)]

@@ -259,7 +259,7 @@ impl Client {
         let mut rest = range.clone();
         while !rest.is_empty() {
             let region = self.core.cluster.locate(&txn_pd_key(&rest.start), &mut backoff).await?;
-            let part = rest.clamp_to(&region)?;
+            let part = region.clip(&rest)?;
             let is_last = part.end == rest.end;
             rest.start = part.end.clone();
             parts.push((region, part));

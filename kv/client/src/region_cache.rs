@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use parking_lot::RwLock;
 use rutile_proto::ids::{RegionId, StoreId};
-use rutile_proto::key::in_range;
+use rutile_proto::key::{KeyRange, in_range};
 use rutile_proto::kvrpcpb::{ApiVersion, Context};
 use rutile_proto::{codec, metapb};
 
@@ -83,6 +83,17 @@ impl Region {
         }
         let bounds = (decode(self.start_key())?, decode(self.end_key())?);
         Ok(self.txn_bounds.get_or_init(|| bounds).clone())
+    }
+
+    /// Returns the part of a range of transactional keys that lies in the region. A request must not name more,
+    /// because TiKV rejects a range that crosses a region boundary.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Protocol` if a boundary of the region is not an encoded key.
+    pub(crate) fn clip(&self, range: &KeyRange) -> Result<KeyRange> {
+        let (start, end) = self.txn_bounds()?;
+        Ok(range.intersection(&start, &end))
     }
 
     /// Returns whether the region contains `pd_key`.

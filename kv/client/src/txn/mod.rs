@@ -7,12 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::release::Release;
 
-use crate::error::Result;
-use crate::region_cache::Region;
 use crate::sender::ClusterHandle;
 
 mod active_ts;
@@ -47,6 +44,7 @@ pub use locking::{GrantedLock, LockWaitStats};
 pub use prepared::{PreparedTransaction, PrivateWrites};
 pub use private::PrivateKeys;
 pub use read_set::ScanFilter;
+pub use rutile_proto::key::KeyRange;
 pub use scanner::TxnScanner;
 pub use snapshot::Snapshot;
 pub use transaction::{Savepoint, Transaction, TxnMode, TxnOptions};
@@ -95,67 +93,6 @@ impl TxnCore {
     /// Returns the local store that owns `key`, if the key is not stored in the cluster.
     pub fn private_keys_for(&self, key: &[u8]) -> Option<&Arc<PrivateKeys>> {
         self.private.as_ref().filter(|private| private.owns(key))
-    }
-}
-
-/// Keys from `start` (inclusive) to `end` (exclusive); an empty `end` is unbounded.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeyRange {
-    /// Inclusive start key.
-    pub start: Bytes,
-    /// Exclusive end key, or empty if unbounded.
-    pub end: Bytes,
-}
-
-impl KeyRange {
-    /// Creates the range `[start, end)`.
-    pub fn new(start: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
-        KeyRange { start: start.into(), end: end.into() }
-    }
-
-    /// Creates the range of all keys that start with `prefix`.
-    #[must_use]
-    pub fn prefix(prefix: &[u8]) -> Self {
-        KeyRange { start: Bytes::copy_from_slice(prefix), end: codec::prefix_next(prefix) }
-    }
-
-    /// Creates the range that contains only `key`.
-    #[must_use]
-    pub fn point(key: &[u8]) -> Self {
-        let mut end = Vec::with_capacity(key.len() + 1);
-        end.extend_from_slice(key);
-        end.push(0);
-        KeyRange { start: Bytes::copy_from_slice(key), end: end.into() }
-    }
-
-    /// Returns whether the range contains `key`.
-    #[must_use]
-    pub fn contains(&self, key: &[u8]) -> bool {
-        rutile_proto::key::in_range(key, &self.start, &self.end)
-    }
-
-    /// Returns whether the range contains no key.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        !self.end.is_empty() && self.start >= self.end
-    }
-
-    /// Returns the part of the range that lies in `[start, end)`, where an empty `end` is unbounded.
-    pub(crate) fn intersection(&self, start: &Bytes, end: &Bytes) -> KeyRange {
-        let ends_first = end.is_empty() || (!self.end.is_empty() && self.end <= *end);
-        let (start, end) = (std::cmp::max(&self.start, start), if ends_first { &self.end } else { end });
-        KeyRange::new(start.clone(), end.clone())
-    }
-
-    /// Returns the part of a range of transactional keys that lies in `region`. A request must not name more,
-    /// because TiKV rejects a range that crosses a region boundary.
-    ///
-    /// # Errors
-    ///
-    /// Returns `Error::Protocol` if a boundary of the region is not an encoded key.
-    pub(crate) fn clamp_to(&self, region: &Region) -> Result<KeyRange> {
-        let (start, end) = region.txn_bounds()?;
-        Ok(self.intersection(&start, &end))
     }
 }
 

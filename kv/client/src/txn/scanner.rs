@@ -301,7 +301,7 @@ impl TxnScanner {
             } else {
                 cluster.locate(&codec::encoded_bytes(&first.start), &mut backoff).await?
             };
-            let within = first.clamp_to(&region)?;
+            let within = region.clip(&first)?;
             let more = self.more_ranges(&region, ranges_max)?;
             let (count, last_range) = (1 + more.len(), more.last().unwrap_or(&within).clone());
             let request = self.request(within, more, limit, key_only);

@@ -246,7 +246,7 @@ pub(super) async fn keys_locked_by_others(
     let (cluster, mut backoff) = (&owner.core.cluster, Backoff::new(Backoff::READ_MS));
     loop {
         let region = cluster.locate(&codec::encoded_bytes(&range.start), &mut backoff).await?;
-        let KeyRange { start: start_key, end: end_key } = range.clamp_to(&region)?;
+        let KeyRange { start: start_key, end: end_key } = region.clip(range)?;
         let request = ScanLockRequest {
             max_version: began_by.0,
             start_key,

@@ -498,7 +498,7 @@ impl RangeRequest {
                 true => cluster.locate_before(&codec::encoded_bytes(&range.end), &mut backoff).await?,
                 false => cluster.locate(&codec::encoded_bytes(&range.start), &mut backoff).await?,
             };
-            let part = range.clamp_to(&region)?;
+            let part = region.clip(range)?;
             let (start_key, end_key) = (part.start.clone(), part.end.clone());
             let mut request = txn.lock_read_request(owner);
             let lock = RangeLock {

@@ -307,7 +307,7 @@ impl LockOwner {
 
 /// Shortens a range lock that starts in `region` to that region, and returns the rest.
 fn cut_at_region_end(lock: &mut RangeLock, region: &Region) -> Result<Option<RangeLock>> {
-    let end = KeyRange::new(lock.start_key.clone(), lock.end_key.clone()).clamp_to(region)?.end;
+    let end = region.clip(&KeyRange::new(lock.start_key.clone(), lock.end_key.clone()))?.end;
     if end == lock.end_key {
         return Ok(None);
     }
