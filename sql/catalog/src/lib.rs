@@ -8,6 +8,7 @@ pub mod auto_id;
 pub mod auto_increment;
 pub mod change_cursor;
 pub mod display;
+pub mod estimate;
 pub mod foreign_data;
 pub mod gc;
 pub mod meta;
@@ -22,6 +23,7 @@ pub mod system_schema;
 pub mod table;
 pub mod temporary;
 pub mod types;
+pub mod vector_index;
 
 pub use self::service::Catalog;
 pub use self::service::job_counters::JobTotals;

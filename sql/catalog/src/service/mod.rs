@@ -41,7 +41,7 @@ use crate::model::job::{DdlJob, JobId};
 use crate::model::variables::StoredVariables;
 use crate::peers::Peers;
 use crate::schema_use::{OlderUsers, SchemaPin, SchemaUsers, TransactionSchema};
-use crate::table::index_kind::vector::VectorIndexes;
+use crate::vector_index::VectorIndexes;
 use rutile_auth::AccountSet;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};

@@ -1,7 +1,6 @@
 //! The table layer: encodes and modifies rows and index entries.
 
 pub mod constraint;
-pub mod estimate;
 pub mod foreign_key;
 pub mod index;
 pub mod index_kind;

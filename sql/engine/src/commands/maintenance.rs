@@ -217,7 +217,7 @@ pub(crate) async fn check_indexes(
                 true => {
                     let view = ctx.client.snapshot(ctx.client.timestamp().await?).into();
                     let state = ctx.vector_index(table, index)?;
-                    index_kind::vector::check(table, index, &state, &view, &ctx.eval).await?
+                    rutile_catalog::vector_index::check(table, index, &state, &view, &ctx.eval).await?
                 }
                 false => compare_entries(table, index, ctx).await?,
             };

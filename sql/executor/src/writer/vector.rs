@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rutile_catalog::model::{IndexId, IndexInfo};
-use rutile_catalog::table::index_kind::vector::{Directory, Keys, Point, VectorIndex};
 use rutile_catalog::table::row::Handle;
+use rutile_catalog::vector_index::{Directory, Keys, Point, VectorIndex};
 use rutile_error::Result;
 use rutile_expr::types::Datum;
 
@@ -34,7 +34,7 @@ impl TableWriter<'_> {
             }
         };
         let (_, index, directory) = &self.directories[position];
-        let partition = point.partition(directory);
+        let partition = directory.nearest(point.elements());
         index.record_write(self.ctx.txn.downgrade(), partition);
         index.keys.put(self.txn, partition, &encoded(handle), point.entry_value()).await
     }

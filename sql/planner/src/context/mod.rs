@@ -43,8 +43,8 @@ use rutile_catalog::model::partition::router::Router;
 use rutile_catalog::model::{IndexInfo, InfoSchema, TableId, TableInfo};
 use rutile_catalog::schema_use::TransactionSchema;
 use rutile_catalog::statistics::{Statistics, TableStats};
-use rutile_catalog::table::index_kind::vector::VectorIndex;
 use rutile_catalog::temporary::TemporaryTables;
+use rutile_catalog::vector_index::VectorIndex;
 use rutile_error::{Error, Result};
 
 /// The state of one statement execution.

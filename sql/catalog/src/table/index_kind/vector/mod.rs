@@ -1,50 +1,23 @@
-//! Vector indexes: approximate nearest-neighbor search over partitions of nearby vectors, after SPFresh (Xu et al.,
-//! SOSP 2023) and CockroachDB's C-SPANN.
+//! The entries of vector indexes, as a build writes them: not yet assigned to a partition.
 //!
-//! - `keys`: the stored layout. `code`: quantization. `directory`: the centroids. `k_means`: clustering.
-//! - `shared`: a server's cached directories and its maintenance backlog.
-//! - `maintenance`: moves entries and splits partitions. `check`: CHECK TABLE.
-//! - `probes`: chooses the partitions that a search reads. `search`: finds candidates in them.
-//!
-//! These invariants hold in every snapshot:
-//!
-//! 1. A row with a vector has one *locator*, whose key depends only on its handle. The locator either is the row's
-//!    entry, which is then *unassigned*, or names the partition that holds it. There are no other entries.
-//! 2. Every partition that a locator names is in the directory.
-//! 3. If there are both partitions and unassigned entries, there is a *marker*, which makes searches read those too.
-//!
-//! The first holds because a transaction changes an entry only together with its locator, which it has locked and
-//! read. The second holds because partitions are never removed. Which partition holds an entry affects only recall.
-//!
-//! Backfill, bulk load and table rebuilds write unassigned entries without a marker. They finish before the index is
-//! public, and so before it can have partitions.
+//! `rutile_catalog::vector_index` has the whole layout, and maintains and searches the partitions.
 
-mod check;
-mod code;
-mod directory;
-mod k_means;
-mod keys;
-mod maintenance;
-mod probes;
-mod search;
-mod shared;
+pub mod code;
 
 use bytes::Bytes;
 use rutile_error::Result;
 use rutile_expr::types::Datum;
 use rutile_expr::vector::{check_shape, kernel};
 
-pub use self::check::check;
-pub use self::directory::{Directory, PartitionId};
-pub use self::keys::Keys;
-pub use self::probes::Probes;
-pub use self::search::{Candidate, Search};
-pub use self::shared::{VectorIndex, VectorIndexes};
 use super::EntrySink;
 use crate::model::{IndexInfo, IndexKind, TableInfo, VectorMetric};
 
 /// Length of the token in a locator's key.
 pub const TOKEN_LEN: usize = 1;
+/// The token in a locator's key.
+pub const LOCATOR: u8 = 1;
+/// The first byte of an entry's value, as in every other kind of index.
+pub const CODE_FLAG: u8 = 0;
 
 /// A vector as an index sees it. The Euclidean distances of points have the order of the index's metric.
 #[derive(Debug, Clone)]
@@ -84,19 +57,19 @@ impl Point {
 
     /// Returns the value of the point's entry.
     pub fn entry_value(&self) -> Bytes {
-        [&[keys::CODE_FLAG][..], &code::encode(&self.0)].concat().into()
+        [&[CODE_FLAG][..], &code::encode(&self.0)].concat().into()
     }
 
-    /// Returns the partition in which the point belongs.
-    pub fn partition(&self, directory: &Directory) -> PartitionId {
-        directory.nearest(&self.0)
+    /// Returns the coordinates.
+    pub fn elements(&self) -> &[f32] {
+        &self.0
     }
 }
 
 /// Adds the unassigned entry of a row.
 pub(super) fn entries(row: &[Datum], sink: &mut EntrySink<'_>) -> Result<()> {
     match Point::of_row(sink.table, sink.index, row)? {
-        Some(point) => sink.push(&[keys::LOCATOR], &code::encode(&point.0)),
+        Some(point) => sink.push(&[LOCATOR], &code::encode(&point.0)),
         None => Ok(()),
     }
 }

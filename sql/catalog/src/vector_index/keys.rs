@@ -15,19 +15,17 @@ use rutile_client::{KeyRange, KvPair, Transaction};
 use rutile_error::{Error, Result};
 use rutile_expr::vector::kernel;
 
-use super::code::Code;
 use super::directory::PartitionId;
 use crate::model::{IndexInfo, TableInfo};
 use crate::table::index::index_prefix;
 use crate::table::index_kind::INDEX_PREFIX_LEN;
+use crate::table::index_kind::vector::code::Code;
+use crate::table::index_kind::vector::{CODE_FLAG, LOCATOR};
 
-pub(super) const LOCATOR: u8 = 1;
 const ENTRY: u8 = 2;
 const DIRECTORY: u8 = 3;
 const MARKER: u8 = 4;
 
-/// The first byte of an entry's value, as in every other kind of index.
-pub(super) const CODE_FLAG: u8 = 0;
 const POINTER_FLAG: u8 = 1;
 
 /// Builds and writes the keys of one vector index. Handles are given in key encoding.

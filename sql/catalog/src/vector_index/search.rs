@@ -73,7 +73,7 @@ impl Search {
             partition_entries_max,
             entries_read: 0,
             entries_estimate: directory.partitions() as usize * partition_entries_max * 2 / 3,
-            probes: Probes::new(directory, &marked, &query.0, effort),
+            probes: Probes::new(directory, &marked, query.elements(), effort),
             query,
         })
     }
@@ -122,7 +122,7 @@ impl Search {
         let mut candidates = Vec::with_capacity(page.len());
         for pair in page {
             let Some(entry) = decode_entry(pair)? else { continue };
-            let (lower, upper) = entry.code.distance_bounds(&self.query.0);
+            let (lower, upper) = entry.code.distance_bounds(self.query.elements());
             keys.extend_from_slice(&self.row_prefix);
             keys.extend_from_slice(entry.handle);
             candidates.push(Candidate { row_key: keys.split().freeze(), lower, upper, rank: probe.rank });

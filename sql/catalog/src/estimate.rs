@@ -2,8 +2,8 @@
 
 use rutile_client::{Client, KeyRange, ScanOptions};
 
-use super::{index, row};
 use crate::model::{HandleKind, TableInfo};
+use crate::table::{index, row};
 use rutile_error::Result;
 
 /// Number of keys sampled. Counts up to this value are exact.
