@@ -1,8 +1,7 @@
-//! The catalog: the model of databases, tables, columns and indexes, its persistent form, and versioned
-//! schema snapshots.
+//! The catalog: the persistent form of the [`model`], and each server's versioned snapshot of it.
 //!
-//! This crate also holds schema leases and metadata locks, optimizer statistics, and
-//! the row and index encoding of tables.
+//! This crate also holds schema leases and metadata locks, collects optimizer statistics, and maintains vector
+//! indexes.
 
 pub mod auto_id;
 pub mod auto_increment;
@@ -13,17 +12,15 @@ pub mod foreign_data;
 pub mod gc;
 pub mod meta;
 pub mod metadata_lock;
-pub mod model;
 pub mod peers;
 pub mod schema_use;
 pub mod service;
 pub mod short_uuid;
 pub mod statistics;
-pub mod system_schema;
-pub mod table;
 pub mod temporary;
-pub mod types;
 pub mod vector_index;
+
+pub use rutile_schema::{model, system_schema, table, types};
 
 pub use self::service::Catalog;
 pub use self::service::job_counters::JobTotals;

@@ -1,8 +1,5 @@
-//! Table statistics for the optimizer: row counts, numbers of distinct values (NDV), most frequent values and
-//! histograms.
+//! Collects, stores and caches the table statistics that [`model`] defines.
 //!
-//! - `model` defines the immutable statistics. `selectivity` estimates conditions from them, using
-//!   `histogram` for the values of one column or index.
 //! - `sample` takes a uniform sample of a table's rows, and `build` computes statistics from a sample
 //!   without I/O.
 //! - `store` persists statistics in the cluster under the `mstat` prefix.
@@ -15,14 +12,12 @@
 pub mod build;
 mod cache;
 mod distinct;
-mod histogram;
-pub mod model;
 mod mysql_histogram;
 pub mod sample;
-pub mod selectivity;
 pub mod store;
 pub mod worker;
 
 pub use self::cache::{Statistics, StatsSnapshot};
 pub use crate::model::TableDelta;
 pub use model::{Bucket, ColumnStats, Histogram, MysqlHistogram, TableStats, TopValue};
+pub use rutile_schema::statistics::{model, selectivity};

@@ -10,7 +10,6 @@
 //! `IndexInfo::covers_primary_key` is set.
 
 use bytes::Bytes;
-use rutile_client::KeyRange;
 use rutile_expr::EvalContext;
 use rutile_expr::index_key::{self, KeyPart};
 use rutile_expr::row::RowView;
@@ -18,6 +17,7 @@ use rutile_expr::store_plan::scan::{HAS_HANDLE, split_value};
 use rutile_expr::types::format::to_text;
 use rutile_expr::types::{Datum, FieldType};
 use rutile_proto::codec;
+use rutile_proto::key::KeyRange;
 
 use super::row::{self, Handle, PREFIX_LEN};
 use crate::model::{HandleKind, IndexColumnInfo, IndexInfo, TableInfo};

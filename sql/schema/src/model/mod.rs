@@ -6,10 +6,10 @@
 pub mod binding;
 pub mod engine;
 pub mod event;
-pub(crate) mod implied_locks;
+pub mod implied_locks;
 mod index;
 pub mod job;
-pub(crate) mod lock;
+pub mod lock;
 mod logged_statement;
 pub mod partition;
 pub mod program;

@@ -55,7 +55,7 @@ impl LockKey {
     }
 
     /// Returns the state in the process list of a session that waits for this key.
-    pub(crate) fn wait_state(&self) -> &'static str {
+    pub fn wait_state(&self) -> &'static str {
         match self {
             LockKey::Global => "Waiting for global read lock",
             LockKey::Backup => "Waiting for backup lock",
@@ -66,7 +66,7 @@ impl LockKey {
     }
 }
 
-pub(crate) const TABLE_WAIT_STATE: &str = "Waiting for table metadata lock";
+pub const TABLE_WAIT_STATE: &str = "Waiting for table metadata lock";
 
 /// The mode of a lock. *Weak* modes are compatible with each other; the others are *strong*.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -97,7 +97,7 @@ pub enum LockMode {
 }
 
 impl LockMode {
-    pub(crate) fn is_strong(self) -> bool {
+    pub fn is_strong(self) -> bool {
         use LockMode::*;
         !matches!(self, IntentionExclusive | Shared | SharedRead | SharedWrite)
     }
@@ -135,7 +135,7 @@ impl LockMode {
         }
     }
 
-    pub(crate) const ALL: [LockMode; 11] = {
+    pub const ALL: [LockMode; 11] = {
         use LockMode::*;
         [
             IntentionExclusive,
@@ -152,12 +152,12 @@ impl LockMode {
         ]
     };
 
-    pub(crate) fn conflicts_with(self, other: LockMode) -> bool {
+    pub fn conflicts_with(self, other: LockMode) -> bool {
         self.conflicts().contains(&other)
     }
 
     /// Returns whether a request in this mode queues behind a `waiting` one, even if that came later.
-    pub(crate) fn yields_to(self, waiting: LockMode) -> bool {
+    pub fn yields_to(self, waiting: LockMode) -> bool {
         use LockMode::*;
         match waiting {
             Exclusive => !matches!(self, OnlineChange | Exclusive),
@@ -170,7 +170,7 @@ impl LockMode {
     }
 
     /// Returns whether the holder of this mode gets `other` without waiting.
-    pub(crate) fn covers(self, other: LockMode) -> bool {
+    pub fn covers(self, other: LockMode) -> bool {
         other.conflicts().iter().all(|mode| self.conflicts_with(*mode))
     }
 
@@ -220,7 +220,7 @@ impl LockRequest {
 
     /// Returns whether a session that waits for this lock is spared in a deadlock, as long as there is a session that
     /// only reads or writes rows (`MDL_ticket::get_deadlock_weight` in MySQL).
-    pub(crate) fn is_costly_victim(&self) -> bool {
+    pub fn is_costly_victim(&self) -> bool {
         self.key == LockKey::Global || self.mode.is_strong() && self.mode != LockMode::SharedScope
     }
 

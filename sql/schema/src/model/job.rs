@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rutile_client::KeyRange;
+use rutile_proto::key::KeyRange;
 use serde::{Deserialize, Serialize};
 
 use super::{IndexId, LoggedStatement, SchemaState, TableId, TableInfo};

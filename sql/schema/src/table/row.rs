@@ -5,12 +5,12 @@
 //! except an integer handle column, which is already in the key.
 
 use bytes::Bytes;
-use rutile_client::KeyRange;
 use rutile_expr::EvalContext;
 use rutile_expr::row::{Cell, RowView, decode_value};
 pub use rutile_expr::store_plan::scan::{PREFIX_LEN, RECORD_PREFIX_SEP};
 use rutile_expr::types::Datum;
 use rutile_proto::codec;
+use rutile_proto::key::KeyRange;
 
 use super::constraint::origin_default;
 use crate::model::{HandleKind, TableId, TableInfo};

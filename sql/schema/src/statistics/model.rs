@@ -26,7 +26,7 @@ const OUTGROWN_FACTOR: f64 = 10.0;
 /// Minimum number of values over which modified rows are assumed to be spread.
 const NEW_VALUES_MIN: f64 = 100.0;
 /// Maximum number of rows in the sample of an analysis.
-pub(super) const SAMPLE_ROWS_MAX: usize = 100_000;
+pub const SAMPLE_ROWS_MAX: usize = 100_000;
 /// Maximum key length. Longer values are distinguished only by their prefix.
 pub const KEY_BYTES_MAX: usize = 128;
 

@@ -7,11 +7,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_client::KeyRange;
 use rutile_expr::convert::assignment;
 use rutile_expr::convert::assignment::AssignTarget;
 use rutile_expr::types::{Datum, FieldType, MysqlType};
 use rutile_expr::{EvalContext, OnBadValue};
+use rutile_proto::key::KeyRange;
 
 use super::index::{encode_value, handle_of_values, index_prefix, unique_key};
 use super::row::{row_key, row_prefix};
