@@ -11,7 +11,7 @@ use rutile_expr::func::time::unit::Interval;
 use rutile_expr::types::time::zone::UNIX_SECONDS_MAX;
 use rutile_expr::{Collation, Datum, Expr, FieldType, registry};
 use rutile_parser::ast::{self, AlterEvent, CreateEvent, EventSchedule, IntervalUnit, ObjectName};
-use rutile_planner::binder::{BindContext, bind_constant};
+use rutile_planner::binder::bind_constant;
 use rutile_planner::context::StatementContext;
 
 use super::program::{check_may_change, check_name, check_variable_types, new_program};
@@ -249,7 +249,7 @@ fn evaluate_interval(
 }
 
 fn bind(expr: &ast::Expr, ctx: &StatementContext) -> Result<Expr> {
-    bind_constant(expr, BindContext { statement: ctx, param_types: &ctx.param_types() })
+    bind_constant(expr, ctx.bind_context(&ctx.param_types()))
 }
 
 /// Evaluates a time in the session's time zone. Returns `None` if it is invalid or out of range.

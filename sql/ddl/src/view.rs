@@ -18,7 +18,7 @@ use rutile_parser::ast::{
     TableFactor, TableRef, ViewAction,
 };
 use rutile_planner::binder;
-use rutile_planner::binder::{BindContext, ViewQuery};
+use rutile_planner::binder::ViewQuery;
 use rutile_planner::context::StatementContext;
 use rutile_planner::plan::schema::OutputColumn;
 
@@ -153,8 +153,7 @@ fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementConte
         return Err(Error::ViewSelectVariable);
     }
     let collation = ctx.eval.connection_collation;
-    let resolved =
-        binder::resolve_view(&query, replaced_id, BindContext { statement: ctx, param_types: &[] })?;
+    let resolved = binder::resolve_view(&query, replaced_id, ctx.bind_context(&[]))?;
     reject_temporary_tables(&resolved, &ctx.schema)?;
     if resolved.columns.len() > COLUMNS_MAX {
         return Err(Error::TooManyFields);
@@ -394,7 +393,7 @@ pub async fn refresh(ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
             continue;
         }
         // A view with a missing dependency is left unchanged; the error is reported when it is read.
-        let bind_ctx = BindContext { statement: ctx, param_types: &[] };
+        let bind_ctx = ctx.bind_context(&[]);
         let Ok(columns) = binder::view_columns(&database.name, table, bind_ctx) else { continue };
         let columns = table.columns.iter().zip(&columns).enumerate();
         let columns =

@@ -21,7 +21,7 @@ use rutile_catalog::table::index::restored_parts;
 use rutile_catalog::table::row;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{ObjectName, PartitionAction, PartitionDef, PartitionNames};
-use rutile_planner::binder::{BindContext, bind_router};
+use rutile_planner::binder::bind_router;
 use rutile_planner::context::StatementContext;
 
 use super::algorithm::DdlAlgorithm;
@@ -470,7 +470,7 @@ async fn prepare_rows(
     ctx: &StatementContext,
     client: &Client,
 ) -> Result<()> {
-    let bind_ctx = BindContext { statement: ctx, param_types: &[] };
+    let bind_ctx = ctx.bind_context(&[]);
     let router = bind_router(table, bind_ctx)?.ok_or_else(not_partitioned)?;
     let position =
         table.partitioning.as_ref().and_then(|partitioning| single_position(partitioning, partition));

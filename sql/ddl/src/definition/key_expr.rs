@@ -12,7 +12,7 @@ use rutile_catalog::model::{ColumnDefault, ColumnId, ColumnInfo, GeneratedColumn
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_parser::ast::{IndexDef, IndexKeyPart, KeyKind};
-use rutile_planner::binder::{BindContext, bind_over_columns};
+use rutile_planner::binder::bind_over_columns;
 use rutile_planner::context::StatementContext;
 
 /// Maximum length of a utf8mb4 VARCHAR in characters. Longer strings are TEXT.
@@ -107,7 +107,7 @@ fn validate(
             return Err(Error::FunctionalIndexRefAutoIncrement { index: index.to_string() });
         }
     }
-    let context = BindContext { statement: ctx, param_types: &[] };
+    let context = ctx.bind_context(&[]);
     if let ast::Expr::Cast { expr, ty, array: true } = expr {
         let element_cast = ast::Expr::Cast { expr: expr.clone(), ty: ty.clone(), array: false };
         let element_cast = expression::stored(ExprOwner::KeyPart(index), &element_cast, text, &ctx.eval)?;

@@ -210,7 +210,7 @@ fn function(
         }
     };
     let function = PartitionFunctionInfo { method: declared.method, by };
-    match partition_key(table, &function, BindContext { statement: ctx, param_types: &[] })? {
+    match partition_key(table, &function, ctx.bind_context(&[]))? {
         PartitionKey::Expr(expr) => check_expr(table, &expr)?,
         PartitionKey::Columns(columns) => {
             let is_range_or_list = matches!(function.method, PartitionMethod::Range | PartitionMethod::List);
@@ -274,7 +274,7 @@ fn check_calls(expr: &Expr, check: &mut dyn FnMut(&str) -> Result<()>) -> Result
 /// Converts a partition's VALUES clause to the types of the partitioning function.
 fn values(table: &TableInfo, def: &ast::PartitionDef, ctx: &StatementContext) -> Result<PartitionValues> {
     let partitioning = table.partitioning.as_ref().ok_or_else(|| Error::internal("no partitioning"))?;
-    let bind_ctx = BindContext { statement: ctx, param_types: &[] };
+    let bind_ctx = ctx.bind_context(&[]);
     let key = partition_key(table, &partitioning.function, bind_ctx)?;
     let types = key.types();
     let is_column = matches!(key, PartitionKey::Columns(_));
@@ -326,7 +326,7 @@ fn constant(
     if expression::has_subquery(declared) || expression::has_variable(declared) {
         return Err(not_allowed_function());
     }
-    let expr = bind_constant(declared, BindContext { statement: ctx, param_types: &[] })?;
+    let expr = bind_constant(declared, ctx.bind_context(&[]))?;
     let value = expr.eval_scalar(&ctx.eval)?;
     if !is_column {
         return match value {
@@ -387,7 +387,7 @@ pub fn check(table: &TableInfo, ctx: &StatementContext) -> Result<()> {
         return Err(too_many());
     }
     check_names(partitioning)?;
-    let bind_ctx = BindContext { statement: ctx, param_types: &[] };
+    let bind_ctx = ctx.bind_context(&[]);
     check_order(partitioning, &partition_key(table, &partitioning.function, bind_ctx)?.types())?;
     let router = bind_router(table, bind_ctx)?.ok_or_else(|| Error::internal("no partitioning"))?;
     let columns = router.offsets();
@@ -461,7 +461,7 @@ pub fn check_altered(
     ctx: &StatementContext,
 ) -> Result<()> {
     let new = &altered.table;
-    let bind_ctx = BindContext { statement: ctx, param_types: &[] };
+    let bind_ctx = ctx.bind_context(&[]);
     let is_redefined = actions
         .iter()
         .any(|action| matches!(action, ast::AlterAction::Partition(ast::PartitionAction::By(_))));

@@ -23,7 +23,7 @@ use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
 use rutile_catalog::table::index_kind;
 use rutile_catalog::table::{Handle, Row, index, row};
 use rutile_error::{Error, Result};
-use rutile_planner::binder::{BindContext, bind_defaults, bind_rules};
+use rutile_planner::binder::{bind_defaults, bind_rules};
 use rutile_planner::context::{RowRules, StatementContext};
 
 use super::alter::algorithm::DdlAlgorithm;
@@ -133,7 +133,7 @@ impl Copier {
     ) -> Result<Copier> {
         let is_new =
             |(offset, _): &(usize, Expr)| old.columns.iter().all(|old| old.id != new.columns[*offset].id);
-        let bind_ctx = BindContext { statement: ctx, param_types: &[] };
+        let bind_ctx = ctx.bind_context(&[]);
         let mut defaults = bind_defaults("", new, bind_ctx)?;
         defaults.retain(is_new);
         let eval = constraint::dml_context(&ctx.eval, false);

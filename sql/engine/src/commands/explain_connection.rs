@@ -99,7 +99,8 @@ pub(super) async fn explain_remote(
     explain: &ast::Explain,
     ctx: Arc<StatementContext>,
 ) -> Result<QueryResult> {
-    let (format, access) = (explain_format(explain, &ctx)?, caller.frame.identity.security_context());
+    let (format, access) =
+        (explain_format(explain, ctx.bind_context(&[]))?, caller.frame.identity.security_context());
     let (account, roles, client) = (access.account.clone(), access.roles.clone(), access.client.clone());
     let request = ExplainConnection { id, format, account, roles, client };
     let answer = caller.frame.instance().call_server_of(id, request).await?;

@@ -10,8 +10,8 @@ use rutile_executor::operator::scan::point_read::PointRead;
 use rutile_expr::types::Datum;
 use rutile_parser::text::hint_transfer::with_hints_of;
 use rutile_parser::text::shape::Shape;
+use rutile_planner::binder::bind_all_rules;
 use rutile_planner::binder::generic::{GenericStatement, Recording, ShapedText, Substitution};
-use rutile_planner::binder::{BindContext, bind_all_rules};
 use rutile_planner::context::{FastPath, StatementContext, TableRules};
 use rutile_planner::plan::Plan;
 use rutile_planner::plan::estimate::are_similar;
@@ -152,7 +152,7 @@ impl CachedPlan {
             return None;
         }
         let (params, warnings) = (ctx.eval.params.len(), ctx.eval.warnings.count());
-        let bind_ctx = BindContext { statement: ctx, param_types: &self.plan.params };
+        let bind_ctx = ctx.bind_context(&self.plan.params);
         let values = self.substitution.values(text, bind_ctx);
         let bound =
             values.and_then(|values| Some((values, self.substitution.apply(&self.plan, text, bind_ctx)?)));
@@ -202,14 +202,14 @@ fn plan_generic(
     ctx: &mut StatementContext,
 ) -> Option<(Recording, Option<(Plan, Recording)>)> {
     let types = ctx.param_types();
-    let first = statement.record(BindContext { statement: ctx, param_types: &types }).ok()?;
+    let first = statement.record(ctx.bind_context(&types)).ok()?;
     if first.substitution.is_empty() {
         return Some((first, None));
     }
     ctx.params_mut().extend_from_slice(&first.values);
     ctx.eval.state.replace_execution_dependent(false);
     let warnings = ctx.eval.warnings.count();
-    let planned = statement.plan(BindContext { statement: ctx, param_types: &types }).ok();
+    let planned = statement.plan(ctx.bind_context(&types)).ok();
     let is_valid = is_reusable(ctx) && ctx.eval.warnings.count() == warnings;
     ctx.params_mut().truncate(types.len());
     let generic = planned
@@ -232,7 +232,8 @@ pub(super) fn reusable_rules(
     ctx: &StatementContext,
 ) -> Option<TableRules> {
     let warnings = ctx.eval.warnings.count();
-    let rules = bind_all_rules(plan.changed_tables().chain(&dependencies.related), ctx).ok();
+    let rules =
+        bind_all_rules(plan.changed_tables().chain(&dependencies.related), ctx.bind_context(&[])).ok();
     rules.filter(|_| plan.properties.writes && is_reusable(ctx) && ctx.eval.warnings.count() == warnings)
 }
 

@@ -16,7 +16,7 @@ use rutile_error::Result;
 use rutile_parser::ParseOptions;
 use rutile_parser::ast;
 use rutile_parser::parse_first;
-use rutile_planner::binder::{BindContext, plan};
+use rutile_planner::binder::plan;
 use rutile_planner::plan::explain::describe;
 use rutile_planner::plan::explain_format::node_rows;
 
@@ -39,7 +39,7 @@ pub(crate) fn explain(sql: &str, tables: &mut Vec<Arc<TableInfo>>) -> String {
         return String::new();
     }
     let types = vec![FieldType::bigint(); params];
-    match plan(&statement, params, BindContext { statement: &ctx, param_types: &types }) {
+    match plan(&statement, params, ctx.bind_context(&types)) {
         Err(error) => format!("ERROR {}: {error}\n", error.code()),
         Ok(plan) => {
             let mut out = String::new();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::{explain, parse};
 use crate::test_context::context;
 use rutile_error::Error;
-use rutile_planner::binder::{BindContext, plan};
+use rutile_planner::binder::plan;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -154,11 +154,9 @@ fn kill_interrupts_planning() {
     explain(&table("t"), &mut tables);
     let (statement, params) = parse(&joined(20, "JOIN", |i| format!("t{i}.a = t0.b"))).expect("a query");
     let ctx = context(&tables);
-    let planned = || plan(&statement, params, BindContext { statement: &ctx, param_types: &[] }).err();
+    let planned = || plan(&statement, params, ctx.bind_context(&[])).err();
     assert_eq!(planned(), None);
-    let bind = || {
-        rutile_planner::binder::bind(&statement, params, BindContext { statement: &ctx, param_types: &[] })
-    };
+    let bind = || rutile_planner::binder::bind(&statement, params, ctx.bind_context(&[]));
     let bound = bind().expect("the query binds");
     ctx.cancel.cancel();
     assert_eq!(planned(), Some(Error::QueryInterrupted));

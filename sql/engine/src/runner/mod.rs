@@ -492,7 +492,8 @@ impl Runner<'_> {
         if plan.properties.writes && ctx.rules.get().is_none() {
             let related: Vec<_> =
                 plan.changed_tables().flat_map(|table| ctx.schema.related_tables(table)).collect();
-            let _ = ctx.rules.set(bind_all_rules(plan.changed_tables().chain(&related), ctx)?);
+            let _ =
+                ctx.rules.set(bind_all_rules(plan.changed_tables().chain(&related), ctx.bind_context(&[]))?);
         }
         if self.frame.settings().traces_plans && matches!(source, Source::Statement(_)) {
             self.trace_plan(request, &plan);

@@ -18,7 +18,6 @@ use rutile_parser::ParseOptions;
 use rutile_parser::ast::{ExplainTarget, Statement};
 use rutile_parser::{parse_first, parse_one};
 use rutile_planner::binder;
-use rutile_planner::binder::BindContext;
 use rutile_planner::context::StatementContext;
 use rutile_planner::plan::explain::describe;
 use rutile_planner::plan::explain_format::tidb_json;
@@ -39,7 +38,8 @@ impl Runner<'_> {
         let statement = match source {
             Source::Statement(statement) => statement,
             Source::Filter { columns, rows, condition } => {
-                let ctx = BindContext { statement: ctx, param_types: &ctx.param_types() };
+                let param_types = ctx.param_types();
+                let ctx = ctx.bind_context(&param_types);
                 return binder::plan_filter(columns, rows, condition, ctx).map(Arc::new);
             }
         };
@@ -171,7 +171,7 @@ pub(super) fn note(ctx: &StatementContext, note: &Error) {
 /// column.
 pub fn plan(statement: &Statement, params: usize, ctx: &StatementContext) -> Result<Plan> {
     let param_types = ctx.param_types();
-    let bind_ctx = BindContext { statement: ctx, param_types: &param_types };
+    let bind_ctx = ctx.bind_context(&param_types);
     let Some(hinted) = apply_binding(statement, ctx) else {
         return binder::plan(statement, params, bind_ctx);
     };
@@ -213,5 +213,5 @@ fn apply_binding(statement: &Statement, ctx: &StatementContext) -> Option<Statem
 ///
 /// Fails if the view's query can no longer be bound.
 pub fn check_view(db: &str, view: &Arc<TableInfo>, ctx: &StatementContext) -> Result<()> {
-    binder::view_columns(db, view, BindContext { statement: ctx, param_types: &[] }).map(drop)
+    binder::view_columns(db, view, ctx.bind_context(&[])).map(drop)
 }

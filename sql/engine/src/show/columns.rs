@@ -9,7 +9,6 @@ use rutile_error::Result;
 use rutile_executor::system_tables::{column_privileges, opt_string, string, uint};
 use rutile_parser::ast::ObjectName;
 use rutile_planner::binder;
-use rutile_planner::binder::BindContext;
 use rutile_planner::context::StatementContext;
 
 /// Lists the columns of a table.
@@ -19,7 +18,7 @@ use rutile_planner::context::StatementContext;
 /// Fails if the table does not exist or is an invalid view.
 pub fn columns(name: &ObjectName, full: bool, ctx: &StatementContext) -> Result<ShowResult> {
     let (database, table) = resolve_table(name, ctx)?;
-    let bind_ctx = BindContext { statement: ctx, param_types: &[] };
+    let bind_ctx = ctx.bind_context(&[]);
     binder::view_columns(&database.info.name, table, bind_ctx)?;
     let access = ctx.environment.security_context();
     let mut rows = Vec::new();

@@ -17,7 +17,6 @@ use rutile_executor::system_tables::{datetime_from_ms, string, uint};
 use rutile_parser::ast::ObjectName;
 use rutile_parser::keywords;
 use rutile_planner::binder;
-use rutile_planner::binder::BindContext;
 use rutile_planner::context::StatementContext;
 
 /// Appends the LIKE pattern to a column title.
@@ -120,7 +119,7 @@ fn view_status(database: &str, table: &Arc<TableInfo>, ctx: &StatementContext) -
     let mut row = vec![Datum::Null; 18];
     row[0] = string(&table.name);
     row[11] = datetime_from_ms(table.create_time_ms, ctx);
-    let bind_ctx = BindContext { statement: ctx, param_types: &[] };
+    let bind_ctx = ctx.bind_context(&[]);
     row[17] = match binder::view_columns(database, table, bind_ctx) {
         Ok(_) => string("VIEW"),
         Err(error) => {
@@ -204,7 +203,7 @@ pub fn create_view(name: &ObjectName, ctx: &StatementContext) -> Result<ShowResu
     let Some(view) = &table.view else {
         return Err(Error::WrongObject { name: format!("{database}.{}", table.name), expected: "VIEW" });
     };
-    let bind_ctx = BindContext { statement: ctx, param_types: &[] };
+    let bind_ctx = ctx.bind_context(&[]);
     if let Err(error) = binder::view_columns(database, table, bind_ctx) {
         ctx.eval.warnings.push(WarningLevel::Warning, error.code(), error.to_string());
     }

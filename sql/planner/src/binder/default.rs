@@ -9,7 +9,7 @@ use rutile_expr::{Expr, registry};
 
 use super::scope::{Clause, Scope, ScopeChain};
 use super::{BindContext, Binder, ExprScope};
-use crate::context::{RowRules, StatementContext, TableRules};
+use crate::context::{RowRules, TableRules};
 use crate::plan::schema::OutputColumn;
 use rutile_catalog::model::{ColumnDefault, ColumnInfo, TableInfo};
 use rutile_error::{Error, Result};
@@ -46,16 +46,15 @@ pub fn bind_rules(table: &TableInfo, ctx: BindContext<'_>) -> Result<RowRules> {
     Ok(rules)
 }
 
-/// Binds the rules of those of `tables` that have any, for `StatementContext::rules`.
+/// Binds the rules of those of `tables` that have any.
 ///
 /// # Errors
 ///
 /// Fails as [`bind_rules`] does.
 pub fn bind_all_rules<'t>(
     tables: impl Iterator<Item = &'t Arc<TableInfo>>,
-    statement: &StatementContext,
+    ctx: BindContext<'_>,
 ) -> Result<TableRules> {
-    let ctx = BindContext { statement, param_types: &[] };
     tables
         .filter(|table| table.has_row_rules())
         .map(|table| Ok((table.id, bind_rules(table, ctx)?)))
@@ -139,7 +138,7 @@ impl Binder<'_> {
             D::Null | D::CurrentTimestamp => Ok(typed_null()),
             D::None => Err(Error::NoDefaultForField { column: info.name.clone() }),
             D::Value(_) => {
-                let value = rutile_catalog::table::constraint::default_value(&self.ctx.statement.eval, info)?;
+                let value = rutile_catalog::table::constraint::default_value(self.ctx.eval, info)?;
                 Ok(Expr::literal(value, info.ty.clone()))
             }
             D::Expr(_) => Err(Error::DefaultAsVal),

@@ -120,7 +120,7 @@ impl Binder<'_> {
     }
 
     fn strict_eval_context(&self) -> EvalContext {
-        EvalContext { on_bad_value: OnBadValue::Fail, ..self.ctx.statement.eval.for_folding() }
+        EvalContext { on_bad_value: OnBadValue::Fail, ..self.ctx.eval.for_folding() }
     }
 
     pub(super) fn bind_json_value(

@@ -45,7 +45,7 @@ impl Binder<'_> {
 
     /// Describes the output column of an aggregate or window function.
     pub(super) fn describe_aggregate(&mut self, output: &OutputColumn, name: &str, args: &[Expr]) {
-        let metadata = self.metadata.describe_aggregate(&self.ctx.statement.eval, name, args, &output.ty);
+        let metadata = self.metadata.describe_aggregate(self.ctx.eval, name, args, &output.ty);
         self.metadata.record(&column_expr(output), metadata);
     }
 

@@ -32,7 +32,6 @@ use rutile_expr::Expr;
 use rutile_expr::result_metadata::MetadataScope;
 use rutile_expr::types::{Collation, Datum, FieldType};
 
-use crate::context::StatementContext;
 use crate::optimizer;
 use crate::plan::logical::{
     BoundStatement, LimitClause, LogicalCte, LogicalPlan, LogicalStatement, LogicalSubquery,
@@ -49,18 +48,11 @@ use self::query::aggregate;
 pub use self::query::aggregate::is_aggregate;
 use self::query::select;
 use self::query::subquery;
+pub use crate::context::BindContext;
 pub use default::{bind_all_rules, bind_defaults, bind_over_columns, bind_rules};
 pub use expr::stored_function::bind_scalar;
 pub use partition::{bind_router, partition_key};
 pub use view::{ViewQuery, is_mergeable, preserves_base_rows, resolve_view, view_columns};
-
-/// The context in which names and literals are bound.
-#[derive(Clone, Copy)]
-pub struct BindContext<'a> {
-    pub statement: &'a StatementContext,
-    /// Types of the parameter values; empty while a statement is being prepared.
-    pub param_types: &'a [FieldType],
-}
 
 /// Binds and optimizes a query, a DML statement, or an EXPLAIN of either.
 ///
@@ -88,18 +80,18 @@ fn plan_statement(
     is_explained: bool,
 ) -> Result<Plan> {
     let ast::Statement::Explain(explain) = statement else {
-        let plan = ctx.statement.eval.interruptible(|| {
-            optimizer::optimize(bind(statement, params, ctx)?, &ctx.statement.eval, &ctx.statement.cancel)
-        })?;
+        let plan = ctx
+            .eval
+            .interruptible(|| optimizer::optimize(bind(statement, params, ctx)?, ctx.eval, ctx.cancel))?;
         let reader = match &plan.body {
             PlanBody::Update(update) => Some(&update.reader),
             PlanBody::Delete(delete) => Some(&delete.reader),
             _ => None,
         };
-        if ctx.statement.settings.plan.safe_updates && reader.is_some_and(PhysicalPlan::has_full_scan) {
+        if ctx.settings.safe_updates && reader.is_some_and(PhysicalPlan::has_full_scan) {
             return Err(Error::UpdateWithoutKey);
         }
-        if let (Some(limit), PlanBody::Query(query)) = (ctx.statement.settings.plan.join_rows_max, &plan.body)
+        if let (Some(limit), PlanBody::Query(query)) = (ctx.settings.join_rows_max, &plan.body)
             && !is_explained
             && largest_estimate(query) > limit as f64
         {
@@ -107,14 +99,14 @@ fn plan_statement(
         }
         return Ok(plan);
     };
-    let format = explain_format(explain, ctx.statement)?;
+    let format = explain_format(explain, ctx)?;
     let (text, target) = match &explain.target {
         ast::ExplainTarget::Statement(target) => {
-            let text = ctx.statement.text.get(explain.statement_offset..).unwrap_or_default();
+            let text = ctx.text.get(explain.statement_offset..).unwrap_or_default();
             (String::from_utf8_lossy(text).into_owned(), plan_statement(target, params, ctx, true)?)
         }
         ast::ExplainTarget::Connection(id) => {
-            let (text, plan) = ctx.statement.environment.connection_plan(*id)?;
+            let (text, plan) = ctx.environment.connection_plan(*id)?;
             (text, Plan::clone(&plan))
         }
     };
@@ -146,7 +138,7 @@ fn plan_statement(
 /// # Errors
 ///
 /// Fails if the format is unknown or cannot be used with ANALYZE.
-pub fn explain_format(explain: &ast::Explain, ctx: &StatementContext) -> Result<Format> {
+pub fn explain_format(explain: &ast::Explain, ctx: BindContext<'_>) -> Result<Format> {
     let variable = |name| Ok::<_, Error>(ctx.environment.variable(None, name)?.0);
     let format = match &explain.format {
         Some(name) => name.clone(),
@@ -207,7 +199,7 @@ pub fn plan_filter(
     let query =
         LogicalPlan::Project { input, exprs: vec![column_expr(&index)], schema: Schema::new(vec![index]) };
     let bound = binder.finish(LogicalStatement::Query(query), None);
-    optimizer::optimize(bound, &ctx.statement.eval, &ctx.statement.cancel)
+    optimizer::optimize(bound, ctx.eval, ctx.cancel)
 }
 
 /// Binds an expression that cannot reference columns, such as the bound of a partition.
@@ -338,7 +330,7 @@ impl<'a> Binder<'a> {
             recursive_cte_count: 0,
             keys: Vec::new(),
             searchable_columns: HashMap::new(),
-            metadata: MetadataScope::new(ctx.statement.eval.sql_mode.is_strict()),
+            metadata: MetadataScope::new(ctx.eval.sql_mode.is_strict()),
             parameter_context: None,
             window_columns: HashSet::new(),
             param_deriver: params::ParamDeriver::new(if ctx.param_types.is_empty() { params } else { 0 }),
@@ -387,7 +379,7 @@ impl<'a> Binder<'a> {
                 | ast::Statement::LoadData(_)
         );
         self.properties.writes = self.is_dml;
-        self.properties.implicit_lock = query::locking::implicit_lock(statement, &self.ctx.statement.txn);
+        self.properties.implicit_lock = query::locking::implicit_lock(statement, self.ctx);
         statement.for_each_assigned_variable(&mut |name| {
             self.assigned_variables.insert(name.to_lowercase());
         });
@@ -399,9 +391,9 @@ impl<'a> Binder<'a> {
                     Some(ast::IntoClause::Outfile { .. } | ast::IntoClause::Dumpfile(_))
                 );
                 // `sql_select_limit` does not apply in stored programs.
-                let rows_max = match self.ctx.statement.variable_types {
+                let rows_max = match self.ctx.variable_types {
                     Some(_) => u64::MAX,
-                    None => self.ctx.statement.settings.plan.select_limit_rows,
+                    None => self.ctx.settings.select_limit_rows,
                 };
                 let limit =
                     (rows_max != u64::MAX && query.limit.is_none()).then(|| Expr::int(rows_max as i64));
@@ -453,9 +445,9 @@ impl<'a> Binder<'a> {
         if self.nesting >= NESTING_MAX {
             return Err(Error::TooDeep);
         }
-        let statement = self.ctx.statement;
+        let eval = self.ctx.eval;
         self.nesting += 1;
-        let bound = statement.eval.interruptible(|| bind(self));
+        let bound = eval.interruptible(|| bind(self));
         self.nesting -= 1;
         bound
     }

@@ -121,10 +121,10 @@ impl Binder<'_> {
         if let Some(operand) = self.variable_operands.as_ref().and_then(|operands| operands.get(index)) {
             return operand.clone();
         }
-        if let Some(ty) = self.ctx.statement.variable_types.as_ref().and_then(|types| types.get(index)) {
+        if let Some(ty) = self.ctx.variable_types.and_then(|types| types.get(index)) {
             return Expr::variable(index, ty.clone());
         }
-        let eval = &self.ctx.statement.eval;
+        let eval = self.ctx.eval;
         let bound_type = self.ctx.param_types.get(index).cloned();
         let (field_type, context) = match (bound_type, self.parameter_context.clone()) {
             (Some(bound), Some(context)) if bound.is_string() => (bound, context),

@@ -13,7 +13,7 @@ use rutile_parser::ast::{DataType, TypeName};
 impl Binder<'_> {
     /// Returns the common type of both sides of a UNION, or of all rows of VALUES.
     pub(super) fn unify(&self, values: &[&Expr]) -> Result<FieldType> {
-        coercion::common_type(&self.ctx.statement.eval, values, "UNION")
+        coercion::common_type(self.ctx.eval, values, "UNION")
     }
 
     /// Casts `expr` to `ty`, unless it already has that representation.
@@ -26,7 +26,7 @@ impl Binder<'_> {
 
     /// An aggregate's result type.
     pub(super) fn aggregate_type(&self, call: agg::AggregateCall) -> Result<FieldType> {
-        Ok(agg::resolve(&self.ctx.statement.eval, call)?.field_type)
+        Ok(agg::resolve(self.ctx.eval, call)?.field_type)
     }
 
     /// Builds an aggregate call without DISTINCT or ORDER BY.
@@ -87,7 +87,7 @@ impl Binder<'_> {
             (_, Some(collation)) => Collation::from_name(collation)?,
             (Some(charset), None) => Charset::from_name(charset)?.default_collation(),
             (None, None) if ty.binary => Charset::Utf8mb4.bin_collation(),
-            (None, None) => self.ctx.statement.eval.connection_collation,
+            (None, None) => self.ctx.eval.connection_collation,
         };
         Ok(FieldType::varchar(length, collation))
     }

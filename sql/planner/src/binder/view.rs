@@ -166,7 +166,7 @@ impl Binder<'_> {
         let definer = AccountName::new(user, host);
         if !view.by_invoker
             && !self.allows_missing_definer
-            && self.ctx.statement.schema.accounts().resolve_definer(&definer).is_none()
+            && self.ctx.schema.accounts().resolve_definer(&definer).is_none()
         {
             return Err(Error::NoSuchDefiner { user: user.clone(), host: host.clone() });
         }
@@ -409,11 +409,11 @@ impl Binder<'_> {
         if has_key || table.visible_columns().all(|(offset, _)| is_selected[offset]) {
             return Ok(());
         }
-        if !self.ctx.statement.settings.plan.updatable_views_with_limit {
+        if !self.ctx.settings.updatable_views_with_limit {
             return Err(Error::NonUpdatableTable { table: view.alias.clone(), statement });
         }
         let note = Error::ViewWithoutKey;
-        self.ctx.statement.eval.warnings.push(WarningLevel::Note, note.code(), note.to_string());
+        self.ctx.eval.warnings.push(WarningLevel::Note, note.code(), note.to_string());
         Ok(())
     }
 

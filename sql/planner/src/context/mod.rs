@@ -34,6 +34,7 @@ pub use self::local_file::{LocalFileReader, LocalFileRequest, LocalFiles};
 pub use self::programs::Programs;
 pub use self::sessions::{RowLockInfo, SessionInfo, TransactionInfo, TransactionProperties};
 pub use self::txn::{IsolationLevel, SharedReads, StatementTxn};
+use crate::plan::logical::LockClause;
 use crate::plan::{Plan, SchemaRef};
 use rutile_auth::{AccountName, SecurityContext};
 use rutile_catalog::Catalog;
@@ -116,11 +117,22 @@ impl StatementContext {
         self.settings.coprocessor && !self.client.is_on_tikv() && !self.eval.state.has_deferred()
     }
 
-    /// Returns the statistics that the optimizer uses for a table.
-    pub fn table_statistics(&self, table: &TableInfo) -> Arc<TableStats> {
-        let overridden = self.statistics_override.lock().clone();
-        overridden
-            .map_or_else(|| self.statistics.table_stats(table), |statistics| statistics.table_stats(table))
+    /// Returns the context in which the statement is planned, with parameters of these types.
+    pub fn bind_context<'a>(&'a self, param_types: &'a [FieldType]) -> BindContext<'a> {
+        BindContext {
+            schema: &self.schema,
+            statistics: self,
+            database: self.database.as_deref(),
+            text: &self.text,
+            eval: &self.eval,
+            environment: &*self.environment,
+            settings: &self.settings.plan,
+            cancel: &self.cancel,
+            param_types,
+            variable_types: self.variable_types.as_deref(),
+            locks_reads: self.txn.locks_reads(),
+            implicit_lock_max: self.txn.implicit_lock_max(),
+        }
     }
 
     /// Returns this server's state of a vector index.
@@ -166,6 +178,14 @@ impl StatementContext {
     }
 }
 
+impl StatisticsSource for StatementContext {
+    fn table_statistics(&self, table: &TableInfo) -> Arc<TableStats> {
+        let overridden = self.statistics_override.lock().clone();
+        overridden
+            .map_or_else(|| self.statistics.table_stats(table), |statistics| statistics.table_stats(table))
+    }
+}
+
 /// Returns the parameter types of one execution. They depend on the values that the client binds, not on
 /// where the parameters are used.
 fn param_types(eval: &rutile_expr::EvalContext) -> Vec<FieldType> {
@@ -181,6 +201,50 @@ fn param_types(eval: &rutile_expr::EvalContext) -> Vec<FieldType> {
         Datum::Duration(_) => FieldType::time(6),
     };
     eval.params.iter().map(ty).collect()
+}
+
+/// Everything that the planner reads of a statement's context.
+#[derive(Clone, Copy)]
+pub struct BindContext<'a> {
+    /// The snapshot in which names are resolved.
+    pub schema: &'a InfoSchema,
+    pub statistics: &'a dyn StatisticsSource,
+    /// The current database as spelled in USE, if one is selected.
+    pub database: Option<&'a str>,
+    /// Original SQL text of the statement.
+    pub text: &'a [u8],
+    pub eval: &'a Arc<EvalContext>,
+    pub environment: &'a dyn Environment,
+    pub settings: &'a PlanSettings,
+    pub cancel: &'a CancellationToken,
+    /// Types of the parameter values; empty while a statement is being prepared.
+    pub param_types: &'a [FieldType],
+    /// In a stored program, the declared types of the variables that the parameters stand for.
+    pub variable_types: Option<&'a [FieldType]>,
+    /// Whether plain reads take locks implicitly (SERIALIZABLE).
+    pub locks_reads: bool,
+    /// The strongest lock that the statement may take on a table without a locking clause.
+    pub implicit_lock_max: Option<LockClause>,
+}
+
+impl<'a> BindContext<'a> {
+    pub(crate) fn current_database(&self) -> Result<&'a str> {
+        self.database.ok_or(Error::NoDatabase)
+    }
+
+    pub(crate) fn allows(&self, path: FastPath) -> bool {
+        self.settings.fast_paths.has(path)
+    }
+
+    pub(crate) fn check_cancelled(&self) -> Result<()> {
+        if self.cancel.is_cancelled() { Err(Error::QueryInterrupted) } else { Ok(()) }
+    }
+}
+
+/// Provides the statistics that the optimizer uses.
+pub trait StatisticsSource: Sync {
+    /// Returns a table's statistics, or pseudo statistics if it has none.
+    fn table_statistics(&self, table: &TableInfo) -> Arc<TableStats>;
 }
 
 /// The [`RowRules`] of several tables.

@@ -124,7 +124,7 @@ pub(super) async fn evaluate_arguments<'e>(
         let param = if ctx.variable_types.is_some() { Expr::variable } else { Expr::param };
         let operands =
             ctx.param_types().into_iter().enumerate().map(|(index, ty)| param(index, ty)).collect();
-        values.push(match bind_scalar(expr, operands, ctx).ok().flatten() {
+        values.push(match bind_scalar(expr, operands, ctx.bind_context(&[])).ok().flatten() {
             Some(bound) => (bound.eval_row(&ctx.eval, &[])?, bound.field_type().clone()),
             None => caller.evaluate_one(expr, ctx).await?,
         });

@@ -439,7 +439,7 @@ fn bound_scalar(caller: &mut Caller<'_>, compiled: &Compiled, index: usize) -> R
         Expr::column(*slot, &compiled.program.variables[*slot].name, compiled.types[*slot].clone())
     };
     let (ctx, warnings) = (bare_context(caller, false), caller.frame.warnings.count());
-    let expr = bind_scalar(&exprs[0], fragment.slots.iter().map(column).collect(), &ctx)?;
+    let expr = bind_scalar(&exprs[0], fragment.slots.iter().map(column).collect(), ctx.bind_context(&[]))?;
     let is_reusable = expr.is_none()
         || !ctx.eval.state.replace_execution_dependent(false) && caller.frame.warnings.count() == warnings;
     let is_immutable = expr.as_ref().is_some_and(|expr| expr.volatility() == Volatility::Immutable);

@@ -82,7 +82,7 @@ impl Binder<'_> {
     ) -> Result<InsertTarget<LogicalPlan>> {
         let (db, table) = self.resolve_table(name, &[required])?;
         if table.kind == TableKind::System {
-            return Err(self.ctx.statement.environment.security_context().denied_database(&db));
+            return Err(self.ctx.environment.security_context().denied_database(&db));
         }
         let target = if table.kind == TableKind::View {
             self.next_id = ROW_IDS_MAX;
@@ -178,7 +178,7 @@ impl Binder<'_> {
     /// applies only outside strict mode, so that dumps from MariaDB's mysqldump, which have values for all
     /// columns, can be loaded.
     fn ignored_columns(&self, rows: &[Vec<ast::Expr>], columns: &[usize], table: &TableInfo) -> Vec<usize> {
-        let eval = &self.ctx.statement.eval;
+        let eval = self.ctx.eval;
         if eval.sql_mode.is_strict() {
             return Vec::new();
         }

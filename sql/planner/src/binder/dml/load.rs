@@ -6,7 +6,7 @@ use rutile_expr::types::{Charset, Collation, FieldType};
 
 use crate::binder::scope::{Clause, ScopeChain};
 use crate::binder::{Binder, ExprScope};
-use crate::context::StatementContext;
+use crate::context::BindContext;
 use crate::plan::dml::{FieldTarget, InsertPlan, InsertSource, LoadSource};
 use crate::plan::logical::LogicalPlan;
 use crate::plan::schema::OutputColumn;
@@ -40,7 +40,7 @@ impl Binder<'_> {
             false => target.default_columns().map(FieldTarget::Column).collect(),
         };
 
-        let text_type = text_type(load, self.ctx.statement)?;
+        let text_type = text_type(load, self.ctx)?;
         let width = target.table.columns.len();
         self.next_id = self.next_id.max(width + variables.len());
         for (position, name) in variables.iter().enumerate() {
@@ -84,7 +84,7 @@ impl Binder<'_> {
 
 /// Returns the type of the fields: a string in the file's character set, which defaults to
 /// `character_set_database`.
-fn text_type(load: &ast::LoadData, ctx: &StatementContext) -> Result<FieldType> {
+fn text_type(load: &ast::LoadData, ctx: BindContext<'_>) -> Result<FieldType> {
     let (default, _) = ctx.environment.variable(None, "character_set_database")?;
     let collation = match load.format.charset.as_deref().or(default.as_str()) {
         None => Collation::DEFAULT,

@@ -122,8 +122,7 @@ impl Binder<'_> {
         let bound = self.bind_from(from, None);
         self.purpose = ScanPurpose::Read;
         let BoundFrom { plan, scope } = bound?;
-        let mut plan =
-            crate::binder::hints::apply(plan, hints, false, &scope, &self.ctx.statement.eval.warnings);
+        let mut plan = crate::binder::hints::apply(plan, hints, false, &scope, &self.ctx.eval.warnings);
         let scans = self.modifiable_scans(&mut plan);
         let chain = Rc::new(ScopeChain::new(scope, None));
         if let Some(condition) = condition {

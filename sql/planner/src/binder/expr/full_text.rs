@@ -49,7 +49,7 @@ impl Binder<'_> {
         names: &mut ExprScope<'_>,
     ) -> Result<Expr> {
         let columns = columns.iter().map(|name| self.bind_column(name, names)).collect::<Result<Vec<_>>>()?;
-        let any_text = FieldType::varchar(u32::from(u16::MAX), self.ctx.statement.eval.connection_collation);
+        let any_text = FieldType::varchar(u32::from(u16::MAX), self.ctx.eval.connection_collation);
         let text = match self.bind_assigned_site(against, &any_text) {
             Some(slot) => slot,
             None => self.bind_expr(against, names)?,
@@ -62,7 +62,7 @@ impl Binder<'_> {
         if !text.columns().is_empty() || text.any_call(&differs_by_row) {
             return Err(Error::WrongArguments { to: "AGAINST".to_owned() });
         }
-        let text = registry::to_string(&self.ctx.statement.eval, text, None);
+        let text = registry::to_string(self.ctx.eval, text, None);
         let mode = match mode {
             ast::MatchMode::NaturalLanguage => SearchMode::NaturalLanguage,
             ast::MatchMode::Boolean => SearchMode::Boolean,
@@ -115,7 +115,7 @@ impl Binder<'_> {
                     .collect()
             }
             None if mode == SearchMode::Boolean && searches_without_index(&table) => {
-                let to_text = |column| registry::to_string(&self.ctx.statement.eval, column, None);
+                let to_text = |column| registry::to_string(self.ctx.eval, column, None);
                 columns.into_iter().map(to_text).collect()
             }
             None => return Err(Error::FullTextIndexNotFound),

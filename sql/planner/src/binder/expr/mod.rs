@@ -42,7 +42,7 @@ impl Binder<'_> {
             E::SystemVar { scope, name } => self.bind_system_var(*scope, name),
             E::Assign { var, value } => {
                 self.properties.add(rutile_expr::SideEffect::Assigns);
-                self.ctx.statement.eval.state.mark_execution_dependent();
+                self.ctx.eval.state.mark_execution_dependent();
                 let value = self.bind_expr(value, names)?;
                 self.assigned_types
                     .insert(var.to_lowercase(), value.field_type().clone().with_not_null(false));
@@ -79,7 +79,7 @@ impl Binder<'_> {
             E::Subquery(query) => self.bind_scalar_subquery(query, names),
             E::Like { expr, pattern, escape, negated } => {
                 let mut args = vec![self.bind_expr(expr, names)?, self.bind_expr(pattern, names)?];
-                let eval = &self.ctx.statement.eval;
+                let eval = self.ctx.eval;
                 match escape {
                     Some(escape) => args.push(self.bind_expr(escape, names)?),
                     None if eval.sql_mode.contains(SqlMode::NO_BACKSLASH_ESCAPES) => {
@@ -160,7 +160,7 @@ impl Binder<'_> {
                 let value = self.bind_expr(from, names)?;
                 let remove = match remove_expr {
                     Some(remove_expr) => self.bind_expr(remove_expr, names)?,
-                    None => Expr::string(" ", self.ctx.statement.eval.connection_collation),
+                    None => Expr::string(" ", self.ctx.eval.connection_collation),
                 };
                 let side = match side {
                     ast::TrimSide::Both => "BOTH",
@@ -233,12 +233,12 @@ impl Binder<'_> {
             }
             _ => self.with_view_coercibility(name, args)?,
         };
-        registry::resolve(&self.ctx.statement.eval, name, args)
+        registry::resolve(self.ctx.eval, name, args)
     }
 
     /// Joins conditions with `and` or `or`.
     pub(super) fn connect(&self, name: &str, conditions: Vec<Expr>) -> Result<Expr> {
-        registry::connect(&self.ctx.statement.eval, name, conditions)
+        registry::connect(self.ctx.eval, name, conditions)
     }
 
     /// Converts a value that is used as a condition. A JSON value is true unless it is the number zero.
@@ -427,7 +427,7 @@ impl Binder<'_> {
             return self.case(conditions.into_iter().zip(results).collect(), else_);
         };
         let position = self.call("field", std::iter::once(operand).chain(conditions).collect())?;
-        control::case_by_position(&self.ctx.statement.eval, position, results, else_)
+        control::case_by_position(self.ctx.eval, position, results, else_)
     }
 
     /// Coerces an operand of `CASE value WHEN other`. A JSON value is compared as a number if `other` is
@@ -436,7 +436,7 @@ impl Binder<'_> {
         match value.field_type().tp == MysqlType::Json {
             false => value.clone(),
             true if other.field_type().is_numeric() => registry::to_double(value.clone()),
-            true => registry::to_string(&self.ctx.statement.eval, value.clone(), None),
+            true => registry::to_string(self.ctx.eval, value.clone(), None),
         }
     }
 
@@ -524,9 +524,9 @@ impl Binder<'_> {
         self.properties.add(registry::side_effect(&name));
         self.param_deriver.call(&name, &args);
         let args = self.with_view_coercibility(&name, args)?;
-        match registry::resolve(&self.ctx.statement.eval, &name, args) {
+        match registry::resolve(self.ctx.eval, &name, args) {
             Err(Error::DoesNotExist { .. }) => {
-                let db = self.ctx.statement.database.as_deref().unwrap_or_default();
+                let db = self.ctx.database.unwrap_or_default();
                 Err(Error::DoesNotExist { kind: "FUNCTION", name: format!("{db}.{}", function.name) })
             }
             Err(Error::WrongParamCount { .. }) => {

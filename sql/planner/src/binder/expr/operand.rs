@@ -28,8 +28,7 @@ impl Binder<'_> {
             L::Decimal(text) => self.bind_decimal(text)?,
             L::Float(text) => Expr::number(text)?,
             L::Str { value, charset: None } => {
-                let collation =
-                    self.literal_collation.unwrap_or(self.ctx.statement.eval.connection_collation);
+                let collation = self.literal_collation.unwrap_or(self.ctx.eval.connection_collation);
                 match String::from_utf8(value.clone()) {
                     Ok(text) => Expr::string(&convert::convert_charset(text, collation), collation),
                     Err(error) => Expr::binary(error.into_bytes()),
@@ -37,7 +36,7 @@ impl Binder<'_> {
             }
             L::Str { value, charset: Some(charset) } => {
                 // Recover the bytes that the client sent.
-                let client = self.ctx.statement.eval.client_charset;
+                let client = self.ctx.eval.client_charset;
                 match std::str::from_utf8(value) {
                     Ok(text) => self.bind_introduced_string(&client.encode(text), charset)?,
                     Err(_) => self.bind_introduced_string(value, charset)?,
@@ -54,7 +53,7 @@ impl Binder<'_> {
                     ast::TemporalKind::Timestamp => "timestamp_literal",
                 };
                 let text = Expr::string(value, Collation::DEFAULT);
-                self.call(kind, vec![text])?.fold(&self.ctx.statement.eval, false)
+                self.call(kind, vec![text])?.fold(self.ctx.eval, false)
             }
         })
     }
@@ -75,7 +74,7 @@ impl Binder<'_> {
             }
             None => Decimal::max(DECIMAL_PRECISION_MAX, 0),
         };
-        self.ctx.statement.eval.warn(&error);
+        self.ctx.eval.warn(&error);
         Ok(Expr::decimal(value))
     }
 
@@ -97,7 +96,7 @@ impl Binder<'_> {
         if let Some(field) = self.load_variables.get(&name.to_lowercase()) {
             return Ok(column_expr(field));
         }
-        self.ctx.statement.eval.state.mark_execution_dependent();
+        self.ctx.eval.state.mark_execution_dependent();
         let mut args = vec![Expr::string(name, Collation::DEFAULT)];
         if !self.assigned_variables.contains(&name.to_lowercase()) {
             return self.call("getvar", args);
@@ -109,14 +108,14 @@ impl Binder<'_> {
     }
 
     pub(super) fn bind_system_var(&mut self, scope: Option<ast::VarScope>, name: &str) -> Result<Expr> {
-        self.ctx.statement.eval.state.mark_execution_dependent();
+        self.ctx.eval.state.mark_execution_dependent();
         let scope = scope.map(|scope| match scope {
             ast::VarScope::Session => VariableScope::Session,
             ast::VarScope::Global | ast::VarScope::Persist | ast::VarScope::PersistOnly => {
                 VariableScope::Global
             }
         });
-        let (value, ty): (Datum, FieldType) = self.ctx.statement.environment.variable(scope, name)?;
+        let (value, ty): (Datum, FieldType) = self.ctx.environment.variable(scope, name)?;
         let is_text = ty.is_string();
         let value = Expr::literal(value, ty);
         // A system constant has weaker coercibility than a column, but stronger than a literal.

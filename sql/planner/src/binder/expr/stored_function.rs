@@ -15,7 +15,7 @@ use rutile_parser::ast;
 
 use crate::binder::scope::{Clause, ScopeChain};
 use crate::binder::{BindContext, Binder, ExprScope, is_aggregate};
-use crate::context::{FastPath, StatementContext};
+use crate::context::FastPath;
 use crate::plan::RoutineUse;
 
 /// Maximum length of a body that is parsed to find out whether it can be inlined.
@@ -27,20 +27,16 @@ const INLINED_BODY_BYTES_MAX: usize = 4096;
 /// # Errors
 ///
 /// Fails if the expression is invalid.
-pub fn bind_scalar(
-    expr: &ast::Expr,
-    operands: Vec<Expr>,
-    statement: &StatementContext,
-) -> Result<Option<Expr>> {
-    if !statement.allows(FastPath::DirectExpressions) || expr.any(&mut ast::Expr::is_subquery) {
+pub fn bind_scalar(expr: &ast::Expr, operands: Vec<Expr>, ctx: BindContext<'_>) -> Result<Option<Expr>> {
+    if !ctx.allows(FastPath::DirectExpressions) || expr.any(&mut ast::Expr::is_subquery) {
         return Ok(None);
     }
-    let mut binder = Binder::new(BindContext { statement, param_types: &[] }, 0);
+    let mut binder = Binder::new(ctx, 0);
     binder.variable_operands = Some(operands);
     let chain = Rc::new(ScopeChain::default());
     let bound = binder.bind_expr(expr, &mut ExprScope::new(&chain, Clause::FieldList))?;
     let is_direct = binder.routines.is_empty() && !binder.properties.may_block;
-    Ok(is_direct.then(|| bound.fold(&statement.eval, false)))
+    Ok(is_direct.then(|| bound.fold(ctx.eval, false)))
 }
 
 impl Binder<'_> {
@@ -50,13 +46,12 @@ impl Binder<'_> {
         call: &ast::Function,
         names: &mut ExprScope<'_>,
     ) -> Result<Expr> {
-        let statement = self.ctx.statement;
         let (definer, view) = self.uses.principal();
-        let default_database = || self.uses.view_database().map_or_else(|| statement.current_database(), Ok);
+        let default_database = || self.uses.view_database().map_or_else(|| self.ctx.current_database(), Ok);
         let db = call.schema.as_deref().map_or_else(default_database, Ok)?.to_owned();
         if view.is_none() && self.definition_columns.is_empty() {
             // An account without the privilege must not learn whether the function exists.
-            statement.environment.security_context().check_routine(
+            self.ctx.environment.security_context().check_routine(
                 Privileges::EXECUTE,
                 ProgramKind::Function,
                 &db,
@@ -64,7 +59,7 @@ impl Binder<'_> {
             )?;
         }
         let name = format!("{db}.{}", call.name);
-        let found = statement.schema.program(&db, ProgramKind::Function, &call.name);
+        let found = self.ctx.schema.program(&db, ProgramKind::Function, &call.name);
         let Some((database, routine)) = found.filter(|_| self.definition_columns.is_empty()) else {
             return Err(Error::DoesNotExist { kind: "FUNCTION", name });
         };
@@ -98,10 +93,9 @@ impl Binder<'_> {
 
     /// Returns the value of a function that consists of `RETURN expr`, if evaluating that in place is equivalent.
     fn inline(&mut self, routine: &StoredProgram, args: &[Expr]) -> Option<Expr> {
-        let statement = self.ctx.statement;
-        if !statement.allows(FastPath::InlinedFunctions)
+        if !self.ctx.allows(FastPath::InlinedFunctions)
             || routine.body.len() > INLINED_BODY_BYTES_MAX
-            || routine.sql_mode != statement.eval.sql_mode.0
+            || routine.sql_mode != self.ctx.eval.sql_mode.0
         {
             return None;
         }
@@ -127,7 +121,7 @@ impl Binder<'_> {
         let bound = binder.bind_expr(body, &mut ExprScope::new(&chain, Clause::FieldList)).ok()?;
         // Numbers become strings in the connection's collation.
         let is_equivalent =
-            routine.connection_collation == statement.eval.connection_collation || !has_strings(&bound);
+            routine.connection_collation == self.ctx.eval.connection_collation || !has_strings(&bound);
         is_equivalent.then_some(bound)
     }
 
@@ -137,7 +131,7 @@ impl Binder<'_> {
         match arg {
             // A string literal would not take part in collation coercion as a variable does.
             Expr::Literal { value, .. } if !to.is_string() => {
-                let eval = self.ctx.statement.eval.for_folding();
+                let eval = self.ctx.eval.for_folding();
                 let stored =
                     assign(&eval, value.clone(), from, &AssignTarget { column: "", row: 1, field_type: to })
                         .ok()?;

@@ -14,9 +14,8 @@ impl Binder<'_> {
         if call.schema.is_some() || call.args.len() != 3 || !call.name.eq_ignore_ascii_case("distance") {
             return false;
         }
-        let statement = self.ctx.statement;
-        let db = self.uses.view_database().or(statement.database.as_deref());
-        db.is_none_or(|db| statement.schema.program(db, ProgramKind::Function, &call.name).is_none())
+        let db = self.uses.view_database().or(self.ctx.database);
+        db.is_none_or(|db| self.ctx.schema.program(db, ProgramKind::Function, &call.name).is_none())
     }
 
     /// If `expr` is a call of `VEC_DISTANCE` whose operands include an indexed column, returns the call that it stands

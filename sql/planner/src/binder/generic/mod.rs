@@ -141,7 +141,7 @@ impl<'a> GenericStatement<'a> {
     ///
     /// Fails if binding fails.
     pub fn record(&self, ctx: BindContext<'_>) -> Result<Recording> {
-        ctx.statement.eval.interruptible(|| self.bind(ctx).map(|(_, recording)| recording))
+        ctx.eval.interruptible(|| self.bind(ctx).map(|(_, recording)| recording))
     }
 
     /// Builds the generic plan. The context's parameters must include the [`Recording::values`], which reserves
@@ -151,15 +151,15 @@ impl<'a> GenericStatement<'a> {
     ///
     /// Fails if binding or optimization fails.
     pub fn plan(&self, ctx: BindContext<'_>) -> Result<(Plan, Recording)> {
-        ctx.statement.eval.interruptible(|| {
+        ctx.eval.interruptible(|| {
             let (bound, recording) = self.bind(ctx)?;
-            Ok((optimizer::optimize(bound, &ctx.statement.eval, &ctx.statement.cancel)?, recording))
+            Ok((optimizer::optimize(bound, ctx.eval, ctx.cancel)?, recording))
         })
     }
 
     fn bind(&self, ctx: BindContext<'_>) -> Result<(BoundStatement, Recording)> {
         let mut binder = Binder::new(ctx, self.params);
-        binder.next_slot = self.params.max(ctx.statement.eval.params.len());
+        binder.next_slot = self.params.max(ctx.eval.params.len());
         binder.recorder = Some(Recorder {
             text: self.text,
             has_values: ctx.param_types.len() == self.params,
@@ -200,7 +200,7 @@ impl<'a> GenericStatement<'a> {
         let bound = binder.finish(body, found_rows_limit);
         // A slot is filled once, but a trigger or a stored function can assign the variable for each row.
         if reads_variables && bound.properties.runs_programs {
-            ctx.statement.eval.state.mark_execution_dependent();
+            ctx.eval.state.mark_execution_dependent();
         }
         Ok((bound, recording))
     }

@@ -251,7 +251,7 @@ impl Binder<'_> {
     fn record_site(&mut self, site: Site) -> std::result::Result<Expr, Box<Site>> {
         let (ctx, mut site) = (self.ctx, Box::new(site));
         let Some(recorder) = &mut self.recorder else { return Err(site) };
-        let (text, eval, start) = (recorder.text, &ctx.statement.eval, recorder.values.len());
+        let (text, eval, start) = (recorder.text, ctx.eval, recorder.values.len());
         let list = site.list_argument(text);
         let positions = positions(&site.template);
         let is_whole = |position: &LiteralPosition| {
@@ -281,7 +281,7 @@ impl Binder<'_> {
         site.plain = PlainLiterals::find(&site.template, &site.operands, eval, argument_of).filter(|plain| {
             let mut copied = Vec::new();
             !site.keeps_length
-                && ctx.statement.allows(FastPath::PlainLiterals)
+                && ctx.allows(FastPath::PlainLiterals)
                 && plain.copy(text.shape, text.text, &mut copied).is_some()
                 && copied == recorder.values[start..]
         });
@@ -310,7 +310,7 @@ impl Binder<'_> {
         is_offset: bool,
     ) -> Result<Expr> {
         self.param_deriver.assign(number, &FieldType::bigint_unsigned());
-        let eval = &self.ctx.statement.eval;
+        let eval = self.ctx.eval;
         let Some(value) = limit_value(number, &eval.params) else {
             let chain = Rc::new(ScopeChain::default());
             return self.bind_expr(number, &mut ExprScope::new(&chain, Clause::Values));
@@ -346,7 +346,7 @@ impl Binder<'_> {
     /// executions in which they are.
     pub(in crate::binder) fn assume_equal(&mut self, a: &Expr, b: &Expr) -> bool {
         let (Expr::Param { index: a, .. }, Expr::Param { index: b, .. }) = (a, b) else { return false };
-        let (eval, slots) = (&self.ctx.statement.eval, [*a, *b]);
+        let (eval, slots) = (self.ctx.eval, [*a, *b]);
         let Some(params) = eval.params.get(..self.ctx.param_types.len()) else { return false };
         let values = self.recorder.as_ref().map_or(&[][..], |recorder| &recorder.values);
         if !are_equal(slots, params, values) {

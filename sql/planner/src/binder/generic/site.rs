@@ -100,7 +100,7 @@ impl Site {
             Some(column) => binder.bind_assigned(&expr, column, &mut names).ok()?,
             None => binder.bind_expr(&expr, &mut names).ok()?,
         };
-        let (eval, first) = (&ctx.statement.eval, ctx.param_types.len());
+        let (eval, first) = (ctx.eval, ctx.param_types.len());
         let metadata = self.keeps_length.then_some(&binder.metadata);
         let mut slots = Slots { eval, first, values, metadata, constants: Vec::new() };
         if self.assigned.is_some() {

@@ -84,8 +84,8 @@ impl Substitution {
     /// Returns the contents of the slots that follow the client's parameters, or `None` if the plan does not
     /// apply. The caller must also reject the plan if this raises warnings.
     pub fn values(&self, text: ShapedText<'_>, ctx: BindContext<'_>) -> Option<Vec<Datum>> {
-        self.values_with(text, &ctx.statement.eval.params, |site, values| {
-            let bound = ctx.statement.eval.interruptible(|| Ok::<_, Error>(site.bind(text, ctx, values)));
+        self.values_with(text, &ctx.eval.params, |site, values| {
+            let bound = ctx.eval.interruptible(|| Ok::<_, Error>(site.bind(text, ctx, values)));
             (bound.ok()?? == site.bound).then_some(())
         })
     }
@@ -144,7 +144,7 @@ impl Substitution {
             template.values.iter().map(|value| position(value).is_some() || has_input(value)).collect();
         let chain = Rc::new(ScopeChain::default());
         let mut names = ExprScope::new(&chain, Clause::Values);
-        let allows_plain = ctx.statement.allows(FastPath::PlainLiterals);
+        let allows_plain = ctx.allows(FastPath::PlainLiterals);
         rows.reserve(count);
         let bound = Binder::new(ctx, 0).nested(|binder| {
             for row in 0..count {
@@ -158,7 +158,7 @@ impl Substitution {
                     let plain = position(value).filter(|_| allows_plain).and_then(
                         |LiteralPosition { element, .. }| {
                             let element = skipped + usize::from(element);
-                            plain_literals::bind(text, template.argument, element, &ctx.statement.eval)
+                            plain_literals::bind(text, template.argument, element, ctx.eval)
                         },
                     );
                     if let Some(literal) = plain {

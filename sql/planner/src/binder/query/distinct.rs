@@ -20,7 +20,7 @@ impl Binder<'_> {
         exprs: &[Expr],
         outputs: &[OutputColumn],
     ) -> Result<bool> {
-        let strict = self.ctx.statement.eval.sql_mode.contains(SqlMode::ONLY_FULL_GROUP_BY);
+        let strict = self.ctx.eval.sql_mode.contains(SqlMode::ONLY_FULL_GROUP_BY);
         let is_exempt = |id: &usize| self.any_value_columns.contains(id) || !plan.schema().contains(*id);
         let strict = strict && !key.expr.columns().iter().all(is_exempt);
         if strict && references_aggregate(&key.expr, plan) {

@@ -198,16 +198,16 @@ impl Binder<'_> {
     ) -> Result<(String, Arc<TableInfo>)> {
         let db = match &name.schema {
             Some(schema) => schema.as_str(),
-            None => self.ctx.statement.current_database()?,
+            None => self.ctx.current_database()?,
         };
-        let infoschema = &self.ctx.statement.schema;
+        let infoschema = self.ctx.schema;
         let in_view = !self.views.is_empty();
         let table =
             if in_view { infoschema.permanent(db, &name.name) } else { infoschema.table(db, &name.name) };
         let is_checked = !in_view && table.is_none_or(|table| needs_privileges(db, table));
         let one_of = if is_checked { one_of } else { &[] };
         if let Some(first) = one_of.first() {
-            let access = self.ctx.statement.environment.security_context();
+            let access = self.ctx.environment.security_context();
             let check = |required: &Privileges| access.check_table(*required, db, &name.name);
             if !one_of.iter().any(|required| check(required).is_ok()) {
                 check(first)?;
@@ -252,8 +252,8 @@ impl Binder<'_> {
             hints: Vec::new(),
             limit: None,
             join_method: None,
-            stats: self.ctx.statement.table_statistics(table),
-            eval: Arc::clone(&self.ctx.statement.eval),
+            stats: self.ctx.statistics.table_statistics(table),
+            eval: Arc::clone(self.ctx.eval),
             reference: self.uses.add(db, table),
         }
     }

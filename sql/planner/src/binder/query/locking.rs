@@ -14,7 +14,7 @@
 
 use crate::binder::Binder;
 use crate::binder::scope::names_equal;
-use crate::context::StatementTxn;
+use crate::context::BindContext;
 use crate::plan::exprs::children_mut;
 use crate::plan::logical::{LockClause, LockWaitPolicy, LogicalPlan, LogicalScan};
 use rutile_catalog::model::{TableInfo, TableKind};
@@ -29,9 +29,9 @@ pub(crate) struct LockableTable {
 }
 
 /// Returns the lock on the tables that a statement only reads.
-pub(crate) fn implicit_lock(statement: &ast::Statement, txn: &StatementTxn) -> Option<LockClause> {
+pub(crate) fn implicit_lock(statement: &ast::Statement, ctx: BindContext<'_>) -> Option<LockClause> {
     let own = match statement {
-        ast::Statement::Query(_) => txn.locks_reads().then_some(LockClause::SHARED),
+        ast::Statement::Query(_) => ctx.locks_reads.then_some(LockClause::SHARED),
         ast::Statement::Insert(insert) if matches!(insert.source, ast::InsertSource::Query(_)) => {
             Some(LockClause::SOURCE)
         }
@@ -40,7 +40,7 @@ pub(crate) fn implicit_lock(statement: &ast::Statement, txn: &StatementTxn) -> O
         }
         _ => Some(LockClause::SHARED),
     };
-    own.zip(txn.implicit_lock_max()).map(|(own, max)| if max.source { max } else { own })
+    own.zip(ctx.implicit_lock_max).map(|(own, max)| if max.source { max } else { own })
 }
 
 impl Binder<'_> {

@@ -56,7 +56,7 @@ impl Binder<'_> {
         if self.depth >= QUERY_DEPTH_MAX {
             return Err(Error::TooDeep);
         }
-        self.ctx.statement.check_cancelled()?;
+        self.ctx.check_cancelled()?;
         // The session handles INTO, which is valid only on the outermost query.
         if query.into.is_some() && (self.depth > 0 || outer.is_some()) {
             return Err(Error::MisplacedInto);
@@ -429,7 +429,7 @@ impl Binder<'_> {
         let count = Some(self.bind_limit_number(&limit.count, false)?);
         let offset = limit.offset.as_ref().map(|offset| self.bind_limit_number(offset, true)).transpose()?;
         let counts_skipped = offset.is_some() && self.depth == 1 && !self.is_dml;
-        let peek = |number: &Option<Expr>| self.ctx.statement.eval.peek(number.as_ref()?)?.as_u64();
+        let peek = |number: &Option<Expr>| self.ctx.eval.peek(number.as_ref()?)?.as_u64();
         Ok(LimitClause { peeked: (peek(&offset), peek(&count)), offset, count, counts_skipped })
     }
 }

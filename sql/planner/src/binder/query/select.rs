@@ -61,7 +61,7 @@ impl Binder<'_> {
         self.purpose = saved_purpose;
         let tables = std::mem::replace(&mut self.lockable, saved_tables);
         let from = from?;
-        let warnings = &self.ctx.statement.eval.warnings;
+        let warnings = &self.ctx.eval.warnings;
         let mut plan = crate::binder::hints::apply(
             from.plan,
             &select.hints,
@@ -117,7 +117,7 @@ impl Binder<'_> {
 
     /// With `sql_auto_is_null`, turns `auto_increment_column IS NULL` into a search for the last generated value.
     fn apply_auto_is_null(&self, source: &ast::Expr, bound: Expr, chain: &Rc<ScopeChain>) -> Result<Expr> {
-        if self.ctx.statement.settings.plan.auto_is_null
+        if self.ctx.settings.auto_is_null
             && let ast::Expr::IsNull { expr, negated: false } = source
             && let ast::Expr::Column(name) = &**expr
             && let Ok(column) = chain.resolve(name, Clause::Where)
@@ -549,7 +549,7 @@ impl Binder<'_> {
             crate::plan::exprs::for_all_exprs_mut(&mut apply.plan, &mut |expr| replace(expr));
         }
 
-        let strict = self.ctx.statement.eval.sql_mode.contains(SqlMode::ONLY_FULL_GROUP_BY);
+        let strict = self.ctx.eval.sql_mode.contains(SqlMode::ONLY_FULL_GROUP_BY);
         let determined = strict.then(|| self.determined_columns(&plan, &group));
         let input = plan.schema().clone();
         let mut calls = aggregates.calls;

@@ -169,7 +169,7 @@ impl Binder<'_> {
         if let Some(existing) = window_calls.into_iter().find(|other| is_same_call(&other.function, &call)) {
             return Ok(column_expr(&existing.output));
         }
-        let ty = window::resolve(&self.ctx.statement.eval, call.clone())?.field_type;
+        let ty = window::resolve(self.ctx.eval, call.clone())?.field_type;
         let output = self.output("", ty);
         self.describe_aggregate(&output, &call.name, &call.args);
         self.describe_as_expression(&output);
@@ -212,7 +212,7 @@ impl Binder<'_> {
         };
         let function =
             FunctionCall { name: "row_number".to_owned(), args: Vec::new(), distinct: false, frame };
-        let ty = window::resolve(&self.ctx.statement.eval, function.clone())?.field_type;
+        let ty = window::resolve(self.ctx.eval, function.clone())?.field_type;
         let calls = vec![BoundWindowCall { function, output: self.output("", ty) }];
         let partition_by = plan.schema().columns.iter().map(column_expr).collect();
         let schema = plan.schema().clone();
@@ -365,7 +365,7 @@ impl Binder<'_> {
                 if value.any(&mut |part| part.is_subquery() || matches!(part, ast::Expr::Column(_))) {
                     return Err(Error::NonConstantFrameBound { window: window() });
                 }
-                let amount = self.bind_expr(value, names)?.fold(&self.ctx.statement.eval, false);
+                let amount = self.bind_expr(value, names)?.fold(self.ctx.eval, false);
                 if matches!(&amount, Expr::Literal { value, .. } if is_negative(value)) {
                     return Err(Error::IllegalFrame { window: window() });
                 }
