@@ -15,8 +15,8 @@ use rutile_catalog::meta;
 use rutile_catalog::model::{CatalogChange, InfoSchema, TableInfo, TableKind};
 use rutile_catalog::table::{index, row};
 use rutile_error::Result;
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::BackupObjects;
-use rutile_planner::context::StatementContext;
 
 /// The span ID of the catalog.
 pub const CATALOG: &str = "6d";

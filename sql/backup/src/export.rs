@@ -26,8 +26,8 @@ use super::{BackupSummary, RESUME_TTL_S, ServiceSafePoint, check_stores, format_
 use rutile_catalog::change_cursor::ChangeCursor;
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::Priority;
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{Backup, BackupKind};
-use rutile_planner::context::StatementContext;
 
 const PENDING: &str = "pending";
 /// Size at which a data file is closed.

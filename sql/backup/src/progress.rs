@@ -7,8 +7,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use rutile_catalog::meta::task::BackgroundTask;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::BackupOptions;
-use rutile_planner::context::StatementContext;
 
 const TICK: Duration = Duration::from_millis(500);
 

@@ -31,8 +31,8 @@ use rutile_catalog::{Catalog, meta};
 use rutile_ddl::definition::create_table::check_table_name;
 use rutile_ddl::logging;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{Backup, BackupObjects, ObjectName};
-use rutile_planner::context::StatementContext;
 
 /// Smaller blocks are written by transactions instead of being ingested.
 const FILE_BYTES_MIN: u64 = 32 << 10;

@@ -15,8 +15,8 @@ use rutile_catalog::model::{
 use rutile_catalog::service::active_changes::ChangeGuard;
 use rutile_catalog::service::{Catalog, publishing_changes};
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{ColumnDef, ColumnOption, CreateTable, TableConstraint};
-use rutile_planner::context::StatementContext;
 use rutile_planner::plan::OutputColumn;
 
 use super::definition::{create_table, partition};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use rutile_catalog::model::{CatalogChange, DatabaseId, DatabaseInfo, TableId};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_expr::types::Collation;
 use rutile_parser::ast::{AlterDatabase, CreateDatabase, DatabaseOptions, DropDatabase};
-use rutile_planner::context::StatementContext;
 
 use super::definition::foreign_key;
 use super::{job, note, program, types, writable_database};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use rutile_catalog::model::{CatalogChange, InfoSchema, TableId, TableInfo, TableKind};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables;
 use rutile_parser::ast::{DropTable, ObjectName};
-use rutile_planner::context::StatementContext;
 
 use super::definition::foreign_key;
 use super::{ResolvedTable, access_denied, database_name, find_table, job, mysql_tables, note, temporary};

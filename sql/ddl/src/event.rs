@@ -7,12 +7,12 @@ use rutile_catalog::model::event::{EventInfo, EventStatus, Schedule};
 use rutile_catalog::model::program::ProgramDetail;
 use rutile_catalog::model::{CatalogChange, DatabaseId, InfoSchema, ProgramKey, ProgramKind, StoredProgram};
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_expr::func::time::unit::Interval;
 use rutile_expr::types::time::zone::UNIX_SECONDS_MAX;
 use rutile_expr::{Collation, Datum, Expr, FieldType, registry};
 use rutile_parser::ast::{self, AlterEvent, CreateEvent, EventSchedule, IntervalUnit, ObjectName};
 use rutile_planner::binder::bind_constant;
-use rutile_planner::context::StatementContext;
 
 use super::program::{check_may_change, check_name, check_variable_types, new_program};
 use super::{database_name, logging, note, writable_database};

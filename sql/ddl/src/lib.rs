@@ -46,8 +46,8 @@ use self::definition::table_options;
 use rutile_catalog::model::{CatalogChange, DatabaseEntry, DatabaseId, InfoSchema, TableInfo, TableKind};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{CreateTable, ObjectName, ProgramKind, Statement};
-use rutile_planner::context::StatementContext;
 
 /// A table and its database.
 type ResolvedTable = (DatabaseId, Arc<TableInfo>);

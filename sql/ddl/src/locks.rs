@@ -8,11 +8,11 @@ use rutile_catalog::metadata_lock::{LockKey, LockMode, LockRequest, LockSet, Loc
 use rutile_catalog::model::{ColumnInfo, InfoSchema, ProgramKind, TableInfo, TableKind};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{
     BackupAction, ColumnOption, CreateTable, MaintenanceOp, ObjectName, Statement, TableConstraint,
     ViewAction,
 };
-use rutile_planner::context::StatementContext;
 use tokio::time::{Instant, timeout_at};
 
 use super::{mysql_tables, trigger};

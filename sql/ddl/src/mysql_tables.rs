@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use rutile_catalog::model::{TableInfo, TableKind};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{CreateTable, ObjectName, Statement, TableLockType, TableOption};
-use rutile_planner::context::StatementContext;
 
 pub const DATABASE: &str = "mysql";
 

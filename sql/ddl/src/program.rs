@@ -9,11 +9,11 @@ use rutile_catalog::model::{
 };
 use rutile_catalog::service::{Catalog, now_ms};
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{
     AccountRef, Characteristics, CreateRoutine, DataType, Function, Instruction, ObjectName, Operation,
     Parameter, Program, SetItem, Statement, VariableKind,
 };
-use rutile_planner::context::StatementContext;
 
 use super::{database_name, job, note, types, view, writable_database};
 

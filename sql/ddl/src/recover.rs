@@ -10,8 +10,8 @@ use rutile_catalog::gc;
 use rutile_catalog::meta::DroppedDefinition;
 use rutile_catalog::model::{CatalogChange, TableInfo};
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::RecoverTable;
-use rutile_planner::context::StatementContext;
 
 use super::definition::create_table;
 use super::{database_name, job, trigger, writable_database};

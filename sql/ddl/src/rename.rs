@@ -5,8 +5,8 @@ use std::sync::Arc;
 use rutile_catalog::model::{CatalogChange, InfoSchema, TableId, TableInfo, TableKind};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::ObjectName;
-use rutile_planner::context::StatementContext;
 
 use super::definition::create_table;
 use super::definition::foreign_key;

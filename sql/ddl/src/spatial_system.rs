@@ -5,10 +5,10 @@ use std::ops::RangeInclusive;
 use rutile_catalog::model::{CatalogChange, InfoSchema, TableInfo};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_expr::context::WarningLevel;
 use rutile_expr::types::geometry::{SpatialSystems, Srs, SrsDefinition, sql_error};
 use rutile_parser::ast::{SrsAction, SrsStatement};
-use rutile_planner::context::StatementContext;
 
 use super::logging;
 

@@ -7,8 +7,8 @@ use rutile_catalog::model::{ColumnInfo, TableId, TableInfo};
 use rutile_catalog::service::now_ms;
 use rutile_catalog::temporary::TemporaryTable;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{AlterAction, CreateTable, ObjectName, TableConstraint};
-use rutile_planner::context::StatementContext;
 
 use super::alter::algorithm::DdlAlgorithm;
 use super::alter::{algorithm, auto_increment, columns};

@@ -32,11 +32,11 @@ use rutile_catalog::model::TableInfo;
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::Error;
 use rutile_error::Result;
-use rutile_planner::context::Effects;
+use rutile_executor::context::Effects;
+use rutile_executor::context::ExecutionSettings;
+use rutile_executor::context::StatementContext;
+use rutile_executor::context::StatementTxn;
 use rutile_planner::context::Environment;
-use rutile_planner::context::ExecutionSettings;
-use rutile_planner::context::StatementContext;
-use rutile_planner::context::StatementTxn;
 use rutile_planner::context::VariableScope;
 
 struct NoCluster;

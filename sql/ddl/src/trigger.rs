@@ -7,8 +7,8 @@ use rutile_catalog::model::program::{ProgramDetail, TriggerInfo};
 use rutile_catalog::model::{CatalogChange, DatabaseId, InfoSchema, StoredProgram, TableInfo, TableKind};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{CreateTrigger, ObjectName, VariableKind};
-use rutile_planner::context::StatementContext;
 
 use super::{database_name, find_table, job, note, program};
 

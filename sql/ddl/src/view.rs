@@ -13,13 +13,13 @@ use rutile_catalog::model::{
 };
 use rutile_catalog::service::{Catalog, now_ms};
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{
     CreateView, DropTable, Expr, Ident, ObjectName, ObjectReference, Query, Select, SelectItem, SetExpr,
     TableFactor, TableRef, ViewAction,
 };
 use rutile_planner::binder;
 use rutile_planner::binder::ViewQuery;
-use rutile_planner::context::StatementContext;
 use rutile_planner::plan::schema::OutputColumn;
 
 use super::definition::create_table;

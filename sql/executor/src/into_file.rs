@@ -11,9 +11,9 @@ use tokio::fs::{File, OpenOptions};
 use tokio::io::{AsyncWriteExt, BufWriter};
 
 use crate::confinement;
+use crate::context::{ResultRows, StatementContext};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::LoadFormat;
-use rutile_planner::context::{ResultRows, StatementContext};
 use rutile_planner::plan::SchemaRef;
 
 /// Characters that have a special meaning after the escape character.

@@ -6,6 +6,7 @@
 //! operators; the others are implemented here. A point get builds no operator tree. Dropping a stream cancels
 //! everything below it.
 //!
+//! - `context`: the state of one execution of a statement, with its transaction.
 //! - `operator`: query operators (scans, locking reads, joins, aggregation, sorting).
 //! - `dml`: INSERT, REPLACE, UPDATE, DELETE and LOAD DATA.
 //! - `writer`: writes rows and index entries, and enforces unique and foreign keys.
@@ -17,6 +18,7 @@
 
 pub mod bulk;
 pub mod confinement;
+pub mod context;
 pub mod dml;
 pub mod into_file;
 pub mod operator;
@@ -36,9 +38,9 @@ use self::operator::limit;
 use self::operator::prepare;
 use self::operator::scan::point_get;
 use self::operator::small_input::{self, Buffered};
+use crate::context::{Output, ResultRows, StatementContext};
 use futures::future::BoxFuture;
 use rutile_error::Result;
-use rutile_planner::context::{Output, ResultRows, StatementContext};
 use rutile_planner::plan::physical::PhysicalNode;
 use rutile_planner::plan::{Plan, PlanBody};
 

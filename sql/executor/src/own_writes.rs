@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use crate::context::StatementContext;
 use bytes::Bytes;
 use rutile_catalog::model::{IndexInfo, TableInfo};
 use rutile_catalog::table::index::{self, IndexEntry};
@@ -16,7 +17,6 @@ use rutile_catalog::table::index_kind;
 use rutile_catalog::table::row;
 use rutile_client::{KeyRange, Snapshot, Transaction};
 use rutile_error::Result;
-use rutile_planner::context::StatementContext;
 use rutile_planner::plan::Plan;
 
 /// Returns the transaction if a query needs [`reconcile_indexes`] before it reads.

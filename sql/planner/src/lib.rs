@@ -4,8 +4,8 @@
 //! 2. [`optimizer`] applies rewrite rules, chooses access paths and the join order, and pushes operators down
 //!    to the coprocessor. It does no I/O.
 //!
-//! [`plan`] defines the logical and physical plans. [`context`] defines the statement context, which the
-//! session creates and which the binder and the executor read.
+//! [`plan`] defines the logical and physical plans. [`context`] defines what the planner reads of a statement
+//! and its session.
 
 pub mod binder;
 pub mod context;

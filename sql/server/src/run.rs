@@ -20,8 +20,8 @@ use rutile_engine::session::{OkInfo, QueryResult, ResultSet, StatementRequest};
 use rutile_engine::session::{ProcedureResult, ResultSink};
 use rutile_engine::variables::SessionSettings;
 use rutile_error::{Error, Result};
+use rutile_executor::context::{LocalFileRequest, LocalFiles, ResultRows, StatementContext};
 use rutile_parser::ast::Statement;
-use rutile_planner::context::{LocalFileRequest, LocalFiles, ResultRows, StatementContext};
 use rutile_planner::plan::{Schema, SchemaRef};
 
 type ConnResult<T> = std::result::Result<T, ConnectionError>;

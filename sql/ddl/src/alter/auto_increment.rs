@@ -13,8 +13,8 @@ use rutile_catalog::model::{CatalogChange, TableInfo};
 use rutile_catalog::service::Catalog;
 use rutile_catalog::table::{index, row};
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{AlterAction, TableOption};
-use rutile_planner::context::StatementContext;
 
 use super::partitions::lookup_table;
 use crate::locks;

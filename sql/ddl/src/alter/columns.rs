@@ -10,10 +10,10 @@ use rutile_expr::types::{FieldType, MysqlType};
 use rutile_catalog::model::{ColumnDefault, ColumnId, ColumnInfo, HandleKind, TableInfo};
 use rutile_catalog::table::constraint::{self, ColumnSlot};
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{
     AlterAction, ColumnDef, ColumnPosition, IndexColumn, IndexDef, IndexKeyPart, IndexOptions, KeyKind,
 };
-use rutile_planner::context::StatementContext;
 
 use super::AlteredTable;
 use super::algorithm::DdlAlgorithm;

@@ -4,8 +4,8 @@
 //! again after waiting for another schema change, so concurrent statements add or drop an object once.
 
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{AlterAction, IndexDef, TableConstraint};
-use rutile_planner::context::StatementContext;
 
 use super::AlteredTable;
 use crate::definition::index::PRIMARY;

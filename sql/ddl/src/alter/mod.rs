@@ -22,11 +22,11 @@ use rutile_catalog::model::{
 };
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{
     AlterAction, AlterTable, ColumnPosition, CreateIndex, DropIndex, IndexDef, KeyKind, ObjectName,
     TableConstraint, TableOption,
 };
-use rutile_planner::context::StatementContext;
 
 use self::algorithm::DdlAlgorithm;
 use self::conditions::Conditions;

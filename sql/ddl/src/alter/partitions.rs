@@ -20,9 +20,9 @@ use rutile_catalog::service::{Catalog, IdAllocator};
 use rutile_catalog::table::index::restored_parts;
 use rutile_catalog::table::row;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{ObjectName, PartitionAction, PartitionDef, PartitionNames};
 use rutile_planner::binder::bind_router;
-use rutile_planner::context::StatementContext;
 
 use super::algorithm::DdlAlgorithm;
 use super::{AlteredTable, auto_increment, base_table};

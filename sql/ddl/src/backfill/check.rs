@@ -15,7 +15,7 @@ use rutile_catalog::model::{IndexInfo, TableInfo};
 use rutile_catalog::statistics::sample;
 use rutile_catalog::table::{Handle, index, index_kind, row};
 use rutile_error::{Error, Result};
-use rutile_planner::context::StatementContext;
+use rutile_executor::context::StatementContext;
 
 /// Number of keys checked concurrently.
 const CHECK_CONCURRENCY: usize = 16;

@@ -43,7 +43,7 @@ use rutile_executor::bulk::ingest;
 use rutile_executor::bulk::ingest::IngestOutcome;
 use rutile_executor::bulk::sort::{Chunk, MergeIterator, SortedSource};
 use rutile_executor::bulk::{MEMORY_BYTES_MAX, Priority, run_in_background, spill};
-use rutile_planner::context::StatementContext;
+use rutile_executor::context::StatementContext;
 
 /// Tables with fewer rows are backfilled with transactions.
 const ROWS_MIN: usize = 2048;

@@ -19,7 +19,7 @@ use rutile_catalog::table::index::IndexEntry;
 use rutile_catalog::table::index_kind;
 use rutile_catalog::table::row;
 use rutile_error::{Error, Result};
-use rutile_planner::context::StatementContext;
+use rutile_executor::context::StatementContext;
 
 /// Rows per transaction.
 const BATCH_ROWS: usize = 256;

@@ -9,10 +9,10 @@ use rutile_catalog::model::{
 };
 use rutile_catalog::service::now_ms;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{
     CreateTable, IndexColumn, IndexDef, IndexKeyPart, IndexOptions, KeyKind, TableConstraint,
 };
-use rutile_planner::context::StatementContext;
 
 use super::column::{self, BuiltColumn};
 use super::foreign_key::{self, ForeignKeyContext, ForeignKeyDef};

@@ -15,9 +15,9 @@ use rutile_catalog::model::{
 };
 use rutile_catalog::table::foreign_key::constraint_name;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast;
 use rutile_parser::ast::{IndexColumn, IndexDef, IndexKeyPart, IndexOptions, KeyKind, Reference};
-use rutile_planner::context::StatementContext;
 
 /// A foreign key as declared on a column or as a table constraint.
 #[derive(Clone)]

@@ -7,10 +7,11 @@ use rutile_expr::types::Datum;
 
 use rutile_catalog::model::TableInfo;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{
     AlterAction, ColumnDef, ColumnOption, CreateTable, DataType, KeyKind, TableConstraint, TypeName,
 };
-use rutile_planner::context::{StatementContext, VariableScope};
+use rutile_planner::context::VariableScope;
 
 const NAME: &str = TableInfo::GENERATED_KEY_COLUMN;
 

@@ -9,8 +9,8 @@ use rutile_catalog::model::{
     ColumnInfo, HandleKind, IndexColumnInfo, IndexId, IndexInfo, IndexKind, SchemaState, TableInfo,
 };
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{IndexDef, IndexKeyPart, KeyKind};
-use rutile_planner::context::StatementContext;
 
 pub const KEYS_MAX: usize = 64;
 const KEY_PARTS_MAX: usize = 16;

@@ -8,10 +8,10 @@ use rutile_catalog::model::{
 };
 use rutile_catalog::table::index_kind::spatial;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_expr::context::WarningLevel;
 use rutile_expr::types::MysqlType;
 use rutile_parser::ast::{IndexDef, IndexKeyPart, KeyKind};
-use rutile_planner::context::StatementContext;
 
 /// The values that MariaDB allows for the `M` option.
 const VECTOR_M_RANGE: std::ops::RangeInclusive<u64> = 3..=200;

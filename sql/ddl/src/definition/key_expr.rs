@@ -10,10 +10,10 @@ use super::expression::{self, ExprOwner};
 use super::index::FUNCTIONAL;
 use rutile_catalog::model::{ColumnDefault, ColumnId, ColumnInfo, GeneratedColumn, IndexInfo, SchemaState};
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast;
 use rutile_parser::ast::{IndexDef, IndexKeyPart, KeyKind};
 use rutile_planner::binder::bind_over_columns;
-use rutile_planner::context::StatementContext;
 
 /// Maximum length of a utf8mb4 VARCHAR in characters. Longer strings are TEXT.
 const CHARS_MAX: u32 = 16_383;

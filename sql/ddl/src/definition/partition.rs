@@ -13,9 +13,9 @@ use rutile_catalog::model::partition::{
 };
 use rutile_catalog::model::{ColumnId, TableInfo};
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast;
 use rutile_planner::binder::{BindContext, bind_constant, bind_router, partition_key};
-use rutile_planner::context::StatementContext;
 
 use super::expression;
 use crate::alter::AlteredTable;

@@ -5,8 +5,9 @@ use rutile_expr::context::WarningLevel;
 
 use rutile_catalog::model::{AUTO_ID_CACHE, engine};
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{CreateTable, TableOption};
-use rutile_planner::context::{StatementContext, VariableScope};
+use rutile_planner::context::VariableScope;
 
 /// The parsed options of a table.
 #[derive(Debug, Default)]

@@ -18,9 +18,8 @@ use rutile_catalog::short_uuid::TimestampUuids;
 use rutile_catalog::statistics::Statistics;
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::{Error, Result};
-use rutile_planner::context::{
-    Effects, Environment, ExecutionSettings, PlanSettings, StatementContext, StatementTxn, VariableScope,
-};
+use rutile_executor::context::{Effects, ExecutionSettings, StatementContext, StatementTxn};
+use rutile_planner::context::{Environment, PlanSettings, VariableScope};
 
 /// The server resources that jobs use.
 #[derive(Clone)]

@@ -34,8 +34,8 @@ use rutile_catalog::model::{CatalogChange, InfoSchema, SchemaState, TableId, Tab
 use rutile_catalog::service::{IdAllocator, now_ms};
 use rutile_catalog::table::row;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{AlterAction, JobAction};
-use rutile_planner::context::StatementContext;
 
 use super::alter::AlteredTable;
 use super::{locks, logging};

@@ -21,8 +21,8 @@ use rutile_catalog::model::job::{ControlRequest, DdlJob, JobError, JobState};
 use rutile_catalog::model::{CatalogChange, SchemaState, TableInfo};
 use rutile_catalog::service::now_ms;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::AlterAction;
-use rutile_planner::context::StatementContext;
 
 /// Polling interval for cancel requests.
 const TICK: Duration = Duration::from_millis(250);

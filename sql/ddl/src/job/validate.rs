@@ -7,7 +7,7 @@ use rutile_catalog::model::{InfoSchema, TableId};
 use rutile_catalog::table::foreign_key::{Parent, ParentKey, missing_parent_error};
 use rutile_catalog::table::{Row, row};
 use rutile_error::{Error, Result};
-use rutile_planner::context::StatementContext;
+use rutile_executor::context::StatementContext;
 
 /// Checks that every row has its parents, and returns the number of rows.
 ///

@@ -21,11 +21,12 @@ use rutile_catalog::model::{
     CatalogChange, IndexInfo, IndexKind, InfoSchema, LoggedStatement, TableInfo, TableKind,
 };
 use rutile_error::Result;
+use rutile_executor::context::StatementContext;
 use rutile_expr::types::{Charset, Collation};
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::quote_name;
 use rutile_parser::lexer::Tok;
-use rutile_planner::context::{StatementContext, VariableScope};
+use rutile_planner::context::VariableScope;
 
 use self::text::StatementText;
 use super::definition::generated_key;

@@ -23,8 +23,9 @@ use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
 use rutile_catalog::table::index_kind;
 use rutile_catalog::table::{Handle, Row, index, row};
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_planner::binder::{bind_defaults, bind_rules};
-use rutile_planner::context::{RowRules, StatementContext};
+use rutile_planner::context::RowRules;
 
 use super::alter::algorithm::DdlAlgorithm;
 use super::job::progress::ProgressTracker;

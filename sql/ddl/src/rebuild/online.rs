@@ -30,7 +30,7 @@ use rutile_error::{Error, Result};
 use rutile_executor::bulk::ingest::SstIngester;
 use rutile_executor::bulk::run_in_background;
 use rutile_executor::bulk::sort::{Chunk, ChunkBuilder};
-use rutile_planner::context::StatementContext;
+use rutile_executor::context::StatementContext;
 
 use super::{BATCH_BYTES, Copier, CopyResult, EncodedPair};
 use crate::backfill;

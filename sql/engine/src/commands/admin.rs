@@ -15,9 +15,9 @@ use rutile_catalog::meta::task::BackgroundTask;
 use rutile_catalog::model::TableKind;
 use rutile_ddl::job::control;
 use rutile_error::{Error, Result};
+use rutile_executor::context::{Output, ResultRows, StatementContext};
 use rutile_executor::system_tables::{batch, string, uint};
 use rutile_parser::ast::{Admin, Backup, BackupAction, Kill, ObjectName};
-use rutile_planner::context::{Output, ResultRows, StatementContext};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
 
 const NOTE_CHARS_MAX: usize = 500;

@@ -11,9 +11,9 @@ use rutile_catalog::model::{ColumnId, TableInfo, TableKind};
 use rutile_catalog::statistics::build::HistogramRequests;
 use rutile_catalog::statistics::worker;
 use rutile_error::Result;
+use rutile_executor::context::{Output, ResultRows, StatementContext};
 use rutile_executor::system_tables::{batch, string};
 use rutile_parser::ast::{Analyze, HistogramClause, ObjectName};
-use rutile_planner::context::{Output, ResultRows, StatementContext};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
 
 /// Number of tables that one statement analyzes at a time, so that scanning overlaps with sorting.

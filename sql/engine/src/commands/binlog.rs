@@ -2,10 +2,10 @@
 
 use rutile_binlog::Event;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{cluster, string, uint};
 use rutile_expr::types::Datum;
 use rutile_parser::ast::{BinlogStatement, Show, ShowTarget};
-use rutile_planner::context::StatementContext;
 
 use super::Caller;
 use super::stale_read;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use rutile_auth::{AccountName, GlobalPrivilege as Global, Privileges};
 use rutile_catalog::service::liveness;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{self, Statement};
-use rutile_planner::context::StatementContext;
 
 use super::table_locks;
 use super::{Caller, OkInfo, QueryResult};

@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering;
 
 use rutile_ddl::mysql_tables;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_monitor::status::command_counter;
 use rutile_monitor::{audit, secrets};
 use rutile_parser::ast::{self, Statement};
-use rutile_planner::context::StatementContext;
 
 use super::program::{call, diagnostics};
 use super::{

@@ -8,12 +8,12 @@ use rutile_auth::{AccountName, SecurityContext};
 use rutile_base::MemoryTracker;
 use rutile_catalog::peers::PeerRequest;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_executor::operator::explain;
 use rutile_expr::EvalContext;
 use rutile_expr::types::Datum;
 use rutile_parser::ast;
 use rutile_planner::binder::explain_format;
-use rutile_planner::context::StatementContext;
 use rutile_planner::plan::{ExplainPlan, Format, Plan, Schema};
 use serde::{Deserialize, Serialize};
 

@@ -3,10 +3,10 @@
 use rutile_auth::GlobalPrivilege as Global;
 use rutile_catalog::metadata_lock::LockRequest;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_expr::context::WarningLevel;
 use rutile_expr::types::Datum;
 use rutile_parser::ast::VarScope;
-use rutile_planner::context::StatementContext;
 
 use super::Caller;
 use super::set;

@@ -21,11 +21,11 @@ use rutile_catalog::table::index_kind::{self, EntryBuffer};
 use rutile_catalog::table::row;
 use rutile_client::ScanOptions;
 use rutile_error::{Error, Result};
+use rutile_executor::context::{Output, ResultRows, StatementContext};
 use rutile_executor::system_tables::{batch, string};
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::{AlterTable, MaintenanceOp, ObjectName, PartitionNames, quote_name};
 use rutile_parser::parse_one;
-use rutile_planner::context::{Output, ResultRows, StatementContext};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
 
 /// Runs a table maintenance statement.

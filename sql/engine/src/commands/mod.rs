@@ -28,9 +28,9 @@ mod xa;
 use std::sync::Arc;
 
 use rutile_error::{Error, Result};
+use rutile_executor::context::{Output, StatementContext};
 use rutile_expr::types::{Datum, FieldType};
 use rutile_parser::ast::{self, ShowTarget, Statement};
-use rutile_planner::context::{Output, StatementContext};
 
 use self::created_names::CreatedNames;
 use self::handler::OpenHandlers;

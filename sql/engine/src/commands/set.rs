@@ -20,11 +20,11 @@ use crate::variables::{
 };
 use rutile_ddl::stopwords;
 use rutile_error::{Error, Result};
+use rutile_executor::context::{IsolationLevel, StatementContext};
 use rutile_parser::ast;
 use rutile_parser::ast::SetVar;
 use rutile_parser::ast::{Expr, Literal, SetItem, SetTransaction, VarScope};
 use rutile_parser::grammar::warnings;
-use rutile_planner::context::{IsolationLevel, StatementContext};
 
 /// Sets the variables that SET NAMES changes.
 pub(crate) fn set_names(variables: &mut SessionVariables, collation: Collation) {

@@ -5,8 +5,8 @@ use rutile_expr::types::Datum;
 
 use super::Caller;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{Expr, Function};
-use rutile_planner::context::StatementContext;
 
 /// Returns error 8135, which TiDB uses for an invalid `AS OF` timestamp.
 fn invalid_as_of(reason: impl std::fmt::Display) -> Error {

@@ -16,10 +16,10 @@ use rutile_catalog::model::{InfoSchema, TableInfo, TableKind};
 use rutile_catalog::service::liveness::StatementFence;
 use rutile_ddl::locks::{self, Batch, OnDeadlock};
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{
     AlterAction, FlushTarget, Ident, ObjectName, Query, SetExpr, Statement, TableConstraint, TableLockType,
 };
-use rutile_planner::context::StatementContext;
 
 /// Takes the metadata locks of a statement that has no plan. Returns its context, which holds them and has the schema
 /// from after the wait, and the fence that keeps the statement from changing the catalog once they are lost.

@@ -9,8 +9,8 @@ use crate::runner::Frame;
 use crate::runner::state::SessionChanges;
 use crate::transaction::{OpenTransaction, TransactionActivity, TransactionState};
 use crate::variables::{TrackTransaction, lookup};
+use rutile_executor::context::IsolationLevel;
 use rutile_parser::ast::{Begin, SetItem, Statement, VarScope, Xid};
-use rutile_planner::context::IsolationLevel;
 
 /// The variables that SET NAMES and SET CHARACTER SET report.
 const CHARSET_VARIABLES: [&str; 3] =

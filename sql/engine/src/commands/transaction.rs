@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering;
 
 use rutile_error::{Error, Result};
+use rutile_executor::context::{IsolationLevel, StatementContext};
 use rutile_expr::context::WarningLevel;
 use rutile_parser::ast::{Begin, EndTransaction};
-use rutile_planner::context::{IsolationLevel, StatementContext};
 
 use super::Caller;
 use super::stale_read;

@@ -16,8 +16,8 @@ use rutile_catalog::meta::binlog::mark_unlogged;
 use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_catalog::system_schema::text;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{Xa, XaStartOption, Xid};
-use rutile_planner::context::StatementContext;
 
 /// The error for a statement that needs a branch when the session has none.
 const NO_BRANCH: Error = Error::XaWrongState { state: "NON-EXISTING" };

@@ -24,10 +24,10 @@ use tokio_util::sync::CancellationToken;
 use super::logins::{PendingLogin, source_of};
 use super::memory_backstop::StatementMemory;
 use rutile_catalog::service::liveness::LeasedLocks;
+use rutile_executor::context::{ProcessInfo, RowLockInfo, TransactionInfo};
+use rutile_executor::context::{SessionInfo, StatementContext, StatementTxn, TransactionProperties};
 use rutile_monitor::secrets;
 use rutile_monitor::status::StatusCounters;
-use rutile_planner::context::{ProcessInfo, RowLockInfo, TransactionInfo};
-use rutile_planner::context::{SessionInfo, StatementContext, StatementTxn, TransactionProperties};
 use rutile_planner::plan::Plan;
 
 /// The user name of a connection that has not logged in.

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use rutile_catalog::peers::PeerRequest;
+use rutile_executor::context::SessionInfo;
 use rutile_executor::system_tables::cluster::{
     IoCount, LastDeadlock, ListMetadataLocks, ListProcesses, ListSessions, ListSlowQueries, ListStatements,
     ListTableIo, ListUsers, Truncate,
 };
-use rutile_planner::context::SessionInfo;
 
 use super::Instance;
 use super::kill::KillRequest;

@@ -49,11 +49,11 @@ use rutile_catalog::model::job::JobState;
 use rutile_catalog::statistics::Statistics;
 use rutile_catalog::statistics::worker::AutoAnalyze;
 use rutile_error::{Error, Result};
+use rutile_executor::context::ProcessInfo;
 use rutile_executor::system_tables::cluster::DeadlockReport;
 use rutile_monitor::audit::AuditLog;
 use rutile_monitor::slow_log::SlowLog;
 use rutile_monitor::statements::StatementSummaries;
-use rutile_planner::context::ProcessInfo;
 use rutile_planner::plan::Plan;
 
 /// Server version string: the compatible MySQL version followed by the Rutile version.

@@ -8,10 +8,11 @@ use rutile_auth::AccountName;
 use rutile_catalog::model::binding::plain_digest;
 use rutile_catalog::model::{InfoSchema, TableInfo};
 use rutile_catalog::statistics::{Statistics, StatsSnapshot};
+use rutile_executor::context::StatementContext;
 use rutile_expr::types::geometry::SpatialSystems;
 use rutile_parser::ParseOptions;
 use rutile_planner::binder::generic::TableLookup;
-use rutile_planner::context::{Environment, StatementContext};
+use rutile_planner::context::Environment;
 use rutile_planner::plan::{Plan, RoutineUse};
 
 /// The conditions of one execution.

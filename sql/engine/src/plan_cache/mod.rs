@@ -29,6 +29,7 @@ use self::cached_plan::CachedPlan;
 use self::dependencies::Conditions;
 use crate::variables::SessionSettings;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_executor::operator::scan::point_read::PointRead;
 use rutile_expr::context::Warning;
 use rutile_expr::types::Datum;
@@ -36,7 +37,6 @@ use rutile_monitor::statements::Summary;
 use rutile_parser::ast::{Insert, InsertSource, IntoClause, SetVar, Statement};
 use rutile_parser::text::shape::{ArgumentKind, Shape};
 use rutile_planner::binder::generic::ShapedText;
-use rutile_planner::context::StatementContext;
 use rutile_planner::plan::Plan;
 
 /// Maximum estimated memory of the cache.

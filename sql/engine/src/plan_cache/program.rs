@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rutile_error::Result;
+use rutile_executor::context::StatementContext;
 use rutile_planner::binder::generic::TableLookup;
-use rutile_planner::context::{StatementContext, TableRules};
+use rutile_planner::context::TableRules;
 use rutile_planner::plan::logical::LockClause;
 use rutile_planner::plan::{Plan, TableUse};
 

@@ -21,10 +21,10 @@ use crate::plan_cache::baseline::BaselineStatus;
 use crate::plan_cache::baseline::SharedBaseline;
 use rutile_catalog::model::{TableInfo, TableKind};
 use rutile_error::{Error, Result};
+use rutile_executor::context::{Output, ResultRows, StatementContext, StatementTxn};
 use rutile_monitor::Execution;
 use rutile_parser::Digest;
 use rutile_parser::ast::Statement;
-use rutile_planner::context::{Output, ResultRows, StatementContext, StatementTxn};
 use rutile_planner::plan::explain::{ExplainNode, describe};
 use rutile_planner::plan::{Plan, PlanBody};
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use rutile_error::{Error, Result};
-use rutile_planner::context::IsolationLevel;
+use rutile_executor::context::IsolationLevel;
 
 use super::Runner;
 use crate::instance::Instance;

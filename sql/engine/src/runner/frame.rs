@@ -21,10 +21,10 @@ use crate::variables::{SessionSettings, SessionVariables};
 use rutile_catalog::metadata_lock::LockOwner;
 use rutile_catalog::model::{InfoSchema, StoredProgram, TableId};
 use rutile_catalog::temporary::TemporaryTables;
+use rutile_executor::context::{Effects, ExecutionSettings, Programs, StatementContext, StatementTxn};
 use rutile_expr::types::{Datum, FieldType};
 use rutile_monitor::statements::Summary;
 use rutile_parser::ast::{AssignmentTarget, BodyKind};
-use rutile_planner::context::{Effects, ExecutionSettings, Programs, StatementContext, StatementTxn};
 use rutile_planner::plan::Plan;
 
 /// The environment in which a sequence of statements runs: whose privileges apply, which variables are

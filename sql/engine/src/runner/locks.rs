@@ -10,8 +10,8 @@ use rutile_catalog::metadata_lock::{LockMode, LockRequest, LockSet, LockWait, Ro
 use rutile_catalog::model::{InfoSchema, TableAccess, TableChange, TableInfo};
 use rutile_catalog::schema_use::TouchedTables;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{LockStrength, Locking, ObjectReference, Statement};
-use rutile_planner::context::StatementContext;
 use rutile_planner::plan::{Plan, PlanBody};
 
 use super::{Frame, Runner, Source};

@@ -62,11 +62,11 @@ use rutile_catalog::model::{TableId, TableInfo};
 use rutile_catalog::schema_use::SchemaPin;
 use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{Expr, LoadConflict, SetExpr, SetVar, Statement};
-use rutile_planner::binder::{bind_all_rules, is_aggregate};
-use rutile_planner::context::{
+use rutile_executor::context::{
     IsolationLevel, LocalFiles, Output, ResultRows, StatementContext, StatementTxn,
 };
+use rutile_parser::ast::{Expr, LoadConflict, SetExpr, SetVar, Statement};
+use rutile_planner::binder::{bind_all_rules, is_aggregate};
 use rutile_planner::plan::logical::LockClause;
 use rutile_planner::plan::{Plan, PlanBody, PlanProperties, SchemaRef};
 

@@ -4,10 +4,11 @@
 use std::sync::Arc;
 
 use rutile_client::{ReadFrom, ReadView, Timestamp};
+use rutile_executor::context::IsolationLevel;
 use rutile_executor::operator::scan::point_read::{PointRead, PointRow};
 use rutile_expr::types::Datum;
 use rutile_planner::binder::generic::ShapedText;
-use rutile_planner::context::{FastPath, IsolationLevel};
+use rutile_planner::context::FastPath;
 
 use super::Frame;
 use super::authorize::authorize;

@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use rutile_error::Error;
-use rutile_planner::context::{FastPath, StatementContext};
+use rutile_executor::context::StatementContext;
+use rutile_planner::context::FastPath;
 use rutile_planner::plan::{InsertSource, Plan, PlanBody, PlanProperties};
 
 /// Maximum number of attempts for a statement that conflicts with other transactions.

@@ -2,9 +2,9 @@
 
 use arrow::record_batch::RecordBatch;
 use rutile_error::{Error, Result};
+use rutile_executor::context::{ResultRows, StatementContext};
 use rutile_executor::into_file;
 use rutile_parser::ast::IntoClause;
-use rutile_planner::context::{ResultRows, StatementContext};
 use rutile_planner::plan::SchemaRef;
 
 use super::Frame;

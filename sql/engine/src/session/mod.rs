@@ -24,12 +24,12 @@ use rutile_catalog::model::TableInfo;
 use rutile_catalog::short_uuid::TimestampUuids;
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_expr::context::{Warning, Warnings};
 use rutile_expr::types::Collation;
 use rutile_monitor::Execution;
 use rutile_monitor::status::Counter;
 use rutile_parser::ast::{ObjectName, Statement};
-use rutile_planner::context::StatementContext;
 
 use self::named_locks::SessionLocks;
 pub use crate::commands::explain_connection::serve_explain_requests;

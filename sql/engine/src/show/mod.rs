@@ -14,8 +14,9 @@ pub mod tasks;
 
 use rutile_auth::pattern;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{ObjectName, ProgramKind, ShowFilter, ShowTarget, Statement, VarScope};
-use rutile_planner::context::{StatementContext, VariableScope};
+use rutile_planner::context::VariableScope;
 
 use crate::instance::rsa_key;
 

@@ -8,9 +8,9 @@ use rutile_auth::Privileges;
 use rutile_catalog::display::programs::create;
 use rutile_catalog::model::{ProgramKind, StoredProgram};
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{opt_string, programs, string};
 use rutile_parser::ast::ObjectName;
-use rutile_planner::context::StatementContext;
 
 /// The last columns of every listing, in the notation of [`listing`].
 const CREATION_CONTEXT: &str =

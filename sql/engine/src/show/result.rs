@@ -4,9 +4,9 @@ use rutile_expr::types::{Datum, FieldType, MysqlType};
 
 use rutile_catalog::system_schema::text;
 use rutile_error::Result;
+use rutile_executor::context::{Output, ResultRows};
 use rutile_executor::system_tables::batch;
 use rutile_parser::ast::{ColumnName, Expr, Literal, ShowFilter, ShowTarget, Statement};
-use rutile_planner::context::{Output, ResultRows};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
 
 /// Default length of a text column, in characters.

@@ -7,9 +7,9 @@ use super::result::ShowResult;
 use rutile_auth::{AccountName, Privileges, SecurityContext};
 use rutile_catalog::system_schema::text;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{cluster, opt_string, server, string, uint};
 use rutile_parser::ast::{AccountRef, ShowTarget};
-use rutile_planner::context::StatementContext;
 
 /// Maximum statement length in SHOW PROCESSLIST without FULL, in characters.
 const INFO_LENGTH_MAX: usize = 100;

@@ -7,8 +7,8 @@ use rutile_expr::types::{Datum, FieldType};
 use super::result::ShowResult;
 use rutile_catalog::model::{TableInfo, TableKind};
 use rutile_catalog::statistics::TableStats;
+use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{datetime_from_ms, string, uint};
-use rutile_planner::context::StatementContext;
 
 /// Returns the base tables that are visible to the account, with their statistics.
 fn tables(ctx: &StatementContext) -> Vec<(String, Arc<TableInfo>, Arc<TableStats>)> {

@@ -12,12 +12,12 @@ use rutile_catalog::display::{describe, show_create};
 use rutile_catalog::model::{TableInfo, TableKind};
 use rutile_catalog::system_schema::text;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables;
 use rutile_executor::system_tables::{datetime_from_ms, string, uint};
 use rutile_parser::ast::ObjectName;
 use rutile_parser::keywords;
 use rutile_planner::binder;
-use rutile_planner::context::StatementContext;
 
 /// Appends the LIKE pattern to a column title.
 fn title(base: String, pattern: Option<String>) -> String {

@@ -10,8 +10,8 @@ use rutile_backup::log::LogBackup;
 use rutile_backup::{BackupSummary, format_utc};
 use rutile_catalog::meta::task::BackgroundTask;
 use rutile_error::Result;
+use rutile_executor::context::{Output, StatementContext};
 use rutile_executor::system_tables::{opt_string, string, uint};
-use rutile_planner::context::{Output, StatementContext};
 
 /// Lists continuous backups, followed by the running and most recent tasks of this kind.
 pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ShowResult> {

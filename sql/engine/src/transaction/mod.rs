@@ -24,8 +24,8 @@ use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_catalog::service::liveness::LeasedLocks;
 use rutile_catalog::statistics::TableDelta;
 use rutile_error::{Error, Result};
+use rutile_executor::context::{IsolationLevel, SharedReads, StatementTxn};
 use rutile_executor::writer::duplicate_key_error;
-use rutile_planner::context::{IsolationLevel, SharedReads, StatementTxn};
 use rutile_planner::plan::Plan;
 
 /// The transactional state of a session, which all of its frames share.

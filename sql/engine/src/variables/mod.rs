@@ -17,8 +17,9 @@ use rutile_expr::types::{Charset, Collation, Datum, FieldType, Locale, TimeZone}
 use self::definitions::{Scopes, VARIABLES, Variable, VariableKind, find};
 use rutile_catalog::model::engine;
 use rutile_error::{Error, Result};
+use rutile_executor::context::IsolationLevel;
 use rutile_parser::ParseOptions;
-use rutile_planner::context::{FastPaths, IsolationLevel, PlanSettings, VariableScope};
+use rutile_planner::context::{FastPaths, PlanSettings, VariableScope};
 
 /// A variable's value.
 #[derive(Debug, Clone, PartialEq)]

@@ -9,8 +9,8 @@ use tokio::sync::mpsc;
 
 use super::sort::{Chunk, MergeIterator, SortedSource};
 use super::{MEMORY_BYTES_MAX, Priority, run_in_background, spill};
+use crate::context::StatementContext;
 use rutile_error::{Error, Result};
-use rutile_planner::context::StatementContext;
 
 /// Approximate size of the keys and values in one SST file.
 pub const FILE_BYTES: usize = 16 << 20;

@@ -24,6 +24,7 @@ use tokio::task::JoinHandle;
 use super::ingest::{FILE_BYTES, IngestOutcome, ingest_all};
 use super::sort::{Chunk, ChunkBuilder, MergeIterator, SortedSource};
 use super::{MEMORY_BYTES_MAX, Priority, duplicates, publish, spill};
+use crate::context::StatementContext;
 use crate::writer::decode_index_id;
 use rutile_catalog::Catalog;
 use rutile_catalog::model::{IndexInfo, TableId, TableInfo, TableKind};
@@ -32,7 +33,6 @@ use rutile_catalog::table::row;
 use rutile_catalog::table::row::PREFIX_LEN;
 use rutile_catalog::table::{Handle, Row};
 use rutile_error::{Error, Result};
-use rutile_planner::context::StatementContext;
 
 /// Number of rows encoded per batch.
 const BATCH_ROWS: usize = 4096;

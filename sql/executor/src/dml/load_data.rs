@@ -10,13 +10,13 @@ use tokio::io::AsyncReadExt;
 use super::insert::{Inserter, NewRow};
 use super::load_lines::{Field, FieldLayout, LineReader, ParsedLine};
 use super::load_xml::XmlRowReader;
+use crate::context::{LocalFileReader, StatementContext};
 use crate::into_file::{check_secure_path, os_error_text};
 use rutile_catalog::model::{ColumnDefault, ColumnInfo};
 use rutile_catalog::table::constraint;
 use rutile_catalog::table::constraint::ColumnSlot;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{LoadData, LoadTarget};
-use rutile_planner::context::{LocalFileReader, StatementContext};
 use rutile_planner::plan::InsertPlan;
 use rutile_planner::plan::dml::{FieldTarget, LoadSource};
 

@@ -13,6 +13,7 @@ pub mod update;
 use rutile_expr::types::Datum;
 use rutile_expr::{EvalContext, EvalInput, Expr, FieldType};
 
+use crate::context::{Output, StatementContext};
 use crate::operator::ExecContext;
 use crate::operator::subquery::subquery_value;
 use crate::writer::is_row_error;
@@ -21,7 +22,6 @@ use rutile_catalog::model::{ForeignKeyInfo, TableInfo};
 use rutile_catalog::table::constraint;
 use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
 use rutile_error::{Error, Result};
-use rutile_planner::context::{Output, StatementContext};
 use rutile_planner::plan::DmlTarget;
 use rutile_planner::plan::dml::RowCheck;
 

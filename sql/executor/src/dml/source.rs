@@ -15,6 +15,7 @@ use rutile_client::{LockWait, Savepoint};
 use rutile_expr::array::DatumReader;
 use rutile_expr::{Expr, Warnings};
 
+use crate::context::RowCounts;
 use crate::operator;
 use crate::operator::scan::locking::LockingReader;
 use crate::operator::scan::point_get;
@@ -23,7 +24,7 @@ use crate::writer::is_row_error;
 use rutile_catalog::model::TableInfo;
 use rutile_catalog::table::Row;
 use rutile_error::{Error, Result};
-use rutile_planner::context::{FastPath, RowCounts};
+use rutile_planner::context::FastPath;
 use rutile_planner::plan::physical::PointGet;
 use rutile_planner::plan::{PhysicalNode, PhysicalPlan, SchemaRef};
 

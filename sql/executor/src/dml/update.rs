@@ -5,6 +5,7 @@ use rutile_expr::EvalContext;
 use rutile_expr::types::Datum;
 
 use super::candidates::{Candidate, Candidates};
+use crate::context::StatementContext;
 use crate::dml;
 use crate::dml::triggers;
 use crate::operator::ExecContext;
@@ -16,7 +17,6 @@ use rutile_catalog::table::constraint;
 use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
 use rutile_catalog::table::{Handle, Row, index};
 use rutile_error::{Error, Result};
-use rutile_planner::context::StatementContext;
 use rutile_planner::plan::{InsertValue, PhysicalNode, PhysicalPlan, UpdatePlan};
 
 /// New rows are charged to the memory quota in steps of at least this size.

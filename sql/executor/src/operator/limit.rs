@@ -9,8 +9,9 @@ use rutile_expr::types::Datum;
 use rutile_expr::{EvalContext, Expr};
 
 use super::{ExecContext, RowStream, demand};
+use crate::context::StatementContext;
 use rutile_error::{Error, Result};
-use rutile_planner::context::{FastPath, StatementContext};
+use rutile_planner::context::FastPath;
 use rutile_planner::plan::logical::LimitClause;
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
 

@@ -29,9 +29,9 @@ use rutile_expr::Expr;
 use rutile_expr::operator as datafusion;
 use rutile_expr::types::Datum;
 
+use crate::context::{IsolationLevel, StatementContext};
 use rutile_catalog::model::TableId;
 use rutile_error::Result;
-use rutile_planner::context::{IsolationLevel, StatementContext};
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
 use rutile_planner::plan::{Plan, PlanBody, PlanProperties};

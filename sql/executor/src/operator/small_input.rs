@@ -5,8 +5,9 @@ use datafusion_common::utils::memory::RecordBatchMemoryCounter;
 use futures::StreamExt;
 
 use super::RowStream;
+use crate::context::StatementContext;
 use rutile_error::Result;
-use rutile_planner::context::{FastPath, StatementContext};
+use rutile_planner::context::FastPath;
 
 /// Maximum number of rows in a small input.
 pub const ROWS_MAX: usize = 1024;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use rutile_expr::types::Datum;
 
 use super::{CATALOG, Row, datetime_from_ms, opt_string, opt_uint, string, uint, yes_no};
+use crate::context::StatementContext;
 use rutile_auth::{Account, AccountName, Grants, PastPassword, Privileges, RoutineGrant, TableGrant, Tls};
-use rutile_planner::context::StatementContext;
 
 fn y_n(yes: bool) -> Datum {
     string(if yes { "Y" } else { "N" })

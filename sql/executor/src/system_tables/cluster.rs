@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use crate::context::{ProcessInfo, SessionInfo, StatementContext};
 use futures::future::join_all;
 use rutile_auth::Privileges;
 use rutile_catalog::Catalog;
@@ -17,7 +18,6 @@ use rutile_expr::{IoTarget, TableIo};
 use rutile_monitor::slow_log::SlowLogEntry;
 use rutile_monitor::statements::SummaryReport;
 use rutile_monitor::status::UserTotals;
-use rutile_planner::context::{ProcessInfo, SessionInfo, StatementContext};
 use serde::{Deserialize, Serialize};
 
 /// Time for which a statement waits for the other servers.

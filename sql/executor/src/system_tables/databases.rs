@@ -3,7 +3,7 @@
 use rutile_expr::types::Datum;
 
 use super::{CATALOG, Row, string};
-use rutile_planner::context::StatementContext;
+use crate::context::StatementContext;
 
 pub fn schemata(ctx: &StatementContext) -> Vec<Row> {
     let access = ctx.environment.security_context();

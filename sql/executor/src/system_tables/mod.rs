@@ -30,10 +30,10 @@ use rutile_expr::types::{Datum, FieldType};
 use self::request::TableRequest;
 use rutile_expr::Expr;
 
+use crate::context::StatementContext;
 use rutile_auth::{Privileges, SecurityContext};
 use rutile_catalog::model::{ColumnInfo, DatabaseInfo, TableInfo, TableKind};
 use rutile_error::{Error, Result};
-use rutile_planner::context::StatementContext;
 
 /// The name of the one catalog.
 const CATALOG: &str = "def";

@@ -6,10 +6,11 @@ use rutile_catalog::model::variables::StoredVariable;
 use rutile_expr::types::Datum;
 
 use super::{Row, cluster, opt_string, string, uint};
-use rutile_planner::context::{StatementContext, VariableScope};
+use crate::context::StatementContext;
+use rutile_planner::context::VariableScope;
 
 pub async fn process_list(ctx: &StatementContext) -> Vec<Row> {
-    let row = |process: rutile_planner::context::ProcessInfo| {
+    let row = |process: crate::context::ProcessInfo| {
         vec![
             uint(process.id),
             string(process.user),

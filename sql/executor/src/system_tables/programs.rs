@@ -8,6 +8,7 @@ use rutile_expr::{SqlMode, TimeZone};
 
 use super::tables::charset_and_collation;
 use super::{CATALOG, Row, datetime_from_ms, opt_int, opt_string, opt_uint, string, uint, yes_no};
+use crate::context::StatementContext;
 use rutile_auth::{GlobalPrivilege as Global, Privileges, SecurityContext};
 use rutile_catalog::display::describe;
 use rutile_catalog::display::programs::{event_time, trigger_keywords};
@@ -16,7 +17,6 @@ use rutile_catalog::model::event::{EventStatus, Schedule};
 use rutile_catalog::model::program::{ParameterMode, RoutineInfo};
 use rutile_catalog::model::{DatabaseInfo, ProgramKey, StoredProgram};
 use rutile_error::Result;
-use rutile_planner::context::StatementContext;
 
 /// Returns whether an account may read the body of a routine.
 pub fn can_read_routine(access: &SecurityContext, routine: &StoredProgram) -> bool {

@@ -7,9 +7,9 @@ use rutile_expr::expr::Volatility;
 use rutile_expr::{EvalContext, Expr};
 
 use super::{Row, all_tables, batch, string};
+use crate::context::StatementContext;
 use rutile_catalog::model::{ColumnInfo, DatabaseInfo, TableInfo};
 use rutile_error::Result;
-use rutile_planner::context::StatementContext;
 
 /// The columns and tables that a query needs from a system table.
 pub struct TableRequest<'a> {

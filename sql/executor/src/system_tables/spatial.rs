@@ -1,9 +1,9 @@
 //! The `information_schema` tables for geometry columns, spatial reference systems and units of measure.
 
+use crate::context::StatementContext;
 use rutile_catalog::display::describe;
 use rutile_expr::types::Datum;
 use rutile_expr::types::geometry::{LENGTH_UNITS, SrsDefinition};
-use rutile_planner::context::StatementContext;
 
 use super::request::TableRequest;
 use super::{CATALOG, Row, column_privileges, opt_string, opt_uint, string, uint};

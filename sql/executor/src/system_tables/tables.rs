@@ -4,13 +4,13 @@ use rutile_expr::types::{Datum, FieldType};
 
 use super::request::TableRequest;
 use super::{CATALOG, Row, datetime_from_ms, opt_int, opt_string, opt_uint, string, uint, yes_no};
+use crate::context::StatementContext;
 use rutile_catalog::display::describe;
 use rutile_catalog::estimate::{self, RowSize};
 use rutile_catalog::model::{
     CheckInfo, DatabaseInfo, ForeignKeyInfo, IndexColumnInfo, IndexInfo, TableInfo, TableKind,
 };
 use rutile_error::Result;
-use rutile_planner::context::StatementContext;
 
 /// Returns the rows of `TABLES`.
 ///

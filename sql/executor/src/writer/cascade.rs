@@ -22,6 +22,7 @@ use rutile_client::{KeyRange, LockScanOptions, LockScanner, LockWait, LockedPair
 use rutile_expr::types::Datum;
 
 use super::{KeyMode, TableWriter, is_row_error};
+use crate::context::StatementContext;
 use rutile_catalog::model::{HandleKind, ReferentialAction, TableId, TableInfo};
 use rutile_catalog::table::constraint::{RowContext, generate};
 use rutile_catalog::table::foreign_key::{
@@ -30,7 +31,7 @@ use rutile_catalog::table::foreign_key::{
 use rutile_catalog::table::row::Row;
 use rutile_catalog::table::{Handle, index, index_kind, row};
 use rutile_error::{Error, Result};
-use rutile_planner::context::{FastPath, StatementContext};
+use rutile_planner::context::FastPath;
 
 /// Maximum depth of cascading changes.
 const DEPTH_MAX: usize = 15;

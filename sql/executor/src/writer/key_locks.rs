@@ -14,8 +14,9 @@ use bytes::Bytes;
 use rutile_base::{MemoryTracker, Reservation};
 use rutile_client::{AbsentKey, LockOptions, LockWait, LockedValue, Transaction, TxnMode};
 
+use crate::context::StatementContext;
 use rutile_error::Result;
-use rutile_planner::context::{FastPath, StatementContext};
+use rutile_planner::context::FastPath;
 
 /// Number of requests that a writer spends on locking its writes before its next key, not counting those that wait.
 const ORDERING_REQUESTS_MAX: usize = 8;

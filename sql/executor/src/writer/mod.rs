@@ -31,6 +31,7 @@ use rutile_proto::codec;
 use self::cascade::{ForeignKeyState, RowChange};
 use self::key_locks::KeyLocks;
 pub(crate) use self::key_locks::KeyMode;
+use crate::context::{Effects, StatementContext};
 use rutile_catalog::auto_id;
 use rutile_catalog::model::partition::router::Router;
 use rutile_catalog::model::{HandleKind, IndexInfo, InfoSchema, TableAccess, TableId, TableInfo};
@@ -41,7 +42,6 @@ use rutile_catalog::table::row;
 use rutile_catalog::table::row::Row;
 use rutile_catalog::table::row::{Handle, INDEX_PREFIX_SEP, PREFIX_LEN, RECORD_PREFIX_SEP, TABLE_PREFIX};
 use rutile_error::{Error, Result};
-use rutile_planner::context::{Effects, StatementContext};
 
 /// Writes to one table within one statement.
 pub struct TableWriter<'a> {

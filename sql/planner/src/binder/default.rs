@@ -11,9 +11,9 @@ use super::scope::{Clause, Scope, ScopeChain};
 use super::{BindContext, Binder, ExprScope};
 use crate::context::{RowRules, TableRules};
 use crate::plan::schema::OutputColumn;
-use rutile_catalog::model::{ColumnDefault, ColumnInfo, TableInfo};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
+use rutile_schema::model::{ColumnDefault, ColumnInfo, TableInfo};
 
 /// Binds the table's expression defaults. Returns each column's offset and its expression over the row
 /// (`Expr::Column(offset)`).
@@ -138,7 +138,7 @@ impl Binder<'_> {
             D::Null | D::CurrentTimestamp => Ok(typed_null()),
             D::None => Err(Error::NoDefaultForField { column: info.name.clone() }),
             D::Value(_) => {
-                let value = rutile_catalog::table::constraint::default_value(self.ctx.eval, info)?;
+                let value = rutile_schema::table::constraint::default_value(self.ctx.eval, info)?;
                 Ok(Expr::literal(value, info.ty.clone()))
             }
             D::Expr(_) => Err(Error::DefaultAsVal),

@@ -15,10 +15,10 @@ use super::scope::{Clause, ScopeChain};
 use super::{Binder, ExprScope};
 use crate::plan::logical::{LogicalJsonTable, LogicalPlan};
 use crate::plan::schema::{OutputColumn, Schema};
-use rutile_catalog::types;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_parser::ast::{JsonColumn, JsonFallback};
+use rutile_schema::types;
 
 /// Length of the VARCHAR that JSON_VALUE returns without RETURNING.
 const VALUE_LENGTH: u32 = 512;

@@ -39,9 +39,9 @@ use crate::plan::logical::{
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 use crate::plan::{ExplainPlan, Format, PhysicalNode, PhysicalPlan, Plan, PlanBody, PlanProperties};
 use rutile_auth::Privileges;
-use rutile_catalog::model::{ColumnInfo, TableId};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
+use rutile_schema::model::{ColumnInfo, TableId};
 use scope::{Clause, ScopeChain};
 
 use self::query::aggregate;

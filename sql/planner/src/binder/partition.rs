@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use super::{BindContext, bind_over_columns};
-use rutile_catalog::model::TableInfo;
-use rutile_catalog::model::partition::router::{PartitionKey, PartitionLevel, Router};
-use rutile_catalog::model::partition::{
-    PartitionFunctionInfo, PartitionInput, PartitionValues, Partitioning,
-};
 use rutile_error::{Error, Result};
+use rutile_schema::model::TableInfo;
+use rutile_schema::model::partition::router::{PartitionKey, PartitionLevel, Router};
+use rutile_schema::model::partition::{PartitionFunctionInfo, PartitionInput, PartitionValues, Partitioning};
 
 /// Returns the router that maps a table's rows to partitions, or `None` if the table is not partitioned. The
 /// router is cached per table version.
@@ -60,7 +58,7 @@ pub fn partition_key(
     };
     let offsets: Vec<usize> = match names.as_slice() {
         [] => {
-            let is_not_null_unique = |index: &&Arc<rutile_catalog::model::IndexInfo>| {
+            let is_not_null_unique = |index: &&Arc<rutile_schema::model::IndexInfo>| {
                 index.unique && index.columns.iter().all(|part| table.columns[part.offset].ty.not_null)
             };
             let key = table.primary().or_else(|| table.indexes.iter().find(is_not_null_unique));

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use super::scope::Scope;
 use crate::plan::{Definer, TableUse};
 use rutile_auth::Privileges;
-use rutile_catalog::model::{TableInfo, ViewInfo};
 use rutile_parser::ast;
+use rutile_schema::model::{TableInfo, ViewInfo};
 
 /// A column of one table reference.
 #[derive(Debug, Clone, Copy)]

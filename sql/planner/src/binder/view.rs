@@ -22,9 +22,9 @@ use crate::plan::dml::{InsertTarget, InsertView, RowCheck, TargetColumn};
 use crate::plan::logical::{LogicalPlan, LogicalScan};
 use crate::plan::schema::{ColumnId, OutputColumn};
 use rutile_auth::{AccountName, Privileges};
-use rutile_catalog::model::{CheckOption, TableId, TableInfo, ViewAlgorithm, ViewInfo};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
+use rutile_schema::model::{CheckOption, TableId, TableInfo, ViewAlgorithm, ViewInfo};
 
 /// A view's query after name resolution.
 pub struct ViewQuery {

@@ -18,12 +18,12 @@ use crate::plan::logical::{IndexHintKind, LogicalScan, SortKey};
 use crate::plan::physical::{KeyRead, PointKey};
 use crate::plan::range::{AccessConditions, RangeExpr, RangeOp};
 use crate::plan::schema::{ColumnId, Schema};
-use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
-use rutile_catalog::statistics::selectivity::Estimator;
-use rutile_catalog::table::index::covered_handle_parts;
+use rutile_schema::model::{HandleKind, IndexInfo, TableInfo};
+use rutile_schema::statistics::selectivity::Estimator;
+use rutile_schema::table::index::covered_handle_parts;
 
 /// Row count assumed for a table without statistics.
-pub use rutile_catalog::statistics::model::PSEUDO_ROWS as TABLE_ROWS_GUESS;
+pub use rutile_schema::statistics::model::PSEUDO_ROWS as TABLE_ROWS_GUESS;
 
 /// Cost of a row read through an index whose order is unrelated to the table's.
 const LOOKUP_COST_PER_ROW: f64 = 4.0;

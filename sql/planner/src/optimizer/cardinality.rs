@@ -17,7 +17,7 @@ use crate::plan::ApplyKind;
 use crate::plan::exprs::column_id;
 use crate::plan::logical::{JoinKind, LogicalAggregate, LogicalJoin, LogicalPlan, LogicalScan};
 use crate::plan::schema::{ColumnId, Schema};
-use rutile_catalog::model::HandleKind;
+use rutile_schema::model::HandleKind;
 
 /// Selectivity of a join condition other than an equality.
 pub const OTHER_CONDITION_SELECTIVITY: f64 = 1.0 / 3.0;
@@ -387,7 +387,7 @@ fn scan_keys(scan: &LogicalScan) -> Vec<Vec<ColumnId>> {
         keys.extend(id_of(offset).map(|id| vec![id]));
     }
     for index in scan.table.indexes.iter().filter(|index| index.unique && index.state.is_public()) {
-        let is_full_not_null = |c: &rutile_catalog::model::IndexColumnInfo| {
+        let is_full_not_null = |c: &rutile_schema::model::IndexColumnInfo| {
             c.prefix.is_none() && scan.table.columns[c.offset].ty.not_null
         };
         if index.columns.iter().all(is_full_not_null) {

@@ -12,7 +12,7 @@ use rutile_expr::{Expr, vector};
 
 use crate::plan::logical::{LimitClause, SortKey};
 use crate::plan::physical::{AggregateNode, AggregatePhase, Gather, PhysicalNode, PhysicalPlan, ProbeLookup};
-use rutile_catalog::model::HandleKind;
+use rutile_schema::model::HandleKind;
 
 /// Maximum limit of a TopN in a store.
 const HEAP_ROWS_MAX: u64 = 16_384;

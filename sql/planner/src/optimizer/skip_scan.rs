@@ -19,7 +19,7 @@ use crate::plan::exprs::column_id;
 use crate::plan::logical::{LogicalPlan, LogicalScan};
 use crate::plan::range::{AccessConditions, RangeExpr, SkipRead, SkipRows, SkipScan};
 use crate::plan::schema::{ColumnId, Schema};
-use rutile_catalog::model::{HandleKind, IndexInfo};
+use rutile_schema::model::{HandleKind, IndexInfo};
 
 /// Cost of one seek, which is a request of its own.
 const SEEK_COST: f64 = 250.0;

@@ -10,9 +10,9 @@ use rutile_expr::{Expr, FieldType};
 
 use super::SubqueryKind;
 use super::physical::PhysicalPlan;
-use rutile_catalog::model::TableInfo;
 use rutile_error::Result;
 use rutile_parser::ast;
+use rutile_schema::model::TableInfo;
 
 /// The target of an insert: a table, possibly accessed through a view.
 #[derive(Debug, Clone)]
@@ -65,7 +65,7 @@ impl<P> InsertView<P> {
 impl<P> InsertTarget<P> {
     /// Creates a target for inserting directly into `table`.
     pub fn for_table(db: String, table: Arc<TableInfo>, reference: usize) -> Self {
-        let column = |(offset, column): (usize, &rutile_catalog::model::ColumnInfo)| TargetColumn {
+        let column = |(offset, column): (usize, &rutile_schema::model::ColumnInfo)| TargetColumn {
             name: column.name.clone(),
             offset,
             in_default_list: !column.invisible,

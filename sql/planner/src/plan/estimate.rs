@@ -7,8 +7,8 @@ use rutile_expr::{EvalContext, Expr, Volatility};
 use super::exprs::children;
 use super::logical::{LogicalPlan, LogicalScan};
 use super::schema::ColumnId;
-use rutile_catalog::model::TableInfo;
-use rutile_catalog::statistics::{TableStats, selectivity};
+use rutile_schema::model::TableInfo;
+use rutile_schema::statistics::{TableStats, selectivity};
 
 /// Factor by which an estimate may change before the statement is planned again.
 const FACTOR_MAX: f64 = 3.0;

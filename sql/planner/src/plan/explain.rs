@@ -9,7 +9,7 @@ use super::logical::{CteRows, JoinKind, LimitClause, LockClause, LockWaitPolicy,
 use super::physical::{AggregatePhase, PhysicalNode, PhysicalPlan, PointKey, TableAccess};
 use super::range::{AccessConditions, RangeExpr, RangeOp, SkipRead, SkipRows};
 use super::{ApplyKind, Plan, PlanBody, SubqueryKind};
-use rutile_catalog::model::IndexInfo;
+use rutile_schema::model::IndexInfo;
 
 /// Runtime statistics of one plan node for EXPLAIN ANALYZE, summed over all its executions.
 #[derive(Debug, Clone, Default)]

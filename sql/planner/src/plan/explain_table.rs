@@ -16,7 +16,7 @@ use super::logical::{CteRows, LimitClause};
 use super::physical::{HashJoin, IndexLookup, PhysicalCteRead, PointKey, TableAccess};
 use super::range::{AccessConditions, RangeExpr, RangeOp, SkipRows};
 use super::{ApplyKind, OutputColumn, PhysicalNode, PhysicalPlan, Plan, PlanBody, SubqueryTiming};
-use rutile_catalog::model::{IndexColumnInfo, IndexInfo, PartitionInfo, TableId, TableInfo};
+use rutile_schema::model::{IndexColumnInfo, IndexInfo, PartitionInfo, TableId, TableInfo};
 
 /// The work of describing one plan node.
 const NODE_STEPS: usize = 100;

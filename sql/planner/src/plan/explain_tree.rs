@@ -17,7 +17,7 @@ use super::physical::{AggregatePhase, IndexJoin, PhysicalNode, PhysicalPlan, Poi
 use super::range::{AccessConditions, RangeExpr, RangeOp, SkipRows};
 use super::schema::OutputColumn;
 use super::{ApplyKind, Plan, PlanBody};
-use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
+use rutile_schema::model::{HandleKind, IndexInfo, TableInfo};
 
 /// One iterator in MySQL's plan tree.
 #[derive(Debug, Default)]

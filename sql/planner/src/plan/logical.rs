@@ -7,8 +7,8 @@ use rutile_expr::{EvalContext, Expr, agg, registry, window};
 
 use super::physical::PartitionPruning;
 use super::schema::{ColumnId, OutputColumn, Schema, SchemaRef};
-use rutile_catalog::model::{IndexInfo, TableInfo};
-use rutile_catalog::statistics::{TableStats, selectivity};
+use rutile_schema::model::{IndexInfo, TableInfo};
+use rutile_schema::statistics::{TableStats, selectivity};
 
 /// A node of the logical tree. Expressions refer to columns by id, so a node can move without renumbering.
 #[derive(Debug, Clone)]

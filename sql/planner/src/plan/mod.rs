@@ -30,7 +30,7 @@ use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Collation, Datum, FieldType};
 
 use rutile_auth::Privileges;
-use rutile_catalog::model::{IndexInfo, StoredProgram, TableInfo};
+use rutile_schema::model::{IndexInfo, StoredProgram, TableInfo};
 
 /// A bound and optimized statement: immutable, and shared between executions by the plan cache.
 #[derive(Debug, Clone)]

@@ -13,8 +13,8 @@ use super::logical::{
 };
 use super::range::{AccessConditions, RangeExpr};
 use super::schema::SchemaRef;
-use rutile_catalog::model::partition::router::Router;
-use rutile_catalog::model::{IndexInfo, TableInfo};
+use rutile_schema::model::partition::router::Router;
+use rutile_schema::model::{IndexInfo, TableInfo};
 
 /// A physical operator with its output schema and row estimate.
 #[derive(Debug, Clone)]

@@ -1,9 +1,9 @@
 //! Access conditions: the part of an index or table that a reader scans. They are stored as conditions rather
 //! than key ranges, so that a cached plan can compute its ranges from each execution's parameters.
 
-use rutile_catalog::table::index_kind::spatial::Proximity;
 use rutile_expr::Expr;
 use rutile_expr::types::Datum;
+use rutile_schema::table::index_kind::spatial::Proximity;
 
 /// Conditions on the leading columns of a key. All columns before the last are fixed to points. The key of a
 /// non-unique index continues with the columns of the handle.

@@ -21,17 +21,17 @@ const LAYERS: &[(&str, &str)] = &[
     ("sql/schema", "auth error expr parser proto spatial"),
     ("sql/catalog", "auth base client error expr net parser proto schema"),
     ("sql/binlog", "catalog client error expr parser proto"),
-    ("sql/planner", "auth base catalog client error expr parser"),
+    ("sql/planner", "auth base error expr parser schema"),
     ("sql/executor", "auth base catalog client error expr monitor parser planner proto"),
     ("sql/ddl", "auth base catalog client error executor expr parser planner proto"),
-    ("sql/backup", "auth catalog client ddl error executor expr parser planner proto"),
+    ("sql/backup", "auth catalog client ddl error executor expr parser proto"),
     (
         "sql/engine",
         "auth backup base binlog catalog client ddl error executor expr monitor net parser planner proto",
     ),
     (
         "sql/server",
-        "auth backup base binlog catalog client ddl engine error executor expr monitor net parser planner proto",
+        "auth backup base binlog catalog client ddl engine error executor expr monitor net parser planner",
     ),
     ("console", "auth backup binlog catalog client engine error monitor net proto server"),
     ("tools/import", "base expr monitor net parser"),
@@ -158,7 +158,7 @@ fn crates_depend_only_on_lower_layers() {
 
 #[test]
 fn front_end_does_not_depend_on_the_kv_client() {
-    let mut paths = vec![vec!["sql/parser"]];
+    let mut paths = vec![vec!["sql/parser"], vec!["sql/planner"]];
     while let Some(path) = paths.pop() {
         let keys = manifest_keys(path[path.len() - 1], "dependencies");
         assert!(!keys.iter().any(|key| key == "rutile-client"), "{path:?} leads to the client");

@@ -17,9 +17,9 @@ use rutile_auth::{AccountName, AccountSet};
 use rutile_catalog::service::account_changes;
 use rutile_ddl::logging;
 use rutile_error::{Error, Result};
+use rutile_executor::context::{Output, StatementContext};
 use rutile_parser::ast;
 use rutile_parser::ast::Statement;
-use rutile_planner::context::{Output, StatementContext};
 
 /// The work of changing one account, which may hash a password, in the units of [`checkpoint`].
 const ACCOUNT_STEPS: usize = 10_000;

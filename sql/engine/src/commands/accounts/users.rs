@@ -15,9 +15,9 @@ use rutile_auth::{
 };
 use rutile_catalog::model::ProgramKind;
 use rutile_error::{Error, Result};
+use rutile_executor::context::{Output, ResultRows};
 use rutile_parser::ast;
 use rutile_parser::ast::{AuthOption, CreateUser, PasswordOption, SetPassword, TlsRequirement, UserLimit};
-use rutile_planner::context::{Output, ResultRows};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
 
 pub(super) const EXISTS: &str = "User account already exists";

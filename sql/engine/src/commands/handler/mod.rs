@@ -21,12 +21,12 @@ use rutile_catalog::metadata_lock::{LockMode, LockOwner, LockRequest, LockSet};
 use rutile_catalog::model::{IndexInfo, TableInfo, TableKind};
 use rutile_catalog::table::constraint::{self, ColumnSlot};
 use rutile_error::{Error, Result};
+use rutile_executor::context::{Output, ResultRows, StatementContext};
 use rutile_parser::ast::{
     Expr, FlushTarget, HandlerRead, HandlerStart, IndexHint, IndexHintKind, IndexHintScope, Limit, Literal,
     MaintenanceOp, ObjectName, Query, Select, SelectItem, SetExpr, Statement, TableFactor, TableHandler,
     TableRef,
 };
-use rutile_planner::context::{Output, ResultRows, StatementContext};
 use rutile_planner::plan::schema::Schema;
 
 /// The open handlers of a session, by lower-case name.

@@ -7,6 +7,7 @@ use arrow::record_batch::RecordBatch;
 use futures::future::BoxFuture;
 use rutile_base::Reservation;
 use rutile_error::{Error, Result};
+use rutile_executor::context::{ResultRows, StatementContext};
 use rutile_expr::array::datum_at;
 use rutile_expr::context::WarningLevel;
 use rutile_expr::convert::assignment::{AssignTarget, assign};
@@ -14,7 +15,6 @@ use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{EvalContext, Expr, Volatility, convert};
 use rutile_parser::ast::{BodyKind, ConditionValue, Handler, Operation, Statement};
 use rutile_planner::binder::bind_scalar;
-use rutile_planner::context::{ResultRows, StatementContext};
 use rutile_planner::plan::SchemaRef;
 
 use super::compiled::{BoundScalar, Compiled};

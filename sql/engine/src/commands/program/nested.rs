@@ -8,9 +8,9 @@ use futures::future::BoxFuture;
 use rutile_catalog::model::TableInfo;
 use rutile_catalog::model::program::{TriggerInfo, TriggerTiming};
 use rutile_error::{Error, Result};
+use rutile_executor::context::{Programs, StatementContext};
 use rutile_expr::types::Datum;
 use rutile_expr::{Call, Warnings};
-use rutile_planner::context::{Programs, StatementContext};
 use rutile_planner::plan::Plan;
 
 use super::ProgramState;

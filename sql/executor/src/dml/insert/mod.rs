@@ -14,6 +14,7 @@ use rutile_expr::{EvalContext, Expr, FieldType, OnBadValue};
 
 use super::insert;
 use super::source::{CHUNK_BYTES, CHUNK_ROWS, RowSource};
+use crate::context::StatementContext;
 use crate::dml;
 use crate::dml::triggers;
 use crate::operator::ExecContext;
@@ -26,7 +27,6 @@ use rutile_catalog::table::constraint;
 use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
 use rutile_catalog::table::{Handle, Row, index};
 use rutile_error::{Error, Result};
-use rutile_planner::context::StatementContext;
 use rutile_planner::plan::dml::InsertView;
 use rutile_planner::plan::{InsertPlan, InsertSource, InsertValue, PhysicalPlan};
 

@@ -8,9 +8,9 @@ use rutile_expr::types::{FieldType, format};
 
 use super::locks::{Snapshot, key_owner};
 use super::{age_ms, host_of};
+use crate::context::{SessionInfo, StatementContext};
 use crate::system_tables::cluster::{self, DeadlockReport, LastDeadlock, ListSessions};
 use crate::system_tables::datetime_from_ms;
-use rutile_planner::context::{SessionInfo, StatementContext};
 
 /// Maximum length of a statement in the text, in bytes.
 const STATEMENT_BYTES_MAX: usize = 3000;

@@ -5,9 +5,10 @@ use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType, MysqlType};
 
 use super::NamedRow;
+use crate::context::StatementContext;
 use crate::system_tables::{string, uint};
 use rutile_catalog::model::{ForeignKeyInfo, IndexInfo, ReferentialAction, TableInfo, TableKind};
-use rutile_planner::context::{StatementContext, VariableScope};
+use rutile_planner::context::VariableScope;
 
 /// InnoDB counts the columns `DB_ROW_ID`, `DB_TRX_ID` and `DB_ROLL_PTR` in `N_COLS`.
 const HIDDEN_COLUMNS: usize = 3;

@@ -16,9 +16,9 @@ use rutile_expr::types::Datum;
 
 pub use self::engine_status::{deadlock_report, engine_status};
 use super::{Row, string, uint};
+use crate::context::StatementContext;
 use rutile_catalog::model::{ColumnInfo, TableInfo};
 use rutile_error::Result;
-use rutile_planner::context::StatementContext;
 
 /// The values of some columns of a row, by column name.
 type NamedRow = Vec<(&'static str, Datum)>;

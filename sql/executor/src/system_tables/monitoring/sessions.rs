@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use rutile_expr::types::Datum;
 
 use super::{NamedRow, PICOS_PER_MS, age_ms, host_of};
+use crate::context::{IsolationLevel, ProcessInfo, SessionInfo, StatementContext};
 use crate::system_tables::cluster::{self, ListProcesses, ListSessions, ListUsers};
 use crate::system_tables::{opt_string, string, uint, yes_no};
 use rutile_auth::Privileges;
 use rutile_error::Result;
 use rutile_monitor::status::UserTotals;
 use rutile_parser::{Digest, ParseOptions};
-use rutile_planner::context::{IsolationLevel, ProcessInfo, SessionInfo, StatementContext};
 
 /// Returns the name of an isolation level in system tables.
 pub fn isolation_name(isolation: IsolationLevel) -> &'static str {

@@ -4,10 +4,10 @@ use ahash::AHashMap;
 use rutile_expr::TableIo;
 
 use super::NamedRow;
+use crate::context::StatementContext;
 use crate::system_tables::cluster::{self, IoCount, ListTableIo};
 use crate::system_tables::{all_tables, opt_string, string, uint};
 use rutile_catalog::model::{DatabaseInfo, TableInfo, TableKind};
-use rutile_planner::context::StatementContext;
 
 /// The counts of a table's rows (`None`) and of each of its indexes.
 type IndexCounts = AHashMap<Option<i64>, TableIo>;

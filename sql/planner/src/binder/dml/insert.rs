@@ -12,9 +12,9 @@ use crate::plan::dml::{Assignment, InsertPlan, InsertSource, InsertTarget, Inser
 use crate::plan::logical::LogicalPlan;
 use crate::plan::schema::OutputColumn;
 use rutile_auth::Privileges;
-use rutile_catalog::model::{ColumnDefault, TableInfo, TableKind};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
+use rutile_schema::model::{ColumnDefault, TableInfo, TableKind};
 
 /// Upper bound on the column ids of two rows (the existing row and the new row).
 const ROW_IDS_MAX: usize = 4096;

@@ -13,9 +13,9 @@ use crate::plan::dml::{Assignment, DmlTarget, InsertValue, UpdatePlan};
 use crate::plan::logical::{LockClause, LogicalPlan, LogicalScan, SortKey};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 use rutile_auth::Privileges;
-use rutile_catalog::model::ColumnDefault;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
+use rutile_schema::model::ColumnDefault;
 
 /// The rows that a DML statement modifies, before their columns are arranged by target.
 pub(crate) struct DmlSource {

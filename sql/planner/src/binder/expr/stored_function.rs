@@ -4,7 +4,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rutile_auth::Privileges;
-use rutile_catalog::model::{ProgramKind, StoredProgram};
 use rutile_error::{Error, Result};
 use rutile_expr::convert::assignment::{AssignTarget, assign};
 use rutile_expr::func::{inlined, subquery};
@@ -12,6 +11,7 @@ use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{FieldType, MysqlType};
 use rutile_expr::{Expr, Volatility, registry};
 use rutile_parser::ast;
+use rutile_schema::model::{ProgramKind, StoredProgram};
 
 use crate::binder::scope::{Clause, ScopeChain};
 use crate::binder::{BindContext, Binder, ExprScope, is_aggregate};
@@ -108,7 +108,7 @@ impl Binder<'_> {
         let fragment = &program.fragments[*fragment];
         let ast::Statement::Do(body) = &*fragment.statement else { return None };
         let body = body.first().filter(|body| !body.any(&mut |part| !is_pure(part)))?;
-        let converted = |(arg, parameter): (&Expr, &rutile_catalog::model::program::ParameterInfo)| {
+        let converted = |(arg, parameter): (&Expr, &rutile_schema::model::program::ParameterInfo)| {
             self.lossless_argument(arg, &parameter.ty)
         };
         let values: Vec<Expr> =

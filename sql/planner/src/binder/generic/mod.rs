@@ -31,12 +31,12 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use rutile_auth::Privileges;
-use rutile_catalog::model::TableInfo;
 use rutile_error::{Error, Result};
 use rutile_expr::Volatility;
 use rutile_expr::types::Datum;
 use rutile_parser::ast;
 use rutile_parser::text::shape::ArgumentKind;
+use rutile_schema::model::TableInfo;
 
 pub(super) use self::recorder::Recorder;
 pub use self::substitution::Substitution;

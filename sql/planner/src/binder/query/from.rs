@@ -21,9 +21,9 @@ use crate::plan::physical::PartitionPruning;
 use crate::plan::schema::{KeyFlags, OutputColumn, Schema};
 use crate::plan::{ApplyKind, SubqueryKind, SubqueryTiming, needs_privileges};
 use rutile_auth::Privileges;
-use rutile_catalog::model::{ColumnDefault, TableInfo, TableKind};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
+use rutile_schema::model::{ColumnDefault, TableInfo, TableKind};
 
 /// Maximum number of tables in one FROM clause.
 const TABLES_MAX: usize = 61;

@@ -17,9 +17,9 @@ use crate::binder::scope::names_equal;
 use crate::context::BindContext;
 use crate::plan::exprs::children_mut;
 use crate::plan::logical::{LockClause, LockWaitPolicy, LogicalPlan, LogicalScan};
-use rutile_catalog::model::{TableInfo, TableKind};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
+use rutile_schema::model::{TableInfo, TableKind};
 
 /// A table or view of a FROM clause, which `FOR UPDATE OF` can name.
 pub(crate) struct LockableTable {

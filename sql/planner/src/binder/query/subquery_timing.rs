@@ -24,9 +24,9 @@ use crate::plan::exprs::{
 };
 use crate::plan::logical::{CteRows, LogicalCteRead, LogicalPlan, LogicalSubquery};
 use crate::plan::{ApplyKind, SubqueryKind, SubqueryTiming};
-use rutile_catalog::statistics::model::PSEUDO_ROWS;
 use rutile_error::Result;
 use rutile_parser::ast;
+use rutile_schema::statistics::model::PSEUDO_ROWS;
 
 /// Row count above which a table is too large to scan once per outer row.
 const RESCANNED_ROWS_MAX: f64 = 5_000.0;

@@ -21,7 +21,7 @@ use crate::optimizer::rules::push_down::{join_schema, with_filter};
 use crate::plan::exprs::{any_lock, children, children_mut, locks_rows, replace, varies};
 use crate::plan::logical::{JoinKind, JoinMethod, LogicalJoin, LogicalPlan, LogicalScan};
 use crate::plan::schema::Schema;
-use rutile_catalog::statistics::model::{PSEUDO_ROWS, PSEUDO_ROWS_MIN};
+use rutile_schema::statistics::model::{PSEUDO_ROWS, PSEUDO_ROWS_MIN};
 
 /// Cost of a row that is locked exclusively, relative to one with a shared lock.
 const EXCLUSIVE_COST: f64 = 2.0;

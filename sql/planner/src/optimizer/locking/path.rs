@@ -12,8 +12,8 @@ use crate::optimizer::access_path::{AccessPath, ordering_columns};
 use crate::optimizer::ranges::KeyColumn;
 use crate::plan::logical::{LockWaitPolicy, LogicalScan, SortKey};
 use crate::plan::range::{AccessConditions, RangeExpr, RangeOp};
-use rutile_catalog::model::{ColumnDefault, IndexInfo};
-use rutile_catalog::statistics::model::{PSEUDO_ROWS, PSEUDO_ROWS_MIN};
+use rutile_schema::model::{ColumnDefault, IndexInfo};
+use rutile_schema::statistics::model::{PSEUDO_ROWS, PSEUDO_ROWS_MIN};
 
 /// Size of the table that guessed selectivities refer to.
 const GUESSED_TABLE_ROWS: f64 = 100_000.0;

@@ -16,8 +16,8 @@ use crate::plan::exprs::{children, children_mut, column_id, for_each_expr, for_e
 use crate::plan::logical::{LockClause, LogicalPlan, LogicalScan, SearchAccess};
 use crate::plan::schema::OutputColumn;
 use crate::plan::{SubqueryPlan, SubqueryTiming};
-use rutile_catalog::model::{HandleKind, IndexInfo};
-use rutile_catalog::table::index_kind::full_text::find_index;
+use rutile_schema::model::{HandleKind, IndexInfo};
+use rutile_schema::table::index_kind::full_text::find_index;
 
 /// The locks of a statement's scans, each with its `LogicalScan::reference`.
 pub type ScanLocks = Vec<(usize, LockClause)>;

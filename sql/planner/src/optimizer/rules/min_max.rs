@@ -14,7 +14,7 @@ use crate::plan::logical::{
     BoundAggregateCall, LimitClause, LogicalAggregate, LogicalPlan, LogicalScan, SortKey,
 };
 use crate::plan::schema::{ColumnId, Schema};
-use rutile_catalog::model::HandleKind;
+use rutile_schema::model::HandleKind;
 
 /// Maximum number of calls that each read the table once.
 const CALLS_MAX: usize = 8;

@@ -6,9 +6,9 @@ use parking_lot::Mutex;
 use rutile_client::{Client, KeyRange, ReadFrom, ReadView, Timestamp, Transaction, TxnMode, TxnOptions};
 use tokio::sync::OnceCell;
 
-use crate::plan::logical::LockClause;
 use rutile_catalog::model::TableId;
 use rutile_error::{Error, Result};
+use rutile_planner::plan::logical::LockClause;
 
 /// Supported transaction isolation levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

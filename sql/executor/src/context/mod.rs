@@ -1,0 +1,376 @@
+//! Statement context: the state of one statement execution, created by the session and read by the executor.
+//! The planner reads a part of it, the [`BindContext`].
+//!
+//! The context is shared (`Arc`) by all operators of the plan, so its mutable state uses atomics or locks:
+//! counters are in [`Effects`], warnings in the `EvalContext`, and writes in the transaction.
+
+mod effects;
+mod local_file;
+mod programs;
+mod sessions;
+mod txn;
+
+use std::borrow::Cow;
+use std::sync::{Arc, OnceLock};
+
+use arrow::record_batch::RecordBatch;
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use parking_lot::Mutex;
+use rutile_base::{MemoryTracker, Reservation};
+use rutile_client::Client;
+use rutile_expr::types::field_type::LENGTH_UNSPECIFIED;
+use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
+use rutile_expr::{EvalContext, Expr};
+use tokio_util::sync::CancellationToken;
+
+pub use self::effects::{Effects, RowCounts};
+pub use self::local_file::{LocalFileReader, LocalFileRequest, LocalFiles};
+pub use self::programs::Programs;
+pub use self::sessions::{RowLockInfo, SessionInfo, TransactionInfo, TransactionProperties};
+pub use self::txn::{IsolationLevel, SharedReads, StatementTxn};
+use rutile_catalog::Catalog;
+use rutile_catalog::metadata_lock::{LockSet, LockWait};
+use rutile_catalog::model::{IndexInfo, InfoSchema, TableId, TableInfo};
+use rutile_catalog::schema_use::TransactionSchema;
+use rutile_catalog::statistics::{Statistics, TableStats};
+use rutile_catalog::temporary::TemporaryTables;
+use rutile_catalog::vector_index::VectorIndex;
+use rutile_error::{Error, Result};
+use rutile_planner::context::{
+    BindContext, Environment, FastPath, PlanSettings, RowRules, StatisticsSource, TableRules,
+};
+use rutile_planner::plan::SchemaRef;
+
+/// The state of one statement execution.
+pub struct StatementContext {
+    /// `CONNECTION_ID()`
+    pub connection_id: u64,
+    /// Client for the key-value cluster.
+    pub client: Client,
+    /// The server-wide catalog, needed for schema changes. `None` when planning without a server.
+    pub catalog: Option<Arc<Catalog>>,
+    /// Schema snapshot in which all names of the statement are resolved.
+    pub schema: Arc<InfoSchema>,
+    /// Number of schema lease expirations on this server when the snapshot was taken. See
+    /// `Catalog::hold_lease`.
+    pub lease_expirations: u64,
+    /// The current database as spelled in USE, if one is selected.
+    pub database: Option<String>,
+    /// Original SQL text of the statement.
+    pub text: Bytes,
+    /// Expression evaluation context: `sql_mode`, time zone, clock, parameters, user variables and warnings.
+    pub eval: Arc<EvalContext>,
+    /// The statement's transaction and read views.
+    pub txn: StatementTxn,
+    /// The session's temporary tables. They are also visible in `schema`.
+    pub temporary: Arc<TemporaryTables>,
+    /// The metadata locks that end with the statement.
+    pub locks: Option<Arc<LockSet>>,
+    /// Optimizer statistics.
+    pub statistics: Arc<Statistics>,
+    /// Older statistics that override `statistics` while a baseline plan is being built.
+    pub statistics_override: Mutex<Option<Arc<Statistics>>>,
+    /// Access to server state: variables, connections and accounts.
+    pub environment: Arc<dyn Environment>,
+    /// Memory quota of the statement. Any allocation that grows with the data must be charged here first and
+    /// its `Reservation` held while the allocation lives.
+    pub memory: Arc<MemoryTracker>,
+    /// Session variables that affect execution.
+    pub settings: ExecutionSettings,
+    /// Counters reported in the OK packet.
+    pub effects: Effects,
+    /// Cancelled by KILL, a timeout or a client disconnect. The statement must then stop with
+    /// `Error::QueryInterrupted`.
+    pub cancel: CancellationToken,
+    /// Channel used by LOAD DATA LOCAL to request a file from the client.
+    pub local_files: Option<LocalFiles>,
+    /// Memory charged to the statement for the transaction's buffered writes.
+    pub write_reservation: Mutex<Option<Reservation>>,
+    /// The table definitions that an autocommit statement holds until it ends.
+    pub definitions: OnceLock<TransactionSchema>,
+    /// Row rules of the tables that the statement may modify. Tables without rules are omitted.
+    pub rules: OnceLock<TableRules>,
+    /// The words of the session's stopword table, if it has one and the statement may create a FULLTEXT index.
+    pub stopwords: OnceLock<rutile_catalog::model::Stopwords>,
+    /// In a stored program, the declared types of the variables that the parameters stand for.
+    pub variable_types: Option<Arc<[FieldType]>>,
+    /// Runs the statement's stored functions and triggers, if it has any.
+    pub programs: Option<Arc<dyn Programs>>,
+}
+
+impl StatementContext {
+    /// Returns whether `rutile_fast_paths` allows a fast path.
+    pub fn allows(&self, path: FastPath) -> bool {
+        self.settings.plan.fast_paths.has(path)
+    }
+
+    /// Returns whether plans are pushed down to the coprocessor. This requires stores that support Rutile's
+    /// plans, and parameters that can be read without raising diagnostics.
+    pub fn uses_coprocessor(&self) -> bool {
+        self.settings.coprocessor && !self.client.is_on_tikv() && !self.eval.state.has_deferred()
+    }
+
+    /// Returns the context in which the statement is planned, with parameters of these types.
+    pub fn bind_context<'a>(&'a self, param_types: &'a [FieldType]) -> BindContext<'a> {
+        BindContext {
+            schema: &self.schema,
+            statistics: self,
+            database: self.database.as_deref(),
+            text: &self.text,
+            eval: &self.eval,
+            environment: &*self.environment,
+            settings: &self.settings.plan,
+            cancel: &self.cancel,
+            param_types,
+            variable_types: self.variable_types.as_deref(),
+            locks_reads: self.txn.locks_reads(),
+            implicit_lock_max: self.txn.implicit_lock_max(),
+        }
+    }
+
+    /// Returns this server's state of a vector index.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the statement does not run in a server.
+    pub fn vector_index(&self, table: &TableInfo, index: &IndexInfo) -> Result<Arc<VectorIndex>> {
+        Ok(self.server_catalog()?.vector_indexes.get(table, index))
+    }
+
+    /// Returns the server-wide catalog.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the statement does not run in a server.
+    pub fn server_catalog(&self) -> Result<&Catalog> {
+        self.catalog.as_deref().ok_or_else(|| Error::internal("the statement needs a server"))
+    }
+
+    /// Returns the types of the parameters.
+    pub fn param_types(&self) -> Vec<FieldType> {
+        self.variable_types.as_ref().map_or_else(|| param_types(&self.eval), |types| types.to_vec())
+    }
+
+    /// Returns the values of the parameters, for a cached plan to add those of its slots.
+    pub fn params_mut(&mut self) -> &mut Vec<Datum> {
+        if Arc::get_mut(&mut self.eval).is_none() {
+            let (params, warnings) = (self.eval.params.clone(), Arc::clone(&self.eval.warnings));
+            self.eval = Arc::new(EvalContext { params, warnings, ..self.eval.for_folding() });
+        }
+        &mut Arc::get_mut(&mut self.eval).expect("the context is not shared").params
+    }
+
+    /// Returns the row rules of a table, or `None` if it has none.
+    pub fn row_rules(&self, table: TableId) -> Option<&RowRules> {
+        self.rules.get()?.iter().find(|(id, _)| *id == table).map(|(_, rules)| rules)
+    }
+
+    /// Returns the offset and expression of each generated column of a table.
+    pub fn generated_columns(&self, table: TableId) -> &[(usize, Expr)] {
+        self.row_rules(table).map_or(&[], |rules| &rules.generated)
+    }
+}
+
+impl StatisticsSource for StatementContext {
+    fn table_statistics(&self, table: &TableInfo) -> Arc<TableStats> {
+        let overridden = self.statistics_override.lock().clone();
+        overridden
+            .map_or_else(|| self.statistics.table_stats(table), |statistics| statistics.table_stats(table))
+    }
+}
+
+/// Returns the parameter types of one execution. They depend on the values that the client binds, not on
+/// where the parameters are used.
+fn param_types(eval: &rutile_expr::EvalContext) -> Vec<FieldType> {
+    let ty = |value: &Datum| match value {
+        Datum::Null => FieldType::null(),
+        Datum::Int(_) => FieldType::bigint(),
+        Datum::UInt(_) => FieldType::bigint_unsigned(),
+        Datum::Double(_) => FieldType::double(),
+        Datum::Decimal(value) => FieldType::decimal(value.precision(), value.scale()),
+        Datum::String(_) => FieldType::varchar(LENGTH_UNSPECIFIED, eval.connection_collation),
+        Datum::Bytes(_) => FieldType::varchar(LENGTH_UNSPECIFIED, Collation::Binary),
+        Datum::Time(_) => FieldType::new(MysqlType::DateTime).with_decimals(6),
+        Datum::Duration(_) => FieldType::time(6),
+    };
+    eval.params.iter().map(ty).collect()
+}
+
+/// Session variables that affect execution.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ExecutionSettings {
+    /// Variables that affect planning.
+    pub plan: Arc<PlanSettings>,
+    /// `innodb_lock_wait_timeout`
+    pub lock_wait_timeout_ms: u64,
+    /// `lock_wait_timeout`: how long DDL waits for metadata locks.
+    pub table_wait_timeout_ms: u64,
+    /// `auto_increment_increment` and `auto_increment_offset`
+    pub auto_increment: (u64, u64),
+    /// `foreign_key_checks`
+    pub foreign_key_checks: bool,
+    /// `unique_checks`
+    pub unique_checks: bool,
+    /// `sql_log_bin`
+    pub log_bin: bool,
+    /// `rutile_coprocessor`
+    pub coprocessor: bool,
+    /// `rutile_result_cache`
+    pub result_cache: bool,
+    /// `rutile_scan_concurrency`
+    pub scan_concurrency: usize,
+    /// `mhnsw_ef_search`
+    pub vector_search_effort: usize,
+    /// `rutile_mem_quota_query`: the memory quota of one statement.
+    pub memory_quota_bytes: usize,
+    /// `cte_max_recursion_depth`
+    pub recursion_depth_max: u64,
+    /// `CLIENT_FOUND_ROWS`: UPDATE reports matched rows instead of changed rows.
+    pub found_rows: bool,
+    /// `secure_file_priv`: the directory that LOAD DATA INFILE may read. `None` disables it; an empty string
+    /// allows any path.
+    pub secure_file_priv: Option<String>,
+}
+
+impl Default for ExecutionSettings {
+    fn default() -> Self {
+        ExecutionSettings {
+            plan: Arc::default(),
+            lock_wait_timeout_ms: 50_000,
+            table_wait_timeout_ms: 31_536_000_000,
+            auto_increment: (1, 1),
+            foreign_key_checks: true,
+            unique_checks: true,
+            log_bin: true,
+            coprocessor: true,
+            result_cache: true,
+            scan_concurrency: 8,
+            vector_search_effort: 20,
+            memory_quota_bytes: 1 << 30,
+            recursion_depth_max: 1000,
+            found_rows: false,
+            secure_file_priv: None,
+        }
+    }
+}
+
+/// One row of SHOW PROCESSLIST.
+#[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct ProcessInfo {
+    /// Connection id.
+    pub id: u64,
+    /// Account name.
+    pub user: String,
+    /// `host:port` of the client.
+    pub host: String,
+    /// Current database.
+    pub database: Option<String>,
+    /// The `Command` column: `Sleep`, `Query`, `Execute`, …
+    pub command: Cow<'static, str>,
+    /// Seconds in this state.
+    pub seconds: u64,
+    /// The `State` column.
+    pub state: Cow<'static, str>,
+    /// The running statement.
+    pub info: Option<String>,
+    /// Start timestamp of the connection's transaction.
+    pub transaction: Option<u64>,
+}
+
+/// The rows of a result set.
+pub enum ResultRows {
+    /// Fully materialized rows.
+    Batches(Vec<RecordBatch>),
+    /// Rows streamed as they are computed.
+    Stream(BoxStream<'static, Result<RecordBatch>>),
+}
+
+impl ResultRows {
+    /// Materializes all rows. They are charged to the statement until the returned reservation is dropped.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stream fails or the memory quota is exceeded.
+    pub async fn collect(self, memory: &Arc<MemoryTracker>) -> Result<(Vec<RecordBatch>, Reservation)> {
+        let mut reservation = memory.reserve();
+        let mut stream = match self {
+            ResultRows::Batches(batches) => {
+                reservation.grow(batches.iter().map(RecordBatch::get_array_memory_size).sum())?;
+                return Ok((batches, reservation));
+            }
+            ResultRows::Stream(stream) => stream,
+        };
+        let mut batches = Vec::new();
+        while let Some(batch) = stream.next().await {
+            let batch = batch?;
+            reservation.grow(batch.get_array_memory_size())?;
+            batches.push(batch);
+        }
+        Ok((batches, reservation))
+    }
+}
+
+/// The result of a statement.
+pub enum Output {
+    /// An OK packet; the counters are in [`StatementContext::effects`].
+    Done,
+    /// A result set.
+    Rows {
+        /// Result columns.
+        schema: SchemaRef,
+        /// Result rows.
+        rows: ResultRows,
+    },
+}
+
+impl StatementContext {
+    /// Returns the terms on which the statement waits for metadata locks, outside a transaction.
+    pub fn lock_wait(&self) -> LockWait<'_> {
+        let timeout = std::time::Duration::from_millis(self.settings.table_wait_timeout_ms);
+        LockWait {
+            timeout,
+            cancel: &self.cancel,
+            stage: &self.eval.stage,
+            uses: None,
+            runs: None,
+            gives_way: false,
+        }
+    }
+
+    /// Holds the definitions in `tables` until the statement ends.
+    pub fn hold_definitions(&self, tables: TransactionSchema) {
+        let _ = self.definitions.set(tables);
+    }
+
+    /// Charges the transaction's buffered writes and the statement's locks to the statement's memory quota.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the memory quota is exceeded.
+    pub fn charge_writes(&self) -> Result<()> {
+        let Some(txn) = self.txn.active_transaction() else { return Ok(()) };
+        let mut reservation = self.write_reservation.lock();
+        let reservation = reservation.get_or_insert_with(|| self.memory.reserve());
+        Ok(reservation.resize(txn.memory_bytes() + txn.statement_lock_bytes())?)
+    }
+
+    /// Returns the database used to resolve unqualified names.
+    ///
+    /// # Errors
+    ///
+    /// Returns `NoDatabase` (1046) if no database is selected.
+    pub fn current_database(&self) -> Result<&str> {
+        self.database.as_deref().ok_or(Error::NoDatabase)
+    }
+
+    /// Checks whether the statement has been cancelled.
+    ///
+    /// # Errors
+    ///
+    /// Returns `QueryInterrupted` (1317) if it has.
+    pub fn check_cancelled(&self) -> Result<()> {
+        if self.cancel.is_cancelled() { Err(Error::QueryInterrupted) } else { Ok(()) }
+    }
+}
