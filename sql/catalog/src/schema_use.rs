@@ -109,7 +109,7 @@ pub struct SchemaUsers {
 struct AccessedTables {
     connection: u64,
     tables: Mutex<Vec<Arc<TableInfo>>>,
-    /// The tables that it has written to. An autocommit statement lists none.
+    /// The tables that it may have written to.
     written: Mutex<Vec<TableId>>,
 }
 
@@ -257,10 +257,14 @@ fn needs_lock(table: &TableInfo, locked: &[Arc<TableInfo>]) -> bool {
 }
 
 impl TransactionSchema {
-    /// Holds these definitions until the transaction ends.
-    pub fn touch<'a>(&self, tables: impl IntoIterator<Item = &'a Arc<TableInfo>>) {
+    /// Holds these definitions until the transaction ends. Each comes with whether its rows may be written or locked for
+    /// update.
+    pub fn touch<'a>(&self, tables: impl IntoIterator<Item = (&'a Arc<TableInfo>, bool)>) {
         let mut touched = self.touched.tables.lock();
-        for table in tables {
+        for (table, writes) in tables {
+            if writes && !self.touched.has_written(table.id) {
+                self.touched.written.lock().push(table.id);
+            }
             if needs_lock(table, &touched) {
                 touched.push(Arc::clone(table));
                 // The cached view follows the latest definition of this table, so invalidate it.
@@ -268,14 +272,6 @@ impl TransactionSchema {
                     *self.view.lock() = None;
                 }
             }
-        }
-    }
-
-    /// Records that the transaction writes to a table.
-    pub fn mark_written(&self, table: TableId) {
-        let mut written = self.touched.written.lock();
-        if !written.contains(&table) {
-            written.push(table);
         }
     }
 

@@ -61,7 +61,7 @@ fn transaction_reports_oldest_definition_in_use() {
     };
     let usage = Arc::new(SchemaUsers::default());
     let transaction = usage.begin(schema(5), 1);
-    transaction.touch([&Arc::new(table_at(5))]);
+    transaction.touch([(&Arc::new(table_at(5)), false)]);
     let table = [table_at(5).id];
     assert_eq!(usage.in_use(&schema(5)).blocking_connection(OlderUsers::all(&table, 5)), None);
     // A change that waits for users of versions before 8 must wait for this transaction, unless it concerns

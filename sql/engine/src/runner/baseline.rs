@@ -131,7 +131,7 @@ impl Runner<'_> {
             (eval.warnings, eval.killed, eval.stage) = (Arc::default(), Arc::default(), Arc::default());
         }
         let txn_schema = self.frame.instance().catalog.begin_transaction(self.frame.state.connection.id);
-        txn_schema.touch(plan.tables());
+        txn_schema.touch(plan.tables().map(|table| (table, false)));
         ctx.hold_definitions(txn_schema);
         let ctx = Arc::new(ctx);
         let instance = Arc::clone(self.frame.instance());

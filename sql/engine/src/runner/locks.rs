@@ -37,8 +37,8 @@ pub(super) struct StatementLocks<'a> {
 
 impl StatementLocks<'_> {
     /// Takes the locks of a plan that was made in `schema`, and hands those on tables over to the open transaction. Returns
-    /// the tables that the plan may reach without naming them.
-    pub fn try_lock(&self, plan: &Plan, schema: &InfoSchema) -> Result<Vec<Arc<TableInfo>>, Blocker> {
+    /// the tables that the plan may reach without naming them, each with whether it may be written.
+    pub fn try_lock(&self, plan: &Plan, schema: &InfoSchema) -> Result<Vec<(Arc<TableInfo>, bool)>, Blocker> {
         let (mut requests, named) = requests(plan, self.pinned, self.frame.settings().foreign_key_checks);
         if requests.is_empty() || self.txn.open.as_ref().is_some_and(OpenTransaction::is_historical) {
             return Ok(Vec::new());
@@ -61,8 +61,9 @@ impl StatementLocks<'_> {
             if let Some(table) =
                 request.key.table_name().and_then(|(database, name)| schema.permanent(database, name))
             {
-                self.check_access(table, request.mode == LockMode::SharedWrite)?;
-                implied.push(Arc::clone(table));
+                let writes = request.mode == LockMode::SharedWrite;
+                self.check_access(table, writes)?;
+                implied.push((Arc::clone(table), writes));
             }
         }
         if let Some(open) = &self.txn.open {

@@ -485,9 +485,10 @@ impl Runner<'_> {
             {
                 open.check_readable(plan.uses.iter().filter(|used| !used.writes).map(|used| &used.table))?;
             }
-            open.record(&plan);
+            open.activity.add(&plan);
         }
-        self.hold_definitions(plan.tables().chain(&related), ctx, pin);
+        let named = plan.uses.iter().map(|used| (&used.table, used.writes || used.locks_exclusively));
+        self.hold_definitions(named.chain(related.iter().map(|(table, writes)| (table, *writes))), ctx, pin);
         // A cached plan brings its rules along.
         if plan.properties.writes && ctx.rules.get().is_none() {
             let related: Vec<_> =
@@ -527,7 +528,7 @@ impl Runner<'_> {
     /// Holds the definitions of the statement's tables and releases the pin on the whole schema.
     fn hold_definitions<'t>(
         &self,
-        tables: impl Iterator<Item = &'t Arc<TableInfo>>,
+        tables: impl Iterator<Item = (&'t Arc<TableInfo>, bool)>,
         ctx: &StatementContext,
         pin: SchemaPin,
     ) {

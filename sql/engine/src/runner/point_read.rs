@@ -66,7 +66,7 @@ pub fn try_read(
     let set = frame.locks.new_set();
     StatementLocks { set: &set, frame, txn, pinned: &schema }.try_lock(&found.plan, &schema).ok()?;
     if let Some(open) = &txn.open {
-        open.touch(found.plan.tables());
+        open.touch(found.plan.tables().map(|table| (table, false)));
     }
     let row = match values.is_empty() || params.is_empty() {
         true => read.read(if params.is_empty() { &values } else { params }, &view)?,

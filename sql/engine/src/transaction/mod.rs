@@ -151,6 +151,15 @@ pub struct TransactionActivity {
     pub sent_result_set: bool,
 }
 
+impl TransactionActivity {
+    /// Records the reads and writes of a plan.
+    pub fn add(&mut self, plan: &Plan) {
+        self.read |= plan.uses.iter().any(|used| !used.writes);
+        self.wrote |= plan.uses.iter().any(|used| used.writes);
+        self.uses_storage |= !plan.uses.is_empty();
+    }
+}
+
 /// The owner of an [`OpenTransaction`], which ends it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TransactionScope {
@@ -403,22 +412,12 @@ impl OpenTransaction {
         self.schema.as_ref()?.before_bulk_loads(view)
     }
 
-    /// Holds the definitions of the tables until the transaction ends.
-    pub fn touch<'a>(&self, tables: impl IntoIterator<Item = &'a Arc<TableInfo>>) {
+    /// See [`TransactionSchema::touch`].
+    pub fn touch<'a>(&self, tables: impl IntoIterator<Item = (&'a Arc<TableInfo>, bool)>) {
         if let Some(schema) = &self.schema
             && self.historical_schema.is_none()
         {
             schema.touch(tables);
-        }
-    }
-
-    /// Records the reads and writes of a plan that is about to run.
-    pub fn record(&mut self, plan: &Plan) {
-        self.activity.read |= plan.uses.iter().any(|used| !used.writes);
-        self.activity.uses_storage |= !plan.uses.is_empty();
-        for used in plan.uses.iter().filter(|used| used.writes) {
-            self.activity.wrote = true;
-            self.schema.iter().for_each(|schema| schema.mark_written(used.table.id));
         }
     }
 

@@ -74,7 +74,7 @@ pub async fn replace(
     if !matches!(replaced, Ok(true)) {
         // The table is unchanged. Hold its definition again before other sessions can alter it.
         if let Some(locks) = ctx.definitions.get() {
-            locks.touch([table]);
+            locks.touch([(table, true)]);
         }
         catalog.unblock_tables(*table_change).await?;
     }
