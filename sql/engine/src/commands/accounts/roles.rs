@@ -159,6 +159,10 @@ impl AccountCommand<'_> {
 
     /// `SET ROLE`
     pub(super) fn set_role(&mut self, set: &SetRole) -> Result<()> {
+        // The roles would end with the invoking statement.
+        if self.frame.invocation.is_some() {
+            return Err(Error::not_supported("SET ROLE in a stored function or trigger"));
+        }
         let name = self.frame.identity.account.clone();
         let snapshot = self.frame.instance().catalog.snapshot();
         let account = snapshot.accounts().get(&name);
