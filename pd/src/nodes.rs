@@ -73,7 +73,7 @@ pub enum NodeState {
     Up,
     /// The store has missed recent heartbeats.
     Disconnected,
-    /// The store has been silent for `max-store-down-time-s`.
+    /// The store has been silent for `max-store-down-time`.
     Down,
     /// The store is being decommissioned.
     Leaving,

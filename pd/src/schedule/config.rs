@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use rutile_base::units::{ByteSize, ReadableDuration};
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
 /// Names of the schedulers that can be paused.
 pub const SCHEDULERS: [&str; 6] =
@@ -19,6 +21,15 @@ pub const LEADER_AFFINITY: &str = "leader-affinity";
 pub const MERGE: &str = "merge-checker";
 /// Maintains the number and placement of replicas.
 pub const REPLICA: &str = "replica-checker";
+
+/// The old name, the new name and the unit of each setting that was a plain number up to release 0.4.
+const RENAMED: [(&str, &str, &str); 5] = [
+    ("max-merge-region-size-bytes", "max-merge-region-size", "B"),
+    ("split-merge-interval-s", "split-merge-interval", "s"),
+    ("store-disconnected-s", "store-disconnected", "s"),
+    ("max-store-down-time-s", "max-store-down-time", "s"),
+    ("hot-region-bytes-per-s", "hot-region-rate", "B"),
+];
 
 /// Scheduling limits and thresholds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -43,22 +54,22 @@ pub struct ScheduleConfig {
     /// A store that is sending, receiving or applying this many snapshots gets no new peers.
     pub max_snapshot_count: u32,
     /// Larger regions are not merged.
-    pub max_merge_region_size_bytes: u64,
+    pub max_merge_region_size: ByteSize,
     /// Regions with more keys are not merged.
     pub max_merge_region_keys: u64,
     /// Minimum time between a region's split and its merge.
-    pub split_merge_interval_s: u64,
+    pub split_merge_interval: ReadableDuration,
     /// Time without a heartbeat after which a store gets no new peers or leaders.
-    pub store_disconnected_s: u64,
+    pub store_disconnected: ReadableDuration,
     /// Time without a heartbeat after which a store's replicas are replaced.
-    pub max_store_down_time_s: u64,
+    pub max_store_down_time: ReadableDuration,
     /// Percentage of free space below which a store gets no new peers. Below half of it, peers are moved
     /// away. 8 GiB of free space is always sufficient.
     pub low_space_percent: u32,
     /// Stores are considered balanced if they differ by less than this percentage of the average.
     pub tolerance_percent: u32,
     /// Read or write rate, in bytes per second, at which a region is considered hot.
-    pub hot_region_bytes_per_s: u64,
+    pub hot_region_rate: ByteSize,
     /// Number of consecutive heartbeats for which a region must stay at that rate to be considered hot.
     pub hot_region_heartbeats: u32,
     /// Names of the paused schedulers.
@@ -77,14 +88,14 @@ impl Default for ScheduleConfig {
             merge_schedule_limit: 8,
             store_limit: 8,
             max_snapshot_count: 64,
-            max_merge_region_size_bytes: 20 << 20,
+            max_merge_region_size: ByteSize::mib(20),
             max_merge_region_keys: 200_000,
-            split_merge_interval_s: 3600,
-            store_disconnected_s: 20,
-            max_store_down_time_s: 1800,
+            split_merge_interval: ReadableDuration::ms(3_600_000),
+            store_disconnected: ReadableDuration::ms(20_000),
+            max_store_down_time: ReadableDuration::ms(1_800_000),
             low_space_percent: 10,
             tolerance_percent: 4,
-            hot_region_bytes_per_s: 256 << 10,
+            hot_region_rate: ByteSize(256 << 10),
             hot_region_heartbeats: 3,
             paused_schedulers: BTreeSet::new(),
         }
@@ -92,6 +103,22 @@ impl Default for ScheduleConfig {
 }
 
 impl ScheduleConfig {
+    /// Reads the configuration from a JSON object, in which settings may have their old names.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a setting is unknown or has a value of the wrong type.
+    pub fn from_json(mut fields: Map<String, Value>) -> serde_json::Result<Self> {
+        for (old, new, unit) in RENAMED {
+            if let Some(number) = fields.get(old).and_then(Value::as_u64) {
+                fields.remove(old);
+                // A duration must fit in 64 bits as milliseconds.
+                fields.insert(new.into(), format!("{}{unit}", number.min(u64::MAX / 1000)).into());
+            }
+        }
+        serde_json::from_value(fields.into())
+    }
+
     /// Validates the configuration.
     ///
     /// # Errors
@@ -104,8 +131,8 @@ impl ScheduleConfig {
         if self.low_space_percent > 100 || self.tolerance_percent > 100 {
             return Err("a percentage must be between 0 and 100".into());
         }
-        if self.store_disconnected_s == 0 || self.max_store_down_time_s < self.store_disconnected_s {
-            return Err("max-store-down-time-s must not be less than store-disconnected-s".into());
+        if self.store_disconnected.as_ms() < 1000 || self.max_store_down_time < self.store_disconnected {
+            return Err("store-disconnected must be between 1s and max-store-down-time".into());
         }
         if self.location_labels.iter().any(|label| label.is_empty() || label.contains(',')) {
             return Err("location-labels must be names of labels".into());
@@ -130,18 +157,25 @@ impl ScheduleConfig {
     ///
     /// Returns a message for the user if the setting is unknown or the value is invalid.
     pub fn with_setting(&self, name: &str, text: &str) -> Result<Self, String> {
-        let mut fields = serde_json::to_value(self).map_err(|e| e.to_string())?;
-        let field = fields.get_mut(name).ok_or_else(|| format!("there is no setting \"{name}\""))?;
-        *field = match field {
-            serde_json::Value::Array(_) => {
+        let mut fields: Map<String, Value> =
+            serde_json::to_value(self).and_then(serde_json::from_value).map_err(|e| e.to_string())?;
+        let value: Value = match fields.get(name) {
+            None if RENAMED.iter().all(|(old, ..)| *old != name) => {
+                return Err(format!("there is no setting \"{name}\""));
+            }
+            Some(Value::String(_)) => text.into(),
+            Some(Value::Array(_)) => {
                 let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
-                items.map(serde_json::Value::from).collect()
+                items.map(Value::from).collect()
             }
-            _ => {
-                serde_json::from_str(text).map_err(|_| format!("{name} must be a number, not \"{text}\""))?
-            }
+            _ => text
+                .trim()
+                .parse::<u64>()
+                .map_err(|_| format!("{name} must be a number, not \"{text}\""))?
+                .into(),
         };
-        let changed: Self = serde_json::from_value(fields).map_err(|e| format!("{name}: {e}"))?;
+        fields.insert(name.into(), value);
+        let changed = Self::from_json(fields).map_err(|e| format!("{name}: {e}"))?;
         changed.validate()?;
         Ok(changed)
     }
@@ -166,9 +200,31 @@ mod tests {
             ("max-replicas", "0", "between 1 and 15"),
             ("max-replicas", "many", "must be a number"),
             ("max-replica", "3", "no setting"),
+            ("split-merge-interval", "60", "not a duration"),
+            ("split-merge-interval-s", "1m", "must be a number"),
+            ("store-disconnected", "1h", "between 1s and"),
             ("paused-schedulers", "balance", "no scheduler"),
         ] {
             assert!(config.with_setting(name, text).unwrap_err().contains(word), "{name} {text}");
         }
+    }
+
+    #[test]
+    fn old_names_mean_what_they_did() {
+        let stored = r#"{"max-replicas":5,"max-merge-region-size-bytes":1024,"store-disconnected-s":3,
+            "split-merge-interval-s":18446744073709551615,"max-store-down-time-s":60,"hot-region-bytes-per-s":7}"#;
+        let config = ScheduleConfig::from_json(serde_json::from_str(stored).unwrap()).unwrap();
+        let expected = ScheduleConfig {
+            max_replicas: 5,
+            max_merge_region_size: ByteSize(1024),
+            store_disconnected: ReadableDuration::ms(3000),
+            split_merge_interval: ReadableDuration::ms(u64::MAX / 1000 * 1000),
+            max_store_down_time: ReadableDuration::ms(60_000),
+            hot_region_rate: ByteSize(7),
+            ..ScheduleConfig::default()
+        };
+        assert_eq!(config, expected);
+        let changed = config.with_setting("max-store-down-time-s", "120").unwrap();
+        assert_eq!(changed, config.with_setting("max-store-down-time", "2m").unwrap());
     }
 }

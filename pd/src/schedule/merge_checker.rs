@@ -31,7 +31,7 @@ pub fn check(view: &ClusterView<'_>, region: &RegionInfo, keyspace_ids: &[u32]) 
         (None, None) => return None,
     };
     let fits = region.approximate_size_bytes + target.approximate_size_bytes
-        <= view.config.max_merge_region_size_bytes * 2;
+        <= view.config.max_merge_region_size.bytes() * 2;
     // Of two neighbors that could merge into each other, the one with the larger id is the source.
     let is_source = region.meta.id() > target.meta.id();
     if !fits || !is_source {
@@ -57,7 +57,7 @@ pub fn check(view: &ClusterView<'_>, region: &RegionInfo, keyspace_ids: &[u32]) 
 fn is_small(view: &ClusterView<'_>, region: &RegionInfo) -> bool {
     let config = view.config;
     view.is_healthy(region)
-        && region.approximate_size_bytes <= config.max_merge_region_size_bytes
+        && region.approximate_size_bytes <= config.max_merge_region_size.bytes()
         && region.approximate_keys <= config.max_merge_region_keys
-        && view.now_ms.saturating_sub(region.split_ms) >= config.split_merge_interval_s * 1000
+        && view.now_ms.saturating_sub(region.split_ms) >= config.split_merge_interval.as_ms()
 }

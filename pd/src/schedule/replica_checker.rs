@@ -53,7 +53,8 @@ fn voters(region: &RegionInfo) -> BTreeSet<StoreId> {
 
 fn is_dead(view: &ClusterView<'_>, region: &RegionInfo, peer: &Peer) -> bool {
     let down_s = region.down_peers.iter().find(|down| down.peer.is_some_and(|p| p.id() == peer.id()));
-    let down_too_long = down_s.is_some_and(|down| down.down_seconds >= view.config.max_store_down_time_s);
+    let down_too_long =
+        down_s.is_some_and(|down| down.down_seconds >= view.config.max_store_down_time.0.as_secs());
     let is_leader = region.leader.is_some_and(|leader| leader.id() == peer.id());
     let store = view.stores.get(&peer.store_id());
     // A store that is being decommissioned may die as well.

@@ -36,12 +36,14 @@ impl StoreHealth {
     /// Derives the health from the store's state and the age of its last heartbeat.
     #[must_use]
     pub fn from_store(store: &StoreInfo, config: &ScheduleConfig, now_ms: u64) -> Self {
-        let heartbeat_age_s = now_ms.saturating_sub(store.last_seen_ms) / 1000;
+        let heartbeat_age_ms = now_ms.saturating_sub(store.last_seen_ms);
         match store.meta.state() {
             StoreState::Tombstone => StoreHealth::Tombstone,
             StoreState::Offline => StoreHealth::Offline,
-            StoreState::Up if heartbeat_age_s >= config.max_store_down_time_s => StoreHealth::Down,
-            StoreState::Up if heartbeat_age_s >= config.store_disconnected_s => StoreHealth::Disconnected,
+            StoreState::Up if heartbeat_age_ms >= config.max_store_down_time.as_ms() => StoreHealth::Down,
+            StoreState::Up if heartbeat_age_ms >= config.store_disconnected.as_ms() => {
+                StoreHealth::Disconnected
+            }
             StoreState::Up => StoreHealth::Up,
         }
     }
@@ -286,7 +288,7 @@ fn store_view(
     StoreView {
         id: store.meta.id(),
         health,
-        disconnected: now_ms.saturating_sub(store.last_seen_ms) / 1000 >= config.store_disconnected_s,
+        disconnected: now_ms.saturating_sub(store.last_seen_ms) >= config.store_disconnected.as_ms(),
         labels: store.meta.labels.iter().map(|l| (l.key.clone(), l.value.clone())).collect(),
         peers: totals.peers + pending.peers,
         weight: totals.weight + pending.weight,

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use parking_lot::{Mutex, RwLock};
+use rutile_base::units::ReadableDuration;
 use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::metapb::StoreState;
 use rutile_proto::pdpb::{RegionHeartbeatRequest, RegionHeartbeatResponse};
@@ -58,7 +59,9 @@ pub struct Coordinator {
 impl Coordinator {
     /// Loads the stored configuration, or uses `initial` if there is none.
     pub fn open(store: &ReplicatedStore, initial: ScheduleConfig, affinity: Affinity) -> Self {
-        let stored = store.system_get(CONFIG_KEY).and_then(|json| serde_json::from_slice(&json).ok());
+        let stored = store
+            .system_get(CONFIG_KEY)
+            .and_then(|json| serde_json::from_slice(&json).and_then(ScheduleConfig::from_json).ok());
         Coordinator {
             config: RwLock::new(Arc::new(stored.unwrap_or(initial))),
             controller: Mutex::default(),
@@ -252,7 +255,7 @@ impl PdService {
     pub(super) fn initial_schedule_config(&self) -> ScheduleConfig {
         ScheduleConfig {
             max_replicas: self.config.replicas_max,
-            store_disconnected_s: (self.config.store_disconnected.as_ms() / 1000).max(1),
+            store_disconnected: self.config.store_disconnected.max(ReadableDuration::ms(1000)),
             ..ScheduleConfig::default()
         }
     }

@@ -116,7 +116,7 @@ impl Case {
             let store_id: u64 = text.parse().unwrap();
             *region.meta.peers.iter().find(|peer| peer.store_id == store_id).unwrap()
         };
-        let down_seconds = self.config.max_store_down_time_s;
+        let down_seconds = self.config.max_store_down_time.0.as_secs();
         let (mut down, mut pending) = (Vec::new(), Vec::new());
         for (name, value) in options {
             match *name {
@@ -129,7 +129,7 @@ impl Case {
                 other => panic!("region [{other}]"),
             }
         }
-        let hot = self.config.hot_region_bytes_per_s;
+        let hot = self.config.hot_region_rate.bytes();
         region.flow.hot_write_heartbeats = if region.flow.written_bytes_per_s >= hot { 9 } else { 0 };
         region.flow.hot_read_heartbeats = if region.flow.read_bytes_per_s >= hot { 9 } else { 0 };
         region.down_peers = down;

@@ -128,14 +128,14 @@ async fn lost_and_removed_voters_are_replaced() -> Result<()> {
     ensure!(node_line(&cluster, 3)?.role == "learner");
 
     // A voter keeps its vote while it is merely disconnected.
-    cluster.ctl(&["config", "set", "store-disconnected-s", "3"])?;
+    cluster.ctl(&["config", "set", "store-disconnected", "3s"])?;
     cluster.nodes[1].kill();
     wait_until("the node is disconnected", || Ok(node_line(&cluster, 1)?.state == "Disconnected"))?;
     ensure!(node_line(&cluster, 1)?.role == "voter");
-    cluster.ctl(&["config", "set", "max-store-down-time-s", "5"])?;
+    cluster.ctl(&["config", "set", "max-store-down-time", "5s"])?;
     wait_for_voters(&cluster, &[0, 2, 3])?;
-    cluster.ctl(&["config", "set", "max-store-down-time-s", "1800"])?;
-    cluster.ctl(&["config", "set", "store-disconnected-s", "20"])?;
+    cluster.ctl(&["config", "set", "max-store-down-time", "1800s"])?;
+    cluster.ctl(&["config", "set", "store-disconnected", "20s"])?;
 
     // It returns as a learner, and takes over from the leader when that is removed.
     cluster.nodes[1].spawn()?;

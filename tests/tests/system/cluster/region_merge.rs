@@ -36,7 +36,7 @@ async fn split_regions_are_not_merged_within_interval() -> Result<()> {
     let (cluster, _) = split_cluster().await?;
     tokio::time::sleep(OBSERVATION_PERIOD).await;
     ensure!(bounds(&cluster)? == NAMES.len(), "{:?}", cluster.regions()?);
-    cluster.ctl(&["config", "set", "split-merge-interval-s", "1"])?;
+    cluster.ctl(&["config", "set", "split-merge-interval", "1s"])?;
     wait_until("the regions are merged", || Ok(bounds(&cluster)? == 0))
 }
 
@@ -58,8 +58,8 @@ async fn fill(client: &Client) -> Result<()> {
 async fn assert_no_merges(cluster: &Cluster) -> Result<()> {
     // PD learns the sizes from periodic heartbeats.
     tokio::time::sleep(OBSERVATION_PERIOD).await;
-    cluster.ctl(&["config", "set", "max-merge-region-size-bytes", "200000"])?;
-    cluster.ctl(&["config", "set", "split-merge-interval-s", "1"])?;
+    cluster.ctl(&["config", "set", "max-merge-region-size", "200000B"])?;
+    cluster.ctl(&["config", "set", "split-merge-interval", "1s"])?;
     tokio::time::sleep(OBSERVATION_PERIOD).await;
     ensure!(bounds(cluster)? == NAMES.len(), "{:?}", cluster.regions()?);
     Ok(())

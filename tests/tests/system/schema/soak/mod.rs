@@ -39,7 +39,7 @@ const RAFT_SETTINGS: &str = "region-size-max = '256KiB'\nregion-split-size = '12
     log-gc-interval = '1s'\nlog-gc-keep = 32\nlog-gc-lag-max = 512\n";
 /// Lets regions merge during the test, especially those of dropped tables.
 const SCHEDULE_SETTINGS: [(&str, &str); 2] =
-    [("split-merge-interval-s", "30"), ("max-merge-region-size-bytes", "65536")];
+    [("split-merge-interval", "30s"), ("max-merge-region-size", "64KiB")];
 /// Lets GC run during the test, even though no server lives for long.
 const SQL_SETTINGS: &str = "gc-life-time = '60s'";
 const SQL_SERVERS: usize = 3;
