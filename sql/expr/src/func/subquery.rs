@@ -14,6 +14,7 @@ static VOLATILE_SUBQUERY: ScalarFunction =
     ScalarFunction::with_nulls("volatile_subquery", scalar).volatility(Volatility::Volatile);
 static STORED_FUNCTION: ScalarFunction =
     ScalarFunction::with_nulls("stored_function", scalar).volatility(Volatility::Volatile);
+static COERCIBLE: ScalarFunction = ScalarFunction::strict("coercible", |_, args| Ok(args[0].clone()));
 
 fn scalar(_: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Err(Error::internal("a subquery cannot be evaluated here"))
@@ -27,6 +28,14 @@ pub fn call(slot: usize, outer_values: Vec<Expr>, field_type: FieldType, volatil
     let args = std::iter::once(Expr::int(slot as i64)).chain(outer_values).collect();
     let collation = field_type.collation;
     Expr::call(func, args, field_type, collation)
+}
+
+/// Gives the string that a subquery returns the coercibility of a literal.
+#[must_use]
+pub fn coercible(value: Expr) -> Expr {
+    let field_type = value.field_type().clone();
+    let collation = field_type.collation;
+    Expr::call(&COERCIBLE, vec![value], field_type, collation)
 }
 
 /// Builds a call of the stored function in `slot`. It is evaluated like a volatile subquery.

@@ -97,10 +97,11 @@ impl StorePlan {
     }
 }
 
-/// Functions that read session state, which only the SQL server has.
-const SESSION_FUNCTIONS: [&str; 15] = [
+/// Functions that belong to subqueries or read session state, which only the SQL server has.
+const SESSION_FUNCTIONS: [&str; 16] = [
     "aes_decrypt",
     "aes_encrypt",
+    "coercible",
     "database",
     "user",
     "current_user",
