@@ -29,6 +29,7 @@ use std::sync::Arc;
 
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, StatementContext};
+use rutile_expr::OnBadValue;
 use rutile_expr::types::{Datum, FieldType};
 use rutile_parser::ast::{self, ShowTarget, Statement};
 
@@ -94,6 +95,7 @@ impl Caller<'_> {
             params: ctx.eval.params.clone(),
             attributes: Arc::clone(&ctx.eval.query_attributes),
             variable_types: ctx.variable_types.clone(),
+            is_assigned: ctx.eval.on_bad_value == OnBadValue::Fail,
             ..StatementRequest::default()
         };
         Box::pin(self.runner().evaluate(exprs, &request)).await

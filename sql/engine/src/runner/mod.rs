@@ -96,7 +96,8 @@ pub struct StatementRequest {
     pub variable_types: Option<Arc<[FieldType]>>,
     /// In a stored program, the statement's plan.
     pub program_plan: Option<Arc<FragmentPlans>>,
-    /// In a stored program, whether the value is assigned or returned. Strict mode then rejects invalid values.
+    /// Whether the value is for a variable, a parameter or the result of a stored program. Strict mode then rejects
+    /// invalid values.
     pub is_assigned: bool,
 }
 
