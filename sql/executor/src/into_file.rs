@@ -89,6 +89,7 @@ async fn write_rows(
         ResultRows::Batches(batches) => futures::stream::iter(batches.into_iter().map(Ok)).boxed(),
         ResultRows::Stream(stream) => stream,
     };
+    let syncs = ctx.environment.variable(None, "select_into_disk_sync")?.0.as_u64() == Some(1);
     let (mut count, mut out) = (0, Vec::new());
     while let Some(batch) = stream.next().await {
         ctx.check_cancelled()?;
@@ -114,6 +115,10 @@ async fn write_rows(
         }
         file.write_all(&out).await.map_err(|error| cannot_write(path, &error))?;
         out.clear();
+        if syncs {
+            file.flush().await.map_err(|error| cannot_write(path, &error))?;
+            file.get_ref().sync_data().await.map_err(|error| cannot_write(path, &error))?;
+        }
     }
     file.flush().await.map_err(|error| cannot_write(path, &error))?;
     Ok(count)

@@ -17,7 +17,7 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
          mhnsw_max_cache_size myisam_sort_buffer_size net_buffer_length optimizer_trace_max_mem_size \
          parser_max_mem_size preload_buffer_size query_alloc_block_size query_prealloc_size \
          range_alloc_block_size range_optimizer_max_mem_size read_buffer_size read_rnd_buffer_size \
-         regexp_stack_limit schema_definition_cache select_into_buffer_size set_operations_buffer_size \
+         schema_definition_cache select_into_buffer_size set_operations_buffer_size \
          sort_buffer_size stored_program_cache stored_program_definition_cache table_definition_cache \
          table_open_cache temptable_max_mmap temptable_max_ram thread_cache_size tmp_table_size \
          transaction_alloc_block_size transaction_prealloc_size",
@@ -43,9 +43,13 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
     ),
     (
         "They concern replicas or statement-based logging. The binary log has full rows",
-        "binlog_format binlog_row_image immediate_server_version log_bin_trust_function_creators \
+        "binlog_format binlog_row_image immediate_server_version \
          original_commit_timestamp original_server_version pseudo_replica_mode pseudo_slave_mode rand_seed1 \
          rand_seed2",
+    ),
+    (
+        "Rutile behaves as with `ON`. The binary log has the rows that functions and triggers write, so replicas do not run them",
+        "log_bin_trust_function_creators",
     ),
     (
         "There is no general log or profiler; see [monitoring](monitoring.md)",
@@ -55,12 +59,22 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
         "As in MySQL with `skip_name_resolve`, no hosts are blocked. `FAILED_LOGIN_ATTEMPTS` blocks accounts",
         "max_connect_errors",
     ),
-    ("`max_execution_time` and `KILL` end a slow match", "regexp_time_limit"),
+    (
+        "A match has fixed limits on its stack and on backtracking (errors 3698 and 3699). `KILL` and `max_execution_time` end its statement",
+        "regexp_stack_limit regexp_time_limit",
+    ),
+    (
+        "There are no InnoDB pages that limit the size of a row. `ROW_FORMAT=FIXED` is refused with either value",
+        "innodb_strict_mode",
+    ),
+    (
+        "An export does not pause. `select_into_disk_sync` makes it wait for the disk after each batch of rows",
+        "select_into_disk_sync_delay",
+    ),
     (
         "Rutile behaves as with the default value",
-        "character_set_filesystem default_collation_for_utf8mb4 external_user innodb_strict_mode \
-         innodb_table_locks lc_messages old_alter_table proxy_user select_into_disk_sync \
-         select_into_disk_sync_delay show_create_table_verbosity \
+        "character_set_filesystem default_collation_for_utf8mb4 external_user innodb_table_locks \
+         lc_messages old_alter_table proxy_user show_create_table_verbosity \
          show_gipk_in_create_table_and_information_schema show_old_temporals sql_warnings \
          terminology_use_previous",
     ),
