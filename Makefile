@@ -65,11 +65,11 @@ fuzz-plans: build ## Compare chosen plans with forced ones. Options: PLAN_ROWS, 
 fuzz-schedules: setup build ## Compare concurrent schedules on three nodes with MySQL. Options: SCHEDULES, SCHEDULE_MIX, FUZZ_SEED.
 	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile scripts/mysql.sh with $(CARGO_TARGET_DIR)/release/rutile-schedules fuzz
 
-# The benchmarks measure the executable of build-pgo, unless RUTILE_BIN names another.
-bench: $(if $(RUTILE_BIN),,build-pgo)
-bench: export RUTILE_BIN ?= $(CARGO_TARGET_DIR)/pgo/release/rutile
-bench: setup-bench ## Run the benchmarks beside MariaDB, Galera, etcd and, if set, MYSQL_PEER=host:port. Option: BENCH, their names.
-	cargo build --release --locked --workspace --bins --examples
+# The benchmarks measure the executable of `make run`, or with PGO=1 that of build-pgo.
+bench: $(if $(PGO),build-pgo)
+bench: export RUTILE_BIN ?= $(CARGO_TARGET_DIR)/$(if $(PGO),pgo/)release/rutile
+bench: setup-bench ## Run benchmarks beside MySQL and MariaDB, and print one table. Options: BENCH, their names; PGO=1.
+	cargo build --release --locked --workspace --bin rutile $(if $(filter raw,$(BENCH)),--example raw-load)
 	bench/run.sh $(BENCH)
 
 bench-tpch: setup-bench ## Run TPC-H beside MariaDB and check the results against DuckDB. Option: TPCH_SCALE.

@@ -14,7 +14,7 @@ sb() { # options… command
   sysbench oltp_write_only --db-driver=mysql --mysql-host=127.0.0.1 --mysql-user=root --mysql-port="$port" --mysql-db=sbtest \
     --mysql-ssl=off --tables=4 --table-size=100000 --threads="${BENCH_THREADS:-16}" --time="$seconds" "$@"
 }
-rate() { sb "$@" run | sed -n 's/.*transactions:.*(\([0-9]*\).* per sec.*/\1/p'; }
+rate() { sb "$@" run | transaction_rate; }
 position() { query "$port" 'SHOW BINARY LOG STATUS' | cut -f1,2; }
 read_log() { # position [seconds]
   # shellcheck disable=SC2086

@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
-# Benchmarks DDL on a large table: the Rutile playground against the MySQL server at MYSQL_PEER=host:port
-# (root, no password). Prints a Markdown table of seconds, and the impact of ADD INDEX on a concurrent
-# workload.
-#   BENCH_ROWS=1000000  BENCH_SECONDS=10  RUTILE_BIN=…
+# Times schema changes of a large table on the Rutile playground and MySQL, and prints the impact of ADD INDEX on a
+# concurrent workload.
+#   BENCH_ROWS=1000000  BENCH_SECONDS=10
 set -euo pipefail
 # shellcheck source=bench/lib.sh
 source "$(dirname "$0")/lib.sh"
@@ -18,12 +17,6 @@ prepare() { # port
       FROM (SELECT x.n * 1000 + y.n AS i FROM ddl.n x JOIN ddl.n y WHERE x.n < $rows / 1000 AND y.n < 1000) numbers"
 }
 
-timed() { # port statement
-  local start_ns; start_ns=$(date +%s%N)
-  query "$1" "$2" >/dev/null
-  echo "$(($(date +%s%N) - start_ns))"
-}
-
 load() { # port
   sysbench oltp_read_write --db-driver=mysql --mysql-host=127.0.0.1 --mysql-user=root --mysql-port="$1" --mysql-db=sbtest \
     --mysql-ssl=off --tables=1 --table-size=100000 --threads=4 --time="$seconds" --report-interval=0 "$2"
@@ -32,17 +25,17 @@ load() { # port
 transactions() { awk '/transactions:/ { gsub(/\(/, "", $3); print $3 } /FATAL|ignored errors: +[1-9]/ { print "errors" }' | head -n 1; }
 
 start_rutile
-add_mysql
+start_mysql
 for port in "${ports[@]}"; do prepare "$port"; done
 
-echo "| seconds, $rows rows | rutile | mysql | mysql / rutile |"
-echo "|---|---|---|---|"
+note "Schema changes: $rows rows"
 while read -r change; do
-  own=$(timed "${ports[0]}" "ALTER TABLE ddl.t $change")
-  peer=0
-  [ ${#ports[@]} -gt 1 ] && peer=$(timed "${ports[1]}" "ALTER TABLE ddl.t $change")
-  awk -v change="$change" -v a="$own" -v b="$peer" 'BEGIN {
-    printf "| `%s` | %.2f | %s | %s |\n", change, a / 1e9, b ? sprintf("%.2f", b / 1e9) : "-", b ? sprintf("%.2f", b / a) : "-" }'
+  for i in "${!names[@]}"; do
+    start=$(date +%s%N)
+    query "${ports[i]}" "ALTER TABLE ddl.t $change" >/dev/null
+    ms=$(elapsed "$start")
+    report "Schema changes, \`$change\`" ms "${names[i]}" "${ms%.*}"
+  done
 done <<'CHANGES'
 ADD INDEX a (a)
 ADD INDEX b (b)

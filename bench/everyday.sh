@@ -1,17 +1,20 @@
 #!/usr/bin/env bash
-# Times the statements that applications send all day, on the Rutile playground, MariaDB and, with
-# MYSQL_PEER=127.0.0.1:port (root, no password), MySQL. Prints a Markdown table, and fails if a result differs.
-#   BENCH_SCALE=1  BENCH_SECONDS=1  BENCH_SHAPES=regex  RUTILE_BIN=…
+# Times the statements that applications send all day, on the Rutile playground, MariaDB and MySQL. Fails if a result
+# differs.
+#   BENCH_SCALE=1  BENCH_SECONDS=0.5  BENCH_SHAPES=regex
 set -euo pipefail
 # shellcheck source=bench/lib.sh
 source "$(dirname "$0")/lib.sh"
 venv=${RUTILE_VENV:-$HOME/.cache/rutile/venv}
+scale=${BENCH_SCALE:-1}
+seconds=${BENCH_SECONDS:-0.5}
 
 start_rutile
 start_mariadb
-add_mysql
+start_mysql
 servers=()
 for n in "${!names[@]}"; do servers+=("${names[n]}=${ports[n]}"); done
 
-"$venv/bin/python" -B "$(dirname "$0")/everyday/run.py" "${servers[@]}" --scale "${BENCH_SCALE:-1}" \
-  --seconds "${BENCH_SECONDS:-1}" --shapes "${BENCH_SHAPES:-}"
+note "Everyday statements: scale $scale, one connection, the median time of about $seconds s of executions"
+"$venv/bin/python" -B "$(dirname "$0")/everyday/run.py" "${servers[@]}" --scale "$scale" --seconds "$seconds" \
+  --shapes "${BENCH_SHAPES:-}" | while IFS=$'\t' read -ra fields; do report "${fields[@]}"; done

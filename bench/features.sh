@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
 # Benchmarks SQL features: inserts with and without a foreign key, temporary tables, JSON, collations and
-# window functions. Compares the Rutile playground with the MySQL server at MYSQL_PEER=host:port (root, no
-# password) and prints a Markdown table of per-second rates.
-#   BENCH_SECONDS=10  BENCH_ROWS=1000000  RUTILE_BIN=…
+# window functions, on the Rutile playground and MySQL.
+#   BENCH_SECONDS=10  BENCH_ROWS=1000000
 set -euo pipefail
 # shellcheck source=bench/lib.sh
 source "$(dirname "$0")/lib.sh"
@@ -57,16 +56,17 @@ measure() { # port case
 }
 
 start_rutile
-add_mysql
+start_mysql
 for port in "${ports[@]}"; do prepare "$port"; done
 
-echo "| per second | rutile | mysql | ratio |"
-echo "|---|---|---|---|"
+note "Features: $rows rows, $seconds s per figure for inserts and temporary tables"
 while read -r case; do
-  own=$(measure "${ports[0]}" "$case") || own=0
-  peer=-
-  [ ${#ports[@]} -gt 1 ] && { peer=$(measure "${ports[1]}" "$case") || peer=0; }
-  echo "| $case | $own | $peer | $(awk -v a="$own" -v b="$peer" 'BEGIN { if (b > 0) printf "%.2f", a / b; else print "-" }') |"
+  unit=ops/s
+  [[ $case != *", rows" ]] || unit=rows/s
+  for i in "${!names[@]}"; do
+    figure=$(measure "${ports[i]}" "$case") || figure=""
+    report "Features, ${case%, rows}" $unit "${names[i]}" "$figure"
+  done
 done <<'CASES'
 inserts, 1 thread
 inserts with a foreign key, 1 thread

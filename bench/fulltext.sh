@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
-# Runs full-text search on the Rutile playground, MariaDB and, with MYSQL_PEER=host:port (root, no password), MySQL:
-# builds an index on 200,000 documents of 50 words with a Zipf distribution, and then searches it. Prints a Markdown
-# table of milliseconds per statement, and fails if the servers return different numbers of rows.
-#   BENCH_SCALE=1 (divides the number of documents)  RUTILE_BIN=…
+# Runs full-text search on the Rutile playground, MariaDB and MySQL: builds an index on 200,000 documents of 50 words with
+# a Zipf distribution, and then searches it. Reports the time per statement, and fails if the servers return different
+# numbers of rows.
+#   BENCH_SCALE=1 (divides the number of documents)
 set -euo pipefail
 here=$(dirname "$0")
 # shellcheck source=bench/lib.sh
 source "$here/lib.sh"
+documents=$((200000 / ${BENCH_SCALE:-1}))
 
-python3 - "$((200000 / ${BENCH_SCALE:-1}))" "$work" <<'END'
+python3 - "$documents" "$work" <<'END'
 import itertools, random, sys
 documents, work = int(sys.argv[1]), sys.argv[2]
 rng = random.Random(1)
@@ -31,7 +32,7 @@ END
 
 start_rutile
 start_mariadb
-add_mysql
+start_mysql
 
 run() { mysql --no-defaults -h127.0.0.1 -P"$1" -uroot -N fulltext_bench <"$work/$2.sql"; }
 
@@ -42,20 +43,19 @@ for port in "${ports[@]}"; do
   query "$port" "ANALYZE TABLE fulltext_bench.docs" >/dev/null
 done
 
-# measure CASE FILE: prints the time that each server takes per statement of the file.
+# measure CASE FILE: reports the time that each server takes per statement of the file.
 measure() {
-  local i start rows expected="" us
+  local i start rows expected="" ms
   for i in "${!names[@]}"; do
     start=$(date +%s%N)
     rows=$(run "${ports[i]}" "$2" | wc -l)
-    us=$((($(date +%s%N) - start) / 1000 / $(wc -l <"$work/$2.sql")))
+    ms=$(elapsed "$start" "$(wc -l <"$work/$2.sql")")
     [ "$rows" = "${expected:=$rows}" ] || { echo "${names[i]}: $1 returned $rows rows instead of $expected" >&2; exit 1; }
-    printf '| %s | %s | %d.%03d |\n' "$1" "${names[i]}" $((us / 1000)) $((us % 1000))
+    report "Full-text search, $1" ms "${names[i]}" "$ms"
   done
 }
 
-echo "| case | server | milliseconds |"
-echo "|---|---|---|"
+note "Full-text search: $documents documents"
 measure "index build" build
 measure "rare word" rare
 measure "common word, LIMIT 10" common

@@ -1,6 +1,8 @@
-# Helpers sourced by the benchmark scripts: a work directory, servers that stop on exit, and free ports.
+# Helpers sourced by the benchmark scripts: a work directory, servers that stop on exit, free ports, and reporting.
 #   RUTILE_BIN=… overrides the binary; the default is the latest release build.
-#   BENCH_MARIADB=0 skips MariaDB and Galera.
+#   MYSQL_PEER=127.0.0.1:port names a disposable MySQL server (root, no password) to use instead of starting one.
+#   BENCH_MYSQL=0 skips MySQL, and BENCH_MARIADB=0 skips MariaDB and Galera.
+repository=$(realpath "$(dirname "${BASH_SOURCE[0]}")/..")
 target=${CARGO_TARGET_DIR:-$HOME/.cache/rutile/target}/release
 bin=${RUTILE_BIN:-$target/rutile}
 work=$(mktemp -d)
@@ -14,6 +16,16 @@ stop_servers() {
   rm -rf "${work:?}"/*
 }
 trap 'stop_servers; rm -rf "$work"' EXIT
+
+# note TEXT: adds a line to the heading of run.sh's table.
+note() { echo "$1" | tee -a "${BENCH_RESULTS:-/dev/null}"; }
+
+# report WORKLOAD UNIT SERVER FIGURE: adds a figure to run.sh's table. A unit that ends in /s is a rate, and any other
+# a time. An empty figure means that the measurement has failed.
+report() { printf '%s\t%s\t%s\t%s\n' "$1" "$2" "$3" "${4:-failed}" | tee -a "${BENCH_RESULTS:-/dev/null}"; }
+
+# elapsed START_NS [COUNT]: prints the milliseconds since START_NS, divided by COUNT.
+elapsed() { awk -v ns=$(($(date +%s%N) - $1)) -v count="${2:-1}" 'BEGIN { printf "%.2f", ns / 1e6 / count }'; }
 
 free_port() { python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])'; }
 
@@ -77,7 +89,7 @@ start_rutile_nodes() {
   done
   wait_ready "${sql_ports[1]}"
   wait_until "three replicas of every region" three_replicas
-  names+=(rutile); ports+=("${sql_ports[1]}")
+  names+=(Rutile); ports+=("${sql_ports[1]}")
 }
 
 three_replicas() {
@@ -91,13 +103,28 @@ END
 # Servers started so far, by name and port.
 names=(); ports=()
 
-# Adds the external MySQL server, if one is configured.
-add_mysql() {
-  if [ -n "${MYSQL_PEER:-}" ]; then
-    names+=(mysql); ports+=("${MYSQL_PEER##*:}")
-  else
-    echo "SKIPPED: MySQL (set MYSQL_PEER=host:port)" >&2
-  fi
+# add_peer NAME PORT: adds a running server, and notes the settings that it reports.
+add_peer() {
+  local settings
+  settings=$(query "$2" "SELECT CONCAT(SUBSTRING_INDEX(VERSION(), '-', 1), ': buffer pool of ', @@innodb_buffer_pool_size DIV 1048576,
+    ' MiB, \`innodb_flush_log_at_trx_commit = ', @@innodb_flush_log_at_trx_commit, '\`, ',
+    IF(@@log_bin, CONCAT('binary log with \`sync_binlog = ', @@sync_binlog, '\`'), 'no binary log'))")
+  note "$1 $settings"
+  names+=("$1"); ports+=("$2")
+}
+
+start_mysql() {
+  local script=$repository/scripts/mysql.sh port
+  [ "${BENCH_MYSQL:-1}" = 1 ] || return 0
+  [ -z "${MYSQL_PEER:-}" ] || { add_peer MySQL "${MYSQL_PEER##*:}"; return; }
+  "$script" is-installed || { echo "SKIPPED: MySQL is not installed" >&2; return; }
+  port=$(free_port)
+  "$script" initialize "$work/mysql"
+  # The script's own settings are for tests, and sync nothing.
+  run_in_background mysqld "$script" serve "$work/mysql" "$port" --innodb-flush-log-at-trx-commit=1 --sync-binlog=1 \
+    --innodb-doublewrite=ON --innodb-redo-log-capacity=1G --innodb-buffer-pool-size=2G --max-connections=2000
+  wait_ready "$port"
+  add_peer MySQL "$port"
 }
 
 start_rutile() {
@@ -105,7 +132,7 @@ start_rutile() {
   run_in_background rutile "$bin" playground --data-dir "$work/rutile" --sql-port "$port" --pd-port "$(free_port)" \
     --kv-port "$(free_port)" --status-port "$(free_port)"
   wait_ready "$port"
-  names+=(rutile); ports+=("$port")
+  names+=(Rutile); ports+=("$port")
 }
 
 # Galera's state snapshot transfer fails when run as root.
@@ -129,28 +156,22 @@ start_mariadb() { # options…
   run_in_background mariadb mariadbd "${mariadb_options[@]}" --datadir="$work/mariadb" --socket="$work/mariadb/sock" \
     --port="$port" --innodb-buffer-pool-size=2G --log-bin="$work/mariadb/binlog" --sync-binlog=1 "$@"
   wait_ready "$port"
-  names+=(mariadb); ports+=("$port")
+  add_peer MariaDB "$port"
 }
 
-# compare_transactions CASES THREADS: runs `measure PORT CASE THREADS` on each server and prints a table of
-# sysbench transactions per second.
+# Prints the transactions per second in sysbench's output.
+transaction_rate() { sed -n 's/.*transactions:.*(\([0-9]*\).* per sec.*/\1/p'; }
+
+# compare_transactions TITLE CASES THREADS: runs sysbench with `measure PORT CASE THREADS` on each server, and reports
+# its rate.
 compare_transactions() {
-  local header rule name case t i line own best out tps ratio
-  header="| case | threads |"; rule="|---|---|"
-  for name in "${names[@]}"; do header+=" $name |"; rule+="---|"; done
-  echo "$header ratio to the fastest other server |"
-  echo "$rule---|"
-  for case in $1; do
-    for t in $2; do
-      line="| $case | $t |" own="" best=0
+  local case t i out
+  for case in $2; do
+    for t in $3; do
       for i in "${!names[@]}"; do
-        out=$(measure "${ports[$i]}" "$case" "$t" 2>&1) || { echo "$out" >&2; out="transactions: 0 (0 per sec.)"; }
-        tps=$(sed -n 's/.*transactions:.*(\([0-9.]*\) per sec.*/\1/p' <<<"$out")
-        [ "${names[$i]}" = rutile ] && own=$tps || best=$(awk -v a="$best" -v b="$tps" 'BEGIN { print (b > a) ? b : a }')
-        line+=" $tps |"
+        out=$(measure "${ports[i]}" "$case" "$t" 2>&1) || { echo "$out" >&2; out=""; }
+        report "$1, \`$case\`, $t thread$([ "$t" = 1 ] || echo s)" txn/s "${names[i]}" "$(transaction_rate <<<"$out")"
       done
-      ratio=$(awk -v a="$own" -v b="$best" 'BEGIN { if (b > 0) printf "%.2f", a / b; else print "-" }')
-      echo "$line $ratio |"
     done
   done
 }

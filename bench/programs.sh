@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
-# Runs stored programs on the Rutile playground, MariaDB and, with MYSQL_PEER=host:port (root, no password), MySQL:
-# a loop of 10 million additions, a cursor over 1 million rows, two functions for each of 1 million rows, and 100,000
-# inserts with an audit trigger. Prints a Markdown table of seconds, and fails if a result is wrong.
-#   BENCH_SCALE=1 (divides the sizes)  RUTILE_BIN=…
+# Runs stored programs on the Rutile playground, MariaDB and MySQL: a loop of 10 million additions, a cursor over 1 million
+# rows, two functions for each of 1 million rows, and 100,000 inserts with an audit trigger. Fails if a result is wrong.
+#   BENCH_SCALE=1 (divides the sizes)
 set -euo pipefail
 here=$(dirname "$0")
 # shellcheck source=bench/lib.sh
@@ -13,7 +12,7 @@ additions=$((10000000 / scale)) rows=$((1000000 / scale)) inserts=$((100000 / sc
 
 start_rutile
 start_mariadb
-add_mysql
+start_mysql
 
 for port in "${ports[@]}"; do
   mysql --no-defaults -h127.0.0.1 -P"$port" -uroot >/dev/null <<END
@@ -56,20 +55,19 @@ END//
 END
 done
 
-# measure CASE STATEMENTS EXPECTED: prints the time that each server takes.
+# measure CASE STATEMENTS EXPECTED: reports the time that each server takes.
 measure() {
   local i start result ms
   for i in "${!names[@]}"; do
     start=$(date +%s%N)
     result=$(query "${ports[i]}" "USE programs; $2")
-    ms=$((($(date +%s%N) - start) / 1000000))
+    ms=$(elapsed "$start")
     [ "$result" = "$3" ] || { echo "${names[i]}: $1 returned $result instead of $3" >&2; exit 1; }
-    printf '| %s | %s | %d.%03d |\n' "$1" "${names[i]}" $((ms / 1000)) $((ms % 1000))
+    report "Stored programs, $1" ms "${names[i]}" "${ms%.*}"
   done
 }
 
-echo "| case | server | seconds |"
-echo "|---|---|---|"
+note "Stored programs: $additions additions, $rows rows, $inserts inserts"
 measure "loop" "CALL add_up($additions)" "$additions"
 measure "cursor" "CALL walk()" "$rows"
 measure "function of one expression" "SELECT SUM(one_liner(v)) FROM numbers" $((rows * 2))

@@ -7,8 +7,7 @@
     bench/rank-digests.py --database shop 127.0.0.1:4000
 
 The figures come from performance_schema.events_statements_summary_by_digest, so they exclude the network. A digest's
-excess time is the difference between its mean times, multiplied by its executions on Rutile. Each SQL server of a
-cluster has its own summary.
+excess time is the difference between its mean times, multiplied by its executions on Rutile.
 
 The script needs the mysql client, which takes a password from MYSQL_PWD or its option files.
 """

@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
 # Benchmarks raw puts and gets over gRPC: three stores (with three PD members) against a three-member etcd
-# cluster. Each case runs on one system at a time, and both fsync every put on a majority. Prints a Markdown
-# table of operations per second and p99 latency in ms.
-#   BENCH_SECONDS=10  BENCH_CLIENTS="1 16 128"  BENCH_KEYS=100000  BENCH_BYTES=128  RUTILE_BIN=…
+# cluster. Both fsync every put on a majority. Reports operations per second and the 99th percentile of the latency.
+#   BENCH_SECONDS=10  BENCH_CLIENTS="1 16 128"  BENCH_KEYS=100000  BENCH_BYTES=128
 set -euo pipefail
 # shellcheck source=bench/lib.sh
 source "$(dirname "$0")/lib.sh"
@@ -26,23 +25,23 @@ start_etcd() {
   etcd_addresses=${urls[1]},${urls[2]},${urls[3]}
   any=${urls[1]}
   wait_until "etcd" env ETCDCTL_API=3 etcdctl --endpoints "$any" put ready 1
+  note "etcd $(etcd --version | sed -n 's/^etcd Version: //p'): three members"
 }
 
-load() { "$target/examples/raw-load" "$1" "$2" "$3" "$4" "$seconds" "$keys" "$bytes"; }
+measure() { # system addresses operation clients
+  local rate="" p99=""
+  read -r rate _ p99 _ < <("$target/examples/raw-load" "${1,}" "$2" "$3" "$4" "$seconds" "$keys" "$bytes") || true
+  report "Raw $3, $4 clients" ops/s "$1" "$rate"
+  report "Raw $3, $4 clients, 99th percentile" ms "$1" "$p99"
+}
 
 start_rutile_stores
-command -v etcd >/dev/null && start_etcd || { echo "SKIPPED: etcd is not installed" >&2; etcd_addresses=""; }
+if command -v etcd >/dev/null; then start_etcd; else echo "SKIPPED: etcd is not installed" >&2; fi
 
-echo "| operation | clients | rutile ops/s | p99 ms | etcd ops/s | p99 ms | ratio |"
-echo "|---|---|---|---|---|---|---|"
+note "Raw key-value access: three stores, $keys values of $bytes bytes, $seconds s per figure"
 for operation in put get; do
   for n in $clients; do
-    read -r own _ own99 _ < <(load rutile "$pd_addresses" "$operation" "$n")
-    peer=- peer99=- ratio=-
-    if [ -n "$etcd_addresses" ]; then
-      read -r peer _ peer99 _ < <(load etcd "$etcd_addresses" "$operation" "$n")
-      ratio=$(awk -v a="$own" -v b="$peer" 'BEGIN { printf "%.2f", a / b }')
-    fi
-    echo "| $operation | $n | $own | $own99 | $peer | $peer99 | $ratio |"
+    measure Rutile "$pd_addresses" "$operation" "$n"
+    [ -z "${etcd_addresses:-}" ] || measure etcd "$etcd_addresses" "$operation" "$n"
   done
 done

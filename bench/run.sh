@@ -1,19 +1,56 @@
 #!/usr/bin/env bash
-# Runs the named benchmarks, or all of them: bench/run.sh sysbench tpcc
+# Runs benchmarks, and prints their figures as one Markdown table.
+#
+#   run.sh             the default set, which takes about 12 minutes on two cores
+#   run.sh NAME...     the named benchmarks
+#   run.sh --publish   copies the table of the last run into docs/benchmarks.md
+#
 # Each benchmark's script lists its options in its header, and lib.sh lists the common ones.
 set -euo pipefail
 here=$(dirname "$0")
-all=(sysbench sysbench-cluster tpcc hot-row tpch everyday features rows programs fulltext vector binlog spatial ddl raw operating)
+# shellcheck source=bench/lib.sh
+source "$here/lib.sh"
+default=(sysbench sysbench-cluster tpcc hot-row everyday)
+all=("${default[@]}" features programs fulltext spatial ddl raw tpch vector binlog rows operating)
+table=$(dirname "$target")/bench.md
+
+if [ "${1:-}" = --publish ]; then
+  page=$repository/docs/benchmarks.md begin='^<!-- begin results' end='^<!-- end results'
+  [ -s "$table" ] || { echo "there is no table in $table: run the benchmarks first" >&2; exit 1; }
+  [ "$(grep -c -e "$begin" -e "$end" "$page")" = 2 ] || { echo "$page lacks its markers" >&2; exit 1; }
+  { sed "/$begin/q" "$page"; echo; cat "$table"; echo; sed -n "/$end/,\$p" "$page"; } >"$work/page"
+  cp "$work/page" "$page"
+  exit
+fi
 
 for name in "$@"; do
   [[ " ${all[*]} " == *" $name "* ]] || { echo "unknown benchmark $name; choose from: ${all[*]}" >&2; exit 2; }
 done
-# `make bench-tpch` runs all TPC-H queries.
-[ $# -gt 0 ] || export TPCH_DUMP=1 TPCH_QUERIES=6
-for name in "${@:-${all[@]}}"; do
+
+export BENCH_RESULTS=$work/results
+version=$("$bin" --version | cut -d' ' -f2)
+commit=$(git -C "$repository" rev-parse --short HEAD)
+git -C "$repository" diff --quiet HEAD -- ':!*.md' || commit+=" with uncommitted changes"
+case $bin in
+  "$target/rutile") build="the ordinary build" ;;
+  */pgo/release/rutile) build="the profile-guided build" ;;
+  *) build="the executable in \`RUTILE_BIN\`" ;;
+esac
+cpu=$(lscpu | sed -n 's/^Model name: *//p' | head -n 1)
+memory=$(awk '/^MemTotal/ { printf "%.0f", $2 / 1048576 }' /proc/meminfo)
+note "Rutile $version, commit $commit, $build, default settings, on $(date -u +%F)"
+note "Machine: $(nproc) cores of $cpu, $memory GiB of memory, $(df --output=fstype "$work" | tail -n 1), $(uname -sr)"
+
+status=0
+for name in "${@:-${default[@]}}"; do
   echo "== $name"
   case $name in
     sysbench-cluster) BENCH_NODES=3 "$here/sysbench.sh" ;;
     *) "$here/$name.sh" ;;
-  esac
+  esac || { note "**The benchmark \`$name\` failed.**"; status=1; }
 done
+
+echo "== $table, after $((SECONDS / 60)) minutes"
+mkdir -p "$(dirname "$table")"
+python3 "$here/table.py" <"$BENCH_RESULTS" | tee "$table"
+exit $status

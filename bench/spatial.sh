@@ -1,19 +1,19 @@
 #!/usr/bin/env bash
 # Runs window, radius and point-in-polygon queries through SPATIAL indexes on 1 million points and 50,000 polygons of
-# SRID 4326, on the Rutile playground and, with MYSQL_PEER=host:port (root, no password), MySQL. Prints a Markdown table
-# of queries per second, and fails if the servers' results differ.
-#   BENCH_SCALE=1 (divides the sizes)  BENCH_SECONDS=10  BENCH_THREADS="1 8"  RUTILE_BIN=…
+# SRID 4326, on the Rutile playground and MySQL. Reports queries per second, and fails if the servers' results differ.
+#   BENCH_SCALE=1 (divides the sizes)  BENCH_SECONDS=10  BENCH_THREADS="1 8"
 set -euo pipefail
 here=$(dirname "$0")
 # shellcheck source=bench/lib.sh
 source "$here/lib.sh"
 
 scale=${BENCH_SCALE:-1}
+points=$((1000000 / scale)) polygons=$((50000 / scale)) seconds=${BENCH_SECONDS:-10}
 
 start_rutile
-add_mysql
+start_mysql
 
-python3 - $((1000000 / scale)) $((50000 / scale)) >"$work/data.sql" <<'END'
+python3 - "$points" "$polygons" >"$work/data.sql" <<'END'
 import math, random, sys
 random.seed(1)
 
@@ -52,9 +52,10 @@ done
 
 measure() { # port case threads
   sysbench "$here/spatial.lua" --event="$2" --mysql-host=127.0.0.1 --mysql-port="$1" --mysql-user=root \
-    --mysql-db=geo --mysql-ssl=off --threads="$3" --time="${BENCH_SECONDS:-10}" run
+    --mysql-db=geo --mysql-ssl=off --threads="$3" --time="$seconds" run
 }
 
-compare_transactions "window window_rows radius point_in_polygon polygon_window" "${BENCH_THREADS:-1 8}"
+note "Spatial queries: $points points and $polygons polygons, $seconds s per figure"
+compare_transactions "Spatial queries" "window window_rows radius point_in_polygon polygon_window" "${BENCH_THREADS:-1 8}"
 
 for port in "${ports[@]}"; do query "$port" 'DROP DATABASE geo'; done

@@ -1,18 +1,20 @@
 #!/usr/bin/env bash
-# Runs sysbench on the Rutile playground, MariaDB and, with MYSQL_PEER=host:port (root, no password), MySQL.
-# Each case runs on one server at a time, with every commit fsynced. Prints a Markdown table of transactions
-# per second.
-# BENCH_NODES=3 compares three `rutile start` nodes with three MariaDB Galera nodes.
-#   BENCH_SECONDS=10  BENCH_THREADS="1 16 64"  BENCH_CASES="…"  BENCH_TABLES=4  BENCH_ROWS=100000  RUTILE_BIN=…
+# Runs sysbench on the Rutile playground, MariaDB and MySQL, and reports transactions per second. BENCH_NODES=3 compares
+# three `rutile start` nodes with three MariaDB Galera nodes, by default in fewer cases and with 10,000 rows.
+#   BENCH_SECONDS=4  BENCH_THREADS="1 16"  BENCH_CASES="…"  BENCH_TABLES=4  BENCH_ROWS=100000
 set -euo pipefail
 # shellcheck source=bench/lib.sh
 source "$(dirname "$0")/lib.sh"
-seconds=${BENCH_SECONDS:-10}
-threads=${BENCH_THREADS:-1 16 64}
-cases=${BENCH_CASES:-point_select read_only read_write write_only update_index update_non_index insert delete}
+seconds=${BENCH_SECONDS:-4}
 tables=${BENCH_TABLES:-4}
-rows=${BENCH_ROWS:-100000}
 nodes=${BENCH_NODES:-1}
+case $nodes in
+  1) title=sysbench rows=100000
+    cases="point_select read_only read_write write_only update_index update_non_index insert delete" ;;
+  3) title="sysbench on three nodes" rows=10000 cases="point_select read_write write_only insert" ;;
+  *) echo "BENCH_NODES must be 1 or 3" >&2; exit 2 ;;
+esac
+rows=${BENCH_ROWS:-$rows}
 
 galera_size() { [ "$(query "$1" "SHOW STATUS LIKE 'wsrep_cluster_size'" | cut -f2)" = "$2" ]; }
 
@@ -36,7 +38,7 @@ start_galera() {
     wait_ready "$port"
     wait_until "Galera with $n nodes" galera_size "$first" "$n"
   done
-  names+=(galera); ports+=("$first")
+  add_peer "MariaDB Galera" "$first"
 }
 
 sb() { # port case threads command
@@ -51,16 +53,10 @@ prepare() { # port
   sb "$1" read_write 4 prepare >/dev/null
 }
 
-case $nodes in
-  1) start_rutile; start_mariadb ;;
-  3) start_rutile_nodes; start_galera ;;
-  *) echo "BENCH_NODES must be 1 or 3" >&2; exit 2 ;;
-esac
-if [ "$nodes" = 1 ]; then add_mysql; fi
+if [ "$nodes" = 1 ]; then start_rutile; start_mariadb; start_mysql; else start_rutile_nodes; start_galera; fi
 for port in "${ports[@]}"; do prepare "$port"; done
-if [ "$nodes" = 3 ]; then
-  # Gives Rutile's leaders time to move to the node that is used.
-  for port in "${ports[@]}"; do seconds=30 measure "$port" read_write 4 >/dev/null; done
-fi
+# Gives Rutile's leaders time to move to the node that is used.
+if [ "$nodes" = 3 ]; then seconds=30 measure "${ports[0]}" read_write 4 >/dev/null; fi
 
-compare_transactions "$cases" "$threads"
+note "$title: $tables tables of $rows rows, $seconds s per figure"
+compare_transactions "$title" "${BENCH_CASES:-$cases}" "${BENCH_THREADS:-1 16}"

@@ -1,23 +1,24 @@
 #!/usr/bin/env bash
-# Runs TPC-C, as single statements and as stored procedures, on the Rutile playground, MariaDB and, with
-# MYSQL_PEER=host:port (root, no password), MySQL. Every commit is fsynced. Prints a Markdown table of transactions per
-# second, and fails if Rutile violates a consistency condition afterwards.
-#   TPCC_WAREHOUSES=10  BENCH_SECONDS=20  BENCH_THREADS="16 64"  BENCH_CASES="statements procedures"  RUTILE_BIN=…
+# Runs TPC-C, as single statements and as stored procedures, on the Rutile playground, MariaDB and MySQL. Reports
+# transactions per second, and fails if Rutile violates a consistency condition afterwards.
+#   TPCC_WAREHOUSES=4  BENCH_SECONDS=10  BENCH_THREADS=16  BENCH_CASES="statements procedures"
 set -euo pipefail
 # shellcheck source=bench/lib.sh
 source "$(dirname "$0")/lib.sh"
 here=$(dirname "$0")/tpcc
+warehouses=${TPCC_WAREHOUSES:-4}
+seconds=${BENCH_SECONDS:-10}
 
-tpcc() { sysbench "$here/tpcc.lua" --warehouses="${TPCC_WAREHOUSES:-10}" --dir="$work" "$@"; }
+tpcc() { sysbench "$here/tpcc.lua" --warehouses="$warehouses" --dir="$work" "$@"; }
 
 measure() { # port case threads
   tpcc --db-driver=mysql --mysql-host=127.0.0.1 --mysql-user=root --mysql-port="$1" --mysql-db=tpcc --mysql-ssl=off \
-    --procedures="$([ "$2" = procedures ] && echo on || echo off)" --threads="$3" --time="${BENCH_SECONDS:-20}" run
+    --procedures="$([ "$2" = procedures ] && echo on || echo off)" --threads="$3" --time="$seconds" run
 }
 
 start_rutile
 start_mariadb --local-infile=1
-add_mysql
+start_mysql
 tpcc prepare >/dev/null
 for port in "${ports[@]}"; do
   query "$port" "DROP DATABASE IF EXISTS tpcc; CREATE DATABASE tpcc; USE tpcc; $(cat "$here/schema.sql")"
@@ -30,9 +31,9 @@ done
 rm "$work"/*.tsv
 sync
 
-compare_transactions "${BENCH_CASES:-statements procedures}" "${BENCH_THREADS:-16 64}"
+note "TPC-C: $warehouses warehouses, $seconds s per figure"
+compare_transactions TPC-C "${BENCH_CASES:-statements procedures}" "${BENCH_THREADS:-16}"
 broken=$(query "${ports[0]}" "USE tpcc; $(cat "$here/consistency.sql")")
 for port in "${ports[@]}"; do query "$port" 'DROP DATABASE tpcc'; done
 [ -z "$broken" ] || { echo "consistency conditions do not hold:" >&2; head <<<"$broken" >&2; exit 1; }
-echo
 echo "The consistency conditions hold."

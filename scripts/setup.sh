@@ -32,7 +32,7 @@ if ! command -v cargo >/dev/null; then
 fi
 
 if [ "${1:-}" = bench ] && [ ! -x "$(rustc --print target-libdir)/../bin/llvm-profdata" ]; then
-  rustup component add llvm-tools || echo "Without llvm-tools, set RUTILE_BIN to benchmark an ordinary build." >&2
+  rustup component add llvm-tools || echo "Without llvm-tools, there is no profile-guided build." >&2
 fi
 
 "$(dirname "$0")/rocksdb.sh"

@@ -1,7 +1,8 @@
 """Runs the everyday benchmark: loads schema.sql into each server, and times each shape of shapes.sql.
 
 The servers take turns, one execution at a time and with the same values. They therefore share the machine's noise,
-keep the same data, and must return the same rows. A shape's time is its median.
+keep the same data, and must return the same rows. A shape's time is its median. Each line of the output has the
+arguments of `report` in lib.sh, separated by tabs.
 """
 
 import argparse
@@ -80,10 +81,6 @@ def measure(connections, shape, values, seconds):
     return [statistics.median(elapsed) for elapsed in times], agrees
 
 
-def print_row(*cells):
-    print("| " + " | ".join(cells) + " |", flush=True)
-
-
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("servers", nargs="+", help="NAME=PORT on 127.0.0.1; the first is compared with the others")
@@ -91,32 +88,29 @@ def main():
     parser.add_argument("--seconds", type=float, default=1, help="time for each shape and server")
     parser.add_argument("--shapes", default="", help="a regular expression that selects shapes by name")
     args = parser.parse_args()
-    if len(args.servers) < 2:
-        parser.error("there is no server to compare with")
     names, ports = zip(*(server.split("=") for server in args.servers))
     connections = [MySQLdb.connect(host="127.0.0.1", port=int(port), user="root", autocommit=True) for port in ports]
     here = Path(__file__).parent
     sizes = {kind: max(1, int(size * args.scale)) for kind, size in SIZES.items()}
 
-    print_row("shape", *(f"{name}, µs" for name in names), "ratio to the fastest other server")
-    print("|---" * (len(names) + 2) + "|")
+    def report(workload, unit, figures):
+        for name, figure in zip(names, figures):
+            print(workload, unit, name, f"{figure:.0f}", sep="\t", flush=True)
+
     create = [f"DROP DATABASE IF EXISTS {DATABASE}", f"CREATE DATABASE {DATABASE}", f"USE {DATABASE}"]
     schema = create + statements((here / "schema.sql").read_text().format(**sizes))
-    loads = [execute(connection, schema)[0] for connection in connections]
+    report("Everyday statements, loading the tables", "ms", [execute(connection, schema)[0] * 1e3 for connection in connections])
 
-    ratios, wrong, values = {}, [], Values(sizes)
+    rows, wrong, values = [], [], Values(sizes)
     for name, shape in read_shapes(here / "shapes.sql").items():
         if re.search(args.shapes, name):
             medians, agrees = measure(connections, shape, values, args.seconds)
-            ratios[name] = min(medians[1:]) / medians[0]
-            print_row(name, *(f"{median * 1e6:.0f}" for median in medians), f"{ratios[name]:.2f}")
+            rows.append([median * 1e6 for median in medians])
+            report(name, "µs", rows[-1])
             if not agrees:
                 wrong.append(name)
 
-    worst = min(ratios, key=ratios.get)
-    print(f"\nGeometric mean: {statistics.geometric_mean(ratios.values()):.2f}. Worst: {ratios[worst]:.2f} ({worst}).")
-    loaded = ", ".join(f"{name} {seconds:.1f} s" for name, seconds in zip(names, loads))
-    print(f"Loading: {loaded}; ratio {min(loads[1:]) / loads[0]:.2f}.")
+    report("Everyday statements, geometric mean", "µs", map(statistics.geometric_mean, zip(*rows)))
     for connection in connections:
         execute(connection, [f"DROP DATABASE {DATABASE}"])
     if wrong:
