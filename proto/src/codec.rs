@@ -90,22 +90,6 @@ pub fn decode_bytes_into(input: &mut &[u8], out: &mut impl BufMut) -> Result<()>
     }
 }
 
-/// Returns the length of the encoded value at the front of `input`, without decoding it.
-///
-/// # Errors
-///
-/// Returns `CodecError::UnexpectedEof` if the input is truncated.
-pub fn encoded_prefix_len(input: &[u8]) -> Result<usize> {
-    let mut offset = GROUP_SIZE_BYTES;
-    loop {
-        match input.get(offset) {
-            None => return Err(CodecError::UnexpectedEof),
-            Some(&MARKER) => offset += GROUP_SIZE_BYTES + 1,
-            Some(_) => return Ok(offset + 1),
-        }
-    }
-}
-
 /// Decodes a value that fills the whole input.
 ///
 /// # Errors
@@ -228,7 +212,6 @@ mod tests {
             let (ea, eb) = (encoded_bytes(&a), encoded_bytes(&b));
             prop_assert_eq!(ea.len(), encoded_bytes_len(a.len()));
             prop_assert_eq!(a.cmp(&b), ea.cmp(&eb));
-            prop_assert_eq!(encoded_prefix_len(&ea).unwrap(), ea.len());
             let mut with_tail = ea.clone();
             with_tail.extend_from_slice(&tail);
             let mut input = &with_tail[..];

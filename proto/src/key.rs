@@ -9,14 +9,11 @@
 use bytes::Bytes;
 
 use crate::codec;
-use crate::kvrpcpb::ApiVersion;
 
 /// First byte of a raw key of API V2.
 pub const RAW_MODE_PREFIX: u8 = b'r';
 /// First byte of a transactional key of API V2.
 pub const TXN_MODE_PREFIX: u8 = b'x';
-/// Largest keyspace id (24 bits).
-pub const KEYSPACE_ID_MAX: u32 = 0xFF_FFFF;
 /// First byte of every data key in RocksDB.
 pub const DATA_PREFIX: u8 = b'z';
 /// Exclusive upper bound of all data keys.
@@ -40,15 +37,6 @@ pub fn keyspace_bounds(keyspace_id: u32) -> Vec<Bytes> {
         bound(TXN_MODE_PREFIX, keyspace_id),
         bound(TXN_MODE_PREFIX, keyspace_id + 1),
     ]
-}
-
-/// Converts a raw request key to PD form.
-#[must_use]
-pub fn raw_pd_key(api: ApiVersion, key: &[u8]) -> Vec<u8> {
-    match api {
-        ApiVersion::V1 | ApiVersion::V1ttl => key.to_vec(),
-        ApiVersion::V2 | ApiVersion::V3 => codec::encoded_bytes(key),
-    }
 }
 
 /// Converts a transactional request key to PD form.

@@ -225,18 +225,6 @@ impl MvccReader {
         Ok(record)
     }
 
-    /// Returns the value of `key` at `ts`, ignoring locks.
-    ///
-    /// # Errors
-    ///
-    /// Fails if storage cannot be read, a record is corrupt or the value is missing.
-    pub fn value_at(&mut self, key: &Key, ts: Timestamp) -> Result<Option<Bytes>> {
-        match self.visible_write(key, ts)? {
-            Some((_, write)) => self.load_value(key, &write),
-            None => Ok(None),
-        }
-    }
-
     /// Returns the value that `write` assigns to `key`, or `None` if it is not a Put.
     ///
     /// # Errors

@@ -222,8 +222,6 @@ pub struct Operator {
     pub steps: Vec<OperatorStep>,
     /// Number of completed steps.
     pub completed_steps: usize,
-    /// Creation time, in Unix milliseconds.
-    pub created_ms: u64,
     /// Start time of the current step, in Unix milliseconds.
     pub step_started_ms: u64,
     /// Size of the region, used to compute step timeouts.
@@ -249,7 +247,6 @@ impl Operator {
             epoch: region.epoch(),
             steps,
             completed_steps: 0,
-            created_ms: now_ms,
             step_started_ms: now_ms,
             region_size_bytes: region.approximate_size_bytes,
             status: OperatorStatus::Running,

@@ -100,7 +100,6 @@ errors! {
     IdleTimeout => 4031u16, "HY000", "The client was disconnected by the server because of inactivity. See wait_timeout and interactive_timeout for configuring this behavior.";
     LocalInfileDisabled => 3948u16, "42000", "Loading local data is disabled; this must be enabled on both the client and server sides";
     FileNotFound { path: String, reason: String } => 13u16, "HY000", "Can't get stat of '{path}' ({reason})";
-    SecureFilePrivilege => 1290u16, "HY000", "The MySQL server is running with the --secure-file-priv option so it cannot execute this statement";
 
     BinlogRead { message: String } => 1236u16, "HY000", "{message}";
     UnknownTargetBinlog => 1373u16, "HY000", "Target log not found in binlog index";
@@ -263,7 +262,6 @@ errors! {
     TooManyKeyParts { max: usize } => 1070u16, "42000", "Too many key parts specified; max {max} parts allowed";
     TooLongKey { max_bytes: usize } => 1071u16, "42000", "Specified key was too long; max key length is {max_bytes} bytes";
     KeyColumnMissing { column: String } => 1072u16, "42000", "Key column '{column}' doesn't exist in table";
-    BlobUsedAsKey { column: String } => 1073u16, "42000", "BLOB column '{column}' can't be used in key specification with the used table type";
     TooBigFieldLength { column: String, max: u64 } => 1074u16, "42000", "Column length too big for column '{column}' (max = {max}); use BLOB or TEXT instead";
     WrongAutoKey => 1075u16, "42000", "Incorrect table definition; there can be only one auto column and it must be defined as a key";
     WrongSubKey => 1089u16, "HY000", "Incorrect prefix key; the used key part isn't a string, the used length is longer than the key part, or the storage engine doesn't support unique prefix keys";
@@ -274,12 +272,10 @@ errors! {
     WrongTableName { table: String } => 1103u16, "42000", "Incorrect table name '{table}'";
     UnknownTable { table: String, clause: String } => 1109u16, "42S02", "Unknown table '{table}' in {clause}";
     FieldSpecifiedTwice { column: String } => 1110u16, "42000", "Column '{column}' specified twice";
-    TableMustHaveColumns => 1113u16, "42000", "A table must have at least 1 column";
     TooManyFields => 1117u16, "HY000", "Too many columns";
     TooBigRowSize { max: usize } => 1118u16, "42000", "Row size too large. The maximum row size for the used table type, not counting BLOBs, is {max}. This includes storage overhead, check the manual. You have to change some columns to TEXT or BLOBs";
     NoSuchTable { db: String, table: String } => 1146u16, "42S02", "Table '{db}.{table}' doesn't exist";
     WrongColumnName { column: String } => 1166u16, "42000", "Incorrect column name '{column}'";
-    WrongKeyColumn { column: String } => 1167u16, "42000", "The used storage engine can't index column '{column}'";
     BlobKeyWithoutLength { column: String } => 1170u16, "42000", "BLOB/TEXT column '{column}' used in key specification without a key length";
     PrimaryCantHaveNull => 1171u16, "42000", "All parts of a PRIMARY KEY must be NOT NULL; if you need NULL in a key, use UNIQUE instead";
     KeyDoesNotExist { key: String, table: String } => 1176u16, "42000", "Key '{key}' doesn't exist in table '{table}'";
@@ -448,8 +444,6 @@ errors! {
     EmptyQuery => 1065u16, "42000", "Query was empty";
     WrongFieldWithGroup { number: usize, clause: String, column: String } => 1055u16, "42000", "Expression #{number} of {clause} is not in GROUP BY clause and contains nonaggregated column '{column}' which is not functionally dependent on columns in GROUP BY clause; this is incompatible with sql_mode=only_full_group_by";
     WrongGroupField { column: String } => 1056u16, "42000", "Can't group on '{column}'";
-    WrongValueCount => 1058u16, "21S01", "Column count doesn't match value count";
-    CantUseTargetTable { table: String } => 1093u16, "HY000", "You can't specify target table '{table}' for update in FROM clause";
     NoTablesUsed => 1096u16, "HY000", "No tables used";
     InvalidGroupFunction => 1111u16, "HY000", "Invalid use of group function";
     WrongValueCountOnRow { row: usize } => 1136u16, "21S01", "Column count doesn't match value count at row {row}";
@@ -497,7 +491,6 @@ errors! {
     WrongUsage { left: String, right: String } => 1221u16, "HY000", "Incorrect usage of {left} and {right}";
     WrongNumberOfColumns => 1222u16, "21000", "The used SELECT statements have a different number of columns";
     OperandColumns { columns: usize } => 1241u16, "21000", "Operand should contain {columns} column(s)";
-    IllegalReference { name: String, reason: String } => 1247u16, "42S22", "Reference '{name}' not supported ({reason})";
     TableFunctionMustHaveAlias => 3667u16, "42000", "Every table function must have an alias";
     DerivedMustHaveAlias => 1248u16, "42000", "Every derived table must have its own alias";
     MultiUpdateKeyConflict { first: String, second: String } => 1706u16, "HY000", "Primary key/partition key update is not allowed since the table is updated both as '{first}' and '{second}'.";
@@ -555,7 +548,6 @@ errors! {
     UnknownVariable { name: String } => 1193u16, "HY000", "Unknown system variable '{name}'";
     SessionVariable { name: String } => 1228u16, "HY000", "Variable '{name}' is a SESSION variable and can't be used with SET GLOBAL";
     GlobalVariable { name: String } => 1229u16, "HY000", "Variable '{name}' is a GLOBAL variable and should be set with SET GLOBAL";
-    VariableNoDefault { name: String } => 1230u16, "42000", "Variable '{name}' doesn't have a default value";
     WrongValueForVariable { name: String, value: String } => 1231u16, "42000", "Variable '{name}' can't be set to the value of '{value}'";
     WrongTypeForVariable { name: String } => 1232u16, "42000", "Incorrect argument type to variable '{name}'";
     /// `scope` is `read only`, `GLOBAL` or `SESSION`.
@@ -808,7 +800,6 @@ errors! {
 
     // Spatial values and functions.
     DifferentSrids { function: String, a: u32, b: u32 } => 3033u16, "HY000", "Binary geometry function {function} given two geometries of different srids: {a} and {b}, which should have been identical.";
-    GisUnsupportedArgument { function: String } => 3034u16, "HY000", "Calling geometry function {function} with unsupported types of arguments.";
     GisUnknownError { function: String } => 3035u16, "HY000", "Unknown GIS error occurred in function {function}.";
     GisInvalidData { function: String } => 3037u16, "22023", "Invalid GIS data provided to function {function}.";
     GisWrongEndianness => 3055u16, "HY000", "Geometry byte string must be little endian.";

@@ -20,9 +20,6 @@ pub enum Error {
     /// `ER_WRONG_ARGUMENTS`.
     #[error("incorrect arguments")]
     WrongArguments,
-    /// `ER_GIS_UNSUPPORTED_ARGUMENT`.
-    #[error("unsupported types of arguments")]
-    UnsupportedArgument,
     /// `ER_DATA_OUT_OF_RANGE`, with the name of the value, such as `Result` or `latitude`.
     #[error("{0} value is out of range")]
     OutOfRange(&'static str),

@@ -11,7 +11,7 @@ use crate::runner::StatementRequest;
 use crate::runner::{authorize, planning};
 use rutile_ddl::create_select;
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{CreateTable, Insert, InsertSource, ObjectName, Priority, Statement};
+use rutile_parser::ast::{CreateTable, Insert, InsertSource, ObjectName, Statement};
 
 /// Runs the statement. No table is left behind on failure.
 pub(crate) async fn create_table_select(
@@ -40,7 +40,6 @@ pub(crate) async fn create_table_select(
     let insert = Insert {
         replace: select.replace,
         ignore: select.ignore,
-        priority: Priority::Normal,
         table: ObjectName { name: pending_table.table.name.clone(), ..create.name.clone() },
         partitions: Vec::new(),
         columns: columns.iter().map(|column| column.name.clone()).collect(),

@@ -68,7 +68,7 @@ impl AssignTarget<'_> {
 /// Converts a value to a column's type. A value that does not fit becomes the nearest valid value with a
 /// warning, unless the statement is strict (`EvalContext::on_bad_value`).
 ///
-/// NULL is passed through: the caller applies defaults and then checks NOT NULL with [`check_not_null`].
+/// NULL is passed through: the caller applies defaults and then checks NOT NULL.
 ///
 /// A value is converted between UTC and the session time zone if only one of the two types is TIMESTAMP.
 ///
@@ -144,18 +144,6 @@ fn assign_from_json(ctx: &EvalContext, value: &Json, target: &AssignTarget<'_>) 
         }
     };
     assign(ctx, number, &FieldType::double(), target)
-}
-
-/// Checks the NOT NULL constraint. The caller applies defaults first.
-///
-/// # Errors
-///
-/// Returns `BadNull` (1048) for NULL in a NOT NULL column.
-pub fn check_not_null(value: &Datum, target: &AssignTarget<'_>) -> Result<()> {
-    if value.is_null() && target.field_type.not_null {
-        return Err(Error::BadNull { column: target.column.to_string() });
-    }
-    Ok(())
 }
 
 fn is_text(value: &Datum, from: &FieldType) -> bool {

@@ -14,10 +14,10 @@ use crate::types::format::{to_bytes, to_text};
 use crate::types::json::{Json, JsonView};
 use crate::types::number;
 use crate::types::number::Consumed;
+use crate::types::time::Time;
 use crate::types::time::duration::Duration;
 use crate::types::time::parse;
 use crate::types::time::parse::{DateRules, ParsedTime};
-use crate::types::time::{Parts, Time};
 
 fn truncated(ctx: &EvalContext, kind: &'static str, value: String) -> Result<()> {
     ctx.bad_value(Error::TruncatedWrongValue { kind, value })
@@ -544,10 +544,4 @@ pub fn convert_charset(text: String, collation: Collation) -> String {
         return text;
     }
     text.chars().map(|c| if charset.can_encode(c) { c } else { '?' }).collect()
-}
-
-/// Builds the `Parts` of a date.
-#[must_use]
-pub fn date_parts(year: u32, month: u32, day: u32) -> Parts {
-    Parts { year, month, day, ..Parts::default() }
 }

@@ -18,7 +18,7 @@ use super::wire_expr::{
     decode_context, decode_datum, decode_expr, decode_type, encode_context, encode_datum, encode_expr,
     encode_type, malformed,
 };
-use super::{StorePlan, StoreStep, aggregate, can_push_down};
+use super::{StorePlan, StoreStep, can_push_down};
 use crate::context::{EvalContext, WarningLevel, Warnings};
 use crate::error::{Error, Result};
 use crate::expr::Expr;
@@ -228,25 +228,6 @@ fn decode_step(step: copr::Step, input: &[FieldType]) -> Result<StoreStep> {
         WireStep::Limit(count) => StoreStep::Limit(limit(count)),
         WireStep::Sample(sample) => StoreStep::Sample(sample.rate),
     })
-}
-
-/// Returns the schema of the plan's output.
-///
-/// # Errors
-///
-/// Fails if an aggregate call cannot be resolved.
-pub fn output_schema(plan: &StorePlan, ctx: &Arc<EvalContext>) -> Result<SchemaRef> {
-    let mut schema = plan.scan.arrow();
-    for step in &plan.steps {
-        schema = match step {
-            StoreStep::Project(exprs) => super::pipeline::project_schema(exprs),
-            StoreStep::Aggregate { group, calls, .. } => {
-                aggregate::Grouping::new(group, calls, &schema, ctx)?.partial_schema()?
-            }
-            _ => schema,
-        };
-    }
-    Ok(schema)
 }
 
 /// Encodes batches as an Arrow IPC stream. No batches yield an empty buffer.

@@ -126,16 +126,6 @@ impl GtidSet {
         self.subtract(other).is_empty()
     }
 
-    /// Returns the GTIDs that are in either set.
-    #[must_use]
-    pub fn union(&self, other: &GtidSet) -> GtidSet {
-        let mut set = self.clone();
-        for (key, intervals) in &other.0 {
-            set.0.entry(key.clone()).or_default().extend(intervals);
-        }
-        set.normalized()
-    }
-
     /// Returns the GTIDs of this set that are not in `other`.
     #[must_use]
     pub fn subtract(&self, other: &GtidSet) -> GtidSet {
@@ -346,7 +336,6 @@ mod tests {
     fn set_operations_split_and_merge_intervals() {
         let left = set("S:21-57:60:3").subtract(&set("S:20-25:30"));
         assert_eq!(text(&left), "S:3:26-29:31-57:60");
-        assert_eq!(text(&left.union(&set("S:30:a:1"))), "S:3:26-57:60:a:1");
         assert!(left.is_subset(&set("S:1-60")) && !left.is_subset(&set("S:4-60")));
         let source = Uuid::parse_str(SOURCE).unwrap().into_bytes();
         assert!(left.contains(source, 29) && !left.contains(source, 30) && !left.contains(source, 61));

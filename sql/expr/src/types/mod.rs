@@ -23,4 +23,4 @@ pub use datum::Datum;
 pub use decimal::Decimal;
 pub use field_type::{FieldType, MysqlType};
 pub use locale::Locale;
-pub use time::{Time, TimeKind};
+pub use time::Time;

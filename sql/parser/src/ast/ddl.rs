@@ -232,7 +232,6 @@ pub enum ColumnOption {
 pub struct Reference {
     pub table: ObjectName,
     pub columns: Vec<IndexColumn>,
-    pub match_: Option<String>,
     pub on_delete: Option<ReferenceOption>,
     pub on_update: Option<ReferenceOption>,
 }
@@ -301,7 +300,6 @@ pub struct IndexOptions {
     pub using: Option<String>,
     pub comment: Option<String>,
     pub invisible: Option<bool>,
-    pub key_block_size: Option<u64>,
     pub parser: Option<Ident>,
     /// The `M` option of a VECTOR index.
     pub m: Option<u64>,

@@ -7,7 +7,6 @@ use super::{ColumnName, Expr, Ident, Limit, ObjectName, OrderItem, Query, TableR
 pub struct Insert {
     pub replace: bool,
     pub ignore: bool,
-    pub priority: Priority,
     pub table: ObjectName,
     pub partitions: Vec<Ident>,
     /// The target columns; empty means all columns in order. The `SET a = 1` form is converted to one row of
@@ -29,16 +28,6 @@ pub enum InsertSource {
     Query(Box<Query>),
 }
 
-/// The priority modifier: `LOW_PRIORITY`, `HIGH_PRIORITY` or `DELAYED`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Priority {
-    #[default]
-    Normal,
-    Low,
-    High,
-    Delayed,
-}
-
 /// `column = value`
 #[derive(Debug, Clone, PartialEq)]
 pub struct Assignment {
@@ -53,7 +42,6 @@ pub struct Update {
     /// Optimizer hints.
     pub hints: Vec<super::Hint>,
     pub ignore: bool,
-    pub low_priority: bool,
     pub from: Vec<TableRef>,
     pub assignments: Vec<Assignment>,
     pub where_: Option<Expr>,
@@ -68,8 +56,6 @@ pub struct Delete {
     /// Optimizer hints.
     pub hints: Vec<super::Hint>,
     pub ignore: bool,
-    pub low_priority: bool,
-    pub quick: bool,
     /// The tables or aliases to delete rows from. Empty in the single-table form, whose target is the only
     /// table in `from`.
     pub targets: Vec<ObjectName>,

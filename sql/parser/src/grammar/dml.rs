@@ -5,7 +5,7 @@ use rutile_error::{Error, Result};
 use super::cursor::Parser;
 use crate::ast::{
     Assignment, ColumnName, Delete, Expr, Ident, Insert, InsertSource, LoadConflict, LoadData, LoadFormat,
-    LoadTarget, ObjectName, Priority, Statement, Update, With,
+    LoadTarget, ObjectName, Statement, Update, With,
 };
 use crate::lexer::Tok;
 
@@ -14,16 +14,10 @@ impl Parser<'_> {
     pub fn insert(&mut self) -> Result<Statement> {
         self.hints(1);
         let replace = self.upper_word()? == "REPLACE";
-        let priority = match self.eat_any(&["LOW_PRIORITY", "HIGH_PRIORITY", "DELAYED"]) {
-            Some("LOW_PRIORITY") => Priority::Low,
-            Some("HIGH_PRIORITY") => Priority::High,
-            Some(_) => {
-                let verb = if replace { "REPLACE" } else { "INSERT" };
-                self.warn(&Error::LegacySyntaxConverted { verb });
-                Priority::Delayed
-            }
-            None => Priority::Normal,
-        };
+        if self.eat_any(&["LOW_PRIORITY", "HIGH_PRIORITY", "DELAYED"]) == Some("DELAYED") {
+            let verb = if replace { "REPLACE" } else { "INSERT" };
+            self.warn(&Error::LegacySyntaxConverted { verb });
+        }
         let ignore = !replace && self.eat_kw("IGNORE");
         self.eat_kw("INTO");
         let table = self.object_name()?;
@@ -31,7 +25,6 @@ impl Parser<'_> {
         let mut insert = Insert {
             replace,
             ignore,
-            priority,
             table,
             partitions,
             columns: Vec::new(),
@@ -120,7 +113,7 @@ impl Parser<'_> {
     pub fn update(&mut self, with: Option<With>) -> Result<Statement> {
         let hints = self.hints(1);
         self.expect_kw("UPDATE")?;
-        let low_priority = self.eat_kw("LOW_PRIORITY");
+        self.eat_kw("LOW_PRIORITY");
         let ignore = self.eat_kw("IGNORE");
         let from = self.table_refs()?;
         self.expect_kw("SET")?;
@@ -132,7 +125,6 @@ impl Parser<'_> {
             with,
             hints,
             ignore,
-            low_priority,
             from,
             assignments,
             where_,
@@ -161,8 +153,6 @@ impl Parser<'_> {
             with,
             hints,
             ignore: false,
-            low_priority: false,
-            quick: false,
             targets: Vec::new(),
             from: Vec::new(),
             where_: None,
@@ -170,11 +160,9 @@ impl Parser<'_> {
             limit: None,
         };
         loop {
-            if self.eat_kw("LOW_PRIORITY") {
-                delete.low_priority = true;
-            } else if self.is_kw("QUICK") && !matches!(self.peek().kind, Tok::Comma | Tok::Dot) {
+            let is_quick = self.is_kw("QUICK") && !matches!(self.peek().kind, Tok::Comma | Tok::Dot);
+            if is_quick || self.is_kw("LOW_PRIORITY") {
                 self.bump();
-                delete.quick = true;
             } else if self.eat_kw("IGNORE") {
                 delete.ignore = true;
             } else {

@@ -226,12 +226,6 @@ impl TableStats {
         let written = self.modified_fraction() / column.ndv.max(NEW_VALUES_MIN);
         missed.max(written).min(1.0 / column.ndv.max(1.0))
     }
-
-    /// Estimates the size in bytes of a row with these columns.
-    pub fn row_bytes(&self, table: &TableInfo, offsets: &[usize]) -> f64 {
-        let bytes = |offset: &usize| self.column(table, *offset).map_or(8.0, |column| column.average_bytes);
-        offsets.iter().map(bytes).sum()
-    }
 }
 
 impl ColumnStats {

@@ -74,10 +74,6 @@ impl Srs {
         }
     }
 
-    pub fn is_projected(&self) -> bool {
-        matches!(self.kind, Kind::Projected(..))
-    }
-
     /// Returns whether the system is geographic and its first axis is the latitude.
     pub fn is_latitude_first(&self) -> bool {
         self.geographic().is_some_and(|system| system.latitude_first)

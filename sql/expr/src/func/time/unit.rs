@@ -90,12 +90,6 @@ impl IntervalUnit {
         !matches!(self, Self::Day | Self::Week | Self::Month | Self::Quarter | Self::Year | Self::YearMonth)
     }
 
-    /// Returns true if the unit is measured in months.
-    #[must_use]
-    pub fn is_month_based(self) -> bool {
-        matches!(self, Self::Month | Self::Quarter | Self::Year | Self::YearMonth)
-    }
-
     /// Returns true if the unit includes microseconds.
     #[must_use]
     pub fn has_micros(self) -> bool {

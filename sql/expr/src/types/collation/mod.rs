@@ -10,7 +10,6 @@ pub mod uca;
 pub(crate) mod weight_string;
 
 use std::cmp::Ordering;
-use std::hash::Hasher;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -194,16 +193,6 @@ impl Collation {
                 out
             }
         }
-    }
-
-    /// Hashes a string so that equal strings have equal hashes.
-    pub fn hash_into<H: Hasher>(self, text: &[u8], hasher: &mut H) {
-        if self.is_bytewise() {
-            hasher.write(text);
-        } else {
-            hasher.write(&self.sort_key(text));
-        }
-        hasher.write_u8(0xFF);
     }
 
     /// Returns true if two characters are equal for LIKE.

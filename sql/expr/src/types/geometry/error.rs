@@ -17,7 +17,6 @@ pub fn sql_error(error: rutile_spatial::Error, function: &str) -> Error {
             Error::InvalidGeometryCast { from: from.to_string(), to: to.to_string() }
         }
         E::DifferentSrids(a, b) => Error::DifferentSrids { function, a, b },
-        E::UnsupportedArgument => Error::GisUnsupportedArgument { function },
         E::Unknown => Error::GisUnknownError { function },
         E::InvalidData => Error::GisInvalidData { function },
         E::WrongEndianness => Error::GisWrongEndianness,

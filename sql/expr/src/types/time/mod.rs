@@ -15,14 +15,6 @@ use self::duration::{Duration, push_fraction};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Time(pub u64);
 
-/// The three date types.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum TimeKind {
-    Date,
-    DateTime,
-    Timestamp,
-}
-
 /// The fields of a date and time. Any of them may be 0 if `sql_mode` allows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, PartialOrd, Ord)]
 pub struct Parts {
@@ -43,16 +35,6 @@ impl Parts {
         let date = ym << 5 | u64::from(self.day);
         let clock = u64::from(self.hour) << 12 | u64::from(self.minute) << 6 | u64::from(self.second);
         Time((date << 17 | clock) << 24 | u64::from(self.micros))
-    }
-
-    /// Returns true for a real calendar date, with a nonzero month and day, and a valid time of day.
-    #[must_use]
-    pub fn is_valid(&self) -> bool {
-        self.month >= 1
-            && self.month <= 12
-            && self.day >= 1
-            && self.day <= days_in_month(self.year, self.month)
-            && self.is_time_of_day_valid()
     }
 
     /// Returns true if the time of day is valid.

@@ -3,9 +3,9 @@
 
 use std::sync::OnceLock;
 
-use chrono::{NaiveDate, NaiveDateTime, Offset, TimeZone as _};
+use chrono::{NaiveDateTime, Offset, TimeZone as _};
 
-use super::{Time, date_from_day_number, day_number};
+use super::Time;
 use crate::error::{Error, Result};
 
 /// Day number of 1970-01-01.
@@ -202,12 +202,4 @@ fn local_to_utc<Z: chrono::TimeZone>(zone: &Z, local_micros: i64) -> i64 {
         if offset_at(middle) == old { low = middle } else { high = middle }
     }
     high * 1_000_000
-}
-
-/// Converts a day number to a `chrono` date.
-#[must_use]
-pub fn naive_date(day: i64) -> Option<NaiveDate> {
-    let (y, m, d) = date_from_day_number(day);
-    debug_assert!(m == 0 || day_number(y, m, d) == day);
-    NaiveDate::from_ymd_opt(y as i32, m, d)
 }

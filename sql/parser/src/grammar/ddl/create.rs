@@ -363,8 +363,10 @@ impl Parser<'_> {
         self.expect_kw("REFERENCES")?;
         let table = self.object_name()?;
         let columns = if self.is(Tok::LParen) { self.paren_list(Self::index_column)? } else { Vec::new() };
-        let match_ = if self.eat_kw("MATCH") { Some(self.upper_word()?) } else { None };
-        let mut reference = Reference { table, columns, match_, on_delete: None, on_update: None };
+        if self.eat_kw("MATCH") {
+            self.upper_word()?;
+        }
+        let mut reference = Reference { table, columns, on_delete: None, on_update: None };
         while self.is_kw("ON") && (self.next_is("DELETE") || self.next_is("UPDATE")) {
             self.bump();
             let delete = self.upper_word()? == "DELETE";

@@ -144,7 +144,7 @@ impl Parser<'_> {
                 Some("INVISIBLE") => options.invisible = Some(true),
                 Some("KEY_BLOCK_SIZE") => {
                     self.eat(Tok::Eq);
-                    options.key_block_size = Some(self.unsigned()?);
+                    self.unsigned()?;
                 }
                 Some(_) => {
                     self.eat(Tok::Eq);
