@@ -13,7 +13,6 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use rutile_client::{Client, KeyChange, KeyRange, Snapshot, Timestamp};
-use rutile_expr::context::WarningLevel;
 use rutile_proto::export::Writer;
 use serde::{Deserialize, Serialize};
 
@@ -135,8 +134,7 @@ async fn choose_segment(
     let incidents = Incident::list(storage).await?;
     let has_gap = incidents.iter().any(|incident| incident.affects(&segments, Timestamp::MAX));
     if has_gap && kind != BackupKind::Full {
-        let warning = Error::FullBackupAfterIncident;
-        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+        ctx.eval.warn(&Error::FullBackupAfterIncident);
     }
     let wants_full = kind == BackupKind::Full || segments.is_empty() || has_gap;
     let pending: Option<(Segment, Option<Segment>)> = storage.record(PENDING).await?;
@@ -146,7 +144,7 @@ async fn choose_segment(
         && safe_point.hold(segment.since(), RESUME_TTL_S).await?
     {
         let warning = Error::InterruptedBackupResumed { time: format_utc(Timestamp(segment.to)) };
-        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+        ctx.eval.warn(&warning);
         return Ok((segment, before));
     }
     let mut before = segments.first().copied().filter(|_| !wants_full);
@@ -154,7 +152,7 @@ async fn choose_segment(
         && !safe_point.hold(Timestamp(last.to), RESUME_TTL_S).await?
     {
         let warning = Error::FallbackToFullBackup { time: format_utc(Timestamp(last.to)) };
-        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+        ctx.eval.warn(&warning);
         before = None;
     }
     let segment = Segment {

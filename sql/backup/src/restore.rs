@@ -11,7 +11,6 @@ use std::path::Path;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use rutile_client::{Client, KvPair, Timestamp, TxnOptions};
-use rutile_expr::context::WarningLevel;
 use rutile_proto::kvrpcpb::export_request::Content;
 use rutile_proto::kvrpcpb::{CommandPri, ExportRequest};
 use serde::{Deserialize, Serialize};
@@ -92,8 +91,7 @@ pub async fn restore(
     // After a disaster, an incomplete backup is better than none.
     for incident in Incident::list(&storage).await?.iter().filter(|incident| incident.affects(&segments, ts))
     {
-        let warning = Error::IncompleteBackupRestored { time: format_utc(Timestamp(incident.commit_ts)) };
-        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+        ctx.eval.warn(&Error::IncompleteBackupRestored { time: format_utc(Timestamp(incident.commit_ts)) });
     }
     let to = renamed.map(|name| format!(" as {}", name.name)).unwrap_or_default();
     let (subject, progress) =
@@ -133,7 +131,7 @@ pub async fn restore(
         let keys =
             target.dropped_foreign_keys.iter().map(|key| Error::ForeignKeyNotRestored { key: key.clone() });
         for warning in keys.chain(warnings) {
-            ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+            ctx.eval.warn(&warning);
         }
         safe_point.release().await?;
         Ok(BackupSummary {
@@ -191,8 +189,7 @@ fn resolve_timestamp(
         ))
     })?;
     if restorable < as_of {
-        let warning = Error::EarlierBackupRestored { time: format_utc(restorable) };
-        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+        ctx.eval.warn(&Error::EarlierBackupRestored { time: format_utc(restorable) });
     }
     Ok(restorable)
 }

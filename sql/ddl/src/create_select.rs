@@ -20,7 +20,7 @@ use rutile_parser::ast::{ColumnDef, ColumnOption, CreateTable, TableConstraint};
 use rutile_planner::plan::OutputColumn;
 
 use super::definition::{create_table, partition};
-use super::{database_name, job, logging, note, temporary, writable_database};
+use super::{database_name, job, logging, temporary, writable_database};
 
 /// A table that is being filled.
 pub struct PendingTable {
@@ -50,7 +50,7 @@ pub fn exists(create: &CreateTable, ctx: &StatementContext) -> Result<bool> {
     match (table_exists, create.if_not_exists) {
         (true, false) => Err(error),
         (true, true) => {
-            note(ctx, &error);
+            ctx.eval.note(&error);
             Ok(true)
         }
         (false, _) => Ok(false),

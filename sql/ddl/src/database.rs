@@ -10,7 +10,7 @@ use rutile_expr::types::Collation;
 use rutile_parser::ast::{AlterDatabase, CreateDatabase, DatabaseOptions, DropDatabase};
 
 use super::definition::foreign_key;
-use super::{job, note, program, types, writable_database};
+use super::{job, program, types, writable_database};
 
 fn reject_unsupported(options: &DatabaseOptions) -> Result<()> {
     if options.encryption.as_deref().is_some_and(|value| !value.eq_ignore_ascii_case("n")) {
@@ -54,7 +54,7 @@ pub async fn create(create: &CreateDatabase, ctx: &StatementContext, catalog: &C
         })
         .await?;
     if existed {
-        note(ctx, &Error::DbCreateExists { db: name.clone() });
+        ctx.eval.note(&Error::DbCreateExists { db: name.clone() });
     }
     ctx.effects.add_affected(1);
     Ok(())
@@ -129,7 +129,7 @@ pub async fn drop(drop: &DropDatabase, ctx: &StatementContext, catalog: &Catalog
         .await?;
     match tables {
         Some(tables) => ctx.effects.add_affected(tables),
-        None => note(ctx, &Error::DbDropExists { db: drop.name.clone() }),
+        None => ctx.eval.note(&Error::DbDropExists { db: drop.name.clone() }),
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use rutile_executor::system_tables;
 use rutile_parser::ast::{DropTable, ObjectName};
 
 use super::definition::foreign_key;
-use super::{ResolvedTable, access_denied, database_name, find_table, job, mysql_tables, note, temporary};
+use super::{ResolvedTable, access_denied, database_name, find_table, job, mysql_tables, temporary};
 
 /// Executes DROP TABLE atomically: if any table is missing, none is dropped.
 ///
@@ -117,7 +117,7 @@ pub fn report_missing(drop: &DropTable, absent: Vec<String>, ctx: &StatementCont
         return Err(Error::BadTable { table: absent.join(",") });
     }
     for table in absent {
-        note(ctx, &Error::BadTable { table });
+        ctx.eval.note(&Error::BadTable { table });
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ use rutile_parser::ast::{self, AlterEvent, CreateEvent, EventSchedule, IntervalU
 use rutile_planner::binder::bind_constant;
 
 use super::program::{check_may_change, check_name, check_variable_types, new_program};
-use super::{database_name, logging, note, writable_database};
+use super::{database_name, logging, writable_database};
 
 /// The largest interval, counted in the smallest field of its unit.
 const QUANTITY_MAX: i128 = 1_000_000_000;
@@ -42,11 +42,11 @@ pub(super) async fn create(create: &CreateEvent, ctx: &StatementContext, catalog
     event.comment.clone_from(&create.comment);
     (event.created_ms, event.altered_ms) = (statement_ms(ctx), statement_ms(ctx));
     if is_past && !create.preserve {
-        note(ctx, &Error::EventDroppedInPast);
+        ctx.eval.note(&Error::EventDroppedInPast);
         return Ok(());
     }
     if disables {
-        note(ctx, &Error::EventDisabledInPast);
+        ctx.eval.note(&Error::EventDisabledInPast);
     }
     let created = catalog.change_and_sync(|schema| {
         let id = writable_database(schema, &database, ctx)?.info.id;
@@ -57,7 +57,7 @@ pub(super) async fn create(create: &CreateEvent, ctx: &StatementContext, catalog
     });
     match created.await {
         Err(error @ Error::EventExists { .. }) if create.if_not_exists => {
-            note(ctx, &error);
+            ctx.eval.note(&error);
             Ok(())
         }
         result => result,
@@ -118,7 +118,7 @@ pub(super) async fn alter(alter: &AlterEvent, ctx: &StatementContext, catalog: &
     };
     catalog.change_and_sync(decide).await?;
     if disables {
-        note(ctx, &Error::EventDisabledInPast);
+        ctx.eval.note(&Error::EventDisabledInPast);
     }
     Ok(())
 }
@@ -139,7 +139,7 @@ pub(super) async fn drop(
     });
     match dropped.await {
         Err(Error::EventDoesNotExist { name }) if if_exists => {
-            note(ctx, &Error::DoesNotExist { kind: "Event", name });
+            ctx.eval.note(&Error::DoesNotExist { kind: "Event", name });
             Ok(())
         }
         result => result,

@@ -34,8 +34,6 @@ pub use view::{definer as view_definer, refresh as refresh_views};
 
 use std::sync::Arc;
 
-use rutile_expr::context::WarningLevel;
-
 use self::alter::columns;
 use self::definition::check;
 use self::definition::create_table;
@@ -144,7 +142,7 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
         })
         .await?;
     if existed {
-        note(ctx, &Error::TableExists { table: create.name.name.clone() });
+        ctx.eval.note(&Error::TableExists { table: create.name.name.clone() });
     }
     Ok(())
 }
@@ -209,9 +207,4 @@ fn find_table<'a>(schema: &'a InfoSchema, database: &str, table: &str) -> Result
     schema
         .table(database, table)
         .ok_or_else(|| Error::NoSuchTable { db: database.into(), table: table.into() })
-}
-
-/// Adds a note-level warning for SHOW WARNINGS.
-fn note(ctx: &StatementContext, error: &Error) {
-    ctx.eval.warnings.push(WarningLevel::Note, error.code(), error.to_string());
 }

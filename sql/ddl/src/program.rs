@@ -15,7 +15,7 @@ use rutile_parser::ast::{
     Parameter, Program, SetItem, Statement, VariableKind,
 };
 
-use super::{database_name, job, note, types, view, writable_database};
+use super::{database_name, job, types, view, writable_database};
 
 const NAME_CHARS_MAX: usize = 64;
 const COMMENT_CHARS_MAX: usize = 65_535;
@@ -68,7 +68,7 @@ pub(super) fn resolve_definer(
             Some(account) => access.check_system_user(account)?,
             None => {
                 access.check_global(&[Global::SUPER, Global::ALLOW_NONEXISTENT_DEFINER])?;
-                note(ctx, &Error::NoSuchDefiner { user: name.user.clone(), host: name.host.clone() });
+                ctx.eval.note(&Error::NoSuchDefiner { user: name.user.clone(), host: name.host.clone() });
             }
         }
     }
@@ -151,11 +151,11 @@ pub(super) async fn create(create: &CreateRoutine, ctx: &StatementContext, catal
         Ok(job::with_history(changes, &job_kind("create", kind), (&database, name), schema, ctx, catalog))
     });
     match created.await {
-        Err(error @ Error::RoutineExists { .. }) if create.if_not_exists => note(ctx, &error),
+        Err(error @ Error::RoutineExists { .. }) if create.if_not_exists => ctx.eval.note(&error),
         result => result?,
     }
     if kind == ProgramKind::Function && Function::is_native(name) {
-        note(ctx, &Error::NativeFunctionNameCollision { name: name.clone() });
+        ctx.eval.note(&Error::NativeFunctionNameCollision { name: name.clone() });
     }
     Ok(())
 }
@@ -251,7 +251,7 @@ pub(super) async fn drop(
         Ok(job::with_history(changes, &job_kind("drop", kind), (&database, name), schema, ctx, catalog))
     });
     match dropped.await {
-        Err(error @ Error::DoesNotExist { .. }) if if_exists => note(ctx, &error),
+        Err(error @ Error::DoesNotExist { .. }) if if_exists => ctx.eval.note(&error),
         result => result?,
     }
     Ok(())

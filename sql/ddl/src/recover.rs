@@ -3,8 +3,6 @@
 
 use std::sync::Arc;
 
-use rutile_expr::context::WarningLevel;
-
 use rutile_catalog::Catalog;
 use rutile_catalog::gc;
 use rutile_catalog::meta::DroppedDefinition;
@@ -54,7 +52,7 @@ pub async fn recover(recover: &RecoverTable, ctx: &StatementContext, catalog: &C
         warnings.push(Error::ForeignKeysNotRecovered { count: keys.to_string(), table: name.clone() });
     }
     for warning in warnings {
-        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+        ctx.eval.warn(&warning);
     }
     Ok(())
 }

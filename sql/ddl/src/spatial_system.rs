@@ -6,7 +6,6 @@ use rutile_catalog::model::{CatalogChange, InfoSchema, TableInfo};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_expr::context::WarningLevel;
 use rutile_expr::types::geometry::{SpatialSystems, Srs, SrsDefinition, sql_error};
 use rutile_parser::ast::{SrsAction, SrsStatement};
 
@@ -43,7 +42,7 @@ pub(super) async fn execute(
         }
     };
     if let Some(warning) = warning {
-        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+        ctx.eval.warn(&warning);
     }
     Ok(())
 }

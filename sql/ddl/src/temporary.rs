@@ -17,7 +17,7 @@ use super::definition::{create_table, index_kind, partition};
 use super::job::progress::ProgressTracker;
 use super::rebuild;
 use super::rebuild::Copier;
-use super::{alter, database_name, mysql_tables, note, table_like, writable_database};
+use super::{alter, database_name, mysql_tables, table_like, writable_database};
 
 /// Returns the session's temporary table with this name.
 ///
@@ -50,7 +50,7 @@ pub fn create(
         if !create.if_not_exists {
             return Err(exists);
         }
-        note(ctx, &exists);
+        ctx.eval.note(&exists);
         return Ok(None);
     }
     let is_reference =

@@ -10,7 +10,7 @@ use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{CreateTrigger, ObjectName, VariableKind};
 
-use super::{database_name, find_table, job, note, program};
+use super::{database_name, find_table, job, program};
 
 /// A table with the triggers that it is to have.
 struct TriggerChange {
@@ -51,7 +51,7 @@ pub(super) async fn create(create: &CreateTrigger, ctx: &StatementContext, catal
     let trigger = Arc::new(trigger);
     let plan = |schema: &InfoSchema| with_trigger(create, &trigger, &database, schema);
     match change("create trigger", &database, plan, ctx, catalog).await {
-        Err(error @ Error::TriggerExistsOnTable { .. }) => note(ctx, &error),
+        Err(error @ Error::TriggerExistsOnTable { .. }) => ctx.eval.note(&error),
         result => result?,
     }
     Ok(())
@@ -140,7 +140,7 @@ pub(super) async fn drop(
         Ok(TriggerChange { database: id, table: Arc::clone(table), triggers })
     };
     match change("drop trigger", &database, plan, ctx, catalog).await {
-        Err(error @ (Error::TrgDoesNotExist | Error::BadDb { .. })) if if_exists => note(ctx, &error),
+        Err(error @ (Error::TrgDoesNotExist | Error::BadDb { .. })) if if_exists => ctx.eval.note(&error),
         result => result?,
     }
     Ok(())

@@ -3,7 +3,6 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use rutile_expr::context::WarningLevel;
 use rutile_expr::types::Collation;
 
 use rutile_auth::AccountName;
@@ -24,7 +23,7 @@ use rutile_planner::plan::schema::OutputColumn;
 
 use super::definition::create_table;
 use super::drop::report_missing;
-use super::{access_denied, database_name, job, note, writable_database};
+use super::{access_denied, database_name, job, writable_database};
 
 /// Returns whether this is a built-in view, which cannot be changed.
 fn is_system_view(view: &TableInfo) -> bool {
@@ -48,13 +47,13 @@ pub async fn create(create: &CreateView, ctx: &StatementContext, catalog: &Catal
     create_table::check_table_name(name)?;
     if ctx.schema.table(&database, name).is_some_and(|view| is_system_view(view)) {
         // A full dump contains the system views, so they are skipped with a note.
-        note(ctx, &access_denied(&database, ctx));
+        ctx.eval.note(&access_denied(&database, ctx));
         return Ok(());
     }
     writable_database(&ctx.schema, &database, ctx)?;
     let old = ctx.schema.permanent(&database, name);
     if let Some(existing) = check_existing(old, create, &database)? {
-        note(ctx, &existing);
+        ctx.eval.note(&existing);
         return Ok(());
     }
     let definition = build(create, old.map(|old| old.id), ctx)?;
@@ -75,7 +74,7 @@ pub async fn create(create: &CreateView, ctx: &StatementContext, catalog: &Catal
         })
         .await?;
     if let Some(existed) = existed {
-        note(ctx, &existed);
+        ctx.eval.note(&existed);
     }
     Ok(())
 }
@@ -176,14 +175,13 @@ fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementConte
     let (definer, old) = (definer(create, ctx), altered_view(create, ctx));
     let definer_name = AccountName::new(&definer.0, &definer.1);
     if ctx.schema.accounts().resolve_definer(&definer_name).is_none() {
-        note(ctx, &Error::NoSuchDefiner { user: definer.0.clone(), host: definer.1.clone() });
+        ctx.eval.note(&Error::NoSuchDefiner { user: definer.0.clone(), host: definer.1.clone() });
     }
     let specified = create.options.algorithm.filter(|algorithm| *algorithm != ViewAlgorithm::Undefined);
     let mut algorithm = specified.or(old.map(|old| old.algorithm)).unwrap_or(ViewAlgorithm::Undefined);
     if algorithm == ViewAlgorithm::Merge && !binder::is_mergeable(&query) {
         algorithm = ViewAlgorithm::Undefined;
-        let warning = Error::ViewMerge;
-        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+        ctx.eval.warn(&Error::ViewMerge);
     }
     let updatable = is_updatable(&query, &resolved, &ctx.schema, algorithm);
     if create.check.is_some() && !updatable {
@@ -464,6 +462,6 @@ pub async fn drop(drop: &DropTable, ctx: &StatementContext, catalog: &Catalog) -
         })
         .await?;
     report_missing(drop, absent, ctx)?;
-    notes.iter().for_each(|error| note(ctx, error));
+    notes.iter().for_each(|error| ctx.eval.note(error));
     Ok(())
 }

@@ -161,12 +161,7 @@ impl<'a> OutfileFormat<'a> {
         let bare_numbers = (format.optionally_enclosed || format.enclosed.is_empty()) && has_numbers;
         let leaves_field_end = reads_as_escape || bare_numbers && is_in(field_end, NUMERIC_CHARS);
         if leaves_field_end {
-            let warning = Error::AmbiguousFieldTerm;
-            ctx.eval.warnings.push(
-                rutile_expr::context::WarningLevel::Warning,
-                warning.code(),
-                warning.to_string(),
-            );
+            ctx.eval.warn(&Error::AmbiguousFieldTerm);
         }
         let escape = format.escaped.first().copied();
         Ok(OutfileFormat {

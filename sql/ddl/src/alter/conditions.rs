@@ -9,7 +9,6 @@ use rutile_parser::ast::{AlterAction, IndexDef, TableConstraint};
 
 use super::AlteredTable;
 use crate::definition::index::PRIMARY;
-use crate::note;
 
 /// The outcomes of a statement's conditions, in order. A skipped action has the error that it would have caused.
 #[derive(Debug, Clone, Default)]
@@ -28,7 +27,7 @@ impl Conditions {
 
     /// Raises a note for each skipped action.
     pub fn report(&self, ctx: &StatementContext) {
-        self.0.iter().filter_map(|outcome| outcome.as_ref().err()).for_each(|error| note(ctx, error));
+        self.0.iter().filter_map(|outcome| outcome.as_ref().err()).for_each(|error| ctx.eval.note(error));
     }
 }
 

@@ -41,7 +41,7 @@ use super::definition::{
 use super::job::{TableSize, queue};
 use super::rebuild::Copier;
 use super::{
-    access_denied, database_name, find_table, job, locks, logging, note, temporary, types, writable_database,
+    access_denied, database_name, find_table, job, locks, logging, temporary, types, writable_database,
 };
 
 /// MySQL's reason for requiring ALGORITHM=COPY for a type change.
@@ -157,7 +157,7 @@ async fn run(
     let database = database_name(name, ctx)?;
     let table = base_table(&catalog.snapshot(), &database, &name.name, ctx)?;
     if matches!(actions, [AlterAction::TiFlashReplica]) {
-        note(ctx, &Error::not_supported("TiFlash replicas"));
+        ctx.eval.note(&Error::not_supported("TiFlash replicas"));
         return Ok(());
     }
     let metadata_action = actions.iter().find_map(|action| match action {

@@ -1,6 +1,5 @@
 //! Column definitions: types, defaults and attributes.
 
-use rutile_expr::context::WarningLevel;
 use rutile_expr::convert::assignment;
 use rutile_expr::convert::assignment::AssignTarget;
 use rutile_expr::types::{Charset, Collation, Datum, Decimal, FieldType, MysqlType};
@@ -109,7 +108,7 @@ fn column_type(
         Err(Error::TooBigFieldLength { .. }) if may_grow => {
             let note =
                 Error::AutoConvert { column: def.name.clone(), from: from.to_string(), to: to.to_string() };
-            ctx.warnings.push(WarningLevel::Note, note.code(), note.to_string());
+            ctx.note(&note);
             types::field_type(&def.name, &DataType { name, ..def.ty.clone() }, collate, table)
         }
         result => result,
@@ -245,7 +244,7 @@ pub fn build_default(
     if info.ty.is_blob() || matches!(info.ty.tp, MysqlType::Json | MysqlType::Geometry | MysqlType::Vector) {
         let error = Error::BlobCantHaveDefault { column: info.name.clone() };
         if lenient && info.ty.is_blob() && value.as_bytes().is_some_and(<[u8]>::is_empty) {
-            ctx.warnings.push(WarningLevel::Warning, error.code(), error.to_string());
+            ctx.warn(&error);
             return Ok((if info.ty.not_null { ColumnDefault::None } else { ColumnDefault::Null }, None));
         }
         return Err(error);

@@ -1,7 +1,6 @@
 //! Table options: those that take effect, and those that are stored only for SHOW CREATE TABLE.
 
 use rutile_expr::SqlMode;
-use rutile_expr::context::WarningLevel;
 
 use rutile_catalog::model::{AUTO_ID_CACHE, engine};
 use rutile_error::{Error, Result};
@@ -136,13 +135,13 @@ pub fn check_engines<'o>(
         if ctx.eval.sql_mode.contains(SqlMode::NO_ENGINE_SUBSTITUTION) {
             return Err(unknown);
         }
-        ctx.eval.warnings.push(WarningLevel::Warning, unknown.code(), unknown.to_string());
+        ctx.eval.warn(&unknown);
         if let Some(create) = created
             && let TableOption::Engine(substitute) = default_engine(create.temporary, ctx)?
         {
             let warning =
                 Error::UsingOtherHandler { engine: substitute.to_string(), table: create.name.name.clone() };
-            ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+            ctx.eval.warn(&warning);
         }
     }
     Ok(())

@@ -4,7 +4,6 @@ use rutile_auth::GlobalPrivilege as Global;
 use rutile_catalog::metadata_lock::LockRequest;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_expr::context::WarningLevel;
 use rutile_expr::types::Datum;
 use rutile_parser::ast::VarScope;
 
@@ -152,7 +151,7 @@ pub(crate) async fn reset_persist(
         if !if_exists {
             return Err(missing);
         }
-        caller.frame.warnings.push(WarningLevel::Warning, missing.code(), missing.to_string());
+        caller.frame.warnings.warn(&missing);
     }
     set_globals(caller, assignments, ctx).await
 }
@@ -166,6 +165,6 @@ fn check_slow_log(caller: &Caller<'_>, globals: &VariableValues) -> Result<()> {
     if path == value_by_name(&caller.frame.instance().globals(), PATH) {
         return Err(write_error);
     }
-    caller.frame.warnings.push(WarningLevel::Warning, write_error.code(), write_error.to_string());
+    caller.frame.warnings.warn(&write_error);
     Err(Error::WrongValueForVariable { name: PATH.to_owned(), value: path.show() })
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use arrow::record_batch::RecordBatch;
 use rutile_expr::array::datum_at;
+use rutile_expr::context::WarningLevel;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
 
 use super::analyze;
@@ -135,23 +136,13 @@ async fn checksums(
         let db = database_of(name, ctx)?;
         let title = string(format!("{db}.{}", name.name));
         let Some(table) = ctx.schema.table(&db, &name.name) else {
-            let error = Error::NoSuchTable { db, table: name.name.clone() };
-            ctx.eval.warnings.push(
-                rutile_expr::context::WarningLevel::Error,
-                error.code(),
-                error.to_string(),
-            );
+            ctx.eval.warnings.add(WarningLevel::Error, &Error::NoSuchTable { db, table: name.name.clone() });
             rows.push(vec![title, Datum::Null]);
             continue;
         };
         if table.kind == TableKind::View {
             let name = format!("{db}.{}", name.name);
-            let error = Error::WrongObject { name, expected: "BASE TABLE" };
-            ctx.eval.warnings.push(
-                rutile_expr::context::WarningLevel::Error,
-                error.code(),
-                error.to_string(),
-            );
+            ctx.eval.warnings.add(WarningLevel::Error, &Error::WrongObject { name, expected: "BASE TABLE" });
             rows.push(vec![title, Datum::Null]);
             continue;
         }

@@ -185,7 +185,6 @@ fn system_change(
 
 /// Warns about deprecated values and variables.
 pub(super) fn warn_if_deprecated(caller: &Caller<'_>, variable: &'static Variable, value: &Datum) {
-    let warn = |code, message: String| caller.frame.warnings.push(WarningLevel::Warning, code, message);
     let word = value.as_str().unwrap_or_default().to_ascii_lowercase();
     let warning = match variable.kind {
         VariableKind::Charset | VariableKind::CharsetOrNull => warnings::charset_warning(&word),
@@ -193,7 +192,7 @@ pub(super) fn warn_if_deprecated(caller: &Caller<'_>, variable: &'static Variabl
         _ => None,
     };
     if let Some(Warning { code, message, .. }) = warning {
-        warn(code, message);
+        caller.frame.warnings.push(WarningLevel::Warning, code, message);
     }
     match variable.name {
         "sql_mode" => {
@@ -203,25 +202,20 @@ pub(super) fn warn_if_deprecated(caller: &Caller<'_>, variable: &'static Variabl
             );
             let expected = if mode.is_strict() { companions.0 } else { 0 };
             if mode.0 & companions.0 != expected {
-                let warning = Error::SqlModeMerged;
-                warn(warning.code(), warning.to_string());
+                caller.frame.warnings.warn(&Error::SqlModeMerged);
             }
             if mode.contains(SqlMode::PAD_CHAR_TO_FULL_LENGTH) {
-                let warning = Error::DeprecatedSqlMode;
-                warn(warning.code(), warning.to_string());
+                caller.frame.warnings.warn(&Error::DeprecatedSqlMode);
             }
         }
         name @ ("character_set_database" | "collation_database" | "default_collation_for_utf8mb4") => {
-            let warning = Error::DeprecatedSysvarUpdate { name: name.to_owned() };
-            warn(warning.code(), warning.to_string());
+            caller.frame.warnings.warn(&Error::DeprecatedSysvarUpdate { name: name.to_owned() });
         }
         "max_length_for_sort_data" => {
-            let warning = Error::DeprecatedMaxLengthForSortData;
-            warn(warning.code(), warning.to_string());
+            caller.frame.warnings.warn(&Error::DeprecatedMaxLengthForSortData);
         }
         name @ "explicit_defaults_for_timestamp" if matches!(value, Datum::Int(0)) || word == "off" => {
-            let warning = Error::DeprecatedVariable { name: name.to_owned() };
-            warn(warning.code(), warning.to_string());
+            caller.frame.warnings.warn(&Error::DeprecatedVariable { name: name.to_owned() });
         }
         _ => {}
     }
@@ -245,8 +239,7 @@ pub(crate) fn variable_value(
             Datum::UInt(number) => number.to_string(),
             other => format!("{other:?}"),
         };
-        let warning = Error::TruncatedWrongValue { kind: variable.name, value: value_text };
-        caller.frame.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+        caller.frame.warnings.warn(&Error::TruncatedWrongValue { kind: variable.name, value: value_text });
     }
     Ok(value)
 }
@@ -427,14 +420,14 @@ pub(crate) fn apply_set_var_hints(caller: &mut Caller<'_>, set_vars: &[SetVar]) 
             Ok(variable) => variable,
             Err(_) => {
                 let warning = Error::UnresolvedSetVarName { name: name.to_string() };
-                caller.frame.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+                caller.frame.warnings.warn(&warning);
                 continue;
             }
         };
         // Rutile's own variables can be set too.
         if !HINTABLE.contains(&variable.name) && !variable.name.starts_with("rutile_") {
             let warning = Error::NotHintUpdatableVariable { name: variable.name.to_owned() };
-            caller.frame.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+            caller.frame.warnings.warn(&warning);
             continue;
         }
         let value = match value {
@@ -448,7 +441,7 @@ pub(crate) fn apply_set_var_hints(caller: &mut Caller<'_>, set_vars: &[SetVar]) 
             .and_then(|()| variable_value(caller, variable, false, &value))
         {
             Ok(value) => values.push((variable.name, value)),
-            Err(error) => caller.frame.warnings.push(WarningLevel::Warning, error.code(), error.to_string()),
+            Err(error) => caller.frame.warnings.warn(&error),
         }
     }
     if !values.is_empty() {

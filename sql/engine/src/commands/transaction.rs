@@ -4,7 +4,6 @@ use std::sync::atomic::Ordering;
 
 use rutile_error::{Error, Result};
 use rutile_executor::context::{IsolationLevel, StatementContext};
-use rutile_expr::context::WarningLevel;
 use rutile_parser::ast::{Begin, EndTransaction};
 
 use super::Caller;
@@ -88,7 +87,7 @@ pub(super) fn warn_temporary_tables_not_rolled_back(caller: &Caller<'_>) {
         (dropped, Error::NotCompleteRollbackWithDroppedTempTable),
     ] {
         if changed {
-            caller.frame.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+            caller.frame.warnings.warn(&warning);
         }
     }
 }

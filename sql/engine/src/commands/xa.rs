@@ -137,7 +137,7 @@ fn rolled_back(caller: &Caller<'_>, error: Error) -> Error {
     {
         return error;
     }
-    caller.frame.warnings.push(WarningLevel::Error, error.code(), error.to_string());
+    caller.frame.warnings.add(WarningLevel::Error, &error);
     Error::XaRolledBack
 }
 
@@ -225,7 +225,7 @@ async fn xa_recover(
     ctx: &Arc<StatementContext>,
 ) -> Result<QueryResult> {
     if let Err(denied) = caller.frame.identity.security_context().check_global(&[Global::XA_RECOVER_ADMIN]) {
-        caller.frame.warnings.push(WarningLevel::Error, denied.code(), denied.to_string());
+        caller.frame.warnings.add(WarningLevel::Error, &denied);
         return Err(Error::XaBranchError);
     }
     let xids = caller.frame.instance().xa.list().await?;

@@ -88,7 +88,7 @@ impl Runner<'_> {
             return Ok((new_plan, false));
         }
         if explain_offset.is_some() {
-            planning::note(ctx, &Error::ExplainsBaseline);
+            ctx.eval.note(&Error::ExplainsBaseline);
         } else {
             let request = StatementRequest { params: request.params.clone(), ..StatementRequest::default() };
             self.frame.statement.verification =

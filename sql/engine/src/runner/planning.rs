@@ -13,7 +13,7 @@ use rutile_catalog::model::TableInfo;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_expr::Expr;
-use rutile_expr::context::{Warning, WarningLevel};
+use rutile_expr::context::Warning;
 use rutile_expr::expr::eval::infer_type;
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::{ExplainTarget, Statement};
@@ -105,7 +105,7 @@ impl Runner<'_> {
         match found {
             Some((_, plan)) if !is_same_plan(&plan, target, &|_, _| true) => {
                 *target = Plan::clone(&plan);
-                note(ctx, &Error::ExplainsCachedPlan);
+                ctx.eval.note(&Error::ExplainsCachedPlan);
             }
             _ => ctx.params_mut().truncate(params),
         }
@@ -156,11 +156,6 @@ pub(super) fn with_slot_values(mut error: Error, first_slot: usize, ctx: &Statem
     }
     *message = replaced;
     error
-}
-
-/// Adds a note to the statement's warnings.
-pub(super) fn note(ctx: &StatementContext, note: &Error) {
-    ctx.eval.warnings.push(WarningLevel::Note, note.code(), note.to_string());
 }
 
 /// Binds and optimizes a statement, applying the hints of a matching SQL binding.

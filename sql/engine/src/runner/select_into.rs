@@ -37,12 +37,7 @@ pub(super) async fn store(
     let count: usize = batches.iter().map(RecordBatch::num_rows).sum();
     ctx.effects.set_found_rows(ctx.effects.found_rows().unwrap_or(count as u64));
     let Some(first) = batches.iter().find(|batch| batch.num_rows() > 0) else {
-        let warning = Error::SpFetchNoData;
-        ctx.eval.warnings.push(
-            rutile_expr::context::WarningLevel::Warning,
-            warning.code(),
-            warning.to_string(),
-        );
+        ctx.eval.warn(&Error::SpFetchNoData);
         return Ok(());
     };
     for ((name, column), array) in names.iter().zip(&schema.columns).zip(first.columns()) {

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use rutile_expr::SqlMode;
-use rutile_expr::context::WarningLevel;
 use rutile_expr::types::{Datum, FieldType};
 
 use super::resolve_table;
@@ -123,7 +122,7 @@ fn view_status(database: &str, table: &Arc<TableInfo>, ctx: &StatementContext) -
     row[17] = match binder::view_columns(database, table, bind_ctx) {
         Ok(_) => string("VIEW"),
         Err(error) => {
-            ctx.eval.warnings.push(WarningLevel::Warning, error.code(), error.to_string());
+            ctx.eval.warn(&error);
             string(error.to_string())
         }
     };
@@ -205,7 +204,7 @@ pub fn create_view(name: &ObjectName, ctx: &StatementContext) -> Result<ShowResu
     };
     let bind_ctx = ctx.bind_context(&[]);
     if let Err(error) = binder::view_columns(database, table, bind_ctx) {
-        ctx.eval.warnings.push(WarningLevel::Warning, error.code(), error.to_string());
+        ctx.eval.warn(&error);
     }
     let is_ansi = ctx.eval.sql_mode.contains(SqlMode::ANSI);
     let text = show_create::view(database, table, view, ctx.database.as_deref(), is_ansi)?;

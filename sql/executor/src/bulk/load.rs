@@ -17,7 +17,6 @@ use futures::{StreamExt, TryStreamExt};
 use rutile_base::Reservation;
 use rutile_client::{KvPair, ScanOptions, Snapshot, Timestamp, Transaction, TxnScanner};
 use rutile_expr::EvalContext;
-use rutile_expr::context::WarningLevel;
 use rutile_proto::codec;
 use tokio::task::JoinHandle;
 
@@ -305,7 +304,7 @@ impl BulkLoad {
             if on_duplicate == OnDuplicate::Fail {
                 return Err(error);
             }
-            warnings.push(WarningLevel::Warning, error.code(), error.to_string());
+            warnings.warn(&error);
         }
         warnings.add_count(duplicate_rows.len().saturating_sub(reported_max) as u64);
         Ok(duplicate_rows.into_iter().map(|duplicate| duplicate.number).collect())

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rutile_expr::convert::assignment::implicit_default;
 use rutile_expr::types::charset::printable;
 use rutile_expr::types::{Datum, MysqlType};
-use rutile_expr::{Charset, Collation, EvalContext, Expr, FieldType, OnBadValue};
+use rutile_expr::{Charset, Collation, EvalContext, Expr, FieldType};
 use tokio::io::AsyncReadExt;
 
 use super::insert::{Inserter, NewRow};
@@ -182,7 +182,7 @@ impl Loader<'_> {
             }
         }
         if line.truncated {
-            self.warn_or_fail(Error::TooManyRecords { row: self.row_number })?;
+            self.eval.bad_value(Error::TooManyRecords { row: self.row_number })?;
         }
         if !self.set.is_empty() {
             self.assign(&mut values).await?;
@@ -199,12 +199,12 @@ impl Loader<'_> {
             Some(Field::Null) => {
                 if column.ty.tp != MysqlType::Timestamp {
                     let (column, row) = (column.name.clone(), self.row_number);
-                    self.warn_or_fail(Error::NullToNotNull { column, row })?;
+                    self.eval.bad_value(Error::NullToNotNull { column, row })?;
                 }
                 self.implicit_value(column)
             }
             None => {
-                self.warn_or_fail(Error::TooFewRecords { row: self.row_number })?;
+                self.eval.bad_value(Error::TooFewRecords { row: self.row_number })?;
                 match column.default == ColumnDefault::Null || column.auto_increment {
                     true => Ok(Datum::Null),
                     false => self.implicit_value(column),
@@ -296,14 +296,6 @@ impl Loader<'_> {
                 text: valid_prefix(&bytes),
             }),
         }
-    }
-
-    fn warn_or_fail(&self, error: Error) -> Result<()> {
-        if self.eval.on_bad_value == OnBadValue::Fail {
-            return Err(error);
-        }
-        self.eval.warnings.push(rutile_expr::context::WarningLevel::Warning, error.code(), error.to_string());
-        Ok(())
     }
 }
 

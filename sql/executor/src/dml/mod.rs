@@ -183,7 +183,7 @@ pub async fn check_view_conditions(
         if !ignore {
             return Err(error);
         }
-        eval.warnings.push(rutile_expr::context::WarningLevel::Warning, error.code(), error.to_string());
+        eval.warn(&error);
         return Ok(false);
     }
     Ok(true)
@@ -215,7 +215,7 @@ pub fn ignore_violation(eval: &EvalContext, result: Result<()>) -> Result<bool> 
             | Error::NoPartitionForValue { .. }
             | Error::RowOutsidePartitions),
         ) => {
-            eval.warnings.push(rutile_expr::context::WarningLevel::Warning, error.code(), error.to_string());
+            eval.warn(&error);
             Ok(false)
         }
         Err(error) => Err(error),

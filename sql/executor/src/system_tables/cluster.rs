@@ -13,7 +13,6 @@ use rutile_catalog::Catalog;
 use rutile_catalog::metadata_lock::ListedLock;
 use rutile_catalog::peers::{PeerError, PeerRequest};
 use rutile_error::Error;
-use rutile_expr::context::WarningLevel;
 use rutile_expr::{IoTarget, TableIo};
 use rutile_monitor::slow_log::SlowLogEntry;
 use rutile_monitor::statements::SummaryReport;
@@ -189,8 +188,7 @@ pub async fn ask_all<R: PeerRequest + Clone>(request: R, ctx: &StatementContext)
             // Such a server has no sessions.
             Err(PeerError::NotRegistered | PeerError::NotServing) => {}
             Err(error) if ctx.effects.mark_unreachable(server) => {
-                let error = Error::ServerUnreachable { address, reason: error.to_string() };
-                ctx.eval.warnings.push(WarningLevel::Warning, error.code(), error.to_string());
+                ctx.eval.warn(&Error::ServerUnreachable { address, reason: error.to_string() });
             }
             Err(_) => {}
         }

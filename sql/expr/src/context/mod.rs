@@ -69,6 +69,16 @@ impl Warnings {
         }
     }
 
+    /// Adds `error` as a condition of this level.
+    pub fn add(&self, level: WarningLevel, error: &Error) {
+        self.push(level, error.code(), error.to_string());
+    }
+
+    /// Adds `error` as a warning.
+    pub fn warn(&self, error: &Error) {
+        self.add(WarningLevel::Warning, error);
+    }
+
     /// Moves all warnings of `other` to this list.
     pub fn take_from(&self, other: &Warnings) {
         if other.count() == 0 {
@@ -354,12 +364,12 @@ impl EvalContext {
 
     /// Raises `error` as a warning.
     pub fn warn(&self, error: &Error) {
-        self.warnings.push(WarningLevel::Warning, error.code(), error.to_string());
+        self.warnings.warn(error);
     }
 
     /// Raises `error` as a note.
     pub fn note(&self, error: &Error) {
-        self.warnings.push(WarningLevel::Note, error.code(), error.to_string());
+        self.warnings.add(WarningLevel::Note, error);
     }
 
     /// Reports a lossy conversion as an error in strict DML and as a warning otherwise.

@@ -7,7 +7,7 @@
 //!
 //! Other hints are ignored. A name that matches no table or index of the query block raises a warning.
 
-use rutile_expr::context::{WarningLevel, Warnings};
+use rutile_expr::context::Warnings;
 
 use super::scope::Scope;
 use crate::plan::logical::{IndexHint, IndexHintKind, JoinKind, JoinMethod, LogicalJoin, LogicalPlan};
@@ -59,8 +59,7 @@ fn resolve_hint_tables(plan: &LogicalPlan, hint: &Hint, scope: &Scope, warnings:
     let mut resolved = Vec::new();
     for table in hint.tables.iter().filter(|_| takes_tables) {
         if let Some(block) = table.block.as_ref().or(hint.block.as_ref()) {
-            let warning = Error::UnknownQbName { block: block.to_string(), hint: hint.name.to_string() };
-            warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+            warnings.warn(&Error::UnknownQbName { block: block.to_string(), hint: hint.name.to_string() });
         } else if has_table(plan, &table.name) {
             resolved.push(table.name.clone());
         } else if !scope.has_table(None, &table.name) {
@@ -77,7 +76,7 @@ fn resolve_hint_tables(plan: &LogicalPlan, hint: &Hint, scope: &Scope, warnings:
                 place: block_suffix.to_string(),
                 hint: hint.name.to_string(),
             };
-            warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+            warnings.warn(&warning);
         }
     }
     resolved
@@ -102,7 +101,7 @@ fn choose_indexes(plan: &mut LogicalPlan, hint: &Hint, kind: IndexHintKind, warn
             for index in unresolved {
                 let qualified_name = format!("`{}`@`select#{}` `{index}`", scan.alias, hint.select);
                 let warning = Error::UnresolvedHintName { name: qualified_name, hint: hint.name.to_string() };
-                warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+                warnings.warn(&warning);
             }
             let indexes: Vec<_> = if hint.indexes.is_empty() { indexes().collect() } else { resolved };
             if !indexes.is_empty() {

@@ -8,7 +8,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rutile_expr::Expr;
-use rutile_expr::context::WarningLevel;
 use rutile_expr::types::Collation;
 
 use super::dml::update::{DmlSource, find_source_column};
@@ -413,7 +412,7 @@ impl Binder<'_> {
             return Err(Error::NonUpdatableTable { table: view.alias.clone(), statement });
         }
         let note = Error::ViewWithoutKey;
-        self.ctx.eval.warnings.push(WarningLevel::Note, note.code(), note.to_string());
+        self.ctx.eval.note(&note);
         Ok(())
     }
 

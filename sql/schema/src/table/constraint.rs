@@ -163,7 +163,7 @@ fn missing_default(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
     if eval.on_bad_value == OnBadValue::Fail || column.ty.is_geometry() {
         return Err(error);
     }
-    eval.warnings.push(rutile_expr::context::WarningLevel::Warning, error.code(), error.to_string());
+    eval.warn(&error);
     Ok(assignment::implicit_default(&column.ty))
 }
 

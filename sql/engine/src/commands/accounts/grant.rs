@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use rutile_expr::context::WarningLevel;
-
 use super::AccountCommand;
 use crate::instance::now_micros;
 use rutile_auth::{
@@ -46,9 +44,8 @@ struct PrivilegeList {
 }
 
 /// Returns the warning for an account that IGNORE UNKNOWN USER skips.
-pub(super) fn unknown_user_warning(name: &AccountName) -> (u16, String) {
-    let error = Error::UserDoesNotExist { user: name.user.clone() };
-    (error.code(), error.to_string())
+pub(super) fn unknown_user_warning(name: &AccountName) -> Error {
+    Error::UserDoesNotExist { user: name.user.clone() }
 }
 
 /// Returns error 1141, 1147 or 1403 for a grant that does not exist.
@@ -200,8 +197,7 @@ impl AccountCommand<'_> {
     /// Warns that SUPER is deprecated, as MySQL does.
     fn warn_super_deprecated(&self, privileges: &[ast::Privilege]) {
         if privileges.iter().any(|privilege| privilege.name == "SUPER") {
-            let warning = Error::DeprecatedSuperPrivilege;
-            self.push_warning(WarningLevel::Warning, warning.code(), warning.to_string());
+            self.frame.warnings.warn(&Error::DeprecatedSuperPrivilege);
         }
     }
 
@@ -323,7 +319,7 @@ impl AccountCommand<'_> {
                 for name in &privileges.unknown {
                     let error = Error::DynamicPrivilegeNotRegistered { privilege: name.clone() };
                     match revoke.if_exists {
-                        true => self.push_warning(WarningLevel::Warning, error.code(), error.to_string()),
+                        true => self.frame.warnings.warn(&error),
                         false => return Err(error),
                     }
                 }
@@ -356,16 +352,14 @@ impl AccountCommand<'_> {
                     if !revoke.if_exists {
                         return Err(error);
                     }
-                    warnings.push((error.code(), error.to_string()));
+                    warnings.push(error);
                 }
             }
             Ok(())
         };
         self.commit_accounts(change).await?;
         self.warn_super_deprecated(&revoke.privileges);
-        warnings
-            .into_iter()
-            .for_each(|(code, message)| self.push_warning(WarningLevel::Warning, code, message));
+        warnings.iter().for_each(|warning| self.frame.warnings.warn(warning));
         Ok(())
     }
 }

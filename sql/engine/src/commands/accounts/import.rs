@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use ahash::AHashMap;
 use rutile_expr::array::datum_at;
-use rutile_expr::context::WarningLevel;
 use rutile_expr::types::format;
 use serde_json::{Map, Value};
 
@@ -76,7 +75,7 @@ pub(crate) async fn import_accounts(caller: &mut Caller<'_>) -> Result<()> {
             Err(Some(reason)) => {
                 let warning =
                     Error::AccountSkipped { account: row.account().to_string(), reason: reason.to_string() };
-                caller.frame.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+                caller.frame.warnings.warn(&warning);
             }
             Err(None) => {}
         }

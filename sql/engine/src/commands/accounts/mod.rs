@@ -10,7 +10,6 @@ mod users;
 use std::sync::atomic::Ordering;
 
 use rutile_base::checkpoint::checkpoint;
-use rutile_expr::context::WarningLevel;
 
 use crate::runner::Frame;
 use rutile_auth::{AccountName, AccountSet};
@@ -60,10 +59,6 @@ impl AccountCommand<'_> {
         } else {
             Ok(())
         }
-    }
-
-    fn push_warning(&self, level: WarningLevel, code: u16, message: String) {
-        self.frame.warnings.push(level, code, message);
     }
 
     /// Commits the change of the running account statement together with its binary log entry.

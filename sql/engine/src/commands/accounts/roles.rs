@@ -48,8 +48,7 @@ impl AccountCommand<'_> {
         };
         self.commit_accounts(change).await?;
         for name in existing {
-            let warning = Error::UserAlreadyExists { user: name.to_string() };
-            self.push_warning(WarningLevel::Note, warning.code(), warning.to_string());
+            self.frame.warnings.add(WarningLevel::Note, &Error::UserAlreadyExists { user: name.to_string() });
         }
         Ok(())
     }
@@ -133,8 +132,7 @@ impl AccountCommand<'_> {
                 if !if_exists {
                     return Err(unknown_role_error(role));
                 }
-                let error = unknown_role_error(role);
-                warnings.push((error.code(), error.to_string()));
+                warnings.push(unknown_role_error(role));
             }
             for name in &from {
                 self.check_killed()?;
@@ -151,9 +149,7 @@ impl AccountCommand<'_> {
             Ok(())
         };
         self.commit_accounts(change).await?;
-        warnings
-            .into_iter()
-            .for_each(|(code, message)| self.push_warning(WarningLevel::Warning, code, message));
+        warnings.iter().for_each(|warning| self.frame.warnings.warn(warning));
         Ok(())
     }
 

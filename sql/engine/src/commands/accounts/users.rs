@@ -92,8 +92,7 @@ impl AccountCommand<'_> {
         };
         self.commit_accounts(change).await?;
         for name in existing {
-            let warning = Error::UserAlreadyExists { user: name.to_string() };
-            self.push_warning(WarningLevel::Note, warning.code(), warning.to_string());
+            self.frame.warnings.add(WarningLevel::Note, &Error::UserAlreadyExists { user: name.to_string() });
         }
         generated_passwords_result(generated)
     }
@@ -151,8 +150,7 @@ impl AccountCommand<'_> {
         };
         self.commit_accounts(change).await?;
         for name in missing {
-            let warning = Error::UserDoesNotExist { user: name.to_string() };
-            self.push_warning(WarningLevel::Note, warning.code(), warning.to_string());
+            self.frame.warnings.add(WarningLevel::Note, &Error::UserDoesNotExist { user: name.to_string() });
         }
         self.frame
             .state
@@ -201,8 +199,7 @@ impl AccountCommand<'_> {
         };
         self.commit_accounts(change).await?;
         for name in missing {
-            let warning = Error::UserDoesNotExist { user: name.to_string() };
-            self.push_warning(WarningLevel::Note, warning.code(), warning.to_string());
+            self.frame.warnings.add(WarningLevel::Note, &Error::UserDoesNotExist { user: name.to_string() });
         }
         Ok(())
     }
@@ -231,8 +228,7 @@ impl AccountCommand<'_> {
             if !self.frame.identity.security_context().has_any_global(&[Global::ALLOW_NONEXISTENT_DEFINER]) {
                 return Err(Error::CannotUserReferencedAsDefiner { operation, user, object });
             }
-            let warning = Error::UserReferencedAsDefiner { user, object };
-            self.push_warning(WarningLevel::Warning, warning.code(), warning.to_string());
+            self.frame.warnings.warn(&Error::UserReferencedAsDefiner { user, object });
         }
         Ok(())
     }

@@ -258,8 +258,7 @@ fn set_item(
         if ctx.eval.sql_mode.is_strict() {
             return Err(Error::ConditionItemTooLong { item });
         }
-        let warning = Error::ConditionItemTruncated { item };
-        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+        ctx.eval.warn(&Error::ConditionItemTruncated { item });
     }
     match item {
         "MESSAGE_TEXT" => condition.message = kept,

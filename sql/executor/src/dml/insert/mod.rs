@@ -7,10 +7,9 @@ use std::collections::VecDeque;
 
 use self::auto_increment::IdGenerator;
 use self::bulk_load::BulkLoadState;
-use rutile_expr::context::WarningLevel;
 use rutile_expr::convert::assignment::implicit_default;
 use rutile_expr::types::Datum;
-use rutile_expr::{EvalContext, Expr, FieldType, OnBadValue};
+use rutile_expr::{EvalContext, Expr, FieldType};
 
 use super::insert;
 use super::source::{CHUNK_BYTES, CHUNK_ROWS, RowSource};
@@ -397,11 +396,7 @@ impl<'a> Inserter<'a> {
 
     /// Returns the value of an omitted column without a default when inserting through a view.
     fn no_default(&self, view: &InsertView, column: &ColumnInfo) -> Result<Datum> {
-        let error = Error::ViewColumnWithoutDefault { view: view.name.clone() };
-        if self.eval.on_bad_value == OnBadValue::Fail {
-            return Err(error);
-        }
-        self.eval.warnings.push(WarningLevel::Warning, error.code(), error.to_string());
+        self.eval.bad_value(Error::ViewColumnWithoutDefault { view: view.name.clone() })?;
         Ok(implicit_default(&column.ty))
     }
 

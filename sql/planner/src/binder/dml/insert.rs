@@ -3,8 +3,6 @@
 use std::collections::HashSet;
 use std::rc::Rc;
 
-use rutile_expr::context::WarningLevel;
-
 use crate::binder::scope::{Clause, Scope, ScopeChain, ScopeColumn, names_equal};
 use crate::binder::uses::ColumnRef;
 use crate::binder::{Binder, ExprScope};
@@ -191,7 +189,7 @@ impl Binder<'_> {
             if let Err(error) = reject_generated_value(table, *offset)
                 && has_explicit_value(position)
             {
-                eval.warnings.push(WarningLevel::Warning, error.code(), error.to_string());
+                eval.warn(&error);
                 ignored.push(*offset);
             }
         }
