@@ -10,15 +10,14 @@ use super::stale_read;
 use super::{Caller, QueryResult};
 use crate::instance::kill::KillRequest;
 use crate::runner::Frame;
-use crate::show;
+use crate::show::{self, ShowResult};
 use rutile_catalog::meta::task::BackgroundTask;
 use rutile_catalog::model::TableKind;
 use rutile_ddl::job::control;
 use rutile_error::{Error, Result};
-use rutile_executor::context::{Output, ResultRows, StatementContext};
-use rutile_executor::system_tables::{batch, string, uint};
+use rutile_executor::context::{Output, StatementContext};
+use rutile_executor::system_tables::{string, uint};
 use rutile_parser::ast::{Admin, Backup, BackupAction, Kill, ObjectName};
-use rutile_planner::plan::schema::{OutputColumn, Schema};
 
 const NOTE_CHARS_MAX: usize = 500;
 
@@ -35,14 +34,8 @@ pub(crate) async fn execute_admin(
                 ("JOB_ID", FieldType::bigint_unsigned()),
                 ("RESULT", FieldType::varchar(64, Collation::DEFAULT)),
             ];
-            let types: Vec<(&str, &FieldType)> = columns.iter().map(|(title, ty)| (*title, ty)).collect();
-            let rows: Vec<_> = ids.iter().map(|id| vec![uint(*id), string("successful")]).collect();
-            let rows = ResultRows::Batches(vec![batch(&types, &rows)?]);
-            let column = |(id, (title, ty)): (usize, &(&str, FieldType))| {
-                OutputColumn::computed(id, *title, ty.clone())
-            };
-            let schema = Schema::new(columns.iter().enumerate().map(column).collect());
-            Ok(caller.output_to_result(Output::Rows { schema, rows }, Arc::clone(ctx)))
+            let rows = ids.iter().map(|id| vec![uint(*id), string("successful")]).collect();
+            Ok(caller.output_to_result(ShowResult::new(columns, rows).output()?, Arc::clone(ctx)))
         }
         Admin::Import { id, subject, done, total, end } => {
             let truncate = |text: &String| text.chars().take(NOTE_CHARS_MAX).collect::<String>();

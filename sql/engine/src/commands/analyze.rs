@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use crate::show::ShowResult;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use rutile_expr::types::{Collation, Datum, FieldType};
 
@@ -11,10 +12,9 @@ use rutile_catalog::model::{ColumnId, TableInfo, TableKind};
 use rutile_catalog::statistics::build::HistogramRequests;
 use rutile_catalog::statistics::worker;
 use rutile_error::Result;
-use rutile_executor::context::{Output, ResultRows, StatementContext};
-use rutile_executor::system_tables::{batch, string};
+use rutile_executor::context::{Output, StatementContext};
+use rutile_executor::system_tables::string;
 use rutile_parser::ast::{Analyze, HistogramClause, ObjectName};
-use rutile_planner::plan::schema::{OutputColumn, Schema};
 
 /// Number of tables that one statement analyzes at a time, so that scanning overlaps with sorting.
 const CONCURRENT_TABLES: usize = 3;
@@ -69,7 +69,7 @@ pub(crate) async fn analyze(
             stream::iter(analyses).buffered(CONCURRENT_TABLES).try_concat().await?
         }
     };
-    Ok(caller.output_to_result(output(&rows)?, Arc::clone(ctx)))
+    Ok(caller.output_to_result(output(rows)?, Arc::clone(ctx)))
 }
 
 fn base_table(name: &ObjectName, db: &str, ctx: &StatementContext) -> Option<Arc<TableInfo>> {
@@ -178,13 +178,8 @@ fn has_single_column_unique_index(table: &TableInfo, offset: usize) -> bool {
 }
 
 /// Builds the result set from the message rows.
-pub(crate) fn output(rows: &[Vec<Datum>]) -> Result<Output> {
+pub(crate) fn output(rows: Vec<Vec<Datum>>) -> Result<Output> {
     let text = |length| FieldType::varchar(length, Collation::DEFAULT);
     let columns = [("Table", text(128)), ("Op", text(10)), ("Msg_type", text(10)), ("Msg_text", text(512))];
-    let types: Vec<(&str, &FieldType)> = columns.iter().map(|(title, ty)| (*title, ty)).collect();
-    let rows = ResultRows::Batches(vec![batch(&types, rows)?]);
-    let column =
-        |(id, (title, ty)): (usize, &(&str, FieldType))| OutputColumn::computed(id, *title, ty.clone());
-    let schema = Schema::new(columns.iter().enumerate().map(column).collect());
-    Ok(Output::Rows { schema, rows })
+    ShowResult::new(columns, rows).output()
 }

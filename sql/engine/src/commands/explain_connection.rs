@@ -111,9 +111,6 @@ pub(super) async fn explain_remote(
         Cell::Double(number) => Datum::Double(number),
         Cell::Text(text) => Datum::String(text),
     };
-    let result = ShowResult {
-        columns: format.columns(false).into_iter().map(|(title, ty)| (title.to_owned(), ty)).collect(),
-        rows: rows.into_iter().map(|row| row.into_iter().map(datum).collect()).collect(),
-    };
-    Ok(caller.output_to_result(result.output()?, ctx))
+    let rows = rows.into_iter().map(|row| row.into_iter().map(datum).collect()).collect();
+    Ok(caller.output_to_result(ShowResult::new(format.columns(false), rows).output()?, ctx))
 }

@@ -15,6 +15,7 @@ use super::analyze;
 use super::analyze::{TableMessages, output};
 use super::{Caller, QueryResult};
 use crate::runner::planning;
+use crate::show::ShowResult;
 use rutile_catalog::model::{IndexInfo, TableInfo, TableKind};
 use rutile_catalog::statistics::build::HistogramRequests;
 use rutile_catalog::table::index::index_range;
@@ -22,12 +23,11 @@ use rutile_catalog::table::index_kind::{self, EntryBuffer};
 use rutile_catalog::table::row;
 use rutile_client::ScanOptions;
 use rutile_error::{Error, Result};
-use rutile_executor::context::{Output, ResultRows, StatementContext};
-use rutile_executor::system_tables::{batch, string};
+use rutile_executor::context::{Output, StatementContext};
+use rutile_executor::system_tables::string;
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::{AlterTable, MaintenanceOp, ObjectName, PartitionNames, quote_name};
 use rutile_parser::parse_one;
-use rutile_planner::plan::schema::{OutputColumn, Schema};
 
 /// Runs a table maintenance statement.
 pub(crate) async fn maintain(
@@ -83,7 +83,7 @@ pub(crate) async fn maintain(
         }
         rows.append(&mut messages.rows);
     }
-    Ok(caller.output_to_result(output(&rows)?, Arc::clone(ctx)))
+    Ok(caller.output_to_result(output(rows)?, Arc::clone(ctx)))
 }
 
 /// Runs `ALTER TABLE … ANALYZE | CHECK | OPTIMIZE | REPAIR PARTITION`. The operation applies to the whole
@@ -122,7 +122,7 @@ pub(crate) async fn maintain_partitions(
         }
         messages.push("status", "OK");
     }
-    Ok(caller.output_to_result(output(&messages.rows)?, Arc::clone(ctx)))
+    Ok(caller.output_to_result(output(messages.rows)?, Arc::clone(ctx)))
 }
 
 /// Runs CHECKSUM TABLE. The checksum depends on the rows but not on their order.
@@ -151,12 +151,7 @@ async fn checksums(
         rows.push(vec![title, sum]);
     }
     let columns = [("Table", FieldType::varchar(128, Collation::DEFAULT)), ("Checksum", FieldType::bigint())];
-    let types: Vec<(&str, &FieldType)> = columns.iter().map(|(title, ty)| (*title, ty)).collect();
-    let rows = ResultRows::Batches(vec![batch(&types, &rows)?]);
-    let column =
-        |(id, (title, ty)): (usize, &(&str, FieldType))| OutputColumn::computed(id, *title, ty.clone());
-    let schema = Schema::new(columns.iter().enumerate().map(column).collect());
-    Ok(caller.output_to_result(Output::Rows { schema, rows }, Arc::clone(ctx)))
+    Ok(caller.output_to_result(ShowResult::new(columns, rows).output()?, Arc::clone(ctx)))
 }
 
 fn database_of(name: &ObjectName, ctx: &StatementContext) -> Result<String> {

@@ -244,15 +244,10 @@ async fn xa_recover(
         let length = |part: &[u8]| Datum::Int(part.len() as i64);
         vec![Datum::Int(xid.format_id), length(&xid.gtrid), length(&xid.bqual), data]
     };
-    let number = |title: &str| (title.to_owned(), FieldType::bigint().with_flen(NUMBER_LENGTH));
+    let number = |title| (title, FieldType::bigint().with_flen(NUMBER_LENGTH));
     let data_type =
         if is_text { text(DATA_LENGTH) } else { FieldType::varchar(DATA_LENGTH, Collation::Binary) };
-    let columns = vec![
-        number("formatID"),
-        number("gtrid_length"),
-        number("bqual_length"),
-        ("data".to_owned(), data_type),
-    ];
-    let result = ShowResult { columns, rows: Vec::new() }.with_rows(xids.iter().map(row).collect());
+    let columns = [number("formatID"), number("gtrid_length"), number("bqual_length"), ("data", data_type)];
+    let result = ShowResult::new(columns, Vec::new()).with_rows(xids.iter().map(row).collect());
     Ok(caller.output_to_result(result.output()?, Arc::clone(ctx)))
 }

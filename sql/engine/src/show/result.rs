@@ -12,13 +12,21 @@ use rutile_planner::plan::schema::{OutputColumn, Schema};
 /// Default length of a text column, in characters.
 const TEXT_LENGTH: u32 = 1024;
 
-/// The columns and unfiltered rows of a SHOW statement.
+/// The columns and unfiltered rows of a SHOW statement or another command.
 pub struct ShowResult {
     pub columns: Vec<(String, FieldType)>,
     pub rows: Vec<Vec<Datum>>,
 }
 
 impl ShowResult {
+    /// Creates a result with exactly these column types.
+    pub fn new(
+        columns: impl IntoIterator<Item = (&'static str, FieldType)>,
+        rows: Vec<Vec<Datum>>,
+    ) -> ShowResult {
+        ShowResult { columns: columns.into_iter().map(|(title, ty)| (title.to_owned(), ty)).collect(), rows }
+    }
+
     /// Creates an empty result from space-separated column specifications of the form `title[:type]`. The
     /// type is a length in characters, `text` for a long text, `enum` for a code of up to three letters, or `int`
     /// or `n` for an integer. A `~` in a title stands for a space.

@@ -8,6 +8,7 @@ use rutile_expr::types::{Collation, Datum, FieldType};
 
 use super::AccountCommand;
 use crate::instance::now_micros;
+use crate::show::ShowResult;
 use rutile_auth::{Account, AccountName, AccountOptions, AccountSet, AuthPlugin, PastPassword, Tls};
 use rutile_auth::{
     GlobalPrivilege as Global,
@@ -15,10 +16,9 @@ use rutile_auth::{
 };
 use rutile_catalog::model::ProgramKind;
 use rutile_error::{Error, Result};
-use rutile_executor::context::{Output, ResultRows};
+use rutile_executor::context::Output;
 use rutile_parser::ast;
 use rutile_parser::ast::{AuthOption, CreateUser, PasswordOption, SetPassword, TlsRequirement, UserLimit};
-use rutile_planner::plan::schema::{OutputColumn, Schema};
 
 pub(super) const EXISTS: &str = "User account already exists";
 const MISSING: &str = "User account does not exist";
@@ -493,10 +493,5 @@ fn generated_passwords_result(generated: Vec<GeneratedPassword>) -> Result<Outpu
             Datum::Int(1),
         ]
     };
-    let rows: Vec<_> = generated.into_iter().map(row).collect();
-    let types: Vec<(&str, &FieldType)> = columns.iter().map(|(title, ty)| (*title, ty)).collect();
-    let batch = rutile_executor::system_tables::batch(&types, &rows)?;
-    let columns = columns.iter().enumerate();
-    let columns = columns.map(|(id, (title, ty))| OutputColumn::computed(id, *title, ty.clone()));
-    Ok(Output::Rows { schema: Schema::new(columns.collect()), rows: ResultRows::Batches(vec![batch]) })
+    ShowResult::new(columns, generated.into_iter().map(row).collect()).output()
 }
