@@ -9,8 +9,8 @@ use rutile_expr::SqlMode;
 use rutile_expr::types::field_type::Family;
 
 use rutile_catalog::model::{
-    CatalogChange, ColumnDefault, ColumnId, ColumnInfo, DatabaseInfo, SchemaState, TableAccess, TableChange,
-    TableId, TableInfo,
+    CatalogChange, ColumnDefault, ColumnId, ColumnInfo, DatabaseInfo, TableAccess, TableChange, TableId,
+    TableInfo,
 };
 use rutile_catalog::service::active_changes::ChangeGuard;
 use rutile_catalog::service::{Catalog, publishing_changes};
@@ -163,24 +163,13 @@ fn column_from_output(column: &OutputColumn, ctx: &StatementContext) -> ColumnIn
     let named = table.and_then(|table| table.column(&column.org_name)).map(|(_, info)| info);
     // A view column has no stored type to copy, so its type is derived like that of an expression.
     let source = named.filter(|_| table.is_some_and(|table| table.view.is_none()));
+    let ty = source.map_or_else(|| column.describe().table_column_type(), |source| source.ty.clone());
     let mut info = ColumnInfo {
-        id: ColumnId(0),
-        name: column.name.clone(),
-        ty: source.map_or_else(|| column.describe().table_column_type(), |source| source.ty.clone()),
-        default: ColumnDefault::None,
-        origin_default: ColumnDefault::Null,
-        utc_default: None,
-        utc_origin_default: None,
-        auto_increment: false,
         on_update_now: source.is_some_and(|source| source.on_update_now),
-        generated: None,
         comment: source.map_or_else(String::new, |source| source.comment.clone()),
-        invisible: false,
-        hidden: false,
-        elements: None,
         explicit_collation: source.is_some_and(|source| source.explicit_collation),
         srid: named.and_then(|source| source.srid),
-        state: SchemaState::Public,
+        ..ColumnInfo::new(ColumnId(0), column.name.clone(), ty)
     };
     info.ty.not_null = column.ty.not_null;
     info.default = match named {

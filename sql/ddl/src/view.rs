@@ -7,8 +7,8 @@ use rutile_expr::types::Collation;
 
 use rutile_auth::AccountName;
 use rutile_catalog::model::{
-    CatalogChange, ColumnDefault, ColumnId, ColumnInfo, DatabaseId, HandleKind, IndexId, InfoSchema,
-    SchemaState, TableId, TableInfo, TableKind, ViewAlgorithm, ViewInfo,
+    CatalogChange, ColumnDefault, ColumnId, ColumnInfo, DatabaseId, InfoSchema, TableId, TableInfo,
+    TableKind, ViewAlgorithm, ViewInfo,
 };
 use rutile_catalog::service::{Catalog, now_ms};
 use rutile_error::{Error, Result};
@@ -203,28 +203,11 @@ fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementConte
     let columns = names.iter().zip(&resolved.columns).enumerate();
     let columns = columns.map(|(position, (name, column))| column_info(position, name, column, &ctx.schema));
     Ok(TableInfo {
-        id: TableId(0),
-        name: create.name.name.clone(),
-        kind: TableKind::View,
         columns: columns.collect(),
-        indexes: Vec::new(),
-        handle: HandleKind::Hidden,
-        collation: Collation::DEFAULT,
-        comment: String::new(),
-        auto_increment: 0,
-        auto_increment_epoch: 0,
-        original_id: None,
-        checks: Vec::new(),
-        foreign_keys: Vec::new(),
-        options: Vec::new(),
-        partitioning: None,
         view: Some(Arc::new(view)),
         next_column_id: ColumnId(names.len() as i64 + 1),
-        next_index_id: IndexId(1),
         create_time_ms: now_ms(),
-        version: 0,
-        change: None,
-        triggers: Vec::new(),
+        ..TableInfo::new(TableId(0), create.name.name.clone(), TableKind::View, Collation::DEFAULT)
     })
 }
 
@@ -259,24 +242,14 @@ fn column_info(position: usize, name: &str, column: &OutputColumn, schema: &Info
         _ if column.ty.not_null => ColumnDefault::implicit(&column.ty),
         _ => ColumnDefault::Null,
     };
+    let id = ColumnId(position as i64 + 1);
     ColumnInfo {
-        id: ColumnId(position as i64 + 1),
-        name: name.to_owned(),
-        ty: column.describe().view_column_type(),
         default,
-        origin_default: ColumnDefault::Null,
         utc_default: source.and_then(|source| source.utc_default),
-        utc_origin_default: None,
-        auto_increment: false,
         on_update_now: source.is_some_and(|source| source.on_update_now),
-        generated: None,
         comment: source.map(|source| source.comment.clone()).unwrap_or_default(),
-        invisible: false,
-        hidden: false,
-        elements: None,
-        explicit_collation: false,
         srid: source.and_then(|source| source.srid),
-        state: SchemaState::Public,
+        ..ColumnInfo::new(id, name.to_owned(), column.describe().view_column_type())
     }
 }
 

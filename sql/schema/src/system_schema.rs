@@ -17,9 +17,6 @@ use super::model::ColumnId;
 use super::model::ColumnInfo;
 use super::model::DatabaseId;
 use super::model::DatabaseInfo;
-use super::model::HandleKind;
-use super::model::IndexId;
-use super::model::SchemaState;
 use super::model::TableId;
 use super::model::TableInfo;
 use super::model::TableKind;
@@ -50,7 +47,8 @@ fn parse(text: &str) -> Vec<(DatabaseInfo, Vec<Arc<TableInfo>>)> {
                 next_id -= 1;
                 databases.push((info, Vec::new()));
             }
-            databases[current].1.push(empty_table(TableId(next_id), table));
+            let table = TableInfo::new(TableId(next_id), table.into(), TableKind::System, COLLATION);
+            databases[current].1.push(table);
             next_id -= 1;
         } else if let Some(table) = databases.get_mut(current).and_then(|(_, tables)| tables.last_mut()) {
             if let Some(query) = line.trim_start().strip_prefix("AS ") {
@@ -73,33 +71,6 @@ fn expand_timers(word: &str) -> Vec<String> {
     let count = format!("!COUNT_{}:UInt", if name == "WAIT" { "STAR" } else { name });
     let timers = ["SUM", "MIN", "AVG", "MAX"].map(|function| format!("!{function}_TIMER_{name}:UInt"));
     std::iter::once(count).chain(timers).collect()
-}
-
-fn empty_table(id: TableId, name: &str) -> TableInfo {
-    TableInfo {
-        id,
-        name: name.into(),
-        kind: TableKind::System,
-        columns: Vec::new(),
-        indexes: Vec::new(),
-        handle: HandleKind::Hidden,
-        collation: COLLATION,
-        comment: String::new(),
-        auto_increment: 0,
-        auto_increment_epoch: 0,
-        original_id: None,
-        checks: Vec::new(),
-        foreign_keys: Vec::new(),
-        options: Vec::new(),
-        view: None,
-        partitioning: None,
-        next_column_id: ColumnId(1),
-        next_index_id: IndexId(1),
-        create_time_ms: 0,
-        version: 0,
-        change: None,
-        triggers: Vec::new(),
-    }
 }
 
 /// Builds a view of the `sys` schema. It runs with the invoker's privileges.
@@ -142,23 +113,8 @@ pub fn column(word: &str, id: ColumnId) -> ColumnInfo {
         },
     };
     ColumnInfo {
-        id,
-        name: name.trim_start_matches('!').into(),
-        ty: ty.with_not_null(not_null),
         default: if not_null { ColumnDefault::None } else { ColumnDefault::Null },
-        origin_default: ColumnDefault::Null,
-        utc_default: None,
-        utc_origin_default: None,
-        auto_increment: false,
-        on_update_now: false,
-        generated: None,
-        comment: String::new(),
-        invisible: false,
-        hidden: false,
-        elements: None,
-        explicit_collation: false,
-        srid: None,
-        state: SchemaState::Public,
+        ..ColumnInfo::new(id, name.trim_start_matches('!').into(), ty.with_not_null(not_null))
     }
 }
 

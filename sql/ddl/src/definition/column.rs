@@ -5,7 +5,7 @@ use rutile_expr::convert::assignment::AssignTarget;
 use rutile_expr::types::{Charset, Collation, Datum, Decimal, FieldType, MysqlType};
 use rutile_expr::{EvalContext, OnBadValue, SqlMode};
 
-use rutile_catalog::model::{ColumnDefault, ColumnId, ColumnInfo, SchemaState};
+use rutile_catalog::model::{ColumnDefault, ColumnId, ColumnInfo};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{ColumnDef, ColumnOption, DataType, Expr, Function, Literal, TypeName, UnaryOp};
 
@@ -48,26 +48,13 @@ pub fn build(def: &ColumnDef, id: ColumnId, table: Collation, ctx: &EvalContext)
     let ty = column_type(def, collate, table, ctx)?;
     let mut column = BuiltColumn {
         info: ColumnInfo {
-            id,
-            name: def.name.clone(),
-            ty,
-            default: ColumnDefault::None,
-            origin_default: ColumnDefault::Null,
-            utc_default: None,
-            utc_origin_default: None,
             auto_increment: def.ty.name == TypeName::Serial,
-            on_update_now: false,
             generated: generated::from_column_def(def, ctx)?,
-            comment: String::new(),
-            invisible: false,
-            hidden: false,
-            elements: None,
             explicit_collation: collate.is_some()
                 || def.ty.charset.is_some()
                 || def.ty.collate.is_some()
                 || def.ty.binary,
-            srid: None,
-            state: SchemaState::Public,
+            ..ColumnInfo::new(id, def.name.clone(), ty)
         },
         primary: false,
         unique: def.ty.name == TypeName::Serial,

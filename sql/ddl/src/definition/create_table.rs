@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rutile_expr::types::{Collation, MysqlType};
 
 use rutile_catalog::model::{
-    ColumnId, ColumnInfo, HandleKind, IndexId, IndexInfo, SchemaState, TableId, TableInfo, TableKind,
+    ColumnId, ColumnInfo, IndexId, IndexInfo, SchemaState, TableId, TableInfo, TableKind,
 };
 use rutile_catalog::service::now_ms;
 use rutile_error::{Error, Result};
@@ -94,28 +94,14 @@ pub fn build_with(
     defs.iter_mut().for_each(|def| index::shorten_parts(def, &columns, ctx));
     let indexes = build_indexes(&defs, &columns)?;
     let mut table = TableInfo {
-        id: TableId(0),
-        name: create.name.name.clone(),
-        kind: TableKind::Base,
-        handle: HandleKind::Hidden,
         next_column_id,
         next_index_id: IndexId(indexes.len() as i64 + 1),
         columns,
         indexes,
-        collation,
         comment: options.comment.clone().unwrap_or_default(),
         auto_increment: options.auto_increment.unwrap_or(0),
-        auto_increment_epoch: 0,
-        original_id: None,
-        checks: Vec::new(),
-        foreign_keys: Vec::new(),
-        options: Vec::new(),
-        view: None,
-        partitioning: None,
         create_time_ms: now_ms(),
-        version: 0,
-        change: None,
-        triggers: Vec::new(),
+        ..TableInfo::new(TableId(0), create.name.name.clone(), TableKind::Base, collation)
     };
     options.merge_into(&mut table.options);
     table.handle = index::handle_kind(table.primary().map(|primary| &**primary), &table.columns);

@@ -8,7 +8,7 @@ use rutile_expr::types::{Collation, FieldType, MysqlType};
 
 use super::expression::{self, ExprOwner};
 use super::index::FUNCTIONAL;
-use rutile_catalog::model::{ColumnDefault, ColumnId, ColumnInfo, GeneratedColumn, IndexInfo, SchemaState};
+use rutile_catalog::model::{ColumnId, ColumnInfo, GeneratedColumn, IndexInfo};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast;
@@ -147,23 +147,11 @@ fn element_type(cast: &FieldType, declared: &ast::DataType) -> Result<FieldType>
 fn hidden(id: ColumnId, name: String, values: KeyPartExpr) -> ColumnInfo {
     let KeyPartExpr { expr, ty, elements } = values;
     ColumnInfo {
-        id,
-        name,
-        ty,
-        default: ColumnDefault::None,
-        origin_default: ColumnDefault::Null,
-        utc_default: None,
-        utc_origin_default: None,
-        auto_increment: false,
-        on_update_now: false,
         generated: Some(GeneratedColumn { expr, stored: false }),
-        comment: String::new(),
         invisible: true,
         hidden: true,
         elements,
-        explicit_collation: false,
-        srid: None,
-        state: SchemaState::Public,
+        ..ColumnInfo::new(id, name, ty)
     }
 }
 

@@ -378,7 +378,7 @@ pub struct AuthOption {
 }
 
 /// CREATE USER and ALTER USER.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CreateUser {
     /// IF NOT EXISTS for CREATE, IF EXISTS for ALTER.
     pub if_clause: bool,

@@ -249,16 +249,13 @@ pub fn conditions_on(scan: &LogicalScan, offset: usize) -> Vec<RangeExpr> {
 }
 
 fn match_column(scan: &LogicalScan, offset: usize) -> KeyMatch {
-    let ty = scan.table.columns[offset].ty.clone();
-    let column = KeyColumn {
-        id: column_id(scan, offset),
-        ty,
-        prefix: false,
-        desc: false,
-        inverted: None,
-        repeated: false,
-    };
-    match_key(&[column], &scan.filters)
+    match_key(&[plain_key_column(scan, offset)], &scan.filters)
+}
+
+/// Returns a whole column in ascending order as a part of a key.
+fn plain_key_column(scan: &LogicalScan, offset: usize) -> KeyColumn {
+    let (id, ty) = (column_id(scan, offset), scan.table.columns[offset].ty.clone());
+    KeyColumn { id, ty, prefix: false, desc: false, inverted: None, repeated: false }
 }
 
 /// Returns the handle's columns, or none if the hints of a locking read exclude the primary key. The key that
@@ -270,17 +267,7 @@ fn usable_handle_columns(scan: &LogicalScan) -> Vec<KeyColumn> {
 
 fn handle_columns(scan: &LogicalScan) -> Vec<KeyColumn> {
     match scan.table.handle {
-        HandleKind::Int { offset } => {
-            let ty = scan.table.columns[offset].ty.clone();
-            vec![KeyColumn {
-                id: column_id(scan, offset),
-                ty,
-                prefix: false,
-                desc: false,
-                inverted: None,
-                repeated: false,
-            }]
-        }
+        HandleKind::Int { offset } => vec![plain_key_column(scan, offset)],
         HandleKind::Common => {
             scan.table.primary().map_or_else(Vec::new, |primary| key_columns(scan, primary))
         }

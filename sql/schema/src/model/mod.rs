@@ -233,6 +233,34 @@ pub enum TableAccess {
 }
 
 impl TableInfo {
+    /// Returns a table without columns, indexes or options.
+    pub fn new(id: TableId, name: String, kind: TableKind, collation: Collation) -> TableInfo {
+        TableInfo {
+            id,
+            name,
+            kind,
+            columns: Vec::new(),
+            indexes: Vec::new(),
+            handle: HandleKind::Hidden,
+            collation,
+            comment: String::new(),
+            auto_increment: 0,
+            auto_increment_epoch: 0,
+            original_id: None,
+            checks: Vec::new(),
+            foreign_keys: Vec::new(),
+            options: Vec::new(),
+            view: None,
+            partitioning: None,
+            next_column_id: ColumnId(1),
+            next_index_id: IndexId(1),
+            create_time_ms: 0,
+            version: 0,
+            change: None,
+            triggers: Vec::new(),
+        }
+    }
+
     /// Returns the access that the change in progress leaves to statements.
     pub fn access(&self) -> TableAccess {
         self.change.map_or(TableAccess::All, |change| change.access)
@@ -379,6 +407,29 @@ pub struct ColumnInfo {
 }
 
 impl ColumnInfo {
+    /// Returns a public, visible column without a default value or other attributes.
+    pub fn new(id: ColumnId, name: String, ty: FieldType) -> ColumnInfo {
+        ColumnInfo {
+            id,
+            name,
+            ty,
+            default: ColumnDefault::None,
+            origin_default: ColumnDefault::Null,
+            utc_default: None,
+            utc_origin_default: None,
+            auto_increment: false,
+            on_update_now: false,
+            generated: None,
+            comment: String::new(),
+            invisible: false,
+            hidden: false,
+            elements: None,
+            explicit_collation: false,
+            srid: None,
+            state: SchemaState::Public,
+        }
+    }
+
     /// Returns the name used in plans: the column name, or the expression of a functional key part.
     pub fn label(&self) -> &str {
         match &self.generated {

@@ -105,8 +105,8 @@ impl AccountCommand<'_> {
             return Ok(Output::Done);
         }
         let current_user = self.frame.identity.account.clone();
-        let only_password =
-            *alter == CreateUser { users: alter.users.clone(), ..without_account_options(alter) };
+        let only_password = *alter
+            == CreateUser { users: alter.users.clone(), if_clause: alter.if_clause, ..CreateUser::default() };
         let sets_password = |(_, option): &(ast::AccountRef, AuthOption)| {
             *option != AuthOption::default() && option.plugin.is_none() && option.hash.is_none()
         };
@@ -309,21 +309,6 @@ impl AccountCommand<'_> {
             reuse_days: number("password_reuse_interval"),
             length: number("generated_random_password_length") as usize,
         }
-    }
-}
-
-/// Returns the ALTER USER statement with all account options cleared.
-fn without_account_options(alter: &CreateUser) -> CreateUser {
-    CreateUser {
-        if_clause: alter.if_clause,
-        users: Vec::new(),
-        default_roles: None,
-        require: None,
-        limits: Vec::new(),
-        password_options: Vec::new(),
-        account_locked: None,
-        comment: None,
-        attribute: None,
     }
 }
 

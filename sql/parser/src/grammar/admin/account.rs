@@ -53,17 +53,7 @@ impl Parser<'_> {
         self.expect_kw("USER")?;
         let if_clause = if create { self.eat_if_not_exists()? } else { self.eat_if_exists()? };
         let users = self.comma_list(|p| Ok((p.account()?, p.auth_option()?)))?;
-        let mut user = CreateUser {
-            if_clause,
-            users,
-            default_roles: None,
-            require: None,
-            limits: Vec::new(),
-            password_options: Vec::new(),
-            account_locked: None,
-            comment: None,
-            attribute: None,
-        };
+        let mut user = CreateUser { if_clause, users, ..CreateUser::default() };
         if self.eat_kws(&["DEFAULT", "ROLE"]) {
             user.default_roles = Some(match create {
                 true => SetRole::Roles(self.comma_list(Self::account)?),
