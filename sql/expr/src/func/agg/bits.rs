@@ -3,15 +3,13 @@
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, BooleanArray, Int64Array, UInt64Array};
-use arrow::datatypes::{DataType, Field, FieldRef};
+use arrow::datatypes::DataType;
 use datafusion_common::Result;
-use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion_expr::{
-    Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature, Volatility,
-};
+use datafusion_expr::{EmitTo, GroupsAccumulator};
 
-use super::single_group::{RetractableGroups, SingleGroup};
+use super::single_group::RetractableGroups;
 use super::strings::{self, StringFold};
+use super::udaf::Udaf;
 use super::{AggregateCall, ResolvedAggregate};
 use crate::func::bits::is_bytes;
 use crate::func::registry;
@@ -64,47 +62,11 @@ pub fn resolve(call: AggregateCall) -> ResolvedAggregate {
         let empty = Datum::Bytes(strings::identity_bytes(op, &field_type));
         return ResolvedAggregate { udaf, args: call.args, distinct: false, field_type, empty };
     }
-    let signature = Signature::variadic_any(Volatility::Immutable);
-    let udaf = Arc::new(AggregateUDF::from(BitsUdaf { op, signature }));
+    let empty = BitsAccumulator { op, groups: Vec::new() };
+    let udaf = Udaf::vectorized(op.name(), DataType::UInt64, vec![DataType::UInt64], empty);
     let args = call.args.into_iter().map(registry::to_int).collect();
     let field_type = FieldType::bigint_unsigned().with_not_null(true);
     ResolvedAggregate { udaf, args, distinct: false, field_type, empty: Datum::UInt(op.identity()) }
-}
-
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct BitsUdaf {
-    op: BitOp,
-    signature: Signature,
-}
-
-impl AggregateUDFImpl for BitsUdaf {
-    fn name(&self) -> &str {
-        self.op.name()
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(DataType::UInt64)
-    }
-
-    fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
-        Ok(vec![Arc::new(Field::new(format!("{}[bits]", args.name), DataType::UInt64, true))])
-    }
-
-    fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(SingleGroup(BitsAccumulator { op: self.op, groups: Vec::new() })))
-    }
-
-    fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
-        true
-    }
-
-    fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        Ok(Box::new(BitsAccumulator { op: self.op, groups: Vec::new() }))
-    }
 }
 
 #[derive(Debug, Clone)]

@@ -1,11 +1,8 @@
 //! Support for accumulators that must retain their input values: DISTINCT aggregates and those that sort at
 //! the end.
 
-use std::sync::Arc;
-
 use ahash::AHashSet;
 use arrow::array::{Array, ArrayRef, AsArray};
-use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::Accumulator;
 
@@ -14,11 +11,6 @@ use crate::array::{DatumReader, array_from_datums};
 use crate::error::to_datafusion;
 use crate::index_key::{self, KeyPart};
 use crate::types::{Datum, FieldType};
-
-/// Returns the state fields of such an accumulator: a single binary string.
-pub fn state_fields(name: &str) -> Vec<FieldRef> {
-    vec![Arc::new(Field::new(format!("{name}[values]"), DataType::Binary, true))]
-}
 
 /// Returns the non-NULL binary strings of a state column.
 pub fn state_bytes(states: &[ArrayRef]) -> Vec<&[u8]> {

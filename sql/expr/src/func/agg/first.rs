@@ -5,58 +5,20 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, BooleanArray, UInt32Array, new_empty_array};
 use arrow::compute::{concat, take};
-use arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion_common::{Result, internal_err};
-use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion_expr::{
-    Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature, Volatility,
-};
+use arrow::datatypes::DataType;
+use datafusion_common::Result;
+use datafusion_expr::{AggregateUDF, EmitTo, GroupsAccumulator};
+
+use super::udaf::Udaf;
 
 /// Creates the aggregate for values of `data_type`. It requires group keys, because without them even an
 /// empty input has one group.
 pub fn udaf(data_type: DataType) -> Arc<AggregateUDF> {
-    let signature = Signature::variadic_any(Volatility::Immutable);
-    Arc::new(AggregateUDF::from(FirstUdaf { data_type, signature }))
-}
-
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct FirstUdaf {
-    data_type: DataType,
-    signature: Signature,
-}
-
-impl AggregateUDFImpl for FirstUdaf {
-    fn name(&self) -> &str {
-        "any_value"
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(self.data_type.clone())
-    }
-
-    fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
-        Ok(vec![Arc::new(Field::new(format!("{}[first]", args.name), self.data_type.clone(), true))])
-    }
-
-    fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        internal_err!("first-row aggregate requires group keys")
-    }
-
-    fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
-        true
-    }
-
-    fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        Ok(Box::new(FirstRowAccumulator {
-            chunks: vec![new_empty_array(&self.data_type)],
-            groups: 0,
-            bytes: 0,
-        }))
-    }
+    Udaf::grouped("any_value", data_type.clone(), move || FirstRowAccumulator {
+        chunks: vec![new_empty_array(&data_type)],
+        groups: 0,
+        bytes: 0,
+    })
 }
 
 /// The first value of each group, in one array per input batch.

@@ -1,15 +1,13 @@
 //! ST_Collect().
 
-use std::sync::Arc;
-
 use ahash::AHashSet;
 use arrow::array::{ArrayRef, AsArray};
-use arrow::datatypes::{DataType, FieldRef};
+use arrow::datatypes::DataType;
 use datafusion_common::{Result as DfResult, ScalarValue};
-use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
+use datafusion_expr::Accumulator;
 use rutile_spatial::{Geometry, Stored, construct};
 
+use super::udaf::Udaf;
 use super::{AggregateCall, ResolvedAggregate, collected};
 use crate::context::EvalContext;
 use crate::error::{Error, Result, to_datafusion};
@@ -22,13 +20,10 @@ const NAME: &str = "st_collect";
 const RESULT_MEMORY_FACTOR: usize = 4;
 
 pub fn resolve(ctx: &EvalContext, call: AggregateCall) -> ResolvedAggregate {
-    let udaf = CollectUdaf {
-        distinct: call.distinct,
-        systems: ctx.spatial_systems.clone(),
-        signature: Signature::variadic_any(Volatility::Immutable),
-    };
+    let (distinct, systems) = (call.distinct, ctx.spatial_systems.clone());
+    let new = move || Collector { distinct, systems: systems.clone(), values: Vec::new() };
     ResolvedAggregate {
-        udaf: Arc::new(AggregateUDF::from(udaf)),
+        udaf: Udaf::collecting(NAME, DataType::Binary, new),
         args: call
             .args
             .into_iter()
@@ -37,43 +32,6 @@ pub fn resolve(ctx: &EvalContext, call: AggregateCall) -> ResolvedAggregate {
         distinct: false,
         field_type: FieldType::geometry(None),
         empty: Datum::Null,
-    }
-}
-
-#[derive(Debug, Clone, PartialEq)]
-struct CollectUdaf {
-    distinct: bool,
-    systems: SpatialSystems,
-    signature: Signature,
-}
-
-impl Eq for CollectUdaf {}
-
-impl std::hash::Hash for CollectUdaf {
-    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-        self.distinct.hash(state);
-    }
-}
-
-impl AggregateUDFImpl for CollectUdaf {
-    fn name(&self) -> &str {
-        NAME
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> DfResult<DataType> {
-        Ok(DataType::Binary)
-    }
-
-    fn state_fields(&self, args: StateFieldsArgs) -> DfResult<Vec<FieldRef>> {
-        Ok(collected::state_fields(args.name))
-    }
-
-    fn accumulator(&self, _: AccumulatorArgs) -> DfResult<Box<dyn Accumulator>> {
-        Ok(Box::new(Collector { distinct: self.distinct, systems: self.systems.clone(), values: Vec::new() }))
     }
 }
 

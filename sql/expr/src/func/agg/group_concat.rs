@@ -1,17 +1,15 @@
 //! `GROUP_CONCAT([DISTINCT] … ORDER BY … SEPARATOR …)`.
 
 use std::cmp::Ordering;
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{self, AtomicU64};
 
 use ahash::AHashSet;
 use arrow::array::{Array, ArrayRef};
-use arrow::datatypes::{DataType, FieldRef};
 use datafusion_common::{Result as DfResult, ScalarValue};
-use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
+use datafusion_expr::Accumulator;
 
+use super::udaf::Udaf;
 use super::{AggregateCall, ResolvedAggregate, collected};
 use crate::array::DatumReader;
 use crate::context::EvalContext;
@@ -45,7 +43,7 @@ pub fn resolve(ctx: &Arc<EvalContext>, call: AggregateCall) -> Result<ResolvedAg
         descending.push(desc);
     }
     args.extend(distinct_key.transpose()?);
-    let udaf = GroupConcatUdaf {
+    let spec = GroupConcatSpec {
         types: args.iter().map(|a: &Expr| a.field_type().clone()).collect(),
         descending,
         distinct: call.distinct,
@@ -53,14 +51,19 @@ pub fn resolve(ctx: &Arc<EvalContext>, call: AggregateCall) -> Result<ResolvedAg
         field_type: field_type.clone(),
         ctx: ctx.clone(),
         rows_joined: Arc::default(),
-        signature: Signature::variadic_any(Volatility::Immutable),
     };
-    let udaf = Arc::new(AggregateUDF::from(udaf));
+    let new = move || GroupConcatAccumulator {
+        spec: spec.clone(),
+        seen: AHashSet::new(),
+        entries: Vec::new(),
+        size: 0,
+    };
+    let udaf = Udaf::collecting("group_concat", field_type.arrow(), new);
     Ok(ResolvedAggregate { udaf, args, distinct: false, field_type, empty: Datum::Null })
 }
 
 #[derive(Debug, Clone)]
-struct GroupConcatUdaf {
+struct GroupConcatSpec {
     types: Vec<FieldType>,
     descending: Vec<bool>,
     distinct: bool,
@@ -69,57 +72,12 @@ struct GroupConcatUdaf {
     ctx: Arc<EvalContext>,
     /// Number of values joined so far in all groups, which the warning about a truncated result reports.
     rows_joined: Arc<AtomicU64>,
-    signature: Signature,
-}
-
-impl PartialEq for GroupConcatUdaf {
-    fn eq(&self, other: &GroupConcatUdaf) -> bool {
-        self.types == other.types
-            && self.descending == other.descending
-            && self.distinct == other.distinct
-            && self.separator == other.separator
-    }
-}
-
-impl Eq for GroupConcatUdaf {}
-
-impl Hash for GroupConcatUdaf {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.types, &self.descending, self.distinct, &self.separator).hash(state);
-    }
-}
-
-impl AggregateUDFImpl for GroupConcatUdaf {
-    fn name(&self) -> &str {
-        "group_concat"
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> DfResult<DataType> {
-        Ok(self.field_type.arrow())
-    }
-
-    fn state_fields(&self, args: StateFieldsArgs) -> DfResult<Vec<FieldRef>> {
-        Ok(collected::state_fields(args.name))
-    }
-
-    fn accumulator(&self, _: AccumulatorArgs) -> DfResult<Box<dyn Accumulator>> {
-        Ok(Box::new(GroupConcatAccumulator {
-            spec: self.clone(),
-            seen: AHashSet::new(),
-            entries: Vec::new(),
-            size: 0,
-        }))
-    }
 }
 
 /// The strings of one group with their sort keys, in input order.
 #[derive(Debug)]
 struct GroupConcatAccumulator {
-    spec: GroupConcatUdaf,
+    spec: GroupConcatSpec,
     seen: AHashSet<Vec<u8>>,
     entries: Vec<Vec<Datum>>,
     size: usize,

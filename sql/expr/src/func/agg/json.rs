@@ -1,11 +1,11 @@
 //! JSON_ARRAYAGG() and JSON_OBJECTAGG().
 
 use arrow::array::{Array, ArrayRef};
-use arrow::datatypes::{DataType, FieldRef};
+use arrow::datatypes::DataType;
 use datafusion_common::{Result as DfResult, ScalarValue};
-use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
+use datafusion_expr::Accumulator;
 
+use super::udaf::Udaf;
 use super::{AggregateCall, ResolvedAggregate, collected};
 use crate::array::DatumReader;
 use crate::error::to_datafusion;
@@ -15,49 +15,16 @@ use crate::types::{Datum, FieldType, MysqlType};
 
 /// Resolves a JSON aggregate. One argument builds an array, and two build an object.
 pub fn resolve(call: AggregateCall) -> ResolvedAggregate {
-    let udaf = JsonAggUdaf {
-        types: call.args.iter().map(|arg| arg.field_type().clone()).collect(),
-        signature: Signature::variadic_any(Volatility::Immutable),
-    };
+    let types: Vec<FieldType> = call.args.iter().map(|arg| arg.field_type().clone()).collect();
+    let name = if types.len() == 1 { "json_arrayagg" } else { "json_objectagg" };
+    let new =
+        move || JsonAggAccumulator { types: types.clone(), names: Vec::new(), values: Vec::new(), size: 0 };
     ResolvedAggregate {
-        udaf: std::sync::Arc::new(AggregateUDF::from(udaf)),
+        udaf: Udaf::collecting(name, DataType::Binary, new),
         args: call.args,
         distinct: false,
         field_type: FieldType::new(MysqlType::Json),
         empty: Datum::Null,
-    }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct JsonAggUdaf {
-    types: Vec<FieldType>,
-    signature: Signature,
-}
-
-impl AggregateUDFImpl for JsonAggUdaf {
-    fn name(&self) -> &str {
-        if self.types.len() == 1 { "json_arrayagg" } else { "json_objectagg" }
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> DfResult<DataType> {
-        Ok(DataType::Binary)
-    }
-
-    fn state_fields(&self, args: StateFieldsArgs) -> DfResult<Vec<FieldRef>> {
-        Ok(collected::state_fields(args.name))
-    }
-
-    fn accumulator(&self, _: AccumulatorArgs) -> DfResult<Box<dyn Accumulator>> {
-        Ok(Box::new(JsonAggAccumulator {
-            types: self.types.clone(),
-            names: Vec::new(),
-            values: Vec::new(),
-            size: 0,
-        }))
     }
 }
 

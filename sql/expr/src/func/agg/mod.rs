@@ -11,13 +11,13 @@ mod json;
 mod single_group;
 mod strings;
 mod sum;
+mod udaf;
 
 use std::sync::Arc;
 
 use datafusion_expr::AggregateUDF;
 use datafusion_functions_aggregate::{count, first_last, min_max, stddev, variance};
 
-use super::coercion;
 use super::registry;
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
@@ -176,9 +176,4 @@ fn resolve_deviation(call: AggregateCall) -> ResolvedAggregate {
     let args = call.args.into_iter().map(|a| registry::to_double(registry::to_number(a))).collect();
     let field_type = FieldType::double().with_decimals(NOT_FIXED_DECIMALS);
     ResolvedAggregate { udaf, args, distinct: false, field_type, empty: Datum::Null }
-}
-
-/// Returns the argument precision from which the result precision of SUM and AVG is derived.
-fn exact_precision(expr: &Expr) -> u32 {
-    coercion::precision_of(expr)
 }

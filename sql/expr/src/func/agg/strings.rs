@@ -5,15 +5,12 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, BooleanArray};
-use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion_common::Result;
-use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion_expr::{
-    Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature, Volatility,
-};
+use datafusion_expr::{AggregateUDF, EmitTo, GroupsAccumulator};
 
 use super::bits::BitOp;
-use super::single_group::{RetractableGroups, SingleGroup};
+use super::single_group::RetractableGroups;
+use super::udaf::Udaf;
 use crate::array::array_from_datums;
 use crate::error::{Error, to_datafusion};
 use crate::func::compare::ByteArrayView;
@@ -29,60 +26,18 @@ pub enum StringFold {
 
 /// Creates the aggregate for a string type.
 pub fn udaf(fold: StringFold, field_type: &FieldType) -> Arc<AggregateUDF> {
-    let signature = Signature::variadic_any(Volatility::Immutable);
-    Arc::new(AggregateUDF::from(StringUdaf { fold, field_type: field_type.clone(), signature }))
+    let name = match fold {
+        StringFold::Min => "min",
+        StringFold::Max => "max",
+        StringFold::Bits(op) => op.name(),
+    };
+    let empty = StringAccumulator { fold, field_type: field_type.clone(), groups: Vec::new() };
+    Udaf::vectorized(name, field_type.arrow(), vec![field_type.arrow()], empty)
 }
 
 /// Returns the result of a bitwise aggregate for an empty input.
 pub fn identity_bytes(op: BitOp, field_type: &FieldType) -> Vec<u8> {
     vec![op.identity() as u8; field_type.flen.min(511) as usize]
-}
-
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct StringUdaf {
-    fold: StringFold,
-    field_type: FieldType,
-    signature: Signature,
-}
-
-impl StringUdaf {
-    fn new_accumulator(&self) -> StringAccumulator {
-        StringAccumulator { fold: self.fold, field_type: self.field_type.clone(), groups: Vec::new() }
-    }
-}
-
-impl AggregateUDFImpl for StringUdaf {
-    fn name(&self) -> &str {
-        match self.fold {
-            StringFold::Min => "min",
-            StringFold::Max => "max",
-            StringFold::Bits(op) => op.name(),
-        }
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(self.field_type.arrow())
-    }
-
-    fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
-        Ok(vec![Arc::new(Field::new(format!("{}[string]", args.name), self.field_type.arrow(), true))])
-    }
-
-    fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(SingleGroup(self.new_accumulator())))
-    }
-
-    fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
-        true
-    }
-
-    fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        Ok(Box::new(self.new_accumulator()))
-    }
 }
 
 #[derive(Debug, Clone)]

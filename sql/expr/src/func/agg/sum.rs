@@ -6,21 +6,19 @@ use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, Decimal128Array, Decimal256Array, Float64Array, Int64Array,
     UInt64Array,
 };
-use arrow::datatypes::{DataType, Decimal256Type, Field, FieldRef, Float64Type, Int64Type};
+use arrow::datatypes::{DataType, Decimal256Type, Float64Type, Int64Type};
 use datafusion_common::Result as DfResult;
-use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion_expr::{
-    Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature, Volatility,
-};
+use datafusion_expr::{EmitTo, GroupsAccumulator};
 use ethnum::I256;
 
 use super::single_group::{RetractableGroups, SingleGroup};
-use super::{AggregateCall, ResolvedAggregate, collected, exact_precision};
+use super::udaf::Udaf;
+use super::{AggregateCall, ResolvedAggregate, collected};
 use crate::array::{ColumnBuilder, from_arrow_i256, to_arrow_i256};
 use crate::context::EvalContext;
 use crate::error::{Error, to_datafusion};
 use crate::expr::Expr;
-use crate::func::registry;
+use crate::func::{coercion, registry};
 use crate::types::field_type::{Family, NOT_FIXED_DECIMALS};
 use crate::types::{Datum, Decimal, FieldType};
 
@@ -36,7 +34,7 @@ pub fn resolve(ctx: &EvalContext, call: AggregateCall) -> ResolvedAggregate {
         let increment = if is_avg { ctx.div_precision_increment } else { 0 };
         FieldType::double().with_decimals((from.decimals + increment).min(NOT_FIXED_DECIMALS))
     } else {
-        let (precision, scale) = (exact_precision(&arg), from.decimal_scale());
+        let (precision, scale) = (coercion::precision_of(&arg), from.decimal_scale());
         if is_avg {
             let increment = ctx.div_precision_increment;
             FieldType::decimal(precision + u32::from(increment), scale.saturating_add(increment))
@@ -44,89 +42,22 @@ pub fn resolve(ctx: &EvalContext, call: AggregateCall) -> ResolvedAggregate {
             FieldType::decimal(precision + 22, scale)
         }
     };
-    let inner = SumUdaf {
-        is_avg,
-        distinct: call.distinct,
-        from,
-        to: field_type.clone(),
-        signature: Signature::variadic_any(Volatility::Immutable),
+    let (name, scale) = (if is_avg { "avg" } else { "sum" }, from.decimal_scale());
+    let exact_sum = DataType::Decimal256(STATE_PRECISION, scale as i8);
+    let (totals, sum) = match from.family() {
+        Family::Double => (Totals::Double(Vec::new()), DataType::Float64),
+        // An i128 holds the sum of 10^10 values of 28 digits.
+        _ if from.decimal_precision() <= 28 => (Totals::Small(Vec::new()), exact_sum),
+        _ => (Totals::Large(Vec::new()), exact_sum),
     };
-    let udaf = Arc::new(AggregateUDF::from(inner));
+    let empty = SumAccumulator { is_avg, scale, to: field_type.clone(), counts: Vec::new(), totals };
+    let udaf = if call.distinct {
+        let new = move || collected::Distinct::new(from.clone(), SingleGroup(empty.clone()));
+        Udaf::collecting(name, field_type.arrow(), new)
+    } else {
+        Udaf::vectorized(name, field_type.arrow(), vec![sum, DataType::Int64], empty)
+    };
     ResolvedAggregate { udaf, args: vec![arg], distinct: false, field_type, empty: Datum::Null }
-}
-
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct SumUdaf {
-    is_avg: bool,
-    distinct: bool,
-    from: FieldType,
-    to: FieldType,
-    signature: Signature,
-}
-
-impl SumUdaf {
-    fn new_accumulator(&self) -> SumAccumulator {
-        SumAccumulator {
-            is_avg: self.is_avg,
-            scale: self.from.decimal_scale(),
-            to: self.to.clone(),
-            counts: Vec::new(),
-            totals: match self.from.family() {
-                Family::Double => Totals::Double(Vec::new()),
-                // An i128 holds the sum of 10^10 values of 28 digits.
-                _ if self.from.decimal_precision() <= 28 => Totals::Small(Vec::new()),
-                _ => Totals::Large(Vec::new()),
-            },
-        }
-    }
-}
-
-impl AggregateUDFImpl for SumUdaf {
-    fn name(&self) -> &str {
-        if self.is_avg { "avg" } else { "sum" }
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> DfResult<DataType> {
-        Ok(self.to.arrow())
-    }
-
-    fn state_fields(&self, args: StateFieldsArgs) -> DfResult<Vec<FieldRef>> {
-        if self.distinct {
-            return Ok(collected::state_fields(args.name));
-        }
-        let sum = match self.from.family() {
-            Family::Double => DataType::Float64,
-            _ => DataType::Decimal256(STATE_PRECISION, self.from.decimal_scale() as i8),
-        };
-        Ok(vec![
-            Arc::new(Field::new(format!("{}[sum]", args.name), sum, true)),
-            Arc::new(Field::new(format!("{}[count]", args.name), DataType::Int64, true)),
-        ])
-    }
-
-    fn accumulator(&self, _: AccumulatorArgs) -> DfResult<Box<dyn Accumulator>> {
-        let sums = self.new_accumulator();
-        if self.distinct {
-            return Ok(Box::new(collected::Distinct::new(self.from.clone(), SingleGroup(sums))));
-        }
-        Ok(Box::new(SingleGroup(sums)))
-    }
-
-    fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
-        !self.distinct
-    }
-
-    fn create_groups_accumulator(&self, _: AccumulatorArgs) -> DfResult<Box<dyn GroupsAccumulator>> {
-        Ok(Box::new(self.new_accumulator()))
-    }
-
-    fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> DfResult<Box<dyn Accumulator>> {
-        self.accumulator(args)
-    }
 }
 
 #[derive(Debug, Clone)]
