@@ -274,17 +274,6 @@ impl Default for RaftConfig {
 }
 
 impl Config {
-    /// Parses and validates a TOML configuration.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a syntax error, an unknown key or an invalid value.
-    pub fn from_toml(text: &str) -> Result<Self, ConfigError> {
-        let config: Config = toml::from_str(text).map_err(|e| ConfigError(e.to_string()))?;
-        config.validate()?;
-        Ok(config)
-    }
-
     /// Returns the address that other processes connect to.
     #[must_use]
     pub fn advertised_addr(&self) -> &str {
@@ -329,16 +318,22 @@ impl Config {
 mod tests {
     use super::*;
 
+    fn from_toml(text: &str) -> Result<Config, ConfigError> {
+        let config: Config = toml::from_str(text).map_err(|e| ConfigError(e.to_string()))?;
+        config.validate()?;
+        Ok(config)
+    }
+
     #[test]
     fn default_round_trips_through_toml() {
         let text = toml::to_string(&Config::default()).unwrap();
-        assert_eq!(Config::from_toml(&text).unwrap(), Config::default());
+        assert_eq!(from_toml(&text).unwrap(), Config::default());
     }
 
     #[test]
     fn unknown_keys_and_bad_values_are_reported() {
-        assert!(Config::from_toml("[raft]\nteck = '1s'").unwrap_err().0.contains("teck"));
-        assert!(Config::from_toml("[raft]\ntick = '1 fortnight'").unwrap_err().0.contains("fortnight"));
-        assert!(Config::from_toml("[raft]\nelection-ticks = 3").unwrap_err().0.contains("election-ticks"));
+        assert!(from_toml("[raft]\nteck = '1s'").unwrap_err().0.contains("teck"));
+        assert!(from_toml("[raft]\ntick = '1 fortnight'").unwrap_err().0.contains("fortnight"));
+        assert!(from_toml("[raft]\nelection-ticks = 3").unwrap_err().0.contains("election-ticks"));
     }
 }

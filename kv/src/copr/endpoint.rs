@@ -19,8 +19,8 @@ use super::pool::{Pool, QueueFull};
 use super::source::{Error, Range, ScanInput};
 use crate::mvcc::ReadOptions;
 use crate::raftstore::RegionSnapshot;
+use crate::raftstore::region_error::key_not_in_region;
 use crate::txn::read::replica::ReadScope;
-use crate::txn::scheduler::key_not_in_region;
 use crate::txn::{self, Scheduler};
 
 /// Unfiltered pages of up to this many rows run on the calling thread, because waking a worker would cost more.

@@ -13,7 +13,6 @@ use bytes::Bytes;
 use rutile_expr::expr::dictionary;
 use rutile_expr::store_plan::scan::{PREFIX_LEN, ScanDecoder, ScanSpec};
 use rutile_expr::{EvalContext, Expr};
-use rutile_proto::codec;
 use rutile_proto::kvrpcpb::IsolationLevel;
 
 use super::block::{ColumnBlock, PatchedBlock, RowRange};
@@ -25,6 +24,7 @@ use crate::mvcc::pair::PairKey;
 use crate::mvcc::scanner::MvccScanner;
 use crate::raftstore::RegionSnapshot;
 use crate::txn;
+use crate::txn::read::encoded_bound;
 
 /// Number of rows in the first batch. Later batches grow.
 const BATCH_ROWS_MIN: usize = 64;
@@ -383,8 +383,8 @@ impl BatchSource {
             let ScanInput { snapshot, options, desc, .. } = &self.input;
             MvccScanner::new(
                 snapshot,
-                &encoded(&covered.start),
-                &encoded(&covered.end),
+                &encoded_bound(&covered.start),
+                &encoded_bound(&covered.end),
                 *desc,
                 options.clone(),
             )
@@ -483,8 +483,4 @@ fn select_rows(arrays: Vec<ArrayRef>, row_ranges: &[RowRange]) -> Result<Vec<Arr
     }
     let rows = UInt32Array::from_iter_values(row_ranges.iter().cloned().flatten().map(|row| row as u32));
     Ok(take_arrays(&arrays, &rows, None)?)
-}
-
-fn encoded(raw: &[u8]) -> Vec<u8> {
-    if raw.is_empty() { Vec::new() } else { codec::encoded_bytes(raw) }
 }

@@ -65,11 +65,11 @@ pub fn epoch_not_match(region_id: RegionId, current_regions: Vec<metapb::Region>
 }
 
 /// The key lies outside the region.
-pub fn key_not_in_region(key: bytes::Bytes, region: &metapb::Region) -> Error {
+pub fn key_not_in_region(key: &bytes::Bytes, region: &metapb::Region) -> Error {
     Error {
         message: format!("key is not in region {}", region.id()),
         key_not_in_region: Some(errorpb::KeyNotInRegion {
-            key,
+            key: key.clone(),
             region_id: region.id,
             start_key: region.start_key.clone(),
             end_key: region.end_key.clone(),

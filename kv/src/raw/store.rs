@@ -6,11 +6,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use rutile_proto::kvrpcpb::{self, Context, KvPair};
 use rutile_proto::reserved::RAW_KEYS;
-use rutile_proto::{errorpb, metapb};
 
 use super::encoding::{RawApi, RawValue};
 use super::{Error, Result};
 use crate::engine::{Cf, IterOptions};
+use crate::raftstore::region_error::key_not_in_region;
 use crate::raftstore::{Modify, RaftKv, RegionSnapshot, WriteData};
 use crate::txn::lock_manager::latch::{LatchGuard, Latches};
 use crate::txn::scheduler::detached::Detached;
@@ -67,20 +67,6 @@ fn system_clock() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs())
 }
 
-fn key_not_in_region(key: &Bytes, region: &metapb::Region) -> Error {
-    errorpb::Error {
-        message: format!("key not in region {}", region.id()),
-        key_not_in_region: Some(errorpb::KeyNotInRegion {
-            key: key.clone(),
-            region_id: region.id,
-            start_key: region.start_key.clone(),
-            end_key: region.end_key.clone(),
-        }),
-        ..errorpb::Error::default()
-    }
-    .into()
-}
-
 impl RawStore {
     /// Creates a raw store on top of `raft`.
     #[must_use]
@@ -104,7 +90,7 @@ impl RawStore {
     fn read(&self, snapshot: &RegionSnapshot, api: RawApi, cf: Cf, key: &Bytes) -> Result<Option<RawValue>> {
         let stored_key = api.key(key)?;
         if !snapshot.contains(&stored_key) {
-            return Err(key_not_in_region(key, snapshot.region()));
+            return Err(key_not_in_region(key, snapshot.region()).into());
         }
         let Some(stored) = snapshot.get(cf, &stored_key)? else { return Ok(None) };
         let value = api.decode(stored)?;
@@ -188,7 +174,7 @@ impl RawStore {
             let (Modify::Put(_, key, _) | Modify::Delete(_, key)) = modify else { continue };
             if !rutile_proto::key::in_range(key, &region.start_key, &region.end_key) {
                 let user_key = RawApi::from_context(ctx).user_key(key)?;
-                return Err(key_not_in_region(&user_key, &region));
+                return Err(key_not_in_region(&user_key, &region).into());
             }
         }
         if !atomic {

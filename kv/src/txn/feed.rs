@@ -23,12 +23,13 @@ use tokio::time::{Instant, timeout};
 
 use super::error::{Error, Result};
 use super::read::encoded_bound;
+use super::scheduler::Scheduler;
 use super::scheduler::blocking::run_blocking;
 use super::scheduler::resolved_ts::SubscribedRegion;
-use super::scheduler::{Scheduler, key_not_in_region};
 use crate::engine::{self, Cf, Engine};
 use crate::mvcc::feed::{data_start_ts, find_versions, read_changes};
 use crate::mvcc::lock::Lock;
+use crate::raftstore::region_error::key_not_in_region;
 use crate::raftstore::{CommitBuffer, KeyFilter, RegionChanges, RegionSnapshot, ResolvedMark, region_error};
 
 /// Size at which a response is sent before the end of a round.

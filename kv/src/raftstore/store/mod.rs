@@ -250,7 +250,7 @@ impl RaftStore {
             for key in [&range.start, &range.end] {
                 let key = key::txn_pd_key(key);
                 if !key::in_range(&key, &region.start_key, &region.end_key) {
-                    return Err(region_error::key_not_in_region(key.into(), region));
+                    return Err(region_error::key_not_in_region(&Bytes::from(key), region));
                 }
             }
             ingest::check_file(&self.ctx.engine, meta).map_err(|e| region_error::other(e.to_string()))?;
@@ -462,7 +462,7 @@ fn check_bounds(region: &metapb::Region, modify: &Modify) -> RegionResult<()> {
         Modify::Put(_, k, _)
         | Modify::Delete(_, k)
         | Modify::DeleteVersions(k)
-        | Modify::DeleteRange(_, k, _) => Err(region_error::key_not_in_region(k.clone(), region)),
+        | Modify::DeleteRange(_, k, _) => Err(region_error::key_not_in_region(k, region)),
     }
 }
 

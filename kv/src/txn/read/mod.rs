@@ -18,7 +18,7 @@ use crate::mvcc::key::Key;
 const IN_FLIGHT_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Encodes a range bound. An empty bound stays empty.
-pub(super) fn encoded_bound(raw: &[u8]) -> Vec<u8> {
+pub(crate) fn encoded_bound(raw: &[u8]) -> Vec<u8> {
     if raw.is_empty() { Vec::new() } else { codec::encoded_bytes(raw) }
 }
 

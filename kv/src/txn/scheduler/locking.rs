@@ -9,9 +9,10 @@ use rutile_proto::kvrpcpb::{Context, RangeLock};
 use rutile_proto::{codec, metapb};
 use tokio::sync::watch;
 
-use super::{LatchedCommand, Scheduler, key_not_in_region};
+use super::{LatchedCommand, Scheduler};
 use crate::metrics;
 use crate::mvcc::key::Key;
+use crate::raftstore::region_error::key_not_in_region;
 use crate::txn::actions::conflict::check_uncontended;
 use crate::txn::actions::reader::CommandReader;
 use crate::txn::error::{Error, Result};

@@ -17,7 +17,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use dashmap::DashMap;
 use rutile_proto::ids::{RegionId, Timestamp};
-use rutile_proto::{errorpb, kvrpcpb, metapb};
+use rutile_proto::{errorpb, kvrpcpb};
 
 use self::detached::Detached;
 use self::handover::LockHandover;
@@ -41,6 +41,7 @@ use crate::mvcc::reader::MvccReader;
 use crate::mvcc::txn::{MemoryLockChange, MvccTxn, SharedLockChange, TxnChanges, merge_shared_locks};
 use crate::mvcc::version_cache::VersionCaches;
 use crate::pd_client::{self, PdClient};
+use crate::raftstore::region_error::key_not_in_region;
 use crate::raftstore::{Modify, RaftKv, RegionSnapshot, WriteData};
 
 /// Maximum amount by which a client's timestamp may exceed the estimate of PD's clock, which can lag by this
@@ -121,21 +122,6 @@ fn write_context(ctx: &kvrpcpb::Context, term: u64) -> kvrpcpb::Context {
 
 fn future_timestamp(ts: Timestamp) -> Error {
     Error::InvalidRequest(format!("timestamp {ts} is in the future"))
-}
-
-/// Builds the region error for a key outside the region.
-#[must_use]
-pub fn key_not_in_region(raw_key: &bytes::Bytes, region: &metapb::Region) -> errorpb::Error {
-    errorpb::Error {
-        message: format!("key not in region {}", region.id()),
-        key_not_in_region: Some(errorpb::KeyNotInRegion {
-            key: raw_key.clone(),
-            region_id: region.id,
-            start_key: region.start_key.clone(),
-            end_key: region.end_key.clone(),
-        }),
-        ..errorpb::Error::default()
-    }
 }
 
 impl Scheduler {

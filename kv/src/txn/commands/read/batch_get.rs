@@ -7,11 +7,12 @@ use super::bytes_max;
 use crate::mvcc::key::Key;
 use crate::mvcc::point_getter::{PointGetter, VersionedValue};
 use crate::mvcc::{Error as MvccError, ReadOptions};
+use crate::raftstore::region_error::key_not_in_region;
 use crate::txn::commands::keys;
 use crate::txn::error::{Error, Result};
 use crate::txn::read::cached::{CachedRead, MissKind};
 use crate::txn::read::replica::ReadScope;
-use crate::txn::scheduler::{Scheduler, key_not_in_region};
+use crate::txn::scheduler::Scheduler;
 
 fn pair(key: &Key, version: VersionedValue) -> KvPair {
     KvPair { key: key.raw().clone(), value: version.value, commit_ts: version.commit_ts.0, error: None }

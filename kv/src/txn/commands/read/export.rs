@@ -5,11 +5,12 @@ use rutile_proto::kvrpcpb::{ExportRequest, ExportResponse};
 
 use crate::mvcc::ReadOptions;
 use crate::mvcc::export::export;
+use crate::raftstore::region_error::key_not_in_region;
 use crate::txn::error::{Error, Result};
 use crate::txn::read::encoded_bound;
 use crate::txn::read::replica::ReadScope;
+use crate::txn::scheduler::Scheduler;
 use crate::txn::scheduler::blocking::run_blocking;
-use crate::txn::scheduler::{Scheduler, key_not_in_region};
 
 impl Scheduler {
     /// Exports a range as a sorted file. As with any read, nothing can commit in the range at or below its

@@ -6,10 +6,11 @@ use rutile_proto::kvrpcpb::{GetRequest, GetResponse};
 use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;
 use crate::mvcc::point_getter::{PointGetter, VersionedValue};
+use crate::raftstore::region_error::key_not_in_region;
 use crate::txn::error::Result;
 use crate::txn::read::cached::{CachedRead, MissKind};
 use crate::txn::read::replica::ReadScope;
-use crate::txn::scheduler::{Scheduler, key_not_in_region};
+use crate::txn::scheduler::Scheduler;
 
 impl Scheduler {
     /// Reads one key at a timestamp.

@@ -7,8 +7,9 @@ use rutile_proto::kvrpcpb::{
 
 use crate::mvcc::key::Key;
 use crate::mvcc::write::WriteType;
+use crate::raftstore::region_error::key_not_in_region;
 use crate::txn::error::Result;
-use crate::txn::scheduler::{Scheduler, key_not_in_region};
+use crate::txn::scheduler::Scheduler;
 
 impl Scheduler {
     /// Returns the lock, write records (newest first) and long values of a key.
