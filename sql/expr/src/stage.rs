@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 /// The current activity of a connection's statement, as shown in the State column of SHOW PROCESSLIST (empty
 /// by default), and the counts of its work.
@@ -16,7 +17,7 @@ pub struct ExecutionStage {
 }
 
 /// The rows of a table, or one of its indexes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct IoTarget {
     /// The ID of the table or partition.
     pub table: i64,
@@ -25,7 +26,7 @@ pub struct IoTarget {
 }
 
 /// Counts of the operations on an [`IoTarget`].
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableIo {
     /// Searches for a key or a range.
     pub searches: u64,

@@ -8,7 +8,7 @@ use rutile_expr::types::{Charset, Datum};
 
 use super::codec::PayloadReader;
 use super::connection::{AfterCommand, ClientStatement, Conn, ConnectionError};
-use super::handshake::{ChangeUser, decode_name};
+use super::handshake::{HandshakeResponse, decode_name};
 use super::login::{LoginError, change_user};
 use super::params::{Signature, decode_attributes, decode_execute, decode_long_data};
 use super::response::{write_column, write_end, write_eof, write_error, write_field_list_column, write_ok};
@@ -379,8 +379,8 @@ impl Conn {
 
     /// Handles COM_CHANGE_USER. The old session ends whether or not the new login succeeds.
     async fn change_user(&mut self, body: &Bytes) -> CommandResult {
-        let changed = match ChangeUser::decode(body, self.capabilities) {
-            Ok(change) => change_user(&self.shared, &mut self.io, change.response, &self.host).await,
+        let changed = match HandshakeResponse::decode_change_user(body, self.capabilities) {
+            Ok(response) => change_user(&self.shared, &mut self.io, response, &self.host).await,
             Err(error) => Err(error.into()),
         };
         let result = match changed {

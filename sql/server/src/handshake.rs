@@ -149,6 +149,33 @@ impl HandshakeResponse {
         }
         Ok(response)
     }
+
+    /// Decodes COM_CHANGE_USER's payload after its command byte. `capabilities` are those of the connection.
+    ///
+    /// # Errors
+    ///
+    /// Returns `MalformedPacket` if the payload is truncated.
+    pub fn decode_change_user(payload: &[u8], capabilities: CapabilityFlags) -> Result<HandshakeResponse> {
+        let mut reader = PayloadReader::new(payload);
+        let mut response = HandshakeResponse { capabilities, ..HandshakeResponse::default() };
+        let user = reader.nul_bytes()?;
+        let length = usize::from(reader.u8()?);
+        response.auth = reader.bytes(length)?.to_vec();
+        let database = reader.nul_or_rest();
+        if !reader.is_empty() {
+            response.collation_id = reader.u16()?;
+        }
+        let charset = response.charset();
+        response.user = decode_name(user, charset);
+        response.database = Some(decode_name(database, charset)).filter(|name| !name.is_empty());
+        if capabilities.contains(CapabilityFlags::CLIENT_PLUGIN_AUTH) && !reader.is_empty() {
+            response.plugin = Some(text(reader.nul_or_rest()));
+        }
+        if capabilities.contains(CapabilityFlags::CLIENT_CONNECT_ATTRS) && !reader.is_empty() {
+            response.attributes = read_attributes(&mut reader)?;
+        }
+        Ok(response)
+    }
 }
 
 fn read_auth<'a>(reader: &mut PayloadReader<'a>, capabilities: CapabilityFlags) -> Result<&'a [u8]> {
@@ -169,42 +196,6 @@ fn read_attributes(reader: &mut PayloadReader<'_>) -> Result<Vec<(String, String
         attributes.push((text(list.lenenc_bytes()?), text(list.lenenc_bytes()?)));
     }
     Ok(attributes)
-}
-
-/// COM_CHANGE_USER's payload after its command byte.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct ChangeUser {
-    /// The fields that COM_CHANGE_USER shares with a handshake response.
-    pub response: HandshakeResponse,
-}
-
-impl ChangeUser {
-    /// Decodes the command; `capabilities` are those of the connection.
-    ///
-    /// # Errors
-    ///
-    /// Returns `MalformedPacket` if the payload is truncated.
-    pub fn decode(payload: &[u8], capabilities: CapabilityFlags) -> Result<ChangeUser> {
-        let mut reader = PayloadReader::new(payload);
-        let mut response = HandshakeResponse { capabilities, ..HandshakeResponse::default() };
-        let user = reader.nul_bytes()?;
-        let length = usize::from(reader.u8()?);
-        response.auth = reader.bytes(length)?.to_vec();
-        let database = reader.nul_or_rest();
-        if !reader.is_empty() {
-            response.collation_id = reader.u16()?;
-        }
-        let charset = response.charset();
-        response.user = decode_name(user, charset);
-        response.database = Some(decode_name(database, charset)).filter(|name| !name.is_empty());
-        if capabilities.contains(CapabilityFlags::CLIENT_PLUGIN_AUTH) && !reader.is_empty() {
-            response.plugin = Some(text(reader.nul_or_rest()));
-        }
-        if capabilities.contains(CapabilityFlags::CLIENT_CONNECT_ATTRS) && !reader.is_empty() {
-            response.attributes = read_attributes(&mut reader)?;
-        }
-        Ok(ChangeUser { response })
-    }
 }
 
 #[cfg(test)]
@@ -247,7 +238,7 @@ mod tests {
         let payload = sample();
         for length in 0..payload.len() {
             let _ = HandshakeResponse::decode(&payload[..length]);
-            let _ = ChangeUser::decode(&payload[..length], SERVER_CAPABILITIES);
+            let _ = HandshakeResponse::decode_change_user(&payload[..length], SERVER_CAPABILITIES);
         }
         let old = (CapabilityFlags::CLIENT_LONG_PASSWORD.bits()).to_le_bytes();
         assert_eq!(HandshakeResponse::decode(&old), Err(Error::BadHandshake));

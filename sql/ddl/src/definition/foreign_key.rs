@@ -172,8 +172,8 @@ pub fn build(
         parent_database,
         parent: parent_name,
         parent_columns,
-        on_delete: reference.on_delete.into(),
-        on_update: reference.on_update.into(),
+        on_delete: reference.on_delete.unwrap_or_default(),
+        on_update: reference.on_update.unwrap_or_default(),
         state: SchemaState::Public,
     };
     check_nullable(table, &key)?;

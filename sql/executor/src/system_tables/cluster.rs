@@ -90,28 +90,8 @@ pub struct ListTableIo;
 /// The operation counts of one table or index.
 #[derive(Serialize, Deserialize)]
 pub struct IoCount {
-    #[serde(with = "IoTargetFields")]
     pub target: IoTarget,
-    #[serde(with = "TableIoFields")]
     pub io: TableIo,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(remote = "IoTarget")]
-struct IoTargetFields {
-    table: i64,
-    index: Option<i64>,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(remote = "TableIo")]
-struct TableIoFields {
-    searches: u64,
-    scans: u64,
-    fetches: u64,
-    inserts: u64,
-    updates: u64,
-    deletes: u64,
 }
 
 impl PeerRequest for ListTableIo {

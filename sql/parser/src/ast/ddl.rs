@@ -1,6 +1,7 @@
 //! AST of DDL statements.
 
 use rutile_expr::types::geometry::{GeometryType, SrsDefinition};
+use serde::{Deserialize, Serialize};
 
 use super::{
     ColumnName, Expr, Ident, MaintenanceOp, ObjectName, PartitionAction, PartitionClause, PartitionNames,
@@ -232,18 +233,33 @@ pub enum ColumnOption {
 pub struct Reference {
     pub table: ObjectName,
     pub columns: Vec<IndexColumn>,
-    pub on_delete: Option<ReferenceOption>,
-    pub on_update: Option<ReferenceOption>,
+    pub on_delete: Option<ReferentialAction>,
+    pub on_update: Option<ReferentialAction>,
 }
 
-/// The action of `ON DELETE` or `ON UPDATE`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReferenceOption {
+/// The action on child rows when their parent is deleted or updated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum ReferentialAction {
+    #[default]
+    NoAction,
     Restrict,
     Cascade,
     SetNull,
-    NoAction,
+    /// Treated as RESTRICT, as in InnoDB.
     SetDefault,
+}
+
+impl ReferentialAction {
+    /// Returns the SQL keywords of the action.
+    pub fn name(self) -> &'static str {
+        match self {
+            ReferentialAction::NoAction => "NO ACTION",
+            ReferentialAction::Restrict => "RESTRICT",
+            ReferentialAction::Cascade => "CASCADE",
+            ReferentialAction::SetNull => "SET NULL",
+            ReferentialAction::SetDefault => "SET DEFAULT",
+        }
+    }
 }
 
 /// A table-level index or constraint definition.

@@ -10,11 +10,11 @@
 use rutile_expr::context::Warnings;
 
 use super::scope::Scope;
-use crate::plan::logical::{IndexHint, IndexHintKind, JoinKind, JoinMethod, LogicalJoin, LogicalPlan};
+use crate::plan::logical::{IndexHint, JoinKind, JoinMethod, LogicalJoin, LogicalPlan};
 use crate::plan::schema::Schema;
 use rutile_error::Error;
 use rutile_parser::ast;
-use rutile_parser::ast::Hint;
+use rutile_parser::ast::{Hint, IndexHintKind};
 
 /// Returns the `MAX_EXECUTION_TIME(n)` hint of the top-level SELECT, in milliseconds.
 pub fn execution_time_ms(query: &ast::Query) -> Option<u64> {

@@ -8,13 +8,14 @@
 use std::sync::Arc;
 
 use rutile_expr::Expr;
+use rutile_parser::ast::IndexHintKind;
 
 use super::index_kind::InvertedPart;
 use super::locking;
 use super::ranges::{KeyColumn, KeyMatch, lookup_value, match_key};
 use super::rules::factor_or::split_or;
 use super::rules::push_down::split_and;
-use crate::plan::logical::{IndexHintKind, LogicalScan, SortKey};
+use crate::plan::logical::{LogicalScan, SortKey};
 use crate::plan::physical::{KeyRead, PointKey};
 use crate::plan::range::{AccessConditions, RangeExpr, RangeOp};
 use crate::plan::schema::{ColumnId, Schema};

@@ -7,6 +7,7 @@ use rutile_expr::{EvalContext, Expr, agg, registry, window};
 
 use super::physical::PartitionPruning;
 use super::schema::{ColumnId, OutputColumn, Schema, SchemaRef};
+use rutile_parser::ast::IndexHintKind;
 use rutile_schema::model::{IndexInfo, TableInfo};
 use rutile_schema::statistics::{TableStats, selectivity};
 
@@ -277,14 +278,6 @@ pub enum JoinMethod {
 pub struct IndexHint {
     pub kind: IndexHintKind,
     pub indexes: Vec<String>,
-}
-
-/// The kind of an index hint: USE, FORCE or IGNORE.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum IndexHintKind {
-    Use,
-    Force,
-    Ignore,
 }
 
 /// The lock of a locking read, which returns the newest committed rows instead of a snapshot.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ahash::AHashMap;
-use rutile_parser::ast;
+pub use rutile_parser::ast::ReferentialAction;
 use serde::{Deserialize, Serialize};
 
 use super::{ColumnId, DatabaseInfo, InfoSchema, SchemaState, TableId, TableInfo};
@@ -26,31 +26,6 @@ impl ForeignKeyInfo {
     /// Returns the parent's database, table and columns.
     pub fn parent_name(&self) -> (&str, &str, &[String]) {
         (&self.parent_database, &self.parent, &self.parent_columns)
-    }
-}
-
-/// The action on child rows when their parent is deleted or updated.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub enum ReferentialAction {
-    #[default]
-    NoAction,
-    Restrict,
-    Cascade,
-    SetNull,
-    /// Treated as RESTRICT, as in InnoDB.
-    SetDefault,
-}
-
-impl ReferentialAction {
-    /// Returns the SQL keywords of the action.
-    pub fn name(self) -> &'static str {
-        match self {
-            ReferentialAction::NoAction => "NO ACTION",
-            ReferentialAction::Restrict => "RESTRICT",
-            ReferentialAction::Cascade => "CASCADE",
-            ReferentialAction::SetNull => "SET NULL",
-            ReferentialAction::SetDefault => "SET DEFAULT",
-        }
     }
 }
 
@@ -134,17 +109,5 @@ impl InfoSchema {
         }
         changed.extend(read);
         changed
-    }
-}
-
-impl From<Option<ast::ReferenceOption>> for ReferentialAction {
-    fn from(action: Option<ast::ReferenceOption>) -> Self {
-        match action {
-            None | Some(ast::ReferenceOption::NoAction) => ReferentialAction::NoAction,
-            Some(ast::ReferenceOption::Restrict) => ReferentialAction::Restrict,
-            Some(ast::ReferenceOption::Cascade) => ReferentialAction::Cascade,
-            Some(ast::ReferenceOption::SetNull) => ReferentialAction::SetNull,
-            Some(ast::ReferenceOption::SetDefault) => ReferentialAction::SetDefault,
-        }
     }
 }

@@ -4,7 +4,7 @@ use rutile_error::Result;
 
 use crate::ast::{
     AlterAction, AlterDatabase, ColumnDef, ColumnOption, CreateDatabase, CreateSelect, CreateTable,
-    DatabaseOptions, Expr, Function, Ident, KeyKind, Literal, ProgramKind, Reference, ReferenceOption,
+    DatabaseOptions, Expr, Function, Ident, KeyKind, Literal, ProgramKind, Reference, ReferentialAction,
     Statement, TableConstraint, UnaryOp,
 };
 use crate::grammar::cursor::Parser;
@@ -371,11 +371,11 @@ impl Parser<'_> {
             self.bump();
             let delete = self.upper_word()? == "DELETE";
             let action = match self.eat_any(&["RESTRICT", "CASCADE", "SET", "NO"]) {
-                Some("RESTRICT") => ReferenceOption::Restrict,
-                Some("CASCADE") => ReferenceOption::Cascade,
-                Some("SET") if self.eat_kw("NULL") => ReferenceOption::SetNull,
-                Some("SET") if self.eat_kw("DEFAULT") => ReferenceOption::SetDefault,
-                Some("NO") if self.eat_kw("ACTION") => ReferenceOption::NoAction,
+                Some("RESTRICT") => ReferentialAction::Restrict,
+                Some("CASCADE") => ReferentialAction::Cascade,
+                Some("SET") if self.eat_kw("NULL") => ReferentialAction::SetNull,
+                Some("SET") if self.eat_kw("DEFAULT") => ReferentialAction::SetDefault,
+                Some("NO") if self.eat_kw("ACTION") => ReferentialAction::NoAction,
                 _ => return Err(self.error()),
             };
             if delete {

@@ -14,8 +14,8 @@ use crate::binder::scope::{Clause, Scope, ScopeChain, names_equal};
 use crate::binder::{Binder, ExprScope, ScanPurpose};
 use crate::plan::exprs::{any_expr, append_columns, free_columns, is_volatile, varies};
 use crate::plan::logical::{
-    CteRows, IndexHint, IndexHintKind, JoinKind, LogicalApply, LogicalCteRead, LogicalJoin, LogicalPlan,
-    LogicalScan, LogicalSubquery, ROW_KEY_OFFSET, ZonedColumn, row_key_type,
+    CteRows, IndexHint, JoinKind, LogicalApply, LogicalCteRead, LogicalJoin, LogicalPlan, LogicalScan,
+    LogicalSubquery, ROW_KEY_OFFSET, ZonedColumn, row_key_type,
 };
 use crate::plan::physical::PartitionPruning;
 use crate::plan::schema::{KeyFlags, OutputColumn, Schema};
@@ -660,14 +660,9 @@ fn index_hints(factor: &ast::TableFactor, table: &TableInfo) -> Result<Vec<Index
                 return Err(Error::KeyDoesNotExist { key: name.clone(), table: table.name.clone() });
             }
         }
-        let kind = match hint.kind {
-            ast::IndexHintKind::Use => IndexHintKind::Use,
-            ast::IndexHintKind::Force => IndexHintKind::Force,
-            ast::IndexHintKind::Ignore => IndexHintKind::Ignore,
-        };
         // A hint that is only FOR ORDER BY or FOR GROUP BY does not restrict the access path.
         if matches!(hint.scope, ast::IndexHintScope::All | ast::IndexHintScope::Join) {
-            hints.push(IndexHint { kind, indexes: hint.indexes.clone() });
+            hints.push(IndexHint { kind: hint.kind, indexes: hint.indexes.clone() });
         }
     }
     Ok(hints)
