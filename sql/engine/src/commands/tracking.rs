@@ -127,17 +127,9 @@ fn xa_start(xid: &Xid) -> String {
     }
 }
 
-fn isolation_name(isolation: IsolationLevel) -> &'static str {
-    match isolation {
-        IsolationLevel::ReadCommitted => "READ COMMITTED",
-        IsolationLevel::RepeatableRead => "REPEATABLE READ",
-        IsolationLevel::Serializable => "SERIALIZABLE",
-    }
-}
-
 fn set_isolation(isolation: Option<IsolationLevel>) -> String {
     isolation.map_or_else(String::new, |isolation| {
-        format!("SET TRANSACTION ISOLATION LEVEL {};", isolation_name(isolation))
+        format!("SET TRANSACTION ISOLATION LEVEL {};", isolation.name())
     })
 }
 

@@ -22,6 +22,17 @@ pub enum IsolationLevel {
     Serializable,
 }
 
+impl IsolationLevel {
+    /// Returns the SQL keywords of the level.
+    pub fn name(self) -> &'static str {
+        match self {
+            IsolationLevel::ReadCommitted => "READ COMMITTED",
+            IsolationLevel::RepeatableRead => "REPEATABLE READ",
+            IsolationLevel::Serializable => "SERIALIZABLE",
+        }
+    }
+}
+
 /// The state that a statement shares with its stored functions and triggers, which InnoDB treats as part of it.
 pub struct SharedReads {
     /// The lock on the tables that the outermost statement only reads. Its programs take no stronger one implicitly.

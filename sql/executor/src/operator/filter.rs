@@ -5,36 +5,13 @@ use arrow::compute::take;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use futures::StreamExt;
+pub use rutile_expr::array::from_arrays as batch;
+pub use rutile_expr::batch::{filter, project};
 use rutile_expr::operator::{row_bytes_max, rows_per_batch};
-use rutile_expr::{EvalContext, Expr};
 
 use super::RowStream;
 use super::datafusion::BATCH_ROWS_MAX;
 use rutile_error::{Error, Result};
-
-/// Returns the rows for which all predicates are true. Each predicate is evaluated only on the rows that
-/// passed the previous ones.
-///
-/// # Errors
-///
-/// Returns a predicate's evaluation error.
-pub fn filter(batch: RecordBatch, predicates: &[Expr], eval: &EvalContext) -> Result<RecordBatch> {
-    rutile_expr::batch::filter(batch, predicates, eval)
-}
-
-/// Evaluates `exprs` over a batch.
-///
-/// # Errors
-///
-/// Returns an expression's evaluation error.
-pub fn project(
-    input: &RecordBatch,
-    exprs: &[Expr],
-    schema: &SchemaRef,
-    eval: &EvalContext,
-) -> Result<RecordBatch> {
-    rutile_expr::batch::project(input, exprs, schema, eval)
-}
 
 /// Returns the columns of a batch at `positions`.
 ///
@@ -107,15 +84,6 @@ pub(super) fn append_to_copies(
         batch(&schema, columns, rows)
     };
     futures::stream::iter((0..count).step_by(step).map(part)).boxed()
-}
-
-/// Builds a batch with an explicit row count, so that it may have rows but no columns.
-///
-/// # Errors
-///
-/// Fails if the arrays do not match the schema or the row count.
-pub fn batch(schema: &SchemaRef, arrays: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
-    rutile_expr::array::from_arrays(schema, arrays, rows)
 }
 
 #[cfg(test)]

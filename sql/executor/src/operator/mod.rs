@@ -33,6 +33,7 @@ use crate::context::{IsolationLevel, StatementContext};
 use rutile_catalog::model::TableId;
 use rutile_error::Result;
 use rutile_planner::plan::SchemaRef;
+use rutile_planner::plan::exprs::column_id;
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
 use rutile_planner::plan::{Plan, PlanBody, PlanProperties};
 
@@ -45,7 +46,7 @@ pub fn open(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     let stream = open_node(plan, ctx)?;
     // An operator that does no work of its own shares the yield point of its input.
     let is_trivial = match &plan.node {
-        PhysicalNode::Project { exprs, .. } => exprs.iter().all(|expr| column_position(expr).is_some()),
+        PhysicalNode::Project { exprs, .. } => exprs.iter().all(|expr| column_id(expr).is_some()),
         node => matches!(node, PhysicalNode::Limit { .. }),
     };
     let stream = if is_trivial { stream } else { cooperative::with_yielding(stream, ctx) };
@@ -89,7 +90,7 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
             Ok(input.map(move |batch| filter::filter(batch?, &predicates, &eval)).boxed())
         }
         PhysicalNode::Project { input, exprs } => {
-            if let Some(positions) = exprs.iter().map(column_position).collect::<Option<Vec<_>>>() {
+            if let Some(positions) = exprs.iter().map(column_id).collect::<Option<Vec<_>>>() {
                 let schema = plan.schema.arrow();
                 return Ok(open(input, ctx)?
                     .map(move |batch| filter::select(&batch?, &positions, &schema))
@@ -118,10 +119,6 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
         PhysicalNode::CteRead(read) => Ok(self::cte::open(read, &plan.schema, ctx)),
         PhysicalNode::Recursion(recursion) => Ok(self::cte::recursive::open(recursion, &plan.schema, ctx)),
     }
-}
-
-fn column_position(expr: &Expr) -> Option<usize> {
-    if let Expr::Column { index, .. } = expr { Some(*index) } else { None }
 }
 
 fn values(rows: &[Vec<Expr>], schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {

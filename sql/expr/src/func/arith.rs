@@ -158,7 +158,7 @@ fn as_i128(value: &Datum) -> i128 {
     }
 }
 
-fn as_f64(value: &Datum) -> f64 {
+pub(super) fn as_f64(value: &Datum) -> f64 {
     match value {
         Datum::Double(v) => *v,
         Datum::Int(v) => *v as f64,

@@ -3,6 +3,7 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
+use super::arith::as_f64;
 use super::registry::{self, Arg, FunctionEntry, ret};
 use super::string::int;
 use crate::context::{EvalContext, SeededRand};
@@ -17,7 +18,7 @@ macro_rules! real {
         FunctionEntry::fixed(
             ScalarFunction::strict($name, |scope, args| {
                 let f: fn(f64) -> f64 = $function;
-                finite(scope, $name, f(double(&args[0])))
+                finite(scope, $name, f(as_f64(&args[0])))
             }),
             1,
             1,
@@ -68,16 +69,6 @@ pub(super) const ENTRIES: &[FunctionEntry] = &[
     ),
 ];
 
-fn double(value: &Datum) -> f64 {
-    match value {
-        Datum::Double(v) => *v,
-        Datum::Int(v) => *v as f64,
-        Datum::UInt(v) => *v as f64,
-        Datum::Decimal(v) => v.to_f64(),
-        _ => 0.0,
-    }
-}
-
 fn call_text(scope: &CallContext<'_>) -> String {
     Expr::Call(Box::new(scope.call.clone())).to_string()
 }
@@ -125,7 +116,7 @@ fn sign(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         Datum::Decimal(v) if v.is_zero() => 0,
         Datum::Decimal(v) => 1 - 2 * i64::from(v.is_negative()),
         other => {
-            let v = double(other);
+            let v = as_f64(other);
             i64::from(v > 0.0) - i64::from(v < 0.0)
         }
     }))
@@ -246,7 +237,7 @@ fn round_with(scope: &CallContext<'_>, args: &[Datum], truncates: bool) -> Resul
             let value = if truncates { v.truncate(digits) } else { v.round(digits) };
             Ok(Datum::Decimal(value.rescale(scope.return_type().decimals)))
         }
-        other => Ok(Datum::Double(round_double(double(other), digits, truncates))),
+        other => Ok(Datum::Double(round_double(as_f64(other), digits, truncates))),
     }
 }
 
@@ -259,7 +250,7 @@ fn truncate(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 fn pow(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    finite(scope, "pow", double(&args[0]).powf(double(&args[1])))
+    finite(scope, "pow", as_f64(&args[0]).powf(as_f64(&args[1])))
 }
 
 fn or_null(value: f64) -> Result<Datum> {
@@ -267,20 +258,20 @@ fn or_null(value: f64) -> Result<Datum> {
 }
 
 fn sqrt(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    or_null(double(&args[0]).sqrt())
+    or_null(as_f64(&args[0]).sqrt())
 }
 
 fn asin(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    or_null(double(&args[0]).asin())
+    or_null(as_f64(&args[0]).asin())
 }
 
 fn acos(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    or_null(double(&args[0]).acos())
+    or_null(as_f64(&args[0]).acos())
 }
 
 fn atan(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let y = double(&args[0]);
-    or_null(args.get(1).map_or(y.atan(), |x| y.atan2(double(x))))
+    let y = as_f64(&args[0]);
+    or_null(args.get(1).map_or(y.atan(), |x| y.atan2(as_f64(x))))
 }
 
 /// Applies a logarithm. A non-positive argument yields NULL with warning 3020.
@@ -293,25 +284,25 @@ fn logarithm(scope: &CallContext<'_>, value: f64, f: fn(f64) -> f64) -> Result<D
 }
 
 fn ln(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    logarithm(scope, double(&args[0]), f64::ln)
+    logarithm(scope, as_f64(&args[0]), f64::ln)
 }
 
 fn log2(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    logarithm(scope, double(&args[0]), f64::log2)
+    logarithm(scope, as_f64(&args[0]), f64::log2)
 }
 
 fn log10(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    logarithm(scope, double(&args[0]), f64::log10)
+    logarithm(scope, as_f64(&args[0]), f64::log10)
 }
 
 fn log(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let Some(value) = args.get(1) else { return ln(scope, args) };
-    let base = double(&args[0]);
+    let base = as_f64(&args[0]);
     if base <= 0.0 || base == 1.0 {
         scope.ctx.bad_value(Error::InvalidLogarithm)?;
         return Ok(Datum::Null);
     }
-    match logarithm(scope, double(value), f64::ln)? {
+    match logarithm(scope, as_f64(value), f64::ln)? {
         Datum::Double(v) => or_null(v / base.ln()),
         other => Ok(other),
     }

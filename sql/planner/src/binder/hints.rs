@@ -10,6 +10,7 @@
 use rutile_expr::context::Warnings;
 
 use super::scope::Scope;
+use crate::plan::exprs::with_filter;
 use crate::plan::logical::{IndexHint, JoinKind, JoinMethod, LogicalJoin, LogicalPlan};
 use crate::plan::schema::Schema;
 use rutile_error::Error;
@@ -157,7 +158,7 @@ fn apply_leading(plan: LogicalPlan, tables: &[String]) -> LogicalPlan {
             straight: true,
         });
     }
-    super::with_filter(joined, conditions)
+    with_filter(joined, conditions)
 }
 
 fn is_named(plan: &LogicalPlan, name: &str) -> bool {

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use rutile_expr::Expr;
 use rutile_expr::result_metadata::Metadata;
 
-use super::{Binder, column_expr, is_mergeable};
+use super::{Binder, is_mergeable};
+use crate::plan::exprs::column_expr;
 use crate::plan::logical::LogicalPlan;
 use crate::plan::schema::OutputColumn;
 use rutile_parser::ast;

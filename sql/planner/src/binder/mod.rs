@@ -33,6 +33,7 @@ use rutile_expr::result_metadata::MetadataScope;
 use rutile_expr::types::{Collation, Datum, FieldType};
 
 use crate::optimizer;
+use crate::plan::exprs::column_expr;
 use crate::plan::logical::{
     BoundStatement, LimitClause, LogicalCte, LogicalPlan, LogicalStatement, LogicalSubquery,
 };
@@ -526,14 +527,4 @@ impl<'s> ExprScope<'s> {
         self.items = items;
         self
     }
-}
-
-/// Returns an expression that references `column`.
-fn column_expr(column: &OutputColumn) -> Expr {
-    Expr::column(column.id, &column.name, column.ty.clone())
-}
-
-/// Adds a filter on top of `plan`, unless `predicates` is empty.
-fn with_filter(plan: LogicalPlan, predicates: Vec<Expr>) -> LogicalPlan {
-    if predicates.is_empty() { plan } else { LogicalPlan::Filter { input: Box::new(plan), predicates } }
 }

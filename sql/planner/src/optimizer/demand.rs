@@ -9,7 +9,7 @@ use rutile_expr::types::field_type::Family;
 
 use super::cardinality::Estimates;
 use crate::plan::ApplyKind;
-use crate::plan::exprs::{children, column_id, same_expr};
+use crate::plan::exprs::{children, column_expr, column_id, same_expr};
 use crate::plan::logical::{LogicalAggregate, LogicalPlan, SortKey};
 use crate::plan::schema::{ColumnId, Schema};
 
@@ -92,8 +92,7 @@ pub fn input_order(plan: &LogicalPlan, order: &[SortKey]) -> Option<Vec<SortKey>
         }
         LogicalPlan::Distinct { input } => {
             let columns = input.schema().columns.iter();
-            let keys: Vec<Expr> =
-                columns.map(|column| Expr::column(column.id, &column.name, column.ty.clone())).collect();
+            let keys: Vec<Expr> = columns.map(column_expr).collect();
             grouped_order(input, &keys, order.to_vec())
         }
         LogicalPlan::Aggregate(LogicalAggregate { input, group, calls, schema }) => {

@@ -23,8 +23,8 @@ use super::join_graph::{
     JoinGraph, JoinNode, Mask, NODES_MAX, count_nodes, has_distinct_columns, is_reorderable,
 };
 use super::nested_loop::{NestedLoops, Probe, needs_first_match, outer_columns, request_index_join};
-use crate::optimizer::rules::push_down::{join_schema, with_filter};
-use crate::plan::exprs::{self, children, children_mut, locks_rows};
+use crate::optimizer::rules::push_down::join_schema;
+use crate::plan::exprs::{self, children, children_mut, locks_rows, with_filter};
 use crate::plan::logical::{JoinKind, LogicalJoin, LogicalPlan};
 use crate::plan::schema::{ColumnId, Schema};
 

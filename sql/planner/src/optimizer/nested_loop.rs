@@ -8,8 +8,10 @@
 use rutile_expr::{EvalContext, Expr, FieldType, registry};
 
 use super::rules::pull_up::hashable_key;
-use super::rules::push_down::{apply_schema, push_down, with_filter};
-use crate::plan::exprs::{bind_outer, children, children_mut, first_row, for_each_expr, varies};
+use super::rules::push_down::{apply_schema, push_down};
+use crate::plan::exprs::{
+    bind_outer, children, children_mut, column_expr, first_row, for_each_expr, varies, with_filter,
+};
 use crate::plan::logical::{JoinKind, JoinMethod, LogicalApply, LogicalJoin, LogicalPlan};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 use crate::plan::{ApplyKind, SubqueryKind};
@@ -134,8 +136,7 @@ pub fn request_index_join(plan: &mut LogicalPlan) {
 
 /// Adds a projection that outputs these columns of `plan`.
 pub fn project(plan: LogicalPlan, columns: Vec<OutputColumn>) -> LogicalPlan {
-    let exprs =
-        columns.iter().map(|column| Expr::column(column.id, &column.name, column.ty.clone())).collect();
+    let exprs = columns.iter().map(column_expr).collect();
     LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(columns) }
 }
 

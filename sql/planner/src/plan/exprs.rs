@@ -33,13 +33,22 @@ pub fn column_id(expr: &Expr) -> Option<ColumnId> {
     if let Expr::Column { index, .. } = expr { Some(*index) } else { None }
 }
 
+/// Returns an expression that references `column`.
+pub fn column_expr(column: &OutputColumn) -> Expr {
+    Expr::column(column.id, &column.name, column.ty.clone())
+}
+
+/// Adds a filter on top of `plan`, unless `predicates` is empty.
+pub fn with_filter(plan: LogicalPlan, predicates: Vec<Expr>) -> LogicalPlan {
+    if predicates.is_empty() { plan } else { LogicalPlan::Filter { input: Box::new(plan), predicates } }
+}
+
 /// Replaces each subexpression equal to `exprs[i]` by a reference to `columns[i]`. Volatile expressions match
 /// only if they are identical, as a select list item is with a key that names it.
 pub fn replace(expr: &mut Expr, exprs: &[Expr], columns: &[OutputColumn]) {
     if let Some(position) = exprs.iter().position(|candidate| same_expr(candidate, expr) || candidate == expr)
     {
-        let column = &columns[position];
-        *expr = Expr::column(column.id, &column.name, column.ty.clone());
+        *expr = column_expr(&columns[position]);
         return;
     }
     if let Expr::Call(call) = expr {

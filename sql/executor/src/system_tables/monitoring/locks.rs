@@ -7,7 +7,6 @@ use rutile_client::Timestamp;
 use rutile_expr::types::{Datum, Duration};
 use rutile_proto::kvrpcpb::WaitForEntry;
 
-use super::sessions::isolation_name;
 use super::{NamedRow, age_ms, now_ms};
 use crate::context::{RowLockInfo, SessionInfo, StatementContext, TransactionInfo};
 use crate::system_tables::cluster::{self, ListMetadataLocks, ListSessions};
@@ -209,7 +208,7 @@ impl<'a> Snapshot<'a> {
                 ("trx_lock_structs", uint(locks)),
                 ("trx_rows_locked", uint(locks)),
                 ("trx_rows_modified", uint(properties.rows_modified)),
-                ("trx_isolation_level", string(isolation_name(properties.isolation))),
+                ("trx_isolation_level", string(properties.isolation.name())),
                 ("trx_unique_checks", Datum::bool(true)),
                 ("trx_foreign_key_checks", Datum::bool(properties.foreign_key_checks)),
                 ("trx_is_read_only", Datum::bool(properties.is_read_only)),

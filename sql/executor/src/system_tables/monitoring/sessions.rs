@@ -5,22 +5,13 @@ use std::collections::BTreeMap;
 use rutile_expr::types::Datum;
 
 use super::{NamedRow, PICOS_PER_MS, age_ms, host_of};
-use crate::context::{IsolationLevel, ProcessInfo, SessionInfo, StatementContext};
+use crate::context::{ProcessInfo, SessionInfo, StatementContext};
 use crate::system_tables::cluster::{self, ListProcesses, ListSessions, ListUsers};
 use crate::system_tables::{opt_string, string, uint, yes_no};
 use rutile_auth::Privileges;
 use rutile_error::Result;
 use rutile_monitor::status::UserTotals;
 use rutile_parser::{Digest, ParseOptions};
-
-/// Returns the name of an isolation level in system tables.
-pub fn isolation_name(isolation: IsolationLevel) -> &'static str {
-    match isolation {
-        IsolationLevel::ReadCommitted => "READ COMMITTED",
-        IsolationLevel::RepeatableRead => "REPEATABLE READ",
-        IsolationLevel::Serializable => "SERIALIZABLE",
-    }
-}
 
 /// Returns all connections ordered by id, regardless of the account's privileges.
 async fn all_processes(ctx: &StatementContext) -> Vec<ProcessInfo> {
@@ -114,7 +105,7 @@ pub async fn transactions(ctx: &StatementContext) -> Vec<NamedRow> {
             ("GTID", string("AUTOMATIC")),
             ("TIMER_WAIT", uint(age_ms(id, ctx).saturating_mul(PICOS_PER_MS))),
             ("ACCESS_MODE", string(if properties.is_read_only { "READ ONLY" } else { "READ WRITE" })),
-            ("ISOLATION_LEVEL", string(isolation_name(properties.isolation))),
+            ("ISOLATION_LEVEL", string(properties.isolation.name())),
             ("AUTOCOMMIT", yes_no(!properties.is_explicit)),
         ])
     };

@@ -10,7 +10,7 @@ use super::rollup::GroupingCall;
 use super::window::Windows;
 use crate::binder::scope::Scope;
 use crate::binder::{Binder, ExprScope};
-use crate::plan::exprs::same_expr;
+use crate::plan::exprs::{column_expr, same_expr};
 use crate::plan::logical::{BoundAggregateCall, CteRows, JoinKind, LogicalPlan, SortKey};
 use crate::plan::schema::ColumnId;
 use rutile_error::{Error, Result};
@@ -90,16 +90,16 @@ impl Binder<'_> {
             && let Some(outer) = names.chain.aggregation_scope(&columns, names.aggregates.is_some())
             && let Some(calls) = &mut *outer.aggregates.borrow_mut()
         {
-            let expr = crate::binder::column_expr(&call.output);
+            let expr = column_expr(&call.output);
             calls.push(call);
             return Ok(expr);
         }
         let Some(aggregates) = &mut names.aggregates else { return Err(Error::InvalidGroupFunction) };
         aggregates.argument_subqueries.extend(argument_subqueries);
         if let Some(existing) = aggregates.calls.iter().find(|other| is_same_call(other, &call)) {
-            return Ok(crate::binder::column_expr(&existing.output));
+            return Ok(column_expr(&existing.output));
         }
-        let expr = crate::binder::column_expr(&call.output);
+        let expr = column_expr(&call.output);
         aggregates.calls.push(call);
         Ok(expr)
     }

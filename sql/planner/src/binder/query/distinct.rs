@@ -2,9 +2,9 @@
 
 use rutile_expr::{Expr, SqlMode};
 
-use crate::binder::{Binder, column_expr};
+use crate::binder::Binder;
 use crate::plan::ApplyKind;
-use crate::plan::exprs::free_columns;
+use crate::plan::exprs::{column_expr, free_columns};
 use crate::plan::logical::{BoundAggregateCall, LogicalAggregate, LogicalPlan, SortKey};
 use crate::plan::schema::{OutputColumn, Schema};
 use rutile_error::{Error, Result};

@@ -12,7 +12,9 @@ use crate::binder::generic::TableLookup;
 use crate::binder::resolved_names::qualified_name;
 use crate::binder::scope::{Clause, Scope, ScopeChain, names_equal};
 use crate::binder::{Binder, ExprScope, ScanPurpose};
-use crate::plan::exprs::{any_expr, append_columns, free_columns, is_volatile, varies};
+use crate::plan::exprs::{
+    any_expr, append_columns, column_expr, free_columns, is_volatile, varies, with_filter,
+};
 use crate::plan::logical::{
     CteRows, IndexHint, JoinKind, LogicalApply, LogicalCteRead, LogicalJoin, LogicalPlan, LogicalScan,
     LogicalSubquery, ROW_KEY_OFFSET, ZonedColumn, row_key_type,
@@ -457,13 +459,13 @@ impl Binder<'_> {
                 }
             };
             let input = std::mem::replace(nullable_side, LogicalPlan::dual());
-            *nullable_side = crate::binder::with_filter(input, vec![condition]);
+            *nullable_side = with_filter(input, vec![condition]);
         }
         let mut joined = join(left, right, kind, on, straight)?;
         for apply in above {
             joined.plan = self.apply(joined.plan, apply)?;
         }
-        joined.plan = crate::binder::with_filter(joined.plan, after);
+        joined.plan = with_filter(joined.plan, after);
         Ok(joined)
     }
 
@@ -494,7 +496,7 @@ impl Binder<'_> {
             (_, false, _) => left,
         };
         let column = self.output("", expr.field_type().clone().with_not_null(false));
-        let mut value = std::mem::replace(expr, crate::binder::column_expr(&column));
+        let mut value = std::mem::replace(expr, column_expr(&column));
         let is_guard = |condition: &&Expr| {
             !varies(condition) && condition.columns().iter().all(|id| side.schema().contains(*id))
         };
@@ -533,8 +535,7 @@ impl Binder<'_> {
                 other => other?.cloned().ok_or_else(missing),
             };
             let (l, r) = (find(&left.scope)?, find(&right.scope)?);
-            filter
-                .push(self.call("=", vec![crate::binder::column_expr(&l), crate::binder::column_expr(&r)])?);
+            filter.push(self.call("=", vec![column_expr(&l), column_expr(&r)])?);
             merged.push((l.id, r.id));
             pairs.push((qualified_name(&l), qualified_name(&r)));
         }
@@ -640,7 +641,7 @@ fn join(
     };
     if is_lateral {
         let (outer, inner) = if kind == JoinKind::Right { (right, left) } else { (left, right) };
-        let (outer, inner) = (Box::new(outer), Box::new(crate::binder::with_filter(inner, filter)));
+        let (outer, inner) = (Box::new(outer), Box::new(with_filter(inner, filter)));
         let kind = ApplyKind::Rows { optional: kind != JoinKind::Inner };
         let plan = LogicalPlan::Apply(LogicalApply { outer, inner, kind, bindings: Vec::new(), schema });
         return Ok(BoundFrom { plan, scope });

@@ -22,8 +22,8 @@ use rutile_expr::types::{Datum, FieldType};
 use self::aggregate::TableKeys;
 use self::recursion::RecursionState;
 use super::scope::{Clause, Scope, ScopeChain, names_equal};
-use super::{Binder, ExprScope, PLAN_HEIGHT_MAX, QUERY_DEPTH_MAX, ScanPurpose, column_expr};
-use crate::plan::exprs::{free_columns, height};
+use super::{Binder, ExprScope, PLAN_HEIGHT_MAX, QUERY_DEPTH_MAX, ScanPurpose};
+use crate::plan::exprs::{column_expr, free_columns, height};
 use crate::plan::logical::{
     CteRows, JoinKind, LimitClause, LogicalCte, LogicalCteRead, LogicalJoin, LogicalPlan, SortKey,
 };

@@ -11,9 +11,9 @@ use std::rc::Rc;
 use rutile_expr::result_metadata::Metadata;
 
 use super::{CteScope, with_limit};
+use crate::binder::Binder;
 use crate::binder::scope::ScopeChain;
-use crate::binder::{Binder, column_expr};
-use crate::plan::exprs::children;
+use crate::plan::exprs::{children, column_expr};
 use crate::plan::logical::{CteRows, JoinKind, LogicalCteRead, LogicalPlan, LogicalRecursion};
 use crate::plan::schema::{Schema, SchemaRef};
 use rutile_error::{Error, Result};

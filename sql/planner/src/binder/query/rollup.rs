@@ -6,8 +6,8 @@
 
 use rutile_expr::Expr;
 
-use crate::binder::{Binder, ExprScope, column_expr};
-use crate::plan::exprs::same_expr;
+use crate::binder::{Binder, ExprScope};
+use crate::plan::exprs::{column_expr, same_expr};
 use crate::plan::logical::{LogicalAggregate, LogicalPlan, SortKey};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 use rutile_error::{Error, Result};

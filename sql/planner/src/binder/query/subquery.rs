@@ -11,8 +11,10 @@ use rutile_expr::func::subquery::coercible;
 use rutile_expr::{Coercibility, Expr, registry};
 
 use super::column_source;
-use crate::binder::{Binder, ExprScope, ScanPurpose, column_expr, with_filter};
-use crate::plan::exprs::{count_nodes, free_columns, is_volatile, locks_rows, varies};
+use crate::binder::{Binder, ExprScope, ScanPurpose};
+use crate::plan::exprs::{
+    column_expr, count_nodes, free_columns, is_volatile, locks_rows, varies, with_filter,
+};
 use crate::plan::logical::{LogicalAggregate, LogicalApply, LogicalPlan};
 use crate::plan::schema::{OutputColumn, Schema};
 use crate::plan::{ApplyKind, SubqueryKind};

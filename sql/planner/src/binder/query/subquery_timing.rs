@@ -17,10 +17,11 @@ use rutile_expr::{Coercibility, Expr};
 use super::column_source;
 use super::subquery::PendingApply;
 use crate::binder::scope::Clause;
-use crate::binder::{Binder, ExprScope, column_expr};
+use crate::binder::{Binder, ExprScope};
 use crate::optimizer::rules::decorrelate::can_become_join;
 use crate::plan::exprs::{
-    any_expr, children, for_all_exprs_mut, for_each_expr, free_columns, is_volatile, locks_rows, varies,
+    any_expr, children, column_expr, for_all_exprs_mut, for_each_expr, free_columns, is_volatile, locks_rows,
+    varies,
 };
 use crate::plan::logical::{CteRows, LogicalCteRead, LogicalPlan, LogicalSubquery};
 use crate::plan::{ApplyKind, SubqueryKind, SubqueryTiming};

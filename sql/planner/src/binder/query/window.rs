@@ -12,8 +12,8 @@ use rutile_expr::{Expr, Volatility, window};
 
 use super::ordinal;
 use crate::binder::scope::{Clause, ScopeChain, names_equal};
-use crate::binder::{Binder, ExprScope, column_expr};
-use crate::plan::exprs::same_expr;
+use crate::binder::{Binder, ExprScope};
+use crate::plan::exprs::{column_expr, same_expr};
 use crate::plan::logical::{BoundWindowCall, LogicalPlan, LogicalWindow, SortKey};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 use rutile_error::{Error, Result};

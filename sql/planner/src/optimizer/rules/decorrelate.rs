@@ -27,8 +27,8 @@ use crate::optimizer::join_order::{plan_cost, run_cost, start_cost};
 use crate::optimizer::locking;
 use crate::optimizer::nested_loop::project;
 use crate::plan::exprs::{
-    bind_outer, children, children_mut, first_row, for_each_expr, free_columns, is_volatile, locks_rows,
-    replace,
+    bind_outer, children, children_mut, column_expr, first_row, for_each_expr, free_columns, is_volatile,
+    locks_rows, replace,
 };
 use crate::plan::logical::{
     JoinKind, LogicalAggregate, LogicalApply, LogicalJoin, LogicalJsonTable, LogicalPlan,
@@ -500,8 +500,7 @@ fn left_join_value(
     output: OutputColumn,
 ) -> LogicalPlan {
     let mut columns = outer.schema().columns.clone();
-    let mut exprs: Vec<Expr> =
-        columns.iter().map(|column| Expr::column(column.id, &column.name, column.ty.clone())).collect();
+    let mut exprs: Vec<Expr> = columns.iter().map(column_expr).collect();
     let mut join_columns = columns.clone();
     join_columns.extend(right.schema().columns.iter().cloned().map(|mut column| {
         column.ty.not_null = false;

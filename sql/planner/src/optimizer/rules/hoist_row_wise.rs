@@ -3,9 +3,9 @@
 //! Only filters, projections and VALUES evaluate expressions one row at a time. Where another operator has such
 //! an expression, a projection below the operator computes it. The binder does this for join conditions.
 
-use rutile_expr::Expr;
-
-use crate::plan::exprs::{append_columns, children, children_mut, for_each_expr, for_each_expr_mut};
+use crate::plan::exprs::{
+    append_columns, children, children_mut, column_expr, for_each_expr, for_each_expr_mut,
+};
 use crate::plan::logical::LogicalPlan;
 use crate::plan::schema::{ColumnId, OutputColumn, SchemaRef};
 
@@ -42,7 +42,7 @@ fn visit(plan: &mut LogicalPlan, next_id: &mut ColumnId) {
         if expr.is_row_wise() {
             let column = OutputColumn::computed(*next_id, "", expr.field_type().clone());
             *next_id += 1;
-            hoisted.push((std::mem::replace(expr, reference(&column)), column));
+            hoisted.push((std::mem::replace(expr, column_expr(&column)), column));
         }
     });
     let schema = plan.schema().clone();
@@ -60,15 +60,11 @@ fn visit(plan: &mut LogicalPlan, next_id: &mut ColumnId) {
     };
 }
 
-fn reference(column: &OutputColumn) -> Expr {
-    Expr::column(column.id, &column.name, column.ty.clone())
-}
-
 /// Removes the hoisted columns from a plan's output.
 fn select(plan: LogicalPlan, schema: SchemaRef) -> LogicalPlan {
     LogicalPlan::Project {
         input: Box::new(plan),
-        exprs: schema.columns.iter().map(reference).collect(),
+        exprs: schema.columns.iter().map(column_expr).collect(),
         schema,
     }
 }

@@ -13,7 +13,7 @@ use rutile_expr::Expr;
 use crate::optimizer::cardinality::Estimates;
 use crate::optimizer::rules::push_down::{apply_schema, join_schema};
 use crate::plan::ApplyKind;
-use crate::plan::exprs::{for_each_expr, is_volatile, locks_rows, substitute_column, varies};
+use crate::plan::exprs::{column_expr, for_each_expr, is_volatile, locks_rows, substitute_column, varies};
 use crate::plan::logical::{
     BoundAggregateCall, JoinKind, LogicalAggregate, LogicalJoin, LogicalPlan, LogicalScan,
 };
@@ -185,8 +185,7 @@ fn compute_zoned_columns(mut scan: LogicalScan, needed: &ColumnSet) -> LogicalPl
     zoned.retain(|column| !(column.indexed && filtered.contains(&column.id)));
     let columns: Vec<_> =
         scan.schema.columns.iter().filter(|column| needed.contains(&column.id)).cloned().collect();
-    let mut exprs: Vec<Expr> =
-        columns.iter().map(|column| Expr::column(column.id, &column.name, column.ty.clone())).collect();
+    let mut exprs: Vec<Expr> = columns.iter().map(column_expr).collect();
     for column in &zoned {
         for expr in scan.filters.iter_mut().chain(&mut exprs) {
             substitute_column(expr, column.id, &column.expr);

@@ -11,6 +11,7 @@ use rutile_expr::types::Datum;
 use rutile_expr::{EvalContext, Expr, Volatility};
 
 use crate::plan::ApplyKind;
+use crate::plan::exprs::with_filter;
 use crate::plan::logical::{
     JoinKind, LogicalAggregate, LogicalApply, LogicalJoin, LogicalPlan, LogicalWindow,
 };
@@ -106,11 +107,6 @@ fn push_filter(input: LogicalPlan, own: Vec<Expr>, mut outer: Vec<Expr>, eval: &
     }
     ordered.extend(outer.into_iter().chain(pushed));
     with_filter(push(input, ordered, eval), row_wise)
-}
-
-/// Adds a filter on top of a plan, unless there are no predicates.
-pub fn with_filter(plan: LogicalPlan, predicates: Vec<Expr>) -> LogicalPlan {
-    if predicates.is_empty() { plan } else { LogicalPlan::Filter { input: Box::new(plan), predicates } }
 }
 
 /// Returns an empty plan with this schema.

@@ -8,7 +8,7 @@ use rutile_expr::Expr;
 
 use crate::optimizer::demand::map_order;
 use crate::plan::ApplyKind;
-use crate::plan::exprs::{children_mut, locks_rows};
+use crate::plan::exprs::{children_mut, column_expr, locks_rows};
 use crate::plan::logical::{JoinKind, LimitClause, LogicalPlan, SortKey};
 
 /// Applies the rule to a whole tree.
@@ -51,12 +51,7 @@ fn push_into(plan: &mut LogicalPlan, keys: Option<&[SortKey]>, rows: &LimitClaus
         }
         LogicalPlan::Union { inputs, schema } => {
             for input in inputs {
-                let columns: Vec<Expr> = input
-                    .schema()
-                    .columns
-                    .iter()
-                    .map(|column| Expr::column(column.id, &column.name, column.ty.clone()))
-                    .collect();
+                let columns: Vec<Expr> = input.schema().columns.iter().map(column_expr).collect();
                 match keys.map(|keys| map_order(keys, schema, |position| columns.get(position))) {
                     None => add_topn(input, None, rows),
                     Some(Some(keys)) => add_topn(input, Some(keys), rows),
