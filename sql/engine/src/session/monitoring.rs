@@ -5,14 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use rutile_expr::{IoTarget, TableIo};
-
 use super::{Session, StatementRequest};
 use crate::instance::now_micros;
 use crate::runner::StatementState;
-use rutile_catalog::model::TableId;
-use rutile_monitor::statements::Summary;
-use rutile_monitor::status::Counter;
 use rutile_monitor::{Execution, secrets, slow_log};
 use rutile_parser::ast::Statement;
 use rutile_planner::plan::Plan;
@@ -22,14 +17,6 @@ use rutile_planner::plan::explain::describe;
 pub(super) struct RunningStatement {
     /// True for the administrative statements that `log_slow_admin_statements` covers.
     is_admin: bool,
-}
-
-/// Information needed to record a fast-path point get.
-pub(super) struct PointReadRecord<'a> {
-    pub summary: &'a Summary,
-    pub start: Instant,
-    pub text: &'a [u8],
-    pub table: TableId,
 }
 
 impl Session {
@@ -108,23 +95,7 @@ impl Session {
         self.log_if_slow(execution, &statement.text, running.is_admin);
     }
 
-    /// Records execution statistics for a fast-path point get.
-    pub(super) fn record_point_read(&self, read: &PointReadRecord<'_>, now: Instant, rows: u64) {
-        let PointReadRecord { summary, start, text, table } = *read;
-        let elapsed = now.saturating_duration_since(start);
-        let execution = Execution { elapsed, rows_sent: rows, rows_examined: rows, ..Execution::default() };
-        summary.add(&execution, now, text);
-        let mut counters = self.connection.status.lock();
-        counters[Counter::Questions] += 1;
-        counters.count_command(Some(Counter::ComSelect));
-        counters.count_execution(&execution, true);
-        let io = TableIo { searches: 1, fetches: rows, ..TableIo::default() };
-        counters.count_io(IoTarget { table: table.0, index: None }, io);
-        drop(counters);
-        self.log_if_slow(&execution, text, false);
-    }
-
-    fn log_if_slow(&self, execution: &Execution, text: &[u8], is_admin: bool) {
+    pub(super) fn log_if_slow(&self, execution: &Execution, text: &[u8], is_admin: bool) {
         let (log, settings) = (&self.instance.slow_log, self.settings());
         let slow = execution.elapsed.as_micros() as u64 > settings.long_query_micros;
         let scans = execution.has_full_scan && log.logs_scans();

@@ -6,8 +6,10 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use rutile_expr::types::Datum;
+use rutile_expr::{IoTarget, TableIo};
+use rutile_monitor::Execution;
+use rutile_monitor::status::Counter;
 
-use super::monitoring::PointReadRecord;
 use super::{OkInfo, Session};
 use crate::plan_cache::CachedStatement;
 use crate::runner::point_read;
@@ -45,29 +47,25 @@ impl Session {
             Some(id) => Arc::clone(&self.objects.prepared.peek(id)?.summary),
             None => plan.summary.get(|| self.frame.summary(text)),
         };
-        let now = Instant::now();
-        self.record_point_read(
-            &PointReadRecord { summary: &summary, start, text, table: read.table() },
-            now,
-            u64::from(row.is_some()),
-        );
-        Some(self.finish_point_read(read, row, now))
-    }
+        let (now, rows) = (Instant::now(), u64::from(row.is_some()));
+        let elapsed = now.saturating_duration_since(start);
+        let execution = Execution { elapsed, rows_sent: rows, rows_examined: rows, ..Execution::default() };
+        summary.add(&execution, now, text);
+        let mut counters = self.connection.status.lock();
+        counters[Counter::Questions] += 1;
+        counters.count_command(Some(Counter::ComSelect));
+        counters.count_execution(&execution, true);
+        let io = TableIo { searches: 1, fetches: rows, ..TableIo::default() };
+        counters.count_io(IoTarget { table: read.table().0, index: None }, io);
+        drop(counters);
+        self.log_if_slow(&execution, text, false);
 
-    /// Updates the session state as the end of a statement does, and builds the result.
-    fn finish_point_read(
-        &mut self,
-        read: Arc<PointRead>,
-        row: Option<PointRow>,
-        now: Instant,
-    ) -> PointReadResult {
         self.clear_warnings();
         self.frame.state.begin_statement();
         self.frame.state.plan_from_cache.store(true, Ordering::Relaxed);
-        let rows = u64::from(row.is_some());
         self.frame.found_rows = rows;
         self.frame.row_count = -1;
         self.connection.end(now);
-        PointReadResult { read, row, ok: self.end_of_rows() }
+        Some(PointReadResult { read, row, ok: self.end_of_rows() })
     }
 }
