@@ -41,7 +41,7 @@ impl BackupScope {
             }
             BackupObjects::Tables(tables) => {
                 for table in tables {
-                    let database = table.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+                    let database = ctx.database_of(table)?;
                     names.insert((database.to_lowercase(), Some(table.name.to_lowercase())));
                 }
             }

@@ -175,10 +175,7 @@ fn table_like(
 
 /// Returns the database of a name: its qualifier or the current database.
 fn database_name(name: &ObjectName, ctx: &StatementContext) -> Result<String> {
-    match &name.schema {
-        Some(schema) => Ok(schema.clone()),
-        None => Ok(ctx.current_database()?.to_string()),
-    }
+    ctx.database_of(name).map(str::to_owned)
 }
 
 /// Looks up a database in which tables may be created.

@@ -493,7 +493,7 @@ fn apply(altered: &mut AlteredTable, action: &AlterAction, ctx: &StatementContex
         A::RenameTable(to) => {
             create_table::check_table_name(&to.name)?;
             // As in MySQL, an unqualified name is in the current database, not in the table's.
-            let database = to.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?.to_owned();
+            let database = ctx.database_of(to)?.to_owned();
             altered.renamed = Some((database, to.name.clone()));
             Ok(())
         }

@@ -103,7 +103,7 @@ async fn check_table_consistency(
     index: Option<&str>,
     ctx: &Arc<StatementContext>,
 ) -> Result<()> {
-    let db = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?.to_owned();
+    let db = ctx.database_of(name)?.to_owned();
     let missing = || Error::NoSuchTable { db: db.clone(), table: name.name.clone() };
     let table = ctx.schema.table(&db, &name.name).ok_or_else(missing)?;
     if table.kind != TableKind::Base {

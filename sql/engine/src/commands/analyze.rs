@@ -44,13 +44,9 @@ pub(crate) async fn analyze(
     analyze: &Analyze,
     ctx: &Arc<StatementContext>,
 ) -> Result<QueryResult> {
-    let database = |name: &ObjectName| match &name.schema {
-        Some(schema) => Ok(schema.clone()),
-        None => ctx.current_database().map(str::to_owned),
-    };
     let rows = match (&analyze.histogram, analyze.tables.as_slice()) {
         (Some(clause), [name]) => {
-            let db = database(name)?;
+            let db = ctx.database_of(name)?.to_owned();
             let table = format!("{db}.{}", name.name);
             let mut messages = TableMessages { rows: Vec::new(), table, op: "histogram" };
             histogram(caller, name, &db, clause, &mut messages, ctx).await?;
@@ -64,7 +60,7 @@ pub(crate) async fn analyze(
         (None, names) => {
             let mut analyses = Vec::new();
             for name in names {
-                analyses.push(analyze_table(caller, name, database(name)?, ctx).boxed());
+                analyses.push(analyze_table(caller, name, ctx.database_of(name)?.to_owned(), ctx).boxed());
             }
             stream::iter(analyses).buffered(CONCURRENT_TABLES).try_concat().await?
         }

@@ -41,7 +41,7 @@ pub(crate) async fn maintain(
     }
     let mut rows = Vec::new();
     for name in tables {
-        let db = database_of(name, ctx)?;
+        let db = ctx.database_of(name)?.to_owned();
         let table = format!("{db}.{}", name.name);
         let mut messages = TableMessages { rows: Vec::new(), table, op: verb.name() };
         match ctx.schema.table(&db, &name.name) {
@@ -94,7 +94,7 @@ pub(crate) async fn maintain_partitions(
     ctx: &Arc<StatementContext>,
 ) -> Result<QueryResult> {
     let (verb, names) = alter.partition_maintenance().ok_or_else(|| Error::internal("no such action"))?;
-    let db = database_of(&alter.table, ctx)?;
+    let db = ctx.database_of(&alter.table)?.to_owned();
     let missing = || Error::NoSuchTable { db: db.clone(), table: alter.table.name.clone() };
     let table = Arc::clone(ctx.schema.table(&db, &alter.table.name).ok_or_else(missing)?);
     let op = verb.map_or("analyze", MaintenanceOp::name);
@@ -133,7 +133,7 @@ async fn checksums(
 ) -> Result<QueryResult> {
     let mut rows = Vec::with_capacity(tables.len());
     for name in tables {
-        let db = database_of(name, ctx)?;
+        let db = ctx.database_of(name)?.to_owned();
         let title = string(format!("{db}.{}", name.name));
         let Some(table) = ctx.schema.table(&db, &name.name) else {
             ctx.eval.warnings.add(WarningLevel::Error, &Error::NoSuchTable { db, table: name.name.clone() });
@@ -152,13 +152,6 @@ async fn checksums(
     }
     let columns = [("Table", FieldType::varchar(128, Collation::DEFAULT)), ("Checksum", FieldType::bigint())];
     Ok(caller.output_to_result(ShowResult::new(columns, rows).output()?, Arc::clone(ctx)))
-}
-
-fn database_of(name: &ObjectName, ctx: &StatementContext) -> Result<String> {
-    match &name.schema {
-        Some(schema) => Ok(schema.clone()),
-        None => Ok(ctx.current_database()?.to_owned()),
-    }
 }
 
 /// Checks that all indexes are consistent with the rows, and reports the result in `messages`.

@@ -105,7 +105,7 @@ pub(crate) async fn lock_tables(
     unlock_named_tables(caller).await;
     let mut named = Vec::with_capacity(tables.len());
     for (name, _, lock) in tables {
-        let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+        let database = ctx.database_of(name)?;
         let is_write = *lock == TableLockType::Write;
         match ctx.schema.table(database, &name.name) {
             Some(table) if table.kind == TableKind::System && is_write => {
@@ -245,7 +245,7 @@ pub(crate) async fn lock_new_names(
     };
     let mut requests = Vec::new();
     for name in names {
-        let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+        let database = ctx.database_of(name)?;
         if ctx.schema.permanent(database, &name.name).is_none() {
             requests.push(LockRequest::table(database, &name.name, LockMode::SharedNoReadWrite));
         }
@@ -273,7 +273,7 @@ fn check_ddl(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -
         Statement::DropTable(drop) if drop.temporary => return Ok(()),
         Statement::CreateTable(create) => {
             for (position, name) in [&create.name].into_iter().chain(&create.sources()).enumerate() {
-                let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+                let database = ctx.database_of(name)?;
                 let is_own =
                     |table: &Arc<TableInfo>| table.id.is_temporary() || table.kind == TableKind::System;
                 if position == 0 || !ctx.schema.table(database, &name.name).is_some_and(is_own) {
@@ -310,7 +310,7 @@ fn check_ddl(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -
             return Ok(());
         }
         Statement::DropProgram { kind: rutile_catalog::model::ProgramKind::Trigger, name, .. } => {
-            let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+            let database = ctx.database_of(name)?;
             if let Some(table) = rutile_ddl::trigger::table_of(&ctx.schema, database, &name.name) {
                 check_locked(locks, database, &table.name, true)?;
             }
@@ -331,7 +331,7 @@ fn check_ddl(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -
         _ => return Ok(()),
     };
     for name in names {
-        let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+        let database = ctx.database_of(name)?;
         if ctx.schema.temporary(database, &name.name).is_none() {
             check_locked(locks, database, &name.name, true)?;
         }

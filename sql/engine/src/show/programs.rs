@@ -89,10 +89,7 @@ fn listing(
 ///
 /// Fails if the program does not exist or access is denied.
 pub fn create_program(kind: ProgramKind, name: &ObjectName, ctx: &StatementContext) -> Result<ShowResult> {
-    let database = match &name.schema {
-        Some(database) => database.as_str(),
-        None => ctx.current_database()?,
-    };
+    let database = ctx.database_of(name)?;
     match kind {
         ProgramKind::Trigger => create_trigger(database, &name.name, ctx),
         ProgramKind::Event => create_event(database, &name.name, ctx),

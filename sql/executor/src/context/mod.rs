@@ -38,6 +38,7 @@ use rutile_catalog::statistics::{Statistics, TableStats};
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_catalog::vector_index::VectorIndex;
 use rutile_error::{Error, Result};
+use rutile_parser::ast::ObjectName;
 use rutile_planner::context::{
     BindContext, Environment, FastPath, PlanSettings, RowRules, StatisticsSource, TableRules,
 };
@@ -363,6 +364,15 @@ impl StatementContext {
     /// Returns `NoDatabase` (1046) if no database is selected.
     pub fn current_database(&self) -> Result<&str> {
         self.database.as_deref().ok_or(Error::NoDatabase)
+    }
+
+    /// Returns the database of a name: its qualifier or the current database.
+    ///
+    /// # Errors
+    ///
+    /// Returns `NoDatabase` (1046) if there is neither.
+    pub fn database_of<'a>(&'a self, name: &'a ObjectName) -> Result<&'a str> {
+        name.schema.as_deref().or(self.database.as_deref()).ok_or(Error::NoDatabase)
     }
 
     /// Checks whether the statement has been cancelled.

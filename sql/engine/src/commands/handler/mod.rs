@@ -172,7 +172,7 @@ pub(crate) async fn table_handler(
             if caller.objects()?.handlers.get(name).is_ok() {
                 return Err(Error::NonUniqTable { table: name.clone() });
             }
-            let database = table.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+            let database = ctx.database_of(table)?;
             // A missing table may be about to appear.
             match handler_table(caller, database, &table.name, &ctx) {
                 Ok(_) | Err(Error::NoSuchTable { .. }) => {}
