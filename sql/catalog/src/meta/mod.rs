@@ -684,3 +684,15 @@ pub async fn dropped_tables(snapshot: &Snapshot) -> Result<Vec<DroppedTable>> {
     let pairs = snapshot.scan(KeyRange::prefix(DROPPED_PREFIX), ScanOptions::default()).collect().await?;
     pairs.iter().map(|pair| decode(&pair.key, &pair.value)).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    #[test]
+    fn record_that_cannot_be_read_back_is_refused() {
+        let nested = |depth| (0..depth).fold(Value::Null, |inner, _| json!([inner]));
+        assert!(super::encode(&nested(100)).is_ok());
+        assert!(super::encode(&nested(200)).is_err());
+    }
+}

@@ -121,7 +121,7 @@ async fn accounts_cannot_make_the_server_slow_or_unreadable() -> Result<()> {
         ensure!(code(refused)? == 1227, "{costly}");
     }
     let nested = format!("ALTER USER u ATTRIBUTE '{{\"a\": {}{}}}'", "[".repeat(126), "]".repeat(126));
-    ensure!(code(root.query_drop(nested).await)? != 0);
+    ensure!(code(root.query_drop(nested).await)? == 3157);
     db.kill()?;
     db.spawn()?;
     log_in(&db).await?;

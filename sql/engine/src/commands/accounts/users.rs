@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use rutile_expr::context::WarningLevel;
+use rutile_expr::types::json::{self, JsonParseError};
 use rutile_expr::types::{Collation, Datum, FieldType};
 
 use super::AccountCommand;
@@ -448,6 +449,9 @@ fn apply_account_options(mut options: AccountOptions, statement: &CreateUser) ->
         attribute.insert("comment".to_owned(), comment.clone().into());
     }
     if let Some(text) = &statement.attribute {
+        if let Err(JsonParseError::TooDeep) = json::parse(text) {
+            return Err(Error::JsonTooDeep);
+        }
         let Ok(serde_json::Value::Object(new)) = serde_json::from_str(text) else {
             return Err(Error::InvalidUserAttributeJson);
         };
