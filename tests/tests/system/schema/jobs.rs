@@ -291,7 +291,7 @@ async fn job_continues_after_client_disconnects() -> Result<()> {
     let mut changer = db.connect("").await?;
     let change = tokio::spawn(async move { changer.query_drop("ALTER TABLE s.t ADD INDEX k (k)").await });
     let mut other = db.connect("").await?;
-    wait_until(&mut other, WAITING, 1).await?;
+    wait_for_running_job(&mut other).await?;
     change.abort();
     wait_until(&mut other, WAITING, 0).await?;
     conn.query_drop("COMMIT").await?;
