@@ -1,6 +1,7 @@
 //! LOCK TABLES, FLUSH TABLES WITH READ LOCK and LOCK INSTANCE FOR BACKUP, the restrictions on a session that
 //! holds these locks, and the metadata locks of statements that have no plan.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use super::Caller;
@@ -79,6 +80,7 @@ async fn lock_explicitly(
     let locked = ExplicitLocks {
         _lease: caller.frame.state.connection.leased_locks.add(catalog),
         set: caller.frame.locks.new_set(),
+        unnamed: Vec::new(),
     };
     // LOCK INSTANCE does not commit, so a schema change may be waiting for the session's transaction.
     let uses = || caller.txn.open.as_ref().and_then(OpenTransaction::definitions);
@@ -133,7 +135,11 @@ pub(crate) async fn lock_tables(
         let missing = || Error::NoSuchTable { db: database.to_lowercase(), table: table.to_lowercase() };
         schema.permanent(database, table).ok_or_else(missing)?;
     }
-    caller.txn.locked_tables = Some(locked);
+    let explicit: HashSet<_> =
+        named.iter().map(|(database, table, _)| LockKey::table(database, table)).collect();
+    let keys = requests(&schema).into_iter().flat_map(|batch| batch.requests).map(|request| request.key);
+    let unnamed = keys.filter(|key| key.table_name().is_some() && !explicit.contains(key)).collect();
+    caller.txn.locked_tables = Some(ExplicitLocks { unnamed, ..locked });
     Ok(())
 }
 

@@ -2,6 +2,7 @@
 //! the plan came from, because cached plans are shared between accounts and outlive changes of roles and locks.
 
 use rutile_auth::{AccountName, Privileges, SecurityContext};
+use rutile_catalog::metadata_lock::LockKey;
 use rutile_catalog::model::TableKind;
 use rutile_error::{Error, Result};
 use rutile_planner::plan::{Plan, PlanBody, RoutineUse, TableUse, needs_privileges};
@@ -43,26 +44,45 @@ pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<(
         {
             return Err(Error::TableUsedByInvoker { table: used.table.name.clone() });
         }
-        if (txn.locked_tables.is_some() || txn.inherits_table_locks)
-            && used.table.kind == TableKind::Base
-            && !used.table.id.is_temporary()
-        {
-            // LOCK TABLES takes a read lock on the tables that a trigger only queries, also with FOR UPDATE.
-            let is_write = used.writes || used.locks_exclusively && !txn.inherits_table_locks;
-            let checked = check_locked(&frame.locks, &used.db, &used.table.name, is_write);
-            if matches!(checked, Err(Error::TableNotLockedForWrite { .. })) {
-                // MySQL first reports the tables that the statement needs and that are not locked at all.
-                let schema = frame.instance().catalog.snapshot();
-                let (requests, _) =
-                    super::locks::requests(plan, &schema, frame.settings().foreign_key_checks);
-                for (database, table) in requests.iter().filter_map(|request| request.key.table_name()) {
-                    check_locked(&frame.locks, database, table, false)?;
-                }
-            }
-            checked?;
-        }
+    }
+    if txn.locked_tables.is_some() || txn.inherits_table_locks {
+        check_table_locks(plan, frame, txn)?;
     }
     Ok(())
+}
+
+/// Checks that the locks of LOCK TABLES cover the plan.
+fn check_table_locks(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<()> {
+    let shared = || {
+        plan.uses.iter().filter(|used| used.table.kind == TableKind::Base && !used.table.id.is_temporary())
+    };
+    let checked = shared().try_for_each(|used| {
+        // LOCK TABLES takes a read lock on the tables that a trigger only queries, also with FOR UPDATE.
+        let is_write = used.writes || used.locks_exclusively && !txn.inherits_table_locks;
+        check_locked(&frame.locks, &used.db, &used.table.name, is_write)
+    });
+    // MySQL first reports the tables that the statement needs and that are not locked at all.
+    let lacks_write_lock = matches!(checked, Err(Error::TableNotLockedForWrite { .. }));
+    let unnamed = txn.locked_tables.as_ref().map_or(&[][..], |locked| &locked.unnamed);
+    if !lacks_write_lock && (checked.is_err() || unnamed.is_empty()) {
+        return checked;
+    }
+    let schema = frame.instance().catalog.snapshot();
+    let (requests, named) = super::locks::requests(plan, &schema, frame.settings().foreign_key_checks);
+    if lacks_write_lock {
+        let mut tables = requests.iter().filter_map(|request| request.key.table_name());
+        tables.try_for_each(|(database, table)| check_locked(&frame.locks, database, table, false))?;
+    }
+    // A table that the statement both names and reaches must have been locked in both ways.
+    for used in shared().filter(|used| !used.writes && used.view.is_none()) {
+        let key = LockKey::table(&used.db, &used.table.name);
+        if requests[named..].iter().any(|request| request.key == key)
+            && (lacks_write_lock || unnamed.contains(&key))
+        {
+            return Err(Error::TableNotLocked { table: used.table.name.clone() });
+        }
+    }
+    checked
 }
 
 /// Checks every privilege that the plan needs, of the frame's account and of the definers of views.

@@ -1,13 +1,15 @@
 //! The metadata locks that a session holds beyond its transaction: those of LOCK TABLES, FLUSH TABLES WITH READ LOCK and
 //! LOCK INSTANCE FOR BACKUP.
 
-use rutile_catalog::metadata_lock::{LockMode, LockOwner, LockRequest, LockSet};
+use rutile_catalog::metadata_lock::{LockKey, LockMode, LockOwner, LockRequest, LockSet};
 use rutile_catalog::service::liveness::LeasedLock;
 use rutile_error::{Error, Result};
 
 /// The locks of one such statement. A session that loses them is disconnected.
 pub struct ExplicitLocks {
     pub(crate) set: LockSet,
+    /// The tables that LOCK TABLES has reached without naming them.
+    pub(crate) unnamed: Vec<LockKey>,
     pub(crate) _lease: LeasedLock,
 }
 
