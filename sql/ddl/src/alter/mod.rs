@@ -155,6 +155,11 @@ async fn run(
         return temporary::alter(temporary_table, actions, ctx).await;
     }
     let database = database_name(name, ctx)?;
+    if catalog.snapshot().table(&database, &name.name).is_none() {
+        // The table may be about to appear.
+        let request = LockRequest::table(&database, &name.name, LockMode::Shared);
+        locks::new_set(ctx)?.acquire(&[request], ctx.lock_wait()).await?;
+    }
     let table = base_table(&catalog.snapshot(), &database, &name.name, ctx)?;
     if matches!(actions, [AlterAction::TiFlashReplica]) {
         ctx.eval.note(&Error::not_supported("TiFlash replicas"));
