@@ -1,4 +1,4 @@
-//! What the session of a replica needs before it reads the binary log.
+//! The privilege check and the settings of a replica's binary log dump.
 
 use std::time::Duration;
 

@@ -105,7 +105,7 @@ impl TransactionState {
         }
     }
 
-    /// Returns whether the client is told that a transaction is open.
+    /// Returns whether a transaction is open and visible to the client.
     pub fn is_in_transaction(&self) -> bool {
         self.open.as_ref().is_some_and(OpenTransaction::is_visible)
     }

@@ -1,4 +1,4 @@
-//! What the planner reads: a statement's [`BindContext`], the session's settings, and the state of the server.
+//! The inputs of the planner: a statement's [`BindContext`], the session's settings, and the state of the server.
 
 mod fast_paths;
 

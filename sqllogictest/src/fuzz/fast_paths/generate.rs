@@ -71,7 +71,7 @@ const SEARCHES: [&str; 12] = [
 const CONTENTS: [&str; 4] =
     ["SELECT * FROM t", "SELECT * FROM child", "SELECT * FROM big", "SELECT SUM(k), COUNT(a) FROM big"];
 
-/// What must hold for the two responses to a statement.
+/// The comparison of the two responses to a statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Expectation {
     /// Both succeed, with the same rows and counts.

@@ -110,7 +110,7 @@ struct LateralJoin {
     outer: RecordBatch,
     /// The first outer row that is not finished.
     row: usize,
-    /// Its remaining inner rows, once it has had any.
+    /// The remaining inner rows of that row, after its first batch.
     inner: Option<RowStream>,
 }
 
