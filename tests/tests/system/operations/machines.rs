@@ -183,10 +183,11 @@ impl TlsCluster {
         shell.run("rutile cert ca; rutile cert node node 127.0.0.1; rutile cert admin admin; rutile cert client client")?;
         let store = "[gc]\npoll-interval = '500ms'\n[raft]\nstore-heartbeat-interval = '500ms'\nregion-heartbeat-interval = '1s'";
         std::fs::write(shell.path("kv.toml"), store)?;
-        let mut server = "gc-life-time = '8s'\n".to_owned();
-        if executable.is_none() {
-            server += &format!("backup-dir = '{}'", shell.path("backups"));
-        }
+        let server = match executable {
+            // The old release knows only this spelling, which the new one must accept after the upgrade.
+            Some(_) => "gc_life_time_seconds = 8".to_owned(),
+            None => format!("gc-life-time = '8s'\nbackup-dir = '{}'", shell.path("backups")),
+        };
         std::fs::write(shell.path("sql.toml"), server)?;
         let ports: Vec<[u16; 6]> = (0..count).map(|_| ports::free()).collect::<Result<_, _>>()?;
         let list = |each: &dyn Fn(usize) -> String| (0..count).map(each).collect::<Vec<_>>().join(",");
