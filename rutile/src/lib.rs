@@ -4,7 +4,6 @@
 #[macro_use]
 mod output;
 
-pub mod allocator;
 pub mod backup;
 pub mod cert;
 pub mod cli;

@@ -5,13 +5,12 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use rutile::allocator::CachingAllocator;
 use rutile::cli::{Cli, Command};
 use rutile::{backup, cert, ctl, doctor, error, memory, node, processes, recover, runtime};
 use rutile_base::exit;
 
 #[global_allocator]
-static ALLOCATOR: CachingAllocator = CachingAllocator;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Raises the soft limit on open files, which is often 1,024, to the hard limit. `rutile doctor` reports a low one.
 fn raise_open_files_limit() {
