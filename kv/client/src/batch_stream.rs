@@ -216,6 +216,5 @@ macro_rules! batched {
 
 batched! {
     Get, BatchGet, Scan, Prewrite, Commit, BatchRollback, PessimisticLock, PessimisticRollback, TxnHeartBeat,
-    CheckTxnStatus, CheckSecondaryLocks, ResolveLock, ScanLock, DeleteRange, Coprocessor, RawGet, RawBatchGet, RawPut,
-    RawBatchPut, RawDelete, RawBatchDelete, RawScan, RawDeleteRange, LockRead, UpdateLocks,
+    CheckTxnStatus, CheckSecondaryLocks, ResolveLock, ScanLock, Coprocessor, RawGet, RawPut, LockRead, UpdateLocks,
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_proto::coprocessor;
 use rutile_proto::ids::{ClusterId, LeaseId, StoreId, Timestamp};
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::{
@@ -19,7 +18,7 @@ use crate::liveness::Lease;
 use crate::pd_client::PdClient;
 use crate::raw::{RawClient, RawOptions};
 use crate::region_cache::Region;
-use crate::sender::{ClusterHandle, SendOutcome};
+use crate::sender::ClusterHandle;
 use crate::transport::{StoreRequest, StoreResponse, Transport};
 use crate::txn::{
     KeyRange, PreparedTransaction, PrivateKeys, Snapshot, Transaction, TxnCore, TxnOptions, gc,
@@ -268,25 +267,6 @@ impl Client {
             }
         }
         Ok(parts)
-    }
-
-    /// Sends one coprocessor request to a region. Returns `None` after a region error, in which case the
-    /// caller must locate the ranges again. The caller must also resolve any lock in the response; see
-    /// [`Snapshot`].
-    ///
-    /// # Errors
-    ///
-    /// Fails if the backoff budget is exhausted or the region error is not retryable.
-    pub async fn coprocessor(
-        &self,
-        region: &Arc<Region>,
-        request: coprocessor::Request,
-        backoff: &mut Backoff,
-    ) -> Result<Option<coprocessor::Response>> {
-        match self.core.cluster.send(region, request, |_| (), backoff).await? {
-            SendOutcome::Response(response) => Ok(Some(response)),
-            SendOutcome::Relocate => Ok(None),
-        }
     }
 
     /// Returns all values committed for a key since `since` that have not been garbage collected, newest

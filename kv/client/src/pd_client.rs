@@ -100,12 +100,6 @@ impl PdClient {
         Ok(call!(self, GetMembers, GetMembersRequest {}))
     }
 
-    /// Allocates a cluster-wide unique id.
-    #[allow(clippy::needless_update)]
-    pub async fn alloc_id(&self) -> Result<u64> {
-        Ok(call!(self, AllocId, AllocIdRequest {}).id)
-    }
-
     /// Returns the GC safe point, below which versions may have been collected.
     #[allow(clippy::needless_update)]
     pub async fn gc_safe_point(&self) -> Result<Timestamp> {

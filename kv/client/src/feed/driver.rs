@@ -93,9 +93,8 @@ impl Driver {
     ) -> Self {
         let shared = client.core.cluster.transport();
         let transport = shared.with_dedicated_connections().unwrap_or_else(|| Arc::clone(shared));
-        let dir = options.spill_dir.clone().unwrap_or_else(std::env::temp_dir);
         Self {
-            sorter: Arc::new(Mutex::new(Sorter::new(dir, options.memory_bytes_max))),
+            sorter: Arc::new(Mutex::new(Sorter::new(std::env::temp_dir(), options.memory_bytes_max))),
             client,
             transport,
             options,

@@ -1,7 +1,5 @@
 //! The options and events of a change feed.
 
-use std::path::PathBuf;
-
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
 
@@ -14,15 +12,14 @@ pub struct FeedOptions {
     pub old_values: bool,
     /// Whether to leave out the index entries of SQL tables.
     pub skip_index_entries: bool,
-    /// Directory for changes that exceed `memory_bytes_max`. The default is the system's temporary directory.
-    pub spill_dir: Option<PathBuf>,
-    /// Memory for changes that have been received but not yet returned.
+    /// Memory for changes that have been received but not yet returned. The rest go to the system's temporary
+    /// directory.
     pub memory_bytes_max: usize,
 }
 
 impl Default for FeedOptions {
     fn default() -> Self {
-        Self { old_values: false, skip_index_entries: false, spill_dir: None, memory_bytes_max: 64 << 20 }
+        Self { old_values: false, skip_index_entries: false, memory_bytes_max: 64 << 20 }
     }
 }
 
