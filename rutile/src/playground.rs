@@ -174,12 +174,6 @@ impl Playground {
         &self.addresses
     }
 
-    /// Returns the data directory.
-    #[must_use]
-    pub fn data_dir(&self) -> &Path {
-        &self.data_dir
-    }
-
     /// Returns the startup banner with connection instructions.
     #[must_use]
     pub fn banner(&self) -> String {

@@ -43,6 +43,7 @@ use super::blocking::run_blocking;
 use crate::engine::{Cf, IterOptions};
 use crate::mvcc::lock::{Lock, LockType};
 use crate::mvcc::reader::MvccReader;
+use crate::raftstore::region::leader_context;
 use crate::raftstore::{LockObserver, PeerStatus, RegionSnapshot, TrackedLock};
 use crate::txn::error::{Error, Result};
 use crate::txn::lock_manager::span::KeySpan;
@@ -469,7 +470,7 @@ impl Scheduler {
         if !self.raft().set_lock_observer(region.id(), Some(Arc::clone(tracker) as Arc<dyn LockObserver>)) {
             return;
         }
-        let ctx = self.local_context(region);
+        let ctx = leader_context(region, self.raft().store_id());
         let read = || -> Option<AHashMap<Box<[u8]>, TrackedLock>> {
             let snapshot = self.raft().local_snapshot(&ctx).ok()?;
             let mut cursor =
@@ -487,15 +488,6 @@ impl Scheduler {
         match read() {
             Some(locks) => tracker.finish_scan(locks),
             None => tracker.on_changes_missed(),
-        }
-    }
-
-    fn local_context(&self, region: &metapb::Region) -> Context {
-        Context {
-            region_id: region.id,
-            region_epoch: region.region_epoch,
-            peer: region.peers.iter().find(|p| p.store_id() == self.raft().store_id()).copied(),
-            ..Context::default()
         }
     }
 
@@ -537,7 +529,8 @@ impl Scheduler {
         let memory = self.memory_locks().view(&state.region, state.term);
         let is_old = |lock: &Lock| lock.start_ts <= max_ts;
         let in_memory = memory.locked_keys(&KeySpan::default(), false, 1, is_old);
-        let snapshot = self.raft().local_snapshot(&self.local_context(&state.region)).ok()?;
+        let snapshot =
+            self.raft().local_snapshot(&leader_context(&state.region, self.raft().store_id())).ok()?;
         let stored = MvccReader::new(snapshot).scan_locks(&[], &[], 1, is_old).ok()?;
         Some(in_memory.is_empty() && stored.is_empty() && memory.is_current())
     }

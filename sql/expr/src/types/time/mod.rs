@@ -108,9 +108,6 @@ pub fn date_from_day_number(number: i64) -> (u32, u32, u32) {
 impl Time {
     /// 0000-00-00 00:00:00.
     pub const ZERO: Time = Time(0);
-    /// 9999-12-31 23:59:59.999999.
-    pub const MAX: Time =
-        Time(((9999 * 13 + 12) << 5 | 31) << 41 | (23 << 12 | 59 << 6 | 59) << 24 | 999_999);
 
     /// A date at midnight.
     #[must_use]

@@ -3,9 +3,8 @@
 //! Only filters, projections and VALUES evaluate expressions one row at a time. Where another operator has such
 //! an expression, a projection below the operator computes it. The binder does this for join conditions.
 
-use crate::plan::exprs::{
-    append_columns, children, children_mut, column_expr, for_each_expr, for_each_expr_mut,
-};
+use crate::optimizer::nested_loop::first_unused_id;
+use crate::plan::exprs::{append_columns, children_mut, column_expr, for_each_expr, for_each_expr_mut};
 use crate::plan::logical::LogicalPlan;
 use crate::plan::schema::{ColumnId, OutputColumn, SchemaRef};
 
@@ -14,11 +13,6 @@ pub fn hoist_row_wise(mut plan: LogicalPlan) -> LogicalPlan {
     let mut next_id = first_unused_id(&plan);
     visit(&mut plan, &mut next_id);
     plan
-}
-
-fn first_unused_id(plan: &LogicalPlan) -> ColumnId {
-    let ids = plan.schema().ids().map(|id| id + 1);
-    ids.chain(children(plan).into_iter().map(first_unused_id)).max().unwrap_or(0)
 }
 
 fn visit(plan: &mut LogicalPlan, next_id: &mut ColumnId) {
