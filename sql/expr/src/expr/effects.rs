@@ -58,9 +58,7 @@ fn is_total(call: &Call) -> bool {
     match call.func.name {
         "=" | "<=>" | "<>" | "<" | "<=" | ">" | ">=" | "between" | "in" | "like" | "is_null" => true,
         "coalesce" | "ifnull" | "nullif" | "collate" | "lower" | "upper" | "length" | "char_length" => true,
-        "now" | "curdate" | "getvar" | "match" | "year" | "month" | "dayofmonth" | "date" | "coercible" => {
-            true
-        }
+        "now" | "curdate" | "getvar" | "match" | "year" | "month" | "dayofmonth" | "date" => true,
         "and" | "or" | "xor" | "not" | "is_true" | "is_false" => call.args.iter().all(is_truth),
         "case" | "if" => call.args.as_chunks::<2>().0.iter().all(|[condition, _]| is_truth(condition)),
         "cast" => call.args.iter().map(Expr::field_type).all(|from| match (from.family(), result.family()) {

@@ -22,8 +22,8 @@ const DEPTH_MAX: usize = 8000;
 /// A typed expression.
 #[derive(Clone, PartialEq)]
 pub enum Expr {
-    /// A column of the input, by position.
-    Column { index: usize, name: Arc<str>, field_type: FieldType },
+    /// A column of the input, by position. A computed column has the `coercibility` of its expression.
+    Column { index: usize, name: Arc<str>, field_type: FieldType, coercibility: Coercibility },
     /// A constant.
     Literal { value: Datum, field_type: FieldType },
     /// A parameter. Its value is taken from `EvalContext::params` and converted to `field_type`. It has the
@@ -41,6 +41,8 @@ pub struct Call {
     pub field_type: FieldType,
     /// The collation in which string arguments are compared.
     pub collation: Collation,
+    /// For a call of a subquery, the coercibility of the expression that it selects.
+    pub(crate) selected: Coercibility,
     footprint: Footprint,
 }
 
@@ -235,10 +237,10 @@ impl Coercibility {
 }
 
 impl Expr {
-    /// Creates a column reference by position.
+    /// Creates a column reference by position, with the coercibility of a table column.
     #[must_use]
     pub fn column(index: usize, name: &str, field_type: FieldType) -> Expr {
-        Expr::Column { index, name: name.into(), field_type }
+        Expr::Column { index, name: name.into(), field_type, coercibility: Coercibility::Implicit }
     }
 
     /// Creates a call from arguments that have already been converted.
@@ -250,7 +252,14 @@ impl Expr {
         collation: Collation,
     ) -> Expr {
         let footprint = Footprint::new(&args);
-        Expr::Call(Box::new(Call { func, args, field_type, collation, footprint }))
+        Expr::Call(Box::new(Call {
+            func,
+            args,
+            field_type,
+            collation,
+            selected: Coercibility::Implicit,
+            footprint,
+        }))
     }
 
     /// A constant of a known type.
@@ -422,7 +431,9 @@ impl Expr {
     #[must_use]
     pub fn map_columns(self, map: &dyn Fn(usize) -> usize) -> Expr {
         self.transform(&mut |expr| match expr {
-            Expr::Column { index, name, field_type } => Expr::Column { index: map(index), name, field_type },
+            Expr::Column { index, name, field_type, coercibility } => {
+                Expr::Column { index: map(index), name, field_type, coercibility }
+            }
             other => other,
         })
     }

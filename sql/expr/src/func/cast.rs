@@ -35,6 +35,8 @@ pub static COMPLETE_DATE: ScalarFunction = ScalarFunction::strict("whole_date", 
 /// Converts a string column that is compared with a date. An invalid value becomes the zero date, whereas an
 /// invalid constant or parameter matches nothing.
 pub static STORED_TEXT_TIME: ScalarFunction = ScalarFunction::strict("stored_text_time", stored_text_time);
+/// Gives a string the call's character set, and fails if that lacks one of its characters.
+pub static COERCE: ScalarFunction = ScalarFunction::strict("coerce", coerce);
 /// COLLATE: changes the collation of a string.
 pub static COLLATE: ScalarFunction = ScalarFunction::strict("collate", cast).vectorized(cast_vector);
 
@@ -74,12 +76,11 @@ pub static ENTRIES: &[FunctionEntry] = &[
     ),
     FunctionEntry::fixed(ScalarFunction::with_nulls("charset", charset), 1, 1, &[Arg::Any], ret::text),
     FunctionEntry::fixed(ScalarFunction::with_nulls("collation", collation), 1, 1, &[Arg::Any], ret::text),
-    FunctionEntry::fixed(
-        ScalarFunction::with_nulls("coercibility", coercibility),
+    FunctionEntry::custom(
+        ScalarFunction::with_nulls("coercibility", |_, args| Ok(args[1].clone())),
         1,
         1,
-        &[Arg::Any],
-        ret::int,
+        resolve_coercibility,
     ),
 ];
 
@@ -250,6 +251,12 @@ fn collation_of(scope: &CallContext<'_>) -> Collation {
     }
 }
 
+fn coerce(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    let (from, to) = (scope.arg_type(0).collation.charset(), scope.return_type().collation.charset());
+    super::coercion::check_encodable(args[0].as_str().unwrap_or_default(), from, to)?;
+    Ok(args[0].clone())
+}
+
 fn charset(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::from(collation_of(scope).charset().name()))
 }
@@ -258,6 +265,8 @@ fn collation(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::from(collation_of(scope).name()))
 }
 
-fn coercibility(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
-    Ok(Datum::Int(super::coercion::derivation(&scope.call.args[0]).coercibility as i64))
+/// Appends the result as a second argument, because the optimizer may replace the first one.
+fn resolve_coercibility(_: &EvalContext, entry: &'static FunctionEntry, mut args: Vec<Expr>) -> Result<Expr> {
+    args.push(Expr::int(super::coercion::derivation(&args[0]).coercibility as i64));
+    Ok(entry.call(args, FieldType::bigint(), Collation::Binary))
 }

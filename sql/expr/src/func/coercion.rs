@@ -24,6 +24,10 @@ pub struct Derivation {
 const NUMERIC: Derivation =
     Derivation { collation: Collation::Latin1SwedishCi, coercibility: Coercibility::Numeric, ascii: true };
 
+/// Derivation of NULL.
+const NULL: Derivation =
+    Derivation { collation: Collation::Binary, coercibility: Coercibility::Ignorable, ascii: true };
+
 /// Functions whose result derives its collation from their string arguments.
 const INHERITS_COLLATION: &[&str] = &[
     "case",
@@ -67,8 +71,11 @@ pub fn derivation(expr: &Expr) -> Derivation {
     let collation = field_type.collation;
     let with = |coercibility, ascii| Derivation { collation, coercibility, ascii };
     match expr {
-        Expr::Literal { value: Datum::Null, .. } => {
-            Derivation { collation: Collation::Binary, coercibility: Coercibility::Ignorable, ascii: true }
+        Expr::Literal { value: Datum::Null, .. } => NULL,
+        Expr::Column { .. } | Expr::Param { coercibility: Coercibility::Ignorable, .. }
+            if field_type.family() == Family::Null =>
+        {
+            NULL
         }
         // An implicit cast does not affect the derivation.
         Expr::Call(call) if call.func.name == "cast" => derivation(&call.args[0]),
@@ -79,23 +86,33 @@ pub fn derivation(expr: &Expr) -> Derivation {
         },
         _ if field_type.tp == MysqlType::Bit => with(Coercibility::Implicit, false),
         _ if !field_type.has_charset() => NUMERIC,
-        Expr::Column { .. } => with(Coercibility::Implicit, collation.charset() == Charset::Ascii),
         Expr::Literal { value, .. } => {
             with(Coercibility::Coercible, value.as_bytes().is_some_and(<[u8]>::is_ascii))
         }
-        Expr::Param { coercibility, .. } => with(*coercibility, collation.charset() == Charset::Ascii),
+        Expr::Column { coercibility, .. } | Expr::Param { coercibility, .. } => {
+            with(*coercibility, collation.charset() == Charset::Ascii)
+        }
         Expr::Call(call) => match call.func.name {
             "collate" => with(Coercibility::Explicit, derivation(&call.args[0]).ascii),
             "user" | "current_user" | "version" | "database" | "current_role" | "system_value" => {
                 with(Coercibility::SysConst, false)
             }
             "getvar" | "getvar_now" | "setvar" | "convert" => with(Coercibility::Implicit, false),
-            "subquery" | "volatile_subquery" | "stored_function" | "inlined_function" | "saved_operand" => {
-                with(Coercibility::Implicit, false)
-            }
+            "subquery" | "volatile_subquery" => with(call.selected, false),
+            "stored_function" | "inlined_function" | "saved_operand" => with(Coercibility::Implicit, false),
             name if INHERITS_COLLATION.contains(&name) => derive_from_args(call),
             _ => with(Coercibility::Coercible, call.args.iter().all(|arg| derivation(arg).ascii)),
         },
+    }
+}
+
+/// Returns the coercibility of a string that is computed from `sources`, or is one of them.
+#[must_use]
+pub fn common_coercibility<'e>(sources: impl IntoIterator<Item = &'e Expr>) -> Coercibility {
+    let merged = sources.into_iter().map(derivation).reduce(|a, b| merge(a, b).unwrap_or(a));
+    match merged.unwrap_or(NUMERIC).coercibility {
+        Coercibility::Numeric => Coercibility::Coercible,
+        other => other,
     }
 }
 
@@ -179,7 +196,8 @@ fn merge_all(ctx: &EvalContext, args: &[&Expr], operation: &str, for_comparison:
         coercibility: Coercibility::Coercible,
         ascii: true,
     };
-    let derivations: Vec<Derivation> = args.iter().map(|arg| derivation(arg)).collect();
+    let mut derivations: Vec<Derivation> = args.iter().map(|arg| derivation(arg)).collect();
+    adapt_params(args, &mut derivations);
     let Some((first, rest)) = derivations.split_first() else { return Ok(connection) };
     let mut merged = *first;
     // After a conflict of character sets, or of collations in a comparison, only a later explicit COLLATE can
@@ -208,6 +226,22 @@ fn merge_all(ctx: &EvalContext, args: &[&Expr], operation: &str, for_comparison:
         check_convertible(arg, arg_derivation, merged.collation)?;
     }
     Ok(merged)
+}
+
+/// Gives coercible parameters the collation of another coercible operand, such as a view's literal, because MySQL
+/// derives the type of a `?` from the other operands.
+fn adapt_params(args: &[&Expr], derivations: &mut [Derivation]) {
+    let is_param = |i: usize| matches!(args[i], Expr::Param { .. });
+    let is_coercible = |derived: &Derivation| derived.coercibility == Coercibility::Coercible;
+    let Some(other) = (0..args.len()).find(|i| !is_param(*i) && is_coercible(&derivations[*i])) else {
+        return;
+    };
+    let collation = derivations[other].collation;
+    for (i, derived) in derivations.iter_mut().enumerate() {
+        if is_param(i) && is_coercible(derived) && derived.collation.charset() == collation.charset() {
+            derived.collation = collation;
+        }
+    }
 }
 
 /// Like [`aggregate`], but for comparisons, which require a common collation and not only a common character
@@ -242,8 +276,12 @@ pub fn aggregate_to_match(ctx: &EvalContext, args: &[&Expr], operation: &str) ->
 /// Returns error 3854 if a string literal cannot be represented in the target character set.
 fn check_convertible(arg: &Expr, source: &Derivation, to: Collation) -> Result<()> {
     let Expr::Literal { value: Datum::String(text), .. } = arg else { return Ok(()) };
-    let (from, to) = (source.collation.charset(), to.charset());
-    if source.ascii || from == to || text.chars().all(|c| to.can_encode(c)) {
+    if source.ascii { Ok(()) } else { check_encodable(text, source.collation.charset(), to.charset()) }
+}
+
+/// Returns error 3854 if `text` has a character that the character set `to` lacks.
+pub(super) fn check_encodable(text: &str, from: Charset, to: Charset) -> Result<()> {
+    if from == to || text.chars().all(|c| to.can_encode(c)) {
         return Ok(());
     }
     let value = printable(&from.encode(text));

@@ -5,7 +5,7 @@
 //! [`Evaluation`](crate::expr::resumable::Evaluation), which suspends when it reaches one.
 
 use crate::error::{Error, Result};
-use crate::expr::{Call, CallContext, Expr, ScalarFunction, Volatility};
+use crate::expr::{Call, CallContext, Coercibility, Expr, ScalarFunction, Volatility};
 use crate::types::{Datum, FieldType};
 
 static SUBQUERY: ScalarFunction =
@@ -14,7 +14,6 @@ static VOLATILE_SUBQUERY: ScalarFunction =
     ScalarFunction::with_nulls("volatile_subquery", scalar).volatility(Volatility::Volatile);
 static STORED_FUNCTION: ScalarFunction =
     ScalarFunction::with_nulls("stored_function", scalar).volatility(Volatility::Volatile);
-static COERCIBLE: ScalarFunction = ScalarFunction::strict("coercible", |_, args| Ok(args[0].clone()));
 
 fn scalar(_: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Err(Error::internal("a subquery cannot be evaluated here"))
@@ -23,19 +22,21 @@ fn scalar(_: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
 /// Builds a call of the subquery in `slot`. The result of a `volatile` subquery may differ between calls with
 /// the same outer values.
 #[must_use]
-pub fn call(slot: usize, outer_values: Vec<Expr>, field_type: FieldType, volatile: bool) -> Expr {
+pub fn call(
+    slot: usize,
+    outer_values: Vec<Expr>,
+    field_type: FieldType,
+    selected: Coercibility,
+    volatile: bool,
+) -> Expr {
     let func = if volatile { &VOLATILE_SUBQUERY } else { &SUBQUERY };
     let args = std::iter::once(Expr::int(slot as i64)).chain(outer_values).collect();
     let collation = field_type.collation;
-    Expr::call(func, args, field_type, collation)
-}
-
-/// Gives the string that a subquery returns the coercibility of a literal.
-#[must_use]
-pub fn coercible(value: Expr) -> Expr {
-    let field_type = value.field_type().clone();
-    let collation = field_type.collation;
-    Expr::call(&COERCIBLE, vec![value], field_type, collation)
+    let mut value = Expr::call(func, args, field_type, collation);
+    if let Expr::Call(call) = &mut value {
+        call.selected = selected;
+    }
+    value
 }
 
 /// Builds a call of the stored function in `slot`. It is evaluated like a volatile subquery.

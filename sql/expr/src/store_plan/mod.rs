@@ -98,10 +98,9 @@ impl StorePlan {
 }
 
 /// Functions that belong to subqueries or read session state, which only the SQL server has.
-const SESSION_FUNCTIONS: [&str; 16] = [
+const SESSION_FUNCTIONS: [&str; 15] = [
     "aes_decrypt",
     "aes_encrypt",
-    "coercible",
     "database",
     "user",
     "current_user",

@@ -1,7 +1,5 @@
 //! Protobuf serialization of expressions, types, values and evaluation contexts.
 
-use std::sync::Arc;
-
 use ethnum::I256;
 use rutile_proto::copr;
 use rutile_proto::copr::datum::Value as WireValue;
@@ -168,7 +166,7 @@ pub fn encode_expr(expr: &Expr) -> copr::Expr {
 fn push_postfix(expr: &Expr, nodes: &mut Vec<copr::Node>) {
     expr.args().iter().for_each(|arg| push_postfix(arg, nodes));
     let node = match expr {
-        Expr::Column { index, name, field_type } => Node::Column(copr::Column {
+        Expr::Column { index, name, field_type, .. } => Node::Column(copr::Column {
             index: *index as u32,
             name: name.to_string(),
             r#type: Some(encode_type(field_type)),
@@ -236,7 +234,7 @@ fn decode_leaf(leaf: Node, input: &[FieldType]) -> Result<Expr> {
             if input_type.arrow() != field_type.arrow() {
                 return Err(malformed(format!("column {index} has a mismatched type")));
             }
-            Ok(Expr::Column { index, name: Arc::from(column.name), field_type })
+            Ok(Expr::column(index, &column.name, field_type))
         }
         Node::Literal(literal) => {
             let (value, field_type) = (decode_datum(literal.value)?, decode_type(literal.r#type)?);

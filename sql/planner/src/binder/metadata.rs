@@ -24,11 +24,11 @@ impl Binder<'_> {
     /// a temporary table.
     pub(super) fn described_item(
         &mut self,
-        mut column: OutputColumn,
+        column: OutputColumn,
         expr: &Expr,
         buffered: bool,
     ) -> OutputColumn {
-        self.record_coercibility(column.id, expr);
+        let mut column = column.derived_from([expr]);
         let is_table_column =
             matches!(expr, Expr::Column { index, .. } if !self.metadata.is_computed(*index));
         if is_table_column && !column.org_name.is_empty() {

@@ -23,7 +23,6 @@ mod scope;
 mod types;
 mod uses;
 mod view;
-mod view_coercibility;
 
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
@@ -284,8 +283,6 @@ pub(crate) struct Binder<'a> {
     views: Vec<TableId>,
     /// A view that is being redefined; names do not resolve to it.
     redefined_view: Option<TableId>,
-    /// The definitions of view columns that do not have the coercibility of a table column.
-    view_strings: HashMap<ColumnId, view_coercibility::ViewString>,
     /// The collation of literals in a view's query.
     literal_collation: Option<Collation>,
     /// Records name resolution results, if the caller requested them.
@@ -355,7 +352,6 @@ impl<'a> Binder<'a> {
             cte_heights: Vec::new(),
             views: Vec::new(),
             redefined_view: None,
-            view_strings: HashMap::new(),
             literal_collation: None,
             resolved_names: None,
             view_targets: view::ViewTargets::default(),

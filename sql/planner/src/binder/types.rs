@@ -34,7 +34,8 @@ impl Binder<'_> {
         let call =
             agg::AggregateCall { name: name.to_owned(), args: args.clone(), ..agg::AggregateCall::default() };
         let ty = self.aggregate_type(call)?;
-        Ok(BoundAggregateCall::new(name, args, self.output("", ty)))
+        let output = self.output("", ty).derived_from(&args);
+        Ok(BoundAggregateCall::new(name, args, output))
     }
 
     /// The type of `CAST(… AS type)`.

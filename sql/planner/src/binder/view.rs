@@ -217,6 +217,12 @@ impl Binder<'_> {
             db: db.to_owned(),
             org_table: table.name.clone(),
             org_name: info.name.clone(),
+            // A built-in view stands for a table.
+            coercibility: if table.id.0 < 0 {
+                rutile_expr::Coercibility::Implicit
+            } else {
+                column.coercibility
+            },
             ..column
         });
         let mut scope = Scope::default();

@@ -6,8 +6,8 @@
 
 use std::fmt::Write;
 
-use rutile_expr::Expr;
 use rutile_expr::types::FieldType;
+use rutile_expr::{Coercibility, Expr};
 use serde_json::{Map, Value, json};
 
 use super::dml::InsertSource;
@@ -166,7 +166,12 @@ fn format_estimate(number: f64) -> String {
 /// Returns a placeholder expression that prints as `text`, for syntax that the expression library prints
 /// differently.
 fn verbatim(field_type: &FieldType, text: String) -> Expr {
-    Expr::Column { index: 0, name: text.into(), field_type: field_type.clone() }
+    Expr::Column {
+        index: 0,
+        name: text.into(),
+        field_type: field_type.clone(),
+        coercibility: Coercibility::Implicit,
+    }
 }
 
 struct TreeBuilder<'p> {
@@ -184,13 +189,13 @@ impl TreeBuilder<'_> {
     fn sql(&self, expr: &Expr, columns: &[&OutputColumn]) -> String {
         let slots: Vec<usize> = self.plan.written_subqueries().map(|subquery| subquery.slot).collect();
         let named = expr.clone().transform(&mut |part| match part {
-            Expr::Column { index, name, field_type } => {
+            Expr::Column { index, name, field_type, coercibility } => {
                 let name = match columns.get(index) {
                     Some(column) if !column.table.is_empty() => format!("{}.{}", column.table, column.name),
                     Some(column) if name.is_empty() => column.name.clone(),
                     _ => name.to_string(),
                 };
-                Expr::Column { index, name: name.into(), field_type }
+                Expr::Column { index, name: name.into(), field_type, coercibility }
             }
             Expr::Call(call) => match (call.func.name, &call.args[..]) {
                 ("in", [value, list @ ..]) => {
@@ -203,13 +208,17 @@ impl TreeBuilder<'_> {
                     None => Expr::Call(call),
                 },
             },
-            Expr::Param { index, field_type, coercibility } => match slots
-                .iter()
-                .position(|slot| *slot == index)
-            {
-                Some(i) => Expr::Column { index, name: format!("(select #{})", i + 2).into(), field_type },
-                None => Expr::Param { index, field_type, coercibility },
-            },
+            Expr::Param { index, field_type, coercibility } => {
+                match slots.iter().position(|slot| *slot == index) {
+                    Some(i) => Expr::Column {
+                        index,
+                        name: format!("(select #{})", i + 2).into(),
+                        field_type,
+                        coercibility,
+                    },
+                    None => Expr::Param { index, field_type, coercibility },
+                }
+            }
             other => other,
         });
         named.to_string()

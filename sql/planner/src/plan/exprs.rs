@@ -35,7 +35,12 @@ pub fn column_id(expr: &Expr) -> Option<ColumnId> {
 
 /// Returns an expression that references `column`.
 pub fn column_expr(column: &OutputColumn) -> Expr {
-    Expr::column(column.id, &column.name, column.ty.clone())
+    Expr::Column {
+        index: column.id,
+        name: column.name.as_str().into(),
+        field_type: column.ty.clone(),
+        coercibility: column.coercibility,
+    }
 }
 
 /// Adds a filter on top of `plan`, unless `predicates` is empty.
@@ -208,10 +213,12 @@ pub fn bind_outer(plan: &mut LogicalPlan, slots: &[(ColumnId, usize)]) {
     for_all_exprs_mut(plan, &mut |expr| {
         let original = std::mem::replace(expr, Expr::null());
         *expr = original.transform(&mut |part| match part {
-            Expr::Column { index, name, field_type } => match slots.iter().find(|(id, _)| *id == index) {
-                Some((_, slot)) => Expr::variable(*slot, field_type),
-                None => Expr::Column { index, name, field_type },
-            },
+            Expr::Column { index, name, field_type, coercibility } => {
+                match slots.iter().find(|(id, _)| *id == index) {
+                    Some((_, slot)) => Expr::Param { index: *slot, field_type, coercibility },
+                    None => Expr::Column { index, name, field_type, coercibility },
+                }
+            }
             other => other,
         });
     });

@@ -4,9 +4,11 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use rutile_base::checkpoint::Charge;
+use rutile_expr::func::coercion::common_coercibility;
 use rutile_expr::result_metadata::{Metadata, Origin};
 use rutile_expr::types::FieldType;
 use rutile_expr::types::field_type::Family;
+use rutile_expr::{Coercibility, Expr};
 
 /// Identifies a column within one statement. In a logical plan, `Expr::Column` holds this id regardless of
 /// which node computes the column. Physical planning replaces it by the position in the input batch.
@@ -25,6 +27,8 @@ pub struct OutputColumn {
     pub org_table: String,
     pub org_name: String,
     pub ty: FieldType,
+    /// The collation coercibility of a string column.
+    pub coercibility: Coercibility,
     pub key: KeyFlags,
     /// The description of a computed result column, where `ty` is only the type it is evaluated in.
     pub metadata: Option<Arc<Metadata>>,
@@ -73,9 +77,18 @@ impl OutputColumn {
             org_table: String::new(),
             org_name: String::new(),
             ty,
+            coercibility: Coercibility::Implicit,
             key: KeyFlags::default(),
             metadata: None,
         }
+    }
+
+    /// Gives a string column the coercibility of the expressions that its values come from.
+    pub fn derived_from<'e>(mut self, sources: impl IntoIterator<Item = &'e Expr>) -> Self {
+        if self.ty.has_charset() {
+            self.coercibility = common_coercibility(sources);
+        }
+        self
     }
 
     /// Returns the column's result metadata.

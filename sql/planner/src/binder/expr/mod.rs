@@ -231,7 +231,7 @@ impl Binder<'_> {
             "and" | "or" | "xor" | "not" | "is_true" | "is_false" => {
                 args.into_iter().map(|arg| self.truth_value(arg)).collect::<Result<_>>()?
             }
-            _ => self.with_view_coercibility(name, args)?,
+            _ => args,
         };
         registry::resolve(self.ctx.eval, name, args)
     }
@@ -523,7 +523,6 @@ impl Binder<'_> {
         }
         self.properties.add(registry::side_effect(&name));
         self.param_deriver.call(&name, &args);
-        let args = self.with_view_coercibility(&name, args)?;
         match registry::resolve(self.ctx.eval, &name, args) {
             Err(Error::DoesNotExist { .. }) => {
                 let db = self.ctx.database.unwrap_or_default();

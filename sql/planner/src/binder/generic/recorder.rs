@@ -166,17 +166,13 @@ impl Binder<'_> {
         let resolved = self.with_indexed_distance(expr, &operands, names);
         let expr = resolved.as_ref().unwrap_or(expr);
         let template = site_template(expr, self.recorder.as_ref().map(|recorder| recorder.text));
-        // Later executions bind a site without the views, and so without the coercibility of their columns.
-        let needs_views = operands.iter().any(|operand| self.view_string(operand).is_some());
         let site = Site { keeps_length: is_generalized, ..Site::new(template, operands, None) };
-        let recorded = if needs_views { Err(Box::new(site)) } else { self.record_site(site) };
-        match recorded {
+        match self.record_site(site) {
             Ok(bound) => Ok(Some(self.first_equal_distance(&bound).unwrap_or(bound))),
             // Binding an operand has effects, such as adding its subqueries, so it must not be bound twice.
             Err(site) => {
                 let mut binder = Binder::new(self.ctx, 0);
                 binder.site_operands = &site.operands;
-                binder.view_strings.clone_from(&self.view_strings);
                 let bound = binder.bind_expr(&site_template(expr, None), names)?;
                 positions(&site.template).into_iter().for_each(|position| self.pin(Some(position)));
                 Ok(Some(bound))

@@ -135,7 +135,7 @@ impl Binder<'_> {
             order_by: order_by.iter().map(|key| (key.expr.clone(), key.desc)).collect(),
             separator: separator.clone(),
         })?;
-        let output = self.output("", ty);
+        let output = self.output("", ty).derived_from(&args);
         self.describe_aggregate(&output, &name, &args);
         Ok(BoundAggregateCall { name, args, distinct, order_by, separator, output })
     }

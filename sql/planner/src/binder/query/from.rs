@@ -4,8 +4,8 @@ use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rutile_expr::Expr;
 use rutile_expr::expr::resumable::is_conditional;
+use rutile_expr::{Coercibility, Expr};
 
 use super::locking::LockableTable;
 use crate::binder::generic::TableLookup;
@@ -359,6 +359,7 @@ impl Binder<'_> {
             org_table: table.name.clone(),
             org_name: column.name.clone(),
             ty: column.ty.clone(),
+            coercibility: Coercibility::Implicit,
             key: key_flags(table, offset),
             metadata: None,
         }

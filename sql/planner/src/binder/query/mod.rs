@@ -17,7 +17,7 @@ use std::rc::Rc;
 
 use rutile_expr::Expr;
 use rutile_expr::result_metadata::Metadata;
-use rutile_expr::types::{Datum, FieldType};
+use rutile_expr::types::FieldType;
 
 use self::aggregate::TableKeys;
 use self::recursion::RecursionState;
@@ -230,8 +230,12 @@ impl Binder<'_> {
     ) -> Result<LogicalPlan> {
         let left = self.bind_set_expr(left, outer)?;
         let right = self.bind_set_expr(right, outer)?;
-        let (left, right, _) = self.unify_sides(left, right)?;
-        let columns = left.schema().clone();
+        let (left, right, unified) = self.unify_sides(left, right)?;
+        let sides = || left.schema().columns.iter().zip(&unified);
+        let keeps_coercibility = sides().all(|(own, common)| own.coercibility == common.coercibility);
+        let columns =
+            sides().map(|(own, common)| OutputColumn { coercibility: common.coercibility, ..own.clone() });
+        let columns = Schema::new(columns.collect());
         let (left, right) = match all {
             true => (self.number_duplicates(left)?, self.number_duplicates(right)?),
             false => (LogicalPlan::Distinct { input: Box::new(left) }, right),
@@ -243,7 +247,7 @@ impl Binder<'_> {
         let schema = left.schema().clone();
         let (left, right) = (Box::new(left), Box::new(right));
         let joined = LogicalPlan::Join(LogicalJoin { kind, left, right, filter, schema, straight: false });
-        if !all {
+        if !all && keeps_coercibility {
             return Ok(joined);
         }
         let exprs = columns.columns.iter().map(column_expr).collect();
@@ -297,13 +301,14 @@ impl Binder<'_> {
         }
         let mut columns = Vec::with_capacity(left.schema().len());
         for position in 0..left.schema().len() {
-            let ty = self.unify(&[&column_source(&left, position), &column_source(&right, position)])?;
+            let sources = [&left, &right].map(|side| column_source(side, position));
+            let ty = self.unify(&sources.each_ref())?;
             let sides = [&left.schema().columns[position], &right.schema().columns[position]];
             let not_null = sides.iter().all(|side| side.ty.not_null);
             let ty = FieldType { not_null, boolean: false, ..ty };
             let metadata =
                 Metadata::set_operation(sides.map(|side| self.metadata.describe(&column_expr(side))), &ty);
-            let column = self.output(&sides[0].name, ty);
+            let column = self.output(&sides[0].name, ty).derived_from(&sources);
             columns.push(self.described(column, metadata));
         }
         Ok((self.cast_to(left, &columns)?, self.cast_to(right, &columns)?, columns))
@@ -323,7 +328,8 @@ impl Binder<'_> {
         let (mut exprs, mut outputs) = (Vec::new(), Vec::new());
         for (actual, expected) in schema.columns.iter().zip(columns) {
             let cast = self.cast(column_expr(actual), &expected.ty)?;
-            let output = self.output(&expected.name, expected.ty.clone());
+            let output =
+                self.output(&expected.name, expected.ty.clone()).derived_from([&column_expr(expected)]);
             outputs.push(self.described(output, expected.describe()));
             exprs.push(cast);
         }
@@ -356,7 +362,8 @@ impl Binder<'_> {
             };
             let metadata =
                 self.metadata.describe_choice(&bound.iter().map(|row| &row[i]).collect::<Vec<_>>(), &ty);
-            let column = self.output(&format!("column_{i}"), ty);
+            let column =
+                self.output(&format!("column_{i}"), ty).derived_from(bound.iter().map(|row| &row[i]));
             columns.push(self.described(column, metadata));
         }
         for row in &mut bound {
@@ -469,14 +476,6 @@ fn column_source(plan: &LogicalPlan, position: usize) -> Expr {
         LogicalPlan::Distinct { input }
         | LogicalPlan::Sort { input, .. }
         | LogicalPlan::Limit { input, .. } => column_source(input, position),
-        LogicalPlan::Union { inputs, schema } => {
-            let mut sources = inputs.iter().map(|input| column_source(input, position));
-            let constant = sources.all(|expr| expr.is_constant());
-            let column = &schema.columns[position];
-            // A NULL literal would not carry the character set.
-            let placeholder = if column.ty.has_charset() { Datum::String("".into()) } else { Datum::Null };
-            if constant { Expr::literal(placeholder, column.ty.clone()) } else { column_expr(column) }
-        }
         other => column_expr(&other.schema().columns[position]),
     }
 }

@@ -139,7 +139,7 @@ impl Binder<'_> {
             if ty.is_string() && !metadata.ty.is_blob() {
                 ty.flen = metadata.ty.flen;
             }
-            let output = self.output(name, ty);
+            let output = self.output(name, ty).derived_from([&column_expr(column)]);
             self.described(output, metadata.materialized())
         });
         Schema::new(columns.collect())

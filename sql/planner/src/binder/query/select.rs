@@ -531,8 +531,8 @@ impl Binder<'_> {
         let mut outputs = Vec::with_capacity(group.len());
         for expr in &group {
             outputs.push(match expr {
-                Expr::Column { index, name, field_type } if plan.schema().contains(*index) => {
-                    OutputColumn::computed(*index, &**name, field_type.clone())
+                Expr::Column { index, name, field_type, .. } if plan.schema().contains(*index) => {
+                    OutputColumn::computed(*index, &**name, field_type.clone()).derived_from([expr])
                 }
                 expr => {
                     let output = self.output("", expr.field_type().clone());

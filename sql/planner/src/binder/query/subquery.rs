@@ -6,11 +6,8 @@
 //! `IN` is rewritten to EXISTS. Where NULL must be distinguished from FALSE, `x op ANY (…)` is evaluated with
 //! MIN and MAX or by counting comparison results, which preserves three-valued logic.
 
-use rutile_expr::func::coercion::{Derivation, derivation};
-use rutile_expr::func::subquery::coercible;
-use rutile_expr::{Coercibility, Expr, registry};
+use rutile_expr::Expr;
 
-use super::column_source;
 use crate::binder::{Binder, ExprScope, ScanPurpose};
 use crate::plan::exprs::{
     column_expr, count_nodes, free_columns, is_volatile, locks_rows, varies, with_filter,
@@ -49,17 +46,9 @@ impl Binder<'_> {
             return Err(Error::OperandColumns { columns: 1 });
         }
         let metadata = self.metadata.describe(&column_expr(&plan.schema().columns[0])).into_operand();
-        let selected = derivation(&column_source(&plan, 0)).coercibility;
         let value = self.subquery_value(plan, SubqueryKind::Scalar, names);
         self.metadata.record(&value, metadata);
-        // The value has the coercibility of the selected expression. Only a parameter carries that itself.
-        let Derivation { collation, coercibility, .. } = derivation(&value);
-        match (coercibility, selected) {
-            _ if !value.field_type().has_charset() => Ok(value),
-            (Coercibility::Implicit, Coercibility::Coercible) => Ok(coercible(value)),
-            (Coercibility::Implicit, Coercibility::Explicit) => registry::collate(value, collation),
-            _ => Ok(value),
-        }
+        Ok(value)
     }
 
     /// `(SELECT a, b …)` as a row: one value per column.

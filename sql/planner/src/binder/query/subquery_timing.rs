@@ -14,7 +14,6 @@ use rutile_expr::func::subquery;
 use rutile_expr::types::FieldType;
 use rutile_expr::{Coercibility, Expr};
 
-use super::column_source;
 use super::subquery::PendingApply;
 use crate::binder::scope::Clause;
 use crate::binder::{Binder, ExprScope};
@@ -52,7 +51,7 @@ impl Binder<'_> {
             SubqueryKind::Exists => (FieldType::boolean().with_not_null(true), Coercibility::Numeric),
             SubqueryKind::Scalar => (
                 plan.schema().columns[0].ty.clone().with_not_null(false),
-                derivation(&column_source(&plan, 0)).coercibility,
+                derivation(&column_expr(&plan.schema().columns[0])).coercibility,
             ),
         };
         let outer_columns = free_columns(&plan);
@@ -71,7 +70,10 @@ impl Binder<'_> {
             }
         };
         if !on_demand && !outer_ids.is_empty() {
-            let output = self.output("", ty);
+            let mut output = self.output("", ty);
+            if output.ty.has_charset() {
+                output.coercibility = coercibility;
+            }
             let expr = column_expr(&output);
             names.applies.push(PendingApply { plan, kind, output });
             return expr;
@@ -93,7 +95,7 @@ impl Binder<'_> {
             slot,
             timing: SubqueryTiming::OnDemand { bindings },
         });
-        subquery::call(slot, outer_values, ty, volatile)
+        subquery::call(slot, outer_values, ty, coercibility, volatile)
     }
 
     /// Keeps an uncorrelated subquery that is joined in a branch from raising errors and warnings until the
@@ -159,7 +161,7 @@ impl Binder<'_> {
         if !varies(&value) {
             return Ok(value);
         }
-        let column = self.output("", value.field_type().clone());
+        let column = self.output("", value.field_type().clone()).derived_from([&value]);
         self.volatile_aliases.insert(column.id, value);
         Ok(column_expr(&column))
     }
@@ -173,7 +175,7 @@ impl Binder<'_> {
     ) -> Result<Vec<Expr>> {
         let mut values = self.bind_row(left, names)?;
         for value in values.iter_mut().filter(|value| varies(value)) {
-            let column = self.output("", value.field_type().clone());
+            let column = self.output("", value.field_type().clone()).derived_from([&*value]);
             let computed = std::mem::replace(value, column_expr(&column));
             self.volatile_aliases.insert(column.id, computed);
         }

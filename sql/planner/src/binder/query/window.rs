@@ -170,7 +170,7 @@ impl Binder<'_> {
             return Ok(column_expr(&existing.output));
         }
         let ty = window::resolve(self.ctx.eval, call.clone())?.field_type;
-        let output = self.output("", ty);
+        let output = self.output("", ty).derived_from(&call.args);
         self.describe_aggregate(&output, &call.name, &call.args);
         self.describe_as_expression(&output);
         let expr = column_expr(&output);

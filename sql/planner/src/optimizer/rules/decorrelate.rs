@@ -463,7 +463,7 @@ fn with_empty_defaults(
 ) -> Option<Expr> {
     let mut failed = false;
     let changed = expr.transform(&mut |part| {
-        let Expr::Column { index, name, field_type } = &part else { return part };
+        let Expr::Column { index, name, field_type, .. } = &part else { return part };
         let Some(call) = calls.iter().find(|call| call.output.id == *index) else { return part };
         let column = Expr::column(*index, name, field_type.clone().with_not_null(false));
         let empty_value = match call.name.as_str() {

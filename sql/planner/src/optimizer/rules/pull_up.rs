@@ -95,7 +95,7 @@ fn pull_up_through_aggregate(aggregate: LogicalAggregate) -> (LogicalPlan, Vec<E
     let mut columns: Vec<OutputColumn> = schema.columns[..width].to_vec();
     for key in keys {
         // Only bare columns qualify, as they keep the ids that the conditions refer to.
-        let Expr::Column { index, name, field_type } = &key else { return (original, Vec::new()) };
+        let Expr::Column { index, name, field_type, .. } = &key else { return (original, Vec::new()) };
         if !columns.iter().any(|column| column.id == *index) {
             columns.push(OutputColumn::computed(*index, &**name, field_type.clone()));
             group.push(key);

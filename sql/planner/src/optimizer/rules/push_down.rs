@@ -172,7 +172,7 @@ fn push_project(
         }
         let mut movable = true;
         let moved = predicate.clone().transform(&mut |part| match part {
-            Expr::Column { index, name, field_type } => match schema.position(index) {
+            Expr::Column { index, .. } => match schema.position(index) {
                 Some(position)
                     if exprs[position].volatility() < Volatility::Volatile
                         && !exprs[position].runs_subquery() =>
@@ -181,9 +181,9 @@ fn push_project(
                 }
                 Some(_) => {
                     movable = false;
-                    Expr::Column { index, name, field_type }
+                    part
                 }
-                None => Expr::Column { index, name, field_type },
+                None => part,
             },
             other => other,
         });
