@@ -149,6 +149,7 @@ impl Dependencies {
         };
         let is_unchanged = self.spatial_systems == *schema.spatial_systems()
             && self.lookups.iter().all(resolves_alike)
+            && !plan.properties.calls_distance
             && plan.routines.iter().all(is_same_routine)
             && {
                 let related = related_tables(plan, schema);

@@ -98,6 +98,8 @@ pub struct PlanProperties {
     pub takes_named_locks: bool,
     /// The plan may run stored functions or triggers, which can do almost anything.
     pub runs_programs: bool,
+    /// The plan calls the built-in `DISTANCE`, which a new stored function of that name would replace.
+    pub calls_distance: bool,
 }
 
 impl PlanProperties {

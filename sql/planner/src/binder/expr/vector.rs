@@ -9,13 +9,16 @@ use crate::optimizer::distance_function;
 
 impl Binder<'_> {
     /// Returns whether a call is `DISTANCE(a, b, metric)`. MySQL's community server does not reserve that name, so a
-    /// stored function takes precedence.
-    pub(in crate::binder) fn is_vector_distance(&self, call: &ast::Function) -> bool {
+    /// stored function takes precedence. Records that the plan depends on its absence.
+    pub(in crate::binder) fn is_vector_distance(&mut self, call: &ast::Function) -> bool {
         if call.schema.is_some() || call.args.len() != 3 || !call.name.eq_ignore_ascii_case("distance") {
             return false;
         }
         let db = self.uses.view_database().or(self.ctx.database);
-        db.is_none_or(|db| self.ctx.schema.program(db, ProgramKind::Function, &call.name).is_none())
+        let is_built_in =
+            db.is_none_or(|db| self.ctx.schema.program(db, ProgramKind::Function, &call.name).is_none());
+        self.properties.calls_distance |= is_built_in;
+        is_built_in
     }
 
     /// If `expr` is a call of `VEC_DISTANCE` whose operands include an indexed column, returns the call that it stands
