@@ -241,7 +241,7 @@ impl Conn {
         shape: Option<Shape>,
         allows_multi: bool,
     ) -> Result<(Arc<Statement>, StatementRequest)> {
-        let Parsed { statement, params, warnings, set_vars, end } = self.session.parse_query(text)?;
+        let Parsed { statement, params, warnings, set_vars, end, .. } = self.session.parse_query(text)?;
         if params > 0 {
             return Err(syntax_error(text, memchr::memchr(b'?', text).unwrap_or(0)));
         }
@@ -322,9 +322,11 @@ impl Conn {
         let state = self.statements.entry(id).or_default();
         state.cursor = None;
         if let Some(error) = state.long_data_error.take() {
-            state.long_data.iter_mut().for_each(|value| *value = None);
+            state.clear_long_data();
             return Err(error);
         }
+        // Decoding consumes the long data.
+        state.long_data_reservation = None;
         let with_attributes = self.capabilities.contains(CapabilityFlags::CLIENT_QUERY_ATTRIBUTES);
         let (types, long_data) = (&mut state.types, &mut state.long_data);
         let signature = Signature { count: prepared.params, derived: &prepared.derived_params };
@@ -356,12 +358,19 @@ impl Conn {
             }
             Some(value) => {
                 let value = value.get_or_insert_default();
-                if value.len() + chunk.len() > limit {
-                    value.clear();
-                    state.long_data_error = Some(Error::LongDataTooLarge);
-                    return;
+                let reservation =
+                    state.long_data_reservation.get_or_insert_with(|| self.session.reserve_memory());
+                let charged = match value.len() + chunk.len() > limit {
+                    true => Err(Error::LongDataTooLarge),
+                    false => reservation.grow(chunk.len()).map_err(Error::from),
+                };
+                match charged {
+                    Ok(()) => value.extend_from_slice(chunk),
+                    Err(error) => {
+                        state.clear_long_data();
+                        state.long_data_error = Some(error);
+                    }
                 }
-                value.extend_from_slice(chunk);
             }
         }
     }
@@ -370,7 +379,7 @@ impl Conn {
         let id = PayloadReader::new(body).u32()?;
         self.session.prepared().get(id, "mysqld_stmt_reset")?;
         if let Some(state) = self.statements.get_mut(&id) {
-            state.long_data.iter_mut().for_each(|value| *value = None);
+            state.clear_long_data();
             state.long_data_error = None;
             state.cursor = None;
         }

@@ -38,10 +38,20 @@ pub(super) struct ClientStatement {
     pub types: BoundTypes,
     /// Values sent with COM_STMT_SEND_LONG_DATA, by parameter.
     pub long_data: Vec<Option<Vec<u8>>>,
+    /// Memory reserved for those values.
+    pub long_data_reservation: Option<Reservation>,
     /// An error from COM_STMT_SEND_LONG_DATA, reported by the next execution.
     pub long_data_error: Option<Error>,
     /// The open cursor, if any.
     pub cursor: Option<Cursor>,
+}
+
+impl ClientStatement {
+    /// Discards the long data, and releases its memory.
+    pub fn clear_long_data(&mut self) {
+        self.long_data.fill(None);
+        self.long_data_reservation = None;
+    }
 }
 
 /// An open cursor. Its rows are materialized until they are fetched.

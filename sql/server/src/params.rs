@@ -37,6 +37,9 @@ pub struct Signature<'a> {
 /// Query attributes: named values that the client attaches to a statement.
 pub type Attributes = Vec<(String, Datum)>;
 
+/// Size up to which the names of attributes are kept for the next execution. Larger ones must be sent again.
+const KEPT_NAME_BYTES_MAX: usize = 1024;
+
 /// COM_STMT_EXECUTE's flag for "the number of parameters follows".
 const PARAMETER_COUNT_AVAILABLE: u8 = 8;
 
@@ -79,9 +82,17 @@ pub fn decode_execute(
     if total < count {
         return Err(wrong_arguments());
     }
-    let mut params = read_values(&mut reader, total, signature, bound, long_data, charset, with_attributes)?;
-    let attributes = bound.names.iter().skip(count).cloned().zip(params.drain(count..)).collect();
-    Ok(Execute { cursor, params, attributes })
+    let values = read_values(&mut reader, total, signature, bound, long_data, charset, with_attributes);
+    let execute = values.map(|mut params| {
+        let attributes = bound.names.iter().skip(count).cloned().zip(params.drain(count..)).collect();
+        Execute { cursor, params, attributes }
+    });
+    if bound.types.len().saturating_sub(count) + bound.names.iter().map(String::len).sum::<usize>()
+        > KEPT_NAME_BYTES_MAX
+    {
+        *bound = BoundTypes { types: bound.types.iter().take(count).copied().collect(), names: Vec::new() };
+    }
+    execute
 }
 
 /// Decodes the query attributes at the start of a COM_QUERY payload and advances `payload` past them.
@@ -358,6 +369,17 @@ mod tests {
                     .unwrap();
             assert_eq!(execute, Execute { cursor: false, params: expected.clone(), attributes: vec![] });
         }
+    }
+
+    #[test]
+    fn long_attribute_names_are_not_kept() {
+        // One NULL attribute with a name of 2,048 bytes.
+        let mut payload = vec![PARAMETER_COUNT_AVAILABLE, 1, 0, 0, 0, 1, 1, 1, 6, 0, 0xfc, 0, 8];
+        payload.extend([b'a'; 2048]);
+        let mut bound = BoundTypes::default();
+        let execute = decode_execute(&payload, params(0), &mut bound, &mut [], Charset::Utf8mb4, true);
+        assert_eq!(execute.unwrap().attributes, [("a".repeat(2048), Datum::Null)]);
+        assert!(bound.names.is_empty());
     }
 
     #[test]

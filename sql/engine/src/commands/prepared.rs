@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 
 use ahash::AHashMap;
 use bytes::Bytes;
-use rutile_base::MemoryTracker;
 use rutile_base::checkpoint::interruptible;
+use rutile_base::{MemoryTracker, Reservation};
 use rutile_client::TxnMode;
 use rutile_expr::context::Warning;
 
@@ -50,6 +50,7 @@ pub struct Prepared {
     pub summary: Arc<Summary>,
     /// The key of the statement in the plan cache, if its plans can be cached.
     pub shape: Option<Arc<Shape>>,
+    _reservation: Reservation,
 }
 
 impl Prepared {
@@ -226,7 +227,10 @@ pub(crate) fn make_prepared(caller: &Caller<'_>, text: Bytes) -> Result<Prepared
     if parsed.params > PARAMS_MAX {
         return Err(Error::TooManyPlaceholders);
     }
-    let Parsed { statement, params, set_vars, warnings, .. } = parsed;
+    let Parsed { statement, params, set_vars, warnings, tree_bytes, .. } = parsed;
+    let mut reservation = caller.frame.state.memory.reserve();
+    // The shape is a second copy of the text.
+    reservation.grow(tree_bytes + 2 * text.len())?;
     let is_planned = matches!(
         statement,
         Statement::Query(_) | Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_)
@@ -243,6 +247,7 @@ pub(crate) fn make_prepared(caller: &Caller<'_>, text: Bytes) -> Result<Prepared
             .filter(|_| is_planned)
             .map(Arc::new),
         text,
+        _reservation: reservation,
     };
     if is_planned {
         describe(caller, &mut prepared)?;

@@ -107,7 +107,7 @@ pub(crate) async fn set(
         checkpoint(ASSIGNMENT_STEPS);
         match change {
             VariableChange::User(name, datum, field_type) => {
-                caller.frame.user_vars.set(&name, datum, field_type)
+                caller.frame.user_vars.set(&name, datum, field_type)?
             }
             VariableChange::Global(_) => {}
             VariableChange::Session(values) => {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rutile_base::MemoryTracker;
 use rutile_client::{Client, Savepoint};
+use rutile_error::Result;
 use rutile_expr::context::{ConnectionInfo, NamedLocks, UserVars, Warnings};
 use rutile_expr::{EvalContext, OnBadValue};
 use tokio_util::sync::CancellationToken;
@@ -223,14 +224,19 @@ impl Frame {
     }
 
     /// Assigns a user variable, or a variable of the running program when the statement ends.
-    pub fn assign(&mut self, target: &AssignmentTarget, value: Datum, ty: FieldType) {
+    ///
+    /// # Errors
+    ///
+    /// Fails if the value exceeds the session's memory quota.
+    pub fn assign(&mut self, target: &AssignmentTarget, value: Datum, ty: FieldType) -> Result<()> {
         match target {
             AssignmentTarget::Local(slot) => self.assigned_variables.push((*slot, value, ty)),
             AssignmentTarget::User(name) => {
                 let (value, ty) = rutile_expr::timestamp::local_value(&self.settings().time_zone, value, &ty);
-                self.user_vars.set(name, value, FieldType { not_null: false, ..ty });
+                self.user_vars.set(name, value, FieldType { not_null: false, ..ty })?;
             }
         }
+        Ok(())
     }
 
     /// Returns the server instance.

@@ -326,7 +326,7 @@ impl Runner<'_> {
                 }
             }
             let mut variables = properties.assigns_variables.then(|| {
-                (self.frame.user_vars.snapshot(), self.frame.state.last_insert_id.load(Ordering::Relaxed))
+                (self.frame.user_vars.list(), self.frame.state.last_insert_id.load(Ordering::Relaxed))
             });
             let error = match self.attempt(source, plan, request, &ctx, &locks, pin).await {
                 Ok(outcome) => return Ok(outcome),

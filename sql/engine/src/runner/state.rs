@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use rutile_auth::AccountName;
+use rutile_base::{MemoryTracker, Reservation};
 use rutile_catalog::model::binding::Bindings;
 use rutile_catalog::short_uuid::TimestampUuids;
 use rutile_error::{Error, Result};
@@ -23,6 +24,8 @@ pub struct SessionState {
     pub instance: Arc<Instance>,
     /// The session's entry in the connection registry.
     pub connection: Arc<ConnectionHandle>,
+    /// The account for what the session keeps between statements. Each such object holds a reservation from it.
+    pub memory: Arc<MemoryTracker>,
     /// Session values of the system variables.
     pub variables: RwLock<SessionVariables>,
     /// Value of `LAST_INSERT_ID()`.
@@ -45,6 +48,7 @@ pub struct SessionState {
     pub last_plan_from_cache: AtomicBool,
     /// Session-scoped SQL bindings.
     pub bindings: RwLock<Arc<Bindings>>,
+    pub bindings_reservation: Mutex<Reservation>,
     /// The running statement's plan uses the hints of a binding.
     pub plan_from_binding: AtomicBool,
     /// The previous statement's plan used the hints of a binding.

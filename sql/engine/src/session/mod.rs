@@ -20,12 +20,13 @@ use std::time::Instant;
 use mysql_common::constants::StatusFlags;
 use parking_lot::{Mutex, RwLock};
 use rutile_auth::AccountName;
+use rutile_base::{MemoryTracker, Reservation};
 use rutile_catalog::model::TableInfo;
 use rutile_catalog::short_uuid::TimestampUuids;
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_expr::context::{Warning, Warnings};
+use rutile_expr::context::{UserVars, Warning, Warnings};
 use rutile_expr::types::Collation;
 use rutile_monitor::Execution;
 use rutile_monitor::status::Counter;
@@ -102,9 +103,12 @@ impl Session {
             variables.set([("wait_timeout", timeout)]);
         }
         connection.set_user(&login.account.user);
+        let memory =
+            Arc::new(MemoryTracker::with_budget(&instance.memory, instance.config.query_quota_bytes()));
         let state = Arc::new(SessionState {
             instance: Arc::clone(&instance),
             connection: Arc::clone(&connection),
+            memory: Arc::clone(&memory),
             variables: RwLock::new(variables),
             last_insert_id: Arc::new(AtomicU64::new(0)),
             short_uuids: Arc::new(TimestampUuids::new(instance.catalog.client().clone())),
@@ -118,6 +122,7 @@ impl Session {
             optimizer_trace: Mutex::default(),
             gtid_executed: Default::default(),
             bindings: RwLock::default(),
+            bindings_reservation: Mutex::new(memory.reserve()),
             plan_from_binding: AtomicBool::new(false),
             last_plan_from_binding: AtomicBool::new(false),
             previous_warnings: Mutex::new(Vec::new()),
@@ -134,7 +139,7 @@ impl Session {
             cancel: connection.ended.clone(),
             info: Arc::default(),
             database: None,
-            user_vars: Arc::default(),
+            user_vars: Arc::new(UserVars::new(&memory)),
             client,
             temporary,
             named_locks: Arc::clone(&named_locks) as _,
@@ -178,6 +183,11 @@ impl Session {
             programs: &mut self.programs,
             objects: Some(&mut self.objects),
         }
+    }
+
+    /// Returns an empty reservation for data that the connection keeps between commands.
+    pub fn reserve_memory(&self) -> Reservation {
+        self.frame.state.memory.reserve()
     }
 
     /// Returns the session's prepared statements.
@@ -482,7 +492,7 @@ impl Session {
         self.tracker = SessionTracker::default();
         *self.frame.state.changes.lock() = Default::default();
         self.objects.handlers = Default::default();
-        self.frame.user_vars = Arc::default();
+        self.frame.user_vars = Arc::new(UserVars::new(&self.frame.state.memory));
         self.connection.activity.lock().user_vars = Arc::downgrade(&self.frame.user_vars);
         self.frame.state.last_insert_id.store(0, Ordering::Relaxed);
         self.txn.next = (None, None);

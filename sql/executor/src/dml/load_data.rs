@@ -66,7 +66,7 @@ pub(super) async fn load(
     }
     loader.inserter.finish().await?;
     for (name, value) in file.variables.iter().zip(&loader.variables).filter(|_| loader.row_number > 0) {
-        ctx.eval.user_vars.set(name, value.clone(), loader.ty.clone());
+        ctx.eval.user_vars.set(name, value.clone(), loader.ty.clone())?;
     }
     let counts = &loader.inserter.counts;
     let skipped = counts.records - counts.inserted;

@@ -3,9 +3,8 @@
 mod eval_state;
 
 use std::collections::HashMap;
-use std::sync::Arc;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 pub use self::eval_state::EvalState;
@@ -16,7 +15,7 @@ use crate::stage::ExecutionStage;
 use crate::types::cipher::CipherMode;
 use crate::types::geometry::SpatialSystems;
 use crate::types::{Charset, Collation, Datum, FieldType, Locale, MysqlType, TimeZone};
-use rutile_base::MemoryTracker;
+use rutile_base::{MemoryTracker, Reservation};
 
 /// Severity of a condition, as shown by SHOW WARNINGS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,6 +31,19 @@ pub struct Warning {
     pub level: WarningLevel,
     pub code: u16,
     pub message: String,
+}
+
+impl Warning {
+    /// Cuts a message that is to be stored, since it may quote a value of any length.
+    #[must_use]
+    pub fn shorten(message: String) -> String {
+        const BYTES_MAX: usize = 4096;
+        if message.len() <= BYTES_MAX {
+            message
+        } else {
+            message[..message.floor_char_boundary(BYTES_MAX)].to_owned()
+        }
+    }
 }
 
 /// A bounded list of warnings. All are counted, but only the first `max_error_count` are stored.
@@ -65,7 +77,7 @@ impl Warnings {
         self.count.fetch_add(1, Ordering::Relaxed);
         let mut stored = self.stored.lock().unwrap_or_else(|e| e.into_inner());
         if stored.len() < self.stored_max {
-            stored.push(Warning { level, code, message });
+            stored.push(Warning { level, code, message: Warning::shorten(message) });
         }
     }
 
@@ -141,47 +153,72 @@ pub struct ConnectionInfo {
     pub current_role: Option<String>,
 }
 
-/// Session user variables (`@a`); names are case-insensitive and stored in lower case.
+/// Memory of a user variable besides its name and a string value.
+const VARIABLE_BYTES: usize = 256;
+
+/// The value and type of each user variable, by its name in lower case.
+type Values = HashMap<String, (Datum, FieldType)>;
+
+fn variable_bytes(name: &str, value: &Datum) -> usize {
+    VARIABLE_BYTES + name.len() + value.as_bytes().map_or(0, <[u8]>::len)
+}
+
+/// Session user variables (`@a`), whose names are case-insensitive. The default is not charged to any quota.
 #[derive(Debug, Default)]
-pub struct UserVars(Mutex<HashMap<String, (Datum, FieldType)>>);
+pub struct UserVars(Mutex<(Values, Option<Reservation>)>);
 
 impl UserVars {
+    /// Creates an empty set of variables that are charged to `memory`.
+    #[must_use]
+    pub fn new(memory: &Arc<MemoryTracker>) -> UserVars {
+        UserVars(Mutex::new((Values::new(), Some(memory.reserve()))))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (Values, Option<Reservation>)> {
+        self.0.lock().unwrap_or_else(|e| e.into_inner())
+    }
+
     /// Returns the variable's value and type, or `None` if it has never been set.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<(Datum, FieldType)> {
-        self.0.lock().unwrap_or_else(|e| e.into_inner()).get(&name.to_lowercase()).cloned()
+        self.lock().0.get(&name.to_lowercase()).cloned()
     }
 
     /// Sets the variable. As in MySQL, a geometry or a hexadecimal literal becomes a plain binary string.
-    pub fn set(&self, name: &str, value: Datum, mut field_type: FieldType) {
+    ///
+    /// # Errors
+    ///
+    /// Returns `MemoryQuotaExceeded`, and keeps the old value, if the new one is larger and does not fit.
+    pub fn set(&self, name: &str, value: Datum, mut field_type: FieldType) -> Result<()> {
         if field_type.is_geometry() {
             field_type = FieldType::varchar(FieldType::new(MysqlType::MediumBlob).flen, Collation::Binary);
         }
         field_type.unsigned &= !field_type.is_binary_string();
-        self.0.lock().unwrap_or_else(|e| e.into_inner()).insert(name.to_lowercase(), (value, field_type));
-    }
-
-    /// Returns a copy of all variables.
-    #[must_use]
-    pub fn snapshot(&self) -> UserVars {
-        UserVars(Mutex::new(self.0.lock().unwrap_or_else(|e| e.into_inner()).clone()))
+        let name = name.to_lowercase();
+        let mut guard = self.lock();
+        let (values, reservation) = &mut *guard;
+        let old_bytes = values.get(&name).map_or(0, |(old, _)| variable_bytes(&name, old));
+        let new_bytes = variable_bytes(&name, &value);
+        if let Some(reservation) = reservation.as_mut().filter(|_| new_bytes != old_bytes) {
+            reservation.resize(reservation.bytes() - old_bytes + new_bytes)?;
+        }
+        values.insert(name, (value, field_type));
+        Ok(())
     }
 
     /// Returns the name, value and type of each variable.
     #[must_use]
     pub fn list(&self) -> Vec<(String, (Datum, FieldType))> {
-        self.0.lock().unwrap_or_else(|e| e.into_inner()).clone().into_iter().collect()
+        self.lock().0.clone().into_iter().collect()
     }
 
-    /// Replaces all variables with those of a snapshot.
-    pub fn restore(&self, snapshot: UserVars) {
-        let values = snapshot.0.into_inner().unwrap_or_else(|e| e.into_inner());
-        *self.0.lock().unwrap_or_else(|e| e.into_inner()) = values;
-    }
-
-    /// Removes all variables (COM_RESET_CONNECTION).
-    pub fn clear(&self) {
-        self.0.lock().unwrap_or_else(|e| e.into_inner()).clear();
+    /// Replaces all variables with those that [`UserVars::list`] has returned.
+    pub fn restore(&self, list: Vec<(String, (Datum, FieldType))>) {
+        let mut guard = self.lock();
+        if let Some(reservation) = &mut guard.1 {
+            reservation.force_resize(list.iter().map(|(name, (value, _))| variable_bytes(name, value)).sum());
+        }
+        guard.0 = list.into_iter().collect();
     }
 }
 

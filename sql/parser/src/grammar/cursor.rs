@@ -141,6 +141,11 @@ impl<'a> Parser<'a> {
         self.set_vars.truncate(mark.set_vars);
     }
 
+    /// Returns an estimate of the memory of the syntax tree so far, with its names and literals.
+    pub fn tree_bytes(&self) -> usize {
+        self.tokens * TOKEN_BYTES + self.prev_end
+    }
+
     /// Consumes the current token.
     pub fn bump(&mut self) -> Token {
         checkpoint(1);

@@ -46,6 +46,8 @@ pub struct Parsed {
     /// Offset of the next statement, just after the semicolon. It is the end of the text if only whitespace
     /// and comments remain.
     pub end: usize,
+    /// An estimate of the memory of `statement`.
+    pub tree_bytes: usize,
 }
 
 /// Parses the first statement of `sql`, which must be in an ASCII-compatible character set such as utf8mb4.
@@ -76,7 +78,8 @@ pub fn parse_first(sql: &[u8], options: ParseOptions) -> Result<Parsed> {
     }
     let mut warnings = std::mem::take(&mut parser.warnings);
     warnings.append(&mut parser.call_warnings);
-    Ok(Parsed { statement, params, warnings, set_vars: parser.set_vars.into(), end })
+    let tree_bytes = parser.tree_bytes();
+    Ok(Parsed { statement, params, warnings, set_vars: parser.set_vars.into(), end, tree_bytes })
 }
 
 /// Parses a text that must be a single statement (a trailing semicolon is allowed).

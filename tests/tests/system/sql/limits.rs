@@ -506,6 +506,31 @@ async fn server_memory_quota_limits_all_statements() -> Result<()> {
     db.stop()
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn session_state_counts_against_a_memory_quota() -> Result<()> {
+    let mut db = Playground::start_configured("[sql]\nmemory-quota-query = '16MiB'\n")?;
+    let mut conn = db.connect("").await?;
+    // Only the session's quota is small.
+    conn.query_drop("SET rutile_mem_quota_query = 1000000000").await?;
+    conn.query_drop("SET @a = REPEAT('x', 15000000), @query = CONCAT('DO ', QUOTE(REPEAT('x', 1000000)))")
+        .await?;
+    for sql in [
+        "SET @b = REPEAT('x', 2000000)",
+        "SELECT REPEAT('x', 2000000) INTO @b",
+        "SELECT @b := REPEAT('x', 2000000)",
+        "PREPARE s FROM @query",
+    ] {
+        ensure!(error_code(&mut conn, sql).await? == OUT_OF_MEMORY, "{sql}");
+    }
+    conn.query_drop("SET @a = NULL; PREPARE s FROM @query; DEALLOCATE PREPARE s").await?;
+    conn.query_drop("SET @b = REPEAT('x', 15000000)").await?;
+    // The driver sends parameters as long data if they do not fit into one packet.
+    let sent = conn.exec_drop("DO LENGTH(?)", (vec![0_u8; 17 << 20],)).await;
+    ensure!(matches!(&sent, Err(Error::Server(error)) if error.code == OUT_OF_MEMORY), "{sent:?}");
+    drop(conn);
+    db.stop()
+}
+
 /// Returns the free space of the file system that holds `dir`, in MiB.
 fn free_mib(dir: &std::path::Path) -> Result<u64> {
     let output = std::process::Command::new("df").args(["-m", "--output=avail"]).arg(dir).output()?;

@@ -81,7 +81,7 @@ pub(crate) async fn call(
     for (slot, target) in outputs {
         let value = std::mem::take(&mut activation.values[slot]);
         match target {
-            Some(target) => caller.frame.assign(&target, value, compiled.types[slot].clone()),
+            Some(target) => caller.frame.assign(&target, value, compiled.types[slot].clone())?,
             None => returned.push((slot, value)),
         }
     }

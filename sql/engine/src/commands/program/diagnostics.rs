@@ -101,7 +101,8 @@ pub(super) fn conditions(caller: &Caller<'_>) -> Vec<Condition> {
     caller.frame.warnings.list().into_iter().map(complete).collect()
 }
 
-pub(super) fn add_condition(caller: &mut Caller<'_>, condition: Condition) {
+pub(super) fn add_condition(caller: &mut Caller<'_>, mut condition: Condition) {
+    condition.message = Warning::shorten(condition.message);
     caller.frame.warnings.push(condition.level, condition.code, condition.message.clone());
     let details = &mut caller.programs.diagnostics.details;
     if details.len() == Diagnostics::DETAILS_MAX {
@@ -223,7 +224,7 @@ pub(crate) async fn get_diagnostics(
             (None, _) => Datum::Int(row_count),
         };
         let ty = rutile_expr::expr::eval::infer_type(&value);
-        caller.frame.assign(target, value, ty);
+        caller.frame.assign(target, value, ty)?;
     }
     Ok(())
 }

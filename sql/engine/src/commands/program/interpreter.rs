@@ -123,7 +123,9 @@ impl<'a> Activation<'a> {
         self.values[slot] = value;
         if is_large {
             let bytes = self.values.iter().filter_map(charged).sum();
-            self.reservation.get_or_insert_with(|| eval.memory.reserve()).resize(bytes)?;
+            let resized = self.reservation.get_or_insert_with(|| eval.memory.reserve()).resize(bytes);
+            // A handler may continue after the error.
+            resized.inspect_err(|_| self.values[slot] = Datum::Null)?;
         }
         if compiled.columns.iter().any(|column| column.slot == slot) && !self.assigned_columns.contains(&slot)
         {

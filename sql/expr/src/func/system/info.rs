@@ -192,7 +192,7 @@ fn resolve_setvar(_: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr
 }
 
 fn setvar(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    scope.ctx.user_vars.set(text(&args[0]), args[1].clone(), scope.return_type().clone());
+    scope.ctx.user_vars.set(text(&args[0]), args[1].clone(), scope.return_type().clone())?;
     Ok(args[1].clone())
 }
 
