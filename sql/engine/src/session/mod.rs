@@ -492,6 +492,9 @@ impl Session {
         self.tracker = SessionTracker::default();
         *self.frame.state.changes.lock() = Default::default();
         self.objects.handlers = Default::default();
+        *self.frame.state.bindings.write() = Arc::default();
+        self.frame.state.bindings_reservation.lock().force_resize(0);
+        *self.frame.state.optimizer_trace.lock() = None;
         self.frame.user_vars = Arc::new(UserVars::new(&self.frame.state.memory));
         self.connection.activity.lock().user_vars = Arc::downgrade(&self.frame.user_vars);
         self.frame.state.last_insert_id.store(0, Ordering::Relaxed);

@@ -531,6 +531,19 @@ async fn session_state_counts_against_a_memory_quota() -> Result<()> {
     db.stop()
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn reset_releases_session_bindings() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE b; USE b; CREATE TABLE t (a INT, KEY (a))").await?;
+    conn.query_drop("CREATE BINDING USING SELECT /*+ INDEX(t a) */ a FROM t").await?;
+    ensure!(query_value(&mut conn, "SHOW BINDINGS").await? != Value::NULL);
+    conn.reset().await?;
+    ensure!(query_value(&mut conn, "SHOW BINDINGS").await? == Value::NULL);
+    drop(conn);
+    db.stop()
+}
+
 /// Returns the free space of the file system that holds `dir`, in MiB.
 fn free_mib(dir: &std::path::Path) -> Result<u64> {
     let output = std::process::Command::new("df").args(["-m", "--output=avail"]).arg(dir).output()?;
