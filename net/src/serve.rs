@@ -37,7 +37,7 @@ const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_millis(300);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time after which a silent HTTP/2 caller is pinged, and within which it must answer.
-const PING_TIMEOUT: Duration = Duration::from_secs(60);
+const PING_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 60_000 });
 /// Maximum lifetime of a connection without a client certificate.
 const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(300);
 /// First byte of a TLS handshake record.
@@ -257,5 +257,25 @@ fn denied_response(request: &Request<Incoming>, role: CertRole, required: CertRo
         true if role == CertRole::Anonymous => Status::unauthenticated(text).into_http(),
         true => Status::permission_denied(text).into_http(),
         false => (StatusCode::FORBIDDEN, text).into_response(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn caller_that_ignores_pings_is_disconnected() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut caller = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        // The HTTP/2 preface and an empty SETTINGS frame.
+        caller.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
+        let mut received = Vec::new();
+        let closed = async {
+            timeout(Duration::from_secs(60), caller.read_to_end(&mut received)).await.unwrap().unwrap();
+        };
+        serve(listener, Router::new(), AccessPolicy::OPEN, closed, |_| {}).await;
+        let ping_header = [0, 0, 8, 6, 0, 0, 0, 0, 0];
+        assert!(received.windows(ping_header.len()).any(|bytes| bytes == ping_header));
     }
 }
