@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, header};
+use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 
@@ -29,30 +30,40 @@ pub enum Error {
 ///
 /// Returns `Error::Unreachable` on a connection failure or timeout, and `Error::Rejected` on a non-2xx
 /// status.
-pub async fn call(address: &str, method: &str, path: &str, body: Option<&Value>) -> Result<Value, Error> {
-    let address = strip_scheme(address);
-    let exchange = async {
-        let stream = TokioIo::new(connect(address, b"http/1.1").await?);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
-        tokio::spawn(connection);
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(header::HOST, address)
-            .header(header::CONTENT_TYPE, "application/json");
-        let (head, body) = sender
-            .send_request(request.body(body.map(Value::to_string).unwrap_or_default())?)
-            .await?
-            .into_parts();
-        Ok::<_, axum::BoxError>((head.status, to_bytes(Body::new(body), RESPONSE_BYTES_MAX).await?))
-    };
-    let response = tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err("no answer".into()));
-    let (status, body) = response
-        .map_err(|error| Error::Unreachable { address: address.to_owned(), reason: root_cause(&*error) })?;
-    let text = String::from_utf8_lossy(&body);
-    let value: Value = serde_json::from_str(&text).unwrap_or_else(|_| Value::from(&*text));
-    match status.is_success() {
-        true => Ok(value),
-        false => Err(Error::Rejected(value["error"].as_str().unwrap_or(text.trim_end()).to_owned())),
-    }
+pub fn call<'a>(
+    address: &'a str,
+    method: &'a str,
+    path: &'a str,
+    body: Option<&'a Value>,
+) -> BoxFuture<'a, Result<Value, Error>> {
+    Box::pin(async move {
+        let address = strip_scheme(address);
+        let exchange = async {
+            let stream = TokioIo::new(connect(address, b"http/1.1").await?);
+            let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
+            tokio::spawn(connection);
+            let request = Request::builder()
+                .method(method)
+                .uri(path)
+                .header(header::HOST, address)
+                .header(header::CONTENT_TYPE, "application/json");
+            let (head, body) = sender
+                .send_request(request.body(body.map(Value::to_string).unwrap_or_default())?)
+                .await?
+                .into_parts();
+            Ok::<_, axum::BoxError>((head.status, to_bytes(Body::new(body), RESPONSE_BYTES_MAX).await?))
+        };
+        let response =
+            tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err("no answer".into()));
+        let (status, body) = response.map_err(|error| Error::Unreachable {
+            address: address.to_owned(),
+            reason: root_cause(&*error),
+        })?;
+        let text = String::from_utf8_lossy(&body);
+        let value: Value = serde_json::from_str(&text).unwrap_or_else(|_| Value::from(&*text));
+        match status.is_success() {
+            true => Ok(value),
+            false => Err(Error::Rejected(value["error"].as_str().unwrap_or(text.trim_end()).to_owned())),
+        }
+    })
 }

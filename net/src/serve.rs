@@ -12,6 +12,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::{Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use futures::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -186,64 +187,67 @@ async fn handshake(
     Ok((Box::new(stream), role))
 }
 
-async fn serve_connection(
+fn serve_connection(
     stream: TcpStream,
     from: SocketAddr,
     router: Router,
     policy: AccessPolicy,
     admission: Admission,
     mut stopped: watch::Receiver<()>,
-) {
-    let (stream, role) = match timeout(HANDSHAKE_TIMEOUT, handshake(stream, policy.client_auth)).await {
-        Ok(Ok(admitted)) => admitted,
-        Ok(Err(error)) => return tracing::debug!(%from, %error, "connection rejected"),
-        Err(_) => return,
-    };
-    let (is_for_browsers, first_request) =
-        (policy.client_auth == ClientAuth::Disabled, std::sync::Once::new());
-    let service = service_fn(move |mut request: Request<Incoming>| {
-        first_request.call_once(|| admission.promote(role > CertRole::Anonymous && !is_for_browsers));
-        let (router, required) = (router.clone(), (policy.required_role)(request.uri().path()));
-        request.extensions_mut().insert(RemoteAddr(from));
-        request.extensions_mut().insert(role);
-        async move {
-            if role < required {
-                Ok(denied_response(&request, role, required))
-            } else if !is_for_browsers && request.headers().contains_key(header::ORIGIN) {
-                // Without certificates, any web page that an administrator opens could otherwise post to this port.
-                Ok((StatusCode::FORBIDDEN, "this port does not serve web pages' requests").into_response())
-            } else if release::is_incompatible(&request, required) {
-                let refusal = IncompatibleRelease { process: "this process".to_owned() };
-                Ok(Status::failed_precondition(refusal.to_string()).into_http())
-            } else {
-                router.oneshot(request).await
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (stream, role) = match timeout(HANDSHAKE_TIMEOUT, handshake(stream, policy.client_auth)).await {
+            Ok(Ok(admitted)) => admitted,
+            Ok(Err(error)) => return tracing::debug!(%from, %error, "connection rejected"),
+            Err(_) => return,
+        };
+        let (is_for_browsers, first_request) =
+            (policy.client_auth == ClientAuth::Disabled, std::sync::Once::new());
+        let service = service_fn(move |mut request: Request<Incoming>| {
+            first_request.call_once(|| admission.promote(role > CertRole::Anonymous && !is_for_browsers));
+            let (router, required) = (router.clone(), (policy.required_role)(request.uri().path()));
+            request.extensions_mut().insert(RemoteAddr(from));
+            request.extensions_mut().insert(role);
+            async move {
+                if role < required {
+                    Ok(denied_response(&request, role, required))
+                } else if !is_for_browsers && request.headers().contains_key(header::ORIGIN) {
+                    // Without certificates, any web page that an administrator opens could otherwise post to this port.
+                    Ok((StatusCode::FORBIDDEN, "this port does not serve web pages' requests")
+                        .into_response())
+                } else if release::is_incompatible(&request, required) {
+                    let refusal = IncompatibleRelease { process: "this process".to_owned() };
+                    Ok(Status::failed_precondition(refusal.to_string()).into_http())
+                } else {
+                    router.oneshot(request).await
+                }
             }
+        });
+        let mut builder = auto::Builder::new(TokioExecutor::new());
+        builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+        if role > CertRole::Anonymous {
+            builder
+                .http2()
+                // These connections are never evicted, so those of vanished machines would fill the port.
+                .timer(TokioTimer::new())
+                .keep_alive_interval(PING_TIMEOUT)
+                .keep_alive_timeout(PING_TIMEOUT)
+                .max_concurrent_streams(None)
+                .initial_stream_window_size(2 << 20)
+                .initial_connection_window_size(16 << 20)
+                // Clients cancel requests frequently, so never respond to stream resets with GOAWAY.
+                .max_pending_accept_reset_streams(usize::MAX)
+                .max_local_error_reset_streams(usize::MAX);
         }
-    });
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
-    if role > CertRole::Anonymous {
-        builder
-            .http2()
-            // These connections are never evicted, so those of vanished machines would fill the port.
-            .timer(TokioTimer::new())
-            .keep_alive_interval(PING_TIMEOUT)
-            .keep_alive_timeout(PING_TIMEOUT)
-            .max_concurrent_streams(None)
-            .initial_stream_window_size(2 << 20)
-            .initial_connection_window_size(16 << 20)
-            // Clients cancel requests frequently, so never respond to stream resets with GOAWAY.
-            .max_pending_accept_reset_streams(usize::MAX)
-            .max_local_error_reset_streams(usize::MAX);
-    }
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
-    tokio::select! {
-        _ = connection.as_mut() => return,
-        _ = stopped.changed() => {}
-        () = tokio::time::sleep(ANONYMOUS_TIMEOUT), if role == CertRole::Anonymous => {}
-    }
-    connection.as_mut().graceful_shutdown();
-    let _ = timeout(SHUTDOWN_GRACE_PERIOD, connection).await;
+        let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+        tokio::select! {
+            _ = connection.as_mut() => return,
+            _ = stopped.changed() => {}
+            () = tokio::time::sleep(ANONYMOUS_TIMEOUT), if role == CertRole::Anonymous => {}
+        }
+        connection.as_mut().graceful_shutdown();
+        let _ = timeout(SHUTDOWN_GRACE_PERIOD, connection).await;
+    })
 }
 
 fn denied_response(request: &Request<Incoming>, role: CertRole, required: CertRole) -> Response {

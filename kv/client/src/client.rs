@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use rutile_proto::ids::{ClusterId, LeaseId, StoreId, Timestamp};
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::{
@@ -228,8 +229,8 @@ impl Client {
     /// # Errors
     ///
     /// Fails if a region stays unavailable or a lock cannot be resolved.
-    pub async fn resolve_locks_for_gc(&self, safe_point: Timestamp) -> Result<Timestamp> {
-        gc::resolve_locks_for_gc(&self.core, safe_point).await
+    pub fn resolve_locks_for_gc(&self, safe_point: Timestamp) -> BoxFuture<'_, Result<Timestamp>> {
+        Box::pin(gc::resolve_locks_for_gc(&self.core, safe_point))
     }
 
     /// Begins a transaction.
@@ -309,10 +310,12 @@ impl Client {
     /// # Errors
     ///
     /// Fails if PD is unreachable.
-    pub async fn lock_waits(&self) -> Result<Vec<WaitForEntry>> {
-        let stores = self.pd().all_stores().await?;
-        let ids = stores.iter().filter_map(|store| store.id().if_set()).collect();
-        Ok(self.core.cluster.lock_waits(ids).await)
+    pub fn lock_waits(&self) -> BoxFuture<'_, Result<Vec<WaitForEntry>>> {
+        Box::pin(async move {
+            let stores = self.pd().all_stores().await?;
+            let ids = stores.iter().filter_map(|store| store.id().if_set()).collect();
+            Ok(self.core.cluster.lock_waits(ids).await)
+        })
     }
 
     /// Returns the statistics of the lock waits of this client's transactions.
@@ -327,24 +330,26 @@ impl Client {
     /// # Errors
     ///
     /// Fails if PD or any store is unreachable, or a store reports an error.
-    pub async fn unsafe_destroy_range(&self, range: &KeyRange) -> Result<()> {
-        for store in self.pd().all_stores().await? {
-            let Some(id) = store.id().if_set() else { continue };
-            let request = UnsafeDestroyRangeRequest {
-                start_key: range.start.clone(),
-                end_key: range.end.clone(),
-                ..Default::default()
-            };
-            let call =
-                self.core.cluster.transport().store(id, StoreRequest::UnsafeDestroyRange(request)).await;
-            let message = match call {
-                Ok(StoreResponse::UnsafeDestroyRange(response)) if response.error.is_empty() => continue,
-                Ok(StoreResponse::UnsafeDestroyRange(response)) => response.error,
-                Ok(_) => "mismatched response".to_owned(),
-                Err(error) => error.message,
-            };
-            return Err(Error::Store { store: id, message });
-        }
-        Ok(())
+    pub fn unsafe_destroy_range<'a>(&'a self, range: &'a KeyRange) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            for store in self.pd().all_stores().await? {
+                let Some(id) = store.id().if_set() else { continue };
+                let request = UnsafeDestroyRangeRequest {
+                    start_key: range.start.clone(),
+                    end_key: range.end.clone(),
+                    ..Default::default()
+                };
+                let call =
+                    self.core.cluster.transport().store(id, StoreRequest::UnsafeDestroyRange(request)).await;
+                let message = match call {
+                    Ok(StoreResponse::UnsafeDestroyRange(response)) if response.error.is_empty() => continue,
+                    Ok(StoreResponse::UnsafeDestroyRange(response)) => response.error,
+                    Ok(_) => "mismatched response".to_owned(),
+                    Err(error) => error.message,
+                };
+                return Err(Error::Store { store: id, message });
+            }
+            Ok(())
+        })
     }
 }

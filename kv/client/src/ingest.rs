@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use rutile_proto::codec;
 use rutile_proto::ids::{StoreId, Timestamp};
 use rutile_proto::import_sstpb::{MultiIngestRequest, Pair, SstMeta, WriteBatch, WriteResponse};
@@ -51,63 +51,77 @@ impl Client {
     ///
     /// Fails if a store rejects the files or the backoff budget is exhausted. Some pairs may have been
     /// ingested, and the call can safely be repeated.
-    pub async fn ingest(&self, ts: Timestamp, pairs: Vec<KvPair>, priority: CommandPri) -> Result<()> {
-        let mut remaining = &pairs[..];
-        let mut backoff = Backoff::new(Backoff::WRITE_MS);
-        let mut uploaded: Option<UploadedFiles> = None;
-        while let Some(first) = remaining.first() {
-            let region = self.core.cluster.locate(&codec::encoded_bytes(&first.key), &mut backoff).await?;
-            let count = match region.end_key() {
-                end if end.is_empty() => remaining.len(),
-                end => {
-                    let end = codec::decode_bytes_exact(end).map_err(|_| {
-                        Error::Protocol(format!(
-                            "region {} has a boundary that is not an encoded key",
-                            region.id()
-                        ))
-                    })?;
-                    remaining.partition_point(|pair| pair.key[..] < end[..])
-                }
-            };
-            // The files remain valid after a leader change.
-            let is_same_region = |previous: &UploadedFiles| {
-                previous.region.id() == region.id() && previous.region.epoch() == region.epoch()
-            };
-            let files = match uploaded.take().filter(is_same_region) {
-                Some(previous) => previous.files,
-                None => {
-                    match self.write_files(&region, ts, &remaining[..count], priority, &mut backoff).await? {
-                        Some(files) => files,
-                        None => continue,
+    pub fn ingest(
+        &self,
+        ts: Timestamp,
+        pairs: Vec<KvPair>,
+        priority: CommandPri,
+    ) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let mut remaining = &pairs[..];
+            let mut backoff = Backoff::new(Backoff::WRITE_MS);
+            let mut uploaded: Option<UploadedFiles> = None;
+            while let Some(first) = remaining.first() {
+                let region =
+                    self.core.cluster.locate(&codec::encoded_bytes(&first.key), &mut backoff).await?;
+                let count = match region.end_key() {
+                    end if end.is_empty() => remaining.len(),
+                    end => {
+                        let end = codec::decode_bytes_exact(end).map_err(|_| {
+                            Error::Protocol(format!(
+                                "region {} has a boundary that is not an encoded key",
+                                region.id()
+                            ))
+                        })?;
+                        remaining.partition_point(|pair| pair.key[..] < end[..])
                     }
-                }
-            };
-            let request = MultiIngestRequest { context: Some(region.context()), ssts: files.clone() };
-            let Some(store) = region.leader_store() else {
-                return Err(Error::Protocol(format!("region {} has a peer without a store", region.id())));
-            };
-            match self.core.cluster.transport().ingest(store, request).await {
-                Ok(response) if !response.refusal.is_empty() => {
-                    return Err(Error::Store { store, message: response.refusal });
-                }
-                Ok(response) => match response.error {
+                };
+                // The files remain valid after a leader change.
+                let is_same_region = |previous: &UploadedFiles| {
+                    previous.region.id() == region.id() && previous.region.epoch() == region.epoch()
+                };
+                let files = match uploaded.take().filter(is_same_region) {
+                    Some(previous) => previous.files,
                     None => {
-                        remaining = &remaining[count..];
-                        backoff = Backoff::new(Backoff::WRITE_MS);
-                    }
-                    Some(error) => {
-                        if error.not_leader.is_some() {
-                            uploaded = Some(UploadedFiles { region: Arc::clone(&region), files });
+                        match self
+                            .write_files(&region, ts, &remaining[..count], priority, &mut backoff)
+                            .await?
+                        {
+                            Some(files) => files,
+                            None => continue,
                         }
-                        self.core.cluster.on_region_error(&region, error, &mut backoff).await?;
                     }
-                },
-                Err(error) => {
-                    self.core.cluster.on_transport_error(&region, store, error, &mut backoff).await?;
+                };
+                let request = MultiIngestRequest { context: Some(region.context()), ssts: files.clone() };
+                let Some(store) = region.leader_store() else {
+                    return Err(Error::Protocol(format!(
+                        "region {} has a peer without a store",
+                        region.id()
+                    )));
+                };
+                match self.core.cluster.transport().ingest(store, request).await {
+                    Ok(response) if !response.refusal.is_empty() => {
+                        return Err(Error::Store { store, message: response.refusal });
+                    }
+                    Ok(response) => match response.error {
+                        None => {
+                            remaining = &remaining[count..];
+                            backoff = Backoff::new(Backoff::WRITE_MS);
+                        }
+                        Some(error) => {
+                            if error.not_leader.is_some() {
+                                uploaded = Some(UploadedFiles { region: Arc::clone(&region), files });
+                            }
+                            self.core.cluster.on_region_error(&region, error, &mut backoff).await?;
+                        }
+                    },
+                    Err(error) => {
+                        self.core.cluster.on_transport_error(&region, store, error, &mut backoff).await?;
+                    }
                 }
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Writes one region's pairs as SST files on the stores of all its peers. Returns `None` if too few

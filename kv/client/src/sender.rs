@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use rutile_proto::ids::{ClusterId, PeerId, RegionId, StoreId, Timestamp};
 use rutile_proto::kvrpcpb::{Context, GetLockWaitInfoRequest, WaitForEntry};
 use rutile_proto::{errorpb, metapb};
@@ -339,7 +340,7 @@ impl ClusterHandle {
                 };
             match failure {
                 SendFailure::Region(error) if error.epoch_not_match.is_some() => {
-                    Box::pin(self.on_region_error(region, *error, backoff)).await?;
+                    self.on_region_error(region, *error, backoff).await?;
                     return Ok(SendOutcome::Relocate);
                 }
                 // The replica is missing or not ready; fall back to the leader.
@@ -402,46 +403,50 @@ impl ClusterHandle {
     /// # Errors
     ///
     /// Fails if the backoff budget is exhausted or the region error is not retryable.
-    pub async fn on_region_error(
-        &self,
-        region: &Arc<Region>,
+    pub fn on_region_error<'a>(
+        &'a self,
+        region: &'a Arc<Region>,
         mut error: errorpb::Error,
-        backoff: &mut Backoff,
-    ) -> Result<()> {
-        let failure = to_client_error(region.id(), &error);
-        match classify_region_error(&mut error) {
-            RegionErrorAction::SwitchLeader(peer) => {
-                if !region.set_leader(&peer) {
+        backoff: &'a mut Backoff,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let failure = to_client_error(region.id(), &error);
+            match classify_region_error(&mut error) {
+                RegionErrorAction::SwitchLeader(peer) => {
+                    if !region.set_leader(&peer) {
+                        self.regions.invalidate(region);
+                    }
+                    backoff.wait(BackoffKind::UpdateLeader, failure).await
+                }
+                RegionErrorAction::NextPeer => {
+                    backoff.wait(BackoffKind::RegionMiss, failure).await?;
+                    if !region.try_next_peer() {
+                        self.regions.invalidate(region);
+                    }
+                    Ok(())
+                }
+                RegionErrorAction::UpdateRegions(current) => {
+                    if self.regions.on_epoch_not_match(region, current) {
+                        return backoff.wait(BackoffKind::UpdateLeader, failure).await;
+                    }
+                    backoff.wait(BackoffKind::RegionMiss, failure).await?;
                     self.regions.invalidate(region);
+                    Ok(())
                 }
-                backoff.wait(BackoffKind::UpdateLeader, failure).await
-            }
-            RegionErrorAction::NextPeer => {
-                backoff.wait(BackoffKind::RegionMiss, failure).await?;
-                if !region.try_next_peer() {
+                RegionErrorAction::Invalidate => {
                     self.regions.invalidate(region);
+                    backoff.wait(BackoffKind::RegionMiss, failure).await
                 }
-                Ok(())
-            }
-            RegionErrorAction::UpdateRegions(current) => {
-                if self.regions.on_epoch_not_match(region, current) {
-                    return backoff.wait(BackoffKind::UpdateLeader, failure).await;
+                RegionErrorAction::Wait { kind, hint_ms } => {
+                    backoff.wait_at_least(kind, hint_ms, failure).await
                 }
-                backoff.wait(BackoffKind::RegionMiss, failure).await?;
-                self.regions.invalidate(region);
-                Ok(())
+                RegionErrorAction::Undetermined => {
+                    backoff.set_maybe_executed();
+                    backoff.wait(BackoffKind::RegionMiss, failure).await
+                }
+                RegionErrorAction::Fail => Err(failure),
             }
-            RegionErrorAction::Invalidate => {
-                self.regions.invalidate(region);
-                backoff.wait(BackoffKind::RegionMiss, failure).await
-            }
-            RegionErrorAction::Wait { kind, hint_ms } => backoff.wait_at_least(kind, hint_ms, failure).await,
-            RegionErrorAction::Undetermined => {
-                backoff.set_maybe_executed();
-                backoff.wait(BackoffKind::RegionMiss, failure).await
-            }
-            RegionErrorAction::Fail => Err(failure),
-        }
+        })
     }
 
     /// Drops the connection and routing information for an unresponsive store, and backs off.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use rutile_base::background;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::import_sstpb::{IngestResponse, MultiIngestRequest, SstMeta, WriteBatch, WriteResponse};
@@ -42,15 +43,17 @@ pub struct Service(Arc<Inner>);
 macro_rules! transactional {
     ($($(#[$doc:meta])* $name:ident($request:ty) -> $response:ident = $verb:ident $(reads $key:ident)?;)*) => {$(
         $(#[$doc])*
-        pub async fn $name(&self, req: $request) -> $response {
-            $(self.sample(KeyAccess::Read, [&req.$key]);)?
-            match self.0.scheduler.$verb(&req).await {
-                Ok(response) => response,
-                Err(e) => match e.split() {
-                    Ok(error) => $response { error: Some(error.into()), ..Default::default() },
-                    Err(error) => $response { region_error: Some(error), ..Default::default() },
-                },
-            }
+        pub fn $name(&self, req: $request) -> BoxFuture<'_, $response> {
+            Box::pin(async move {
+                $(self.sample(KeyAccess::Read, [&req.$key]);)?
+                match self.0.scheduler.$verb(&req).await {
+                    Ok(response) => response,
+                    Err(e) => match e.split() {
+                        Ok(error) => $response { error: Some(error.into()), ..Default::default() },
+                        Err(error) => $response { region_error: Some(error), ..Default::default() },
+                    },
+                }
+            })
         }
     )*};
 }
@@ -185,66 +188,76 @@ impl Service {
     }
 
     /// Reads several keys at one timestamp.
-    pub async fn kv_batch_get(&self, req: BatchGetRequest) -> BatchGetResponse {
-        self.sample(KeyAccess::Read, &req.keys);
-        match self.0.scheduler.batch_get(&req).await {
-            Ok(response) => response,
-            Err(e) => match e.split() {
-                Err(error) => BatchGetResponse { region_error: Some(error), ..Default::default() },
-                Ok(error) => {
-                    let pair = KvPair { error: Some(Box::new(error.clone())), ..KvPair::default() };
-                    BatchGetResponse { error: Some(error), pairs: vec![pair], ..Default::default() }
-                }
-            },
-        }
+    pub fn kv_batch_get(&self, req: BatchGetRequest) -> BoxFuture<'_, BatchGetResponse> {
+        Box::pin(async move {
+            self.sample(KeyAccess::Read, &req.keys);
+            match self.0.scheduler.batch_get(&req).await {
+                Ok(response) => response,
+                Err(e) => match e.split() {
+                    Err(error) => BatchGetResponse { region_error: Some(error), ..Default::default() },
+                    Ok(error) => {
+                        let pair = KvPair { error: Some(Box::new(error.clone())), ..KvPair::default() };
+                        BatchGetResponse { error: Some(error), pairs: vec![pair], ..Default::default() }
+                    }
+                },
+            }
+        })
     }
 
     /// Scans a range at a timestamp.
-    pub async fn kv_scan(&self, req: ScanRequest) -> ScanResponse {
-        self.sample(KeyAccess::Read, [&req.start_key]);
-        match self.0.scheduler.scan(&req).await {
-            Ok(response) => response,
-            Err(e) => match e.split() {
-                Err(error) => ScanResponse { region_error: Some(error), ..Default::default() },
-                Ok(error) => {
-                    let pair = KvPair { error: Some(Box::new(error.clone())), ..KvPair::default() };
-                    ScanResponse { error: Some(error), pairs: vec![pair], ..Default::default() }
-                }
-            },
-        }
+    pub fn kv_scan(&self, req: ScanRequest) -> BoxFuture<'_, ScanResponse> {
+        Box::pin(async move {
+            self.sample(KeyAccess::Read, [&req.start_key]);
+            match self.0.scheduler.scan(&req).await {
+                Ok(response) => response,
+                Err(e) => match e.split() {
+                    Err(error) => ScanResponse { region_error: Some(error), ..Default::default() },
+                    Ok(error) => {
+                        let pair = KvPair { error: Some(Box::new(error.clone())), ..KvPair::default() };
+                        ScanResponse { error: Some(error), pairs: vec![pair], ..Default::default() }
+                    }
+                },
+            }
+        })
     }
 
     /// Prewrites keys (the first phase of two-phase commit), or commits them with 1PC.
-    pub async fn kv_prewrite(&self, req: PrewriteRequest) -> PrewriteResponse {
-        self.sample(KeyAccess::Write, req.mutations.iter().map(|mutation| &mutation.key));
-        match self.0.scheduler.prewrite(req).await {
-            Ok(response) => response,
-            Err(e) => with_errors!(PrewriteResponse, e),
-        }
+    pub fn kv_prewrite(&self, req: PrewriteRequest) -> BoxFuture<'_, PrewriteResponse> {
+        Box::pin(async move {
+            self.sample(KeyAccess::Write, req.mutations.iter().map(|mutation| &mutation.key));
+            match self.0.scheduler.prewrite(req).await {
+                Ok(response) => response,
+                Err(e) => with_errors!(PrewriteResponse, e),
+            }
+        })
     }
 
     /// Locks keys or a range and returns the newest committed values.
-    pub async fn kv_lock_read(&self, req: LockReadRequest) -> LockReadResponse {
-        match &req.scan {
-            Some(scan) => self.sample(KeyAccess::Read, [&scan.start_key]),
-            None if req.key_only => {}
-            None => self.sample(KeyAccess::Read, req.keys.iter().map(|key| &key.key)),
-        }
-        match self.0.scheduler.lock_read(&req).await {
-            Ok(response) => response,
-            Err(e) => match e.split() {
-                Ok(error) => LockReadResponse { error: Some(error), ..Default::default() },
-                Err(error) => LockReadResponse { region_error: Some(error), ..Default::default() },
-            },
-        }
+    pub fn kv_lock_read(&self, req: LockReadRequest) -> BoxFuture<'_, LockReadResponse> {
+        Box::pin(async move {
+            match &req.scan {
+                Some(scan) => self.sample(KeyAccess::Read, [&scan.start_key]),
+                None if req.key_only => {}
+                None => self.sample(KeyAccess::Read, req.keys.iter().map(|key| &key.key)),
+            }
+            match self.0.scheduler.lock_read(&req).await {
+                Ok(response) => response,
+                Err(e) => match e.split() {
+                    Ok(error) => LockReadResponse { error: Some(error), ..Default::default() },
+                    Err(error) => LockReadResponse { region_error: Some(error), ..Default::default() },
+                },
+            }
+        })
     }
 
     /// Acquires pessimistic locks.
-    pub async fn kv_pessimistic_lock(&self, req: PessimisticLockRequest) -> PessimisticLockResponse {
-        match self.0.scheduler.pessimistic_lock(req).await {
-            Ok(response) => response,
-            Err(e) => with_errors!(PessimisticLockResponse, e),
-        }
+    pub fn kv_pessimistic_lock(&self, req: PessimisticLockRequest) -> BoxFuture<'_, PessimisticLockResponse> {
+        Box::pin(async move {
+            match self.0.scheduler.pessimistic_lock(req).await {
+                Ok(response) => response,
+                Err(e) => with_errors!(PessimisticLockResponse, e),
+            }
+        })
     }
 
     /// Releases pessimistic locks.
@@ -320,16 +333,18 @@ impl Service {
     }
 
     /// Runs a pushed-down plan.
-    pub async fn coprocessor(&self, req: coprocessor::Request) -> coprocessor::Response {
-        self.sample(KeyAccess::Read, req.ranges.iter().map(|range| &range.start));
-        let tp = req.tp;
-        let response = match &self.0.coprocessor {
-            Some(endpoint) => endpoint.handle(req).await,
-            None => None,
-        };
-        response.unwrap_or_else(|| coprocessor::Response {
-            other_error: format!("unknown coprocessor request type {tp}"),
-            ..Default::default()
+    pub fn coprocessor(&self, req: coprocessor::Request) -> BoxFuture<'_, coprocessor::Response> {
+        Box::pin(async move {
+            self.sample(KeyAccess::Read, req.ranges.iter().map(|range| &range.start));
+            let tp = req.tp;
+            let response = match &self.0.coprocessor {
+                Some(endpoint) => endpoint.handle(req).await,
+                None => None,
+            };
+            response.unwrap_or_else(|| coprocessor::Response {
+                other_error: format!("unknown coprocessor request type {tp}"),
+                ..Default::default()
+            })
         })
     }
 

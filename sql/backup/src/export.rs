@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::future::{BoxFuture, try_join_all};
 use parking_lot::Mutex;
 use rutile_client::{Client, KeyChange, KeyRange, Snapshot, Timestamp};
 use rutile_proto::export::Writer;
@@ -48,51 +48,62 @@ const KEEP_HOURS: u64 = 26;
 ///
 /// Fails if the scope does not exist, the location is unusable or holds another backup, or the statement is
 /// cancelled.
-pub async fn back_up(
-    backup: &Backup,
+pub fn back_up<'a>(
+    backup: &'a Backup,
     kind: BackupKind,
-    backup_dir: Option<&Path>,
-    ctx: &StatementContext,
-) -> Result<BackupSummary> {
-    let (client, options, scope) =
-        (&ctx.client, &backup.options, BackupScope::from_objects(&backup.objects, ctx)?);
-    scope.check(&ctx.schema)?;
-    check_stores(client)?;
-    let storage = open_location(backup, backup_dir, &scope, client).await?;
-    let progress = BackupProgress::new(options);
-    let tables: Vec<_> = ctx
-        .schema
-        .all_tables()
-        .filter(|(database, table)| table.id.0 > 0 && scope.has_table(&database.name, table))
-        .collect();
-    for (_, table) in &tables {
-        let rows = ctx.statistics.counts(table.id).map_or(0, |counts| counts.rows.max(0) as u64);
-        progress.add_total(rows * (table_spans(table).len() / table.physical_ids().len()) as u64);
-    }
-    let run = async {
-        let safe_point = ServiceSafePoint::new(client, PENDING, &storage.location);
-        let (segment, previous_segment) = choose_segment(&storage, kind, &safe_point, ctx).await?;
-        let manifest = safe_point
-            .hold_while(
-                segment.since(),
-                write(client, &storage, &scope, segment, previous_segment, &progress, &mut None),
-            )
-            .await?;
-        let (ts, keep_s) =
-            (Timestamp(segment.to), options.keep_hours.unwrap_or(KEEP_HOURS).saturating_mul(3600));
-        match kind {
-            BackupKind::Continuous => {
-                log::begin(client, &backup.url, &storage, &scope, segment, keep_s.max(RESUME_TTL_S)).await?
-            }
-            _ => drop(ServiceSafePoint::new(client, "backup", &storage.location).hold(ts, keep_s).await?),
+    backup_dir: Option<&'a Path>,
+    ctx: &'a StatementContext,
+) -> BoxFuture<'a, Result<BackupSummary>> {
+    Box::pin(async move {
+        let (client, options, scope) =
+            (&ctx.client, &backup.options, BackupScope::from_objects(&backup.objects, ctx)?);
+        scope.check(&ctx.schema)?;
+        check_stores(client)?;
+        let storage = open_location(backup, backup_dir, &scope, client).await?;
+        let progress = BackupProgress::new(options);
+        let tables: Vec<_> = ctx
+            .schema
+            .all_tables()
+            .filter(|(database, table)| table.id.0 > 0 && scope.has_table(&database.name, table))
+            .collect();
+        for (_, table) in &tables {
+            let rows = ctx.statistics.counts(table.id).map_or(0, |counts| counts.rows.max(0) as u64);
+            progress.add_total(rows * (table_spans(table).len() / table.physical_ids().len()) as u64);
         }
-        storage.discard(PENDING).await;
-        safe_point.release().await?;
-        let bytes = manifest.values().flat_map(|span| &span.blocks).map(|block| block.len).sum();
-        let checksum = manifest.values().map(|span| span.sum.checksum).reduce(u64::wrapping_add);
-        Ok(BackupSummary { location: storage.location.clone(), ts, tables: tables.len(), bytes, checksum })
-    };
-    progress.run_with_progress("backup", format!("{scope} to {}", storage.location), ctx, Box::pin(run)).await
+        let run = async {
+            let safe_point = ServiceSafePoint::new(client, PENDING, &storage.location);
+            let (segment, previous_segment) = choose_segment(&storage, kind, &safe_point, ctx).await?;
+            let manifest = safe_point
+                .hold_while(
+                    segment.since(),
+                    write(client, &storage, &scope, segment, previous_segment, &progress, &mut None),
+                )
+                .await?;
+            let (ts, keep_s) =
+                (Timestamp(segment.to), options.keep_hours.unwrap_or(KEEP_HOURS).saturating_mul(3600));
+            match kind {
+                BackupKind::Continuous => {
+                    log::begin(client, &backup.url, &storage, &scope, segment, keep_s.max(RESUME_TTL_S))
+                        .await?
+                }
+                _ => drop(ServiceSafePoint::new(client, "backup", &storage.location).hold(ts, keep_s).await?),
+            }
+            storage.discard(PENDING).await;
+            safe_point.release().await?;
+            let bytes = manifest.values().flat_map(|span| &span.blocks).map(|block| block.len).sum();
+            let checksum = manifest.values().map(|span| span.sum.checksum).reduce(u64::wrapping_add);
+            Ok(BackupSummary {
+                location: storage.location.clone(),
+                ts,
+                tables: tables.len(),
+                bytes,
+                checksum,
+            })
+        };
+        progress
+            .run_with_progress("backup", format!("{scope} to {}", storage.location), ctx, Box::pin(run))
+            .await
+    })
 }
 
 /// Opens or initializes the location. A location holds one scope of one cluster.

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use rutile_client::{Client, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -219,15 +220,17 @@ pub async fn stop(client: &Client, url: &str) -> Result<bool> {
 }
 
 /// Runs the continuous backup loop until the future is dropped.
-pub async fn run(catalog: Arc<Catalog>, backup_dir: Option<PathBuf>) {
-    let (mut storages, mut cursors) = (HashMap::new(), HashMap::new());
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        let tick = tick(&catalog, backup_dir.as_deref(), &mut storages, &mut cursors);
-        if let Err(error) = catch_panic("continuous backups", tick).await {
-            tracing::debug!(%error, "continuous backup iteration failed; will retry");
+pub fn run(catalog: Arc<Catalog>, backup_dir: Option<PathBuf>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (mut storages, mut cursors) = (HashMap::new(), HashMap::new());
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let tick = tick(&catalog, backup_dir.as_deref(), &mut storages, &mut cursors);
+            if let Err(error) = catch_panic("continuous backups", tick).await {
+                tracing::debug!(%error, "continuous backup iteration failed; will retry");
+            }
         }
-    }
+    })
 }
 
 /// Writes the next segment of every task. A task whose URL this server does not accept reports that as its

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use rutile_client::{Client, KvPair, Timestamp, TxnOptions};
 use rutile_proto::kvrpcpb::export_request::Content;
@@ -68,81 +69,90 @@ struct Restorer<'a> {
 ///
 /// Fails if the backup is missing, corrupt or has a different password, a target table exists, or the
 /// statement is cancelled.
-pub async fn restore(
-    backup: &Backup,
-    renamed: Option<&ObjectName>,
+pub fn restore<'a>(
+    backup: &'a Backup,
+    renamed: Option<&'a ObjectName>,
     as_of: Option<Timestamp>,
-    backup_dir: Option<&Path>,
-    ctx: &StatementContext,
-    catalog: &Catalog,
-) -> Result<BackupSummary> {
-    let (client, scope) = (&ctx.client, BackupScope::from_objects(&backup.objects, ctx)?);
-    let renaming = renamed.map(|name| renaming(&backup.objects, name, ctx)).transpose()?;
-    check_stores(client)?;
-    let mut storage = BackupStorage::open(&backup.url, backup_dir)?;
-    storage
-        .unlock(backup.options.password.as_deref())
-        .await?
-        .ok_or_else(|| storage.error("has no backup"))?;
-    let mut segments = Segment::list(&storage).await?;
-    let last_snapshot = segments.iter().find(|segment| !segment.is_log).map(|segment| segment.to);
-    segments.retain(|segment| !backup.options.without_log || Some(segment.to) <= last_snapshot);
-    let ts = resolve_timestamp(&storage, &segments, as_of, ctx)?;
-    // After a disaster, an incomplete backup is better than none.
-    for incident in Incident::list(&storage).await?.iter().filter(|incident| incident.affects(&segments, ts))
-    {
-        ctx.eval.warn(&Error::IncompleteBackupRestored { time: format_utc(Timestamp(incident.commit_ts)) });
-    }
-    let to = renamed.map(|name| format!(" as {}", name.name)).unwrap_or_default();
-    let (subject, progress) =
-        (format!("{scope}{to} from {}", storage.location), BackupProgress::new(&backup.options));
-    let restorer = Restorer {
-        storage,
-        progress: &progress,
-        ts,
-        client,
-        key: [rutile_proto::reserved::RESTORES, subject.as_bytes()].concat(),
-    };
-    let safe_point = ServiceSafePoint::new(client, "restore", &subject);
-    let run = async {
-        let records = restorer.catalog(&segments).await?;
-        let changes = records
-            .iter()
-            .filter_map(|(key, value)| meta::change_from_record(key, value.as_ref()?).transpose());
-        let mut target = RestoreTarget::new(changes.collect::<Result<_>>()?, &scope, renaming.as_ref())?;
-        target.check_names_available(&catalog.snapshot())?;
-        let blocks = restorer.blocks(&segments, &target).await?;
-        let bytes = blocks.iter().map(|(block, _)| block.len).sum();
-        let checkpoint = restorer.claim(&mut target, blocks.len(), &safe_point, catalog).await?;
-        let checksum_segment = segments.iter().copied().find(|segment| !segment.is_log && segment.to == ts.0);
-        let (checksum, rows) = safe_point
-            .hold_while(Timestamp(checkpoint.commit_ts), async {
-                restorer.restore_blocks(&target, blocks, sequences(&target, &records), checkpoint).await?;
-                restorer.verify_checksums(&target, checksum_segment).await
-            })
-            .await?;
-        let mut warnings = Vec::new();
-        catalog
-            .change(|schema, ids| {
-                Ok(logging::with_definitions(target.changes(schema, ids, &mut warnings)?, schema, ctx))
-            })
-            .await?;
-        ctx.statistics.record_changes(&rows);
-        let keys =
-            target.dropped_foreign_keys.iter().map(|key| Error::ForeignKeyNotRestored { key: key.clone() });
-        for warning in keys.chain(warnings) {
-            ctx.eval.warn(&warning);
+    backup_dir: Option<&'a Path>,
+    ctx: &'a StatementContext,
+    catalog: &'a Catalog,
+) -> BoxFuture<'a, Result<BackupSummary>> {
+    Box::pin(async move {
+        let (client, scope) = (&ctx.client, BackupScope::from_objects(&backup.objects, ctx)?);
+        let renaming = renamed.map(|name| renaming(&backup.objects, name, ctx)).transpose()?;
+        check_stores(client)?;
+        let mut storage = BackupStorage::open(&backup.url, backup_dir)?;
+        storage
+            .unlock(backup.options.password.as_deref())
+            .await?
+            .ok_or_else(|| storage.error("has no backup"))?;
+        let mut segments = Segment::list(&storage).await?;
+        let last_snapshot = segments.iter().find(|segment| !segment.is_log).map(|segment| segment.to);
+        segments.retain(|segment| !backup.options.without_log || Some(segment.to) <= last_snapshot);
+        let ts = resolve_timestamp(&storage, &segments, as_of, ctx)?;
+        // After a disaster, an incomplete backup is better than none.
+        for incident in
+            Incident::list(&storage).await?.iter().filter(|incident| incident.affects(&segments, ts))
+        {
+            ctx.eval
+                .warn(&Error::IncompleteBackupRestored { time: format_utc(Timestamp(incident.commit_ts)) });
         }
-        safe_point.release().await?;
-        Ok(BackupSummary {
-            location: restorer.storage.location.clone(),
+        let to = renamed.map(|name| format!(" as {}", name.name)).unwrap_or_default();
+        let (subject, progress) =
+            (format!("{scope}{to} from {}", storage.location), BackupProgress::new(&backup.options));
+        let restorer = Restorer {
+            storage,
+            progress: &progress,
             ts,
-            tables: target.tables.len(),
-            bytes,
-            checksum: checksum_segment.map(|_| checksum),
-        })
-    };
-    progress.run_with_progress("restore", subject, ctx, Box::pin(run)).await
+            client,
+            key: [rutile_proto::reserved::RESTORES, subject.as_bytes()].concat(),
+        };
+        let safe_point = ServiceSafePoint::new(client, "restore", &subject);
+        let run = async {
+            let records = restorer.catalog(&segments).await?;
+            let changes = records
+                .iter()
+                .filter_map(|(key, value)| meta::change_from_record(key, value.as_ref()?).transpose());
+            let mut target = RestoreTarget::new(changes.collect::<Result<_>>()?, &scope, renaming.as_ref())?;
+            target.check_names_available(&catalog.snapshot())?;
+            let blocks = restorer.blocks(&segments, &target).await?;
+            let bytes = blocks.iter().map(|(block, _)| block.len).sum();
+            let checkpoint = restorer.claim(&mut target, blocks.len(), &safe_point, catalog).await?;
+            let checksum_segment =
+                segments.iter().copied().find(|segment| !segment.is_log && segment.to == ts.0);
+            let (checksum, rows) = safe_point
+                .hold_while(Timestamp(checkpoint.commit_ts), async {
+                    restorer
+                        .restore_blocks(&target, blocks, sequences(&target, &records), checkpoint)
+                        .await?;
+                    restorer.verify_checksums(&target, checksum_segment).await
+                })
+                .await?;
+            let mut warnings = Vec::new();
+            catalog
+                .change(|schema, ids| {
+                    Ok(logging::with_definitions(target.changes(schema, ids, &mut warnings)?, schema, ctx))
+                })
+                .await?;
+            ctx.statistics.record_changes(&rows);
+            let keys = target
+                .dropped_foreign_keys
+                .iter()
+                .map(|key| Error::ForeignKeyNotRestored { key: key.clone() });
+            for warning in keys.chain(warnings) {
+                ctx.eval.warn(&warning);
+            }
+            safe_point.release().await?;
+            Ok(BackupSummary {
+                location: restorer.storage.location.clone(),
+                ts,
+                tables: target.tables.len(),
+                bytes,
+                checksum: checksum_segment.map(|_| checksum),
+            })
+        };
+        progress.run_with_progress("restore", subject, ctx, Box::pin(run)).await
+    })
 }
 
 fn renaming(objects: &BackupObjects, name: &ObjectName, ctx: &StatementContext) -> Result<Renaming> {

@@ -1,6 +1,7 @@
 //! Background deletion of the data of dropped tables and indexes. Data is deleted once the GC safe point has
 //! passed the drop, so no reader can still need it. Until then a dropped table can be recovered.
 
+use futures::future::BoxFuture;
 use rutile_client::{KeyRange, Timestamp, TxnOptions};
 
 use super::meta::{self, DroppedTable, Meta};
@@ -53,32 +54,34 @@ pub async fn update_dropped_tables<T>(
 /// # Errors
 ///
 /// Fails if a catalog update or a range deletion fails.
-pub async fn delete_dropped_data(catalog: &Catalog, safe_point: Timestamp) -> Result<()> {
-    let client = catalog.client();
-    if meta::dropped_tables(&client.snapshot(client.timestamp().await?)).await?.is_empty() {
-        return Ok(());
-    }
-    let at_safe_point = meta::dropped_tables(&client.snapshot(safe_point)).await?;
-    let dropped = update_dropped_tables(catalog, |mut dropped| {
-        dropped.retain(|dropped| at_safe_point.contains(dropped));
-        // Remove the definitions first, so that these tables can no longer be recovered.
-        let recoverable = dropped.iter().filter(|dropped| dropped.definition.is_some());
-        let changes = recoverable.map(|dropped| CatalogChange::DropData(dropped.table)).collect();
-        Ok((dropped, changes))
+pub fn delete_dropped_data(catalog: &Catalog, safe_point: Timestamp) -> BoxFuture<'_, Result<()>> {
+    Box::pin(async move {
+        let client = catalog.client();
+        if meta::dropped_tables(&client.snapshot(client.timestamp().await?)).await?.is_empty() {
+            return Ok(());
+        }
+        let at_safe_point = meta::dropped_tables(&client.snapshot(safe_point)).await?;
+        let dropped = update_dropped_tables(catalog, |mut dropped| {
+            dropped.retain(|dropped| at_safe_point.contains(dropped));
+            // Remove the definitions first, so that these tables can no longer be recovered.
+            let recoverable = dropped.iter().filter(|dropped| dropped.definition.is_some());
+            let changes = recoverable.map(|dropped| CatalogChange::DropData(dropped.table)).collect();
+            Ok((dropped, changes))
+        })
+        .await?;
+        for ranges in coalesce_ranges(dropped).chunks(RANGES_MAX) {
+            let removed = ranges.iter().map(|(range, _)| client.unsafe_destroy_range(range));
+            futures::future::try_join_all(removed).await?;
+            let txn = client.begin(TxnOptions::default()).await?;
+            let meta = Meta::new(&txn).await?;
+            ranges
+                .iter()
+                .flat_map(|(_, dropped)| dropped)
+                .try_for_each(|dropped| meta.delete_dropped(dropped))?;
+            txn.commit().await?;
+        }
+        Ok(())
     })
-    .await?;
-    for ranges in coalesce_ranges(dropped).chunks(RANGES_MAX) {
-        let removed = ranges.iter().map(|(range, _)| client.unsafe_destroy_range(range));
-        futures::future::try_join_all(removed).await?;
-        let txn = client.begin(TxnOptions::default()).await?;
-        let meta = Meta::new(&txn).await?;
-        ranges
-            .iter()
-            .flat_map(|(_, dropped)| dropped)
-            .try_for_each(|dropped| meta.delete_dropped(dropped))?;
-        txn.commit().await?;
-    }
-    Ok(())
 }
 
 /// Merges the key ranges of adjacent dropped objects. Returns each range with the objects that it covers.

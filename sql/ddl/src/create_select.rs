@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use rutile_expr::SqlMode;
 use rutile_expr::types::field_type::Family;
 
@@ -62,53 +63,55 @@ pub fn exists(create: &CreateTable, ctx: &StatementContext) -> Result<bool> {
 /// # Errors
 ///
 /// Fails if the table exists, has foreign keys (3978) or has an invalid definition.
-pub async fn begin(
-    create: &CreateTable,
-    query: &[OutputColumn],
-    ctx: &StatementContext,
-    catalog: &Catalog,
-) -> Result<PendingTable> {
-    check_foreign_keys(create)?;
-    super::stopwords::load(ctx).await?;
-    let selected: Vec<ColumnInfo> = query.iter().map(|column| column_from_output(column, ctx)).collect();
-    let database = database_name(&create.name, ctx)?;
-    // A temporary and a permanent table can have the same name. The query must still read the existing one.
-    let is_name_taken = ctx.schema.table(&database, &create.name.name).is_some();
-    let show = |database: &Arc<DatabaseInfo>, table: &TableInfo, change| {
-        let name = if is_name_taken { format!("#sql-{:x}", table.id.0) } else { table.name.clone() };
-        let table = Arc::new(TableInfo { name, change: None, ..table.clone() });
-        ctx.temporary.hide(table.id);
-        ctx.temporary.show(Arc::clone(database), Arc::clone(&table));
-        PendingTable { table, database: Arc::clone(database), name: create.name.name.clone(), change }
-    };
-    if create.temporary {
-        let table = temporary::create(create, &selected, ctx)?;
-        let table = table.ok_or_else(|| Error::TableExists { table: create.name.name.clone() })?;
-        let entry = writable_database(&ctx.schema, &database, ctx)?;
-        return Ok(show(&entry.info, &table, None));
-    }
-    let guard = catalog.new_change(TableAccess::None);
-    let mut id = TableId(0);
-    let schema = catalog
-        .change(|schema, ids| {
-            let entry = writable_database(schema, &database, ctx)?;
-            if schema.table(&database, &create.name.name).is_some() {
-                return Err(Error::TableExists { table: create.name.name.clone() });
-            }
-            let mut table = create_table::build_with(create, &selected, entry.info.collation, ctx)?;
-            super::definition::index::cover_primary_key(&mut table.indexes, &[]);
-            partition::check(&table, ctx)?;
-            super::spatial_system::check_references(&table, schema)?;
-            id = ids.allocate_for(&table);
-            table.renumber(id);
-            table.change = Some(TableChange { creates: true, ..*guard });
-            let changes = vec![CatalogChange::PutTable(entry.info.id, Arc::new(table))];
-            let name = (database.as_str(), create.name.name.as_str());
-            Ok(job::with_history(changes, "create table", name, schema, ctx, catalog))
-        })
-        .await?;
-    let (database, table) = schema.table_by_id(id).ok_or(Error::SchemaChanged)?;
-    Ok(show(database, table, Some(guard)))
+pub fn begin<'a>(
+    create: &'a CreateTable,
+    query: &'a [OutputColumn],
+    ctx: &'a StatementContext,
+    catalog: &'a Catalog,
+) -> BoxFuture<'a, Result<PendingTable>> {
+    Box::pin(async move {
+        check_foreign_keys(create)?;
+        super::stopwords::load(ctx).await?;
+        let selected: Vec<ColumnInfo> = query.iter().map(|column| column_from_output(column, ctx)).collect();
+        let database = database_name(&create.name, ctx)?;
+        // A temporary and a permanent table can have the same name. The query must still read the existing one.
+        let is_name_taken = ctx.schema.table(&database, &create.name.name).is_some();
+        let show = |database: &Arc<DatabaseInfo>, table: &TableInfo, change| {
+            let name = if is_name_taken { format!("#sql-{:x}", table.id.0) } else { table.name.clone() };
+            let table = Arc::new(TableInfo { name, change: None, ..table.clone() });
+            ctx.temporary.hide(table.id);
+            ctx.temporary.show(Arc::clone(database), Arc::clone(&table));
+            PendingTable { table, database: Arc::clone(database), name: create.name.name.clone(), change }
+        };
+        if create.temporary {
+            let table = temporary::create(create, &selected, ctx)?;
+            let table = table.ok_or_else(|| Error::TableExists { table: create.name.name.clone() })?;
+            let entry = writable_database(&ctx.schema, &database, ctx)?;
+            return Ok(show(&entry.info, &table, None));
+        }
+        let guard = catalog.new_change(TableAccess::None);
+        let mut id = TableId(0);
+        let schema = catalog
+            .change(|schema, ids| {
+                let entry = writable_database(schema, &database, ctx)?;
+                if schema.table(&database, &create.name.name).is_some() {
+                    return Err(Error::TableExists { table: create.name.name.clone() });
+                }
+                let mut table = create_table::build_with(create, &selected, entry.info.collation, ctx)?;
+                super::definition::index::cover_primary_key(&mut table.indexes, &[]);
+                partition::check(&table, ctx)?;
+                super::spatial_system::check_references(&table, schema)?;
+                id = ids.allocate_for(&table);
+                table.renumber(id);
+                table.change = Some(TableChange { creates: true, ..*guard });
+                let changes = vec![CatalogChange::PutTable(entry.info.id, Arc::new(table))];
+                let name = (database.as_str(), create.name.name.as_str());
+                Ok(job::with_history(changes, "create table", name, schema, ctx, catalog))
+            })
+            .await?;
+        let (database, table) = schema.table_by_id(id).ok_or(Error::SchemaChanged)?;
+        Ok(show(database, table, Some(guard)))
+    })
 }
 
 fn check_foreign_keys(create: &CreateTable) -> Result<()> {
@@ -125,36 +128,38 @@ fn check_foreign_keys(create: &CreateTable) -> Result<()> {
 /// # Errors
 ///
 /// Fails if the catalog change cannot be committed, or with `SchemaOutOfDate` if the table has been rolled back.
-pub async fn end(
+pub fn end<'a>(
     pending: PendingTable,
     filled: bool,
-    ctx: &StatementContext,
-    catalog: &Catalog,
-) -> Result<()> {
-    let id = pending.table.id;
-    let Some(guard) = pending.change else {
+    ctx: &'a StatementContext,
+    catalog: &'a Catalog,
+) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let id = pending.table.id;
+        let Some(guard) = pending.change else {
+            if filled {
+                let table = TableInfo { name: pending.name, ..TableInfo::clone(&pending.table) };
+                ctx.temporary.put(pending.database, Arc::new(table), Some(id));
+            } else {
+                ctx.temporary.remove(id);
+            }
+            return Ok(());
+        };
+        ctx.temporary.hide(id);
         if filled {
-            let table = TableInfo { name: pending.name, ..TableInfo::clone(&pending.table) };
-            ctx.temporary.put(pending.database, Arc::new(table), Some(id));
-        } else {
-            ctx.temporary.remove(id);
+            let publish = catalog.change(|schema, _| {
+                Ok(logging::with_definitions(publishing_changes(schema, *guard)?, schema, ctx))
+            });
+            return publish.await.map(|_| ());
         }
-        return Ok(());
-    };
-    ctx.temporary.hide(id);
-    if filled {
-        let publish = catalog.change(|schema, _| {
-            Ok(logging::with_definitions(publishing_changes(schema, *guard)?, schema, ctx))
-        });
-        return publish.await.map(|_| ());
-    }
-    let drop = |database| CatalogChange::DropTable(database, id);
-    catalog
-        .change(|schema, _| {
-            Ok(schema.table_by_id(id).map(|(database, _)| drop(database.id)).into_iter().collect())
-        })
-        .await?;
-    Ok(())
+        let drop = |database| CatalogChange::DropTable(database, id);
+        catalog
+            .change(|schema, _| {
+                Ok(schema.table_by_id(id).map(|(database, _)| drop(database.id)).into_iter().collect())
+            })
+            .await?;
+        Ok(())
+    })
 }
 
 /// Derives a table column from an output column of the query.

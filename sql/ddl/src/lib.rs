@@ -41,6 +41,7 @@ use self::definition::foreign_key;
 use self::definition::foreign_key::ForeignKeyContext;
 use self::definition::partition;
 use self::definition::table_options;
+use futures::future::BoxFuture;
 use rutile_catalog::model::{CatalogChange, DatabaseEntry, DatabaseId, InfoSchema, TableInfo, TableKind};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
@@ -55,45 +56,54 @@ type ResolvedTable = (DatabaseId, Arc<TableInfo>);
 /// # Errors
 ///
 /// Returns the statement's MySQL error, or fails on a metadata lock timeout, cancellation or storage error.
-pub async fn execute(statement: &Statement, ctx: &StatementContext, catalog: &Arc<Catalog>) -> Result<()> {
-    if matches!(statement, Statement::CreateTable(_) | Statement::AlterTable(_) | Statement::CreateIndex(_)) {
-        stopwords::load(ctx).await?;
-    }
-    match statement {
-        Statement::CreateDatabase(create) => database::create(create, ctx, catalog).await,
-        Statement::AlterDatabase(alter) => database::alter(alter, ctx, catalog).await,
-        Statement::DropDatabase(drop) => database::drop(drop, ctx, catalog).await,
-        Statement::CreateTable(create) => execute_create_table(create, ctx, catalog).await,
-        Statement::DropTable(drop) => drop::drop_tables(drop, ctx, catalog).await,
-        Statement::RecoverTable(table) => recover::recover(table, ctx, catalog).await,
-        Statement::TruncateTable(name) => drop::truncate(name, ctx, catalog).await,
-        Statement::RenameTable(pairs) => rename::rename_tables(pairs, ctx, catalog).await,
-        Statement::AlterTable(alter) => alter::execute(alter, ctx, catalog).await,
-        Statement::CreateIndex(create) => alter::create_index(create, ctx, catalog).await,
-        Statement::DropIndex(drop) => alter::drop_index(drop, ctx, catalog).await,
-        Statement::CreateView(create) => view::create(create, ctx, catalog).await,
-        Statement::DropView(drop) => view::drop(drop, ctx, catalog).await,
-        Statement::SpatialSystem(statement) => spatial_system::execute(statement, ctx, catalog).await,
-        Statement::CreateEvent(create) => event::create(create, ctx, catalog).await,
-        Statement::AlterEvent(alter) => event::alter(alter, ctx, catalog).await,
-        Statement::DropProgram { kind: ProgramKind::Event, if_exists, name } => {
-            event::drop(name, *if_exists, ctx, catalog).await
+pub fn execute<'a>(
+    statement: &'a Statement,
+    ctx: &'a StatementContext,
+    catalog: &'a Arc<Catalog>,
+) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        if matches!(
+            statement,
+            Statement::CreateTable(_) | Statement::AlterTable(_) | Statement::CreateIndex(_)
+        ) {
+            stopwords::load(ctx).await?;
         }
-        Statement::CreateRoutine(create) => program::create(create, ctx, catalog).await,
-        Statement::AlterRoutine { kind, name, characteristics } => {
-            program::alter(*kind, name, characteristics, ctx, catalog).await
+        match statement {
+            Statement::CreateDatabase(create) => database::create(create, ctx, catalog).await,
+            Statement::AlterDatabase(alter) => database::alter(alter, ctx, catalog).await,
+            Statement::DropDatabase(drop) => database::drop(drop, ctx, catalog).await,
+            Statement::CreateTable(create) => execute_create_table(create, ctx, catalog).await,
+            Statement::DropTable(drop) => drop::drop_tables(drop, ctx, catalog).await,
+            Statement::RecoverTable(table) => recover::recover(table, ctx, catalog).await,
+            Statement::TruncateTable(name) => drop::truncate(name, ctx, catalog).await,
+            Statement::RenameTable(pairs) => rename::rename_tables(pairs, ctx, catalog).await,
+            Statement::AlterTable(alter) => alter::execute(alter, ctx, catalog).await,
+            Statement::CreateIndex(create) => alter::create_index(create, ctx, catalog).await,
+            Statement::DropIndex(drop) => alter::drop_index(drop, ctx, catalog).await,
+            Statement::CreateView(create) => view::create(create, ctx, catalog).await,
+            Statement::DropView(drop) => view::drop(drop, ctx, catalog).await,
+            Statement::SpatialSystem(statement) => spatial_system::execute(statement, ctx, catalog).await,
+            Statement::CreateEvent(create) => event::create(create, ctx, catalog).await,
+            Statement::AlterEvent(alter) => event::alter(alter, ctx, catalog).await,
+            Statement::DropProgram { kind: ProgramKind::Event, if_exists, name } => {
+                event::drop(name, *if_exists, ctx, catalog).await
+            }
+            Statement::CreateRoutine(create) => program::create(create, ctx, catalog).await,
+            Statement::AlterRoutine { kind, name, characteristics } => {
+                program::alter(*kind, name, characteristics, ctx, catalog).await
+            }
+            Statement::DropProgram {
+                kind: kind @ (ProgramKind::Procedure | ProgramKind::Function),
+                if_exists,
+                name,
+            } => program::drop(*kind, name, *if_exists, ctx, catalog).await,
+            Statement::CreateTrigger(create) => trigger::create(create, ctx, catalog).await,
+            Statement::DropProgram { kind: ProgramKind::Trigger, if_exists, name } => {
+                trigger::drop(name, *if_exists, ctx, catalog).await
+            }
+            _ => Err(Error::internal("not a schema change")),
         }
-        Statement::DropProgram {
-            kind: kind @ (ProgramKind::Procedure | ProgramKind::Function),
-            if_exists,
-            name,
-        } => program::drop(*kind, name, *if_exists, ctx, catalog).await,
-        Statement::CreateTrigger(create) => trigger::create(create, ctx, catalog).await,
-        Statement::DropProgram { kind: ProgramKind::Trigger, if_exists, name } => {
-            trigger::drop(name, *if_exists, ctx, catalog).await
-        }
-        _ => Err(Error::internal("not a schema change")),
-    }
+    })
 }
 
 async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {

@@ -150,7 +150,7 @@ pub(super) async fn drop(
 async fn change(
     kind: &str,
     database: &str,
-    plan: impl Fn(&InfoSchema) -> Result<TriggerChange>,
+    plan: impl Fn(&InfoSchema) -> Result<TriggerChange> + Sync,
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<()> {

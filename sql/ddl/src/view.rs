@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use rutile_expr::types::Collation;
 
 use rutile_auth::AccountName;
@@ -353,40 +354,43 @@ fn select_list_names(body: &SetExpr, resolved: &ViewQuery) -> Vec<(Ident, bool)>
 /// # Errors
 ///
 /// Fails if the catalog change cannot be committed.
-pub async fn refresh(ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
-    let mut changed: Vec<(DatabaseId, Arc<TableInfo>)> = Vec::new();
-    for (database, table) in ctx.schema.all_tables() {
-        let Some(view) = &table.view else { continue };
-        let is_newer = |(db, name): &(String, String)| {
-            ctx.schema.table(db, name).is_some_and(|source| source.version > table.version)
-        };
-        if !view.tables.iter().any(is_newer) {
-            continue;
+pub fn refresh<'a>(ctx: &'a StatementContext, catalog: &'a Catalog) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let mut changed: Vec<(DatabaseId, Arc<TableInfo>)> = Vec::new();
+        for (database, table) in ctx.schema.all_tables() {
+            let Some(view) = &table.view else { continue };
+            let is_newer = |(db, name): &(String, String)| {
+                ctx.schema.table(db, name).is_some_and(|source| source.version > table.version)
+            };
+            if !view.tables.iter().any(is_newer) {
+                continue;
+            }
+            // A view with a missing dependency is left unchanged; the error is reported when it is read.
+            let bind_ctx = ctx.bind_context(&[]);
+            let Ok(columns) = binder::view_columns(&database.name, table, bind_ctx) else { continue };
+            let columns = table.columns.iter().zip(&columns).enumerate();
+            let columns = columns
+                .map(|(position, (old, current))| column_info(position, &old.name, current, &ctx.schema));
+            let columns: Vec<ColumnInfo> = columns.collect();
+            if columns != table.columns {
+                changed.push((database.id, Arc::new(TableInfo { columns, ..TableInfo::clone(table) })));
+            }
         }
-        // A view with a missing dependency is left unchanged; the error is reported when it is read.
-        let bind_ctx = ctx.bind_context(&[]);
-        let Ok(columns) = binder::view_columns(&database.name, table, bind_ctx) else { continue };
-        let columns = table.columns.iter().zip(&columns).enumerate();
-        let columns =
-            columns.map(|(position, (old, current))| column_info(position, &old.name, current, &ctx.schema));
-        let columns: Vec<ColumnInfo> = columns.collect();
-        if columns != table.columns {
-            changed.push((database.id, Arc::new(TableInfo { columns, ..TableInfo::clone(table) })));
+        if changed.is_empty() {
+            return Ok(());
         }
-    }
-    if changed.is_empty() {
-        return Ok(());
-    }
-    catalog
-        .change(|schema, _| {
-            // If the schema has changed since, that change refreshes the views itself.
-            let is_current = schema.version() == ctx.schema.version();
-            let changes =
-                changed.iter().map(|(database, view)| CatalogChange::PutTable(*database, Arc::clone(view)));
-            Ok(if is_current { changes.collect() } else { Vec::new() })
-        })
-        .await?;
-    Ok(())
+        catalog
+            .change(|schema, _| {
+                // If the schema has changed since, that change refreshes the views itself.
+                let is_current = schema.version() == ctx.schema.version();
+                let changes = changed
+                    .iter()
+                    .map(|(database, view)| CatalogChange::PutTable(*database, Arc::clone(view)));
+                Ok(if is_current { changes.collect() } else { Vec::new() })
+            })
+            .await?;
+        Ok(())
+    })
 }
 
 /// Executes DROP VIEW atomically: if any view is missing, none is dropped.

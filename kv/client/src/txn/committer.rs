@@ -545,7 +545,7 @@ impl Committer {
         let winner = locks.iter().find(has_priority).filter(|_| may_hold_locks).cloned();
         // A prewrite reports all locks on its keys at once.
         let resolution =
-            Box::pin(self.core.resolver.resolve(locks, Timestamp::ZERO, ResolveScope::Keys, backoff)).await?;
+            self.core.resolver.resolve(locks, Timestamp::ZERO, ResolveScope::Keys, backoff).await?;
         if resolution.wait {
             if let Some(lock) = winner.as_ref().or(self.fails_on_locks.then_some(&first)) {
                 return Err(give_up(lock));

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use prost::Message;
 use rutile_proto::codec;
 use rutile_proto::ids::{GrantId, Timestamp};
@@ -99,33 +100,36 @@ impl Transaction {
     ///
     /// Fails with `LockLost` or `AlreadyExists`, if the transaction began before the cluster had range locks, or if
     /// a region stays unavailable. The transaction must then be rolled back.
-    pub async fn prepare(
-        &self,
-        primary_prefix: &[u8],
-    ) -> Result<(Option<PreparedTransaction>, PrivateWrites)> {
-        self.lock_writes(LockWait::NoWait).await?;
-        let keys = self.core().private.clone();
-        let take_private = |keys: &Arc<PrivateKeys>| self.with_state(|state| state.buffer.take(keys.range()));
-        let private = PrivateWrites { writes: keys.as_ref().map(take_private).unwrap_or_default(), keys };
-        if !self.is_dirty() {
-            self.commit().await?;
-            return Ok((None, private));
-        }
-        let owner = self.lock_owner().await?;
-        if self.mode() != TxnMode::Pessimistic || !owner.uses_range_locks {
-            let message = "only a transaction with range locks can be prepared".to_owned();
-            return Err(Error::Aborted { start_ts: owner.start_ts, message });
-        }
-        // The state keeps the heartbeats of the old primary key running until no lock refers to it.
-        let state = self.end()?;
-        let mut txn = PreparedTransaction::new(owner, primary_prefix, &state);
-        if let Err(error) = Box::pin(txn.persist(&state)).await {
-            if let Err(error) = txn.rollback().await {
-                tracing::warn!(%error, start_ts = %txn.owner.start_ts, "locks of a failed prepare are left to expire");
+    pub fn prepare<'a>(
+        &'a self,
+        primary_prefix: &'a [u8],
+    ) -> BoxFuture<'a, Result<(Option<PreparedTransaction>, PrivateWrites)>> {
+        Box::pin(async move {
+            self.lock_writes(LockWait::NoWait).await?;
+            let keys = self.core().private.clone();
+            let take_private =
+                |keys: &Arc<PrivateKeys>| self.with_state(|state| state.buffer.take(keys.range()));
+            let private = PrivateWrites { writes: keys.as_ref().map(take_private).unwrap_or_default(), keys };
+            if !self.is_dirty() {
+                self.commit().await?;
+                return Ok((None, private));
             }
-            return Err(error);
-        }
-        Ok((Some(txn), private))
+            let owner = self.lock_owner().await?;
+            if self.mode() != TxnMode::Pessimistic || !owner.uses_range_locks {
+                let message = "only a transaction with range locks can be prepared".to_owned();
+                return Err(Error::Aborted { start_ts: owner.start_ts, message });
+            }
+            // The state keeps the heartbeats of the old primary key running until no lock refers to it.
+            let state = self.end()?;
+            let mut txn = PreparedTransaction::new(owner, primary_prefix, &state);
+            if let Err(error) = Box::pin(txn.persist(&state)).await {
+                if let Err(error) = txn.rollback().await {
+                    tracing::warn!(%error, start_ts = %txn.owner.start_ts, "locks of a failed prepare are left to expire");
+                }
+                return Err(error);
+            }
+            Ok((Some(txn), private))
+        })
     }
 }
 
@@ -341,29 +345,31 @@ impl PreparedTransaction {
     /// # Errors
     ///
     /// Fails if PD or a region stays unavailable. The commit must then be repeated.
-    pub async fn commit(&self, decided: Timestamp) -> Result<()> {
-        self.prewrite(&[self.primary_mutation()], decided).await?;
-        self.prewrite(&self.mutations, decided).await?;
-        let commit_ts = self.commit_primary().await?;
-        let mut backoff = Backoff::new(Backoff::WRITE_MS);
-        let mut pending: Vec<&Mutation> = self.mutations.iter().collect();
-        while !pending.is_empty() {
-            for (region, batch) in self.batches(std::mem::take(&mut pending), &mut backoff).await? {
-                let keys = batch.iter().map(|mutation| mutation.key.clone()).collect();
-                let request = resolve_request(self.owner.start_ts.0, commit_ts.0, keys);
-                match self
-                    .owner
-                    .core
-                    .cluster
-                    .send(&region, request, allow_on_almost_full, &mut backoff)
-                    .await?
-                {
-                    SendOutcome::Relocate => pending.extend(batch),
-                    SendOutcome::Response(response) => check(response.error)?,
+    pub fn commit(&self, decided: Timestamp) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.prewrite(&[self.primary_mutation()], decided).await?;
+            self.prewrite(&self.mutations, decided).await?;
+            let commit_ts = self.commit_primary().await?;
+            let mut backoff = Backoff::new(Backoff::WRITE_MS);
+            let mut pending: Vec<&Mutation> = self.mutations.iter().collect();
+            while !pending.is_empty() {
+                for (region, batch) in self.batches(std::mem::take(&mut pending), &mut backoff).await? {
+                    let keys = batch.iter().map(|mutation| mutation.key.clone()).collect();
+                    let request = resolve_request(self.owner.start_ts.0, commit_ts.0, keys);
+                    match self
+                        .owner
+                        .core
+                        .cluster
+                        .send(&region, request, allow_on_almost_full, &mut backoff)
+                        .await?
+                    {
+                        SendOutcome::Relocate => pending.extend(batch),
+                        SendOutcome::Response(response) => check(response.error)?,
+                    }
                 }
             }
-        }
-        self.owner.release_at(LockSet { keys: Vec::new(), ranges: self.ranges.clone() }, commit_ts).await
+            self.owner.release_at(LockSet { keys: Vec::new(), ranges: self.ranges.clone() }, commit_ts).await
+        })
     }
 
     /// Prewrites mutations, unless the transaction turns out to be committed already.
@@ -437,13 +443,15 @@ impl PreparedTransaction {
     /// # Errors
     ///
     /// Fails if a region stays unavailable. The rollback must then be repeated.
-    pub async fn rollback(&self) -> Result<()> {
-        // `UpdateLocks` spares prepared key locks, so these are released with `PessimisticRollback`.
-        let key_owner = LockOwner { uses_range_locks: false, ..self.owner.clone() };
-        let keys = self.mutations.iter().map(|mutation| mutation.key.clone()).collect();
-        for keys in [vec![self.primary.clone()], keys] {
-            key_owner.release(LockSet { keys, ranges: Vec::new() }).await?;
-        }
-        self.owner.release(LockSet { keys: Vec::new(), ranges: self.ranges.clone() }).await
+    pub fn rollback(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            // `UpdateLocks` spares prepared key locks, so these are released with `PessimisticRollback`.
+            let key_owner = LockOwner { uses_range_locks: false, ..self.owner.clone() };
+            let keys = self.mutations.iter().map(|mutation| mutation.key.clone()).collect();
+            for keys in [vec![self.primary.clone()], keys] {
+                key_owner.release(LockSet { keys, ranges: Vec::new() }).await?;
+            }
+            self.owner.release(LockSet { keys: Vec::new(), ranges: self.ranges.clone() }).await
+        })
     }
 }

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use rutile_proto::ids::Timestamp;
 
 use crate::error::{Error, Result};
@@ -104,13 +105,15 @@ impl ReadValidator {
     /// # Errors
     ///
     /// Returns `Error::LockLost` if something changed. Also fails if a scan fails.
-    pub async fn run(&self, now: Timestamp) -> Result<()> {
-        let snapshot = Snapshot::new(self.core.clone(), now).ignoring_locks_of(self.start_ts);
-        for reads in self.reads.chunks(CHECK_CONCURRENCY) {
-            let checks = reads.iter().map(|read| self.check(&snapshot, read));
-            futures::future::try_join_all(checks).await?;
-        }
-        Ok(())
+    pub fn run(&self, now: Timestamp) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let snapshot = Snapshot::new(self.core.clone(), now).ignoring_locks_of(self.start_ts);
+            for reads in self.reads.chunks(CHECK_CONCURRENCY) {
+                let checks = reads.iter().map(|read| self.check(&snapshot, read));
+                futures::future::try_join_all(checks).await?;
+            }
+            Ok(())
+        })
     }
 
     /// Validates that nothing that was read has changed so far.

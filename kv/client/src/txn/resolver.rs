@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use dashmap::{DashMap, DashSet};
+use futures::future::BoxFuture;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::update_locks_request;
@@ -207,28 +208,30 @@ impl LockResolver {
     /// # Errors
     ///
     /// Fails as [`LockResolver::resolve`] does.
-    pub async fn resolve_in_background(
-        self: &Arc<Self>,
+    pub fn resolve_in_background<'a>(
+        self: &'a Arc<Self>,
         locks: Vec<LockInfo>,
         reader_ts: Timestamp,
-        backoff: &mut Backoff,
-    ) -> Result<Resolution> {
-        let (mut resolution, finished) = self.check(locks, reader_ts, backoff).await?;
-        for (lock_ts, (status, locks)) in finished {
-            match status {
-                TxnStatus::Committed(commit_ts) if commit_ts <= reader_ts => {
-                    resolution.committed.push(lock_ts)
+        backoff: &'a mut Backoff,
+    ) -> BoxFuture<'a, Result<Resolution>> {
+        Box::pin(async move {
+            let (mut resolution, finished) = self.check(locks, reader_ts, backoff).await?;
+            for (lock_ts, (status, locks)) in finished {
+                match status {
+                    TxnStatus::Committed(commit_ts) if commit_ts <= reader_ts => {
+                        resolution.committed.push(lock_ts)
+                    }
+                    _ => resolution.ignore.push(lock_ts),
                 }
-                _ => resolution.ignore.push(lock_ts),
+                let resolver = Arc::clone(self);
+                tokio::spawn(async move {
+                    if let Err(error) = resolver.clean_up(status, locks).await {
+                        tracing::debug!(%error, lock_ts, "locks of a finished transaction are left to later readers");
+                    }
+                });
             }
-            let resolver = Arc::clone(self);
-            tokio::spawn(async move {
-                if let Err(error) = resolver.clean_up(status, locks).await {
-                    tracing::debug!(%error, lock_ts, "locks of a finished transaction are left to later readers");
-                }
-            });
-        }
-        Ok(resolution)
+            Ok(resolution)
+        })
     }
 
     /// Resolves the locks that a reader has passed. The other locks of a large transaction are left to its own
@@ -253,18 +256,20 @@ impl LockResolver {
     /// # Errors
     ///
     /// Fails if PD or a region stays unavailable, or a store returns an unexpected key error.
-    pub async fn resolve(
-        &self,
+    pub fn resolve<'a>(
+        &'a self,
         locks: Vec<LockInfo>,
         reader_ts: Timestamp,
         scope: ResolveScope,
-        backoff: &mut Backoff,
-    ) -> Result<Resolution> {
-        let (resolution, finished) = self.check(locks, reader_ts, backoff).await?;
-        for (status, locks) in finished.into_values() {
-            self.finish(status, locks, scope, backoff).await?;
-        }
-        Ok(resolution)
+        backoff: &'a mut Backoff,
+    ) -> BoxFuture<'a, Result<Resolution>> {
+        Box::pin(async move {
+            let (resolution, finished) = self.check(locks, reader_ts, backoff).await?;
+            for (status, locks) in finished.into_values() {
+                self.finish(status, locks, scope, backoff).await?;
+            }
+            Ok(resolution)
+        })
     }
 
     /// Determines the status of the locks' transactions, and removes stale pessimistic locks.

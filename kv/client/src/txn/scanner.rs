@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{Stream, stream};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{RowLookup, ScanRequest};
@@ -280,65 +281,76 @@ impl TxnScanner {
 
     /// Fetches at most `limit` pairs of at most `ranges_max` ranges from one store, and advances `ranges`. The
     /// result may be empty.
-    async fn fetch(&mut self, limit: usize, ranges_max: usize, key_only: bool) -> Result<Vec<KvPair>> {
-        self.rows.clear();
-        let Some(first) = self.ranges.front().cloned() else { return Ok(Vec::new()) };
-        if let Some(private) = self.snapshot.core().private_keys_for(&first.start) {
-            let pairs = private.page(&first, self.reverse, limit, key_only);
-            match pairs.last() {
-                Some(last) if pairs.len() == limit => self.move_past(&last.key),
-                _ => self.move_past_ranges(1, first),
+    fn fetch(
+        &mut self,
+        limit: usize,
+        ranges_max: usize,
+        key_only: bool,
+    ) -> BoxFuture<'_, Result<Vec<KvPair>>> {
+        Box::pin(async move {
+            self.rows.clear();
+            let Some(first) = self.ranges.front().cloned() else { return Ok(Vec::new()) };
+            if let Some(private) = self.snapshot.core().private_keys_for(&first.start) {
+                let pairs = private.page(&first, self.reverse, limit, key_only);
+                match pairs.last() {
+                    Some(last) if pairs.len() == limit => self.move_past(&last.key),
+                    _ => self.move_past_ranges(1, first),
+                }
+                return Ok(pairs);
             }
-            return Ok(pairs);
-        }
-        let limit = if key_only { limit } else { limit.min(self.snapshot.core().page_limit(&first.start)) };
-        let mut backoff = Backoff::new(Backoff::READ_MS);
-        loop {
-            let cluster = &self.snapshot.core().cluster;
-            let region = if self.reverse {
-                let end = if first.end.is_empty() { Vec::new() } else { codec::encoded_bytes(&first.end) };
-                cluster.locate_before(&end, &mut backoff).await?
-            } else {
-                cluster.locate(&codec::encoded_bytes(&first.start), &mut backoff).await?
-            };
-            let within = region.clip(&first)?;
-            let more = self.more_ranges(&region, ranges_max)?;
-            let (count, last_range) = (1 + more.len(), more.last().unwrap_or(&within).clone());
-            let request = self.request(within, more, limit, key_only);
-            let (from, snapshot) = (self.snapshot.replica_mode(), &self.snapshot);
-            let sent =
-                cluster.read(&region, request, from, |c| snapshot.fill_context(c), &mut backoff).await?;
-            let SendOutcome::Response(mut response) = sent else { continue };
-            snapshot.core().check_safe_point(snapshot.ts()).await?;
-            if let Some(error) = response.error {
-                self.snapshot.on_locks(vec![extract_lock(error, self.snapshot.ts())?], &mut backoff).await?;
-                continue;
-            }
-            if !key_only {
-                let sizes = response.pairs.iter().map(|pair| pair.key.len() + pair.value.len());
-                let kept = snapshot.core().record_page(&first.start, response.pairs.len(), sizes);
-                response.cut_short |= kept < response.pairs.len();
-                response.pairs.truncate(kept);
-            }
-            let region_done = response.pairs.len() < limit && !response.cut_short;
-            let (pairs, locks) = split_locked(response.pairs, self.snapshot.ts())?;
-            let region_done = region_done && locks.is_empty();
-            if !locks.is_empty() {
-                self.snapshot.on_locks(locks, &mut backoff).await?;
-                if pairs.is_empty() {
+            let limit =
+                if key_only { limit } else { limit.min(self.snapshot.core().page_limit(&first.start)) };
+            let mut backoff = Backoff::new(Backoff::READ_MS);
+            loop {
+                let cluster = &self.snapshot.core().cluster;
+                let region = if self.reverse {
+                    let end =
+                        if first.end.is_empty() { Vec::new() } else { codec::encoded_bytes(&first.end) };
+                    cluster.locate_before(&end, &mut backoff).await?
+                } else {
+                    cluster.locate(&codec::encoded_bytes(&first.start), &mut backoff).await?
+                };
+                let within = region.clip(&first)?;
+                let more = self.more_ranges(&region, ranges_max)?;
+                let (count, last_range) = (1 + more.len(), more.last().unwrap_or(&within).clone());
+                let request = self.request(within, more, limit, key_only);
+                let (from, snapshot) = (self.snapshot.replica_mode(), &self.snapshot);
+                let sent =
+                    cluster.read(&region, request, from, |c| snapshot.fill_context(c), &mut backoff).await?;
+                let SendOutcome::Response(mut response) = sent else { continue };
+                snapshot.core().check_safe_point(snapshot.ts()).await?;
+                if let Some(error) = response.error {
+                    self.snapshot
+                        .on_locks(vec![extract_lock(error, self.snapshot.ts())?], &mut backoff)
+                        .await?;
                     continue;
                 }
+                if !key_only {
+                    let sizes = response.pairs.iter().map(|pair| pair.key.len() + pair.value.len());
+                    let kept = snapshot.core().record_page(&first.start, response.pairs.len(), sizes);
+                    response.cut_short |= kept < response.pairs.len();
+                    response.pairs.truncate(kept);
+                }
+                let region_done = response.pairs.len() < limit && !response.cut_short;
+                let (pairs, locks) = split_locked(response.pairs, self.snapshot.ts())?;
+                let region_done = region_done && locks.is_empty();
+                if !locks.is_empty() {
+                    self.snapshot.on_locks(locks, &mut backoff).await?;
+                    if pairs.is_empty() {
+                        continue;
+                    }
+                }
+                // For cancel safety, there is no await between advancing the range and returning the pairs.
+                if region_done {
+                    self.move_past_ranges(count, last_range);
+                } else if let Some(last) = pairs.last() {
+                    self.move_past(&last.key);
+                }
+                self.rows = response.rows;
+                self.rows.truncate(pairs.len());
+                return Ok(pairs);
             }
-            // For cancel safety, there is no await between advancing the range and returning the pairs.
-            if region_done {
-                self.move_past_ranges(count, last_range);
-            } else if let Some(last) = pairs.last() {
-                self.move_past(&last.key);
-            }
-            self.rows = response.rows;
-            self.rows.truncate(pairs.len());
-            return Ok(pairs);
-        }
+        })
     }
 
     /// Returns the parts of the ranges after the first that can be read from `region` in the same request.

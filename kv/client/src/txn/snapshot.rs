@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
@@ -178,24 +179,30 @@ impl Snapshot {
     /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
     /// GC safe point.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        if let Some(value) = self.try_get(key) {
-            return Ok(value);
+        match self.try_get(key) {
+            Some(value) => Ok(value),
+            None => self.request_value(key).await,
         }
-        let mut backoff = Backoff::new(Backoff::READ_MS);
-        let pd_key = txn_pd_key(key);
-        let request =
-            GetRequest { key: Bytes::copy_from_slice(key), version: self.ts.0, ..Default::default() };
-        loop {
-            let cluster = &self.core.cluster;
-            let response = cluster
-                .read_key(&pd_key, &request, self.from, |c| self.fill_context(c), &mut backoff)
-                .await?;
-            self.core.check_safe_point(self.ts).await?;
-            match response.error {
-                None => return Ok((!response.not_found).then_some(response.value)),
-                Some(error) => self.on_locks(vec![extract_lock(*error, self.ts)?], &mut backoff).await?,
+    }
+
+    fn request_value<'a>(&'a self, key: &'a [u8]) -> BoxFuture<'a, Result<Option<Bytes>>> {
+        Box::pin(async move {
+            let mut backoff = Backoff::new(Backoff::READ_MS);
+            let pd_key = txn_pd_key(key);
+            let request =
+                GetRequest { key: Bytes::copy_from_slice(key), version: self.ts.0, ..Default::default() };
+            loop {
+                let cluster = &self.core.cluster;
+                let response = cluster
+                    .read_key(&pd_key, &request, self.from, |c| self.fill_context(c), &mut backoff)
+                    .await?;
+                self.core.check_safe_point(self.ts).await?;
+                match response.error {
+                    None => return Ok((!response.not_found).then_some(response.value)),
+                    Some(error) => self.on_locks(vec![extract_lock(*error, self.ts)?], &mut backoff).await?,
+                }
             }
-        }
+        })
     }
 
     /// Returns the values of those `keys` that exist.
@@ -221,46 +228,51 @@ impl Snapshot {
     ///
     /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
     /// GC safe point.
-    pub async fn batch_get_page(&self, keys: Vec<Bytes>) -> Result<(HashMap<Bytes, Bytes>, Vec<Bytes>)> {
-        let mut page = BatchGetPage { values: HashMap::with_capacity(keys.len()), unread: Vec::new() };
-        let mut backoff = Backoff::new(Backoff::READ_MS);
-        let mut pending = keys;
-        if let Some(private) = &self.core.private {
-            let owned = pending.extract_if(.., |key| private.owns(key));
-            page.values.extend(owned.filter_map(|key| private.get(&key).map(|value| (key, value))));
-        }
-        while !pending.is_empty() {
-            let encode = |key: &Bytes, out: &mut Vec<u8>| codec::encode_bytes(out, key);
-            let batch = std::mem::take(&mut pending);
-            let groups = self.core.cluster.group_by_region(batch, encode, &mut backoff).await?;
-            let mut batches = Vec::with_capacity(groups.len());
-            for (region, keys) in groups {
-                for chunk in keys.chunks(BATCH_GET_KEYS_MAX) {
-                    batches.push((region.clone(), chunk.to_vec()));
+    pub fn batch_get_page(
+        &self,
+        keys: Vec<Bytes>,
+    ) -> BoxFuture<'_, Result<(HashMap<Bytes, Bytes>, Vec<Bytes>)>> {
+        Box::pin(async move {
+            let mut page = BatchGetPage { values: HashMap::with_capacity(keys.len()), unread: Vec::new() };
+            let mut backoff = Backoff::new(Backoff::READ_MS);
+            let mut pending = keys;
+            if let Some(private) = &self.core.private {
+                let owned = pending.extract_if(.., |key| private.owns(key));
+                page.values.extend(owned.filter_map(|key| private.get(&key).map(|value| (key, value))));
+            }
+            while !pending.is_empty() {
+                let encode = |key: &Bytes, out: &mut Vec<u8>| codec::encode_bytes(out, key);
+                let batch = std::mem::take(&mut pending);
+                let groups = self.core.cluster.group_by_region(batch, encode, &mut backoff).await?;
+                let mut batches = Vec::with_capacity(groups.len());
+                for (region, keys) in groups {
+                    for chunk in keys.chunks(BATCH_GET_KEYS_MAX) {
+                        batches.push((region.clone(), chunk.to_vec()));
+                    }
+                }
+                if let [(region, keys)] = &batches[..] {
+                    pending = self.batch_get_region(region, keys, &mut page, &mut backoff).await?;
+                    continue;
+                }
+                let calls = batches.iter().map(|(region, keys)| {
+                    let mut backoff = backoff.clone();
+                    async move {
+                        let mut page = BatchGetPage::default();
+                        let to_retry = self.batch_get_region(region, keys, &mut page, &mut backoff).await?;
+                        Ok::<_, Error>((page, to_retry, backoff))
+                    }
+                });
+                for (part, to_retry, batch_backoff) in futures::future::try_join_all(calls).await? {
+                    page.values.extend(part.values);
+                    page.unread.extend(part.unread);
+                    if !to_retry.is_empty() {
+                        pending.extend(to_retry);
+                        backoff = batch_backoff;
+                    }
                 }
             }
-            if let [(region, keys)] = &batches[..] {
-                pending = self.batch_get_region(region, keys, &mut page, &mut backoff).await?;
-                continue;
-            }
-            let calls = batches.iter().map(|(region, keys)| {
-                let mut backoff = backoff.clone();
-                async move {
-                    let mut page = BatchGetPage::default();
-                    let to_retry = self.batch_get_region(region, keys, &mut page, &mut backoff).await?;
-                    Ok::<_, Error>((page, to_retry, backoff))
-                }
-            });
-            for (part, to_retry, batch_backoff) in futures::future::try_join_all(calls).await? {
-                page.values.extend(part.values);
-                page.unread.extend(part.unread);
-                if !to_retry.is_empty() {
-                    pending.extend(to_retry);
-                    backoff = batch_backoff;
-                }
-            }
-        }
-        Ok((page.values, page.unread))
+            Ok((page.values, page.unread))
+        })
     }
 
     /// Reads keys of one region. Returns the keys to retry because of a region error or a lock.
@@ -324,18 +336,25 @@ impl Snapshot {
     ///
     /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
     /// GC safe point.
-    pub async fn export(&self, request: ExportRequest) -> Result<ExportResponse> {
-        let request = ExportRequest { version: self.ts.0, ..request };
-        let (pd_key, mut backoff) = (txn_pd_key(&request.start_key), Backoff::new(Backoff::WRITE_MS));
-        let snapshot = self.clone().with_read_through(ReadThrough::Never);
-        loop {
-            let mut response =
-                self.core.cluster.call(&pd_key, &request, |c| snapshot.fill_context(c), &mut backoff).await?;
-            match response.error.take() {
-                None => return Ok(response),
-                Some(error) => snapshot.on_locks(vec![extract_lock(error, self.ts)?], &mut backoff).await?,
+    pub fn export(&self, request: ExportRequest) -> BoxFuture<'_, Result<ExportResponse>> {
+        Box::pin(async move {
+            let request = ExportRequest { version: self.ts.0, ..request };
+            let (pd_key, mut backoff) = (txn_pd_key(&request.start_key), Backoff::new(Backoff::WRITE_MS));
+            let snapshot = self.clone().with_read_through(ReadThrough::Never);
+            loop {
+                let mut response = self
+                    .core
+                    .cluster
+                    .call(&pd_key, &request, |c| snapshot.fill_context(c), &mut backoff)
+                    .await?;
+                match response.error.take() {
+                    None => return Ok(response),
+                    Some(error) => {
+                        snapshot.on_locks(vec![extract_lock(error, self.ts)?], &mut backoff).await?
+                    }
+                }
             }
-        }
+        })
     }
 
     /// Resolves or waits for locks that block this snapshot.
@@ -360,7 +379,7 @@ impl Snapshot {
         let resolution = if reads_through {
             Box::pin(resolver.resolve_in_background(locks, self.ts, backoff)).await?
         } else {
-            let resolution = Box::pin(resolver.resolve(locks, self.ts, scope, backoff)).await?;
+            let resolution = resolver.resolve(locks, self.ts, scope, backoff).await?;
             self.locks.lock().resolutions.record(&resolution);
             resolution
         };

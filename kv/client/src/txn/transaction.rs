@@ -519,28 +519,33 @@ impl Transaction {
     ///
     /// Returns `Error::CommitTsRejected` if the gate rejects the timestamp and `Error::Cancelled` if it cancels
     /// the commit, in addition to the errors of [`Transaction::commit`].
-    pub async fn commit_with_gate(&self, gate: Option<Arc<dyn CommitGate>>) -> Result<Option<Timestamp>> {
-        // A prewrite confirms the versions of the keys that it writes.
-        let needs_confirmation = |state: &mut TxnState| {
-            let is_written = |key: &Bytes| state.buffer.get(key).is_some();
-            !state.locks.pending_versions.iter().all(|version| is_written(&version.key))
-        };
-        if self.with_state(needs_confirmation)
-            && let Err(error) = Box::pin(self.confirm_reads()).await
-        {
-            drop(Box::pin(self.rollback()).await);
-            return Err(error);
-        }
-        let mut state = self.end()?;
-        state.buffer.clear_undo();
-        let private = self.inner.core.private.as_ref();
-        let private = private.map(|private| (private, state.buffer.take(private.range())));
-        let result = Box::pin(self.commit_state(state, gate)).await;
-        self.inner.gc_guard.lock().take();
-        if let (Ok(_), Some((private, writes))) = (&result, private) {
-            private.apply(writes);
-        }
-        result
+    pub fn commit_with_gate(
+        &self,
+        gate: Option<Arc<dyn CommitGate>>,
+    ) -> BoxFuture<'_, Result<Option<Timestamp>>> {
+        Box::pin(async move {
+            // A prewrite confirms the versions of the keys that it writes.
+            let needs_confirmation = |state: &mut TxnState| {
+                let is_written = |key: &Bytes| state.buffer.get(key).is_some();
+                !state.locks.pending_versions.iter().all(|version| is_written(&version.key))
+            };
+            if self.with_state(needs_confirmation)
+                && let Err(error) = Box::pin(self.confirm_reads()).await
+            {
+                drop(self.rollback().await);
+                return Err(error);
+            }
+            let mut state = self.end()?;
+            state.buffer.clear_undo();
+            let private = self.inner.core.private.as_ref();
+            let private = private.map(|private| (private, state.buffer.take(private.range())));
+            let result = Box::pin(self.commit_state(state, gate)).await;
+            self.inner.gc_guard.lock().take();
+            if let (Ok(_), Some((private, writes))) = (&result, private) {
+                private.apply(writes);
+            }
+            result
+        })
     }
 
     async fn commit_state(
@@ -594,15 +599,17 @@ impl Transaction {
     /// # Errors
     ///
     /// Fails if the pessimistic locks cannot be released; they then expire.
-    pub async fn rollback(&self) -> Result<()> {
-        let Ok(state) = self.end() else { return Ok(()) };
-        self.inner.gc_guard.lock().take();
-        match self.inner.start.get().copied() {
-            Some(start) if self.mode() == TxnMode::Pessimistic => {
-                Box::pin(self.inner.lock_owner(start).release(state.locks.into_all())).await
+    pub fn rollback(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let Ok(state) = self.end() else { return Ok(()) };
+            self.inner.gc_guard.lock().take();
+            match self.inner.start.get().copied() {
+                Some(start) if self.mode() == TxnMode::Pessimistic => {
+                    self.inner.lock_owner(start).release(state.locks.into_all()).await
+                }
+                _ => Ok(()),
             }
-            _ => Ok(()),
-        }
+        })
     }
 
     /// Ends the transaction and takes its state.

@@ -22,6 +22,7 @@ mod writer;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use rutile_catalog::Catalog;
 use rutile_catalog::model::CatalogChange;
@@ -170,17 +171,19 @@ impl Binlog {
     /// # Errors
     ///
     /// Fails with a not-supported error on TiKV, or if the sequencer does not start.
-    pub async fn enable(&self) -> Result<()> {
-        let client = self.client();
-        if client.is_on_tikv() {
-            return Err(Error::not_supported("rutile_binlog on TiKV"));
-        }
-        if !self.snapshot().await?.1.enabled {
-            storage::split_regions(client).await;
-        }
-        self.set_catalog_flag(true).await?;
-        self.start().await?;
-        self.wait_until(|head| head.is_open()).await.map(drop)
+    pub fn enable(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let client = self.client();
+            if client.is_on_tikv() {
+                return Err(Error::not_supported("rutile_binlog on TiKV"));
+            }
+            if !self.snapshot().await?.1.enabled {
+                storage::split_regions(client).await;
+            }
+            self.set_catalog_flag(true).await?;
+            self.start().await?;
+            self.wait_until(|head| head.is_open()).await.map(drop)
+        })
     }
 
     /// Turns the log off after it has received all earlier commits. Its files stay readable.
@@ -213,29 +216,31 @@ impl Binlog {
     ///
     /// Returns `NoBinaryLogging` if the log is off, and error 1236 if it has stopped or `ts` is before the retained
     /// log. Fails if the sequencer does not reach `ts` within a minute.
-    pub async fn position_at(&self, ts: Timestamp) -> Result<BinlogPosition> {
-        let is_reached = |head: &Head| head.is_open() && head.checkpoint >= ts.0;
-        if !is_reached(&self.cached()) {
-            let request = |head: &mut Head| {
-                head.check_running()?;
-                if !is_reached(head) {
-                    head.wanted_ts = head.wanted_ts.max(ts.0);
-                }
-                Ok(())
-            };
-            self.update(&[], request).await?;
-        }
-        let (snapshot, head) = self.wait_until(is_reached).await?;
-        let next = storage::first_transaction(&snapshot, &head, |mark| mark.commit_ts > ts.0).await?;
-        let (address, gtid) = next.map_or((head.end, head.last.gtid), |next| (next.start, next.gtid - 1));
-        if ts.0 < head.since || address < head.start() {
-            return Err(read_error("The snapshot is older than the binary log"));
-        }
-        let file = storage::file_at(&snapshot, &head, address).await?;
-        Ok(BinlogPosition {
-            file: file_name(file.number),
-            offset: file.offset_of(address),
-            gtid_executed: self.gtids_through(gtid),
+    pub fn position_at(&self, ts: Timestamp) -> BoxFuture<'_, Result<BinlogPosition>> {
+        Box::pin(async move {
+            let is_reached = |head: &Head| head.is_open() && head.checkpoint >= ts.0;
+            if !is_reached(&self.cached()) {
+                let request = |head: &mut Head| {
+                    head.check_running()?;
+                    if !is_reached(head) {
+                        head.wanted_ts = head.wanted_ts.max(ts.0);
+                    }
+                    Ok(())
+                };
+                self.update(&[], request).await?;
+            }
+            let (snapshot, head) = self.wait_until(is_reached).await?;
+            let next = storage::first_transaction(&snapshot, &head, |mark| mark.commit_ts > ts.0).await?;
+            let (address, gtid) = next.map_or((head.end, head.last.gtid), |next| (next.start, next.gtid - 1));
+            if ts.0 < head.since || address < head.start() {
+                return Err(read_error("The snapshot is older than the binary log"));
+            }
+            let file = storage::file_at(&snapshot, &head, address).await?;
+            Ok(BinlogPosition {
+                file: file_name(file.number),
+                offset: file.offset_of(address),
+                gtid_executed: self.gtids_through(gtid),
+            })
         })
     }
 

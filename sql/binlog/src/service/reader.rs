@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::{Event, kind};
 use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
 use rutile_client::Snapshot;
 use rutile_error::Result;
 
@@ -50,39 +51,49 @@ impl Binlog {
     /// # Errors
     ///
     /// Returns error 1236 if the file does not exist or no event starts at `offset`.
-    pub async fn read_from(self: &Arc<Self>, file: &str, offset: u64) -> Result<BinlogReader> {
-        let (snapshot, head) = self.snapshot().await?;
-        let first = head.first.ok_or_else(|| read_error("Binary log is not open"))?;
-        let files = storage::files(&snapshot, &head).await?;
-        let file = if file.is_empty() { Some(first) } else { find_file(&files, file) };
-        let file =
-            file.ok_or_else(|| read_error("Could not find first log file name in binary log index file"))?;
-        let end = files.iter().find(|next| next.start > file.start).map_or(head.end, |next| next.start);
-        if offset < FIRST_OFFSET {
-            return Err(read_error("Client requested source to start replication from position < 4"));
-        }
-        if offset > file.offset_of(end) {
-            return Err(read_error("Client requested source to start replication from position > file size"));
-        }
-        let address = file.start + offset - FIRST_OFFSET;
-        if address == end {
-            let file = storage::file_at(&snapshot, &head, address).await?;
-            return self.open(&snapshot, &head, file, address).await;
-        }
-        // Walk from the start of the transaction, which is known to be an event boundary.
-        let chunk = storage::chunks(&snapshot, &head, address, 1).await?.remove(0);
-        let starts = chunk.marks.iter().map(|mark| mark.start).filter(|&start| start <= address);
-        let mut reader = self.open(&snapshot, &head, file, starts.fold(file.start, u64::max)).await?;
-        while reader.cursor.address < address {
-            if reader.cursor.next_event().is_none() {
-                reader.cursor.fill(&snapshot, &head, 1).await?;
+    pub fn read_from<'a>(
+        self: &'a Arc<Self>,
+        file: &'a str,
+        offset: u64,
+    ) -> BoxFuture<'a, Result<BinlogReader>> {
+        Box::pin(async move {
+            let (snapshot, head) = self.snapshot().await?;
+            let first = head.first.ok_or_else(|| read_error("Binary log is not open"))?;
+            let files = storage::files(&snapshot, &head).await?;
+            let file = if file.is_empty() { Some(first) } else { find_file(&files, file) };
+            let file = file
+                .ok_or_else(|| read_error("Could not find first log file name in binary log index file"))?;
+            let end = files.iter().find(|next| next.start > file.start).map_or(head.end, |next| next.start);
+            if offset < FIRST_OFFSET {
+                return Err(read_error("Client requested source to start replication from position < 4"));
             }
-        }
-        if reader.cursor.address > address {
-            let name = file_name(file.number);
-            return Err(read_error(format!("bogus data in log event; the first event '{name}' at {offset}")));
-        }
-        Ok(reader)
+            if offset > file.offset_of(end) {
+                return Err(read_error(
+                    "Client requested source to start replication from position > file size",
+                ));
+            }
+            let address = file.start + offset - FIRST_OFFSET;
+            if address == end {
+                let file = storage::file_at(&snapshot, &head, address).await?;
+                return self.open(&snapshot, &head, file, address).await;
+            }
+            // Walk from the start of the transaction, which is known to be an event boundary.
+            let chunk = storage::chunks(&snapshot, &head, address, 1).await?.remove(0);
+            let starts = chunk.marks.iter().map(|mark| mark.start).filter(|&start| start <= address);
+            let mut reader = self.open(&snapshot, &head, file, starts.fold(file.start, u64::max)).await?;
+            while reader.cursor.address < address {
+                if reader.cursor.next_event().is_none() {
+                    reader.cursor.fill(&snapshot, &head, 1).await?;
+                }
+            }
+            if reader.cursor.address > address {
+                let name = file_name(file.number);
+                return Err(read_error(format!(
+                    "bogus data in log event; the first event '{name}' at {offset}"
+                )));
+            }
+            Ok(reader)
+        })
     }
 
     /// Opens a reader that returns the transactions that a replica lacks. `executed` holds the numbers of the
@@ -91,37 +102,42 @@ impl Binlog {
     /// # Errors
     ///
     /// Returns error 1236 if the replica lacks a purged transaction or has one that the log does not.
-    pub async fn read_after(self: &Arc<Self>, mut executed: Vec<Range<u64>>) -> Result<BinlogReader> {
-        let (snapshot, head) = self.snapshot().await?;
-        head.first.ok_or_else(|| read_error("Binary log is not open"))?;
-        executed.retain(|interval| !interval.is_empty());
-        if executed.iter().any(|interval| interval.end > head.last.gtid + 1) {
-            return Err(read_error(
-                "Replica has more GTIDs than the source has, using the source's SERVER_UUID. This may indicate \
-                 that the end of the binary log was truncated or that the last binary log file was lost, e.g., \
-                 after a power or disk failure when sync_binlog != 1. The source may or may not have rolled back \
-                 transactions that were already replicated to the replica. Suggest to replicate any transactions \
-                 that source has rolled back from replica to source, and/or commit empty transactions on source \
-                 to account for transactions that have been committed on source but are not included in \
-                 GTID_EXECUTED.",
-            ));
-        }
-        let missing = first_missing(&mut executed);
-        if missing <= head.purged_gtid() {
-            return Err(read_error(format!(
-                "Cannot replicate because the source purged required binary logs. Replicate the missing \
-                 transactions from elsewhere, or provision a new replica from backup. Consider increasing the \
-                 source's binary log expiration period. The first missing transaction is '{}:{missing}'.",
-                self.server_uuid()
-            )));
-        }
-        let next = storage::first_transaction(&snapshot, &head, |mark| mark.gtid >= missing).await?;
-        let address = next.map_or(head.end, |next| next.start);
-        let file = storage::file_at(&snapshot, &head, address).await?;
-        let mut reader = self.open(&snapshot, &head, file, address).await?;
-        executed.retain(|interval| interval.end > missing);
-        reader.cursor.excluded = executed;
-        Ok(reader)
+    pub fn read_after(
+        self: &Arc<Self>,
+        mut executed: Vec<Range<u64>>,
+    ) -> BoxFuture<'_, Result<BinlogReader>> {
+        Box::pin(async move {
+            let (snapshot, head) = self.snapshot().await?;
+            head.first.ok_or_else(|| read_error("Binary log is not open"))?;
+            executed.retain(|interval| !interval.is_empty());
+            if executed.iter().any(|interval| interval.end > head.last.gtid + 1) {
+                return Err(read_error(
+                    "Replica has more GTIDs than the source has, using the source's SERVER_UUID. This may indicate \
+                     that the end of the binary log was truncated or that the last binary log file was lost, e.g., \
+                     after a power or disk failure when sync_binlog != 1. The source may or may not have rolled back \
+                     transactions that were already replicated to the replica. Suggest to replicate any transactions \
+                     that source has rolled back from replica to source, and/or commit empty transactions on source \
+                     to account for transactions that have been committed on source but are not included in \
+                     GTID_EXECUTED.",
+                ));
+            }
+            let missing = first_missing(&mut executed);
+            if missing <= head.purged_gtid() {
+                return Err(read_error(format!(
+                    "Cannot replicate because the source purged required binary logs. Replicate the missing \
+                     transactions from elsewhere, or provision a new replica from backup. Consider increasing the \
+                     source's binary log expiration period. The first missing transaction is '{}:{missing}'.",
+                    self.server_uuid()
+                )));
+            }
+            let next = storage::first_transaction(&snapshot, &head, |mark| mark.gtid >= missing).await?;
+            let address = next.map_or(head.end, |next| next.start);
+            let file = storage::file_at(&snapshot, &head, address).await?;
+            let mut reader = self.open(&snapshot, &head, file, address).await?;
+            executed.retain(|interval| interval.end > missing);
+            reader.cursor.excluded = executed;
+            Ok(reader)
+        })
     }
 
     async fn open(
@@ -220,12 +236,19 @@ impl Cursor {
     }
 
     /// Appends up to `limit` chunks to the buffer.
-    async fn fill(&mut self, snapshot: &Snapshot, head: &Head, limit: usize) -> Result<()> {
-        for chunk in storage::chunks(snapshot, head, self.read_end(), limit).await? {
-            let known = (self.read_end() - chunk.start) as usize;
-            self.buffer.extend_from_slice(&chunk.data[known..]);
-        }
-        Ok(())
+    fn fill<'a>(
+        &'a mut self,
+        snapshot: &'a Snapshot,
+        head: &'a Head,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            for chunk in storage::chunks(snapshot, head, self.read_end(), limit).await? {
+                let known = (self.read_end() - chunk.start) as usize;
+                self.buffer.extend_from_slice(&chunk.data[known..]);
+            }
+            Ok(())
+        })
     }
 
     /// Takes the next event if the buffer holds all of it.

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use rutile_catalog::meta::binlog::{self as catalog_log, FollowedRecord, LoggedStatement};
 use rutile_catalog::model::TableId;
 use rutile_catalog::table::row;
@@ -32,13 +33,19 @@ const SWITCH_TIMEOUT: Duration = Duration::from_secs(15);
 impl Binlog {
     /// Runs this server's share of the background work until `stop` is cancelled. A cluster that has never had a
     /// log sees no requests after the first.
-    pub async fn run(self: Arc<Self>, server_version: &'static str, stop: CancellationToken) {
-        tokio::select! {
-            () = stop.cancelled() => {}
-            () = self.follow_head() => {}
-            () = self.campaign(server_version) => {}
-            () = self.maintain() => {}
-        }
+    pub fn run(
+        self: Arc<Self>,
+        server_version: &'static str,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            tokio::select! {
+                () = stop.cancelled() => {}
+                () = self.follow_head() => {}
+                () = self.campaign(server_version) => {}
+                () = self.maintain() => {}
+            }
+        })
     }
 
     fn is_active(&self) -> bool {

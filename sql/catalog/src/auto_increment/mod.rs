@@ -279,32 +279,34 @@ impl Counters {
     }
 
     /// Sends a counter's requests until none is waiting.
-    async fn send_batches(self: Arc<Self>, id: CounterId) {
-        let mut next_seen = 0;
-        loop {
-            let (demands, callers): (Vec<_>, Vec<_>) = {
-                let mut queue = self.queues.entry(id).or_default();
-                queue.next_seen = queue.next_seen.max(next_seen);
-                queue.waiting.retain(|(_, caller)| !caller.is_closed());
-                queue.is_sending = !queue.waiting.is_empty();
-                queue.waiting.drain(..).unzip()
-            };
-            if demands.is_empty() {
-                return;
-            }
-            let batch = Batch { counter: id, demands };
-            let mut result = self.send(&batch).await;
-            for (demand, caller) in batch.demands.iter().zip(callers) {
-                let _ = caller.send(result.clone());
-                if let Ok(answer) = &mut result {
-                    demand.apply(&mut answer.next);
-                    // A read may return a stored bound, below which a later leader still issues values.
-                    if !demand.is_read() {
-                        next_seen = answer.next;
+    fn send_batches(self: Arc<Self>, id: CounterId) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut next_seen = 0;
+            loop {
+                let (demands, callers): (Vec<_>, Vec<_>) = {
+                    let mut queue = self.queues.entry(id).or_default();
+                    queue.next_seen = queue.next_seen.max(next_seen);
+                    queue.waiting.retain(|(_, caller)| !caller.is_closed());
+                    queue.is_sending = !queue.waiting.is_empty();
+                    queue.waiting.drain(..).unzip()
+                };
+                if demands.is_empty() {
+                    return;
+                }
+                let batch = Batch { counter: id, demands };
+                let mut result = self.send(&batch).await;
+                for (demand, caller) in batch.demands.iter().zip(callers) {
+                    let _ = caller.send(result.clone());
+                    if let Ok(answer) = &mut result {
+                        demand.apply(&mut answer.next);
+                        // A read may return a stored bound, below which a later leader still issues values.
+                        if !demand.is_read() {
+                            next_seen = answer.next;
+                        }
                     }
                 }
             }
-        }
+        })
     }
 
     /// Sends a batch to the leader, and replaces the leader if it fails.

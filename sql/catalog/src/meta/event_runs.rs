@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::future::BoxFuture;
 use rutile_client::{Client, KeyRange, ScanOptions, Snapshot, TxnOptions};
 use rutile_error::Result;
 
@@ -25,20 +26,28 @@ fn run_key(event: &StoredProgram) -> Vec<u8> {
 ///
 /// Fails if the transaction fails or its result is unknown. The caller must not start the run, but may try to
 /// claim it again.
-pub async fn claim(client: &Client, key: &ProgramKey, event: &StoredProgram, time_s: i64) -> Result<bool> {
-    let txn = client.begin(TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() }).await?;
-    let (definition_key, run_key) = (program_key(key), run_key(event));
-    let stored = txn.get(definition_key.as_slice()).await?;
-    let stored: Option<StoredProgram> = stored.map(|value| decode(&definition_key, &value)).transpose()?;
-    let last_s = txn.get(run_key.as_slice()).await?;
-    let last_s: Option<i64> = last_s.map(|value| decode(&run_key, &value)).transpose()?;
-    if stored.as_ref() != Some(event) || last_s >= Some(time_s) {
-        txn.rollback().await?;
-        return Ok(false);
-    }
-    txn.put(run_key, encode(&time_s)?)?;
-    txn.commit().await?;
-    Ok(true)
+pub fn claim<'a>(
+    client: &'a Client,
+    key: &'a ProgramKey,
+    event: &'a StoredProgram,
+    time_s: i64,
+) -> BoxFuture<'a, Result<bool>> {
+    Box::pin(async move {
+        let txn = client.begin(TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() }).await?;
+        let (definition_key, run_key) = (program_key(key), run_key(event));
+        let stored = txn.get(definition_key.as_slice()).await?;
+        let stored: Option<StoredProgram> =
+            stored.map(|value| decode(&definition_key, &value)).transpose()?;
+        let last_s = txn.get(run_key.as_slice()).await?;
+        let last_s: Option<i64> = last_s.map(|value| decode(&run_key, &value)).transpose()?;
+        if stored.as_ref() != Some(event) || last_s >= Some(time_s) {
+            txn.rollback().await?;
+            return Ok(false);
+        }
+        txn.put(run_key, encode(&time_s)?)?;
+        txn.commit().await?;
+        Ok(true)
+    })
 }
 
 /// Reads the scheduled time of each event's last run, in seconds since the Unix epoch.

@@ -48,6 +48,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use rutile_client::{Client, KeyRange, ReadView, ScanOptions, Snapshot, Timestamp, Transaction, TxnOptions};
 use rutile_expr::types::geometry::SpatialSystems;
 use rutile_proto::codec;
@@ -295,28 +296,33 @@ pub async fn last_id(snapshot: &Snapshot) -> Result<i64> {
 /// # Errors
 ///
 /// Fails if a read fails, a record is corrupt, or a table has no database.
-pub async fn load(snapshot: &Snapshot) -> Result<LoadedSchema> {
-    let version = latest_version(snapshot).await?;
-    let databases =
-        snapshot.scan(KeyRange::prefix(DATABASE_PREFIX), ScanOptions::default()).collect().await?;
-    let tables = snapshot.scan(KeyRange::prefix(TABLE_PREFIX), ScanOptions::default()).collect().await?;
-    let mut loaded = Vec::with_capacity(databases.len());
-    for pair in &databases {
-        let info: DatabaseInfo = decode(&pair.key, &pair.value)?;
-        loaded.push((info, Vec::new()));
-    }
-    for pair in &tables {
-        let mut rest = &pair.key[TABLE_PREFIX.len()..];
-        let database = codec::decode_i64(&mut rest)
-            .map_err(|_| Error::internal(format!("the catalog key {} is corrupt", hex::encode(&pair.key))))?;
-        let table: TableInfo = decode(&pair.key, &pair.value)?;
-        match loaded.iter_mut().find(|(info, _): &&mut (DatabaseInfo, Vec<TableInfo>)| info.id.0 == database)
-        {
-            Some((_, tables)) => tables.push(table),
-            None => return Err(Error::internal(format!("table {} belongs to no database", table.name))),
+pub fn load(snapshot: &Snapshot) -> BoxFuture<'_, Result<LoadedSchema>> {
+    Box::pin(async move {
+        let version = latest_version(snapshot).await?;
+        let databases =
+            snapshot.scan(KeyRange::prefix(DATABASE_PREFIX), ScanOptions::default()).collect().await?;
+        let tables = snapshot.scan(KeyRange::prefix(TABLE_PREFIX), ScanOptions::default()).collect().await?;
+        let mut loaded = Vec::with_capacity(databases.len());
+        for pair in &databases {
+            let info: DatabaseInfo = decode(&pair.key, &pair.value)?;
+            loaded.push((info, Vec::new()));
         }
-    }
-    Ok(LoadedSchema { version, databases: loaded })
+        for pair in &tables {
+            let mut rest = &pair.key[TABLE_PREFIX.len()..];
+            let database = codec::decode_i64(&mut rest).map_err(|_| {
+                Error::internal(format!("the catalog key {} is corrupt", hex::encode(&pair.key)))
+            })?;
+            let table: TableInfo = decode(&pair.key, &pair.value)?;
+            match loaded
+                .iter_mut()
+                .find(|(info, _): &&mut (DatabaseInfo, Vec<TableInfo>)| info.id.0 == database)
+            {
+                Some((_, tables)) => tables.push(table),
+                None => return Err(Error::internal(format!("table {} belongs to no database", table.name))),
+            }
+        }
+        Ok(LoadedSchema { version, databases: loaded })
+    })
 }
 
 /// Reads the schema diffs of `versions`. Returns `None` if any is missing.
@@ -372,9 +378,11 @@ pub async fn get_programs(
 }
 
 /// Loads all procedures, functions and events, with their databases.
-pub async fn programs(snapshot: &Snapshot) -> Result<Vec<(DatabaseId, Arc<StoredProgram>)>> {
-    let pairs = snapshot.scan(KeyRange::prefix(PROGRAM_PREFIX), ScanOptions::default()).collect().await?;
-    pairs.iter().map(|pair| Ok((program_database(&pair.key)?, decode(&pair.key, &pair.value)?))).collect()
+pub fn programs(snapshot: &Snapshot) -> BoxFuture<'_, Result<Vec<(DatabaseId, Arc<StoredProgram>)>>> {
+    Box::pin(async move {
+        let pairs = snapshot.scan(KeyRange::prefix(PROGRAM_PREFIX), ScanOptions::default()).collect().await?;
+        pairs.iter().map(|pair| Ok((program_database(&pair.key)?, decode(&pair.key, &pair.value)?))).collect()
+    })
 }
 
 async fn records<I, T: DeserializeOwned>(
@@ -389,15 +397,20 @@ async fn records<I, T: DeserializeOwned>(
 }
 
 /// Loads all accounts, or returns `cached` if they have not changed.
-pub async fn accounts(snapshot: &Snapshot, cached: &Arc<AccountSet>) -> Result<Arc<AccountSet>> {
-    let version = number(ACCOUNTS_VERSION_KEY, snapshot.get(ACCOUNTS_VERSION_KEY).await?)?;
-    // Early releases did not record an accounts version.
-    if version > 0 && version == cached.version() {
-        return Ok(Arc::clone(cached));
-    }
-    let pairs = snapshot.scan(KeyRange::prefix(ACCOUNT_PREFIX), ScanOptions::default()).collect().await?;
-    let accounts = pairs.iter().map(|pair| Account::decode(&pair.value)).collect::<Result<Vec<_>>>()?;
-    Ok(Arc::new(AccountSet::new(version, accounts)))
+pub fn accounts<'a>(
+    snapshot: &'a Snapshot,
+    cached: &'a Arc<AccountSet>,
+) -> BoxFuture<'a, Result<Arc<AccountSet>>> {
+    Box::pin(async move {
+        let version = number(ACCOUNTS_VERSION_KEY, snapshot.get(ACCOUNTS_VERSION_KEY).await?)?;
+        // Early releases did not record an accounts version.
+        if version > 0 && version == cached.version() {
+            return Ok(Arc::clone(cached));
+        }
+        let pairs = snapshot.scan(KeyRange::prefix(ACCOUNT_PREFIX), ScanOptions::default()).collect().await?;
+        let accounts = pairs.iter().map(|pair| Account::decode(&pair.value)).collect::<Result<Vec<_>>>()?;
+        Ok(Arc::new(AccountSet::new(version, accounts)))
+    })
 }
 
 /// Loads the global plan bindings.
@@ -536,9 +549,11 @@ impl<'a> Meta<'a> {
     }
 
     /// Reads a job's record.
-    pub async fn job(&self, id: JobId) -> Result<Option<DdlJob>> {
-        let key = id_key(JOB_PREFIX, &[id.0]);
-        self.view.get(&key).await?.map(|value| decode(&key, &value)).transpose()
+    pub fn job(&self, id: JobId) -> BoxFuture<'_, Result<Option<DdlJob>>> {
+        Box::pin(async move {
+            let key = id_key(JOB_PREFIX, &[id.0]);
+            self.view.get(&key).await?.map(|value| decode(&key, &value)).transpose()
+        })
     }
 
     /// Writes a job's progress.
@@ -636,8 +651,8 @@ pub fn job_key(id: JobId) -> Vec<u8> {
 }
 
 /// Reads a job's record.
-pub async fn job(snapshot: &Snapshot, id: JobId) -> Result<Option<DdlJob>> {
-    job_record(snapshot, JOB_PREFIX, id).await
+pub fn job(snapshot: &Snapshot, id: JobId) -> BoxFuture<'_, Result<Option<DdlJob>>> {
+    Box::pin(job_record(snapshot, JOB_PREFIX, id))
 }
 
 /// Reads a job's progress.
@@ -666,9 +681,11 @@ async fn job_record<T: DeserializeOwned>(snapshot: &Snapshot, prefix: &[u8], id:
 }
 
 /// Reads all job records, newest first.
-pub async fn jobs(snapshot: &Snapshot) -> Result<Vec<DdlJob>> {
-    let pairs = snapshot.scan(KeyRange::prefix(JOB_PREFIX), ScanOptions::default()).collect().await?;
-    pairs.iter().rev().map(|pair| decode(&pair.key, &pair.value)).collect()
+pub fn jobs(snapshot: &Snapshot) -> BoxFuture<'_, Result<Vec<DdlJob>>> {
+    Box::pin(async move {
+        let pairs = snapshot.scan(KeyRange::prefix(JOB_PREFIX), ScanOptions::default()).collect().await?;
+        pairs.iter().rev().map(|pair| decode(&pair.key, &pair.value)).collect()
+    })
 }
 
 /// Reads all job IDs, oldest first.
@@ -680,9 +697,11 @@ pub async fn job_ids(snapshot: &Snapshot) -> Result<Vec<JobId>> {
 }
 
 /// Reads the dropped tables and indexes whose data has not been deleted yet.
-pub async fn dropped_tables(snapshot: &Snapshot) -> Result<Vec<DroppedTable>> {
-    let pairs = snapshot.scan(KeyRange::prefix(DROPPED_PREFIX), ScanOptions::default()).collect().await?;
-    pairs.iter().map(|pair| decode(&pair.key, &pair.value)).collect()
+pub fn dropped_tables(snapshot: &Snapshot) -> BoxFuture<'_, Result<Vec<DroppedTable>>> {
+    Box::pin(async move {
+        let pairs = snapshot.scan(KeyRange::prefix(DROPPED_PREFIX), ScanOptions::default()).collect().await?;
+        pairs.iter().map(|pair| decode(&pair.key, &pair.value)).collect()
+    })
 }
 
 #[cfg(test)]

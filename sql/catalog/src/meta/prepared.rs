@@ -6,6 +6,7 @@
 //! m/z start_ts                  no value; the primary key of the branch's locks
 //! ```
 
+use futures::future::BoxFuture;
 use rutile_client::Client;
 use serde::{Deserialize, Serialize};
 
@@ -83,6 +84,6 @@ impl PreparedBranch {
 /// # Errors
 ///
 /// Fails if the scan fails or a record is corrupt.
-pub async fn branches(client: &Client) -> Result<Vec<PreparedBranch>> {
-    scan_records(client, BRANCH_PREFIX).await
+pub fn branches(client: &Client) -> BoxFuture<'_, Result<Vec<PreparedBranch>>> {
+    Box::pin(scan_records(client, BRANCH_PREFIX))
 }

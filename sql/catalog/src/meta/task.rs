@@ -1,5 +1,6 @@
 //! Progress and history of backups, restores and imports, stored as JSON under the key `mtask` + ID.
 
+use futures::future::BoxFuture;
 use rutile_client::Client;
 use rutile_net::now_ms;
 use serde::{Deserialize, Serialize};
@@ -44,10 +45,12 @@ impl BackgroundTask {
     /// # Errors
     ///
     /// Fails if the scan fails or a record is corrupt.
-    pub async fn list(client: &Client) -> Result<Vec<BackgroundTask>> {
-        let mut tasks: Vec<BackgroundTask> = meta::scan_records(client, PREFIX).await?;
-        tasks.sort_by_key(|task| std::cmp::Reverse(task.updated_ms));
-        Ok(tasks)
+    pub fn list(client: &Client) -> BoxFuture<'_, Result<Vec<BackgroundTask>>> {
+        Box::pin(async move {
+            let mut tasks: Vec<BackgroundTask> = meta::scan_records(client, PREFIX).await?;
+            tasks.sort_by_key(|task| std::cmp::Reverse(task.updated_ms));
+            Ok(tasks)
+        })
     }
 
     /// Saves the task's progress. Saving a new task also prunes the oldest records.
@@ -55,19 +58,21 @@ impl BackgroundTask {
     /// # Errors
     ///
     /// Fails if the record cannot be written.
-    pub async fn save(&mut self, client: &Client) -> Result<()> {
-        self.updated_ms = now_ms();
-        meta::update(client, &key(self.id), |existing: Option<BackgroundTask>| {
-            self.started_ms = existing.map_or(self.updated_ms, |task| task.started_ms);
-            Some(self.clone())
-        })
-        .await?;
-        if self.started_ms == self.updated_ms {
-            for old in BackgroundTask::list(client).await?.iter().skip(HISTORY_SIZE_MAX) {
-                meta::update(client, &key(old.id), |_| None::<BackgroundTask>).await?;
+    pub fn save<'a>(&'a mut self, client: &'a Client) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            self.updated_ms = now_ms();
+            meta::update(client, &key(self.id), |existing: Option<BackgroundTask>| {
+                self.started_ms = existing.map_or(self.updated_ms, |task| task.started_ms);
+                Some(self.clone())
+            })
+            .await?;
+            if self.started_ms == self.updated_ms {
+                for old in BackgroundTask::list(client).await?.iter().skip(HISTORY_SIZE_MAX) {
+                    meta::update(client, &key(old.id), |_| None::<BackgroundTask>).await?;
+                }
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     fn is_running(&self) -> bool {

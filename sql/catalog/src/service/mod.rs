@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use rutile_client::{Client, Timestamp, TxnOptions};
 use rutile_expr::ExecutionStage;
@@ -92,6 +93,9 @@ impl IdAllocator {
 
 type VariablesObserver = Box<dyn Fn(&Arc<StoredVariables>) + Send + Sync>;
 
+type Decide<'a> =
+    &'a mut (dyn FnMut(&InfoSchema, &mut IdAllocator, Option<DdlJob>) -> Result<Vec<CatalogChange>> + Send);
+
 /// One SQL server's view of the catalog.
 pub struct Catalog {
     client: Client,
@@ -125,38 +129,46 @@ impl Catalog {
     /// # Errors
     ///
     /// Fails if the lease thread cannot start, or if registration or bootstrap fails.
-    pub async fn start(client: Client, lease_file: Option<&Path>, peers: Arc<Peers>) -> Result<Arc<Catalog>> {
-        let stop = CancellationToken::new();
-        let predecessor = liveness::start(&client, lease_file, stop.clone()).await?;
-        let may_be_alone = lease_file.is_some() && client.lease_id().is_some();
-        let catalog = Arc::new(Catalog {
-            counters: Counters::new(client.clone(), Arc::clone(&peers)),
-            metadata_locks: LockManager::new(client.clone(), peers.id(), may_be_alone),
-            membership: Membership::new(client.clone(), peers, predecessor),
-            client,
-            current: RwLock::new(SchemaPin::new(Arc::new(InfoSchema::default()))),
-            installed_at: Mutex::new(Instant::now()),
-            accounts_version: AtomicI64::new(0),
-            variables_observer: OnceLock::new(),
-            schema_users: Arc::default(),
-            next_job: AtomicU64::new(1),
-            active_changes: ActiveChanges::default(),
-            job_counters: JobCounters::default(),
-            vector_indexes: VectorIndexes::default(),
-            change_lock: tokio::sync::Mutex::new(()),
-            stop,
-            deregistered: CancellationToken::new(),
-        });
-        catalog.start_lease_thread().await?;
-        catalog.peers().broadcast_registry_change().await;
-        if catalog.snapshot().version() == 0 {
-            bootstrap::create(&catalog).await?;
-        }
-        tokio::spawn(Arc::clone(&catalog).recover());
-        tokio::spawn(Arc::clone(&catalog).maintain_vector_indexes());
-        let this = Arc::clone(&catalog);
-        tokio::spawn(Arc::clone(&catalog.counters).maintain(move || this.snapshot(), catalog.stop.clone()));
-        Ok(catalog)
+    pub fn start(
+        client: Client,
+        lease_file: Option<&Path>,
+        peers: Arc<Peers>,
+    ) -> BoxFuture<'_, Result<Arc<Catalog>>> {
+        Box::pin(async move {
+            let stop = CancellationToken::new();
+            let predecessor = liveness::start(&client, lease_file, stop.clone()).await?;
+            let may_be_alone = lease_file.is_some() && client.lease_id().is_some();
+            let catalog = Arc::new(Catalog {
+                counters: Counters::new(client.clone(), Arc::clone(&peers)),
+                metadata_locks: LockManager::new(client.clone(), peers.id(), may_be_alone),
+                membership: Membership::new(client.clone(), peers, predecessor),
+                client,
+                current: RwLock::new(SchemaPin::new(Arc::new(InfoSchema::default()))),
+                installed_at: Mutex::new(Instant::now()),
+                accounts_version: AtomicI64::new(0),
+                variables_observer: OnceLock::new(),
+                schema_users: Arc::default(),
+                next_job: AtomicU64::new(1),
+                active_changes: ActiveChanges::default(),
+                job_counters: JobCounters::default(),
+                vector_indexes: VectorIndexes::default(),
+                change_lock: tokio::sync::Mutex::new(()),
+                stop,
+                deregistered: CancellationToken::new(),
+            });
+            catalog.start_lease_thread().await?;
+            catalog.peers().broadcast_registry_change().await;
+            if catalog.snapshot().version() == 0 {
+                bootstrap::create(&catalog).await?;
+            }
+            tokio::spawn(Arc::clone(&catalog).recover());
+            tokio::spawn(Arc::clone(&catalog).maintain_vector_indexes());
+            let this = Arc::clone(&catalog);
+            tokio::spawn(
+                Arc::clone(&catalog.counters).maintain(move || this.snapshot(), catalog.stop.clone()),
+            );
+            Ok(catalog)
+        })
     }
 
     /// Stops the background tasks and deregisters the server.
@@ -254,29 +266,31 @@ impl Catalog {
     }
 
     /// Applies the schema diffs since the cached version, or does a full reload.
-    async fn reload(&self, client: &Client) -> Result<()> {
-        let snapshot = client.snapshot(client.timestamp().await?);
-        let cached = self.snapshot();
-        if let Some((version, changes)) = schema_diff::changes_since(&cached, &snapshot).await? {
-            let accounts = meta::accounts(&snapshot, cached.accounts()).await?;
-            let bindings = meta::bindings(&snapshot).await?;
-            let schema = cached.with_changes(version, &changes).with_accounts(accounts);
-            self.install(schema.with_bindings(bindings));
-            return Ok(());
-        }
-        let loaded = meta::load(&snapshot).await?;
-        let accounts = meta::accounts(&snapshot, self.snapshot().accounts()).await?;
-        let stored = loaded.databases.into_iter().map(|(info, tables)| {
-            let tables = tables.into_iter().map(Arc::new).collect();
-            (info, tables)
-        });
-        let schema = InfoSchema::new(loaded.version, system_schema::databases().chain(stored));
-        let schema = schema.with_binlog(meta::binlog::is_enabled(&snapshot).await?);
-        let schema = schema.with_spatial_systems(meta::spatial_systems(&snapshot).await?);
-        let schema = schema.with_variables(meta::variables(&snapshot).await?);
-        let (bindings, programs) = (meta::bindings(&snapshot).await?, meta::programs(&snapshot).await?);
-        self.install(schema.with_accounts(accounts).with_bindings(bindings).with_programs(programs));
-        Ok(())
+    fn reload<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let snapshot = client.snapshot(client.timestamp().await?);
+            let cached = self.snapshot();
+            if let Some((version, changes)) = schema_diff::changes_since(&cached, &snapshot).await? {
+                let accounts = meta::accounts(&snapshot, cached.accounts()).await?;
+                let bindings = meta::bindings(&snapshot).await?;
+                let schema = cached.with_changes(version, &changes).with_accounts(accounts);
+                self.install(schema.with_bindings(bindings));
+                return Ok(());
+            }
+            let loaded = meta::load(&snapshot).await?;
+            let accounts = meta::accounts(&snapshot, self.snapshot().accounts()).await?;
+            let stored = loaded.databases.into_iter().map(|(info, tables)| {
+                let tables = tables.into_iter().map(Arc::new).collect();
+                (info, tables)
+            });
+            let schema = InfoSchema::new(loaded.version, system_schema::databases().chain(stored));
+            let schema = schema.with_binlog(meta::binlog::is_enabled(&snapshot).await?);
+            let schema = schema.with_spatial_systems(meta::spatial_systems(&snapshot).await?);
+            let schema = schema.with_variables(meta::variables(&snapshot).await?);
+            let (bindings, programs) = (meta::bindings(&snapshot).await?, meta::programs(&snapshot).await?);
+            self.install(schema.with_accounts(accounts).with_bindings(bindings).with_programs(programs));
+            Ok(())
+        })
     }
 
     /// Makes a snapshot current unless a newer one already is.
@@ -343,7 +357,7 @@ impl Catalog {
     /// Returns the error of `change`, or fails if the catalog change cannot be committed.
     pub async fn change_variables(
         &self,
-        mut change: impl FnMut(&mut StoredVariables) -> Result<()>,
+        mut change: impl FnMut(&mut StoredVariables) -> Result<()> + Send,
     ) -> Result<()> {
         self.change_and_sync(|schema| {
             let mut variables = StoredVariables::clone(schema.variables());
@@ -364,7 +378,10 @@ impl Catalog {
     /// # Errors
     ///
     /// Returns the error of `change`, or fails if the catalog change cannot be committed.
-    pub async fn change_accounts(&self, mut change: impl FnMut(&mut AccountSet) -> Result<()>) -> Result<()> {
+    pub async fn change_accounts(
+        &self,
+        mut change: impl FnMut(&mut AccountSet) -> Result<()> + Send,
+    ) -> Result<()> {
         self.change_and_sync(|schema| account_changes(schema, &mut change)).await
     }
 
@@ -373,7 +390,10 @@ impl Catalog {
     /// # Errors
     ///
     /// Returns the error of `change`, or fails if the catalog change cannot be committed.
-    pub async fn change_bindings(&self, mut change: impl FnMut(&mut Bindings) -> Result<()>) -> Result<()> {
+    pub async fn change_bindings(
+        &self,
+        mut change: impl FnMut(&mut Bindings) -> Result<()> + Send,
+    ) -> Result<()> {
         self.change_and_sync(|schema| {
             let mut bindings = Bindings::clone(schema.bindings());
             change(&mut bindings)?;
@@ -390,7 +410,7 @@ impl Catalog {
     /// Returns the error of `decide`, or fails if the catalog change cannot be committed.
     pub async fn change_and_sync(
         &self,
-        mut decide: impl FnMut(&InfoSchema) -> Result<Vec<CatalogChange>>,
+        mut decide: impl FnMut(&InfoSchema) -> Result<Vec<CatalogChange>> + Send,
     ) -> Result<()> {
         let previous_version = self.snapshot().version();
         let version = self.change(|schema, _| decide(schema)).await?.version();
@@ -421,7 +441,7 @@ impl Catalog {
     /// Returns the error of `decide`, a storage error, or `SchemaChanged` if write conflicts persist.
     pub async fn change(
         &self,
-        mut decide: impl FnMut(&InfoSchema, &mut IdAllocator) -> Result<Vec<CatalogChange>>,
+        mut decide: impl FnMut(&InfoSchema, &mut IdAllocator) -> Result<Vec<CatalogChange>> + Send,
     ) -> Result<Arc<InfoSchema>> {
         self.change_with_job(None, |schema, ids, _| decide(schema, ids)).await
     }
@@ -435,84 +455,95 @@ impl Catalog {
     pub async fn change_with_job(
         &self,
         job: Option<JobId>,
-        mut decide: impl FnMut(&InfoSchema, &mut IdAllocator, Option<DdlJob>) -> Result<Vec<CatalogChange>>,
+        mut decide: impl FnMut(&InfoSchema, &mut IdAllocator, Option<DdlJob>) -> Result<Vec<CatalogChange>> + Send,
     ) -> Result<Arc<InfoSchema>> {
-        let _changing = self.change_lock.lock().await;
-        let (started_at, mut attempts) = (Instant::now(), 0);
-        while started_at.elapsed() < CONFLICT_RETRY_TIMEOUT || attempts < ATTEMPTS_MIN {
-            attempts += 1;
-            let gate = Box::pin(liveness::session_gate()).await?;
-            // Allowed on a full disk: the write is small, and a DROP frees space.
-            let options = TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() };
-            let txn = self.client.begin(options).await?;
-            let meta = Meta::new(&txn).await?;
-            let version = meta.version().await?;
-            let schema = self.snapshot();
-            if version != schema.version() {
-                txn.rollback().await?;
-                self.reload(&self.client).await?;
-                continue;
-            }
-            let first_id = meta.last_id().await?;
-            let mut ids = IdAllocator { last: first_id };
-            let record = match job {
-                Some(id) => meta.job(id).await?,
-                None => None,
-            };
-            let changes = match decide(&schema, &mut ids, record) {
-                Ok(changes) => changes,
-                Err(error) => {
+        self.commit_change(job, &mut decide).await
+    }
+
+    fn commit_change<'a>(
+        &'a self,
+        job: Option<JobId>,
+        decide: Decide<'a>,
+    ) -> BoxFuture<'a, Result<Arc<InfoSchema>>> {
+        Box::pin(async move {
+            let _changing = self.change_lock.lock().await;
+            let (started_at, mut attempts) = (Instant::now(), 0);
+            while started_at.elapsed() < CONFLICT_RETRY_TIMEOUT || attempts < ATTEMPTS_MIN {
+                attempts += 1;
+                let gate = Box::pin(liveness::session_gate()).await?;
+                // Allowed on a full disk: the write is small, and a DROP frees space.
+                let options = TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() };
+                let txn = self.client.begin(options).await?;
+                let meta = Meta::new(&txn).await?;
+                let version = meta.version().await?;
+                let schema = self.snapshot();
+                if version != schema.version() {
                     txn.rollback().await?;
-                    return Err(error);
+                    self.reload(&self.client).await?;
+                    continue;
                 }
-            };
-            if changes.is_empty() {
-                txn.rollback().await?;
-                return Ok(schema);
-            }
-            let version = version + 1;
-            let changes = stamp(changes, version);
-            write(&meta, &schema, &changes)?;
-            if ids.last != first_id {
-                Box::pin(foreign_data::check(&self.client)).await?;
-                meta.set_last_id(ids.last)?;
-            }
-            if changes.iter().any(CatalogChange::is_account_change) {
-                meta.set_accounts_version(version)?;
-            }
-            let mut diff = SchemaDiff::from_changes(&changes);
-            if !schema.binlog_enabled() {
-                diff.logged.clear();
-            }
-            meta.put_schema_diff(version, &diff)?;
-            meta.set_version(version)?;
-            let is_under_locks = gate.is_some();
-            match txn.commit_with_gate(gate).await {
-                Ok(_) => {
-                    self.install(schema.with_changes(version, &changes));
-                    self.job_counters.record(&changes);
-                    return Ok(self.snapshot());
-                }
-                Err(
-                    rutile_client::Error::WriteConflict { .. }
-                    | rutile_client::Error::KeyIsLocked { .. }
-                    | rutile_client::Error::Aborted { .. }
-                    | rutile_client::Error::CommitTsRejected,
-                ) => {
-                    let backoff_ms = rand::random_range(0..=CONFLICT_BACKOFF_MS_MAX);
-                    tokio::time::sleep(Duration::from_millis(backoff_ms)).await;
-                    self.refresh().await?;
-                }
-                Err(error) => {
-                    if is_under_locks && matches!(error, rutile_client::Error::ResultUndetermined(_)) {
-                        // Either the reload succeeds in time, or the server has stopped serving its outdated catalog.
-                        let _ = tokio::time::timeout(RENEWAL_WAIT, Box::pin(self.reload_after_lease())).await;
+                let first_id = meta.last_id().await?;
+                let mut ids = IdAllocator { last: first_id };
+                let record = match job {
+                    Some(id) => meta.job(id).await?,
+                    None => None,
+                };
+                let changes = match decide(&schema, &mut ids, record) {
+                    Ok(changes) => changes,
+                    Err(error) => {
+                        txn.rollback().await?;
+                        return Err(error);
                     }
-                    return Err(error.into());
+                };
+                if changes.is_empty() {
+                    txn.rollback().await?;
+                    return Ok(schema);
+                }
+                let version = version + 1;
+                let changes = stamp(changes, version);
+                write(&meta, &schema, &changes)?;
+                if ids.last != first_id {
+                    Box::pin(foreign_data::check(&self.client)).await?;
+                    meta.set_last_id(ids.last)?;
+                }
+                if changes.iter().any(CatalogChange::is_account_change) {
+                    meta.set_accounts_version(version)?;
+                }
+                let mut diff = SchemaDiff::from_changes(&changes);
+                if !schema.binlog_enabled() {
+                    diff.logged.clear();
+                }
+                meta.put_schema_diff(version, &diff)?;
+                meta.set_version(version)?;
+                let is_under_locks = gate.is_some();
+                match txn.commit_with_gate(gate).await {
+                    Ok(_) => {
+                        self.install(schema.with_changes(version, &changes));
+                        self.job_counters.record(&changes);
+                        return Ok(self.snapshot());
+                    }
+                    Err(
+                        rutile_client::Error::WriteConflict { .. }
+                        | rutile_client::Error::KeyIsLocked { .. }
+                        | rutile_client::Error::Aborted { .. }
+                        | rutile_client::Error::CommitTsRejected,
+                    ) => {
+                        let backoff_ms = rand::random_range(0..=CONFLICT_BACKOFF_MS_MAX);
+                        tokio::time::sleep(Duration::from_millis(backoff_ms)).await;
+                        self.refresh().await?;
+                    }
+                    Err(error) => {
+                        if is_under_locks && matches!(error, rutile_client::Error::ResultUndetermined(_)) {
+                            // Either the reload succeeds in time, or the server has stopped serving its outdated catalog.
+                            let _ =
+                                tokio::time::timeout(RENEWAL_WAIT, Box::pin(self.reload_after_lease())).await;
+                        }
+                        return Err(error.into());
+                    }
                 }
             }
-        }
-        Err(Error::SchemaChanged)
+            Err(Error::SchemaChanged)
+        })
     }
 
     /// Reloads the schema as of a timestamp beyond the current lease, when no commit that was sent before can still take

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use rutile_client::{Client, LeaseId, Timestamp, TxnMode, TxnOptions};
 use rutile_expr::{ExecutionStage, StageGuard};
 use rutile_proto::release::Release;
@@ -306,26 +307,28 @@ impl Membership {
     }
 
     /// Reads the registry at a new timestamp. Deletes the entries of the servers that have failed, and returns the others.
-    async fn read(&self, client: &Client) -> Result<(Timestamp, Vec<(u64, ServerEntry)>)> {
-        let read_at = Instant::now();
-        let ts = client.timestamp().await?;
-        let has_been_writable = self.has_lease() && self.lease().began_ms + GRACE_MS < self.elapsed_ms();
-        let has_failed = |entry: &ServerEntry| {
-            let is_overdue = entry.until_ms + GRACE_MS < ts.physical_ms();
-            match entry.liveness {
-                Some(lease) if self.client.has_lease_ended(lease) => entry.until_ms < ts.physical_ms(),
-                Some(_) => is_overdue && has_been_writable,
-                None => is_overdue,
+    fn read<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<(Timestamp, Vec<(u64, ServerEntry)>)>> {
+        Box::pin(async move {
+            let read_at = Instant::now();
+            let ts = client.timestamp().await?;
+            let has_been_writable = self.has_lease() && self.lease().began_ms + GRACE_MS < self.elapsed_ms();
+            let has_failed = |entry: &ServerEntry| {
+                let is_overdue = entry.until_ms + GRACE_MS < ts.physical_ms();
+                match entry.liveness {
+                    Some(lease) if self.client.has_lease_ended(lease) => entry.until_ms < ts.physical_ms(),
+                    Some(_) => is_overdue && has_been_writable,
+                    None => is_overdue,
+                }
+            };
+            let mut registered = Vec::new();
+            for (id, entry) in meta::servers(&client.snapshot(ts)).await? {
+                if id == self.id || !has_failed(&entry) || !self.delete(id, ts).await? {
+                    registered.push((id, entry));
+                }
             }
-        };
-        let mut registered = Vec::new();
-        for (id, entry) in meta::servers(&client.snapshot(ts)).await? {
-            if id == self.id || !has_failed(&entry) || !self.delete(id, ts).await? {
-                registered.push((id, entry));
-            }
-        }
-        self.peers.update(read_at, &registered);
-        Ok((ts, registered))
+            self.peers.update(read_at, &registered);
+            Ok((ts, registered))
+        })
     }
 
     /// Deletes a server's entry, unless it has been written since `read_ts`. Returns whether it did.
@@ -369,45 +372,47 @@ impl Membership {
     /// # Errors
     ///
     /// Returns `LockWaitTimeout` after `timeout`, or fails if the registry cannot be read.
-    pub async fn wait_for(
-        &self,
-        locks: &Arc<SchemaUsers>,
-        users: OlderUsers<'_>,
+    pub fn wait_for<'a>(
+        &'a self,
+        locks: &'a Arc<SchemaUsers>,
+        users: OlderUsers<'a>,
         timeout: Duration,
-        stage: &ExecutionStage,
-    ) -> Result<()> {
-        let waiting = async {
-            let mut reporter = WaitReporter::new(stage);
-            while locks.has(users) {
-                reporter.show(|| match locks.blocking_connections(users).as_slice() {
-                    [] => "waiting for a statement that is being planned".to_owned(),
-                    [connection] => format!("waiting for the transaction of connection {connection}"),
-                    [connection, others @ ..] => {
-                        format!(
-                            "waiting for the transactions of connection {connection} and {} others",
-                            others.len()
-                        )
-                    }
-                });
-                tokio::time::sleep(Duration::from_millis(WAIT_LOCAL_MS)).await;
-            }
-            loop {
-                let servers = self.live().await?;
-                let mut other_servers = servers.iter().filter(|(id, _)| *id != self.id);
-                let holder = match other_servers.find_map(|(_, entry)| blocker(entry, users)) {
-                    Some(holder) => holder,
-                    // A session gives up its metadata locks only after it has stored its prepared branch, so the
-                    // branches are read last.
-                    None if self.has_prepared_user(users.tables, users.version).await? => {
-                        "a prepared XA transaction".to_owned()
-                    }
-                    None => return Ok(()),
-                };
-                reporter.show(|| format!("waiting for {holder}"));
-                tokio::time::sleep(Duration::from_millis(WAIT_REMOTE_MS)).await;
-            }
-        };
-        tokio::time::timeout(timeout, waiting).await.unwrap_or(Err(Error::LockWaitTimeout))
+        stage: &'a ExecutionStage,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let waiting = async {
+                let mut reporter = WaitReporter::new(stage);
+                while locks.has(users) {
+                    reporter.show(|| match locks.blocking_connections(users).as_slice() {
+                        [] => "waiting for a statement that is being planned".to_owned(),
+                        [connection] => format!("waiting for the transaction of connection {connection}"),
+                        [connection, others @ ..] => {
+                            format!(
+                                "waiting for the transactions of connection {connection} and {} others",
+                                others.len()
+                            )
+                        }
+                    });
+                    tokio::time::sleep(Duration::from_millis(WAIT_LOCAL_MS)).await;
+                }
+                loop {
+                    let servers = self.live().await?;
+                    let mut other_servers = servers.iter().filter(|(id, _)| *id != self.id);
+                    let holder = match other_servers.find_map(|(_, entry)| blocker(entry, users)) {
+                        Some(holder) => holder,
+                        // A session gives up its metadata locks only after it has stored its prepared branch, so the
+                        // branches are read last.
+                        None if self.has_prepared_user(users.tables, users.version).await? => {
+                            "a prepared XA transaction".to_owned()
+                        }
+                        None => return Ok(()),
+                    };
+                    reporter.show(|| format!("waiting for {holder}"));
+                    tokio::time::sleep(Duration::from_millis(WAIT_REMOTE_MS)).await;
+                }
+            };
+            tokio::time::timeout(timeout, waiting).await.unwrap_or(Err(Error::LockWaitTimeout))
+        })
     }
 
     /// Returns whether a prepared XA transaction uses a definition of `tables` older than `version`.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use dashmap::DashMap;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rutile_client::Client;
 
@@ -186,23 +187,25 @@ impl Statistics {
     /// # Errors
     ///
     /// Fails if a read from the cluster fails or stored statistics are corrupt.
-    pub async fn load(&self, client: &Client) -> Result<()> {
-        let version = store::version(client).await?;
-        let snapshot = client.snapshot(client.timestamp().await?);
-        let mut changed = false;
-        for (table, stored) in store::tables(&snapshot).await? {
-            let mut entry = self.tables.entry(table).or_default();
-            if entry.stored.as_ref().is_none_or(|cached| !cached.is_same_revision(&stored)) {
-                entry.stored = Some(Arc::new(stored));
-                entry.built = None;
-                changed = true;
+    pub fn load<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let version = store::version(client).await?;
+            let snapshot = client.snapshot(client.timestamp().await?);
+            let mut changed = false;
+            for (table, stored) in store::tables(&snapshot).await? {
+                let mut entry = self.tables.entry(table).or_default();
+                if entry.stored.as_ref().is_none_or(|cached| !cached.is_same_revision(&stored)) {
+                    entry.stored = Some(Arc::new(stored));
+                    entry.built = None;
+                    changed = true;
+                }
             }
-        }
-        self.version.store(version, Ordering::Release);
-        if changed {
-            self.generation.fetch_add(1, Ordering::AcqRel);
-        }
-        self.load_counts(client).await.map(|_| ())
+            self.version.store(version, Ordering::Release);
+            if changed {
+                self.generation.fetch_add(1, Ordering::AcqRel);
+            }
+            self.load_counts(client).await.map(|_| ())
+        })
     }
 
     /// Loads the statistics and counts of one table from the cluster.
@@ -210,13 +213,15 @@ impl Statistics {
     /// # Errors
     ///
     /// Fails if a read from the cluster fails or stored statistics are corrupt.
-    pub async fn load_table(&self, client: &Client, table: TableId) -> Result<()> {
-        let snapshot = client.snapshot(client.timestamp().await?);
-        if let Some((stored, counts)) = store::table(&snapshot, table).await? {
-            self.tables.entry(table).or_default().counts = Some(counts);
-            self.replace(table, stored);
-        }
-        Ok(())
+    pub fn load_table<'a>(&'a self, client: &'a Client, table: TableId) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let snapshot = client.snapshot(client.timestamp().await?);
+            if let Some((stored, counts)) = store::table(&snapshot, table).await? {
+                self.tables.entry(table).or_default().counts = Some(counts);
+                self.replace(table, stored);
+            }
+            Ok(())
+        })
     }
 
     /// Reloads the statistics if any server has analyzed a table since the last load.

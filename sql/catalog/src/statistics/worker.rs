@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use rutile_base::{MemoryBudget, MemoryTracker, background};
 use rutile_client::Client;
 use serde::{Deserialize, Serialize};
@@ -52,36 +53,38 @@ pub struct AutoAnalyze {
 /// # Errors
 ///
 /// Fails if the table cannot be sampled within the memory quota, or the result cannot be stored.
-pub async fn analyze(
-    client: &Client,
-    statistics: &Statistics,
-    table: &Arc<TableInfo>,
-    histograms: &HistogramRequests,
-    memory: &Arc<MemoryTracker>,
+pub fn analyze<'a>(
+    client: &'a Client,
+    statistics: &'a Statistics,
+    table: &'a Arc<TableInfo>,
+    histograms: &'a HistogramRequests,
+    memory: &'a Arc<MemoryTracker>,
     is_automatic: bool,
-) -> Result<()> {
-    // Flush first, so that earlier changes are not added on top of the new row count.
-    statistics.flush(client).await?;
-    let current = statistics.table_stats(table);
-    let mut requests: HistogramRequests = current
-        .columns
-        .iter()
-        .filter_map(|(id, column)| Some((*id, column.mysql_histogram.as_ref()?.buckets)))
-        .collect();
-    requests.extend(histograms);
-    let counted = statistics.counts(table.id).map(|counts| counts.rows as f64);
-    let sample = sample::read(client, table, counted, memory).await?;
-    let info = Arc::clone(table);
-    let build = move || build::table(&info, &sample, &requests);
-    let built = match is_automatic {
-        true => background::run(build).await,
-        false => tokio::task::spawn_blocking(build).await.map_err(Into::into),
-    };
-    let stats = built.map_err(|error| Error::internal(format!("statistics: {error}")))??;
-    let stored = StoredStats::from_stats(&stats);
-    store::put(client, table.id, &stored, true).await?;
-    statistics.install(table.id, stored);
-    Ok(())
+) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        // Flush first, so that earlier changes are not added on top of the new row count.
+        statistics.flush(client).await?;
+        let current = statistics.table_stats(table);
+        let mut requests: HistogramRequests = current
+            .columns
+            .iter()
+            .filter_map(|(id, column)| Some((*id, column.mysql_histogram.as_ref()?.buckets)))
+            .collect();
+        requests.extend(histograms);
+        let counted = statistics.counts(table.id).map(|counts| counts.rows as f64);
+        let sample = sample::read(client, table, counted, memory).await?;
+        let info = Arc::clone(table);
+        let build = move || build::table(&info, &sample, &requests);
+        let built = match is_automatic {
+            true => background::run(build).await,
+            false => tokio::task::spawn_blocking(build).await.map_err(Into::into),
+        };
+        let stats = built.map_err(|error| Error::internal(format!("statistics: {error}")))??;
+        let stored = StoredStats::from_stats(&stats);
+        store::put(client, table.id, &stored, true).await?;
+        statistics.install(table.id, stored);
+        Ok(())
+    })
 }
 
 /// Drops the MySQL histograms of `columns` and returns the columns that had one.
@@ -178,20 +181,22 @@ impl StatsWorker {
         let _ = tokio::time::timeout(SHUTDOWN_FLUSH_TIMEOUT, self.statistics.flush(&self.client)).await;
     }
 
-    async fn run_tick(&mut self, tick: u32, settings: AutoAnalyze) -> Result<()> {
-        self.statistics.refresh(&self.client).await?;
-        self.statistics.rescale_changed();
-        if tick.is_multiple_of(FLUSH_TICKS) {
-            self.statistics.flush(&self.client).await?;
-        }
-        if tick.is_multiple_of(COUNTS_TICKS) {
-            let counted = self.statistics.load_counts(&self.client).await?;
-            self.remove_dropped(counted).await?;
-        }
-        if settings.enabled {
-            self.analyze_changed(settings).await?;
-        }
-        Ok(())
+    fn run_tick(&mut self, tick: u32, settings: AutoAnalyze) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.statistics.refresh(&self.client).await?;
+            self.statistics.rescale_changed();
+            if tick.is_multiple_of(FLUSH_TICKS) {
+                self.statistics.flush(&self.client).await?;
+            }
+            if tick.is_multiple_of(COUNTS_TICKS) {
+                let counted = self.statistics.load_counts(&self.client).await?;
+                self.remove_dropped(counted).await?;
+            }
+            if settings.enabled {
+                self.analyze_changed(settings).await?;
+            }
+            Ok(())
+        })
     }
 
     /// Removes the statistics of tables that have counts but were dropped.

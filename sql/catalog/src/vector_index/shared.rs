@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rutile_client::{Client, ReadView, ScanOptions, Transaction};
 use rutile_error::Result;
@@ -127,22 +128,29 @@ impl VectorIndexes {
 
     /// Clusters the unassigned entries of a table's public vector indexes, and waits for that. Whatever remains after
     /// a failure or cancellation is left to background maintenance.
-    pub async fn cluster(&self, table: &TableInfo, client: &Client, cancel: &CancellationToken) {
-        let is_vector = |info: &&Arc<IndexInfo>| info.kind.is_vector() && info.state.is_public();
-        let indexes: Vec<_> =
-            table.indexes.iter().filter(is_vector).map(|info| self.get(table, info)).collect();
-        for index in indexes {
-            let work = async {
-                let _guard = index.maintaining.lock().await;
-                let is_clustered =
-                    index.latest_directory(client).await.is_ok_and(|found| found.partitions() > 0);
-                if !is_clustered {
-                    index.request_visit(PartitionId::UNASSIGNED);
-                }
-                index.work_off_backlog(client).await;
-            };
-            cancel.run_until_cancelled(Box::pin(work)).await;
-        }
+    pub fn cluster<'a>(
+        &'a self,
+        table: &'a TableInfo,
+        client: &'a Client,
+        cancel: &'a CancellationToken,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let is_vector = |info: &&Arc<IndexInfo>| info.kind.is_vector() && info.state.is_public();
+            let indexes: Vec<_> =
+                table.indexes.iter().filter(is_vector).map(|info| self.get(table, info)).collect();
+            for index in indexes {
+                let work = async {
+                    let _guard = index.maintaining.lock().await;
+                    let is_clustered =
+                        index.latest_directory(client).await.is_ok_and(|found| found.partitions() > 0);
+                    if !is_clustered {
+                        index.request_visit(PartitionId::UNASSIGNED);
+                    }
+                    index.work_off_backlog(client).await;
+                };
+                cancel.run_until_cancelled(Box::pin(work)).await;
+            }
+        })
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use rutile_client::{Timestamp, TxnMode, TxnOptions};
 use tokio_util::sync::CancellationToken;
 
@@ -29,30 +30,32 @@ const START_GRACE_PERIOD: Duration = Duration::from_secs(2);
 const HISTORY_MAX: usize = 1000;
 
 /// Runs the failover loop until the server stops.
-pub async fn run(host: JobHost, stop: CancellationToken) {
-    let (mut tick, mut idle) = (0u32, HashMap::new());
-    let mut executor = SubtaskExecutor::default();
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(TICK) => {}
-        }
-        tick = tick.wrapping_add(1);
-        let iteration = async {
-            adopt_abandoned(&host, &mut idle).await?;
-            let jobs = tables_with_jobs(&host)
-                .into_iter()
-                .filter(|(_, change)| change.server != host.catalog.server_id());
-            executor.poll(jobs.map(|(_, change)| JobId(change.job as i64)).collect(), &host).await?;
-            if tick.is_multiple_of(PRUNE_TICKS) && host.catalog.is_leader().await? {
-                prune_history(&host).await?;
+pub fn run(host: JobHost, stop: CancellationToken) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (mut tick, mut idle) = (0u32, HashMap::new());
+        let mut executor = SubtaskExecutor::default();
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = tokio::time::sleep(TICK) => {}
             }
-            Ok(())
-        };
-        if let Err(error) = catch_panic("schema changes", iteration).await {
-            tracing::info!(%error, "DDL job failover check failed; will retry");
+            tick = tick.wrapping_add(1);
+            let iteration = async {
+                adopt_abandoned(&host, &mut idle).await?;
+                let jobs = tables_with_jobs(&host)
+                    .into_iter()
+                    .filter(|(_, change)| change.server != host.catalog.server_id());
+                executor.poll(jobs.map(|(_, change)| JobId(change.job as i64)).collect(), &host).await?;
+                if tick.is_multiple_of(PRUNE_TICKS) && host.catalog.is_leader().await? {
+                    prune_history(&host).await?;
+                }
+                Ok(())
+            };
+            if let Err(error) = catch_panic("schema changes", iteration).await {
+                tracing::info!(%error, "DDL job failover check failed; will retry");
+            }
         }
-    }
+    })
 }
 
 /// Returns the tables whose definitions record a running job.

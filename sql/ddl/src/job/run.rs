@@ -425,7 +425,7 @@ impl Runner {
     /// runner's copy.
     async fn change(
         &self,
-        mut decide: impl FnMut(&InfoSchema, &mut IdAllocator) -> Result<(DdlJob, Vec<CatalogChange>)>,
+        mut decide: impl FnMut(&InfoSchema, &mut IdAllocator) -> Result<(DdlJob, Vec<CatalogChange>)> + Send,
     ) -> Result<DdlJob> {
         let mut changed = None;
         self.host

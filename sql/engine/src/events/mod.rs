@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use rutile_base::checkpoint::preemptible;
 use rutile_catalog::meta::event_runs;
 use rutile_catalog::model::event::{EventInfo, EventStatus, Schedule};
@@ -38,46 +39,48 @@ const DELAY_S_MAX: i64 = 300;
 const EXPIRATION_DELAY_S: i64 = 60;
 
 /// Keeps a timer running for each enabled event, until the task is aborted. Runs are spawned on `connections`.
-pub async fn run(instance: Arc<Instance>, connections: TaskTracker) {
-    let mut timers: BTreeMap<ProgramKey, (Arc<StoredProgram>, DropGuard)> = BTreeMap::new();
-    let mut creation_times = BTreeSet::new();
-    let mut version = None;
-    let mut has_dropped = false;
-    loop {
-        let schema = instance.catalog.snapshot();
-        if version.replace(schema.version()) != Some(schema.version()) {
-            let mut previous = std::mem::take(&mut timers);
-            for (database, event) in schema.events() {
-                let Some(info) = event.event().filter(|info| info.status == EventStatus::Enabled) else {
-                    continue;
-                };
-                let key = ProgramKey::new(database.id, ProgramKind::Event, &event.name);
-                let unchanged = previous.remove(&key).filter(|(old, _)| old == event);
-                let timer = unchanged.unwrap_or_else(|| {
-                    let timer = Timer {
-                        instance: Arc::clone(&instance),
-                        connections: connections.clone(),
-                        database: database.name.clone(),
-                        key: key.clone(),
-                        event: Arc::clone(event),
-                        info: info.clone(),
+pub fn run(instance: Arc<Instance>, connections: TaskTracker) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut timers: BTreeMap<ProgramKey, (Arc<StoredProgram>, DropGuard)> = BTreeMap::new();
+        let mut creation_times = BTreeSet::new();
+        let mut version = None;
+        let mut has_dropped = false;
+        loop {
+            let schema = instance.catalog.snapshot();
+            if version.replace(schema.version()) != Some(schema.version()) {
+                let mut previous = std::mem::take(&mut timers);
+                for (database, event) in schema.events() {
+                    let Some(info) = event.event().filter(|info| info.status == EventStatus::Enabled) else {
+                        continue;
                     };
-                    let stop = instance.drain.closing.child_token();
-                    tokio::spawn(timer.run(stop.clone()));
-                    (Arc::clone(event), stop.drop_guard())
-                });
-                timers.insert(key, timer);
+                    let key = ProgramKey::new(database.id, ProgramKind::Event, &event.name);
+                    let unchanged = previous.remove(&key).filter(|(old, _)| old == event);
+                    let timer = unchanged.unwrap_or_else(|| {
+                        let timer = Timer {
+                            instance: Arc::clone(&instance),
+                            connections: connections.clone(),
+                            database: database.name.clone(),
+                            key: key.clone(),
+                            event: Arc::clone(event),
+                            info: info.clone(),
+                        };
+                        let stop = instance.drain.closing.child_token();
+                        tokio::spawn(timer.run(stop.clone()));
+                        (Arc::clone(event), stop.drop_guard())
+                    });
+                    timers.insert(key, timer);
+                }
+                let current: BTreeSet<i64> = schema.events().map(|(_, event)| event.created_ms).collect();
+                has_dropped |= !creation_times.is_subset(&current);
+                creation_times = current;
             }
-            let current: BTreeSet<i64> = schema.events().map(|(_, event)| event.created_ms).collect();
-            has_dropped |= !creation_times.is_subset(&current);
-            creation_times = current;
+            drop(schema);
+            if has_dropped {
+                has_dropped = event_runs::remove_dropped(&instance.client).await.is_err();
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        drop(schema);
-        if has_dropped {
-            has_dropped = event_runs::remove_dropped(&instance.client).await.is_err();
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    })
 }
 
 /// Starts the runs of one definition of an event.

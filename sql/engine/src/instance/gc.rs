@@ -15,6 +15,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use rand::Rng;
 use rutile_client::{Client, Timestamp};
 use tokio_util::sync::CancellationToken;
@@ -86,27 +87,29 @@ impl GcWorker {
         let _ = tokio::time::timeout(UNREGISTER_TIMEOUT, self.client.release_safe_point(&name)).await;
     }
 
-    async fn run_once(&mut self) -> Result<()> {
-        let target = self.renew_service_safe_point().await?;
-        let due = target.physical_ms() >= self.last_target_ms + self.life_time.as_millis() as u64;
-        if due && self.catalog.is_leader().await? {
-            match foreign_data::check(&self.client).await {
-                Err(error @ Error::ForeignData { .. }) => {
-                    tracing::error!(%error, "garbage collection is suspended");
-                    self.last_target_ms = target.physical_ms();
-                    return Ok(());
+    fn run_once(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let target = self.renew_service_safe_point().await?;
+            let due = target.physical_ms() >= self.last_target_ms + self.life_time.as_millis() as u64;
+            if due && self.catalog.is_leader().await? {
+                match foreign_data::check(&self.client).await {
+                    Err(error @ Error::ForeignData { .. }) => {
+                        tracing::error!(%error, "garbage collection is suspended");
+                        self.last_target_ms = target.physical_ms();
+                        return Ok(());
+                    }
+                    checked => checked?,
                 }
-                checked => checked?,
+                self.advance_safe_point(target).await?;
+                self.last_target_ms = target.physical_ms();
+                let safe_point = self.client.pd().gc_safe_point().await?;
+                if let Err(error) = gc::delete_dropped_data(&self.catalog, safe_point).await {
+                    tracing::warn!(%error, "failed to delete data of dropped tables; retrying in the next round");
+                }
+                self.named_locks.delete_expired().await?;
             }
-            self.advance_safe_point(target).await?;
-            self.last_target_ms = target.physical_ms();
-            let safe_point = self.client.pd().gc_safe_point().await?;
-            if let Err(error) = gc::delete_dropped_data(&self.catalog, safe_point).await {
-                tracing::warn!(%error, "failed to delete data of dropped tables; retrying in the next round");
-            }
-            self.named_locks.delete_expired().await?;
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     fn service_id(&self) -> String {

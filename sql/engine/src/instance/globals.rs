@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use rutile_catalog::Catalog;
 use rutile_error::Result;
@@ -91,28 +92,30 @@ impl Instance {
     /// # Errors
     ///
     /// Fails if the cluster is unavailable.
-    pub async fn activate_stored_variables(&self) -> Result<()> {
-        let stored = Arc::clone(self.catalog.snapshot().variables());
-        let legacy = match stored.revision {
-            0 => self.binlog.legacy_settings().await?,
-            _ => binlog::Settings::default(),
-        };
-        let activates = !self.config.ignore_stored_variables && !stored.pending.is_empty();
-        if !activates && legacy == binlog::Settings::default() {
-            return Ok(());
-        }
-        let changed = self.catalog.change_variables(|stored| {
-            for name in binlog::Settings::VARIABLES {
-                if let (1, Some(value)) = (stored.revision, legacy.get(name)) {
-                    stored.set(name, Some(value.to_string()));
+    pub fn activate_stored_variables(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let stored = Arc::clone(self.catalog.snapshot().variables());
+            let legacy = match stored.revision {
+                0 => self.binlog.legacy_settings().await?,
+                _ => binlog::Settings::default(),
+            };
+            let activates = !self.config.ignore_stored_variables && !stored.pending.is_empty();
+            if !activates && legacy == binlog::Settings::default() {
+                return Ok(());
+            }
+            let changed = self.catalog.change_variables(|stored| {
+                for name in binlog::Settings::VARIABLES {
+                    if let (1, Some(value)) = (stored.revision, legacy.get(name)) {
+                        stored.set(name, Some(value.to_string()));
+                    }
                 }
-            }
-            if activates {
-                activate_pending(stored);
-            }
-            Ok(())
-        });
-        changed.await
+                if activates {
+                    activate_pending(stored);
+                }
+                Ok(())
+            });
+            changed.await
+        })
     }
 
     /// Returns the global variables that would result from `assignments`.

@@ -648,7 +648,7 @@ impl Runner<'_> {
                 }
             }
             self.frame.writes_hot_row |= txn.has_unconfirmed_reads();
-            let committed = Box::pin(txn.commit_with_gate(gate.map(|gate| gate as _))).await;
+            let committed = txn.commit_with_gate(gate.map(|gate| gate as _)).await;
             if let Err(error) = committed {
                 self.txn.is_undetermined |= matches!(error, rutile_client::Error::ResultUndetermined(_));
                 let client = &self.frame.client;

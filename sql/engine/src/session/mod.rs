@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
+use futures::future::BoxFuture;
 use mysql_common::constants::StatusFlags;
 use parking_lot::{Mutex, RwLock};
 use rutile_auth::AccountName;
@@ -296,66 +297,68 @@ impl Session {
     /// # Errors
     ///
     /// Returns the statement's error, which is also recorded for SHOW WARNINGS.
-    pub async fn execute(
+    pub fn execute(
         &mut self,
         statement: Arc<Statement>,
         request: StatementRequest,
-    ) -> Result<QueryResult> {
-        let command = if request.prepared.is_some() { "Execute" } else { "Query" };
-        self.frame.cancel = self.connection.begin(command, Some(request.text.clone()));
-        self.begin_record(&statement, &request);
-        self.connection.status.lock()[Counter::Questions] += 1;
-        self.frame.state.begin_statement();
-        let diagnostic = is_diagnostic(&statement);
-        if diagnostic {
-            // A diagnostic statement reads the previous statement's warnings and does not clear them.
-            *self.frame.state.previous_warnings.lock() = self.frame.warnings.list();
-            self.frame.inherited_warnings = self.frame.warnings.count();
-        } else {
-            self.clear_warnings();
-        }
-        for Warning { level, code, message } in &request.warnings {
-            self.frame.warnings.push(*level, *code, message.clone());
-        }
-        if !self.is_admitted()
-            && let Err(error) = Box::pin(self.admit_statement(&statement)).await
-        {
-            self.fail(&error);
-            return Err(error);
-        }
-        if self.has_resource_limits()
-            && let Err(error) = self.check_resource_limits(&statement)
-        {
-            self.fail(&error);
-            return Err(error);
-        }
-        let dispatched = dispatch::execute(&mut self.caller(), statement, request).await;
-        // The client's next statement may reach any server.
-        if self.connection.leased_locks.take_catalog_change() {
-            Box::pin(self.instance.catalog.sync()).await;
-        }
-        if let (true, Ok(QueryResult::Rows(result_set))) = (diagnostic, &dispatched) {
-            result_set.context.effects.set_found_rows(self.frame.found_rows);
-        }
-        match dispatched {
-            Ok(QueryResult::Ok(ok)) => {
-                if !diagnostic {
-                    self.frame.row_count = ok.affected_rows as i64;
-                }
-                self.end_statement(Execution { rows_affected: ok.affected_rows, ..Execution::default() });
-                Ok(QueryResult::Ok(OkInfo {
-                    state_changes: self.tracker.take_changes(&self.frame, &self.txn),
-                    ..ok
-                }))
+    ) -> BoxFuture<'_, Result<QueryResult>> {
+        Box::pin(async move {
+            let command = if request.prepared.is_some() { "Execute" } else { "Query" };
+            self.frame.cancel = self.connection.begin(command, Some(request.text.clone()));
+            self.begin_record(&statement, &request);
+            self.connection.status.lock()[Counter::Questions] += 1;
+            self.frame.state.begin_statement();
+            let diagnostic = is_diagnostic(&statement);
+            if diagnostic {
+                // A diagnostic statement reads the previous statement's warnings and does not clear them.
+                *self.frame.state.previous_warnings.lock() = self.frame.warnings.list();
+                self.frame.inherited_warnings = self.frame.warnings.count();
+            } else {
+                self.clear_warnings();
             }
-            Ok(rows) => Ok(rows),
-            Err(error) => {
-                self.frame.row_count = -1;
-                let error = self.map_timeout_error(error);
+            for Warning { level, code, message } in &request.warnings {
+                self.frame.warnings.push(*level, *code, message.clone());
+            }
+            if !self.is_admitted()
+                && let Err(error) = Box::pin(self.admit_statement(&statement)).await
+            {
                 self.fail(&error);
-                Err(error)
+                return Err(error);
             }
-        }
+            if self.has_resource_limits()
+                && let Err(error) = self.check_resource_limits(&statement)
+            {
+                self.fail(&error);
+                return Err(error);
+            }
+            let dispatched = dispatch::execute(&mut self.caller(), statement, request).await;
+            // The client's next statement may reach any server.
+            if self.connection.leased_locks.take_catalog_change() {
+                Box::pin(self.instance.catalog.sync()).await;
+            }
+            if let (true, Ok(QueryResult::Rows(result_set))) = (diagnostic, &dispatched) {
+                result_set.context.effects.set_found_rows(self.frame.found_rows);
+            }
+            match dispatched {
+                Ok(QueryResult::Ok(ok)) => {
+                    if !diagnostic {
+                        self.frame.row_count = ok.affected_rows as i64;
+                    }
+                    self.end_statement(Execution { rows_affected: ok.affected_rows, ..Execution::default() });
+                    Ok(QueryResult::Ok(OkInfo {
+                        state_changes: self.tracker.take_changes(&self.frame, &self.txn),
+                        ..ok
+                    }))
+                }
+                Ok(rows) => Ok(rows),
+                Err(error) => {
+                    self.frame.row_count = -1;
+                    let error = self.map_timeout_error(error);
+                    self.fail(&error);
+                    Err(error)
+                }
+            }
+        })
     }
 
     fn has_resource_limits(&self) -> bool {
@@ -429,33 +432,35 @@ impl Session {
     /// # Errors
     ///
     /// Fails if `result` is an error or the commit fails.
-    pub async fn finish_rows(
+    pub fn finish_rows(
         &mut self,
         context: Arc<StatementContext>,
         rows: u64,
         result: Result<()>,
-    ) -> Result<OkInfo> {
-        let result = match result {
-            Ok(()) => self.caller().runner().finish(&context).await,
-            Err(error) => {
-                Box::pin(self.caller().runner().abort(&context, &error)).await;
-                Err(error)
+    ) -> BoxFuture<'_, Result<OkInfo>> {
+        Box::pin(async move {
+            let result = match result {
+                Ok(()) => self.caller().runner().finish(&context).await,
+                Err(error) => {
+                    Box::pin(self.caller().runner().abort(&context, &error)).await;
+                    Err(error)
+                }
+            };
+            self.frame.found_rows = context.effects.found_rows().unwrap_or(rows);
+            self.frame.row_count = -1;
+            match result {
+                Ok(()) => {
+                    let ok = self.end_of_rows();
+                    self.end_statement(Execution { rows_sent: rows, ..Execution::default() });
+                    Ok(ok)
+                }
+                Err(error) => {
+                    let error = self.map_timeout_error(error);
+                    self.fail(&error);
+                    Err(error)
+                }
             }
-        };
-        self.frame.found_rows = context.effects.found_rows().unwrap_or(rows);
-        self.frame.row_count = -1;
-        match result {
-            Ok(()) => {
-                let ok = self.end_of_rows();
-                self.end_statement(Execution { rows_sent: rows, ..Execution::default() });
-                Ok(ok)
-            }
-            Err(error) => {
-                let error = self.map_timeout_error(error);
-                self.fail(&error);
-                Err(error)
-            }
-        }
+        })
     }
 
     /// Resolves the table of COM_FIELD_LIST in the current database.
@@ -479,29 +484,31 @@ impl Session {
     /// # Errors
     ///
     /// Fails if the open transaction cannot be rolled back.
-    pub async fn reset(&mut self) -> Result<()> {
-        self.txn.xa = None;
-        self.txn.rollback().await?;
-        table_locks::unlock_tables(&mut self.caller()).await;
-        table_locks::unlock_instance(&mut self.caller()).await;
-        self.frame.temporary.clear();
-        self.named_locks.reset().await;
-        let closed = self.objects.prepared.clear() as u64;
-        self.instance.counters.prepared.fetch_sub(closed, Ordering::Relaxed);
-        *self.frame.state.variables.write() = SessionVariables::new(self.instance.globals());
-        self.tracker = SessionTracker::default();
-        *self.frame.state.changes.lock() = Default::default();
-        self.objects.handlers = Default::default();
-        *self.frame.state.bindings.write() = Arc::default();
-        self.frame.state.bindings_reservation.lock().force_resize(0);
-        *self.frame.state.optimizer_trace.lock() = None;
-        self.frame.user_vars = Arc::new(UserVars::new(&self.frame.state.memory));
-        self.connection.activity.lock().user_vars = Arc::downgrade(&self.frame.user_vars);
-        self.frame.state.last_insert_id.store(0, Ordering::Relaxed);
-        self.txn.next = (None, None);
-        self.clear_warnings();
-        (self.frame.found_rows, self.frame.row_count) = (0, -1);
-        Ok(())
+    pub fn reset(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.txn.xa = None;
+            self.txn.rollback().await?;
+            table_locks::unlock_tables(&mut self.caller()).await;
+            table_locks::unlock_instance(&mut self.caller()).await;
+            self.frame.temporary.clear();
+            self.named_locks.reset().await;
+            let closed = self.objects.prepared.clear() as u64;
+            self.instance.counters.prepared.fetch_sub(closed, Ordering::Relaxed);
+            *self.frame.state.variables.write() = SessionVariables::new(self.instance.globals());
+            self.tracker = SessionTracker::default();
+            *self.frame.state.changes.lock() = Default::default();
+            self.objects.handlers = Default::default();
+            *self.frame.state.bindings.write() = Arc::default();
+            self.frame.state.bindings_reservation.lock().force_resize(0);
+            *self.frame.state.optimizer_trace.lock() = None;
+            self.frame.user_vars = Arc::new(UserVars::new(&self.frame.state.memory));
+            self.connection.activity.lock().user_vars = Arc::downgrade(&self.frame.user_vars);
+            self.frame.state.last_insert_id.store(0, Ordering::Relaxed);
+            self.txn.next = (None, None);
+            self.clear_warnings();
+            (self.frame.found_rows, self.frame.row_count) = (0, -1);
+            Ok(())
+        })
     }
 
     /// Handles COM_CHANGE_USER after the new user has been authenticated.

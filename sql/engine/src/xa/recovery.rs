@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use rutile_client::Timestamp;
 
 use super::XaManager;
@@ -34,25 +35,27 @@ impl XaManager {
     }
 
     /// Runs the recovery until the task is aborted.
-    pub async fn run_recovery(self: Arc<Self>) {
-        let mut next_warning = Instant::now();
-        loop {
-            let started = Instant::now();
-            if let Err(error) = catch_panic("XA recovery", self.recover()).await {
-                tracing::warn!(%error, "failed to recover XA transactions; retrying");
+    pub fn run_recovery(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut next_warning = Instant::now();
+            loop {
+                let started = Instant::now();
+                if let Err(error) = catch_panic("XA recovery", self.recover()).await {
+                    tracing::warn!(%error, "failed to recover XA transactions; retrying");
+                }
+                let Backlog { count, oldest_seconds } = self.backlog();
+                if oldest_seconds >= WARNING_AGE.as_secs() && started >= next_warning {
+                    next_warning = started + WARNING_AGE;
+                    tracing::warn!(
+                        count,
+                        oldest_seconds,
+                        "a prepared XA transaction holds locks and stops garbage collection; see XA RECOVER"
+                    );
+                }
+                let interval = started.elapsed() * IDLE_RATIO;
+                tokio::time::sleep(interval.clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
             }
-            let Backlog { count, oldest_seconds } = self.backlog();
-            if oldest_seconds >= WARNING_AGE.as_secs() && started >= next_warning {
-                next_warning = started + WARNING_AGE;
-                tracing::warn!(
-                    count,
-                    oldest_seconds,
-                    "a prepared XA transaction holds locks and stops garbage collection; see XA RECOVER"
-                );
-            }
-            let interval = started.elapsed() * IDLE_RATIO;
-            tokio::time::sleep(interval.clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
-        }
+        })
     }
 
     async fn recover(&self) -> Result<()> {

@@ -1,6 +1,7 @@
 //! SST ingestion: cuts a sorted stream of pairs into SST files and ingests them into the stores.
 
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use rutile_base::Reservation;
 use rutile_client::{KvPair, Timestamp};
@@ -37,14 +38,16 @@ pub enum IngestOutcome {
 /// # Errors
 ///
 /// Fails if the merge or an ingest request fails, or the statement is cancelled.
-pub async fn ingest(
+pub fn ingest(
     mut merge: MergeIterator,
     ts: Timestamp,
     ctx: &StatementContext,
-) -> Result<IngestOutcome> {
-    let file_bytes =
-        merge.bytes().map_or(FILE_BYTES, |total| (total / FILES_MIN).clamp(FILE_BYTES_MIN, FILE_BYTES));
-    ingest_all(move || merge.next(), file_bytes, ts, Priority::Background, ctx).await
+) -> BoxFuture<'_, Result<IngestOutcome>> {
+    Box::pin(async move {
+        let file_bytes =
+            merge.bytes().map_or(FILE_BYTES, |total| (total / FILES_MIN).clamp(FILE_BYTES_MIN, FILE_BYTES));
+        ingest_all(move || merge.next(), file_bytes, ts, Priority::Background, ctx).await
+    })
 }
 
 /// Ingests the pairs returned by `next`, which must be in ascending key order. See [`ingest`].

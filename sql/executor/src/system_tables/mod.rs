@@ -24,6 +24,7 @@ pub use tables::{next_auto_id, sizes};
 use std::sync::Arc;
 
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
+use futures::future::BoxFuture;
 use rutile_expr::array::array_from_datums;
 use rutile_expr::types::{Datum, FieldType};
 
@@ -49,78 +50,80 @@ type Row = Vec<Datum>;
 ///
 /// Returns `NoSuchTable` if there is no such system table. Also fails if evaluating a condition or reading
 /// storage fails.
-pub async fn read(
-    database: &str,
-    table: &str,
-    offsets: &[usize],
-    conditions: &[Expr],
-    ctx: &StatementContext,
-) -> Result<RecordBatch> {
-    let missing = || Error::NoSuchTable { db: database.into(), table: table.into() };
-    let info = ctx
-        .schema
-        .table(database, table)
-        .filter(|info| info.kind == TableKind::System)
-        .ok_or_else(missing)?;
-    let request = &TableRequest::new(info, offsets, conditions, ctx)?;
-    let rows = match info.name.as_str() {
-        "SCHEMATA" => databases::schemata(ctx),
-        "CHARACTER_SETS" => server::character_sets(),
-        "COLLATIONS" => server::collations(),
-        "COLLATION_CHARACTER_SET_APPLICABILITY" => server::collation_applicability(),
-        "ENGINES" => server::engines(),
-        "PLUGINS" => server::plugins(),
-        "TABLES" => tables::tables(request).await?,
-        "COLUMNS" => tables::columns(request),
-        "VIEWS" => views::views(request),
-        "VIEW_TABLE_USAGE" => views::table_usage(request),
-        "ROUTINES" => programs::routines(ctx),
-        "PARAMETERS" => programs::parameters(ctx),
-        "TRIGGERS" => programs::triggers(ctx),
-        "EVENTS" => programs::events(ctx).await?,
-        "STATISTICS" => tables::statistics(request),
-        "COLUMN_STATISTICS" => tables::column_statistics(request),
-        "KEY_COLUMN_USAGE" => tables::key_column_usage(request),
-        "REFERENTIAL_CONSTRAINTS" => tables::referential_constraints(request),
-        "CHECK_CONSTRAINTS" => tables::check_constraints(request),
-        "TABLE_CONSTRAINTS" => tables::table_constraints(request),
-        "PARTITIONS" => partitions::partitions(request).await?,
-        name @ ("TABLES_EXTENSIONS" | "COLUMNS_EXTENSIONS" | "TABLE_CONSTRAINTS_EXTENSIONS") => {
-            tables::extensions(name, request)
-        }
-        "SCHEMATA_EXTENSIONS" => databases::extensions(ctx),
-        "ST_GEOMETRY_COLUMNS" => spatial::geometry_columns(request),
-        "ST_SPATIAL_REFERENCE_SYSTEMS" => spatial::reference_systems(ctx),
-        "ST_UNITS_OF_MEASURE" => spatial::units(),
-        "KEYWORDS" => server::keywords(),
-        "time_zone" => server::time_zones(),
-        "time_zone_name" => server::time_zone_names(),
-        "PROCESSLIST" => processes::process_list(ctx).await,
-        "events_statements_summary_by_digest" => statements::by_digest(ctx).await,
-        "events_statements_histogram_by_digest" => statements::histograms(ctx).await,
-        "slow_log" => statements::slow_log(ctx).await,
-        "OPTIMIZER_TRACE" => processes::optimizer_trace(ctx),
-        "USER_PRIVILEGES" => accounts::user_privileges(ctx),
-        "SCHEMA_PRIVILEGES" => accounts::schema_privileges(ctx),
-        "TABLE_PRIVILEGES" => accounts::table_privileges(ctx),
-        "COLUMN_PRIVILEGES" => accounts::column_privileges(ctx),
-        "USER_ATTRIBUTES" => accounts::user_attributes(ctx),
-        "ENABLED_ROLES" => accounts::enabled_roles(ctx),
-        "APPLICABLE_ROLES" => accounts::applicable_roles(false, ctx),
-        "ADMINISTRABLE_ROLE_AUTHORIZATIONS" => accounts::applicable_roles(true, ctx),
-        "ROLE_TABLE_GRANTS" => accounts::role_grants(false, ctx),
-        "ROLE_ROUTINE_GRANTS" => accounts::role_routine_grants(ctx),
-        "ROLE_COLUMN_GRANTS" => accounts::role_grants(true, ctx),
-        "global_variables" | "session_variables" | "global_status" | "session_status" => {
-            processes::variables(ctx, &info.name).await
-        }
-        "persisted_variables" => processes::persisted_variables(ctx),
-        name if database.eq_ignore_ascii_case("mysql") => accounts::mysql(name, ctx),
-        _ => monitoring::rows(info, ctx).await?,
-    };
-    let types: Vec<(&str, &FieldType)> =
-        info.columns.iter().map(|column| (column.name.as_str(), &column.ty)).collect();
-    batch(&types, &rows)
+pub fn read<'a>(
+    database: &'a str,
+    table: &'a str,
+    offsets: &'a [usize],
+    conditions: &'a [Expr],
+    ctx: &'a StatementContext,
+) -> BoxFuture<'a, Result<RecordBatch>> {
+    Box::pin(async move {
+        let missing = || Error::NoSuchTable { db: database.into(), table: table.into() };
+        let info = ctx
+            .schema
+            .table(database, table)
+            .filter(|info| info.kind == TableKind::System)
+            .ok_or_else(missing)?;
+        let request = &TableRequest::new(info, offsets, conditions, ctx)?;
+        let rows = match info.name.as_str() {
+            "SCHEMATA" => databases::schemata(ctx),
+            "CHARACTER_SETS" => server::character_sets(),
+            "COLLATIONS" => server::collations(),
+            "COLLATION_CHARACTER_SET_APPLICABILITY" => server::collation_applicability(),
+            "ENGINES" => server::engines(),
+            "PLUGINS" => server::plugins(),
+            "TABLES" => tables::tables(request).await?,
+            "COLUMNS" => tables::columns(request),
+            "VIEWS" => views::views(request),
+            "VIEW_TABLE_USAGE" => views::table_usage(request),
+            "ROUTINES" => programs::routines(ctx),
+            "PARAMETERS" => programs::parameters(ctx),
+            "TRIGGERS" => programs::triggers(ctx),
+            "EVENTS" => programs::events(ctx).await?,
+            "STATISTICS" => tables::statistics(request),
+            "COLUMN_STATISTICS" => tables::column_statistics(request),
+            "KEY_COLUMN_USAGE" => tables::key_column_usage(request),
+            "REFERENTIAL_CONSTRAINTS" => tables::referential_constraints(request),
+            "CHECK_CONSTRAINTS" => tables::check_constraints(request),
+            "TABLE_CONSTRAINTS" => tables::table_constraints(request),
+            "PARTITIONS" => partitions::partitions(request).await?,
+            name @ ("TABLES_EXTENSIONS" | "COLUMNS_EXTENSIONS" | "TABLE_CONSTRAINTS_EXTENSIONS") => {
+                tables::extensions(name, request)
+            }
+            "SCHEMATA_EXTENSIONS" => databases::extensions(ctx),
+            "ST_GEOMETRY_COLUMNS" => spatial::geometry_columns(request),
+            "ST_SPATIAL_REFERENCE_SYSTEMS" => spatial::reference_systems(ctx),
+            "ST_UNITS_OF_MEASURE" => spatial::units(),
+            "KEYWORDS" => server::keywords(),
+            "time_zone" => server::time_zones(),
+            "time_zone_name" => server::time_zone_names(),
+            "PROCESSLIST" => processes::process_list(ctx).await,
+            "events_statements_summary_by_digest" => statements::by_digest(ctx).await,
+            "events_statements_histogram_by_digest" => statements::histograms(ctx).await,
+            "slow_log" => statements::slow_log(ctx).await,
+            "OPTIMIZER_TRACE" => processes::optimizer_trace(ctx),
+            "USER_PRIVILEGES" => accounts::user_privileges(ctx),
+            "SCHEMA_PRIVILEGES" => accounts::schema_privileges(ctx),
+            "TABLE_PRIVILEGES" => accounts::table_privileges(ctx),
+            "COLUMN_PRIVILEGES" => accounts::column_privileges(ctx),
+            "USER_ATTRIBUTES" => accounts::user_attributes(ctx),
+            "ENABLED_ROLES" => accounts::enabled_roles(ctx),
+            "APPLICABLE_ROLES" => accounts::applicable_roles(false, ctx),
+            "ADMINISTRABLE_ROLE_AUTHORIZATIONS" => accounts::applicable_roles(true, ctx),
+            "ROLE_TABLE_GRANTS" => accounts::role_grants(false, ctx),
+            "ROLE_ROUTINE_GRANTS" => accounts::role_routine_grants(ctx),
+            "ROLE_COLUMN_GRANTS" => accounts::role_grants(true, ctx),
+            "global_variables" | "session_variables" | "global_status" | "session_status" => {
+                processes::variables(ctx, &info.name).await
+            }
+            "persisted_variables" => processes::persisted_variables(ctx),
+            name if database.eq_ignore_ascii_case("mysql") => accounts::mysql(name, ctx),
+            _ => monitoring::rows(info, ctx).await?,
+        };
+        let types: Vec<(&str, &FieldType)> =
+            info.columns.iter().map(|column| (column.name.as_str(), &column.ty)).collect();
+        batch(&types, &rows)
+    })
 }
 
 /// Converts rows to a record batch.

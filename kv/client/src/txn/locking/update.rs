@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use rutile_proto::codec;
 use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::key::txn_pd_key;
@@ -193,29 +194,31 @@ impl LockOwner {
     }
 
     /// Applies `update` to all locks, even if it fails for some, and returns the first error.
-    async fn apply(&self, update: Update<'_>, mut pending: LockSet) -> Result<()> {
-        let mut backoff = Backoff::new(Backoff::WRITE_MS);
-        let mut result = Ok(());
-        while !pending.is_empty() {
-            let batches = self.batches(std::mem::take(&mut pending), &mut backoff).await?;
-            for batches in batches.chunks(PARALLEL_REQUESTS) {
-                let calls = batches.iter().map(|(region, locks)| {
-                    let mut backoff = backoff.clone();
-                    async move { (self.send(update, region, locks, &mut backoff).await, locks, backoff) }
-                });
-                for (sent, locks, batch_backoff) in futures::future::join_all(calls).await {
-                    match sent {
-                        Ok(SendOutcome::Response(())) => {}
-                        Ok(SendOutcome::Relocate) => {
-                            pending.append(locks.clone());
-                            backoff = batch_backoff;
+    fn apply<'a>(&'a self, update: Update<'a>, mut pending: LockSet) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let mut backoff = Backoff::new(Backoff::WRITE_MS);
+            let mut result = Ok(());
+            while !pending.is_empty() {
+                let batches = self.batches(std::mem::take(&mut pending), &mut backoff).await?;
+                for batches in batches.chunks(PARALLEL_REQUESTS) {
+                    let calls = batches.iter().map(|(region, locks)| {
+                        let mut backoff = backoff.clone();
+                        async move { (self.send(update, region, locks, &mut backoff).await, locks, backoff) }
+                    });
+                    for (sent, locks, batch_backoff) in futures::future::join_all(calls).await {
+                        match sent {
+                            Ok(SendOutcome::Response(())) => {}
+                            Ok(SendOutcome::Relocate) => {
+                                pending.append(locks.clone());
+                                backoff = batch_backoff;
+                            }
+                            Err(error) => result = result.and(Err(error)),
                         }
-                        Err(error) => result = result.and(Err(error)),
                     }
                 }
             }
-        }
-        result
+            result
+        })
     }
 
     /// Groups locks into requests, cutting ranges at region boundaries.

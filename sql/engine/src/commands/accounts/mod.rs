@@ -62,7 +62,10 @@ impl AccountCommand<'_> {
     }
 
     /// Commits the change of the running account statement together with its binary log entry.
-    async fn commit_accounts(&self, mut change: impl FnMut(&mut AccountSet) -> Result<()>) -> Result<()> {
+    async fn commit_accounts(
+        &self,
+        mut change: impl FnMut(&mut AccountSet) -> Result<()> + Send,
+    ) -> Result<()> {
         let committed = self.frame.instance().catalog.change_and_sync(|schema| {
             self.frame.identity.check_writable()?;
             logging::with_account_statement(account_changes(schema, &mut change)?, schema, self.ctx)
