@@ -15,7 +15,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 macro_rules! errors {
     ($( [is_evaluation = $is_evaluation:literal] $( $(#[$doc:meta])* $name:ident $( { $($field:ident : $ty:ty),* $(,)? } )? => $code:literal, $state:literal, $text:literal; )+ )+) => {
         /// An error of the SQL layer, as reported to the client.
-        #[derive(Debug, Clone, PartialEq)]
+        #[derive(PartialEq)]
         pub enum Error {
             $($( $(#[$doc])* #[allow(missing_docs)] $name $( { $($field: $ty),* } )?, )+)+
             /// A condition raised by SIGNAL or RESIGNAL, with its other information items by name.
@@ -58,6 +58,27 @@ macro_rules! errors {
                     Error::Signal { .. } => false,
                     Error::Relayed { .. } => true,
                 }
+            }
+        }
+
+        // Derived methods are inline, so each crate would compile these long matches again.
+        impl Clone for Error {
+            fn clone(&self) -> Self {
+                match self {
+                    $($( Error::$name $( { $($field),* } )? => Error::$name $( { $($field: Clone::clone($field)),* } )?, )+)+
+                    Error::Signal { code, state, message, items } => {
+                        Error::Signal { code: *code, state: state.clone(), message: message.clone(), items: items.clone() }
+                    }
+                    Error::Relayed { code, state, message } => {
+                        Error::Relayed { code: *code, state: state.clone(), message: message.clone() }
+                    }
+                }
+            }
+        }
+
+        impl std::fmt::Debug for Error {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                write!(f, "ERROR {} ({}): {self}", self.code(), self.sql_state())
             }
         }
 
