@@ -25,4 +25,34 @@ pub mod runtime;
 pub mod security;
 pub mod waiting;
 
+use cli::{Cli, Command};
 pub use error::{Error, Result};
+
+/// Runs the command of a command line until it ends.
+///
+/// # Errors
+///
+/// Fails if the command does.
+pub fn run(cli: Cli, runtime: &tokio::runtime::Runtime) -> Result<()> {
+    runtime.block_on(async {
+        match cli.command {
+            None => processes::playground(&cli.playground).await,
+            Some(Command::Playground(args)) => processes::playground(&args).await,
+            Some(Command::Start(args)) => node::run(&args).await,
+            Some(Command::Pd(args)) => processes::pd(&args).await,
+            Some(Command::Kv(args)) => processes::kv(&args).await,
+            Some(Command::Sql(args)) => processes::sql(&args).await,
+            Some(Command::Ctl(args)) => ctl::run(&args).await,
+            Some(Command::Import(args)) => rutile_import::run(&args).await.map_err(Into::into),
+            Some(Command::Backup(args)) => backup::back_up(&args).await,
+            Some(Command::Restore(args)) => backup::restore(&args).await,
+            Some(Command::Cert(command)) => cert::run(&command),
+            Some(Command::Doctor(args)) => doctor::run(&args).await,
+            Some(Command::Recover(args)) => recover::run(&args).await,
+            Some(Command::Completions { shell }) => {
+                Cli::print_completions(shell);
+                Ok(())
+            }
+        }
+    })
+}

@@ -5,8 +5,8 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use rutile::cli::{Cli, Command};
-use rutile::{backup, cert, ctl, doctor, error, memory, node, processes, recover, runtime};
+use rutile::cli::Cli;
+use rutile::{error, memory, runtime};
 use rutile_base::exit;
 
 #[global_allocator]
@@ -31,27 +31,7 @@ fn main() -> ExitCode {
         }
     };
     memory::spawn_purge_thread();
-    let result = runtime.block_on(async {
-        match cli.command {
-            None => processes::playground(&cli.playground).await,
-            Some(Command::Playground(args)) => processes::playground(&args).await,
-            Some(Command::Start(args)) => node::run(&args).await,
-            Some(Command::Pd(args)) => processes::pd(&args).await,
-            Some(Command::Kv(args)) => processes::kv(&args).await,
-            Some(Command::Sql(args)) => processes::sql(&args).await,
-            Some(Command::Ctl(args)) => ctl::run(&args).await,
-            Some(Command::Import(args)) => rutile_import::run(&args).await.map_err(Into::into),
-            Some(Command::Backup(args)) => backup::back_up(&args).await,
-            Some(Command::Restore(args)) => backup::restore(&args).await,
-            Some(Command::Cert(command)) => cert::run(&command),
-            Some(Command::Doctor(args)) => doctor::run(&args).await,
-            Some(Command::Recover(args)) => recover::run(&args).await,
-            Some(Command::Completions { shell }) => {
-                Cli::print_completions(shell);
-                Ok(())
-            }
-        }
-    });
+    let result = rutile::run(cli, &runtime);
     // Do not wait for remaining tasks, such as a client's query.
     runtime.shutdown_background();
     if let Err(failure) = &result {

@@ -294,8 +294,8 @@ pub fn read<T: DeserializeOwned + Default>(path: Option<&Path>, root: &str) -> R
                 );
             }
             match old_keys::rename(&mut table, root).map_err(fail)? || !removed.is_empty() {
-                true => table.try_into(),
-                // Only the text has line numbers.
+                // The line numbers of the rewritten text are not those of the file.
+                true => return toml::from_str(&table.to_string()).map_err(|e| fail(e.message().to_string())),
                 false => toml::from_str(&text),
             }
         }
