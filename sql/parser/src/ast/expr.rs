@@ -262,8 +262,7 @@ impl Function {
     /// Returns whether a built-in function has this name.
     pub fn is_native(name: &str) -> bool {
         /// The built-in functions that the binder resolves itself.
-        const REWRITTEN: [&str; 6] =
-            ["adddate", "any_value", "approx_count_distinct", "grouping", "name_const", "subdate"];
+        const REWRITTEN: [&str; 5] = ["adddate", "any_value", "grouping", "name_const", "subdate"];
         let name = name.to_ascii_lowercase();
         rutile_expr::registry::exists(&name)
             || rutile_expr::agg::is_aggregate(&name)

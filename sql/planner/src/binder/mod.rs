@@ -45,13 +45,13 @@ use rutile_schema::model::{ColumnInfo, TableId};
 use scope::{Clause, ScopeChain};
 
 use self::query::aggregate;
-pub use self::query::aggregate::is_aggregate;
 use self::query::select;
 use self::query::subquery;
 pub use crate::context::BindContext;
 pub use default::{bind_all_rules, bind_defaults, bind_over_columns, bind_rules};
 pub use expr::stored_function::bind_scalar;
 pub use partition::{bind_router, partition_key};
+pub use rutile_expr::agg::is_aggregate;
 pub use view::{ViewQuery, is_mergeable, preserves_base_rows, resolve_view, view_columns};
 
 /// Binds and optimizes a query, a DML statement, or an EXPLAIN of either.

@@ -536,7 +536,7 @@ fn count_sources(plan: &LogicalPlan, count: &mut usize) {
 fn is_row_by_row(query: &ast::Query, select: &ast::Select) -> bool {
     let is_aggregate_or_window = |expr: &ast::Expr| match expr {
         ast::Expr::Function(function) => {
-            function.over.is_some() || super::query::aggregate::is_aggregate(&function.name)
+            function.over.is_some() || rutile_expr::agg::is_aggregate(&function.name)
         }
         _ => false,
     };

@@ -54,7 +54,7 @@ pub struct ResolvedAggregate {
     pub empty: Datum,
 }
 
-/// Returns true if `name` is an aggregate function.
+/// Returns true if a call of `name` aggregates. ANY_VALUE does not, although plans use an aggregate of that name.
 #[must_use]
 pub fn is_aggregate(name: &str) -> bool {
     const NAMES: &[&str] = &[
@@ -74,7 +74,7 @@ pub fn is_aggregate(name: &str) -> bool {
         "variance",
         "var_pop",
         "var_samp",
-        "any_value",
+        "approx_count_distinct",
         "json_arrayagg",
         "json_objectagg",
         "st_collect",
@@ -91,7 +91,8 @@ pub fn is_aggregate(name: &str) -> bool {
 pub fn resolve(ctx: &Arc<EvalContext>, call: AggregateCall) -> Result<ResolvedAggregate> {
     let name = call.name.to_ascii_lowercase();
     let is_multi_arg = matches!(name.as_str(), "count" | "group_concat" | "json_objectagg");
-    if !is_aggregate(&name) {
+    let is_implemented = name == "any_value" || (is_aggregate(&name) && name != "approx_count_distinct");
+    if !is_implemented {
         return Err(Error::DoesNotExist { kind: "FUNCTION", name: call.name });
     }
     if (!is_multi_arg && call.args.len() != 1) || (name == "group_concat" && call.args.is_empty()) {

@@ -59,29 +59,6 @@ const BARE_FUNCTIONS: &[&str] = &[
     "UTC_TIMESTAMP",
 ];
 
-/// Functions that may be followed by OVER.
-const AGGREGATES: &[&str] = &[
-    "AVG",
-    "BIT_AND",
-    "BIT_OR",
-    "BIT_XOR",
-    "COUNT",
-    "GROUP_CONCAT",
-    "JSON_ARRAYAGG",
-    "JSON_OBJECTAGG",
-    "MAX",
-    "MIN",
-    "STD",
-    "STDDEV",
-    "STDDEV_POP",
-    "STDDEV_SAMP",
-    "ST_COLLECT",
-    "SUM",
-    "VARIANCE",
-    "VAR_POP",
-    "VAR_SAMP",
-];
-
 /// Functions that require an OVER clause.
 const WINDOW_FUNCTIONS: &[&str] = &[
     "CUME_DIST",
@@ -362,7 +339,7 @@ impl Parser<'_> {
                 self.eat_kw("ALL");
             }
             call.args = self.expr_list()?;
-            if self.is_kw("AS") && !AGGREGATES.iter().any(|name| call.name.eq_ignore_ascii_case(name)) {
+            if self.is_kw("AS") && !rutile_expr::agg::is_aggregate(&call.name) {
                 return Err(match call.stored_name() {
                     Some(name) => Error::AliasInStoredCall { name },
                     None => Error::WrongParametersToNative { function: call.name },
@@ -385,7 +362,7 @@ impl Parser<'_> {
             return Err(self.error());
         }
         self.expect(Tok::RParen)?;
-        if self.is_kw("OVER") && AGGREGATES.iter().any(|name| call.name.eq_ignore_ascii_case(name)) {
+        if self.is_kw("OVER") && rutile_expr::agg::is_aggregate(&call.name) {
             self.bump();
             call.over = Some(self.over()?);
         }

@@ -462,7 +462,7 @@ impl Binder<'_> {
         if function.schema.is_some() || !ast::Function::is_native(&name) {
             return self.bind_stored_function(function, names);
         }
-        if super::query::aggregate::is_aggregate(&name) {
+        if rutile_expr::agg::is_aggregate(&name) {
             return self.bind_aggregate(function, names);
         }
         if name == "grouping" {

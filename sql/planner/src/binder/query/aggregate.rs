@@ -40,33 +40,6 @@ pub(crate) struct TableKeys {
     pub columns: Vec<ColumnId>,
 }
 
-/// Returns whether `name` is an aggregate function.
-pub fn is_aggregate(name: &str) -> bool {
-    const NAMES: [&str; 20] = [
-        "avg",
-        "bit_and",
-        "bit_or",
-        "bit_xor",
-        "count",
-        "group_concat",
-        "json_arrayagg",
-        "json_objectagg",
-        "max",
-        "min",
-        "st_collect",
-        "std",
-        "stddev",
-        "stddev_pop",
-        "stddev_samp",
-        "sum",
-        "var_pop",
-        "var_samp",
-        "variance",
-        "approx_count_distinct",
-    ];
-    NAMES.iter().any(|candidate| name.eq_ignore_ascii_case(candidate))
-}
-
 impl Binder<'_> {
     /// Binds an aggregate call and returns a reference to its output column.
     pub(crate) fn bind_aggregate(
