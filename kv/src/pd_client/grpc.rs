@@ -191,6 +191,21 @@ fn region_and_leader(response: pdpb::GetRegionResponse) -> Option<(metapb::Regio
     response.region.map(|region| (region, leader))
 }
 
+/// Calls a unary method of the leader, and returns an error in the response's header from the enclosing function. The
+/// fields of the request are evaluated for each attempt.
+macro_rules! call {
+    ($client:ident, $method:ident, $request:ident { $($field:ident $(: $value:expr)?),* }) => {{
+        let mut response = $client
+            .call(|mut stub, header| {
+                let request = pdpb::$request { header: Some(header), $($field $(: $value)?),* };
+                async move { stub.$method(request).await }
+            })
+            .await?;
+        check(response.header.take())?;
+        response
+    }};
+}
+
 #[async_trait]
 impl PdClient for GrpcPdClient {
     async fn cluster_id(&self) -> Result<ClusterId> {
@@ -202,81 +217,37 @@ impl PdClient for GrpcPdClient {
     }
 
     async fn is_bootstrapped(&self) -> Result<bool> {
-        let response = self
-            .call(|mut stub, header| async move {
-                stub.is_bootstrapped(pdpb::IsBootstrappedRequest { header: Some(header) }).await
-            })
-            .await?;
-        check(response.header)?;
-        Ok(response.bootstrapped)
+        Ok(call!(self, is_bootstrapped, IsBootstrappedRequest {}).bootstrapped)
     }
 
     async fn bootstrap(&self, store: metapb::Store, region: metapb::Region) -> Result<()> {
-        let response = self
-            .call(|mut stub, header| {
-                let request = pdpb::BootstrapRequest {
-                    header: Some(header),
-                    store: Some(store.clone()),
-                    region: Some(region.clone()),
-                };
-                async move { stub.bootstrap(request).await }
-            })
-            .await?;
-        check(response.header)
+        call!(self, bootstrap, BootstrapRequest { store: Some(store.clone()), region: Some(region.clone()) });
+        Ok(())
     }
 
     async fn alloc_ids(&self, count: u32) -> Result<u64> {
-        let response = self
-            .call(|mut stub, header| async move {
-                stub.alloc_id(pdpb::AllocIdRequest { header: Some(header), count }).await
-            })
-            .await?;
-        check(response.header)?;
+        let response = call!(self, alloc_id, AllocIdRequest { count });
         Ok(response.id + 1 - u64::from(count.max(1)))
     }
 
     async fn put_store(&self, store: metapb::Store) -> Result<()> {
-        let response = self
-            .call(|mut stub, header| {
-                let request = pdpb::PutStoreRequest { header: Some(header), store: Some(store.clone()) };
-                async move { stub.put_store(request).await }
-            })
-            .await?;
-        check(response.header)
+        call!(self, put_store, PutStoreRequest { store: Some(store.clone()) });
+        Ok(())
     }
 
     async fn get_store(&self, store_id: StoreId) -> Result<metapb::Store> {
-        let response = self
-            .call(|mut stub, header| async move {
-                stub.get_store(pdpb::GetStoreRequest { header: Some(header), store_id: store_id.get() }).await
-            })
-            .await?;
-        check(response.header)?;
+        let response = call!(self, get_store, GetStoreRequest { store_id: store_id.get() });
         response.store.ok_or_else(|| Error::Rejected(format!("store {store_id} is unknown")))
     }
 
     async fn get_all_stores(&self) -> Result<Vec<metapb::Store>> {
-        let response = self
-            .call(|mut stub, header| async move {
-                let header = Some(header);
-                stub.get_all_stores(pdpb::GetAllStoresRequest { header, exclude_tombstone_stores: true })
-                    .await
-            })
-            .await?;
-        check(response.header)?;
-        Ok(response.stores)
+        Ok(call!(self, get_all_stores, GetAllStoresRequest { exclude_tombstone_stores: true }).stores)
     }
 
     async fn get_region(&self, key: &[u8]) -> Result<Option<(metapb::Region, Option<metapb::Peer>)>> {
-        let response = self
-            .call(|mut stub, header| {
-                let region_key = bytes::Bytes::copy_from_slice(key);
-                let request =
-                    pdpb::GetRegionRequest { header: Some(header), region_key, need_buckets: false };
-                async move { stub.get_region(request).await }
-            })
-            .await?;
-        check(response.header.clone())?;
+        let key = bytes::Bytes::copy_from_slice(key);
+        let response =
+            call!(self, get_region, GetRegionRequest { region_key: key.clone(), need_buckets: false });
         Ok(region_and_leader(response))
     }
 
@@ -284,18 +255,8 @@ impl PdClient for GrpcPdClient {
         &self,
         region_id: RegionId,
     ) -> Result<Option<(metapb::Region, Option<metapb::Peer>)>> {
-        let response = self
-            .call(|mut stub, header| async move {
-                let header = Some(header);
-                stub.get_region_by_id(pdpb::GetRegionByIdRequest {
-                    header,
-                    region_id: region_id.get(),
-                    need_buckets: false,
-                })
-                .await
-            })
-            .await?;
-        check(response.header.clone())?;
+        let region_id = region_id.get();
+        let response = call!(self, get_region_by_id, GetRegionByIdRequest { region_id, need_buckets: false });
         Ok(region_and_leader(response))
     }
 
@@ -314,13 +275,8 @@ impl PdClient for GrpcPdClient {
     }
 
     async fn store_heartbeat(&self, stats: pdpb::StoreStats) -> Result<()> {
-        let response = self
-            .call(|mut stub, header| {
-                let request = pdpb::StoreHeartbeatRequest { header: Some(header), stats: Some(stats) };
-                async move { stub.store_heartbeat(request).await }
-            })
-            .await?;
-        check(response.header)
+        call!(self, store_heartbeat, StoreHeartbeatRequest { stats: Some(stats) });
+        Ok(())
     }
 
     async fn region_heartbeats(
@@ -346,35 +302,20 @@ impl PdClient for GrpcPdClient {
     }
 
     async fn ask_batch_split(&self, region: metapb::Region, count: u32) -> Result<Vec<pdpb::SplitId>> {
-        let response = self
-            .call(|mut stub, header| {
-                let (header, region) = (Some(header), Some(region.clone()));
-                let request = pdpb::AskBatchSplitRequest { header, region, split_count: count };
-                async move { stub.ask_batch_split(request).await }
-            })
-            .await?;
-        check(response.header)?;
+        let response = call!(
+            self,
+            ask_batch_split,
+            AskBatchSplitRequest { region: Some(region.clone()), split_count: count }
+        );
         Ok(response.ids)
     }
 
     async fn report_batch_split(&self, regions: Vec<metapb::Region>) -> Result<()> {
-        let response = self
-            .call(|mut stub, header| {
-                let request =
-                    pdpb::ReportBatchSplitRequest { header: Some(header), regions: regions.clone() };
-                async move { stub.report_batch_split(request).await }
-            })
-            .await?;
-        check(response.header)
+        call!(self, report_batch_split, ReportBatchSplitRequest { regions: regions.clone() });
+        Ok(())
     }
 
     async fn gc_safe_point(&self) -> Result<Timestamp> {
-        let response = self
-            .call(|mut stub, header| async move {
-                stub.get_gc_safe_point(pdpb::GetGcSafePointRequest { header: Some(header) }).await
-            })
-            .await?;
-        check(response.header)?;
-        Ok(Timestamp(response.safe_point))
+        Ok(Timestamp(call!(self, get_gc_safe_point, GetGcSafePointRequest {}).safe_point))
     }
 }
