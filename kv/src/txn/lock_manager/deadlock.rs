@@ -158,7 +158,7 @@ fn walk_back(
     path
 }
 
-fn wait_entry(waiter: Timestamp, holder: Timestamp, key: &Bytes) -> kvrpcpb::WaitForEntry {
+pub(super) fn wait_entry(waiter: Timestamp, holder: Timestamp, key: &Bytes) -> kvrpcpb::WaitForEntry {
     kvrpcpb::WaitForEntry {
         txn: waiter.0,
         wait_for_txn: holder.0,

@@ -26,7 +26,7 @@ use rutile_proto::kvrpcpb::{Deadlock, WaitForEntry};
 use smallvec::SmallVec;
 use tokio::sync::{Notify, mpsc};
 
-use super::deadlock::{Edge, WaitForGraph, for_next_waiter, key_hash};
+use super::deadlock::{Edge, WaitForGraph, for_next_waiter, wait_entry};
 use super::mode::{Access, Holder, LockMode, Standing};
 use super::range_locks::RangeLockId;
 use super::span::KeySpan;
@@ -503,7 +503,7 @@ impl LockWaitQueues {
                 if waiter.edges.iter().all(|(old, _)| old != txn) {
                     let edge = Edge { holder: *txn, key: raw.clone(), session_id: 0, reported_at: now };
                     graph.add(start_ts, edge).map_err(|deadlock| (*ticket, deadlock))?;
-                    self.report(DeadlockRequestType::Detect, entry(start_ts, *txn, raw));
+                    self.report(DeadlockRequestType::Detect, wait_entry(start_ts, *txn, raw));
                     waiter.edges.push((*txn, now));
                 }
             }
@@ -513,7 +513,7 @@ impl LockWaitQueues {
 
     fn remove_edge(&self, graph: &mut WaitForGraph, waiter: Timestamp, holder: Timestamp, raw: &Bytes) {
         graph.remove(0, waiter, holder, raw);
-        self.report(DeadlockRequestType::CleanUpWaitFor, entry(waiter, holder, raw));
+        self.report(DeadlockRequestType::CleanUpWaitFor, wait_entry(waiter, holder, raw));
     }
 
     fn remove_waiter(&self, graph: &mut WaitForGraph, queue: &mut Queue, ticket: u64) -> Option<Waiter> {
@@ -645,18 +645,8 @@ impl RegionObserver for LockWaitQueues {
     }
 }
 
-fn entry(waiter: Timestamp, holder: Timestamp, key: &Bytes) -> WaitForEntry {
-    WaitForEntry {
-        txn: waiter.0,
-        wait_for_txn: holder.0,
-        key_hash: key_hash(key),
-        key: key.clone(),
-        ..WaitForEntry::default()
-    }
-}
-
 fn aged_entry(waiter: Timestamp, holder: Timestamp, key: &Key, since: Instant) -> WaitForEntry {
-    WaitForEntry { wait_time: since.elapsed().as_millis() as u64, ..entry(waiter, holder, key.raw()) }
+    WaitForEntry { wait_time: since.elapsed().as_millis() as u64, ..wait_entry(waiter, holder, key.raw()) }
 }
 
 /// Chooses the victim of the cycle that the waiter with `ticket` in the queue of `encoded` would close. Returns the
