@@ -14,6 +14,7 @@ use arrow::buffer::NullBuffer;
 use arrow::datatypes::{Decimal128Type, Float64Type, Int64Type, UInt64Type};
 
 use self::types::{resolve_between, resolve_comparison, resolve_greatest_least, resolve_in};
+use super::arith::as_f64;
 use super::registry::{Arg, FunctionEntry, VARIADIC, ret};
 use crate::error::{Error, Result};
 use crate::expr::eval::EvalValue;
@@ -77,18 +78,8 @@ pub fn compare_datums(a: &Datum, b: &Datum, collation: Collation) -> Ordering {
         (_, Datum::Null) => Ordering::Greater,
         _ => match (a.as_bytes(), b.as_bytes()) {
             (Some(x), Some(y)) => collation.compare(x, y),
-            _ => as_number(a).partial_cmp(&as_number(b)).unwrap_or(Ordering::Equal),
+            _ => as_f64(a).partial_cmp(&as_f64(b)).unwrap_or(Ordering::Equal),
         },
-    }
-}
-
-fn as_number(value: &Datum) -> f64 {
-    match value {
-        Datum::Int(v) => *v as f64,
-        Datum::UInt(v) => *v as f64,
-        Datum::Double(v) => *v,
-        Datum::Decimal(v) => v.to_f64(),
-        _ => 0.0,
     }
 }
 
