@@ -7,9 +7,9 @@ use mysql_common::constants::{CapabilityFlags, StatusFlags};
 use rutile_expr::types::{Charset, Datum};
 
 use super::codec::PayloadReader;
-use super::connection::{AfterCommand, ClientStatement, Conn, ConnectionError};
+use super::connection::{AfterCommand, ClientStatement, Conn, ConnectionError, ExchangeError};
 use super::handshake::{HandshakeResponse, decode_name};
-use super::login::{LoginError, change_user};
+use super::login::change_user;
 use super::params::{Signature, decode_attributes, decode_execute, decode_long_data};
 use super::response::{write_column, write_end, write_eof, write_error, write_field_list_column, write_ok};
 use super::resultset::RowFormat;
@@ -401,8 +401,8 @@ impl Conn {
                     failure => failure,
                 }
             }
-            Err(LoginError::Rejected(error)) => Err(error),
-            Err(LoginError::Disconnected) => return Ok(AfterCommand::Close),
+            Err(ExchangeError::Sql(error)) => Err(error),
+            Err(ExchangeError::Disconnected) => return Ok(AfterCommand::Close),
         };
         let next = match &result {
             Ok(()) => {

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::Shared;
 use super::command::is_validation;
 use super::compression::Algorithm;
-use super::login::{LOGIN_PAYLOAD_BYTES_MAX, LoginError, connect_timeout, host_name, log_in, reject};
+use super::login::{LOGIN_PAYLOAD_BYTES_MAX, connect_timeout, host_name, log_in, reject};
 use super::packet::{PacketError, PacketIo, WaitLimits};
 use super::params::BoundTypes;
 use super::response::write_ok;
@@ -82,6 +82,37 @@ pub(super) enum AfterCommand {
     Close,
 }
 
+/// The reason that a login or a binlog dump failed.
+pub enum ExchangeError {
+    /// An error to report to the client.
+    Sql(Error),
+    /// The client disconnected or timed out.
+    Disconnected,
+}
+
+impl From<Error> for ExchangeError {
+    fn from(error: Error) -> Self {
+        ExchangeError::Sql(error)
+    }
+}
+
+impl From<PacketError> for ExchangeError {
+    fn from(error: PacketError) -> Self {
+        match error {
+            PacketError::TooLarge { .. } => ExchangeError::Sql(Error::PacketTooLarge),
+            PacketError::OutOfOrder { .. } => ExchangeError::Sql(Error::PacketsOutOfOrder),
+            PacketError::CorruptFrame => ExchangeError::Sql(Error::UncompressFailed),
+            PacketError::Io(_) | PacketError::TimedOut => ExchangeError::Disconnected,
+        }
+    }
+}
+
+impl From<std::io::Error> for ExchangeError {
+    fn from(_: std::io::Error) -> Self {
+        ExchangeError::Disconnected
+    }
+}
+
 /// The reason that the server closes a connection.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectionError {
@@ -116,7 +147,7 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
         Err(reason) => {
             Counters::increment(&counters.aborted_connects);
             shared.instance.disconnect(connection.id);
-            if let LoginError::Rejected(error) = reason {
+            if let ExchangeError::Sql(error) = reason {
                 reject(&mut io, &error, charset).await;
             }
             return;

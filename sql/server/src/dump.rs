@@ -14,7 +14,7 @@ use rutile_error::{Error, Result};
 use rutile_expr::types::gtid::GtidSet;
 
 use super::codec::PayloadReader;
-use super::connection::{Conn, ConnectionError};
+use super::connection::{Conn, ConnectionError, ExchangeError};
 use super::packet::PacketIo;
 use super::response::write_end;
 use rutile_binlog::service::{BinlogReader, EventBatch, FIRST_OFFSET};
@@ -76,25 +76,6 @@ impl DumpRequest {
     }
 }
 
-/// The reason that a dump failed.
-enum DumpError {
-    /// An error to report to the replica.
-    Sql(Error),
-    Disconnected,
-}
-
-impl From<Error> for DumpError {
-    fn from(error: Error) -> DumpError {
-        DumpError::Sql(error)
-    }
-}
-
-impl From<std::io::Error> for DumpError {
-    fn from(_: std::io::Error) -> DumpError {
-        DumpError::Disconnected
-    }
-}
-
 impl Conn {
     /// Handles COM_REGISTER_REPLICA, which lists the connection in SHOW REPLICAS.
     pub(super) fn register_replica(&mut self, body: &[u8]) -> Result<()> {
@@ -116,8 +97,8 @@ impl Conn {
         let cancel = connection.begin(if has_gtids { "Binlog Dump GTID" } else { "Binlog Dump" }, None);
         let result = tokio::select! {
             biased;
-            () = cancel.cancelled() => Err(DumpError::Sql(connection.replica.lock().interruption())),
-            () = shutdown.cancelled() => Err(DumpError::Sql(Error::ServerShutdown)),
+            () = cancel.cancelled() => Err(ExchangeError::Sql(connection.replica.lock().interruption())),
+            () = shutdown.cancelled() => Err(ExchangeError::Sql(Error::ServerShutdown)),
             result = self.send_binlog(body, has_gtids) => result,
         };
         connection.end(Instant::now());
@@ -127,14 +108,14 @@ impl Conn {
                 write_end(&mut self.io, self.capabilities, &ok);
                 return Ok(self.io.flush().await?);
             }
-            Err(DumpError::Sql(error)) if !connection.ended.is_cancelled() => self.error(&error),
+            Err(ExchangeError::Sql(error)) if !connection.ended.is_cancelled() => self.error(&error),
             Err(_) => return Ok(()),
         }
         Ok(tokio::time::timeout(FINAL_FLUSH_TIMEOUT, self.io.flush()).await.unwrap_or(Ok(()))?)
     }
 
     /// Sends events until a non-blocking dump reaches the end of the log.
-    async fn send_binlog(&mut self, body: &[u8], has_gtids: bool) -> Result<(), DumpError> {
+    async fn send_binlog(&mut self, body: &[u8], has_gtids: bool) -> Result<(), ExchangeError> {
         self.session.check_replication()?;
         let request = DumpRequest::decode(body, has_gtids)?;
         let (instance, connection) =
@@ -218,14 +199,14 @@ impl EventSender<'_> {
         &mut self,
         reader: &mut BinlogReader,
         period: Option<Duration>,
-    ) -> Result<EventBatch, DumpError> {
+    ) -> Result<EventBatch, ExchangeError> {
         let mut next = pin!(reader.next());
         loop {
             tokio::select! {
                 biased;
                 batch = &mut next => return Ok(batch?),
                 // Some clients send COM_PING during a dump, which has no response.
-                () = self.io.discard_until_closed() => return Err(DumpError::Disconnected),
+                () = self.io.discard_until_closed() => return Err(ExchangeError::Disconnected),
                 () = tokio::time::sleep(period.unwrap_or_default()), if period.is_some() => {}
             }
             self.send_heartbeat();

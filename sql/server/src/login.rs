@@ -13,8 +13,9 @@ use tokio::sync::Semaphore;
 use super::Shared;
 use super::auth::{NONCE_BYTES, decrypt_password, native_verify, random_nonce};
 use super::compression::Algorithm;
+use super::connection::ExchangeError;
 use super::handshake::{HandshakeResponse, SERVER_CAPABILITIES, greeting};
-use super::packet::{PacketError, PacketIo};
+use super::packet::PacketIo;
 use super::proxy_protocol;
 use super::response::write_error;
 use rutile_auth::password::verify;
@@ -42,37 +43,6 @@ const REQUEST_PUBLIC_KEY: u8 = 2;
 /// The public key request of `sha256_password`.
 const REQUEST_PUBLIC_KEY_SHA256: u8 = 1;
 
-/// The reason that a login failed.
-pub enum LoginError {
-    /// The login was rejected with this error, which is sent to the client.
-    Rejected(Error),
-    /// The client disconnected or timed out.
-    Disconnected,
-}
-
-impl From<Error> for LoginError {
-    fn from(error: Error) -> Self {
-        LoginError::Rejected(error)
-    }
-}
-
-impl From<PacketError> for LoginError {
-    fn from(error: PacketError) -> Self {
-        match error {
-            PacketError::TooLarge { .. } => LoginError::Rejected(Error::PacketTooLarge),
-            PacketError::OutOfOrder { .. } => LoginError::Rejected(Error::PacketsOutOfOrder),
-            PacketError::CorruptFrame => LoginError::Rejected(Error::UncompressFailed),
-            PacketError::Io(_) | PacketError::TimedOut => LoginError::Disconnected,
-        }
-    }
-}
-
-impl From<std::io::Error> for LoginError {
-    fn from(_: std::io::Error) -> Self {
-        LoginError::Disconnected
-    }
-}
-
 /// A client that has logged in.
 pub struct LoggedIn {
     /// The negotiated capabilities.
@@ -99,11 +69,11 @@ pub async fn log_in(
     connection: &ConnectionHandle,
     peer: SocketAddr,
     charset: &mut Charset,
-) -> Result<LoggedIn, LoginError> {
+) -> Result<LoggedIn, ExchangeError> {
     let login = connection.ended.run_until_cancelled(log_in_untimed(shared, io, connection, peer, charset));
     match tokio::time::timeout(connect_timeout(shared), login).await {
-        Ok(result) => result.unwrap_or(Err(LoginError::Disconnected)),
-        Err(_) if shared.instance.catalog.is_current() => Err(LoginError::Disconnected),
+        Ok(result) => result.unwrap_or(Err(ExchangeError::Disconnected)),
+        Err(_) if shared.instance.catalog.is_current() => Err(ExchangeError::Disconnected),
         Err(_) => Err(Error::SchemaOutOfDate.into()),
     }
 }
@@ -119,7 +89,7 @@ async fn log_in_untimed(
     connection: &ConnectionHandle,
     peer: SocketAddr,
     charset: &mut Charset,
-) -> Result<LoggedIn, LoginError> {
+) -> Result<LoggedIn, ExchangeError> {
     let nonce = random_nonce();
     let algorithms = value_in(&shared.instance.globals(), lookup("protocol_compression_algorithms")?);
     let algorithms = algorithms.as_str();
@@ -213,7 +183,7 @@ pub async fn change_user(
     io: &mut PacketIo,
     response: HandshakeResponse,
     host: &str,
-) -> Result<LoggedIn, LoginError> {
+) -> Result<LoggedIn, ExchangeError> {
     let capabilities = response.capabilities;
     let exemption = Exemption::of_login(&shared.instance.catalog, &response.user, host).await?;
     let authenticated = authenticate(shared, io, &response, host, None).await?;
@@ -227,12 +197,12 @@ async fn authenticate(
     response: &HandshakeResponse,
     host: &str,
     nonce: Option<[u8; NONCE_BYTES]>,
-) -> Result<Authenticated, LoginError> {
+) -> Result<Authenticated, ExchangeError> {
     let result = challenge(shared, io, response, host, nonce).await;
     let error = match &result {
         Ok(_) => 0,
-        Err(LoginError::Rejected(error)) => error.code(),
-        Err(LoginError::Disconnected) => Error::BadHandshake.code(),
+        Err(ExchangeError::Sql(error)) => error.code(),
+        Err(ExchangeError::Disconnected) => Error::BadHandshake.code(),
     };
     shared.instance.audit.add(Event { event: "login", user: &response.user, host, error, statement: None });
     result
@@ -246,7 +216,7 @@ async fn challenge(
     response: &HandshakeResponse,
     host: &str,
     nonce: Option<[u8; NONCE_BYTES]>,
-) -> Result<Authenticated, LoginError> {
+) -> Result<Authenticated, ExchangeError> {
     if shared.instance.config.skip_grant_tables {
         return Ok(Authenticated {
             account: Account::root().name,
@@ -320,7 +290,7 @@ fn admit(
     response: &HandshakeResponse,
     host: &str,
     is_tls: bool,
-) -> Result<Authenticated, LoginError> {
+) -> Result<Authenticated, ExchangeError> {
     if account.locked {
         let user = &response.user;
         return Err(Error::AccountHasBeenLocked { user: user.clone(), host: host.to_owned() }.into());
@@ -348,7 +318,7 @@ fn admit(
 async fn switch_auth_plugin(
     io: &mut PacketIo,
     plugin: AuthPlugin,
-) -> Result<([u8; NONCE_BYTES], Bytes), LoginError> {
+) -> Result<([u8; NONCE_BYTES], Bytes), ExchangeError> {
     let nonce = random_nonce();
     let out = io.begin_packet();
     out.push(0xfe);
@@ -368,7 +338,7 @@ async fn verify_password(
     account: &Account,
     nonce: &[u8; NONCE_BYTES],
     auth_data: &Bytes,
-) -> Result<bool, LoginError> {
+) -> Result<bool, ExchangeError> {
     if account.auth.is_empty() {
         return Ok(auth_data.is_empty() || auth_data[..] == [0]);
     }
@@ -398,7 +368,7 @@ async fn verify_caching_sha2(
     account: &Account,
     nonce: &[u8; NONCE_BYTES],
     auth_data: &Bytes,
-) -> Result<bool, LoginError> {
+) -> Result<bool, ExchangeError> {
     if auth_data.is_empty() || auth_data[..] == [0] {
         return Ok(false);
     }
@@ -425,7 +395,7 @@ async fn cleartext_password(
     host: &str,
     nonce: &[u8; NONCE_BYTES],
     mut data: Vec<u8>,
-) -> Result<Vec<u8>, LoginError> {
+) -> Result<Vec<u8>, ExchangeError> {
     if !io.is_tls() {
         let requests_key = data == [REQUEST_PUBLIC_KEY] || data == [REQUEST_PUBLIC_KEY_SHA256];
         let key = match requests_key {
@@ -455,7 +425,7 @@ async fn cleartext_password(
 async fn run_blocking<T: Send + 'static>(
     host: &str,
     work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, LoginError> {
+) -> Result<T, ExchangeError> {
     fn threads() -> Semaphore {
         Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from).div_ceil(2))
     }
