@@ -109,7 +109,7 @@ pub fn apply_txn(state: &mut StateMachine, txn: TxnRequest) -> Result<TxnRespons
         state.revision = before;
     }
     state.limit_history();
-    set_revision(&mut response, state.revision);
+    for_each_header(&mut response, &|header| header.get_or_insert_default().revision = state.revision);
     Ok(response)
 }
 
@@ -232,16 +232,15 @@ fn run(state: &mut StateMachine, txn: TxnRequest) -> Result<(TxnResponse, bool),
     Ok((TxnResponse { header: header(state), succeeded, responses }, changed))
 }
 
-/// Writes the transaction's revision into every header.
-fn set_revision(response: &mut TxnResponse, revision: i64) {
-    let set = |header: &mut Option<ResponseHeader>| header.get_or_insert_default().revision = revision;
-    set(&mut response.header);
+/// Calls `visit` on the header of a transaction's response and on those of its operations.
+pub fn for_each_header(response: &mut TxnResponse, visit: &dyn Fn(&mut Option<ResponseHeader>)) {
+    visit(&mut response.header);
     for op in &mut response.responses {
         match &mut op.response {
-            Some(response_op::Response::ResponseRange(r)) => set(&mut r.header),
-            Some(response_op::Response::ResponsePut(r)) => set(&mut r.header),
-            Some(response_op::Response::ResponseDeleteRange(r)) => set(&mut r.header),
-            Some(response_op::Response::ResponseTxn(r)) => set_revision(r, revision),
+            Some(response_op::Response::ResponseRange(r)) => visit(&mut r.header),
+            Some(response_op::Response::ResponsePut(r)) => visit(&mut r.header),
+            Some(response_op::Response::ResponseDeleteRange(r)) => visit(&mut r.header),
+            Some(response_op::Response::ResponseTxn(r)) => for_each_header(r, visit),
             None => {}
         }
     }

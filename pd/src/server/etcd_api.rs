@@ -111,21 +111,8 @@ impl PdService {
                 }
             }
         };
-        self.fill_txn_headers(&mut response);
+        etcd::for_each_header(&mut response, &|header| self.fill_header(header));
         Ok(response)
-    }
-
-    fn fill_txn_headers(&self, response: &mut TxnResponse) {
-        self.fill_header(&mut response.header);
-        for op in &mut response.responses {
-            match &mut op.response {
-                Some(response_op::Response::ResponseRange(r)) => self.fill_header(&mut r.header),
-                Some(response_op::Response::ResponsePut(r)) => self.fill_header(&mut r.header),
-                Some(response_op::Response::ResponseDeleteRange(r)) => self.fill_header(&mut r.header),
-                Some(response_op::Response::ResponseTxn(r)) => self.fill_txn_headers(r),
-                None => {}
-            }
-        }
     }
 
     /// Handles the etcd `Compact` RPC, which discards old versions.

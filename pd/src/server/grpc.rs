@@ -195,12 +195,7 @@ impl Lease for Api {
 
 #[tonic::async_trait]
 impl Cluster for Api {
-    async fn member_list(
-        &self,
-        request: Request<etcdserverpb::MemberListRequest>,
-    ) -> Result<Response<etcdserverpb::MemberListResponse>, Status> {
-        self.0.member_list(request.into_inner()).await.map(Response::new)
-    }
+    unary! { member_list, member_list, etcdserverpb::MemberListRequest, etcdserverpb::MemberListResponse; }
 }
 
 #[tonic::async_trait]
