@@ -6,8 +6,7 @@ use std::sync::Arc;
 use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{SqlMode, TimeZone};
 
-use super::tables::charset_and_collation;
-use super::{CATALOG, Row, datetime_from_ms, opt_int, opt_string, opt_uint, string, uint, yes_no};
+use super::{CATALOG, Row, datetime_from_ms, opt_string, string, uint, yes_no};
 use crate::context::StatementContext;
 use rutile_auth::{GlobalPrivilege as Global, Privileges, SecurityContext};
 use rutile_catalog::display::describe;
@@ -69,22 +68,13 @@ fn visible_routines(ctx: &StatementContext) -> impl Iterator<Item = (&str, &Stor
 
 /// Returns the columns from `DATA_TYPE` to `DTD_IDENTIFIER`.
 fn type_columns(ty: &FieldType) -> [Datum; 9] {
-    let (chars, bytes) = describe::character_lengths(ty);
-    let (precision, scale) = describe::numeric_precision(ty);
-    let (charset, collation) = charset_and_collation(ty);
+    let mut columns = super::tables::type_columns(ty);
     // Unlike a column, a BIT parameter has a scale.
-    let scale = if describe::data_type(ty) == "bit" { Some(0) } else { scale };
-    [
-        string(describe::data_type(ty)),
-        opt_int(chars),
-        opt_int(bytes),
-        opt_uint(precision),
-        opt_uint(scale),
-        opt_uint(describe::datetime_precision(ty)),
-        charset,
-        collation,
-        string(describe::column_type(ty)),
-    ]
+    if describe::data_type(ty) == "bit" {
+        let [_, _, _, _, scale, ..] = &mut columns;
+        *scale = uint(0);
+    }
+    columns
 }
 
 /// Returns the rows of `ROUTINES`.

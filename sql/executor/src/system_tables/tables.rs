@@ -120,10 +120,7 @@ pub fn columns(request: &TableRequest<'_>) -> Vec<Row> {
                 continue;
             };
             let ty = &column.ty;
-            let (chars, bytes) = describe::character_lengths(ty);
-            let (precision, scale) = describe::numeric_precision(ty);
-            let (charset, collation) = charset_and_collation(ty);
-            rows.push(vec![
+            let mut row = vec![
                 string(CATALOG),
                 string(&database.name),
                 string(&table.name),
@@ -131,15 +128,9 @@ pub fn columns(request: &TableRequest<'_>) -> Vec<Row> {
                 uint(position as u64 + 1),
                 opt_string(describe::display_default(column, &request.ctx.eval.time_zone)),
                 yes_no(!ty.not_null),
-                string(describe::data_type(ty)),
-                opt_int(chars),
-                opt_int(bytes),
-                opt_uint(precision),
-                opt_uint(scale),
-                opt_uint(describe::datetime_precision(ty)),
-                charset,
-                collation,
-                string(describe::column_type(ty)),
+            ];
+            row.extend(type_columns(ty));
+            row.extend([
                 string(describe::key(table, offset)),
                 string(describe::extra(column)),
                 string(privileges),
@@ -152,17 +143,28 @@ pub fn columns(request: &TableRequest<'_>) -> Vec<Row> {
                 ),
                 opt_uint(column.srid.map(u64::from)),
             ]);
+            rows.push(row);
         }
     }
     rows
 }
 
-/// Returns the character set and collation of a column, or NULLs if it has none.
-pub(super) fn charset_and_collation(ty: &FieldType) -> (Datum, Datum) {
-    if !ty.has_charset() || ty.is_binary_string() {
-        return (Datum::Null, Datum::Null);
-    }
-    (string(ty.collation.charset().name()), string(ty.collation.name()))
+/// Returns the columns from `DATA_TYPE` to `COLUMN_TYPE`.
+pub(super) fn type_columns(ty: &FieldType) -> [Datum; 9] {
+    let (chars, bytes) = describe::character_lengths(ty);
+    let (precision, scale) = describe::numeric_precision(ty);
+    let collation = (ty.has_charset() && !ty.is_binary_string()).then_some(ty.collation);
+    [
+        string(describe::data_type(ty)),
+        opt_int(chars),
+        opt_int(bytes),
+        opt_uint(precision),
+        opt_uint(scale),
+        opt_uint(describe::datetime_precision(ty)),
+        collation.map_or(Datum::Null, |collation| string(collation.charset().name())),
+        collation.map_or(Datum::Null, |collation| string(collation.name())),
+        string(describe::column_type(ty)),
+    ]
 }
 
 /// Returns the public indexes of a table.
