@@ -59,6 +59,8 @@ fn is_total(call: &Call) -> bool {
         "=" | "<=>" | "<>" | "<" | "<=" | ">" | ">=" | "between" | "in" | "like" | "is_null" => true,
         "coalesce" | "ifnull" | "nullif" | "collate" | "lower" | "upper" | "length" | "char_length" => true,
         "now" | "curdate" | "getvar" | "match" | "year" | "month" | "dayofmonth" | "date" => true,
+        // A constant that does not fit may fail the statement whichever rows it reads, as a literal does.
+        "coerce" => call.args.iter().all(Expr::is_constant),
         "and" | "or" | "xor" | "not" | "is_true" | "is_false" => call.args.iter().all(is_truth),
         "case" | "if" => call.args.as_chunks::<2>().0.iter().all(|[condition, _]| is_truth(condition)),
         "cast" => call.args.iter().map(Expr::field_type).all(|from| match (from.family(), result.family()) {

@@ -586,7 +586,7 @@ impl std::fmt::Display for Expr {
             Expr::Call(call) => {
                 let name = call.func.name;
                 match call.args.as_slice() {
-                    [a] if name == "timestamp_to_local" => write!(f, "{a}"),
+                    [a] if matches!(name, "timestamp_to_local" | "coerce") => write!(f, "{a}"),
                     [a] if name == "timestamp_seconds" => write!(f, "unix_timestamp({a})"),
                     [a] if matches!(name, "cast" | "convert") => {
                         write!(f, "cast({a} as {})", call.field_type.sql_name())

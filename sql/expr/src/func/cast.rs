@@ -55,6 +55,7 @@ pub static ENTRIES: &[FunctionEntry] = &[
         1,
         unresolvable,
     ),
+    FunctionEntry::custom(ScalarFunction::strict("coerce", coerce), 1, 1, unresolvable),
     FunctionEntry::custom(ScalarFunction::strict("fuzzy_time", fuzzy_time), 1, 1, unresolvable),
     FunctionEntry::custom(ScalarFunction::strict("stored_text_time", stored_text_time), 1, 1, unresolvable),
     FunctionEntry::custom(ScalarFunction::strict("fuzzy_date", fuzzy_date), 1, 1, unresolvable),

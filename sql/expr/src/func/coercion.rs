@@ -78,7 +78,7 @@ pub fn derivation(expr: &Expr) -> Derivation {
             NULL
         }
         // An implicit cast does not affect the derivation.
-        Expr::Call(call) if call.func.name == "cast" => derivation(&call.args[0]),
+        Expr::Call(call) if matches!(call.func.name, "cast" | "coerce") => derivation(&call.args[0]),
         _ if field_type.family() == Family::Json => Derivation {
             collation: Collation::Utf8mb4Bin,
             coercibility: Coercibility::Implicit,
@@ -277,6 +277,27 @@ pub fn aggregate_to_match(ctx: &EvalContext, args: &[&Expr], operation: &str) ->
 fn check_convertible(arg: &Expr, source: &Derivation, to: Collation) -> Result<()> {
     let Expr::Literal { value: Datum::String(text), .. } = arg else { return Ok(()) };
     if source.ascii { Ok(()) } else { check_encodable(text, source.collation.charset(), to.charset()) }
+}
+
+/// Makes a coercible string fail with error 3854 if it has a character that the aggregated `collation` lacks, and
+/// that would therefore equal `?`. Literals have been checked by the aggregation.
+pub(super) fn coerce(expr: Expr, collation: Collation) -> Expr {
+    const SUPPLEMENTARY: char = '\u{10000}';
+    let (from, to) = (expr.field_type().collation.charset(), collation.charset());
+    if from == to
+        || [from, to].contains(&Charset::Binary)
+        || (to.is_unicode() && (to.can_encode(SUPPLEMENTARY) || !from.can_encode(SUPPLEMENTARY)))
+        || expr.field_type().family() != Family::String
+        || matches!(expr, Expr::Literal { .. })
+    {
+        return expr;
+    }
+    let source = derivation(&expr);
+    if source.ascii || source.coercibility <= Coercibility::Implicit {
+        return expr;
+    }
+    let field_type = expr.field_type().clone().with_collation(collation);
+    Expr::call(&super::cast::COERCE, vec![expr], field_type, collation)
 }
 
 /// Returns error 3854 if `text` has a character that the character set `to` lacks.

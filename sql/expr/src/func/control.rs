@@ -65,7 +65,10 @@ fn unify(
     let field_type = common_type(ctx, &values, name)?;
     for (index, arg) in args.iter_mut().enumerate() {
         if is_value(index) && arg.field_type().family() != crate::types::field_type::Family::Null {
-            let owned = std::mem::replace(arg, Expr::null());
+            let mut owned = std::mem::replace(arg, Expr::null());
+            if field_type.is_string() {
+                owned = super::coercion::coerce(owned, field_type.collation);
+            }
             let exact =
                 owned.field_type().arrow() == field_type.arrow() && owned.field_type().tp == field_type.tp;
             *arg = if exact { owned } else { registry::cast(owned, branch_type(&field_type)) };

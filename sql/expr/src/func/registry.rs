@@ -430,17 +430,8 @@ pub fn to_string(ctx: &EvalContext, expr: Expr, collation: Option<Collation>) ->
         to = to.with_collation(collation);
     }
     if from.is_string() && from.arrow() == to.arrow() {
-        // A computed column can yield to a smaller character set, in which a missing character would equal `?`.
-        let charset = to.collation.charset();
-        if matches!(&expr, Expr::Column { coercibility, .. } if *coercibility > crate::Coercibility::Implicit)
-            && !charset.is_unicode()
-            && charset != from.collation.charset()
-        {
-            let collation = to.collation;
-            return Expr::call(&super::cast::COERCE, vec![expr], to, collation);
-        }
         // The representation is unchanged, and the call's collation overrides the argument's.
-        return expr;
+        return coercion::coerce(expr, to.collation);
     }
     cast(expr, to)
 }

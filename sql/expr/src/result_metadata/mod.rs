@@ -218,6 +218,7 @@ impl MetadataScope {
             Expr::Call(call) if matches!(call.func.name, "stored_function" | "inlined_function") => {
                 return Metadata::new(ty, Origin::MinMax);
             }
+            Expr::Call(call) if call.func.name == "coerce" => return self.describe(&call.args[0]),
             Expr::Call(call) if call.subquery_slot().is_none() => return self.describe_call(call),
             Expr::Column { index, .. } => match self.columns.get(index) {
                 None => return Metadata::new(ty, Origin::Table),

@@ -593,6 +593,7 @@ pub(crate) fn resolve_greatest_least(
         Family::Time if !arg.field_type().is_temporal() => {
             with_type(registry::to_fuzzy_time(arg), field_type.clone())
         }
+        Family::String => registry::cast(coercion::coerce(arg, collation), field_type.clone()),
         _ => registry::cast(arg, field_type.clone()),
     };
     let args = args.into_iter().map(convert).collect();
