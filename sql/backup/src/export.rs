@@ -60,7 +60,7 @@ pub fn back_up<'a>(
         scope.check(&ctx.schema)?;
         check_stores(client)?;
         let storage = open_location(backup, backup_dir, &scope, client).await?;
-        let progress = BackupProgress::new(options);
+        let progress = BackupProgress::new(options, ctx.memory.quota_bytes());
         let tables: Vec<_> = ctx
             .schema
             .all_tables()

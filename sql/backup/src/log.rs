@@ -91,7 +91,7 @@ impl LogBackup {
         let segment = Segment { to: client.timestamp().await?.0, from: self.last.to, is_log: true };
         let error = match storage {
             Ok(storage) => {
-                let progress = BackupProgress::new(&Default::default());
+                let progress = BackupProgress::new(&Default::default(), usize::MAX);
                 let written =
                     export::write(client, storage, &self.scope, segment, Some(self.last), &progress, changes);
                 match written.await {

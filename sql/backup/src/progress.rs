@@ -11,6 +11,8 @@ use rutile_executor::context::StatementContext;
 use rutile_parser::ast::BackupOptions;
 
 const TICK: Duration = Duration::from_millis(500);
+/// Memory reserved for each range in transfer: a data file, and a block before and after its encoding.
+const TRANSFER_BYTES: usize = 32 << 20;
 
 /// The limits and progress of one backup or restore.
 pub struct BackupProgress {
@@ -23,9 +25,11 @@ pub struct BackupProgress {
 }
 
 impl BackupProgress {
-    pub fn new(options: &BackupOptions) -> BackupProgress {
+    /// Lowers the concurrency to what fits into half of the memory quota.
+    pub fn new(options: &BackupOptions, quota_bytes: usize) -> BackupProgress {
+        let concurrency_max = (quota_bytes / 2 / TRANSFER_BYTES).clamp(1, 64) as u64;
         BackupProgress {
-            concurrency: options.concurrency.unwrap_or(4).clamp(1, 64) as usize,
+            concurrency: options.concurrency.unwrap_or(4).clamp(1, concurrency_max) as usize,
             bytes_per_s_max: options
                 .mb_per_s
                 .filter(|rate| *rate > 0)
@@ -61,7 +65,7 @@ impl BackupProgress {
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`, or `QueryInterrupted` if the statement is killed.
+    /// Returns the error of `work`. Also fails if the statement is killed, or there is no memory for its buffers.
     pub async fn run_with_progress<T>(
         &self,
         kind: &str,
@@ -69,6 +73,8 @@ impl BackupProgress {
         ctx: &StatementContext,
         work: impl Future<Output = Result<T>>,
     ) -> Result<T> {
+        let mut buffers = ctx.memory.reserve();
+        buffers.grow(self.concurrency * TRANSFER_BYTES)?;
         let mut task = BackgroundTask {
             id: rand::random(),
             kind: kind.to_owned(),

@@ -98,8 +98,10 @@ pub fn restore<'a>(
                 .warn(&Error::IncompleteBackupRestored { time: format_utc(Timestamp(incident.commit_ts)) });
         }
         let to = renamed.map(|name| format!(" as {}", name.name)).unwrap_or_default();
-        let (subject, progress) =
-            (format!("{scope}{to} from {}", storage.location), BackupProgress::new(&backup.options));
+        let (subject, progress) = (
+            format!("{scope}{to} from {}", storage.location),
+            BackupProgress::new(&backup.options, ctx.memory.quota_bytes()),
+        );
         let restorer = Restorer {
             storage,
             progress: &progress,
