@@ -5,6 +5,7 @@
 //! no special case. Their rows have dedicated table IDs in a key range that the session's client stores
 //! locally (`PrivateKeys`), so they are read and written like any other table.
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, LazyLock};
 
@@ -32,6 +33,10 @@ fn key_prefix(table: TableId) -> Bytes {
     DroppedTable::garbage(table, None).key_prefix().into()
 }
 
+fn definition_bytes(table: &TableInfo) -> usize {
+    size_of::<TableInfo>() + serde_json::to_vec(table).map_or(0, |json| json.len())
+}
+
 /// A temporary table and its database, which may have been dropped since.
 pub type TemporaryTable = (Arc<DatabaseInfo>, Arc<TableInfo>);
 
@@ -40,7 +45,7 @@ pub struct TemporaryTables {
     cluster: ClusterId,
     keys: Arc<PrivateKeys>,
     state: Mutex<TemporaryState>,
-    budget: Arc<MemoryBudget>,
+    memory: Arc<MemoryTracker>,
 }
 
 #[derive(Default)]
@@ -50,6 +55,7 @@ struct TemporaryState {
     view: Option<(Arc<InfoSchema>, Arc<InfoSchema>)>,
     /// Memory reserved for the tables' rows.
     reservation: Option<Reservation>,
+    definitions: HashMap<TableId, Reservation>,
 }
 
 impl TemporaryTables {
@@ -57,7 +63,8 @@ impl TemporaryTables {
     pub fn new(client: &Client, budget: Arc<MemoryBudget>) -> (Client, Arc<TemporaryTables>) {
         let (client, keys) = client.with_private_range(KEYS.clone());
         let cluster = client.cluster_id();
-        (client, Arc::new(TemporaryTables { cluster, keys, state: Mutex::default(), budget }))
+        let memory = Arc::new(MemoryTracker::with_budget(&budget, usize::MAX));
+        (client, Arc::new(TemporaryTables { cluster, keys, state: Mutex::default(), memory }))
     }
 
     /// Returns whether the session has no temporary tables.
@@ -82,6 +89,15 @@ impl TemporaryTables {
         view
     }
 
+    /// Checks that there is room for a definition, which [`TemporaryTables::put`] charges.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server's memory budget is exhausted.
+    pub fn check_memory(&self, table: &TableInfo) -> rutile_base::Result<()> {
+        self.memory.check_available(definition_bytes(table))
+    }
+
     /// Allocates a table ID and opens its key range.
     pub fn new_id(&self) -> TableId {
         let id = TableId(NEXT_ID.fetch_add(1, Ordering::Relaxed));
@@ -91,7 +107,9 @@ impl TemporaryTables {
 
     /// Adds a table. If `old` is given, the table replaces that definition.
     pub fn put(&self, database: Arc<DatabaseInfo>, table: Arc<TableInfo>, old: Option<TableId>) {
-        let id = table.id;
+        let (id, mut reservation) = (table.id, self.memory.reserve());
+        reservation.force_resize(definition_bytes(&table));
+        self.state.lock().definitions.insert(id, reservation);
         self.change(|tables| {
             tables.retain(|(_, other)| Some(other.id) != old);
             tables.push((database, table));
@@ -122,6 +140,7 @@ impl TemporaryTables {
         self.keys.close(&key_prefix(table));
         auto_id::remove_table(self.cluster, table);
         let mut state = self.state.lock();
+        state.definitions.remove(&table);
         if let Some(reservation) = &mut state.reservation {
             // Shrinking a reservation cannot fail.
             let _ = reservation.resize(self.keys.memory_bytes());
@@ -144,10 +163,9 @@ impl TemporaryTables {
         if state.tables.is_empty() {
             return Ok(());
         }
-        let new_reservation = || Arc::new(MemoryTracker::with_budget(&self.budget, usize::MAX)).reserve();
         state
             .reservation
-            .get_or_insert_with(new_reservation)
+            .get_or_insert_with(|| self.memory.reserve())
             .resize(self.keys.memory_bytes() + additional_bytes)
     }
 

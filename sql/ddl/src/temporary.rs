@@ -66,6 +66,7 @@ pub fn create(
         return Err(partition::no_temporary());
     }
     index_kind::check_temporary(&table)?;
+    ctx.temporary.check_memory(&table)?;
     table.id = ctx.temporary.new_id();
     let table = Arc::new(table);
     ctx.temporary.put(Arc::clone(&entry.info), Arc::clone(&table), None);
@@ -104,6 +105,7 @@ pub async fn alter(
         }
         (database, table.name) = (Arc::clone(&target.info), to);
     }
+    ctx.temporary.check_memory(&table)?;
     // The rows are local, so always rebuilding is cheap.
     table.id = ctx.temporary.new_id();
     let requested = auto_increment::requested(actions);

@@ -206,7 +206,7 @@ async fn run_command(
         S::Savepoint(name) => {
             caller.txn.open_implicitly(&caller.frame.settings());
             if let Some(open) = &mut caller.txn.open {
-                open.add_savepoint(&caller.frame.client, name).await?;
+                open.add_savepoint(&caller.frame.client, name, &caller.frame.state.memory).await?;
             }
         }
         S::RollbackTo(name) => {

@@ -131,7 +131,8 @@ impl Session {
             changes: Mutex::default(),
         });
         let identity = Identity::at_login(&state, login.account);
-        let named_locks = Arc::new(SessionLocks::new(&instance, Arc::clone(&connection)));
+        let named_locks =
+            Arc::new(SessionLocks::new(&instance, Arc::clone(&connection), Arc::clone(&memory)));
         let (client, temporary) = TemporaryTables::new(&instance.client, Arc::clone(&instance.memory));
         let programs = Arc::new(ProgramCache::default());
         let mut frame = Frame {

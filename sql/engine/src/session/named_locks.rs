@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use rutile_base::{MemoryTracker, Reservation};
 use rutile_expr::context::NamedLocks;
 
 use crate::instance::Instance;
@@ -14,12 +15,16 @@ use crate::instance::connection::ConnectionHandle;
 use crate::instance::named_locks::{Acquisition, LockRequest, NamedLock, NamedLockManager};
 use rutile_error::{Error, Result};
 
+/// Memory charged for a lock, whose name has at most 64 characters.
+const LOCK_BYTES: usize = 1 << 10;
+
 /// The named locks of one session.
 pub struct SessionLocks {
     manager: Arc<NamedLockManager>,
     connection: Arc<ConnectionHandle>,
+    memory: Arc<MemoryTracker>,
     /// Each lock with the number of times that it was acquired.
-    held: Mutex<HashMap<String, (NamedLock, u64)>>,
+    held: Mutex<HashMap<String, (NamedLock, u64, Reservation)>>,
     /// Serializes the session's acquisitions and releases, which parallel operators may attempt at once.
     turn: tokio::sync::Mutex<()>,
 }
@@ -31,10 +36,15 @@ impl std::fmt::Debug for SessionLocks {
 }
 
 impl SessionLocks {
-    pub fn new(instance: &Instance, connection: Arc<ConnectionHandle>) -> SessionLocks {
+    pub fn new(
+        instance: &Instance,
+        connection: Arc<ConnectionHandle>,
+        memory: Arc<MemoryTracker>,
+    ) -> SessionLocks {
         SessionLocks {
             manager: Arc::clone(&instance.named_locks),
             connection,
+            memory,
             held: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
         }
@@ -45,7 +55,7 @@ impl SessionLocks {
         let _turn = self.turn.lock().await;
         let held = std::mem::take(&mut *self.held.lock());
         let mut total = 0;
-        for (lock, count) in held.into_values() {
+        for (lock, count, _) in held.into_values() {
             lock.release().await;
             total += count;
         }
@@ -57,20 +67,21 @@ impl SessionLocks {
         name: &str,
         wait: Option<Duration>,
         killed: &AtomicBool,
+        reservation: Reservation,
     ) -> Result<Acquisition<()>> {
         let _turn = self.turn.lock().await;
-        if let Some((_, count)) = self.held.lock().get_mut(name) {
+        if let Some((_, count, _)) = self.held.lock().get_mut(name) {
             *count += 1;
             return Ok(Acquisition::Granted(()));
         }
         let holds = || -> Vec<(String, u64)> {
-            self.held.lock().iter().map(|(name, (lock, _))| (name.clone(), lock.ticket())).collect()
+            self.held.lock().iter().map(|(name, (lock, ..))| (name.clone(), lock.ticket())).collect()
         };
         let deadline = wait.and_then(|wait| Instant::now().checked_add(wait));
         let request = LockRequest { name, connection: &self.connection, holds: &holds, deadline, killed };
         Ok(match self.manager.acquire(&request).await? {
             Acquisition::Granted(lock) => {
-                self.held.lock().insert(request.name.to_owned(), (lock, 1));
+                self.held.lock().insert(request.name.to_owned(), (lock, 1, reservation));
                 Acquisition::Granted(())
             }
             Acquisition::TimedOut => Acquisition::TimedOut,
@@ -83,8 +94,10 @@ impl SessionLocks {
         let _turn = self.turn.lock().await;
         let held = self.held.lock().remove_entry(name);
         match held {
-            Some((_, (lock, 1))) => lock.release().await,
-            Some((name, (lock, count))) => drop(self.held.lock().insert(name, (lock, count - 1))),
+            Some((_, (lock, 1, _))) => lock.release().await,
+            Some((name, (lock, count, reservation))) => {
+                drop(self.held.lock().insert(name, (lock, count - 1, reservation)))
+            }
             None => return Ok(self.find_holder(name).await?.map(|_| false)),
         }
         Ok(Some(true))
@@ -110,7 +123,11 @@ fn to_eval_error(error: &Error) -> Error {
 
 impl NamedLocks for SessionLocks {
     fn acquire(&self, name: &str, wait: Option<Duration>, killed: &AtomicBool) -> Result<Option<bool>> {
-        match block_on(self.acquire_lock(name, wait, killed)).map_err(|error| to_eval_error(&error))? {
+        let mut reservation = self.memory.reserve();
+        reservation.grow(LOCK_BYTES)?;
+        match block_on(self.acquire_lock(name, wait, killed, reservation))
+            .map_err(|error| to_eval_error(&error))?
+        {
             Acquisition::Granted(()) => Ok(Some(true)),
             Acquisition::TimedOut => Ok(Some(false)),
             Acquisition::Killed => Ok(None),

@@ -205,7 +205,7 @@ pub struct OpenTransaction {
     /// Memory reservation for the buffered writes.
     reservation: Option<Reservation>,
     /// Savepoints with lowercase names, oldest first. `None` marks one that precedes every use of a table.
-    savepoints: Vec<(String, Option<Savepoint>, TablesInUse)>,
+    savepoints: Vec<(String, Option<Savepoint>, TablesInUse, Reservation)>,
     /// Reads and writes so far, for session state tracking.
     pub activity: TransactionActivity,
     /// Flags for whether temporary tables were created and dropped, in that order.
@@ -512,12 +512,25 @@ impl OpenTransaction {
     ///
     /// # Errors
     ///
-    /// Fails if the KV transaction cannot be started.
-    pub async fn add_savepoint(&mut self, client: &Client, name: &str) -> Result<()> {
+    /// Fails if the KV transaction cannot be started, or the savepoint exceeds the quota of `memory`.
+    pub async fn add_savepoint(
+        &mut self,
+        client: &Client,
+        name: &str,
+        memory: &Arc<MemoryTracker>,
+    ) -> Result<()> {
+        const SAVEPOINT_BYTES: usize = 128;
+        let mut reservation = memory.reserve();
+        reservation.grow(SAVEPOINT_BYTES + name.len())?;
         let savepoint = self.transaction(client).await?.savepoint();
         let name = name.to_lowercase();
         self.savepoints.retain(|(other, ..)| *other != name);
-        self.savepoints.push((name, self.activity.uses_storage.then_some(savepoint), self.tables_in_use()));
+        self.savepoints.push((
+            name,
+            self.activity.uses_storage.then_some(savepoint),
+            self.tables_in_use(),
+            reservation,
+        ));
         Ok(())
     }
 
@@ -537,7 +550,7 @@ impl OpenTransaction {
     pub async fn rollback_to(&mut self, client: &Client, name: &str) -> Result<()> {
         let position = self.position(name)?;
         self.savepoints.truncate(position + 1);
-        let (_, savepoint, tables) = self.savepoints[position];
+        let (_, savepoint, tables, _) = self.savepoints[position];
         if let Some(savepoint) = savepoint {
             self.undo_statement(savepoint).await;
             if !self.has_write_locks() {

@@ -191,7 +191,16 @@ pub fn coerce(
             Datum::Null if variable.name == "init_connect" => Ok(VariableValue::text("")),
             Datum::Null => Err(wrong_value()),
             _ if variable.name == "init_connect" && datum.as_bytes().is_none() => Err(wrong_type()),
-            _ => Ok(VariableValue::text(format_datum(datum))),
+            _ => {
+                // Every session can have its own value. Only an administrator sets the global ones.
+                const BYTES_MAX: usize = 64 << 10;
+                let text = format_datum(datum);
+                if text.len() > BYTES_MAX && variable.scopes != Scopes::Global {
+                    let text = text.chars().take(64).collect();
+                    return Err(Error::WrongStringLength { text, what: variable.name, max: BYTES_MAX });
+                }
+                Ok(VariableValue::text(text))
+            }
         },
         VariableKind::Flags => with_flags(current.as_str(), variable.default, datum)
             .map(VariableValue::text)

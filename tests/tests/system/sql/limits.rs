@@ -522,7 +522,25 @@ async fn session_state_counts_against_a_memory_quota() -> Result<()> {
     ] {
         ensure!(error_code(&mut conn, sql).await? == OUT_OF_MEMORY, "{sql}");
     }
-    conn.query_drop("SET @a = NULL; PREPARE s FROM @query; DEALLOCATE PREPARE s").await?;
+    ensure!(error_code(&mut conn, "SET innodb_tmpdir = @query").await? == 1470);
+    conn.query_drop("CREATE DATABASE kept; CREATE TABLE kept.t (id INT); BEGIN").await?;
+    for template in ["SAVEPOINT s#", "HANDLER kept.t OPEN AS h#", "SELECT GET_LOCK('l#', 0)"] {
+        // Fill the quota, so that few objects are needed to exceed it.
+        for bytes in (6..20).rev().map(|bits| 1 << bits) {
+            drop(conn.query_drop(format!("SET @fill{bytes} = REPEAT('x', {bytes})")).await);
+        }
+        let mut result = Ok(());
+        for number in 0..20 {
+            result = result.and(conn.query_drop(template.replace('#', &number.to_string())).await);
+        }
+        ensure!(matches!(&result, Err(Error::Server(error)) if error.code == OUT_OF_MEMORY), "{template}");
+    }
+    conn.query_drop("ROLLBACK").await?;
+    conn.query_drop("SET @a = NULL").await?;
+    for bytes in (6..20).map(|bits| 1 << bits) {
+        conn.query_drop(format!("SET @fill{bytes} = NULL")).await?;
+    }
+    conn.query_drop("PREPARE s FROM @query; DEALLOCATE PREPARE s").await?;
     conn.query_drop("SET @b = REPEAT('x', 15000000)").await?;
     // The driver sends parameters as long data if they do not fit into one packet.
     let sent = conn.exec_drop("DO LENGTH(?)", (vec![0_u8; 17 << 20],)).await;

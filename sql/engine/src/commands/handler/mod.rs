@@ -29,6 +29,9 @@ use rutile_parser::ast::{
 };
 use rutile_planner::plan::schema::Schema;
 
+/// Memory charged for a handler besides its name, mostly for the key in its cursor.
+const HANDLER_BYTES: usize = 4 << 10;
+
 /// The open handlers of a session, by lower-case name.
 #[derive(Default)]
 pub struct OpenHandlers(HashMap<String, OpenHandler>);
@@ -39,6 +42,7 @@ struct OpenHandler {
     /// The end of the last read. It is disregarded when another order is read, also after a schema change.
     cursor: Option<(RowOrder, Position)>,
     lock: Option<LockSet>,
+    _reservation: rutile_base::Reservation,
 }
 
 impl OpenHandlers {
@@ -180,11 +184,14 @@ pub(crate) async fn table_handler(
             }
             let lock = Some(lock_handler(caller, database, &table.name, &ctx).await?);
             handler_table(caller, database, &table.name, &caller.statement_context(request, false))?;
+            let mut reservation = caller.frame.state.memory.reserve();
+            reservation.grow(HANDLER_BYTES + name.len())?;
             let handler = OpenHandler {
                 database: database.to_lowercase(),
                 table: table.name.clone(),
                 cursor: None,
                 lock,
+                _reservation: reservation,
             };
             caller.objects()?.handlers.0.insert(name.to_lowercase(), handler);
         }

@@ -18,6 +18,8 @@ use crate::variables::SessionSettings;
 
 /// Maximum number of compiled programs of a session, which is MySQL's default for `stored_program_cache`.
 const PROGRAMS_MAX: usize = 256;
+/// Total size of the cached programs' bodies at which the cache is emptied.
+const BODIES_BYTES_MAX: usize = 4 << 20;
 
 /// A program that is ready to run.
 pub(super) struct Compiled {
@@ -130,7 +132,8 @@ impl ProgramCache {
             return Ok(Arc::clone(compiled));
         }
         let compiled = Arc::new(Compiled::new(database, definition, table)?);
-        if programs.len() >= PROGRAMS_MAX {
+        let bytes: usize = programs.values().map(|cached| cached.definition.body.len()).sum();
+        if programs.len() >= PROGRAMS_MAX || bytes >= BODIES_BYTES_MAX {
             programs.clear();
         }
         programs.insert(key, Arc::clone(&compiled));
