@@ -510,6 +510,8 @@ async fn server_memory_quota_limits_all_statements() -> Result<()> {
 async fn session_state_counts_against_a_memory_quota() -> Result<()> {
     let mut db = Playground::start_configured("[sql]\nmemory-quota-query = '16MiB'\n")?;
     let mut conn = db.connect("").await?;
+    let backup = format!("BACKUP DATABASE * TO 'file://{}/quota'", db.data_dir().display());
+    ensure!(error_code(&mut conn, &backup).await? == OUT_OF_MEMORY);
     // Only the session's quota is small.
     conn.query_drop("SET rutile_mem_quota_query = 1000000000").await?;
     conn.query_drop("SET @a = REPEAT('x', 15000000), @query = CONCAT('DO ', QUOTE(REPEAT('x', 1000000)))")
