@@ -4,8 +4,6 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::tools::skip;
-
 /// Environment variable that holds the path of the delay file.
 pub const DELAY_FILE_ENV: &str = "SLOW_DISK_FILE";
 
@@ -38,21 +36,13 @@ int fdatasync(int fd) {
 }
 "#;
 
-/// Compiles the library into `dir`. Prints a notice and returns `None` if compilation fails.
-pub fn build_library(dir: &Path) -> Option<PathBuf> {
+/// Compiles the library into `dir`.
+pub fn build_library(dir: &Path) -> PathBuf {
     let (source, library) = (dir.join("slow_disk.c"), dir.join("slow_disk.so"));
     std::fs::write(&source, SOURCE).unwrap();
     let compiled =
         Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl").output();
-    match compiled {
-        Ok(output) if output.status.success() => Some(library),
-        Ok(output) => {
-            skip("slow disks", &String::from_utf8_lossy(&output.stderr));
-            None
-        }
-        Err(error) => {
-            skip("slow disks", &format!("cc: {error}"));
-            None
-        }
-    }
+    let output = compiled.expect("cc is installed, because it links Rust programs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    library
 }

@@ -125,7 +125,7 @@ impl Cluster {
         let guard = CLUSTER_LOCK.lock().await;
         let kv_settings = format!("{KV_CONFIG}{}", spec.raft_config);
         let mut cluster = Cluster::empty(Weight::TimingSensitive, kv_settings).unwrap();
-        let library = if spec.slow_disks { slow_disk::build_library(cluster.dir()) } else { None };
+        let library = spec.slow_disks.then(|| slow_disk::build_library(cluster.dir()));
         cluster.faults = Some(FaultInjection { library, _guard: guard });
         cluster.network = if spec.network { Network::open() } else { None };
         if spec.nodes > 0 {

@@ -78,9 +78,6 @@ async fn store_with_a_full_disk_stays_up_and_catches_up() -> Result<()> {
 async fn leaders_leave_a_store_with_a_slow_disk() {
     let cluster =
         Cluster::launch(ClusterSpec { pds: 1, sqls: 1, slow_disks: true, ..ClusterSpec::default() }).await;
-    if !cluster.has_slow_disks() {
-        return;
-    }
     let load = WriteLoad::start(&cluster, &cluster.sql_addresses(), 0).await;
     let slow = cluster.leader_of("test.written").await.expect("the table has a leader");
     let store = cluster.store_id(slow).await.expect("the store is registered");
