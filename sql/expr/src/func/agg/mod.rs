@@ -74,7 +74,6 @@ pub fn is_aggregate(name: &str) -> bool {
         "variance",
         "var_pop",
         "var_samp",
-        "approx_count_distinct",
         "json_arrayagg",
         "json_objectagg",
         "st_collect",
@@ -91,8 +90,7 @@ pub fn is_aggregate(name: &str) -> bool {
 pub fn resolve(ctx: &Arc<EvalContext>, call: AggregateCall) -> Result<ResolvedAggregate> {
     let name = call.name.to_ascii_lowercase();
     let is_multi_arg = matches!(name.as_str(), "count" | "group_concat" | "json_objectagg");
-    let is_implemented = name == "any_value" || (is_aggregate(&name) && name != "approx_count_distinct");
-    if !is_implemented {
+    if name != "any_value" && !is_aggregate(&name) {
         return Err(Error::DoesNotExist { kind: "FUNCTION", name: call.name });
     }
     if (!is_multi_arg && call.args.len() != 1) || (name == "group_concat" && call.args.is_empty()) {

@@ -467,7 +467,7 @@ fn with_empty_defaults(
         let Some(call) = calls.iter().find(|call| call.output.id == *index) else { return part };
         let column = Expr::column(*index, name, field_type.clone().with_not_null(false));
         let empty_value = match call.name.as_str() {
-            "count" | "approx_count_distinct" => Expr::int(0),
+            "count" => Expr::int(0),
             "bit_or" | "bit_xor" => Expr::literal(Datum::UInt(0), FieldType::bigint_unsigned()),
             "bit_and" => Expr::literal(Datum::UInt(u64::MAX), FieldType::bigint_unsigned()),
             _ => return column,
