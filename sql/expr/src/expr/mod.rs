@@ -41,7 +41,7 @@ pub struct Call {
     pub field_type: FieldType,
     /// The collation in which string arguments are compared.
     pub collation: Collation,
-    /// For a call of a subquery, the coercibility of the expression that it selects.
+    /// For a call of a subquery or of a saved operand, the coercibility of the expression that it stands for.
     pub(crate) selected: Coercibility,
     footprint: Footprint,
 }

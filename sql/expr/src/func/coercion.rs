@@ -98,8 +98,8 @@ pub fn derivation(expr: &Expr) -> Derivation {
                 with(Coercibility::SysConst, false)
             }
             "getvar" | "getvar_now" | "setvar" | "convert" => with(Coercibility::Implicit, false),
-            "subquery" | "volatile_subquery" => with(call.selected, false),
-            "stored_function" | "inlined_function" | "saved_operand" => with(Coercibility::Implicit, false),
+            "subquery" | "volatile_subquery" | "saved_operand" => with(call.selected, false),
+            "stored_function" | "inlined_function" => with(Coercibility::Coercible, false),
             name if INHERITS_COLLATION.contains(&name) => derive_from_args(call),
             _ => with(Coercibility::Coercible, call.args.iter().all(|arg| derivation(arg).ascii)),
         },
@@ -281,7 +281,8 @@ fn check_convertible(arg: &Expr, source: &Derivation, to: Collation) -> Result<(
 
 /// Makes a coercible string fail with error 3854 if it has a character that the aggregated `collation` lacks, and
 /// that would therefore equal `?`. Literals have been checked by the aggregation.
-pub(super) fn coerce(expr: Expr, collation: Collation) -> Expr {
+#[must_use]
+pub fn coerce(expr: Expr, collation: Collation) -> Expr {
     const SUPPLEMENTARY: char = '\u{10000}';
     let (from, to) = (expr.field_type().collation.charset(), collation.charset());
     if from == to

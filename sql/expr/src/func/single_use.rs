@@ -66,8 +66,12 @@ pub fn with_operands<E>(
             return operand;
         }
         let (site, field_type) = (NEXT_SITE.fetch_add(1, Ordering::Relaxed), operand.field_type().clone());
-        steps.push(Expr::call(&SAVE, vec![Expr::int(site), operand], field_type.clone(), Collation::Binary));
-        Expr::call(&SAVED, vec![Expr::int(site)], field_type, Collation::Binary)
+        let mut saved = Expr::call(&SAVED, vec![Expr::int(site)], field_type.clone(), Collation::Binary);
+        if let Expr::Call(call) = &mut saved {
+            call.selected = super::coercion::derivation(&operand).coercibility;
+        }
+        steps.push(Expr::call(&SAVE, vec![Expr::int(site), operand], field_type, Collation::Binary));
+        saved
     });
     let result = rewrite(operands.collect())?;
     if steps.is_empty() {
