@@ -309,7 +309,7 @@ impl ConnectionHandle {
         };
         let variables = variables.iter().flat_map(|variables| variables.list());
         let user_variables = variables
-            .map(|(name, (value, ty))| (name, (!value.is_null()).then(|| format::to_bytes(&value, &ty))))
+            .map(|(name, value)| (name, (!value.0.is_null()).then(|| format::to_bytes(&value.0, &value.1))))
             .collect();
         Some(SessionInfo { process: self.process(), transaction, properties, user_variables })
     }

@@ -156,8 +156,8 @@ pub struct ConnectionInfo {
 /// Memory of a user variable besides its name and a string value.
 const VARIABLE_BYTES: usize = 256;
 
-/// The value and type of each user variable, by its name in lower case.
-type Values = HashMap<String, (Datum, FieldType)>;
+/// The value and type of each user variable, by its name in lower case. Snapshots share the values.
+type Values = HashMap<String, Arc<(Datum, FieldType)>>;
 
 fn variable_bytes(name: &str, value: &Datum) -> usize {
     VARIABLE_BYTES + name.len() + value.as_bytes().map_or(0, <[u8]>::len)
@@ -181,7 +181,7 @@ impl UserVars {
     /// Returns the variable's value and type, or `None` if it has never been set.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<(Datum, FieldType)> {
-        self.lock().0.get(&name.to_lowercase()).cloned()
+        self.lock().0.get(&name.to_lowercase()).map(|variable| (**variable).clone())
     }
 
     /// Sets the variable. As in MySQL, a geometry or a hexadecimal literal becomes a plain binary string.
@@ -197,28 +197,28 @@ impl UserVars {
         let name = name.to_lowercase();
         let mut guard = self.lock();
         let (values, reservation) = &mut *guard;
-        let old_bytes = values.get(&name).map_or(0, |(old, _)| variable_bytes(&name, old));
+        let old_bytes = values.get(&name).map_or(0, |old| variable_bytes(&name, &old.0));
         let new_bytes = variable_bytes(&name, &value);
         if let Some(reservation) = reservation.as_mut().filter(|_| new_bytes != old_bytes) {
             reservation.resize(reservation.bytes() - old_bytes + new_bytes)?;
         }
-        values.insert(name, (value, field_type));
+        values.insert(name, Arc::new((value, field_type)));
         Ok(())
     }
 
     /// Returns the name, value and type of each variable.
     #[must_use]
-    pub fn list(&self) -> Vec<(String, (Datum, FieldType))> {
-        self.lock().0.clone().into_iter().collect()
+    pub fn list(&self) -> Values {
+        self.lock().0.clone()
     }
 
     /// Replaces all variables with those that [`UserVars::list`] has returned.
-    pub fn restore(&self, list: Vec<(String, (Datum, FieldType))>) {
+    pub fn restore(&self, list: Values) {
         let mut guard = self.lock();
         if let Some(reservation) = &mut guard.1 {
-            reservation.force_resize(list.iter().map(|(name, (value, _))| variable_bytes(name, value)).sum());
+            reservation.force_resize(list.iter().map(|(name, value)| variable_bytes(name, &value.0)).sum());
         }
-        guard.0 = list.into_iter().collect();
+        guard.0 = list;
     }
 }
 

@@ -21,7 +21,10 @@ impl Binder<'_> {
         if same_representation(expr.field_type(), ty) {
             return Ok(expr);
         }
-        Ok(registry::cast(if ty.is_string() { coercion::coerce(expr, ty.collation) } else { expr }, ty.clone()))
+        Ok(registry::cast(
+            if ty.is_string() { coercion::coerce(expr, ty.collation) } else { expr },
+            ty.clone(),
+        ))
     }
 
     /// An aggregate's result type.
