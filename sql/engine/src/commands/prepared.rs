@@ -50,7 +50,7 @@ pub struct Prepared {
     pub summary: Arc<Summary>,
     /// The key of the statement in the plan cache, if its plans can be cached.
     pub shape: Option<Arc<Shape>>,
-    _reservation: Reservation,
+    reservation: Reservation,
 }
 
 impl Prepared {
@@ -180,6 +180,9 @@ pub fn is_preparable(statement: &Statement) -> bool {
 
 /// Maximum number of `?` placeholders in a statement. The protocol encodes the count in 16 bits.
 const PARAMS_MAX: usize = 65_535;
+/// Estimated size of the description of a result column, with its names.
+const COLUMN_BYTES: usize = 512;
+
 /// Length from which parsing is subject to KILL and the memory quota.
 pub(crate) const LONG_TEXT_BYTES: usize = 16 << 10;
 
@@ -247,7 +250,7 @@ pub(crate) fn make_prepared(caller: &Caller<'_>, text: Bytes) -> Result<Prepared
             .filter(|_| is_planned)
             .map(Arc::new),
         text,
-        _reservation: reservation,
+        reservation,
     };
     if is_planned {
         describe(caller, &mut prepared)?;
@@ -282,6 +285,7 @@ fn describe(caller: &Caller<'_>, prepared: &mut Prepared) -> Result<()> {
     authorize::check_privileges(&plan, caller.frame)?;
     if !matches!(&*prepared.statement, Statement::Query(query) if query.into.is_some()) {
         prepared.columns = plan.schema();
+        prepared.reservation.grow(prepared.columns.columns.len() * COLUMN_BYTES)?;
     }
     prepared.derived_params.clone_from(&plan.derived_params);
     Ok(())
