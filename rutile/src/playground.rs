@@ -324,8 +324,7 @@ pub fn join_host_port(host: &str, port: u16) -> String {
 }
 
 /// Returns the address to dial for a listening address, replacing a wildcard with loopback.
-fn dial_address(address: SocketAddr) -> SocketAddr {
-    let mut address = address;
+fn dial_address(mut address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() {
         address.set_ip(match address {
             SocketAddr::V4(_) => std::net::Ipv4Addr::LOCALHOST.into(),

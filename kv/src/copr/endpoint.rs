@@ -164,10 +164,7 @@ impl Endpoint {
             let _ = sender.send(run_catching_panics(task));
         };
         self.pool.run(priority, job).map_err(|QueueFull| busy("too many plans are waiting"))?;
-        match receiver.await {
-            Ok(page) => page,
-            Err(_) => Err(busy("the store is stopping")),
-        }
+        receiver.await.unwrap_or_else(|_| Err(busy("the store is stopping")))
     }
 }
 

@@ -64,10 +64,8 @@ impl EngineSnapshot {
             Err(e) if e.kind() == ErrorKind::Incomplete => self.inner.read_from_disk(|| read(false)),
             value => value,
         };
-        match value {
-            Ok(value) => Ok(value.map(|v| Bytes::copy_from_slice(&v))),
-            Err(e) => Err(self.inner.read_failed(e)),
-        }
+        let value = value.map_err(|e| self.inner.read_failed(e))?;
+        Ok(value.map(|v| Bytes::copy_from_slice(&v)))
     }
 
     /// Returns the first key in `[lower, upper)`, unless about `tombstones_max` or more deleted entries precede it.

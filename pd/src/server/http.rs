@@ -14,6 +14,7 @@ use rutile_proto::pdpb::Member;
 use serde_json::{Value, json};
 
 use super::{PdService, http_admin, http_nodes};
+use crate::cluster::ClusterState;
 use crate::cluster::region_tree::RegionInfo;
 use crate::cluster::stores::StoreInfo;
 use crate::schedule::config::ScheduleConfig;
@@ -153,11 +154,7 @@ async fn cluster(State(service): Service) -> Result<Json<Value>, NotLeader> {
 }
 
 /// Counts the regions that have fewer replicas on live stores than the target.
-fn under_replicated_count(
-    view: &crate::cluster::ClusterState,
-    config: &ScheduleConfig,
-    now_ms: u64,
-) -> usize {
+fn under_replicated_count(view: &ClusterState, config: &ScheduleConfig, now_ms: u64) -> usize {
     let target =
         view.stores.iter().filter(|store| !store.is_tombstone()).count().min(config.max_replicas as usize);
     let is_live = |peer: &&Peer| {
@@ -273,12 +270,7 @@ fn peer(peer: &Peer) -> Value {
     json!({ "id": peer.id(), "store_id": peer.store_id(), "role_name": peer.role().as_str_name() })
 }
 
-fn store_json(
-    view: &crate::cluster::ClusterState,
-    info: &StoreInfo,
-    now_ms: u64,
-    config: &ScheduleConfig,
-) -> Value {
+fn store_json(view: &ClusterState, info: &StoreInfo, now_ms: u64, config: &ScheduleConfig) -> Value {
     let (id, stats) = (info.meta.id(), info.stats.unwrap_or_default());
     let totals = view.regions.totals(id);
     let (leaders, leader_mib, regions, region_mib) =

@@ -42,19 +42,15 @@ impl Conn {
             return false;
         }
         let text = prepared.text.clone();
-        match self.session.try_point_read(&cached, Some(id), &text, &execute.params) {
-            Some(result) => self.write_point_result(&result, RowFormat::Binary),
-            None => false,
-        }
+        let result = self.session.try_point_read(&cached, Some(id), &text, &execute.params);
+        result.is_some_and(|result| self.write_point_result(&result, RowFormat::Binary))
     }
 
     /// Executes a point get that was sent as text. Returns `false`, without side effects, for any
     /// other statement.
     pub(super) fn try_text_point_read(&mut self, cached: &CachedStatement, text: &[u8]) -> bool {
-        match self.session.try_point_read(cached, None, text, &[]) {
-            Some(result) => self.write_point_result(&result, RowFormat::Text),
-            None => false,
-        }
+        let result = self.session.try_point_read(cached, None, text, &[]);
+        result.is_some_and(|result| self.write_point_result(&result, RowFormat::Text))
     }
 
     fn write_point_result(&mut self, result: &PointReadResult, format: RowFormat) -> bool {

@@ -59,10 +59,7 @@ impl IngestedFiles {
 pub(in crate::raftstore) fn check_file(engine: &Engine, meta: &SstMeta) -> std::result::Result<(), Error> {
     let file_error = |reason: &str| Error::Rocks(format!("SST file {}: {reason}", hex(&meta.uuid)));
     let (_, path) = sst_location(engine, meta).ok_or_else(|| file_error("invalid file metadata"))?;
-    match std::fs::metadata(&path) {
-        Ok(_) => Ok(()),
-        Err(_) => Err(file_error("not found")),
-    }
+    std::fs::metadata(&path).map(drop).map_err(|_| file_error("not found"))
 }
 
 /// Returns whether any transaction has written a key within the file's range.

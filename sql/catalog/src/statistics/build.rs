@@ -413,8 +413,7 @@ fn is_unique(table: &TableInfo, offset: usize) -> bool {
 fn truncate_value(value: Datum) -> Datum {
     match value {
         Datum::String(text) if text.len() > VALUE_BYTES_MAX => {
-            let end = (0..=VALUE_BYTES_MAX).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
-            Datum::String(text[..end].to_owned())
+            Datum::String(text[..text.floor_char_boundary(VALUE_BYTES_MAX)].to_owned())
         }
         Datum::Bytes(mut bytes) => {
             bytes.truncate(VALUE_BYTES_MAX);

@@ -141,10 +141,8 @@ fn resolve_database(name: Option<&String>, ctx: &StatementContext) -> Result<Str
         Some(name) => name.as_str(),
         None => ctx.current_database()?,
     };
-    match ctx.schema.database(name) {
-        Some(entry) => Ok(entry.info.name.clone()),
-        None => Err(Error::BadDb { db: name.into() }),
-    }
+    let entry = ctx.schema.database(name).ok_or_else(|| Error::BadDb { db: name.into() })?;
+    Ok(entry.info.name.clone())
 }
 
 /// Resolves a table name.

@@ -386,8 +386,7 @@ impl Parser<'_> {
             }
         };
         if title.len() > TITLE_LENGTH_MAX {
-            let boundary = (0..=TITLE_LENGTH_MAX).rev().find(|at| title.is_char_boundary(*at)).unwrap_or(0);
-            title.truncate(boundary);
+            title.truncate(title.floor_char_boundary(TITLE_LENGTH_MAX));
             title.shrink_to_fit();
         }
         title

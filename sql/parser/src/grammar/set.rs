@@ -183,10 +183,7 @@ impl Parser<'_> {
                     return Err(self.error());
                 });
             } else if set.read_only.is_none() && self.eat_kw("READ") {
-                set.read_only = Some(match self.eat_any(&["ONLY", "WRITE"]) {
-                    Some(word) => word == "ONLY",
-                    None => return Err(self.error()),
-                });
+                set.read_only = Some(self.eat_any(&["ONLY", "WRITE"]).ok_or_else(|| self.error())? == "ONLY");
             } else {
                 return Err(self.error());
             }

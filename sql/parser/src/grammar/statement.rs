@@ -147,10 +147,8 @@ impl Parser<'_> {
         self.expect_kw("TRANSACTION")?;
         while self.is_any(&["READ", "WITH"]) {
             if self.eat_kw("READ") {
-                begin.read_only = Some(match self.eat_any(&["ONLY", "WRITE"]) {
-                    Some(word) => word == "ONLY",
-                    None => return Err(self.error()),
-                });
+                begin.read_only =
+                    Some(self.eat_any(&["ONLY", "WRITE"]).ok_or_else(|| self.error())? == "ONLY");
                 if begin.read_only == Some(true) && self.eat_kw("AS") {
                     self.expect_kws(&["OF", "TIMESTAMP"])?;
                     begin.as_of = Some(self.expr()?);

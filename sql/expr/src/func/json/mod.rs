@@ -239,10 +239,8 @@ fn unquote(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if quoted.len() < 2 || !quoted.starts_with('"') || !quoted.ends_with('"') {
         return Ok(Datum::String(quoted.clone()));
     }
-    match json::parse(quoted) {
-        Ok(string) => Ok(Datum::String(string.to_unquoted())),
-        Err(error) => Err(invalid_json_error(error, 1, "json_unquote")),
-    }
+    let string = json::parse(quoted).map_err(|error| invalid_json_error(error, 1, "json_unquote"))?;
+    Ok(Datum::String(string.to_unquoted()))
 }
 
 fn quote(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {

@@ -85,10 +85,8 @@ impl Parser<'_> {
         }
         loop {
             if self.eat_kw("ACCOUNT") {
-                user.account_locked = Some(match self.eat_any(&["LOCK", "UNLOCK"]) {
-                    Some(word) => word == "LOCK",
-                    None => return Err(self.error()),
-                });
+                user.account_locked =
+                    Some(self.eat_any(&["LOCK", "UNLOCK"]).ok_or_else(|| self.error())? == "LOCK");
             } else if let Some(option) = self.password_option()? {
                 user.password_options.push(option);
             } else {

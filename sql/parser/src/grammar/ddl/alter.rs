@@ -39,10 +39,8 @@ impl Parser<'_> {
             }
         }
         const UNSUPPORTED: &[&str] = &["SERVER", "TABLESPACE", "INSTANCE", "LOGFILE", "UNDO", "RESOURCE"];
-        match self.eat_any(UNSUPPORTED) {
-            Some(word) => self.unsupported(&format!("ALTER {word}")),
-            None => Err(self.error()),
-        }
+        let word = self.eat_any(UNSUPPORTED).ok_or_else(|| self.error())?;
+        self.unsupported(&format!("ALTER {word}"))
     }
 
     fn alter_table(&mut self) -> Result<Statement> {
@@ -192,10 +190,7 @@ impl Parser<'_> {
                 self.expect_kw("VALIDATION")?;
                 Ok(AlterAction::Validation(word == "WITH"))
             }
-            None => match self.table_option()? {
-                Some(option) => Ok(AlterAction::Option(option)),
-                None => Err(self.error()),
-            },
+            None => self.table_option()?.map(AlterAction::Option).ok_or_else(|| self.error()),
         }
     }
 
@@ -278,10 +273,8 @@ impl Parser<'_> {
     }
 
     fn visibility(&mut self) -> Result<bool> {
-        match self.eat_any(&["VISIBLE", "INVISIBLE"]) {
-            Some(word) => Ok(word == "VISIBLE"),
-            None => Err(self.error()),
-        }
+        let word = self.eat_any(&["VISIBLE", "INVISIBLE"]).ok_or_else(|| self.error())?;
+        Ok(word == "VISIBLE")
     }
 
     fn alter_rename(&mut self) -> Result<AlterAction> {
@@ -356,10 +349,8 @@ impl Parser<'_> {
             return self.drop_spatial_system();
         }
         const UNSUPPORTED: &[&str] = &["SERVER", "TABLESPACE", "LOGFILE", "UNDO", "RESOURCE"];
-        match self.eat_any(UNSUPPORTED) {
-            Some(word) => self.unsupported(&format!("DROP {word}")),
-            None => Err(self.error()),
-        }
+        let word = self.eat_any(UNSUPPORTED).ok_or_else(|| self.error())?;
+        self.unsupported(&format!("DROP {word}"))
     }
 
     /// Parses RENAME TABLE and RENAME USER.

@@ -55,10 +55,8 @@ impl Parser<'_> {
             }
         }
         const UNSUPPORTED: &[&str] = &["AGGREGATE", "SERVER", "TABLESPACE", "LOGFILE", "UNDO", "RESOURCE"];
-        match self.eat_any(UNSUPPORTED) {
-            Some(word) => self.unsupported(&format!("CREATE {word}")),
-            None => Err(self.error()),
-        }
+        let word = self.eat_any(UNSUPPORTED).ok_or_else(|| self.error())?;
+        self.unsupported(&format!("CREATE {word}"))
     }
 
     /// Parses the rest of CREATE DATABASE.
