@@ -11,12 +11,11 @@ use rutile_kv::server::node::StoreNode;
 use crate::cli::{KvArgs, PdArgs, PlaygroundArgs, SqlArgs};
 use crate::config::{self, PlaygroundConfig};
 use crate::error::{Error, Result};
-use crate::logging;
 use crate::playground::{
     Playground, SqlServer, join_host_port, prepare_dir, root_password_notice, store_error,
 };
 use crate::ports::{self, Port};
-use crate::{security, waiting};
+use crate::{logging, security, waiting};
 use rutile_base::signals::StopSignals;
 
 /// Runs `rutile [playground]`.

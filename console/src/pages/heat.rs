@@ -4,10 +4,9 @@ use maud::{Markup, html};
 use rutile_error::Result;
 
 use super::PageRequest;
-use crate::heat;
 use crate::history::SLOTS;
 use crate::key_samples::Spot;
-use crate::{charts, keys, units};
+use crate::{charts, heat, keys, units};
 
 /// A key with at least this share of its table's accesses is labeled.
 const HOT_KEY_SHARE_MIN: f64 = 0.1;

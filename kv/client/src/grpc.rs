@@ -8,10 +8,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dashmap::DashMap;
-use futures::StreamExt;
-use futures::stream::BoxStream;
-use futures::stream::FuturesUnordered;
-use futures::{TryFutureExt, TryStreamExt};
+use futures::stream::{BoxStream, FuturesUnordered};
+use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use parking_lot::Mutex;
 use rutile_net::{Dial, root_cause, strip_scheme};
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};

@@ -14,8 +14,7 @@ use rutile_proto::kvrpcpb::{LockInfo, Op};
 use smallvec::{SmallVec, smallvec};
 
 use super::inline_value;
-use super::varint::{decode_compact_bytes, decode_u8, decode_var_u64};
-use super::varint::{encode_compact_bytes, encode_var_u64};
+use super::varint::{decode_compact_bytes, decode_u8, decode_var_u64, encode_compact_bytes, encode_var_u64};
 
 const TAG_FOR_UPDATE_TS: u8 = b'f';
 const TAG_TXN_SIZE: u8 = b't';

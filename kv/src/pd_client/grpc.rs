@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures::StreamExt;
-use futures::TryFutureExt;
 use futures::future::ready;
 use futures::stream::{self, BoxStream, FuturesUnordered};
+use futures::{StreamExt, TryFutureExt};
 use parking_lot::Mutex;
 use rutile_net::{Dial, root_cause};
 use rutile_proto::ids::{ClusterId, PeerId, RegionId, StoreId, Timestamp};

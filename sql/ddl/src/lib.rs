@@ -35,12 +35,8 @@ pub use view::{definer as view_definer, refresh as refresh_views};
 use std::sync::Arc;
 
 use self::alter::columns;
-use self::definition::check;
-use self::definition::create_table;
-use self::definition::foreign_key;
 use self::definition::foreign_key::ForeignKeyContext;
-use self::definition::partition;
-use self::definition::table_options;
+use self::definition::{check, create_table, foreign_key, partition, table_options};
 use futures::future::BoxFuture;
 use rutile_catalog::model::{CatalogChange, DatabaseEntry, DatabaseId, InfoSchema, TableInfo, TableKind};
 use rutile_catalog::service::Catalog;

@@ -3,10 +3,9 @@
 
 use std::sync::Arc;
 
-use rutile_catalog::Catalog;
-use rutile_catalog::gc;
 use rutile_catalog::meta::DroppedDefinition;
 use rutile_catalog::model::{CatalogChange, TableInfo};
+use rutile_catalog::{Catalog, gc};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::RecoverTable;

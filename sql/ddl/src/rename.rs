@@ -8,9 +8,8 @@ use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::ObjectName;
 
-use super::definition::create_table;
-use super::definition::foreign_key;
 use super::definition::foreign_key::ForeignKeyContext;
+use super::definition::{create_table, foreign_key};
 use super::{access_denied, database_name, find_table, job, writable_database};
 
 /// Executes RENAME TABLE atomically. Renames apply in order, so two tables can be swapped through a third

@@ -15,9 +15,8 @@ use super::alter::{algorithm, auto_increment, columns};
 use super::definition::foreign_key::ForeignKeyContext;
 use super::definition::{create_table, index_kind, partition};
 use super::job::progress::ProgressTracker;
-use super::rebuild;
 use super::rebuild::Copier;
-use super::{alter, database_name, mysql_tables, table_like, writable_database};
+use super::{alter, database_name, mysql_tables, rebuild, table_like, writable_database};
 
 /// Returns the session's temporary table with this name.
 ///

@@ -28,16 +28,10 @@ pub mod writer;
 
 use std::sync::Arc;
 
-use self::dml::delete;
-use self::dml::insert;
-use self::dml::update;
-use self::operator::ExecContext;
-use self::operator::cooperative;
-use self::operator::explain;
-use self::operator::limit;
-use self::operator::prepare;
+use self::dml::{delete, insert, update};
 use self::operator::scan::point_get;
 use self::operator::small_input::{self, Buffered};
+use self::operator::{ExecContext, cooperative, explain, limit, prepare};
 use crate::context::{Output, ResultRows, StatementContext};
 use futures::future::BoxFuture;
 use rutile_error::Result;

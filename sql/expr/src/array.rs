@@ -8,10 +8,8 @@ use arrow::array::{
     StringBuilder, UInt32Array, UInt64Array, UInt64Builder,
 };
 use arrow::compute::take;
-use arrow::datatypes::SchemaRef;
-use arrow::datatypes::{DataType, i256};
-use arrow::record_batch::RecordBatch;
-use arrow::record_batch::RecordBatchOptions;
+use arrow::datatypes::{DataType, SchemaRef, i256};
+use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use ethnum::I256;
 
 use crate::error::{Error, Result};

@@ -13,8 +13,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{Execution, secrets};
-use rutile_parser::Digest;
-use rutile_parser::ParseOptions;
+use rutile_parser::{Digest, ParseOptions};
 
 /// Maximum number of summaries. Each takes about 4 KiB.
 const SUMMARIES_MAX: usize = 3000;

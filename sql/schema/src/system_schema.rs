@@ -5,12 +5,9 @@
 //! `database.table` line, followed by the columns as `name:type` (prefixed with `!` if NOT NULL). A view also has
 //! `AS` and its query. `READ:Timers` abbreviates `COUNT_READ`, `SUM_TIMER_READ` and the `MIN`, `AVG` and `MAX` timers.
 
-use std::sync::Arc;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
-use rutile_expr::types::Collation;
-use rutile_expr::types::FieldType;
-use rutile_expr::types::MysqlType;
+use rutile_expr::types::{Collation, FieldType, MysqlType};
 
 use super::model::ColumnDefault;
 use super::model::ColumnId;

@@ -10,14 +10,13 @@ use bytes::Bytes;
 use mysql_common::constants::CapabilityFlags;
 use tokio::sync::Semaphore;
 
-use super::Shared;
 use super::auth::{NONCE_BYTES, decrypt_password, native_verify, random_nonce};
 use super::compression::Algorithm;
 use super::connection::ExchangeError;
 use super::handshake::{HandshakeResponse, SERVER_CAPABILITIES, greeting};
 use super::packet::PacketIo;
-use super::proxy_protocol;
 use super::response::write_error;
+use super::{Shared, proxy_protocol};
 use rutile_auth::password::verify;
 use rutile_auth::{Account, AccountName, AuthPlugin, Tls};
 use rutile_engine::instance::account_usage::ConnectionGuard;

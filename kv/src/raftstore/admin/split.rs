@@ -8,8 +8,7 @@ use crate::pd_client::PdClient;
 use crate::raftstore::api::RegionResult;
 use crate::raftstore::command::{self, NewRegion, SplitCommand};
 use crate::raftstore::context::StoreContext;
-use crate::raftstore::messages::Callback;
-use crate::raftstore::messages::StoreMsg;
+use crate::raftstore::messages::{Callback, StoreMsg};
 use crate::raftstore::region_error;
 use crate::raftstore::registry::ReadDelegate;
 

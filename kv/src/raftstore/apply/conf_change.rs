@@ -14,8 +14,7 @@ use rutile_proto::raft_serverpb::{PeerState, RegionLocalState};
 use super::{Applier, ApplyDelegate};
 use crate::engine::Cf;
 use crate::raftstore::command::{ConfChangeContext, MalformedEntry};
-use crate::raftstore::messages::Callback;
-use crate::raftstore::messages::ExecResult;
+use crate::raftstore::messages::{Callback, ExecResult};
 use crate::raftstore::{keys, region_error};
 
 impl Applier {

@@ -10,8 +10,7 @@ use rutile_proto::{key, metapb};
 use super::{Applier, ApplyDelegate};
 use crate::engine::{Cf, Error};
 use crate::raftstore::command::{self, MalformedEntry, ModifyIter, ModifyRef, RaftCommand, SplitCommand};
-use crate::raftstore::messages::Callback;
-use crate::raftstore::messages::ExecResult;
+use crate::raftstore::messages::{Callback, ExecResult};
 use crate::raftstore::storage::peer_storage::{INIT_LOG_INDEX, INIT_LOG_TERM};
 use crate::raftstore::{keys, region_error};
 

@@ -9,8 +9,7 @@ use super::{Applier, ApplyDelegate};
 use crate::engine::{Error, Result};
 use crate::metrics;
 use crate::raftstore::command::{self, RaftCommand};
-use crate::raftstore::messages::Callback;
-use crate::raftstore::messages::StoreMsg;
+use crate::raftstore::messages::{Callback, StoreMsg};
 use crate::raftstore::storage::ingest::{self, IngestRecord};
 
 impl Applier {

@@ -17,8 +17,7 @@ use super::{Applier, ApplyDelegate, ApplyTask};
 use crate::engine::{Cf, Error};
 use crate::metrics;
 use crate::raftstore::command::{self, CommitMergeCommand, PrepareMergeCommand, RaftCommand};
-use crate::raftstore::messages::Callback;
-use crate::raftstore::messages::{AdminCallback, ExecResult, StoreMsg};
+use crate::raftstore::messages::{AdminCallback, Callback, ExecResult, StoreMsg};
 use crate::raftstore::{keys, region_error};
 
 fn into_admin(callback: Option<Callback>) -> Option<AdminCallback> {

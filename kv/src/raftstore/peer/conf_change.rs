@@ -11,8 +11,7 @@ use crate::raftstore::api::RegionEvent;
 use crate::raftstore::apply::conf_change::change_members;
 use crate::raftstore::command::ConfChangeContext;
 use crate::raftstore::context::StoreContext;
-use crate::raftstore::messages::AdminCallback;
-use crate::raftstore::messages::Callback;
+use crate::raftstore::messages::{AdminCallback, Callback};
 use crate::raftstore::region::conf_state;
 use crate::raftstore::region_error;
 

@@ -18,8 +18,7 @@ use crate::raftstore::apply::conf_change::is_joint;
 use crate::raftstore::apply::merge::merge_regions;
 use crate::raftstore::command::{self, CommitMergeCommand, PrepareMergeCommand};
 use crate::raftstore::context::StoreContext;
-use crate::raftstore::messages::Callback;
-use crate::raftstore::messages::{AdminCallback, StoreMsg};
+use crate::raftstore::messages::{AdminCallback, Callback, StoreMsg};
 use crate::raftstore::region_error;
 
 /// Maximum number of entries by which a source peer may lag behind its leader.

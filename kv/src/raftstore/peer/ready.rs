@@ -10,8 +10,7 @@ use crate::engine::{RaftLogBatch, Result};
 use crate::metrics;
 use crate::raftstore::apply::{ApplyMsg, ApplyTask};
 use crate::raftstore::context::StoreContext;
-use crate::raftstore::messages::Callback;
-use crate::raftstore::messages::SnapshotTask;
+use crate::raftstore::messages::{Callback, SnapshotTask};
 
 /// The work that remains for a peer after the round's log write.
 pub(crate) struct PendingReady {

@@ -7,10 +7,9 @@ use rutile_proto::{key, metapb};
 
 use crate::engine::{self, Cf, Engine, RaftLog};
 use crate::pd_client::{self, PdClient};
-use crate::raftstore::keys;
 use crate::raftstore::region::leader_context;
 use crate::raftstore::storage::peer_storage::{INIT_LOG_INDEX, INIT_LOG_TERM};
-use crate::raftstore::{RaftKv, RaftStore};
+use crate::raftstore::{RaftKv, RaftStore, keys};
 
 /// An error that prevents a store from starting.
 #[derive(Debug, Clone, thiserror::Error)]

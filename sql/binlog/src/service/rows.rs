@@ -7,9 +7,8 @@
 use crate::{EventWriter, RowChange};
 use ahash::{AHashSet, RandomState};
 use rutile_catalog::model::{IndexInfo, TableInfo};
-use rutile_catalog::table::index_kind;
-use rutile_catalog::table::row;
 use rutile_catalog::table::row::Handle;
+use rutile_catalog::table::{index_kind, row};
 use rutile_client::Timestamp;
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;

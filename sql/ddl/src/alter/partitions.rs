@@ -27,8 +27,7 @@ use rutile_planner::binder::bind_router;
 use super::algorithm::DdlAlgorithm;
 use super::{AlteredTable, auto_increment, base_table};
 use crate::definition::partition;
-use crate::{ResolvedTable, locks};
-use crate::{database_name, find_table, job};
+use crate::{ResolvedTable, database_name, find_table, job, locks};
 
 fn not_partitioned() -> Error {
     Error::PartitionMgmtOnNonpartitioned

@@ -39,10 +39,9 @@ use rutile_catalog::statistics::sample;
 use rutile_catalog::table::index_kind::{self, INDEX_PREFIX_LEN};
 use rutile_catalog::table::{index, row};
 use rutile_error::{Error, Result};
-use rutile_executor::bulk::ingest;
 use rutile_executor::bulk::ingest::IngestOutcome;
 use rutile_executor::bulk::sort::{Chunk, MergeIterator, SortedSource};
-use rutile_executor::bulk::{MEMORY_BYTES_MAX, Priority, run_in_background, spill};
+use rutile_executor::bulk::{MEMORY_BYTES_MAX, Priority, ingest, run_in_background, spill};
 use rutile_executor::context::StatementContext;
 
 /// Tables with fewer rows are backfilled with transactions.

@@ -14,10 +14,8 @@ use rutile_expr::types::Datum;
 
 use crate::job::progress::ProgressTracker;
 use rutile_catalog::model::{IndexId, IndexInfo, TableInfo};
-use rutile_catalog::table::index;
 use rutile_catalog::table::index::IndexEntry;
-use rutile_catalog::table::index_kind;
-use rutile_catalog::table::row;
+use rutile_catalog::table::{index, index_kind, row};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 

@@ -14,10 +14,9 @@ use tokio::task::JoinHandle;
 use super::{IngestBackfill, indexes_by_id};
 use crate::job::context::JobHost;
 use crate::job::progress::{ProgressTracker, StopReason};
-use rutile_catalog::Catalog;
-use rutile_catalog::meta;
 use rutile_catalog::meta::Meta;
 use rutile_catalog::model::job::{BackfillResult, JobId, Subtask, Subtasks};
+use rutile_catalog::{Catalog, meta};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 

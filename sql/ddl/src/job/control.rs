@@ -6,10 +6,9 @@ use std::sync::Arc;
 use rutile_client::{TxnMode, TxnOptions};
 
 use super::stages;
-use rutile_catalog::Catalog;
-use rutile_catalog::meta;
 use rutile_catalog::meta::Meta;
 use rutile_catalog::model::job::{ControlRequest, DdlJob, JobId, JobStage, JobState, JobWork};
+use rutile_catalog::{Catalog, meta};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::JobAction;
 

@@ -26,13 +26,12 @@ use std::time::Duration;
 use rutile_client::{Client, ScanOptions, Timestamp};
 use rutile_expr::context::WarningLevel;
 
-use rutile_catalog::Catalog;
-use rutile_catalog::meta;
 use rutile_catalog::metadata_lock::{LockMode, LockRequest};
 use rutile_catalog::model::job::{DdlJob, Interruptions, JobId, JobStage, JobState, JobWork};
 use rutile_catalog::model::{CatalogChange, InfoSchema, SchemaState, TableId, TableInfo};
 use rutile_catalog::service::{IdAllocator, now_ms};
 use rutile_catalog::table::row;
+use rutile_catalog::{Catalog, meta};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{AlterAction, JobAction};

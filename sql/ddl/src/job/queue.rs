@@ -14,12 +14,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::run::cancelled;
 use super::{kind, record};
-use rutile_catalog::Catalog;
-use rutile_catalog::meta;
 use rutile_catalog::metadata_lock::{LockSet, LockWait};
 use rutile_catalog::model::job::{ControlRequest, DdlJob, JobError, JobState};
 use rutile_catalog::model::{CatalogChange, SchemaState, TableInfo};
 use rutile_catalog::service::now_ms;
+use rutile_catalog::{Catalog, meta};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::AlterAction;

@@ -15,13 +15,10 @@ use super::progress::{ProgressTracker, StopReason};
 use super::stages::{self, has_work};
 use super::{locks_for_next_step, report, step, validate};
 use crate::alter::auto_increment;
-use crate::backfill;
 use crate::definition::foreign_key;
-use crate::locks;
-use crate::rebuild;
-use crate::rebuild::Copier;
-use crate::rebuild::online;
 use crate::rebuild::online::OnlineRebuild;
+use crate::rebuild::{Copier, online};
+use crate::{backfill, locks, rebuild};
 use rutile_catalog::meta;
 use rutile_catalog::metadata_lock::{LockOwner, LockWait};
 use rutile_catalog::model::job::{

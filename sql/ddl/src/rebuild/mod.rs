@@ -11,17 +11,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rutile_client::{KeyRange, KvPair, ScanOptions, Snapshot, Transaction, TxnOptions};
-use rutile_expr::convert;
 use rutile_expr::convert::assignment;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, format};
-use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, SqlMode, Volatility};
+use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, SqlMode, Volatility, convert};
 
 use rutile_catalog::auto_id;
 use rutile_catalog::model::{ColumnDefault, ColumnInfo, HandleKind, TableInfo};
-use rutile_catalog::table::constraint;
 use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
-use rutile_catalog::table::index_kind;
-use rutile_catalog::table::{Handle, Row, index, row};
+use rutile_catalog::table::{Handle, Row, constraint, index, index_kind, row};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_planner::binder::{bind_defaults, bind_rules};

@@ -6,8 +6,7 @@ use std::sync::atomic::Ordering;
 use rutile_expr::types::{Collation, FieldType};
 
 use super::maintenance::check_indexes;
-use super::stale_read;
-use super::{Caller, QueryResult};
+use super::{Caller, QueryResult, stale_read};
 use crate::instance::kill::KillRequest;
 use crate::runner::Frame;
 use crate::show::{self, ShowResult};

@@ -7,8 +7,7 @@ use rutile_executor::system_tables::{cluster, string, uint};
 use rutile_expr::types::Datum;
 use rutile_parser::ast::{BinlogStatement, Show, ShowTarget};
 
-use super::Caller;
-use super::stale_read;
+use super::{Caller, stale_read};
 use crate::instance::replicas::{ListReplicas, ReplicaRegistration};
 use crate::runner::binlog::GTID_EXECUTED;
 use crate::transaction::OpenTransaction;

@@ -3,12 +3,8 @@
 
 use std::sync::Arc;
 
-use super::definition;
-use super::table_locks;
-use super::transaction;
-use super::{Caller, QueryResult};
-use crate::runner::StatementRequest;
-use crate::runner::{authorize, planning};
+use super::{Caller, QueryResult, definition, table_locks, transaction};
+use crate::runner::{StatementRequest, authorize, planning};
 use rutile_ddl::create_select;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{CreateTable, Insert, InsertSource, ObjectName, Statement};

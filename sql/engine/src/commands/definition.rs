@@ -8,10 +8,8 @@ use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{self, Statement};
 
-use super::table_locks;
-use super::{Caller, OkInfo, QueryResult};
-use crate::runner::StatementRequest;
-use crate::runner::{authorize, planning};
+use super::{Caller, OkInfo, QueryResult, table_locks};
+use crate::runner::{StatementRequest, authorize, planning};
 use crate::transaction::OpenTransaction;
 
 /// Fails if the session is read-only and therefore cannot run DDL.

@@ -7,9 +7,7 @@ use rutile_executor::context::StatementContext;
 use rutile_expr::types::Datum;
 use rutile_parser::ast::VarScope;
 
-use super::Caller;
-use super::set;
-use super::table_locks;
+use super::{Caller, set, table_locks};
 use crate::instance::Modes;
 use crate::variables::definitions::{Variable, find};
 use crate::variables::layers::Assignment;

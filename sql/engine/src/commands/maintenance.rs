@@ -11,9 +11,8 @@ use rutile_expr::array::datum_at;
 use rutile_expr::context::WarningLevel;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
 
-use super::analyze;
 use super::analyze::{TableMessages, output};
-use super::{Caller, QueryResult};
+use super::{Caller, QueryResult, analyze};
 use crate::runner::planning;
 use crate::show::ShowResult;
 use rutile_catalog::model::{IndexInfo, TableInfo, TableKind};
@@ -25,9 +24,8 @@ use rutile_client::ScanOptions;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, StatementContext};
 use rutile_executor::system_tables::string;
-use rutile_parser::ParseOptions;
 use rutile_parser::ast::{AlterTable, MaintenanceOp, ObjectName, PartitionNames, quote_name};
-use rutile_parser::parse_one;
+use rutile_parser::{ParseOptions, parse_one};
 
 /// Runs a table maintenance statement.
 pub(crate) async fn maintain(

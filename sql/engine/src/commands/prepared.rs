@@ -11,24 +11,17 @@ use rutile_client::TxnMode;
 use rutile_expr::context::Warning;
 
 use super::program::call;
-use super::{Caller, QueryResult};
-use super::{dispatch, privileges};
+use super::{Caller, QueryResult, dispatch, privileges};
 use crate::instance::Instance;
 use crate::plan_cache::{self, CachedStatement};
-use crate::runner::Frame;
-use crate::runner::StatementRequest;
-use crate::runner::{authorize, planning};
+use crate::runner::{Frame, StatementRequest, authorize, planning};
 use rutile_error::{Error, Result};
 use rutile_executor::context::{StatementContext, StatementTxn};
 use rutile_monitor::statements::Summary;
-use rutile_parser::Parsed;
-use rutile_parser::ast::PrepareSource;
-use rutile_parser::ast::{SetVar, Statement};
-use rutile_parser::parse_first;
+use rutile_parser::ast::{PrepareSource, SetVar, Statement};
 use rutile_parser::text::shape::Shape;
-use rutile_planner::plan::DerivedParam;
-use rutile_planner::plan::Schema;
-use rutile_planner::plan::SchemaRef;
+use rutile_parser::{Parsed, parse_first};
+use rutile_planner::plan::{DerivedParam, Schema, SchemaRef};
 
 /// One prepared statement.
 pub struct Prepared {

@@ -5,13 +5,9 @@ use std::sync::Arc;
 use rutile_base::checkpoint::checkpoint;
 use rutile_expr::SqlMode;
 use rutile_expr::context::{Warning, WarningLevel};
-use rutile_expr::types::Decimal;
-use rutile_expr::types::{Charset, Collation, Datum, FieldType};
+use rutile_expr::types::{Charset, Collation, Datum, Decimal, FieldType};
 
-use super::Caller;
-use super::globals;
-use super::privileges;
-use super::transaction;
+use super::{Caller, globals, privileges, transaction};
 use crate::runner::Frame;
 use crate::variables::definitions::{Scopes, Variable, VariableKind};
 use crate::variables::layers::Assignment;
@@ -22,8 +18,7 @@ use rutile_ddl::stopwords;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{IsolationLevel, StatementContext};
 use rutile_parser::ast;
-use rutile_parser::ast::SetVar;
-use rutile_parser::ast::{Expr, Literal, SetItem, SetTransaction, VarScope};
+use rutile_parser::ast::{Expr, Literal, SetItem, SetTransaction, SetVar, VarScope};
 use rutile_parser::grammar::warnings;
 
 /// Sets the variables that SET NAMES changes.

@@ -4,11 +4,9 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use super::Caller;
 use super::accounts::import;
-use super::privileges;
-use crate::runner::StatementRequest;
-use crate::runner::{authorize, planning};
+use super::{Caller, privileges};
+use crate::runner::{StatementRequest, authorize, planning};
 use crate::transaction::OpenTransaction;
 use crate::transaction::explicit_locks::{ExplicitLocks, check_locked};
 use rutile_auth::Privileges;

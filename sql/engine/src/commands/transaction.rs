@@ -6,10 +6,7 @@ use rutile_error::{Error, Result};
 use rutile_executor::context::{IsolationLevel, StatementContext};
 use rutile_parser::ast::{Begin, EndTransaction};
 
-use super::Caller;
-use super::stale_read;
-use super::table_locks;
-use super::tracking;
+use super::{Caller, stale_read, table_locks, tracking};
 use crate::transaction::OpenTransaction;
 use crate::variables::TrackTransaction;
 

@@ -6,8 +6,7 @@ use rutile_auth::GlobalPrivilege as Global;
 use rutile_expr::context::WarningLevel;
 use rutile_expr::types::{Collation, Datum, FieldType};
 
-use super::transaction;
-use super::{Caller, QueryResult};
+use super::{Caller, QueryResult, transaction};
 use crate::show::ShowResult;
 use crate::transaction::OpenTransaction;
 use crate::transaction::xa::{XaBranch, XaState};

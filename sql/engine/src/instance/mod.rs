@@ -28,8 +28,7 @@ use rutile_client::Client;
 use tokio_util::sync::CancellationToken;
 
 use self::account_usage::AccountLimiter;
-use self::connection::ConnectionActivity;
-use self::connection::ConnectionHandle;
+use self::connection::{ConnectionActivity, ConnectionHandle};
 use self::connection_ids::ConnectionIds;
 use self::failed_logins::FailedLogins;
 use self::globals::Globals;

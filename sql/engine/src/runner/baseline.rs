@@ -13,12 +13,9 @@ use parking_lot::Mutex;
 use rutile_client::TxnMode;
 use tokio_util::sync::CancellationToken;
 
-use super::planning;
-use super::{Frame, Runner, StatementRequest};
+use super::{Frame, Runner, StatementRequest, planning};
 use crate::instance::Counters;
-use crate::plan_cache::baseline::Baseline;
-use crate::plan_cache::baseline::BaselineStatus;
-use crate::plan_cache::baseline::SharedBaseline;
+use crate::plan_cache::baseline::{Baseline, BaselineStatus, SharedBaseline};
 use rutile_catalog::model::{TableInfo, TableKind};
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, ResultRows, StatementContext, StatementTxn};

@@ -28,9 +28,8 @@ use crate::writer::decode_index_id;
 use rutile_catalog::Catalog;
 use rutile_catalog::model::{IndexInfo, TableId, TableInfo, TableKind};
 use rutile_catalog::table::index_kind::{self, EntryBuffer};
-use rutile_catalog::table::row;
 use rutile_catalog::table::row::PREFIX_LEN;
-use rutile_catalog::table::{Handle, Row};
+use rutile_catalog::table::{Handle, Row, row};
 use rutile_error::{Error, Result};
 
 /// Number of rows encoded per batch.

@@ -10,10 +10,9 @@ use std::time::Duration;
 use rutile_client::{ScanOptions, Snapshot};
 
 use crate::context::StatementContext;
-use rutile_catalog::Catalog;
-use rutile_catalog::auto_id;
 use rutile_catalog::model::{CatalogChange, LoggedStatement, TableAccess, TableChange, TableInfo};
 use rutile_catalog::table::row;
+use rutile_catalog::{Catalog, auto_id};
 use rutile_error::{Error, Result};
 
 /// Creates a staging table: a copy of the definition with new, unpublished IDs.

@@ -13,9 +13,8 @@ use crate::writer::TableWriter;
 use crate::writer::cascade::RowChange;
 use rutile_catalog::model::program::TriggerEvent;
 use rutile_catalog::model::{HandleKind, IndexInfo};
-use rutile_catalog::table::constraint;
 use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
-use rutile_catalog::table::{Handle, Row, index};
+use rutile_catalog::table::{Handle, Row, constraint, index};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::{InsertValue, PhysicalNode, PhysicalPlan, UpdatePlan};
 

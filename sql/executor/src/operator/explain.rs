@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use parking_lot::Mutex;
 
-use super::filter;
 use super::scan::partitions;
-use super::{ExecContext, RowStream, prepare};
+use super::{ExecContext, RowStream, filter, prepare};
 use crate::context::{Output, ResultRows};
 use crate::operator;
 use rutile_error::Result;

@@ -11,8 +11,7 @@ use rutile_expr::types::json::JsonView;
 use rutile_expr::{EvalContext, OnBadValue};
 
 use super::datafusion::BATCH_ROWS_MAX;
-use super::filter;
-use super::{ExecContext, RowStream};
+use super::{ExecContext, RowStream, filter};
 use crate::operator;
 use rutile_error::{Error, Result};
 use rutile_planner::plan::SchemaRef;

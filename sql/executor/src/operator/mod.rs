@@ -16,26 +16,23 @@ pub mod sort;
 pub(crate) mod subquery;
 
 use std::collections::HashMap;
-use std::sync::Arc;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use arrow::record_batch::RecordBatch;
 use datafusion_execution::TaskContext;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use rutile_client::ReadView;
-use rutile_expr::EvalContext;
-use rutile_expr::Expr;
 use rutile_expr::operator as datafusion;
 use rutile_expr::types::Datum;
+use rutile_expr::{EvalContext, Expr};
 
 use crate::context::{IsolationLevel, StatementContext};
 use rutile_catalog::model::TableId;
 use rutile_error::Result;
-use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::exprs::column_id;
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
-use rutile_planner::plan::{Plan, PlanBody, PlanProperties};
+use rutile_planner::plan::{Plan, PlanBody, PlanProperties, SchemaRef};
 
 /// Opens a plan. Rows are not read until the stream is polled.
 ///

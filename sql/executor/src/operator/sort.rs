@@ -12,10 +12,8 @@ use futures::{StreamExt, TryStreamExt};
 use rutile_expr::physical::PhysicalExpression;
 use rutile_expr::registry;
 
-use super::small_input;
 use super::small_input::Buffered;
-use super::{ExecContext, RowStream};
-use super::{datafusion, limit};
+use super::{ExecContext, RowStream, datafusion, limit, small_input};
 use crate::operator;
 use rutile_error::Result;
 use rutile_planner::plan::logical::{LimitClause, SortKey};

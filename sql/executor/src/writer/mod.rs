@@ -23,9 +23,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rutile_client::{Client, LockWait, Savepoint, Transaction, TxnMode};
-use rutile_expr::EvalContext;
-use rutile_expr::IoTarget;
 use rutile_expr::types::Datum;
+use rutile_expr::{EvalContext, IoTarget};
 use rutile_proto::codec;
 
 use self::cascade::{ForeignKeyState, RowChange};
@@ -35,12 +34,10 @@ use crate::context::{Effects, StatementContext};
 use rutile_catalog::auto_id;
 use rutile_catalog::model::partition::router::Router;
 use rutile_catalog::model::{HandleKind, IndexInfo, InfoSchema, TableAccess, TableId, TableInfo};
-use rutile_catalog::table::index;
 use rutile_catalog::table::index::IndexEntry;
-use rutile_catalog::table::index_kind;
-use rutile_catalog::table::row;
 use rutile_catalog::table::row::Row;
 use rutile_catalog::table::row::{Handle, INDEX_PREFIX_SEP, PREFIX_LEN, RECORD_PREFIX_SEP, TABLE_PREFIX};
+use rutile_catalog::table::{index, index_kind, row};
 use rutile_error::{Error, Result};
 
 /// Writes to one table within one statement.

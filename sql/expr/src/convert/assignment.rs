@@ -7,22 +7,19 @@ use crate::context::{EvalContext, OnBadValue};
 use crate::convert;
 use crate::error::{Error, Result};
 use crate::sql_mode::SqlMode;
-use crate::types::Collation;
 use crate::types::charset::printable;
 use crate::types::datum::Datum;
 use crate::types::decimal::Decimal;
 use crate::types::field_type::{Family, FieldType, LENGTH_UNSPECIFIED, MysqlType, NOT_FIXED_DECIMALS};
 use crate::types::format::{to_bytes, to_text};
 use crate::types::geometry::Stored;
-use crate::types::json;
 use crate::types::json::{Json, JsonParseError, JsonView, scalar};
-use crate::types::number;
 use crate::types::number::Consumed;
-use crate::types::time::Time;
 use crate::types::time::duration::{DURATION_MICROS_MAX, Duration};
-use crate::types::time::parse;
 use crate::types::time::parse::DateRules;
 use crate::types::time::zone::TimeZone;
+use crate::types::time::{Time, parse};
+use crate::types::{Collation, json, number};
 
 /// The column being assigned, and the 1-based row number within the statement.
 #[derive(Debug, Clone, Copy)]

@@ -14,10 +14,9 @@ use crate::types::format::{to_bytes, to_text};
 use crate::types::json::{Json, JsonView};
 use crate::types::number;
 use crate::types::number::Consumed;
-use crate::types::time::Time;
 use crate::types::time::duration::Duration;
-use crate::types::time::parse;
 use crate::types::time::parse::{DateRules, ParsedTime};
+use crate::types::time::{Time, parse};
 
 fn truncated(ctx: &EvalContext, kind: &'static str, value: String) -> Result<()> {
     ctx.bad_value(Error::TruncatedWrongValue { kind, value })

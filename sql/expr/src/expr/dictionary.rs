@@ -21,8 +21,7 @@ use arrow::datatypes::{
 
 use crate::context::EvalContext;
 use crate::error::Result;
-use crate::expr::Expr;
-use crate::expr::is_infallible;
+use crate::expr::{Expr, is_infallible};
 
 /// Minimum average number of rows per distinct value for a column to be encoded.
 const ROWS_PER_VALUE_MIN: usize = 4;

@@ -8,10 +8,8 @@ use crate::array::{ColumnBuilder, DatumReader, repeat};
 use crate::context::EvalContext;
 use crate::convert;
 use crate::error::{Error, Result};
-use crate::expr::dictionary;
 use crate::expr::dictionary::DictColumn;
-use crate::expr::is_infallible;
-use crate::expr::{Call, CallContext, Expr, Volatility};
+use crate::expr::{Call, CallContext, Expr, Volatility, dictionary, is_infallible};
 use crate::types::{Datum, FieldType};
 use rutile_base::checkpoint::{STEP_BYTES, checkpoint};
 

@@ -10,8 +10,7 @@ use super::registry::{Arg, FunctionEntry, ret};
 use crate::convert;
 use crate::error::Result;
 use crate::expr::eval::{EvalInput, EvalValue, bools_to_ints, to_bool_array};
-use crate::expr::is_infallible;
-use crate::expr::{CallContext, ScalarFunction};
+use crate::expr::{CallContext, ScalarFunction, is_infallible};
 use crate::types::Datum;
 
 /// Registry entries for the logical operators.

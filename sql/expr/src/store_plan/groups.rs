@@ -20,10 +20,8 @@ use futures::{StreamExt, TryStreamExt};
 
 use super::aggregate::{AggregatePhase, GroupAggregate, Grouping};
 use crate::error::{Error, Result, from_datafusion};
-use crate::expr::Expr;
-use crate::expr::dictionary;
-use crate::operator::BATCH_ROWS_MAX;
-use crate::operator::Batches;
+use crate::expr::{Expr, dictionary};
+use crate::operator::{BATCH_ROWS_MAX, Batches};
 use rutile_base::Reservation;
 
 /// Maximum number of dictionary code combinations for the direct lookup table.

@@ -13,15 +13,13 @@ use rand::Rng as _;
 
 use super::StoreStep;
 use super::aggregate::{AggregatePhase, Grouping};
-use crate::batch;
 use crate::context::EvalContext;
 use crate::error::Result;
-use crate::expr::Expr;
-use crate::expr::dictionary;
+use crate::expr::{Expr, dictionary};
 use crate::func::registry;
-use crate::operator;
 use crate::operator::Batches;
 use crate::physical::PhysicalExpression;
+use crate::{batch, operator};
 
 /// Returns the output schema of a projection.
 #[must_use]

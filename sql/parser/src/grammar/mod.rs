@@ -25,13 +25,11 @@ use std::sync::Arc;
 use rutile_expr::context::Warning;
 
 use self::cursor::Parser;
-use super::ast::Expr;
-use super::ast::Statement;
+use super::ast::{Expr, Statement};
 use super::lexer::Tok;
 use crate::ast;
 use crate::options::ParseOptions;
-use rutile_error::Error;
-use rutile_error::Result;
+use rutile_error::{Error, Result};
 
 /// A parsed statement with its metadata.
 #[derive(Debug, Clone, PartialEq)]

@@ -13,8 +13,7 @@ use std::sync::LazyLock;
 use ahash::AHashMap;
 use sha2::{Digest as _, Sha256};
 
-use crate::grammar::parse_one;
-use crate::grammar::types;
+use crate::grammar::{parse_one, types};
 use crate::keywords;
 use crate::lexer::{Lexer, Tok, Token, unescape};
 use crate::options::ParseOptions;

@@ -7,8 +7,7 @@ use rutile_expr::func::json::value;
 use rutile_expr::func::json::value::JsonValueFallback;
 use rutile_expr::json_table::{JsonTableColumnSpec, JsonTableFallback, JsonTableSpec};
 use rutile_expr::types::json::{JsonPath, invalid_json_error, invalid_path_error};
-use rutile_expr::types::{Collation, FieldType};
-use rutile_expr::types::{geometry, json};
+use rutile_expr::types::{Collation, FieldType, geometry, json};
 use rutile_expr::{EvalContext, Expr, OnBadValue};
 
 use super::scope::{Clause, ScopeChain};

@@ -44,9 +44,7 @@ use rutile_parser::ast;
 use rutile_schema::model::{ColumnInfo, TableId};
 use scope::{Clause, ScopeChain};
 
-use self::query::aggregate;
-use self::query::select;
-use self::query::subquery;
+use self::query::{aggregate, select, subquery};
 pub use crate::context::BindContext;
 pub use default::{bind_all_rules, bind_defaults, bind_over_columns, bind_rules};
 pub use expr::stored_function::bind_scalar;

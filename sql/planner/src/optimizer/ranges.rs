@@ -8,10 +8,9 @@
 
 use std::collections::HashSet;
 
-use rutile_expr::timestamp;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
-use rutile_expr::{Call, Expr};
+use rutile_expr::{Call, Expr, timestamp};
 
 use super::index_kind::InvertedPart;
 use crate::plan::range::{AccessConditions, RangeExpr, RangeOp};

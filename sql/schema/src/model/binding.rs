@@ -3,10 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use rutile_error::{Error, Result};
-use rutile_parser::Digest;
-use rutile_parser::ParseOptions;
-use rutile_parser::digest;
 use rutile_parser::text::hint_transfer::{with_hints_of, without_hints};
+use rutile_parser::{Digest, ParseOptions, digest};
 
 /// A binding of hints to one statement digest in one database.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

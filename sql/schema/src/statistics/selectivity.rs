@@ -10,11 +10,10 @@
 
 use std::cell::OnceCell;
 
-use rutile_expr::convert;
 use rutile_expr::convert::assignment;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType, MysqlType};
-use rutile_expr::{Call, EvalContext, Expr};
+use rutile_expr::{Call, EvalContext, Expr, convert};
 
 use super::histogram::{NULL_KEY, RangeBound};
 use super::model::{ColumnStats, IndexStats, TableStats, encode_key};

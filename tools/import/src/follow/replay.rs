@@ -12,10 +12,9 @@ use mysql_async::{BinlogStream, Conn};
 use rutile_expr::SqlMode;
 use rutile_expr::types::Collation;
 use rutile_monitor::secrets;
-use rutile_parser::ParseOptions;
 use rutile_parser::ast::{ObjectName, ProgramKind, Statement};
 use rutile_parser::lexer::{Lexer, Tok};
-use rutile_parser::parse_one;
+use rutile_parser::{ParseOptions, parse_one};
 use tokio::time::{Instant, timeout_at};
 
 use super::Migration;

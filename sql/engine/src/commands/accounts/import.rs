@@ -21,8 +21,7 @@ use rutile_catalog::model::ProgramKind;
 use rutile_catalog::service::account_changes;
 use rutile_ddl::logging;
 use rutile_error::{Error, Result};
-use rutile_parser::ParseOptions;
-use rutile_parser::parse_one;
+use rutile_parser::{ParseOptions, parse_one};
 
 /// A row of a grant table, keyed by lowercase column name. NULL values are omitted.
 struct GrantTableRow(AHashMap<String, String>);

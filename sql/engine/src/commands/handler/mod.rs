@@ -14,8 +14,7 @@ use rutile_expr::types::Datum;
 
 use self::cursor::{Position, RowOrder, Scan};
 use crate::commands::{Caller, QueryResult};
-use crate::runner::StatementRequest;
-use crate::runner::{authorize, planning};
+use crate::runner::{StatementRequest, authorize, planning};
 use crate::transaction::OpenTransaction;
 use rutile_catalog::metadata_lock::{LockMode, LockOwner, LockRequest, LockSet};
 use rutile_catalog::model::{IndexInfo, TableInfo, TableKind};

@@ -19,8 +19,7 @@ use super::compiled::Compiled;
 use super::interpreter;
 use super::interpreter::Activation;
 use crate::commands::{Caller, OkInfo, QueryResult};
-use crate::runner::ResultSet;
-use crate::runner::StatementRequest;
+use crate::runner::{ResultSet, StatementRequest};
 
 /// Returns the procedure that CALL names, if it takes that many arguments.
 pub(crate) fn resolve_procedure(caller: &Caller<'_>, call: &Call) -> Result<(String, Arc<StoredProgram>)> {

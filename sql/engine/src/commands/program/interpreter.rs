@@ -18,15 +18,12 @@ use rutile_planner::binder::bind_scalar;
 use rutile_planner::plan::SchemaRef;
 
 use super::compiled::{BoundScalar, Compiled};
-use super::diagnostics;
 use super::diagnostics::Condition;
 use super::environment::ProgramFrame;
-use super::{ProcedureResult, ResultSink};
-use crate::commands::dispatch;
+use super::{ProcedureResult, ResultSink, diagnostics};
 use crate::commands::outcome::status_flags;
-use crate::commands::{Caller, QueryResult, is_diagnostic};
-use crate::runner::StatementRequest;
-use crate::runner::{Outcome, ResultSet, StatementState};
+use crate::commands::{Caller, QueryResult, dispatch, is_diagnostic};
+use crate::runner::{Outcome, ResultSet, StatementRequest, StatementState};
 use crate::variables::SessionSettings;
 
 /// Number of instructions after which other tasks get a turn.

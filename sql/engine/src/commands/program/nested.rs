@@ -13,11 +13,9 @@ use rutile_expr::types::Datum;
 use rutile_expr::{Call, Warnings};
 use rutile_planner::plan::Plan;
 
-use super::ProgramState;
 use super::compiled::ProgramCache;
-use super::interpreter;
 use super::interpreter::Activation;
-use super::{diagnostics, environment};
+use super::{ProgramState, diagnostics, environment, interpreter};
 use crate::commands::Caller;
 use crate::runner::{Frame, ProgramHost};
 use crate::transaction::TransactionState;

@@ -19,10 +19,8 @@ use rutile_expr::{Expr, registry};
 
 use self::distinct::SeenRows;
 use super::scan::gather;
-use super::small_input;
 use super::small_input::Buffered;
-use super::{ExecContext, RowStream};
-use super::{datafusion, filter};
+use super::{ExecContext, RowStream, datafusion, filter, small_input};
 use crate::operator;
 use rutile_error::{Error, Result};
 use rutile_planner::plan::logical::BoundAggregateCall;

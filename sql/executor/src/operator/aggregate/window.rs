@@ -21,8 +21,7 @@ use rutile_expr::window::{self, Lookahead, PartitionProgress, WindowFunction, Wi
 use rutile_expr::{EvalContext, Expr, registry};
 
 use crate::operator;
-use crate::operator::filter;
-use crate::operator::{ExecContext, RowStream};
+use crate::operator::{ExecContext, RowStream, filter};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::physical::PhysicalWindow;

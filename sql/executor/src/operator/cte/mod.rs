@@ -10,8 +10,7 @@ use futures::{StreamExt, TryStreamExt};
 use rutile_base::Reservation;
 use tokio::sync::OnceCell;
 
-use super::filter;
-use super::{ExecContext, RowStream};
+use super::{ExecContext, RowStream, filter};
 use crate::operator;
 use rutile_error::{Error, Result};
 use rutile_planner::plan::logical::CteRows;

@@ -22,8 +22,7 @@ use rutile_expr::{EvalContext, OnBadValue};
 
 use crate::operator;
 use crate::operator::aggregate::distinct::SeenRows;
-use crate::operator::{ExecContext, RowStream};
-use crate::operator::{filter, limit};
+use crate::operator::{ExecContext, RowStream, filter, limit};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::physical::PhysicalRecursion;
 use rutile_planner::plan::schema::OutputColumn;

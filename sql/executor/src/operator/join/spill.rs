@@ -21,8 +21,7 @@ use rutile_expr::error::from_datafusion;
 use rutile_expr::operator::{row_bytes_max, string_bytes};
 
 use crate::operator::datafusion::BATCH_ROWS_MAX;
-use crate::operator::join;
-use crate::operator::{ExecContext, RowStream};
+use crate::operator::{ExecContext, RowStream, join};
 use rutile_error::Result;
 use rutile_planner::plan::SchemaRef as PlanSchemaRef;
 use rutile_planner::plan::physical::HashJoin;

@@ -2,8 +2,7 @@
 
 use futures::StreamExt;
 
-use crate::operator::filter;
-use crate::operator::{ExecContext, RowStream};
+use crate::operator::{ExecContext, RowStream, filter};
 use crate::system_tables;
 use rutile_error::{Error, Result};
 use rutile_planner::plan::SchemaRef;

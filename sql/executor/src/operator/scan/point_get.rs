@@ -15,8 +15,7 @@ use rutile_expr::types::Datum;
 use rutile_expr::{EvalContext, Expr};
 
 use super::{io_counts, key_ranges, locking, partitions};
-use crate::operator::filter;
-use crate::operator::{ExecContext, RowStream};
+use crate::operator::{ExecContext, RowStream, filter};
 use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
 use rutile_catalog::table::index::{handle_of_values, unique_key};
 use rutile_catalog::table::index_kind::handle_of_entry;

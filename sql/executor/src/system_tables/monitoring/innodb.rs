@@ -1,13 +1,12 @@
 //! The `INNODB_*` tables that describe tables, columns, indexes and foreign keys, and `INNODB_METRICS`.
 
-use rutile_catalog::model::IndexKind;
+use rutile_catalog::model::{ForeignKeyInfo, IndexInfo, IndexKind, ReferentialAction, TableInfo, TableKind};
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType, MysqlType};
 
 use super::NamedRow;
 use crate::context::StatementContext;
 use crate::system_tables::{string, uint};
-use rutile_catalog::model::{ForeignKeyInfo, IndexInfo, ReferentialAction, TableInfo, TableKind};
 use rutile_planner::context::VariableScope;
 
 /// InnoDB counts the columns `DB_ROW_ID`, `DB_TRX_ID` and `DB_ROLL_PTR` in `N_COLS`.

@@ -17,9 +17,8 @@ use crate::error::{Error, Result};
 use crate::expr::eval::EvalValue;
 use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::types::field_type::{Family, LENGTH_UNSPECIFIED};
-use crate::types::json;
 use crate::types::json::{Json, JsonPath, JsonView, Leg, invalid_json_error};
-use crate::types::{Collation, Datum, FieldType, MysqlType};
+use crate::types::{Collation, Datum, FieldType, MysqlType, json};
 use rutile_base::checkpoint::checkpoint;
 
 pub(super) fn ret_json(_: &TypeContext<'_>) -> FieldType {

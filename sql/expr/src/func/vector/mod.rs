@@ -8,8 +8,7 @@ use super::string::{bytes, text};
 use crate::error::{Error, Result};
 use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::types::field_type::VECTOR_DIMENSIONS_MAX;
-use crate::types::format;
-use crate::types::{Datum, FieldType, MysqlType};
+use crate::types::{Datum, FieldType, MysqlType, format};
 
 pub(super) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::fixed(

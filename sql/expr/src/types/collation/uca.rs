@@ -10,8 +10,7 @@ use std::sync::OnceLock;
 
 use super::contextual_weights;
 use super::tailoring::Tailoring;
-use crate::types::charset::Charset;
-use crate::types::charset::codec;
+use crate::types::charset::{Charset, codec};
 use rutile_base::checkpoint::checkpoint;
 
 /// The weight table of a collation.

@@ -2,9 +2,7 @@
 
 use std::collections::HashSet;
 
-use super::JsonView;
-use super::parse;
-use super::{Json, print::quoted};
+use super::{Json, JsonView, parse, print::quoted};
 use rutile_base::checkpoint::{allocate, checkpoint};
 
 /// One step of a path.

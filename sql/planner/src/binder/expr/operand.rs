@@ -1,10 +1,9 @@
 //! Binding of expression leaves: literals, parameters, variables and columns.
 
-use rutile_expr::Expr;
-use rutile_expr::convert;
 use rutile_expr::types::decimal::DecimalLiteral;
 use rutile_expr::types::field_type::DECIMAL_PRECISION_MAX;
 use rutile_expr::types::{Collation, Datum, Decimal, FieldType};
+use rutile_expr::{Expr, convert};
 
 use super::hex_prefix;
 use crate::binder::query::select::BoundItem;

@@ -2,8 +2,7 @@
 
 use std::rc::Rc;
 
-use rutile_expr::Expr;
-use rutile_expr::SqlMode;
+use rutile_expr::{Expr, SqlMode};
 
 use super::aggregate::Aggregates;
 use super::window::Windows;

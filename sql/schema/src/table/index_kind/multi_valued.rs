@@ -5,11 +5,10 @@
 
 use std::collections::HashSet;
 
-use rutile_expr::json_table;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::json::{Json, JsonView};
 use rutile_expr::types::{Datum, FieldType};
-use rutile_expr::{EvalContext, OnBadValue};
+use rutile_expr::{EvalContext, OnBadValue, json_table};
 
 use super::EntrySink;
 use crate::model::ColumnInfo;

@@ -9,8 +9,7 @@ use rutile_expr::index_key;
 
 use crate::operator::ExecContext;
 use crate::operator::scan::full_text::SearchResult;
-use crate::operator::scan::io_counts;
-use crate::operator::scan::{key_ranges, partitions, point_get};
+use crate::operator::scan::{io_counts, key_ranges, partitions, point_get};
 use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
 use rutile_catalog::table::index::{handle_of_values, key_part, unique_key};
 use rutile_catalog::table::row::{PREFIX_LEN, row_key};
