@@ -3,6 +3,13 @@
 
 use std::io::Write;
 
+/// Prints the reason as the last line of the process, and exits with status 1.
+pub fn with_error(reason: &str) -> ! {
+    // `eprintln!` would panic if the log's disk is full.
+    let _ = std::io::stderr().write_all(format!("rutile: {reason}\n").as_bytes());
+    now(1)
+}
+
 /// Exits without running the static destructors of the C++ storage library. A thread that is still releasing
 /// a database, such as a client's long scan, would find its locks destroyed and abort. All data must already
 /// be durable.

@@ -1,11 +1,13 @@
-//! Resource control for all servers and tools: memory quotas, cancellation, thread priorities and process exit,
-//! and the units in which limits are configured.
+//! Resource control for all servers and tools: memory quotas, cancellation, thread priorities, supervision and
+//! process exit, and the units in which limits are configured.
 
 pub mod background;
 pub mod checkpoint;
 pub mod exit;
+pub mod faults;
 mod memory;
 pub mod signals;
+pub mod supervisor;
 pub mod system_memory;
 pub mod units;
 

@@ -52,8 +52,7 @@ impl StopSignals {
         tokio::select! {
             () = stop => {}
             _ = self.wait() => {
-                eprintln!("rutile: exiting immediately; recovery runs at the next start");
-                crate::exit::now(1);
+                crate::exit::with_error("exiting immediately; recovery runs at the next start");
             }
         }
     }

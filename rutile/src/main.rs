@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use rutile::cli::Cli;
 use rutile::{error, memory, runtime};
-use rutile_base::exit;
+use rutile_base::{exit, supervisor};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -31,7 +31,9 @@ fn main() -> ExitCode {
         }
     };
     memory::spawn_purge_thread();
+    supervisor::install();
     let result = rutile::run(cli, &runtime);
+    supervisor::uninstall();
     // Do not wait for remaining tasks, such as a client's query.
     runtime.shutdown_background();
     if let Err(failure) = &result {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::{join_all, select_all};
+use rutile_base::supervisor;
 use rutile_catalog::peers::Peers;
 use rutile_client::Client;
 use rutile_kv::server::node::{self, StoreNode};
@@ -59,7 +60,10 @@ impl SqlServer {
         let sql = rutile_server::Server::start(config, client, peers, port)
             .await
             .map_err(|error| Error::Sql(error.to_string()))?;
-        let console = tokio::spawn(rutile_console::serve(Arc::clone(sql.instance()), status, extra_metrics));
+        let console = supervisor::spawn(
+            "console",
+            rutile_console::serve(Arc::clone(sql.instance()), status, extra_metrics),
+        );
         Ok(SqlServer { sql, console_url, console })
     }
 

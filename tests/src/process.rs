@@ -1,5 +1,6 @@
 //! Server processes: one [`ServerProcess`] of any role, and a [`Playground`] on free ports.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
@@ -196,6 +197,34 @@ impl ServerProcess {
     pub fn unexpected_exit(&self) -> Option<String> {
         let status = self.child().as_mut()?.try_wait().unwrap()?;
         Some(format!("{} exited with {status}", self.name))
+    }
+
+    fn fault_file(&self) -> PathBuf {
+        self.log.with_extension("faults")
+    }
+
+    /// Enables [`ServerProcess::inject`] and [`ServerProcess::parts`], from the next start on.
+    pub fn arm_faults(&mut self) {
+        let file = self.fault_file().display().to_string();
+        self.environment.push(("RUTILE_FAULT_FILE".to_owned(), file));
+    }
+
+    /// Replaces the active faults, such as `panic:pd-raft`, by the lines of `faults`. They outlast a restart.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the fault file cannot be written.
+    pub fn inject(&self, faults: &str) -> Result<()> {
+        let temporary = self.log.with_extension("faults.tmp");
+        std::fs::write(&temporary, faults)?;
+        Ok(std::fs::rename(temporary, self.fault_file())?)
+    }
+
+    /// Returns the names of the supervised threads and tasks that any run of the process has started.
+    #[must_use]
+    pub fn parts(&self) -> BTreeSet<String> {
+        let names = std::fs::read_to_string(self.log.with_extension("faults.parts")).unwrap_or_default();
+        names.lines().map(str::to_owned).collect()
     }
 
     /// Returns the output of all runs of the process so far.

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prost::Message as _;
+use rutile_base::supervisor;
 use rutile_proto::tikvpb::batch_commands_request::Request;
 use rutile_proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
 use rutile_proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
@@ -75,8 +76,8 @@ impl BatchStream {
         let (queue, requests) = mpsc::channel(QUEUE_MAX);
         let (messages, outgoing) = mpsc::channel(MESSAGES_MAX);
         let state = Arc::new(Mutex::new(StreamState::default()));
-        tokio::spawn(write_messages(requests, messages, Arc::clone(&state)));
-        tokio::spawn(read_responses(client, outgoing, Arc::clone(&state)));
+        supervisor::spawn("batch-writer", write_messages(requests, messages, Arc::clone(&state)));
+        supervisor::spawn("batch-reader", read_responses(client, outgoing, Arc::clone(&state)));
         BatchStream { queue, state, next_id: AtomicU64::new(1) }
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use rutile_base::supervisor;
 use rutile_proto::ids::Timestamp;
 use tokio::sync::oneshot;
 
@@ -51,7 +52,7 @@ impl TsoBatcher {
             !std::mem::replace(&mut state.running, true)
         };
         if start {
-            tokio::spawn(self.clone().run());
+            supervisor::spawn("tso-batcher", self.clone().run());
         }
         receiver.await.unwrap_or_else(|_| Err(Error::Pd("the client is shutting down".to_owned())))
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use parking_lot::{Condvar, Mutex};
-use rutile_base::background;
+use rutile_base::{background, faults, supervisor};
 use rutile_proto::kvrpcpb::CommandPri;
 
 /// Maximum number of queued jobs. Beyond it, callers get a busy error.
@@ -85,7 +85,7 @@ impl Pool {
             let shared = Arc::clone(shared);
             let run = move || {
                 prepare();
-                run_worker(&shared);
+                supervisor::run("coprocessor", || run_worker(&shared));
             };
             std::thread::Builder::new().name(name).stack_size(STACK_BYTES).spawn(run)
         };
@@ -148,6 +148,7 @@ fn run_worker(shared: &Shared) {
             }
         };
         drop(queues);
+        faults::panic_point("coprocessor");
         job();
     }
 }

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::Stream;
 use parking_lot::Mutex;
+use rutile_base::supervisor;
 use rutile_net::Dial;
 use rutile_proto::deadlock::deadlock_client::DeadlockClient;
 use rutile_proto::deadlock::deadlock_server::{Deadlock, DeadlockServer};
@@ -257,8 +258,8 @@ pub fn start(
         DeadlockService { detector: detector.clone(), lock_wait: lock_wait.clone(), stop: stop.subscribe() };
     let client = DetectorClient { raft, pd, lock_wait: lock_wait.clone(), detector, events, suspects };
     let tasks = vec![
-        tokio::spawn(client.run(stop.subscribe())),
-        tokio::spawn(confirmer.run(suspects_rx, stop.subscribe())),
+        supervisor::spawn("deadlock-client", client.run(stop.subscribe())),
+        supervisor::spawn("deadlock-confirmer", confirmer.run(suspects_rx, stop.subscribe())),
     ];
     (DeadlockServer::new(service), tasks)
 }

@@ -25,6 +25,7 @@ use fs2::FileExt;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use rutile_base::supervisor;
 use rutile_net::{AccessPolicy, Vitals};
 use rutile_proto::deadlock::deadlock_server::DeadlockServer;
 use rutile_proto::health::health_server::HealthServer;
@@ -218,23 +219,28 @@ impl StoreNode {
                 &stop,
             );
             let interval = config.resolved_ts.advance_interval.0;
-            tasks.push(tokio::spawn(scheduler.clone().advance_resolved_ts(interval, stop.subscribe())));
-            tasks.push(tokio::spawn(
+            tasks.push(supervisor::spawn(
+                "resolved-ts",
+                scheduler.clone().advance_resolved_ts(interval, stop.subscribe()),
+            ));
+            tasks.push(supervisor::spawn(
+                "file-timestamps",
                 scheduler.clone().bound_file_timestamps(engine.clone(), stop.subscribe()),
             ));
-            tasks.push(tokio::spawn(scheduler.clone().run_range_lock_sweeps(stop.subscribe())));
+            tasks.push(supervisor::spawn(
+                "range-lock-sweeps",
+                scheduler.clone().run_range_lock_sweeps(stop.subscribe()),
+            ));
             if config.load_split.keys_per_second != 0 && !config.load_split.window.0.is_zero() {
                 let (service, config) = (service.clone(), config.load_split.clone());
-                tasks.push(tokio::spawn(load_split::run(
-                    service,
-                    Arc::clone(&raft),
-                    config,
-                    stop.subscribe(),
-                )));
+                tasks.push(supervisor::spawn(
+                    "load-split",
+                    load_split::run(service, Arc::clone(&raft), config, stop.subscribe()),
+                ));
             }
             let gc_worker = GcWorker::new(scheduler, Arc::clone(&raft), pd, config.gc.poll_interval.0)
                 .run(stop.subscribe());
-            tasks.push(tokio::spawn(gc_worker));
+            tasks.push(supervisor::spawn("store-gc", gc_worker));
             let server_tasks = Mutex::new(ServerTasks { tasks, stop });
             let (cluster_id, health) = (ident.cluster_id, HealthService::default());
             tracing::info!(
@@ -328,7 +334,10 @@ impl StoreNode {
         let mut server_tasks = self.server_tasks.lock();
         let mut stop = server_tasks.stop.subscribe();
         let stopped = async move { drop(stop.wait_for(|stop| *stop).await) };
-        server_tasks.tasks.push(tokio::spawn(rutile_net::serve(listener, router, policy, stopped, drop)));
+        server_tasks.tasks.push(supervisor::spawn(
+            "store-listener",
+            rutile_net::serve(listener, router, policy, stopped, drop),
+        ));
         Ok(addr)
     }
 

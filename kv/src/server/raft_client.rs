@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use ahash::AHashMap;
 use parking_lot::Mutex;
+use rutile_base::supervisor;
 use rutile_net::Dial;
 use rutile_proto::ids::{PeerId, StoreId};
 use rutile_proto::raft_serverpb::{RaftMessage, SnapshotChunk};
@@ -77,7 +78,10 @@ impl RaftClient {
         let connection = stores.entry(store_id).or_insert_with(|| {
             let (queue, messages) = mpsc::channel(QUEUE_MAX);
             let sender = StoreSender { store_id, pd: Arc::clone(&self.inner.pd), router, messages };
-            Connection { queue, task: self.inner.runtime.spawn(sender.run()) }
+            Connection {
+                queue,
+                task: self.inner.runtime.spawn(supervisor::task("raft-sender", sender.run())),
+            }
         });
         Some(connection.queue.clone())
     }

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use prost::Message as _;
 use raft::eraftpb::{HardState, Message, Snapshot};
+use rutile_base::{faults, supervisor};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::command::{ApplyResult, CommandOp, LogCommand, SystemBatch};
@@ -246,7 +247,7 @@ impl ReplicatedStore {
         }
         let handle = std::thread::Builder::new()
             .name("pd-raft".into())
-            .spawn(move || node.run(receiver))
+            .spawn(move || supervisor::run("pd-raft", || node.run(receiver)))
             .map_err(Error::io(dir))?;
         let thread = RaftThread { handle: Mutex::new(Some(handle)), requests: requests.clone() };
         Ok(ReplicatedStore { shared, requests, thread: Arc::new(thread), term: 0 })
@@ -442,12 +443,15 @@ fn spawn_ticker(tick: Duration, requests: mpsc::Sender<RaftRequest>) -> Result<(
     let tick_until_closed = move || {
         loop {
             std::thread::sleep(tick);
+            faults::panic_point("pd-tick");
             if let Err(mpsc::error::TrySendError::Closed(_)) = requests.try_send(RaftRequest::Tick) {
                 return;
             }
         }
     };
-    let spawned = std::thread::Builder::new().name("pd-tick".into()).spawn(tick_until_closed);
+    let spawned = std::thread::Builder::new()
+        .name("pd-tick".into())
+        .spawn(move || supervisor::run("pd-tick", tick_until_closed));
     spawned.map(drop).map_err(Error::io("pd-tick"))
 }
 

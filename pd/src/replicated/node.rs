@@ -19,6 +19,7 @@ use raft::eraftpb::{
     Snapshot,
 };
 use raft::{INVALID_ID, RawNode, ReadState, Ready, SnapshotStatus, StateRole};
+use rutile_base::{faults, supervisor};
 use tokio::sync::mpsc;
 
 use super::command::{ApplyResult, LogCommand, StateImage};
@@ -165,24 +166,22 @@ impl RaftNode {
         members.voters == [self.raft.raft.id] && members.voters_outgoing.is_empty()
     }
 
-    /// Runs until stopped or until the log fails.
+    /// Runs until stopped. A failure of the log ends the process.
     pub fn run(mut self, mut requests: mpsc::Receiver<RaftRequest>) {
         let mut stopping = false;
         while !stopping {
             let Some(request) = requests.blocking_recv() else { break };
+            faults::panic_point("pd-raft");
             stopping = self.handle_request(request);
             for _ in 1..BATCH_MAX {
                 let Ok(request) = requests.try_recv() else { break };
                 stopping |= self.handle_request(request);
             }
             if let Err(error) = self.drive() {
-                tracing::error!(%error, "PD Raft log failed; rejecting all further writes");
-                if stopping {
-                    // No second stop request will follow.
-                    requests.close();
-                }
-                self.fail_all(requests, &error);
-                return;
+                tracing::error!(%error, "the PD Raft log has failed");
+                self.publish_step_down();
+                supervisor::fail(&format!("placement driver: {error}"));
+                break;
             }
         }
         self.publish_step_down();
@@ -580,19 +579,5 @@ impl RaftNode {
         }
         let image = self.shared.state.read().image();
         self.raft.mut_store().start_compaction(self.applied, image)
-    }
-
-    fn fail_all(mut self, mut requests: mpsc::Receiver<RaftRequest>, error: &Error) {
-        self.publish_step_down();
-        for (_, reply) in self.pending.drain() {
-            reply(Err(Error::Undetermined(error.to_string())));
-        }
-        while let Some(request) = requests.blocking_recv() {
-            match request {
-                RaftRequest::Propose { reply, .. } => reply(Err(Error::Undetermined(error.to_string()))),
-                RaftRequest::Stop => break,
-                _ => {}
-            }
-        }
     }
 }

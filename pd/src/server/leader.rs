@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use rutile_base::supervisor;
 use rutile_proto::liveness::Keeper;
 use tokio::task::JoinHandle;
 
@@ -81,7 +82,10 @@ impl PdService {
         let cluster = RaftCluster::open(store.clone(), self.clock.now_ms()).await?;
         self.record_members(&store).await?;
         let leases = Leases::open(store.clone());
-        let tasks = vec![tokio::spawn(cluster.clone().run_flush()), tokio::spawn(leases.clone().run())];
+        let tasks = vec![
+            supervisor::spawn("pd-flush", cluster.clone().run_flush()),
+            supervisor::spawn("pd-leases", leases.clone().run()),
+        ];
         let affinity = if self.members.is_node { Affinity::of_nodes() } else { Affinity::default() };
         let leader_state = LeaderState {
             ids: IdAllocator::open(store.clone()),
@@ -100,10 +104,11 @@ impl PdService {
         let leader_state = Arc::new(leader_state);
         if self.members.is_node {
             self.register_first_node(&leader_state).await?;
-            let nodes = tokio::spawn(self.clone().run_node_management(leader_state.clone()));
+            let nodes = supervisor::spawn("pd-nodes", self.clone().run_node_management(leader_state.clone()));
             leader_state.tasks.lock().push(nodes);
         }
-        let schedulers = tokio::spawn(self.clone().run_schedulers(leader_state.clone()));
+        let schedulers =
+            supervisor::spawn("pd-schedulers", self.clone().run_schedulers(leader_state.clone()));
         leader_state.tasks.lock().push(schedulers);
         *self.leader_state.write() = Some(leader_state);
         Ok(())

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::Router;
+use rutile_base::supervisor;
 use rutile_net::{AccessPolicy, CertRole, ClientAuth};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -41,7 +42,13 @@ impl Listener {
     ) -> Self {
         let (stop, stopped) = oneshot::channel();
         let stopped = async { stopped.await.unwrap_or_default() };
-        Listener { stop, task: tokio::spawn(rutile_net::serve(listener, router, policy, stopped, count)) }
+        Listener {
+            stop,
+            task: supervisor::spawn(
+                "pd-listener",
+                rutile_net::serve(listener, router, policy, stopped, count),
+            ),
+        }
     }
 
     /// Stops accepting connections, briefly waits for running requests and closes the port.

@@ -29,6 +29,7 @@ use std::time::Duration;
 use fs2::FileExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use rutile_base::supervisor;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
@@ -174,8 +175,11 @@ impl Server {
     fn run_group(&self) {
         let Some(queues) = self.queues.lock().take() else { return };
         self.tasks.lock().extend([
-            tokio::spawn(peers::run_senders(self.service.clone(), self.inbox.clone(), queues)),
-            tokio::spawn(self.service.clone().run_leader_loop()),
+            supervisor::spawn(
+                "pd-senders",
+                peers::run_senders(self.service.clone(), self.inbox.clone(), queues),
+            ),
+            supervisor::spawn("pd-leader", self.service.clone().run_leader_loop()),
         ]);
     }
 

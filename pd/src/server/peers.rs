@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
+use rutile_base::supervisor;
 use rutile_net::Dial;
 use rutile_proto::pdpeerpb::peer_client::PeerClient;
 use rutile_proto::pdpeerpb::peer_server::{Peer, PeerServer};
@@ -92,7 +93,8 @@ pub async fn run_senders(service: Arc<PdService>, inbox: Inbox, mut opened: Open
     let mut senders = tokio::task::JoinSet::new();
     while let Some((raft_id, queue)) = opened.recv().await {
         while senders.try_join_next().is_some() {}
-        senders.spawn(run_sender(service.clone(), inbox.clone(), raft_id, queue));
+        senders
+            .spawn(supervisor::task("pd-sender", run_sender(service.clone(), inbox.clone(), raft_id, queue)));
     }
 }
 

@@ -2,11 +2,12 @@
 //! steps to region leaders.
 
 use std::collections::{BTreeSet, HashMap};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures::{Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt};
 use parking_lot::{Mutex, RwLock};
 use rutile_base::units::ReadableDuration;
 use rutile_proto::ids::{PeerId, RegionId, StoreId};
@@ -36,6 +37,8 @@ use crate::schedule::{builder, patrol};
 const CONFIG_KEY: &[u8] = b"config/schedule";
 /// Interval between scheduling rounds.
 const SCHEDULE_INTERVAL: Duration = Duration::from_millis(500);
+/// Pause after a scheduling round that has panicked.
+const PANIC_BACKOFF: Duration = Duration::from_secs(5);
 /// Capacity of each store's queue of heartbeat responses.
 const RESPONSES_MAX: usize = 1024;
 /// Keyspaces whose boundaries must be region boundaries.
@@ -267,8 +270,12 @@ impl PdService {
                 () = tokio::time::sleep(SCHEDULE_INTERVAL) => {}
                 () = leader_state.scheduling.wake.notified() => {}
             }
-            if leader_state.is_valid() {
-                self.schedule_once(&leader_state).await;
+            // The next leader would have the same input, so a panic must not end the process.
+            if leader_state.is_valid()
+                && AssertUnwindSafe(self.schedule_once(&leader_state)).catch_unwind().await.is_err()
+            {
+                tracing::error!("a scheduling round panicked");
+                tokio::time::sleep(PANIC_BACKOFF).await;
             }
         }
     }

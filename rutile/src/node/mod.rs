@@ -11,6 +11,7 @@ mod pd_client;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rutile_base::supervisor;
 use rutile_client::grpc::GrpcTransport;
 use rutile_client::{Client, Timestamp};
 use rutile_kv::server::node::StoreNode;
@@ -114,7 +115,7 @@ impl Node {
         let store = start_store(&runtime, config, addresses, pd_client, store_port).await?;
         heartbeat.store_id = store.store_id();
         let counts = Arc::clone(&heartbeat.counts);
-        let heartbeats = runtime.spawn(heartbeat.run());
+        let heartbeats = runtime.spawn(supervisor::task("node-heartbeats", heartbeat.run()));
 
         let connect = async || -> rutile_client::Result<Client> {
             let local = LocalTransport::new(pd.service(), [(store.store_id(), store.service())]);

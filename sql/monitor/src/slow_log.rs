@@ -229,6 +229,8 @@ impl SlowLog {
 
     fn send(self: &std::sync::Arc<Self>, command: WriterCommand) {
         let mut writer = self.writer.lock();
+        // A writer that has died is started again.
+        writer.take_if(|sender| sender.is_closed());
         let sender = writer.get_or_insert_with(|| {
             let (sender, commands) = mpsc::channel(QUEUE_SIZE_MAX);
             let log = std::sync::Arc::downgrade(self);

@@ -29,8 +29,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rutile_base::MemoryTracker;
 use rutile_base::checkpoint::preemptible;
+use rutile_base::{MemoryTracker, supervisor};
 use rutile_client::Client;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -128,7 +128,7 @@ impl Server {
             let root_password =
                 root_password.map_err(|e| StartError(format!("cannot set the root password: {e}")))?;
             let ended = instance.shutdown.clone();
-            tokio::spawn(Arc::clone(&instance.binlog).run(VERSION, ended.clone()));
+            supervisor::spawn("binlog", Arc::clone(&instance.binlog).run(VERSION, ended.clone()));
             if (instance.config.binlog || value_by_name(&instance.globals(), "rutile_binlog").is_on())
                 && !instance.catalog.snapshot().binlog_enabled()
                 && let Err(error) = instance.binlog.enable().await
@@ -137,24 +137,34 @@ impl Server {
             }
             let shared = Arc::new(Shared { instance, tls, auth: Arc::default() });
             let connections = TaskTracker::new();
-            let acceptor = tokio::spawn(accept(Arc::clone(&shared), listener, connections.clone()));
+            let acceptor =
+                supervisor::spawn("sql-listener", accept(Arc::clone(&shared), listener, connections.clone()));
             let tasks = vec![
-                tokio::spawn(rutile_engine::events::run(Arc::clone(&shared.instance), connections.clone())),
-                tokio::spawn(Arc::clone(&shared.instance).disconnect_former_lock_holders()),
-                tokio::spawn(Arc::clone(&shared.instance).watch_memory()),
-                tokio::spawn(poll_cluster_version(shared.instance.client.clone())),
+                supervisor::spawn(
+                    "events",
+                    rutile_engine::events::run(Arc::clone(&shared.instance), connections.clone()),
+                ),
+                supervisor::spawn(
+                    "lock-holders",
+                    Arc::clone(&shared.instance).disconnect_former_lock_holders(),
+                ),
+                supervisor::spawn("memory-watch", Arc::clone(&shared.instance).watch_memory()),
+                supervisor::spawn("cluster-version", poll_cluster_version(shared.instance.client.clone())),
                 tokio::spawn(Arc::clone(&shared.instance.rsa_key).preload()),
-                tokio::spawn(Arc::clone(&shared.instance.xa).run_recovery()),
-                tokio::spawn(rutile_backup::log::run(
-                    Arc::clone(&shared.instance.catalog),
-                    shared.instance.config.backup_dir.clone(),
-                )),
+                supervisor::spawn("xa-recovery", Arc::clone(&shared.instance.xa).run_recovery()),
+                supervisor::spawn(
+                    "log-backup",
+                    rutile_backup::log::run(
+                        Arc::clone(&shared.instance.catalog),
+                        shared.instance.config.backup_dir.clone(),
+                    ),
+                ),
             ];
             let instance = &shared.instance;
             let life_time = instance.config.gc_life_time.0;
             let gc_worker =
                 GcWorker::new(Arc::clone(&instance.catalog), Arc::clone(&instance.named_locks), life_time);
-            let gc_worker = tokio::spawn(gc_worker.run(ended.clone()));
+            let gc_worker = supervisor::spawn("sql-gc", gc_worker.run(ended.clone()));
             let worker = StatsWorker {
                 client: instance.client.clone(),
                 catalog: Arc::clone(&instance.catalog),
@@ -167,9 +177,10 @@ impl Server {
                 statistics: Arc::clone(&instance.statistics),
                 memory: Arc::new(MemoryTracker::with_budget(&instance.memory, 0)),
             };
-            tokio::spawn(failover::run(jobs, ended.clone()));
+            supervisor::spawn("ddl-failover", failover::run(jobs, ended.clone()));
             let settings = Arc::clone(instance);
-            let statistics = tokio::spawn(worker.run(move || settings.auto_analyze(), ended));
+            let statistics =
+                supervisor::spawn("statistics", worker.run(move || settings.auto_analyze(), ended));
             Ok(Server {
                 shared,
                 local_addr,

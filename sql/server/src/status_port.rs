@@ -7,6 +7,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
+use rutile_base::supervisor;
 use rutile_catalog::peers::Peers;
 use rutile_net::AccessPolicy;
 use tokio::net::TcpListener;
@@ -36,7 +37,7 @@ impl StatusPort {
             }
         };
         let (router, peers) = (peers.router().fallback(page), Arc::clone(peers));
-        tokio::spawn(async move {
+        supervisor::spawn("status-listener", async move {
             rutile_net::serve(listener, router, AccessPolicy::OPEN, peers.closed(), drop).await;
         });
         StatusPort { pages }

@@ -23,6 +23,7 @@ use ahash::AHashMap;
 use crossbeam_channel::{Receiver, Sender};
 use prost::Message as _;
 use raft::eraftpb::Entry;
+use rutile_base::faults;
 use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::RaftApplyState;
@@ -156,6 +157,7 @@ impl Applier {
     /// Runs until it is stopped or the engine fails.
     pub(crate) fn run(mut self) {
         while let Ok(first) = self.rx.recv() {
+            faults::panic_point("store-apply");
             if !self.run_once(Some(first), usize::MAX) {
                 return;
             }

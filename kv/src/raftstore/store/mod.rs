@@ -13,6 +13,7 @@ use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use parking_lot::Mutex;
 use raft::eraftpb::ConfChangeType;
+use rutile_base::supervisor;
 use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::import_sstpb::SstMeta;
 use rutile_proto::raft_serverpb::{IngestCommand, RaftMessage};
@@ -97,9 +98,10 @@ impl RaftStore {
         let (store, components) = assembled?;
         let (ctx, engine) = (&store.ctx, &store.ctx.engine);
         let StoreComponents { loops, appliers, region_worker, pd_events, size_checks } = components;
-        let mut threads = vec![spawn(engine, "region-0".to_owned(), move || region_worker.run())?];
+        let mut threads =
+            vec![spawn(engine, "store-region", "region-0".to_owned(), move || region_worker.run())?];
         for (i, applier) in appliers.into_iter().enumerate() {
-            threads.push(spawn(engine, format!("apply-{i}"), move || applier.run())?);
+            threads.push(spawn(engine, "store-apply", format!("apply-{i}"), move || applier.run())?);
         }
         threads.extend(start_loops(engine, loops).await?);
         let workers = worker::Workers::start(ctx, &store.pd, pd_events, size_checks, start_time_s)?;
@@ -402,10 +404,10 @@ fn build_appliers(
 async fn start_loops(engine: &Engine, loops: Vec<StoreLoop>) -> Result<Vec<JoinHandle<()>>> {
     let (mut threads, mut started) = (Vec::new(), Vec::new());
     for (i, mut store_loop) in loops.into_iter().enumerate() {
-        threads.push(spawn(engine, format!("log-{i}"), store_loop.log_writer())?);
+        threads.push(spawn(engine, "store-log", format!("log-{i}"), store_loop.log_writer())?);
         let (tx, rx) = oneshot::channel();
         started.push(rx);
-        threads.push(spawn(engine, format!("store-{i}"), move || {
+        threads.push(spawn(engine, "store-raft", format!("store-{i}"), move || {
             store_loop.run(|| {
                 let _ = tx.send(());
             });
@@ -423,12 +425,17 @@ fn channels<T>(count: usize) -> (Vec<Sender<T>>, Vec<Receiver<T>>) {
     (0..count).map(|_| unbounded()).unzip()
 }
 
-/// Spawns a thread whose panic stops the store.
-fn spawn(engine: &Engine, name: String, run: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>> {
+/// Spawns a supervised thread. In a process without a supervisor, its panic stops the store.
+fn spawn(
+    engine: &Engine,
+    part: &'static str,
+    name: String,
+    run: impl FnOnce() + Send + 'static,
+) -> Result<JoinHandle<()>> {
     let engine = engine.clone();
     let label = name.clone();
     let guarded = move || {
-        if std::panic::catch_unwind(std::panic::AssertUnwindSafe(run)).is_err() {
+        if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| supervisor::run(part, run))).is_err() {
             engine.fail(Error::Rocks(format!("thread {label} panicked")));
         }
     };

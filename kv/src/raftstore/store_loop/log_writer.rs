@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
+use rutile_base::faults;
 
 use super::StoreLoop;
 use crate::engine::{Error, RaftLogBatch, Result};
@@ -65,6 +66,7 @@ impl StoreLoop {
         let (ctx, index) = (Arc::clone(&self.ctx), self.index);
         move || {
             for mut batch in batch_rx {
+                faults::panic_point("store-log");
                 let _ = result_tx.send(write(&ctx, &mut batch, true));
                 let _ = ctx.stores[index].send(StoreMsg::LogWritten);
             }

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use ahash::AHashSet;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
+use rutile_base::faults;
 use rutile_proto::ids::RegionId;
 
 use self::incoming::PendingVotes;
@@ -101,6 +102,7 @@ impl StoreLoop {
     pub(crate) fn run(mut self, started: impl FnOnce()) {
         let mut started = Some(started);
         loop {
+            faults::panic_point("store-raft");
             if let Err(error) = self.round() {
                 self.ctx.engine.fail(error);
                 return;

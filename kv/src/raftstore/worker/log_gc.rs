@@ -34,6 +34,7 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
         });
         match work.await {
             Ok(updated) => truncated_at = updated,
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             Err(_) => return,
         }
     }

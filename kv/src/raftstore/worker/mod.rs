@@ -12,6 +12,7 @@ mod stall_heartbeat;
 
 use std::sync::Arc;
 
+use rutile_base::supervisor;
 use rutile_proto::ids::RegionId;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::JoinHandle;
@@ -35,13 +36,19 @@ impl Workers {
         start_time_s: u32,
     ) -> Result<Self> {
         let tasks = vec![
-            tokio::spawn(pd::store_heartbeats(Arc::clone(ctx), Arc::clone(pd), start_time_s)),
-            tokio::spawn(pd::region_heartbeats(Arc::clone(ctx), Arc::clone(pd), events)),
-            tokio::spawn(split_check::run(Arc::clone(ctx), Arc::clone(pd), size_checks)),
-            tokio::spawn(log_gc::run(Arc::clone(ctx))),
-            tokio::spawn(disk::run(Arc::clone(ctx))),
-            tokio::spawn(stall_heartbeat::run(Arc::clone(ctx))),
-            tokio::spawn(consistency::run(Arc::clone(ctx))),
+            supervisor::spawn(
+                "store-heartbeats",
+                pd::store_heartbeats(Arc::clone(ctx), Arc::clone(pd), start_time_s),
+            ),
+            supervisor::spawn(
+                "region-heartbeats",
+                pd::region_heartbeats(Arc::clone(ctx), Arc::clone(pd), events),
+            ),
+            supervisor::spawn("split-check", split_check::run(Arc::clone(ctx), Arc::clone(pd), size_checks)),
+            supervisor::spawn("log-gc", log_gc::run(Arc::clone(ctx))),
+            supervisor::spawn("disk-monitor", disk::run(Arc::clone(ctx))),
+            supervisor::spawn("stall-heartbeats", stall_heartbeat::run(Arc::clone(ctx))),
+            supervisor::spawn("consistency-check", consistency::run(Arc::clone(ctx))),
         ];
         Ok(Self { tasks })
     }

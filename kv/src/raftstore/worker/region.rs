@@ -6,6 +6,7 @@
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use prost::Message as _;
+use rutile_base::{faults, supervisor};
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{MergeState, PeerState, RaftApplyState, RegionLocalState};
 
@@ -30,7 +31,8 @@ impl RegionWorker {
     pub(crate) fn run(self) {
         let (checksums, queued) = bounded(QUEUED_CHECKSUMS_MAX);
         std::thread::scope(|scope| {
-            scope.spawn(|| queued.iter().all(|task| self.handle(task)));
+            scope
+                .spawn(|| supervisor::run("store-checksums", || queued.iter().all(|task| self.handle(task))));
             self.rx.iter().all(|task| match task {
                 RegionTask::Hash(_) => {
                     if checksums.try_send(task).is_err() {
@@ -60,6 +62,11 @@ impl RegionWorker {
     }
 
     fn handle(&self, task: RegionTask) -> bool {
+        faults::panic_point(if matches!(task, RegionTask::Hash(_)) {
+            "store-checksums"
+        } else {
+            "store-region"
+        });
         let (region_id, result, reply) = match task {
             RegionTask::FlushForSnapshot { region_id, from, message } => {
                 (region_id, self.engine.flush(), StoreMsg::FlushedForSnapshot { region_id, from, message })

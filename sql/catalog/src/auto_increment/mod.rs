@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 
 use dashmap::DashMap;
 use futures::future::BoxFuture;
+use rutile_base::supervisor;
 use rutile_client::{Client, Timestamp, Transaction};
 use rutile_error::{Error, Result};
 use serde::{Deserialize, Serialize};
@@ -273,7 +274,7 @@ impl Counters {
             std::mem::replace(&mut queue.is_sending, true)
         };
         if !was_sending {
-            tokio::spawn(Arc::clone(self).send_batches(id));
+            supervisor::spawn("auto-increment-batches", Arc::clone(self).send_batches(id));
         }
         receiver.await.unwrap_or(Err(Error::AutoIncrementFailed))
     }

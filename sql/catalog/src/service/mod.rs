@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
+use rutile_base::supervisor;
 use rutile_client::{Client, Timestamp, TxnOptions};
 use rutile_expr::ExecutionStage;
 use tokio_util::sync::CancellationToken;
@@ -161,10 +162,11 @@ impl Catalog {
             if catalog.snapshot().version() == 0 {
                 bootstrap::create(&catalog).await?;
             }
-            tokio::spawn(Arc::clone(&catalog).recover());
-            tokio::spawn(Arc::clone(&catalog).maintain_vector_indexes());
+            supervisor::spawn("schema-recovery", Arc::clone(&catalog).recover());
+            supervisor::spawn("vector-maintenance", Arc::clone(&catalog).maintain_vector_indexes());
             let this = Arc::clone(&catalog);
-            tokio::spawn(
+            supervisor::spawn(
+                "auto-increment-lease",
                 Arc::clone(&catalog.counters).maintain(move || this.snapshot(), catalog.stop.clone()),
             );
             Ok(catalog)
@@ -770,12 +772,12 @@ impl Catalog {
 }
 
 /// Runs `work` on a thread of its own, where statements cannot delay it.
-fn spawn_thread(name: &str, work: impl Future<Output = ()> + Send + 'static) -> Result<()> {
+fn spawn_thread(name: &'static str, work: impl Future<Output = ()> + Send + 'static) -> Result<()> {
     let failed = |error: std::io::Error| Error::internal(format!("cannot start a thread: {error}"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
     std::thread::Builder::new()
         .name(name.to_owned())
-        .spawn(move || runtime.block_on(work))
+        .spawn(move || runtime.block_on(supervisor::task(name, work)))
         .map_err(failed)?;
     Ok(())
 }

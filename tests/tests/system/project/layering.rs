@@ -14,7 +14,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("sql/error", "base"),
     ("sql/expr", "base error proto spatial"),
     ("kv", "base expr net proto"),
-    ("kv/client", "error net proto"),
+    ("kv/client", "base error net proto"),
     ("sql/parser", "base error expr"),
     ("sql/auth", "error parser"),
     ("sql/monitor", "expr net parser"),

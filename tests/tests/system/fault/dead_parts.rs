@@ -1,0 +1,53 @@
+//! Processes in which a thread or task fails.
+
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use mysql_async::prelude::Queryable;
+use rutile_tests::limiter::{Permit, Weight};
+use rutile_tests::process::{Ports, ServerProcess, connect, localhost, words};
+use rutile_tests::wait::wait_until;
+
+/// Starts a playground whose fail points are armed.
+fn start_playground(dir: &Path) -> Result<ServerProcess> {
+    let ports = Ports::free()?;
+    let command = words(&["playground", "--data-dir", &dir.join("data").display().to_string()]);
+    let mut process =
+        ServerProcess::new(dir, "playground", localhost(ports.sql), [command, ports.args()].concat());
+    process.arm_faults();
+    process.restart()?;
+    Ok(process)
+}
+
+/// Waits until the process has exited with status 1, and has printed `reason`.
+fn expect_failure(process: &ServerProcess, reason: &str) -> Result<()> {
+    wait_until(&format!("the process exits with: {reason}"), || Ok(process.unexpected_exit().is_some()))?;
+    let (exit, log) = (process.unexpected_exit().unwrap_or_default(), process.log());
+    let has_reason = log.lines().any(|line| line.starts_with("rutile: ") && line.contains(reason));
+    ensure!(exit.ends_with("exit status: 1") && has_reason, "{exit}, expected {reason}:\n{log}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn panic_of_a_part_ends_the_process() -> Result<()> {
+    let _permit = Permit::acquire(Weight::Light);
+    let dir = tempfile::tempdir()?;
+    let mut process = start_playground(dir.path())?;
+    let mut conn = connect(process.port, "test").await?;
+    conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY)").await?;
+    conn.query_drop("INSERT INTO t VALUES (1)").await?;
+    conn.disconnect().await?;
+
+    // The renewals of the SQL server's lease keep the two threads from being idle.
+    for part in ["pd-raft", "store-apply", "log-gc", "rutile-lease", "sql-listener"] {
+        wait_until(&format!("{part} has started"), || Ok(process.parts().contains(part)))?;
+        process.inject(&format!("panic:{part}"))?;
+        expect_failure(&process, &format!("{part} panicked"))?;
+        process.inject("")?;
+        process.restart()?;
+        let mut conn = connect(process.port, "test").await?;
+        ensure!(conn.query_first("SELECT COUNT(*) FROM t").await? == Some(1_u64));
+        conn.disconnect().await?;
+    }
+    Ok(())
+}
