@@ -1,7 +1,10 @@
-//! Cluster health checks: derives problems and advice from a survey. Performs no I/O.
+//! Cluster health checks: derives findings from a survey, and adds those that the processes have reported. Performs
+//! no I/O.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use rutile_net::checks;
+use rutile_net::health::{Check, Finding, Severity};
 use rutile_proto::release::Release;
 
 use crate::survey::{ProcessStatus, Store, Survey};
@@ -11,28 +14,6 @@ const CLOCK_SKEW_MS_MAX: i64 = 500;
 const OPEN_FILES_MIN: u64 = 8192;
 const DAY_S: u64 = 86_400;
 const LOG_LAG_MS_MAX: u64 = 60_000;
-
-/// Topics that the checks cover.
-pub const TOPICS: [&str; 9] =
-    ["processes", "replicas", "clocks", "disks", "limits", "versions", "certificates", "backups", "binlog"];
-
-/// Severity of a finding.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Severity {
-    /// Needs attention soon.
-    Warning,
-    /// Needs immediate attention.
-    Problem,
-}
-
-/// A detected problem with advice on how to fix it.
-#[derive(Debug)]
-pub struct Finding {
-    pub level: Severity,
-    pub topic: &'static str,
-    pub message: String,
-    pub advice: &'static str,
-}
 
 #[derive(Default)]
 struct Findings(Vec<Finding>);
@@ -44,35 +25,52 @@ pub fn check(survey: &Survey) -> Vec<Finding> {
     findings.check_cluster(survey);
     survey.topology.stores.iter().for_each(|store| findings.check_store(store));
     survey.processes.iter().for_each(|process| findings.check_process(process, survey.now_ms / 1000));
-    findings.0.sort_by_key(|finding| std::cmp::Reverse(finding.level));
+    findings.add_reported(&survey.processes);
+    findings.0.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     findings.0
 }
 
 impl Findings {
-    fn add(&mut self, level: Severity, topic: &'static str, message: String, advice: &'static str) {
-        self.0.push(Finding { level, topic, message, advice });
+    fn add(&mut self, check: Check, severity: Severity, message: String) {
+        self.0.push(check.finding(severity, message));
+    }
+
+    /// Adds the processes' own findings. A node has been asked at several addresses, and is named by the first.
+    fn add_reported(&mut self, processes: &[ProcessStatus]) {
+        let answers =
+            || processes.iter().filter_map(|process| Some((process, process.vitals.as_ref().ok()?)));
+        let (mut seen, mut first_reporters) = (BTreeSet::new(), BTreeMap::new());
+        for (process, vitals) in answers() {
+            let id = vitals.process_id;
+            if !seen.insert(id) {
+                continue;
+            }
+            let is_node = answers().filter(|(_, other)| other.process_id == id).count() > 1;
+            let name = if is_node { format!("node at {}", process.address) } else { process.name.clone() };
+            for finding in &vitals.findings {
+                if !finding.is_cluster_wide {
+                    self.0
+                        .push(Finding { message: format!("{name}: {}", finding.message), ..finding.clone() });
+                } else if *first_reporters.entry(finding.check.as_str()).or_insert(id) == id {
+                    self.0.push(finding.clone());
+                }
+            }
+        }
     }
 
     fn check_cluster(&mut self, survey: &Survey) {
-        let recovery_advice =
-            "Restart the processes that are down. If a majority is permanently lost, run rutile recover.";
         if let Some(reason) = &survey.pd_error {
-            self.add(Severity::Problem, "processes", format!("PD has no leader: {reason}"), recovery_advice);
+            self.add(checks::NO_QUORUM, Severity::Problem, format!("PD has no leader: {reason}"));
         }
         if let Some(reason) = &survey.catalog_error {
-            self.add(
-                Severity::Problem,
-                "replicas",
-                format!("cannot read the catalog from the stores: {reason}"),
-                recovery_advice,
-            );
+            let message = format!("cannot read the catalog from the stores: {reason}");
+            self.add(checks::NO_QUORUM, Severity::Problem, message);
         }
         if let Some(count @ 1..) = survey.topology.cluster.regions_lacking_replicas {
             self.add(
+                checks::REPLICAS_MISSING,
                 Severity::Warning,
-                "replicas",
                 format!("{count} regions are under-replicated"),
-                "Do not stop any store. Missing replicas are rebuilt on stores with free space.",
             );
         }
         let reported = survey
@@ -88,19 +86,13 @@ impl Findings {
             .collect();
         if releases.len() > 1 {
             let message = format!("mixed versions are running: {}", Vec::from_iter(releases).join(" and "));
-            self.add(
-                Severity::Warning,
-                "versions",
-                message,
-                "Finish the upgrade. New features are enabled once all processes are upgraded.",
-            );
+            self.add(checks::MIXED_VERSIONS, Severity::Warning, message);
         }
         if let Some(incident) = &survey.binlog_incident {
             self.add(
+                checks::BINLOG_STOPPED,
                 Severity::Problem,
-                "binlog",
                 format!("the binary log has stopped. {incident}"),
-                "Set rutile_binlog to OFF and then to ON, and provision its replicas and other consumers again.",
             );
         }
         for log in &survey.logs {
@@ -112,12 +104,13 @@ impl Findings {
                     units::seconds(lag_ms as f64 / 1e3),
                     log.error.as_deref().unwrap_or_default()
                 );
-                let advice = if log.is_stopped() {
-                    "It has stopped. Rerun BACKUP … CONTINUOUS, which takes a full backup and continues from there."
-                } else {
-                    "It resumes when the destination is reachable. Rerun BACKUP … CONTINUOUS to update its credentials."
-                };
-                self.add(Severity::Problem, "backups", message, advice);
+                let mut finding = checks::BACKUP_BEHIND.finding(Severity::Problem, message);
+                if log.is_stopped() {
+                    finding = finding.with_advice(
+                        "It has stopped. Rerun BACKUP … CONTINUOUS, which takes a full backup and continues from there.",
+                    );
+                }
+                self.0.push(finding);
             }
         }
     }
@@ -125,12 +118,10 @@ impl Findings {
     fn check_store(&mut self, Store { store, status }: &Store) {
         let name = format!("store {} at {}", store.id, store.address);
         if matches!(store.state_name.as_str(), "Disconnected" | "Down") {
-            self.add(
-                Severity::Problem,
-                "processes",
-                format!("{name} is {}", store.state_name.to_lowercase()),
-                "Restart it. If its disk is lost, add a store and run rutile ctl store decommission.",
-            );
+            let message = format!("{name} is {}", store.state_name.to_lowercase());
+            let advice =
+                "Restart it. If its disk is lost, add a store and run rutile ctl store decommission.";
+            self.0.push(checks::UNREACHABLE.finding(Severity::Problem, message).with_advice(advice));
         }
         if let Some(percent @ ..15) = (status.available_bytes * 100).checked_div(status.capacity_bytes) {
             let message = format!(
@@ -138,49 +129,40 @@ impl Findings {
                 units::bytes(status.available_bytes as f64)
             );
             self.add(
+                checks::DISK_FILLING,
                 if percent < 5 { Severity::Problem } else { Severity::Warning },
-                "disks",
                 message,
-                "Add a store or free disk space. A full store rejects writes.",
             );
         }
     }
 
-    fn check_process(&mut self, ProcessStatus { name, vitals, clock_offset_ms }: &ProcessStatus, now_s: u64) {
+    fn check_process(&mut self, process: &ProcessStatus, now_s: u64) {
+        let ProcessStatus { name, vitals, clock_offset_ms, .. } = process;
         let vitals = match vitals {
             Ok(vitals) => vitals,
             Err(reason) if reason.contains("ertificate") => {
-                return self.add(
-                    Severity::Problem,
-                    "certificates",
-                    format!("{name}: {reason}"),
-                    "Issue it a certificate for that name from the cluster's CA with rutile cert node.",
-                );
+                let finding = checks::CERTIFICATE.finding(Severity::Problem, format!("{name}: {reason}"));
+                let advice =
+                    "Issue it a certificate for that name from the cluster's CA with rutile cert node.";
+                return self.0.push(finding.with_advice(advice));
             }
             Err(reason) => {
                 return self.add(
+                    checks::UNREACHABLE,
                     Severity::Problem,
-                    "processes",
                     format!("{name} is unreachable: {reason}"),
-                    "Restart it or check the network.",
                 );
             }
         };
         if clock_offset_ms.abs() > CLOCK_SKEW_MS_MAX {
             let message = format!("the clock of {name} differs by {clock_offset_ms} ms from PD's");
-            self.add(
-                Severity::Warning,
-                "clocks",
-                message,
-                "Run chrony or another NTP client on all machines.",
-            );
+            self.add(checks::CLOCK_OFFSET, Severity::Warning, message);
         }
         if let Some(files @ ..OPEN_FILES_MIN) = vitals.open_files_max {
             self.add(
+                checks::OPEN_FILES,
                 Severity::Warning,
-                "limits",
                 format!("{name} has an open file limit of {files}"),
-                "Raise it to 65536 with ulimit -n or systemd's LimitNOFILE.",
             );
         }
         let is_local =
@@ -189,18 +171,15 @@ impl Findings {
             Some(days @ ..30) => {
                 let message = format!("the certificate of {name} or its CA expires in {days} days");
                 self.add(
+                    checks::CERTIFICATE,
                     if days < 7 { Severity::Problem } else { Severity::Warning },
-                    "certificates",
                     message,
-                    "Put a new certificate in its directory (rutile cert node). No restart is needed.",
                 );
             }
-            None if !is_local && vitals.now_ms > 0 => self.add(
-                Severity::Warning,
-                "certificates",
-                format!("{name} accepts unauthenticated connections"),
-                "Create certificates (rutile cert) and start all processes with --certs.",
-            ),
+            None if !is_local && vitals.now_ms > 0 => {
+                let message = format!("{name} accepts unauthenticated connections");
+                self.add(checks::UNAUTHENTICATED, Severity::Warning, message);
+            }
             _ => {}
         }
     }
@@ -219,9 +198,11 @@ mod tests {
             release: "0.2.0".into(),
             open_files_max: Some(65_536),
             certificate_expires_s: Some(99 * DAY_S),
+            ..Vitals::default()
         };
         let process = |vitals, clock_offset_ms| ProcessStatus {
             name: "store 1 at a:1".into(),
+            address: "a:1".into(),
             vitals: Ok(vitals),
             clock_offset_ms,
         };
@@ -239,7 +220,25 @@ mod tests {
         let mut store = Store::default();
         (store.status.available_bytes, store.status.capacity_bytes) = (10, 100);
         survey.topology.stores.push(store);
-        let topics: Vec<_> = check(&survey).iter().map(|finding| finding.topic).collect();
+        let topics: Vec<_> = check(&survey).into_iter().map(|finding| finding.topic).collect();
         assert_eq!(topics, ["certificates", "versions", "disks", "clocks", "limits"]);
+    }
+
+    #[test]
+    fn reported_findings_are_shown_once() {
+        let findings = vec![
+            checks::DISK_SLOW.finding(Severity::Warning, "slow"),
+            checks::XA_PREPARED.finding(Severity::Warning, "old"),
+        ];
+        let process = |address: &str, process_id| ProcessStatus {
+            name: format!("store at {address}"),
+            address: address.to_owned(),
+            vitals: Ok(Vitals { process_id, findings: findings.clone(), ..Vitals::default() }),
+            clock_offset_ms: 0,
+        };
+        let mut reported = Findings::default();
+        reported.add_reported(&[process("a:1", 1), process("b:1", 2), process("a:2", 1)]);
+        let messages: Vec<_> = reported.0.into_iter().map(|finding| finding.message).collect();
+        assert_eq!(messages, ["node at a:1: slow", "old", "store at b:1: slow"]);
     }
 }

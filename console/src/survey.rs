@@ -121,6 +121,7 @@ impl Topology {
 pub struct ProcessStatus {
     /// Display name, including the address.
     pub name: String,
+    pub address: String,
     /// The process's vitals, or the reason why it did not respond.
     pub vitals: Result<Vitals, String>,
     /// Lower bound of the clock offset relative to the PD leader.
@@ -138,7 +139,7 @@ impl ProcessStatus {
                 Err(http::Error::Unreachable { reason, .. }) => Err(reason),
             }
         };
-        ProcessStatus::new(format!("{name} at {address}"), with_timeout(request).await, before_ms)
+        ProcessStatus::new(&name, address, with_timeout(request).await, before_ms)
     }
 
     /// Probes the SQL servers whose leases are valid. The others have stopped or failed, and need not come back.
@@ -153,7 +154,7 @@ impl ProcessStatus {
                 Err(PeerError::NotRegistered | PeerError::NotServing) => return None,
                 Err(error) => (status_address, Err(error.to_string())),
             };
-            Some(ProcessStatus::new(format!("SQL server at {address}"), vitals, before_ms))
+            Some(ProcessStatus::new("SQL server", &address, vitals, before_ms))
         };
         let mut probes = Vec::new();
         for (server, _) in servers.iter().filter(|(_, entry)| entry.until_ms >= ts.physical_ms()) {
@@ -163,7 +164,7 @@ impl ProcessStatus {
     }
 
     /// Creates the status from the answer to a request that was sent at `before_ms`.
-    fn new(name: String, vitals: Result<Vitals, String>, before_ms: u64) -> ProcessStatus {
+    fn new(name: &str, address: &str, vitals: Result<Vitals, String>, before_ms: u64) -> ProcessStatus {
         let reported_ms = vitals
             .as_ref()
             .ok()
@@ -172,7 +173,12 @@ impl ProcessStatus {
             .unwrap_or(before_ms);
         let clock_offset_ms =
             reported_ms as i64 - reported_ms.clamp(before_ms, now_ms().max(before_ms)) as i64;
-        ProcessStatus { name, vitals, clock_offset_ms }
+        ProcessStatus {
+            name: format!("{name} at {address}"),
+            address: address.to_owned(),
+            vitals,
+            clock_offset_ms,
+        }
     }
 }
 

@@ -4,8 +4,10 @@
 //! connections use TLS: server certificates are verified against the dialed address, and the role in a
 //! caller's certificate is checked against the requested path.
 
+pub mod checks;
 pub mod descriptors;
 mod dial;
+pub mod health;
 pub mod http;
 pub mod release;
 mod serve;

@@ -1,5 +1,7 @@
-//! The `/vitals` endpoint, through which a process reports its clock, limits, release and certificate expiry.
+//! The `/vitals` endpoint, through which a process reports its clock, limits, release, certificate expiry and health.
 
+use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::routing::get;
@@ -7,9 +9,12 @@ use axum::{Json, Router};
 use rutile_proto::release::Release;
 use serde::{Deserialize, Serialize};
 
+use crate::health::{self, Finding};
 use crate::tls;
 
-/// Clock, limits, release and certificate expiry of a process.
+static PROCESS_ID: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0u8));
+
+/// Clock, limits, release, certificate expiry and health of a process.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Vitals {
@@ -18,6 +23,9 @@ pub struct Vitals {
     pub open_files_max: Option<u64>,
     /// Certificate expiry in Unix seconds, or `None` without TLS.
     pub certificate_expires_s: Option<u64>,
+    /// A random number, which tells whether two addresses belong to one process.
+    pub process_id: u64,
+    pub findings: Vec<Finding>,
 }
 
 impl Vitals {
@@ -32,6 +40,8 @@ impl Vitals {
             release: Release::current().to_string(),
             open_files_max: crate::descriptors::limit(),
             certificate_expires_s: tls::identity().map(|identity| identity.expires_s),
+            process_id: *PROCESS_ID,
+            findings: health::local_findings(),
         }
     }
 

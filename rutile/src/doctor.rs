@@ -2,8 +2,10 @@
 
 use rutile_catalog::peers::Peers;
 use rutile_client::Client;
-use rutile_console::findings::{self, Severity, TOPICS};
+use rutile_console::findings;
 use rutile_console::survey::Survey;
+use rutile_net::checks::{self, TOPICS};
+use rutile_net::health::{Finding, Severity};
 
 use crate::cli::ClusterArgs;
 use crate::error::{Error, Result};
@@ -15,9 +17,13 @@ use crate::error::{Error, Result};
 /// Fails if PD is unreachable or any check finds a problem.
 pub async fn run(args: &ClusterArgs) -> Result<()> {
     crate::security::init_admin_tls(args)?;
-    let client = Client::connect(&args.pd)
-        .await
-        .map_err(|error| Error::pd_unreachable(&args.pd, error.to_string()))?;
+    let client = match Client::connect(&args.pd).await {
+        Ok(client) => client,
+        Err(error) => {
+            print(&checks::NO_QUORUM.finding(Severity::Problem, "PD does not answer, or has no leader"));
+            return Err(Error::pd_unreachable(&args.pd, error.to_string()));
+        }
+    };
     // This process only makes calls, so it needs no address.
     let peers = Peers::new(client.clone(), String::new());
     let survey = Survey::take(&client, &peers).await;
@@ -28,25 +34,34 @@ pub async fn run(args: &ClusterArgs) -> Result<()> {
         survey.topology.cluster.release.as_deref().unwrap_or("unknown"),
         survey.processes.len()
     );
-    for topic in TOPICS {
-        let mut topic_findings = all_findings.iter().filter(|finding| finding.topic == topic).peekable();
-        match (topic_findings.peek(), topic) {
-            (None, _) if survey.pd_error.is_some() => {}
-            (None, "backups") if survey.logs.is_empty() => {
-                say!("-        backups: no continuous backup is running")
+    for &topic in TOPICS {
+        let topic_findings = || all_findings.iter().filter(move |finding| finding.topic == topic);
+        if survey.pd_error.is_none() && topic_findings().all(|finding| finding.severity == Severity::Info) {
+            match topic {
+                "backups" if survey.logs.is_empty() => {
+                    say!("-        backups: no continuous backup is running")
+                }
+                // Most clusters have no binary log.
+                "binlog" => {}
+                _ => say!("ok       {topic}"),
             }
-            // Most clusters have no binary log.
-            (None, "binlog") => {}
-            (None, _) => say!("ok       {topic}"),
-            (Some(_), _) => {}
         }
-        for finding in topic_findings {
-            let level = if finding.level == Severity::Problem { "PROBLEM" } else { "warning" };
-            say!("{level}  {topic}: {}\n         {}", finding.message, finding.advice);
-        }
+        topic_findings().for_each(print);
     }
-    match all_findings.iter().any(|finding| finding.level == Severity::Problem) {
+    match all_findings.iter().any(|finding| finding.severity == Severity::Problem) {
         true => Err(Error::Ctl("the cluster is unhealthy".to_owned())),
         false => Ok(()),
+    }
+}
+
+fn print(Finding { check, topic, severity, message, advice, .. }: &Finding) {
+    let level = match severity {
+        Severity::Info => "info   ",
+        Severity::Warning => "warning",
+        Severity::Problem => "PROBLEM",
+    };
+    say!("{level}  {topic}: {message}");
+    if *severity != Severity::Info {
+        say!("         {advice}\n         See docs/operations/runbooks.md#{check}");
     }
 }

@@ -2,12 +2,12 @@
 
 use maud::{Markup, html};
 use rutile_error::Result;
+use rutile_net::health::Severity;
 
 use super::PageRequest;
-use crate::findings::{self, Severity};
 use crate::history::HistorySample;
 use crate::timeout::with_timeout;
-use crate::{charts, units};
+use crate::{charts, findings, units};
 
 const CHARTS: [(&str, fn(&HistorySample) -> Option<f64>, fn(f64) -> String); 6] = [
     ("Statements per second", |sample| Some(sample.per_second(sample.all.count)), units::count),
@@ -28,8 +28,8 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
     // Show the findings even if the history cannot be read.
     let (survey, history) = tokio::join!(request.console.recent_survey(), with_timeout(request.history()));
     let (findings, stores) = (findings::check(&survey), &survey.topology.stores);
-    let (class, verdict) = match findings.first().map(|worst| worst.level) {
-        None => ("well", "Healthy"),
+    let (class, verdict) = match findings.first().map(|worst| worst.severity) {
+        None | Some(Severity::Info) => ("well", "Healthy"),
         Some(Severity::Warning) => ("warning", "Needs attention"),
         Some(Severity::Problem) => ("problem", "Unhealthy"),
     };
@@ -42,7 +42,11 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
                 "Stores up: " (up) " of " (stores.len())
                 @if let Some(regions) = survey.topology.cluster.regions { " · " (regions) " regions · " (units::bytes(free_bytes as f64)) " free" }
             }
-            @for finding in findings.iter().take(FINDINGS_MAX) { p { b { (finding.message) } br; (finding.advice) } }
+            @for finding in findings.iter().take(FINDINGS_MAX) {
+                @if finding.severity == Severity::Info { p.quiet { (finding.message) } } @else {
+                    p { b { (finding.message) } br; (finding.advice) }
+                }
+            }
         }
         @if let Ok((period, samples)) = &history {
             .bar { (request.periods(*period)) span.quiet { "All SQL servers; times in UTC." } }

@@ -26,6 +26,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rutile_base::supervisor;
+use rutile_net::health::Registration;
 use rutile_net::{AccessPolicy, Vitals};
 use rutile_proto::deadlock::deadlock_server::DeadlockServer;
 use rutile_proto::health::health_server::HealthServer;
@@ -111,6 +112,7 @@ pub struct StoreNode {
     health: HealthService,
     failed: watch::Receiver<Option<String>>,
     server_tasks: Mutex<ServerTasks>,
+    _findings: Registration,
     /// The data directory lock, held for the node's lifetime.
     _lock: File,
 }
@@ -243,6 +245,12 @@ impl StoreNode {
             tasks.push(supervisor::spawn("store-gc", gc_worker));
             let server_tasks = Mutex::new(ServerTasks { tasks, stop });
             let (cluster_id, health) = (ident.cluster_id, HealthService::default());
+            let weak = Arc::downgrade(&raft);
+            let findings = rutile_net::health::register(move |findings| {
+                if let Some(raft) = weak.upgrade() {
+                    raft.report_health(findings);
+                }
+            });
             tracing::info!(
                 store_id = %ident.store_id(),
                 cluster_id,
@@ -260,6 +268,7 @@ impl StoreNode {
                 health,
                 failed,
                 server_tasks,
+                _findings: findings,
                 _lock: lock,
             })
         })

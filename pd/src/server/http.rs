@@ -38,7 +38,7 @@ pub fn router(service: Arc<PdService>) -> Router {
         .route("/pd/api/v1/health", get(health))
         .route("/pd/api/v1/cluster", get(cluster))
         .route("/pd/api/v1/version", get(|| async { Json(json!({ "version": env!("CARGO_PKG_VERSION") })) }))
-        .route("/health", get(|| async { Json(json!({ "health": "true" })) }))
+        .route("/health", get(etcd_health))
         .route("/status", get(status))
         .route("/metrics", get(metrics))
         .merge(http_admin::router())
@@ -130,13 +130,20 @@ async fn leader(State(service): Service) -> Response {
     json_or_not_found(service.leader_member().as_ref().map(member), "no leader")
 }
 
+/// Answers as etcd's `/health` does.
+async fn etcd_health(State(service): Service) -> (StatusCode, Json<Value>) {
+    let is_healthy = service.is_healthy();
+    let code = if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    (code, Json(json!({ "health": is_healthy.to_string() })))
+}
+
 async fn health(State(service): Service) -> Json<Value> {
     let member = service.member();
     Json(json!([{
         "name": member.name,
         "member_id": member.member_id,
         "client_urls": member.client_urls,
-        "health": true,
+        "health": service.is_healthy(),
     }]))
 }
 

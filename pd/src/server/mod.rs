@@ -4,6 +4,7 @@ mod etcd_api;
 mod forward;
 mod grpc;
 mod header;
+mod health;
 mod http;
 mod http_admin;
 mod http_nodes;
@@ -30,6 +31,7 @@ use fs2::FileExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rutile_base::supervisor;
+use rutile_net::health::Registration;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
@@ -59,6 +61,7 @@ pub struct Server {
     listeners: tokio::sync::Mutex<Vec<Listener>>,
     /// Data directory lock, held until shutdown has written everything.
     lock: Mutex<Option<File>>,
+    _findings: Registration,
 }
 
 impl Server {
@@ -162,6 +165,7 @@ impl Server {
         });
         service.check_stores_stopped().await?;
         Ok(Server {
+            _findings: health::register(&service),
             service,
             inbox,
             queues: Mutex::new(Some(queues)),

@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use prometheus::core::Collector as _;
 use prometheus::proto::{Bucket, Histogram, Metric, MetricFamily, MetricType};
 use prometheus::{Counter, CounterVec, Gauge, Opts, TEXT_FORMAT, TextEncoder};
@@ -18,20 +18,34 @@ use rutile_catalog::JobTotals;
 use rutile_engine::instance::drain::Phase;
 use rutile_engine::instance::{Instance, VERSION};
 use rutile_monitor::statements::{BUCKET_ENDS, BUCKETS};
+use rutile_net::checks;
+use rutile_net::health::{self, Finding, Severity};
 
 /// Number of statement latency buckets merged into one `/metrics` bucket.
 const BUCKETS_MERGED: usize = 10;
 /// Number of latency buckets that are exported. They cover up to 100 s.
 const BUCKETS_EXPORTED: usize = 351;
 const PICOS_PER_SECOND: f64 = 1e12;
+/// Lag of the binary log from which it is reported.
+const BINLOG_LAG_MAX: Duration = Duration::from_secs(60);
+/// Age of a prepared XA transaction from which it is reported.
+const XA_PREPARED_SECONDS_MAX: u64 = 300;
 
 /// Returns the router for `/status`, `/ready` and `/metrics`. `extra_metrics` supplies the metrics of other
 /// components in the process.
 pub fn router(instance: Arc<Instance>, extra_metrics: fn() -> String) -> Router {
+    let weak = Arc::downgrade(&instance);
+    let registration = health::register(move |findings| {
+        if let Some(instance) = weak.upgrade() {
+            report_health(&instance, findings);
+        }
+    });
     Router::new()
         .route("/status", get(status))
         .route("/ready", get(ready))
         .route("/metrics", get(move |state| metrics(state, extra_metrics)))
+        // The pages own the registration, because `/ready` must still fail after the server has shut down.
+        .layer(Extension(Arc::new(registration)))
         .with_state(instance)
 }
 
@@ -108,26 +122,48 @@ fn job_metrics(instance: &Instance) -> Vec<MetricFamily> {
     .concat()
 }
 
-/// Returns the name of the state that keeps the server from taking new clients, if any.
-fn unready_state(instance: &Instance) -> Option<&'static str> {
+/// Adds the findings of the SQL server.
+fn report_health(instance: &Instance, findings: &mut Vec<Finding>) {
     if instance.drain.has_reached(Phase::Unready) {
-        return Some("draining");
+        findings.push(checks::DRAINING.finding(Severity::Warning, "it is shutting down"));
+    } else if !instance.catalog.is_current() {
+        // Renewing the lease takes a timestamp and a write, so it also fails without a quorum.
+        let message = "the SQL server has no schema lease or cannot load the catalog";
+        findings.push(checks::UNAVAILABLE.finding(Severity::Problem, message));
     }
-    // Renewing the lease takes a timestamp and a write, so it also fails without a quorum.
-    (!instance.catalog.is_current()).then_some("unavailable")
+    if instance.config.skip_grant_tables {
+        findings.push(checks::SKIP_GRANT_TABLES.finding(Severity::Warning, "skip-grant-tables is on"));
+    }
+    let binlog = instance.binlog.state();
+    if binlog.incident.is_none() && binlog.lag > BINLOG_LAG_MAX {
+        let message = format!("the binary log is {} s behind", binlog.lag.as_secs());
+        findings.push(checks::BINLOG_BEHIND.finding(Severity::Problem, message));
+    }
+    let seconds = instance.xa.backlog().oldest_seconds;
+    if seconds > XA_PREPARED_SECONDS_MAX {
+        let message = format!("an XA transaction has been prepared for {seconds} s, and holds its locks");
+        findings.push(checks::XA_PREPARED.finding(Severity::Warning, message));
+    }
+}
+
+/// Returns the name of the check that keeps the process from taking new clients, if any. A drain comes first, because
+/// it is final.
+fn unready_state() -> Option<String> {
+    let failed = health::local_findings().into_iter().filter(|finding| finding.fails_ready);
+    failed.map(|finding| finding.check).min_by_key(|check| check != checks::DRAINING.name)
 }
 
 async fn ready(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
     instance.drain.record_check();
-    let state = unready_state(&instance);
+    let state = unready_state();
     let code = if state.is_some() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
-    (code, Json(serde_json::json!({ "state": state.unwrap_or("ready") })))
+    (code, Json(serde_json::json!({ "state": state.as_deref().unwrap_or("ready") })))
 }
 
 async fn status(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
     Json(serde_json::json!({
         "version": VERSION,
-        "state": unready_state(&instance).unwrap_or("ready"),
+        "state": unready_state().unwrap_or_else(|| "ready".to_owned()),
         "connections": instance.connection_count(),
         "schema_version": instance.catalog.snapshot().version(),
         "uptime_seconds": instance.uptime_seconds(),

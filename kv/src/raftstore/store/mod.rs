@@ -1,6 +1,7 @@
 //! `RaftStore`: starts and stops the replication threads, and implements `RaftKv` for upper layers.
 
 pub mod bootstrap;
+mod health;
 mod load;
 pub mod recover;
 

@@ -42,6 +42,8 @@ const PLAYGROUND_PAGES: &[(&str, &[&str])] = &[
 const CLUSTER_PAGES: &[&str] = &["docs/operations/cluster.md", "docs/operations/backup.md"];
 /// The page whose `# on machine` examples run on a cluster of their own.
 const SEPARATE_ROLES_PAGE: &str = "docs/operations/separate-roles.md";
+/// The page whose examples `operations::runbooks` runs.
+const RUNBOOKS_PAGE: &str = "docs/operations/runbooks.md";
 
 const CLUSTER_MACHINES: usize = 4;
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
@@ -136,7 +138,8 @@ fn every_shell_example_is_run() -> Result<()> {
     for path in markdown_files(Path::new(""))? {
         for example in Page::read(&path)?.examples {
             let is_run = if example.machines().is_empty() {
-                PLAYGROUND_PAGES.iter().any(|(page, _)| path == Path::new(page))
+                path == Path::new(RUNBOOKS_PAGE)
+                    || PLAYGROUND_PAGES.iter().any(|(page, _)| path == Path::new(page))
             } else {
                 CLUSTER_PAGES.iter().chain([&SEPARATE_ROLES_PAGE]).any(|page| path == Path::new(page))
             };

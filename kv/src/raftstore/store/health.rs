@@ -1,0 +1,26 @@
+//! What a store contributes to the [health model](rutile_net::health).
+
+use rutile_net::checks;
+use rutile_net::health::{Finding, Severity};
+
+use super::RaftStore;
+use crate::metrics;
+
+impl RaftStore {
+    /// Adds the findings of this store. It does no I/O and waits for no thread.
+    pub fn report_health(&self, findings: &mut Vec<Finding>) {
+        let store_id = self.ctx.store_id;
+        if !self.has_disk_space() {
+            let message = format!("the disk of store {store_id} is full, and it rejects writes");
+            findings.push(checks::DISK_FULL.finding(Severity::Problem, message));
+        }
+        if self.ctx.disk.is_slow() {
+            let message = format!("the disk of store {store_id} syncs slowly");
+            findings.push(checks::DISK_SLOW.finding(Severity::Warning, message));
+        }
+        if metrics::CONSISTENCY_ERRORS.get() > 0 {
+            let message = "a replica differs from its leader";
+            findings.push(checks::REPLICAS_DIFFER.finding(Severity::Problem, message));
+        }
+    }
+}

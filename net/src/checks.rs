@@ -1,0 +1,201 @@
+//! All health checks. Each has a section of the same name in `docs/operations/runbooks.md`.
+
+use crate::health::Check;
+
+/// Every check.
+pub const ALL: &[Check] = &[
+    NO_QUORUM,
+    UNREACHABLE,
+    UNAVAILABLE,
+    DRAINING,
+    REPLICAS_MISSING,
+    REPLICAS_DIFFER,
+    ZONES,
+    CLOCK_OFFSET,
+    CLOCK_STEPPED,
+    DISK_STALLED,
+    DISK_FULL,
+    DISK_FILLING,
+    DISK_SLOW,
+    GC_HELD,
+    GC_STALLED,
+    XA_PREPARED,
+    OPEN_FILES,
+    MIXED_VERSIONS,
+    UNAUTHENTICATED,
+    CERTIFICATE,
+    SKIP_GRANT_TABLES,
+    BACKUP_AGE,
+    BACKUP_BEHIND,
+    BINLOG_BEHIND,
+    BINLOG_STOPPED,
+];
+
+/// The topics of the checks, in the order in which they are shown.
+pub const TOPICS: &[&str] = &[
+    "processes",
+    "replicas",
+    "clocks",
+    "disks",
+    "gc",
+    "limits",
+    "versions",
+    "certificates",
+    "accounts",
+    "backups",
+    "binlog",
+];
+
+/// PD or a region of the catalog has no leader.
+pub const NO_QUORUM: Check = Check::new(
+    "no-quorum",
+    "processes",
+    "Restart the processes that are down. If a majority is permanently lost, run rutile recover.",
+);
+
+/// A process does not answer, or a store sends PD no heartbeats.
+pub const UNREACHABLE: Check = Check::new("unreachable", "processes", "Restart it or check the network.");
+
+/// A SQL server has no schema lease or no current catalog.
+pub const UNAVAILABLE: Check =
+    Check::new("unavailable", "processes", "Check its connections to the other nodes, and its log.")
+        .failing_ready();
+
+/// A process is shutting down.
+pub const DRAINING: Check = Check::new(
+    "draining",
+    "processes",
+    "Wait until it has exited, and start it again before you stop another.",
+)
+.failing_ready()
+.disqualifying();
+
+/// Regions have fewer replicas than configured.
+pub const REPLICAS_MISSING: Check = Check::new(
+    "replicas-missing",
+    "replicas",
+    "Do not stop any store. Missing replicas are rebuilt on stores with free space.",
+);
+
+/// A replica has failed a consistency check.
+pub const REPLICAS_DIFFER: Check =
+    Check::new("replicas-differ", "replicas", "Replace the node, and report this as a bug.").disqualifying();
+
+/// The loss of one location would stop regions or PD, or a store has no location.
+pub const ZONES: Check = Check::new(
+    "zones",
+    "replicas",
+    "PD moves replicas and votes by itself. If this lasts, give every zone a running node with free space.",
+)
+.cluster_wide();
+
+/// A machine's clock differs from the cluster's time.
+pub const CLOCK_OFFSET: Check =
+    Check::new("clock-offset", "clocks", "Run chrony or another NTP client on that machine.");
+
+/// The cluster's time has been set back.
+pub const CLOCK_STEPPED: Check =
+    Check::new("clock-stepped", "clocks", "Check what ran while the clocks were wrong.").cluster_wide();
+
+/// A disk does not complete writes.
+pub const DISK_STALLED: Check = Check::new(
+    "disk-stalled",
+    "disks",
+    "Check the volume and the kernel log. Do not stop another node until it is back.",
+)
+.failing_ready()
+.disqualifying();
+
+/// A disk is too full for writes. The process stays ready, because reads work and freeing space takes a connection.
+pub const DISK_FULL: Check = Check::new("disk-full", "disks", "Enlarge the disk, add a store, DROP or DELETE data, or run PURGE BINARY LOGS. Writes then resume by themselves.").disqualifying();
+
+/// A disk is nearly full.
+pub const DISK_FILLING: Check =
+    Check::new("disk-filling", "disks", "Add a store or free disk space. A full store rejects writes.");
+
+/// A disk's syncs are slow.
+pub const DISK_SLOW: Check = Check::new("disk-slow", "disks", "Check the volume, and what else uses it.");
+
+/// Something holds back garbage collection.
+pub const GC_HELD: Check =
+    Check::new("gc-held", "gc", "End it if it is not needed. Old row versions pile up until then.")
+        .cluster_wide();
+
+/// Garbage collection does not advance, although nothing holds it back.
+pub const GC_STALLED: Check =
+    Check::new("gc-stalled", "gc", "See the logs of the SQL servers.").cluster_wide();
+
+/// An XA transaction has been prepared for long.
+pub const XA_PREPARED: Check = Check::new(
+    "xa-prepared",
+    "gc",
+    "Run XA RECOVER, and let its transaction manager commit it or roll it back.",
+)
+.cluster_wide();
+
+/// A process may open too few files.
+pub const OPEN_FILES: Check =
+    Check::new("open-files", "limits", "Raise it to 65536 with ulimit -n or systemd's LimitNOFILE.");
+
+/// Processes run different releases.
+pub const MIXED_VERSIONS: Check = Check::new(
+    "mixed-versions",
+    "versions",
+    "Finish the upgrade. New features are enabled once all processes are upgraded.",
+);
+
+/// A process accepts connections from other machines without certificates.
+pub const UNAUTHENTICATED: Check = Check::new(
+    "unauthenticated",
+    "certificates",
+    "Create certificates (rutile cert) and start all processes with --certs.",
+);
+
+/// A certificate is invalid or expires soon.
+pub const CERTIFICATE: Check = Check::new(
+    "certificate",
+    "certificates",
+    "Put a new certificate in its directory (rutile cert node). No restart is needed.",
+);
+
+/// A SQL server checks no passwords and no privileges.
+pub const SKIP_GRANT_TABLES: Check =
+    Check::new("skip-grant-tables", "accounts", "Restart it without that setting.");
+
+/// The age of the last backup.
+pub const BACKUP_AGE: Check =
+    Check::new("backup-age", "backups", "Take backups regularly, or run a continuous one.").cluster_wide();
+
+/// A continuous backup lags or has stopped.
+pub const BACKUP_BEHIND: Check = Check::new(
+    "backup-behind",
+    "backups",
+    "It resumes when the destination is reachable. Rerun BACKUP … CONTINUOUS to update its credentials.",
+);
+
+/// The binary log lags.
+pub const BINLOG_BEHIND: Check = Check::new(
+    "binlog-behind",
+    "binlog",
+    "See the logs of the SQL servers. It holds back garbage collection until it has caught up.",
+)
+.cluster_wide();
+
+/// The binary log has missed a transaction and stopped.
+pub const BINLOG_STOPPED: Check = Check::new(
+    "binlog-stopped",
+    "binlog",
+    "Set rutile_binlog to OFF and then to ON, and provision its replicas and other consumers again.",
+);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_check_has_a_listed_topic() {
+        for check in ALL {
+            assert!(TOPICS.contains(&check.topic), "{}", check.name);
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! What a PD member contributes to the [health model](rutile_net::health).
+
+use std::sync::Arc;
+
+use rutile_net::checks;
+use rutile_net::health::{self, Finding, Registration, Severity};
+
+use super::PdService;
+
+/// Registers the member as a source of findings.
+pub(super) fn register(service: &Arc<PdService>) -> Registration {
+    let weak = Arc::downgrade(service);
+    health::register(move |findings| {
+        if let Some(service) = weak.upgrade() {
+            service.report_health(findings);
+        }
+    })
+}
+
+impl PdService {
+    /// Adds the findings of this member. It does no I/O and does not wait for the Raft thread.
+    fn report_health(&self, findings: &mut Vec<Finding>) {
+        if self.store.leadership().leader == 0 {
+            findings.push(checks::NO_QUORUM.finding(Severity::Problem, "the PD member knows no leader"));
+        }
+    }
+
+    /// Returns whether this member has no problem of its own.
+    pub(super) fn is_healthy(&self) -> bool {
+        let mut findings = Vec::new();
+        self.report_health(&mut findings);
+        findings.iter().all(|finding| finding.severity < Severity::Problem)
+    }
+}
