@@ -2,13 +2,13 @@
 
 pub mod cluster;
 pub mod deployment;
+pub mod devices;
 pub mod limiter;
 pub mod network;
 pub mod ports;
 pub mod privilege_matrix;
 pub mod process;
 pub mod session;
-pub mod slow_disk;
 pub mod tikv;
 pub mod tools;
 pub mod wait;

@@ -12,6 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use crate::devices::Devices;
 use crate::limiter::{Permit, Weight};
 use crate::{ports, wait};
 
@@ -39,8 +40,8 @@ pub struct ServerProcess {
     pub environment: Vec<(String, String)>,
     /// The file that receives its standard output; by default the log.
     pub stdout: PathBuf,
-    /// The file that sets its fsync delay in milliseconds; see [`slow_disk`](crate::slow_disk).
-    pub sync_delay_file: PathBuf,
+    /// The file that holds the state of its [simulated devices](crate::devices).
+    devices_file: PathBuf,
     log: PathBuf,
     child: Mutex<Option<Child>>,
 }
@@ -60,7 +61,7 @@ impl ServerProcess {
             launcher: Vec::new(),
             environment: Vec::new(),
             stdout: log.clone(),
-            sync_delay_file: dir.join(format!("{name}.sync-ms")),
+            devices_file: dir.join(format!("{name}.devices")),
             log,
             child: Mutex::default(),
         }
@@ -76,6 +77,32 @@ impl ServerProcess {
         process.spawn()?;
         process.wait_ready()?;
         Ok(process)
+    }
+
+    /// Makes its next starts use the [simulated devices](crate::devices) of `library`. The disk holds `data_dir`,
+    /// whose parent must exist.
+    pub fn use_devices(&mut self, library: &Path, data_dir: &Path) {
+        let parent = data_dir.parent().and_then(|parent| parent.canonicalize().ok());
+        let data_dir =
+            parent.expect("the parent exists").join(data_dir.file_name().expect("a directory name"));
+        Devices::default().write(&self.devices_file);
+        self.environment.extend([
+            ("LD_PRELOAD".into(), library.display().to_string()),
+            ("DEVICES_FILE".into(), self.devices_file.display().to_string()),
+            ("DEVICES_DIR".into(), data_dir.display().to_string()),
+        ]);
+    }
+
+    /// Replaces the faults of its simulated devices, at once and also for later starts.
+    pub fn set_devices(&self, devices: &Devices) {
+        assert!(self.devices_file.exists(), "{} has no simulated devices", self.name);
+        devices.write(&self.devices_file);
+    }
+
+    /// Returns the value of a command-line flag.
+    #[must_use]
+    pub fn flag(&self, name: &str) -> Option<&str> {
+        self.args.iter().skip_while(|arg| *arg != name).nth(1).map(String::as_str)
     }
 
     fn child(&self) -> MutexGuard<'_, Option<Child>> {

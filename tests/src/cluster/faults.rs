@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use mysql_async::prelude::Queryable;
 use nix::sys::signal::Signal;
@@ -14,10 +14,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::{Cluster, NodeId, Role, sql};
+use crate::devices::{self, Devices};
 use crate::limiter::Weight;
 use crate::network::{CLIENT_HOST, Network};
-use crate::process::{ServerProcess, words};
-use crate::slow_disk;
+use crate::process::{ServerProcess, binary, words};
 use crate::wait::{TIMEOUT, eventually, holds_within, until_async, wait_until};
 
 /// Allows only one cluster at a time, because several would compete for CPU.
@@ -36,36 +36,28 @@ pub struct ClusterSpec {
     pub nodes: usize,
     /// Whether each process gets its own network namespace.
     pub network: bool,
-    /// Whether slow-disk injection is enabled.
-    pub slow_disks: bool,
+    /// Whether the processes have [simulated devices](crate::devices).
+    pub devices: bool,
     /// Extra lines for the `[raft]` section of the store configuration.
     pub raft_config: &'static str,
 }
 
 impl Default for ClusterSpec {
     fn default() -> Self {
-        ClusterSpec {
-            pds: 3,
-            stores: 3,
-            sqls: 2,
-            nodes: 0,
-            network: false,
-            slow_disks: false,
-            raft_config: "",
-        }
+        ClusterSpec { pds: 3, stores: 3, sqls: 2, nodes: 0, network: false, devices: false, raft_config: "" }
     }
 }
 
 /// The state that only a cluster for fault injection has.
 pub(super) struct FaultInjection {
-    /// The preloaded library that delays fsync.
+    /// The preloaded library that simulates devices.
     library: Option<PathBuf>,
     _guard: tokio::sync::MutexGuard<'static, ()>,
 }
 
 impl FaultInjection {
-    /// Sets up a process to run in its network namespace and on a disk that can be slowed down.
-    pub(super) fn prepare(&self, process: &mut ServerProcess, network: Option<&Network>) {
+    /// Sets up a process to run in its network namespace and with its simulated devices.
+    pub(super) fn prepare(&self, process: &mut ServerProcess, data_dir: &Path, network: Option<&Network>) {
         // The process is killed when the spawning thread exits, even if the test aborts.
         process.launcher = words(&["setpriv", "--pdeathsig", "KILL", "--"]);
         process.launcher.extend(network.map_or_else(Vec::new, |network| network.exec_prefix(process.host)));
@@ -75,10 +67,7 @@ impl FaultInjection {
             ("RUTILE_ROOT_PASSWORD".into(), sql::PASSWORD.into()),
         ];
         if let Some(library) = &self.library {
-            process.environment.extend([
-                ("LD_PRELOAD".into(), library.display().to_string()),
-                (slow_disk::DELAY_FILE_ENV.into(), process.sync_delay_file.display().to_string()),
-            ]);
+            process.use_devices(library, data_dir);
         }
     }
 }
@@ -125,7 +114,7 @@ impl Cluster {
         let guard = CLUSTER_LOCK.lock().await;
         let kv_settings = format!("{KV_CONFIG}{}", spec.raft_config);
         let mut cluster = Cluster::empty(Weight::TimingSensitive, kv_settings).unwrap();
-        let library = spec.slow_disks.then(|| slow_disk::build_library(cluster.dir()));
+        let library = spec.devices.then(|| devices::build_library(cluster.dir()));
         cluster.faults = Some(FaultInjection { library, _guard: guard });
         cluster.network = if spec.network { Network::open() } else { None };
         if spec.nodes > 0 {
@@ -146,8 +135,8 @@ impl Cluster {
         cluster
     }
 
-    /// Returns whether fsync can be delayed through [`ServerProcess::sync_delay_file`].
-    pub fn has_slow_disks(&self) -> bool {
+    /// Returns whether [`ServerProcess::set_devices`] can be used.
+    pub fn has_devices(&self) -> bool {
         self.faults.as_ref().is_some_and(|faults| faults.library.is_some())
     }
 
@@ -308,19 +297,40 @@ impl Cluster {
         self.store_process(region.leader?).await
     }
 
+    /// Runs `rutile doctor`, and returns the check and the message of each warning and problem. It leaves out those
+    /// about the open file limit and the free space of the test machine.
+    pub async fn doctor(&self) -> Vec<(String, String)> {
+        let mut command = tokio::process::Command::new(binary().unwrap());
+        command.args(["doctor", "--pd", &self.pd_endpoints().join(",")]).kill_on_drop(true);
+        let text = String::from_utf8(command.output().await.unwrap().stdout).unwrap();
+        let (mut findings, mut message) = (Vec::new(), "");
+        for line in text.lines() {
+            if line.starts_with("PROBLEM") || line.starts_with("warning") {
+                message = line.split_once(": ").map_or(line, |(_, message)| message);
+            } else if let Some((_, check)) = line.split_once("See docs/operations/runbooks.md#")
+                && !matches!(check, "open-files" | "disk-filling")
+            {
+                findings.push((check.to_owned(), message.to_owned()));
+            }
+        }
+        findings
+    }
+
     /// Describes the first process that exited unexpectedly, if any.
     pub fn unexpected_exit(&self) -> Option<String> {
         self.processes().find_map(ServerProcess::unexpected_exit)
     }
 
-    /// Clears all network and disk faults and resumes or restarts every process. PD starts first, because the
+    /// Clears all network, disk and clock faults and resumes or restarts every process. PD starts first, because the
     /// other processes exit if they cannot reach it.
     pub async fn heal(&self) {
         if let Some(network) = &self.network {
             network.heal();
         }
         for process in self.processes() {
-            drop(std::fs::remove_file(&process.sync_delay_file));
+            if self.has_devices() {
+                process.set_devices(&Devices::default());
+            }
             process.signal(Signal::SIGCONT).unwrap();
         }
         spawn_all(self.processes_with_role(Role::Pd));

@@ -206,6 +206,16 @@ impl Cluster {
         }
     }
 
+    /// Returns the address at which a process serves `/status` and `/metrics`.
+    pub fn status_address(&self, node: NodeId) -> SocketAddr {
+        let process = &self[node];
+        match (process.flag("--status-port"), process.flag("--status-addr")) {
+            (Some(port), _) => SocketAddr::new(process.address.ip(), port.parse().expect("a port")),
+            (_, Some(address)) => address.parse().expect("an address"),
+            _ => process.address,
+        }
+    }
+
     /// All processes, in start order: PD members, stores, SQL servers, nodes.
     pub fn processes(&self) -> impl Iterator<Item = &ServerProcess> {
         self.pds.iter().chain(&self.stores).chain(&self.sql).chain(&self.nodes)
@@ -234,7 +244,7 @@ impl Cluster {
         let mut process = ServerProcess::new(self.dir(), name, address, args);
         process.host = host;
         if let Some(faults) = &self.faults {
-            faults.prepare(&mut process, self.network.as_ref());
+            faults.prepare(&mut process, &self.dir().join(name), self.network.as_ref());
         }
         process
     }

@@ -6,6 +6,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use mysql_async::prelude::Queryable;
 use rutile_tests::cluster::{Cluster, ClusterSpec, Role};
+use rutile_tests::devices::Devices;
 use rutile_tests::tools;
 use rutile_tests::wait::{eventually, wait_until};
 
@@ -77,11 +78,11 @@ async fn store_with_a_full_disk_stays_up_and_catches_up() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_leave_a_store_with_a_slow_disk() {
     let cluster =
-        Cluster::launch(ClusterSpec { pds: 1, sqls: 1, slow_disks: true, ..ClusterSpec::default() }).await;
+        Cluster::launch(ClusterSpec { pds: 1, sqls: 1, devices: true, ..ClusterSpec::default() }).await;
     let load = WriteLoad::start(&cluster, &cluster.sql_addresses(), 0).await;
     let slow = cluster.leader_of("test.written").await.expect("the table has a leader");
     let store = cluster.store_id(slow).await.expect("the store is registered");
-    std::fs::write(&cluster[slow].sync_delay_file, "200").unwrap();
+    cluster[slow].set_devices(&Devices { sync_delay_ms: 200, ..Devices::default() });
     let leads_nothing =
         || async { cluster.stores().await.get(&store).is_some_and(|(leaders, _)| *leaders == 0) };
     eventually("the slow store has no leaders", leads_nothing).await;

@@ -45,6 +45,7 @@ pub enum Fault {
 
 use Fault::*;
 use rutile_tests::cluster::{Cluster, NodeId, Role};
+use rutile_tests::devices::Devices;
 use rutile_tests::network::CLIENT_HOST;
 
 const PROCESS_FAULTS: [Fault; 8] =
@@ -77,7 +78,7 @@ impl Nemesis {
         if cluster.network.is_some() {
             kinds.extend(NETWORK_FAULTS);
         }
-        if cluster.has_slow_disks() {
+        if cluster.has_devices() {
             kinds.push(SlowDisk);
         }
         Nemesis { rng: StdRng::seed_from_u64(seed), kinds, remaining: vec![] }
@@ -142,7 +143,7 @@ impl Nemesis {
                 "paused"
             }
             SlowDisk => {
-                std::fs::write(&cluster[victim].sync_delay_file, "150").expect("a file is written");
+                cluster[victim].set_devices(&Devices { sync_delay_ms: 150, ..Devices::default() });
                 "slow disk"
             }
             _ => self.inject_network_fault(cluster, fault, victim, other),

@@ -23,12 +23,7 @@ const SMALL_REGIONS_CONFIG: &str = "region-size-max = '256KiB'\nregion-split-siz
     log-gc-interval = '1s'\nlog-gc-keep = 32\nlog-gc-lag-max = 512\n";
 
 fn cluster_spec() -> ClusterSpec {
-    ClusterSpec {
-        network: true,
-        slow_disks: true,
-        raft_config: SMALL_REGIONS_CONFIG,
-        ..ClusterSpec::default()
-    }
+    ClusterSpec { network: true, devices: true, raft_config: SMALL_REGIONS_CONFIG, ..ClusterSpec::default() }
 }
 
 /// Returns `FAULT_SEED` if it is set, otherwise a different seed for each run.

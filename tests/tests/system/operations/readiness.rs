@@ -41,7 +41,7 @@ fn wait_for_readiness(port: u16, status: u16) -> Result<()> {
 }
 
 fn port_of(node: &ServerProcess, flag: &str) -> u16 {
-    node.args.iter().skip_while(|arg| *arg != flag).nth(1).expect("the flag is set").parse().unwrap()
+    node.flag(flag).expect("the flag is set").parse().unwrap()
 }
 
 fn error_code<T>(result: mysql_async::Result<T>) -> Option<u16> {
