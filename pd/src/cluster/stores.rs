@@ -29,6 +29,12 @@ impl StoreInfo {
         meta
     }
 
+    /// Returns the values of the store's labels, by key.
+    #[must_use]
+    pub fn labels(&self) -> BTreeMap<String, String> {
+        self.meta.labels.iter().map(|label| (label.key.clone(), label.value.clone())).collect()
+    }
+
     /// Returns whether the store was permanently removed.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {

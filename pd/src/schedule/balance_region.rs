@@ -1,6 +1,7 @@
 //! The balance-region scheduler: evens out the size of the stores' data without reducing label isolation, and
 //! moves peers off stores that are nearly full.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use rutile_proto::ids::StoreId;
@@ -55,7 +56,8 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
     proposals
 }
 
-/// Returns the source and target indexes in `stores` of the best peer move for a region.
+/// Returns the source and target indexes in `stores` of the best peer move for a region. The fullest source
+/// is tried first, but it may be the only store of its zone.
 fn best_move(
     view: &ClusterView<'_>,
     stores: &[StoreView],
@@ -63,20 +65,23 @@ fn best_move(
     total: i64,
     include_leaders: bool,
 ) -> Option<(usize, usize)> {
-    let labels = &view.config.location_labels;
+    let labels = &view.location_labels;
     let has_peer = |id: StoreId| region.meta.peers.iter().any(|peer| peer.store_id() == id);
     let is_leader = |id: StoreId| region.leader.is_some_and(|leader| leader.store_id() == id);
-    let source = (0..stores.len())
+    let mut sources: Vec<usize> = (0..stores.len())
         .filter(|at| has_peer(stores[*at].id) && (include_leaders || !is_leader(stores[*at].id)))
         .filter(|at| stores[*at].removing < view.config.store_limit)
-        .max_by_key(|at| (stores[*at].is_nearly_full, stores[*at].weight, stores[*at].id))?;
-    let current_isolation = isolation(labels, &stores[source], view.stores_of(region));
-    let remaining = || view.stores_of(region).filter(|store| store.id != stores[source].id);
-    let target = (0..stores.len())
-        .filter(|at| !has_peer(stores[*at].id) && stores[*at].can_take_peer(region, view.config))
-        .filter(|at| isolation(labels, &stores[*at], remaining()) >= current_isolation)
-        .min_by_key(|at| (stores[*at].weight, stores[*at].id))?;
-    let (from, to) = (&stores[source], &stores[target]);
-    (from.is_nearly_full || view.should_balance(from.weight, to.weight, region.weight(), total))
-        .then_some((source, target))
+        .collect();
+    sources.sort_by_key(|at| Reverse((stores[*at].is_nearly_full, stores[*at].weight, stores[*at].id)));
+    sources.into_iter().find_map(|source| {
+        let current_isolation = isolation(labels, &stores[source], view.stores_of(region));
+        let remaining = || view.stores_of(region).filter(|store| store.id != stores[source].id);
+        let target = (0..stores.len())
+            .filter(|at| !has_peer(stores[*at].id) && stores[*at].can_take_peer(region, view.config))
+            .filter(|at| isolation(labels, &stores[*at], remaining()) >= current_isolation)
+            .min_by_key(|at| (stores[*at].weight, stores[*at].id))?;
+        let (from, to) = (&stores[source], &stores[target]);
+        (from.is_nearly_full || view.should_balance(from.weight, to.weight, region.weight(), total))
+            .then_some((source, target))
+    })
 }

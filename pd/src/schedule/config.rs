@@ -37,7 +37,8 @@ const RENAMED: [(&str, &str, &str); 5] = [
 pub struct ScheduleConfig {
     /// Number of replicas per region, capped by the number of stores.
     pub max_replicas: u32,
-    /// Store labels that describe the topology, from the widest (zone) to the narrowest (host).
+    /// Store labels that describe the topology, from the widest (zone) to the narrowest (host). If empty, all
+    /// labels of the stores are used.
     pub location_labels: Vec<String>,
     /// Maximum number of concurrent leader-balancing operators.
     pub leader_schedule_limit: usize,

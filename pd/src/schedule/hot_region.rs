@@ -78,7 +78,7 @@ pub fn schedule(view: &ClusterView<'_>, kind: LoadKind) -> Option<Proposal> {
         let (voters, leader) = if let Some(target) = best(&mut peer_stores.iter().copied()) {
             (peer_stores, target)
         } else {
-            let labels = &view.config.location_labels;
+            let labels = &view.location_labels;
             let from = view.stores.get(&source)?;
             let current_isolation = isolation(labels, from, view.stores_of(region));
             let mut other_stores = view

@@ -1,6 +1,7 @@
 //! Replica placement: prefers the store most isolated from the other replicas by location labels, then the
 //! one with the least data.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use rutile_proto::ids::StoreId;
@@ -30,27 +31,31 @@ pub fn isolation<'a>(
 }
 
 /// Returns the best store for a new replica next to those on `staying`, and its isolation score. Among the
-/// eligible stores without a peer of the region, it is the most isolated one, with ties broken by the least
+/// stores that have room and no peer of the region, it is the most isolated one, with ties broken by the least
 /// weight.
+///
+/// Returns `None` while all of the most isolated stores are receiving too many peers. That passes soon, whereas a
+/// replica in a worse location would have to be copied again.
 #[must_use]
 pub fn best_store<'a>(
     view: &'a ClusterView<'_>,
     region: &RegionInfo,
     staying: &[StoreId],
 ) -> Option<(&'a StoreView, u64)> {
-    let labels = &view.config.location_labels;
+    let labels = &view.location_labels;
     let has_peer =
         |id: StoreId| region.meta.peers.iter().any(|peer| peer.store_id() == id) || staying.contains(&id);
     view.stores
         .values()
-        .filter(|store| store.can_take_peer(region, view.config) && !has_peer(store.id))
+        .filter(|store| store.has_room_for(region) && !has_peer(store.id))
         .map(|store| {
             let others = staying.iter().filter_map(|id| view.stores.get(id));
             (store, isolation(labels, store, others))
         })
-        .max_by(|(a, score_a), (b, score_b)| {
-            score_a.cmp(score_b).then(b.weight.cmp(&a.weight)).then(b.id.cmp(&a.id))
+        .max_by_key(|(store, score)| {
+            (*score, store.can_take_peer(region, view.config), Reverse(store.weight), Reverse(store.id))
         })
+        .filter(|(store, _)| store.can_take_peer(region, view.config))
 }
 
 #[cfg(test)]

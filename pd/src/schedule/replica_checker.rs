@@ -120,7 +120,7 @@ fn remove_extra(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal>
     if voters.len() <= view.target_replica_count() || !region.pending_peers.is_empty() {
         return None;
     }
-    let labels = &view.config.location_labels;
+    let labels = &view.location_labels;
     let leader = region.leader.map(|leader| leader.store_id());
     let worst = view
         .stores_of(region)
@@ -136,10 +136,10 @@ fn remove_extra(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal>
 }
 
 fn improve_location(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
-    if view.config.location_labels.is_empty() || !view.is_healthy(region) {
+    if view.location_labels.is_empty() || !view.is_healthy(region) {
         return None;
     }
-    let labels = &view.config.location_labels;
+    let labels = &view.location_labels;
     let nearest = view
         .stores_of(region)
         .min_by_key(|store| (isolation(labels, store, view.stores_of(region)), -store.weight, store.id))?;

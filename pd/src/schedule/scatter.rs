@@ -23,7 +23,7 @@ pub fn scatter(view: &ClusterView<'_>, region: &RegionInfo, group: &mut ScatterG
     if !view.is_healthy(region) {
         return None;
     }
-    let labels = &view.config.location_labels;
+    let labels = &view.location_labels;
     let peer_stores: BTreeSet<StoreId> = region.meta.peers.iter().map(|peer| peer.store_id()).collect();
     let mut voters: BTreeSet<StoreId> = BTreeSet::new();
     let assigned = |map: &BTreeMap<StoreId, u64>, id: StoreId| map.get(&id).copied().unwrap_or(0);

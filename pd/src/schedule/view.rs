@@ -1,7 +1,7 @@
 //! The schedulers' view of the cluster: stores with their peer and leader counts, all regions, and the
 //! current time. It is pure data.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use rutile_proto::ids::{RegionId, StoreId};
@@ -93,14 +93,18 @@ pub struct StoreView {
 }
 
 impl StoreView {
-    /// Returns whether a peer of `region` may be added to this store.
+    /// Returns whether this store is healthy and has the space for a peer of `region`.
     #[must_use]
-    pub fn can_take_peer(&self, region: &RegionInfo, config: &ScheduleConfig) -> bool {
+    pub fn has_room_for(&self, region: &RegionInfo) -> bool {
         self.can_take_leader()
             && self.spare_bytes >= 0
             && self.spare_bytes as u64 >= region.approximate_size_bytes
-            && !self.has_many_snapshots
-            && self.adding < config.store_limit
+    }
+
+    /// Returns whether a peer of `region` may be added to this store now.
+    #[must_use]
+    pub fn can_take_peer(&self, region: &RegionInfo, config: &ScheduleConfig) -> bool {
+        self.has_room_for(region) && !self.has_many_snapshots && self.adding < config.store_limit
     }
 
     /// Counts a peer of `region` that is about to be added.
@@ -176,6 +180,8 @@ pub struct ClusterView<'a> {
     pub stores: BTreeMap<StoreId, StoreView>,
     /// Scheduling configuration.
     pub config: &'a ScheduleConfig,
+    /// The labels that describe the topology, widest first.
+    pub location_labels: Vec<String>,
     /// Current time, in Unix milliseconds.
     pub now_ms: u64,
     /// Regions with a running operator, which schedulers skip.
@@ -203,8 +209,15 @@ impl<'a> ClusterView<'a> {
                 views.insert(store.meta.id(), store_view(store, health, config, now_ms, totals, pending));
             }
         }
-        let leader_preferences = LeaderPreferences::default();
-        ClusterView { regions, stores: views, config, now_ms, busy: &influence.busy, leader_preferences }
+        ClusterView {
+            regions,
+            stores: views,
+            config,
+            location_labels: location_labels(config, stores),
+            now_ms,
+            busy: &influence.busy,
+            leader_preferences: LeaderPreferences::default(),
+        }
     }
 
     /// Applies a proposal to the store counts, so that later decisions see its effect.
@@ -271,6 +284,22 @@ impl<'a> ClusterView<'a> {
     }
 }
 
+/// Returns the labels that describe the topology, widest first. Unless they are configured, these are the labels of
+/// the stores: `region`, `zone`, and then the others by their number of values.
+#[must_use]
+pub fn location_labels(config: &ScheduleConfig, stores: &Stores) -> Vec<String> {
+    if !config.location_labels.is_empty() {
+        return config.location_labels.clone();
+    }
+    let mut values: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for label in stores.iter().filter(|store| !store.is_tombstone()).flat_map(|store| &store.meta.labels) {
+        values.entry(label.key.as_str()).or_default().insert(label.value.as_str());
+    }
+    let mut keys: Vec<&str> = values.keys().copied().collect();
+    keys.sort_by_key(|key| (*key != "region", *key != "zone", values[*key].len()));
+    keys.into_iter().map(str::to_owned).collect()
+}
+
 fn store_view(
     store: &StoreInfo,
     health: StoreHealth,
@@ -289,7 +318,7 @@ fn store_view(
         id: store.meta.id(),
         health,
         disconnected: now_ms.saturating_sub(store.last_seen_ms) >= config.store_disconnected.as_ms(),
-        labels: store.meta.labels.iter().map(|l| (l.key.clone(), l.value.clone())).collect(),
+        labels: store.labels(),
         peers: totals.peers + pending.peers,
         weight: totals.weight + pending.weight,
         leaders: totals.leaders + pending.leaders,

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! set max-replicas 5
-//! store 1 zone=a host=h1 [silent 40] [offline] [full] [free 500] [busy]
+//! store 1 zone=a host=h1 [silent 40] [offline] [full] [free 500] [busy] [adding 8]
 //! region 1 a..m 1L 2 3l 4^ 5v [down 3] [pending 2] [size 64] [written 1000] [read 1000] [young]
 //! requests 1 to 2:40 3:5
 //! ```
@@ -37,6 +37,7 @@ struct Case {
     config: ScheduleConfig,
     stores: Stores,
     regions: RegionTree,
+    influence: Influence,
     requests: Vec<(StoreId, Vec<(RegionId, u64)>)>,
 }
 
@@ -79,6 +80,9 @@ impl Case {
                 "full" => stats.available = 1000 << 20,
                 "free" => stats.available = value.parse::<u64>().unwrap() << 20,
                 "busy" => stats.is_busy = true,
+                "adding" => {
+                    self.influence.stores.entry(StoreId(id)).or_default().adding = value.parse().unwrap();
+                }
                 "silent" => last_seen_ms -= value.parse::<u64>().unwrap() * 1000,
                 other => panic!("store [{other}]"),
             }
@@ -155,8 +159,7 @@ impl Case {
     }
 
     fn propose(&self, scheduler: &str) -> Vec<Proposal> {
-        let influence = Influence::default();
-        let mut view = ClusterView::new(&self.regions, &self.stores, &self.config, &influence, NOW_MS);
+        let mut view = ClusterView::new(&self.regions, &self.stores, &self.config, &self.influence, NOW_MS);
         let regions = || self.regions.iter();
         match scheduler {
             "replica_checker" => regions().filter_map(|r| replica_checker::check(&view, r)).collect(),

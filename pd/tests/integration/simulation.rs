@@ -358,8 +358,7 @@ fn replicas_are_added_as_stores_join() {
 
 #[test]
 fn replicas_are_spread_over_zones() {
-    let config = ScheduleConfig { location_labels: vec!["zone".into()], ..ScheduleConfig::default() };
-    let mut cluster = SimCluster::new(3, 50, config);
+    let mut cluster = SimCluster::new(3, 50, ScheduleConfig::default());
     for (id, zone) in [(1, "a"), (2, "a"), (3, "a"), (4, "b"), (5, "c"), (6, "c")] {
         cluster.add_store(id, &[("zone", zone)]);
     }

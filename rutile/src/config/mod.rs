@@ -207,13 +207,16 @@ impl NodeConfig {
     }
 }
 
-/// Adds labels of the form `key=value` to a store's configuration.
+/// Adds labels of the form `key=value` to a store's configuration. An empty value, such as that of an unset
+/// variable, adds nothing.
 fn set_labels(config: &mut rutile_kv::Config, labels: &[String]) -> Result<()> {
     for label in labels {
         let Some((key, value)) = label.split_once('=') else {
             return Err(Error::Config(format!("--labels must have the form key=value, not \"{label}\"")));
         };
-        config.labels.insert(key.trim().into(), value.trim().into());
+        if !value.trim().is_empty() {
+            config.labels.insert(key.trim().into(), value.trim().into());
+        }
     }
     Ok(())
 }
@@ -360,6 +363,13 @@ mod tests {
     fn default_config_round_trips() {
         let text = toml::to_string(&PlaygroundConfig::default()).unwrap();
         assert_eq!(toml::from_str::<PlaygroundConfig>(&text).unwrap(), PlaygroundConfig::default());
+    }
+
+    #[test]
+    fn label_without_a_value_is_ignored() {
+        let args = StartArgs { labels: vec!["zone=".into(), "host=h".into()], ..StartArgs::default() };
+        let labels = NodeConfig::load(&args).unwrap().kv.labels;
+        assert_eq!(labels.keys().collect::<Vec<_>>(), ["host"]);
     }
 
     #[test]
