@@ -1,8 +1,14 @@
 //! Nodes: processes that run a PD member, a store and a SQL server together (`rutile start`).
 //!
-//! Every node is a member of PD's Raft group. Three of them vote, or one until there are three. The others are
-//! learners, so they can replace a voter without copying anything. The leader repeatedly applies [`next_step`] to
-//! bring the group in line with the replicated node records.
+//! Every node is a member of PD's Raft group. As many vote as a region has replicas, but an odd number and at least
+//! three, or one until there are three. The others are learners, so they can replace a voter without copying anything.
+//! The leader repeatedly applies [`next_step`] to bring the group in line with the replicated node records.
+//!
+//! Only a node that is up and has caught up is promoted, and the leader is never demoted. An exchange for the sake of
+//! location raises the sum of the distances between the voters, so such exchanges end.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use prost::Message as _;
 
@@ -83,6 +89,13 @@ pub enum NodeState {
     Removed,
 }
 
+impl NodeState {
+    /// Returns whether the node should give up its vote.
+    fn must_go(self) -> bool {
+        matches!(self, Self::Down | Self::Leaving | Self::Drained | Self::Removed)
+    }
+}
+
 /// The leader's next step towards the desired membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
@@ -94,10 +107,27 @@ pub enum Step {
     MarkRemoved(u64),
 }
 
-/// Returns the next step towards a group in which all `nodes` are members and three healthy ones vote. `nodes` is in
-/// id order, so the earliest nodes are preferred.
+/// Returns the number of voters: the replica count, rounded up to an odd number as far as there are nodes, and at least
+/// three.
+fn voter_count(replicas: u32, nodes: usize) -> usize {
+    let odd_nodes = nodes.saturating_sub(1) | 1;
+    (replicas as usize | 1).min(odd_nodes).max(3)
+}
+
+fn without(ids: &BTreeSet<u64>, id: u64) -> BTreeSet<u64> {
+    ids.iter().copied().filter(|other| *other != id).collect()
+}
+
+/// Returns the next step towards a group in which all `nodes` are members, and the voters are healthy, as many as
+/// `replicas` calls for, and far apart. `distance` takes two node ids. Among equals, the earliest nodes are preferred.
 #[must_use]
-pub fn next_step(nodes: &[(u64, NodeState)], group: &Membership, leader: u64) -> Option<Step> {
+pub fn next_step(
+    nodes: &[(u64, NodeState)],
+    group: &Membership,
+    leader: u64,
+    replicas: u32,
+    distance: impl Fn(u64, u64) -> u64,
+) -> Option<Step> {
     if group.is_changing {
         return None;
     }
@@ -109,27 +139,60 @@ pub fn next_step(nodes: &[(u64, NodeState)], group: &Membership, leader: u64) ->
             (_, false) => return Some(Step::Change(MemberChange::AddLearner(id))),
         }
     }
-    let healthy = || {
-        let healthy =
-            nodes.iter().filter(|(id, state)| *state == NodeState::Up && group.caught_up.contains(id));
-        healthy.map(|(id, _)| *id)
+    let voters = &group.voters;
+    let is_healthy = |id: u64| group.caught_up.contains(&id) && nodes.contains(&(id, NodeState::Up));
+    let must_go = |id: u64| nodes.iter().any(|&(node, state)| node == id && state.must_go());
+    let isolation = |id: u64, others: &BTreeSet<u64>| -> u64 {
+        others.iter().filter(|other| **other != id).map(|other| distance(id, *other)).sum()
     };
-    let mut candidates = healthy().filter(|id| group.learners.contains(id));
-    let learner = candidates.next()?;
-    if group.voters.len() == 1 {
-        return Some(Step::Change(MemberChange::Promote([learner, candidates.next()?])));
-    }
-    let must_go = |(id, state): &&(u64, NodeState)| {
-        group.voters.contains(id)
-            && matches!(state, NodeState::Down | NodeState::Leaving | NodeState::Drained | NodeState::Removed)
+    let best_learner = |others: &BTreeSet<u64>| -> Option<u64> {
+        let learners = group.learners.difference(others).copied().filter(|id| is_healthy(*id));
+        learners.max_by_key(|id| (isolation(*id, others), Reverse(*id)))
     };
-    // An unresponsive voter goes first, because the group cannot lose another one until then.
-    let (voter, _) =
-        *nodes.iter().filter(must_go).min_by_key(|(id, _)| (group.caught_up.contains(id), *id == leader))?;
-    if voter == leader {
-        return healthy().find(|id| group.voters.contains(id)).map(Step::TransferLeader);
+    let worst_follower = |set: &BTreeSet<u64>| -> Option<u64> {
+        let followers = set.iter().copied().filter(|id| *id != leader);
+        followers
+            .min_by_key(|id| (group.caught_up.contains(id), !must_go(*id), isolation(*id, set), Reverse(*id)))
+    };
+    let replace = |voter: u64, learner: u64| match voter == leader {
+        true => voters.iter().copied().find(|id| *id != leader && is_healthy(*id)).map(Step::TransferLeader),
+        false => Some(Step::Change(MemberChange::Replace { voter, learner })),
+    };
+    let target = voter_count(replicas, nodes.iter().filter(|(_, state)| !state.must_go()).count());
+
+    if voters.len() + 2 <= target
+        && let Some(first) = best_learner(voters)
+        && let Some(second) = best_learner(&voters.iter().copied().chain([first]).collect::<BTreeSet<u64>>())
+    {
+        return Some(Step::Change(MemberChange::Promote([first, second])));
     }
-    Some(Step::Change(MemberChange::Replace { voter, learner }))
+    if voters.len() == 1 {
+        return None;
+    }
+    // An unresponsive voter goes first, because it already counts against the majority.
+    let leaving = voters.iter().copied().filter(|id| must_go(*id));
+    if let Some(voter) = leaving.min_by_key(|id| (group.caught_up.contains(id), *id == leader))
+        && let Some(learner) = best_learner(&without(voters, voter))
+    {
+        return replace(voter, learner);
+    }
+    if voters.len() >= target + 2 {
+        let first = worst_follower(voters)?;
+        let rest = without(voters, first);
+        let second = worst_follower(&rest)?;
+        let rest = without(&rest, second);
+        let has_majority = 2 * rest.intersection(&group.caught_up).count() > rest.len();
+        return has_majority.then_some(Step::Change(MemberChange::Demote([first, second])));
+    }
+    // Exchanging a follower needs no leader transfer, so it goes first.
+    let exchanges = voters.iter().filter_map(|&voter| {
+        let rest = without(voters, voter);
+        let learner = best_learner(&rest)?;
+        let gain = isolation(learner, &rest).saturating_sub(isolation(voter, &rest));
+        (gain > 0 && rest.iter().all(|id| is_healthy(*id))).then_some((voter != leader, gain, voter, learner))
+    });
+    let (.., voter, learner) = exchanges.max()?;
+    replace(voter, learner)
 }
 
 #[cfg(test)]
@@ -137,12 +200,54 @@ mod tests {
     use super::NodeState::{Disconnected, Down, Drained, Leaving, Removed, Starting, Up};
     use super::*;
 
-    /// Returns the step of leader 1 for nodes 1, 2, and so on.
-    fn step(states: &[NodeState], voters: &[u64], learners: &[u64], caught_up: &[u64]) -> Option<Step> {
+    fn membership(voters: &[u64], learners: &[u64], caught_up: &[u64]) -> Membership {
         let set = |ids: &[u64]| ids.iter().copied().collect();
         let (voters, learners, caught_up) = (set(voters), set(learners), set(caught_up));
+        Membership { voters, learners, caught_up, is_changing: false }
+    }
+
+    /// Returns the step of leader 1 for nodes 1, 2, and so on.
+    fn step(states: &[NodeState], voters: &[u64], learners: &[u64], caught_up: &[u64]) -> Option<Step> {
         let nodes: Vec<_> = (1..).zip(states.iter().copied()).collect();
-        next_step(&nodes, &Membership { voters, learners, caught_up, is_changing: false }, 1)
+        next_step(&nodes, &membership(voters, learners, caught_up), 1, 3, |_, _| 0)
+    }
+
+    /// Returns the step of leader 1 for nodes whose zones are the letters of `zones`. They are up unless `states` lists
+    /// them, and have caught up unless they are down or disconnected.
+    fn step_in(zones: &str, replicas: u32, voters: &[u64], states: &[(u64, NodeState)]) -> Option<Step> {
+        let ids = || 1..=zones.len() as u64;
+        let state = |id: u64| states.iter().find(|(node, _)| *node == id).map_or(Up, |(_, state)| *state);
+        let nodes: Vec<_> = ids().map(|id| (id, state(id))).collect();
+        let learners: Vec<u64> = ids().filter(|id| !voters.contains(id)).collect();
+        let caught_up: Vec<u64> = ids().filter(|id| !matches!(state(*id), Down | Disconnected)).collect();
+        let zone = |id: u64| zones.as_bytes()[id as usize - 1];
+        let group = membership(voters, &learners, &caught_up);
+        next_step(&nodes, &group, 1, replicas, |a, b| u64::from(zone(a) != zone(b)))
+    }
+
+    #[test]
+    fn voters_spread_over_zones() {
+        let replace = |voter, learner| Some(Step::Change(MemberChange::Replace { voter, learner }));
+        assert_eq!(step_in("aabbcc", 3, &[1], &[]), Some(Step::Change(MemberChange::Promote([3, 5]))));
+        assert_eq!(step_in("aabbcc", 3, &[1, 2, 3], &[]), replace(2, 5));
+        assert_eq!(step_in("aabbcc", 3, &[1, 2, 3], &[(3, Disconnected)]), None, "node 2 is needed");
+        assert_eq!(step_in("aabbcc", 3, &[1, 3, 5], &[]), None);
+        assert_eq!(step_in("aabbcc", 3, &[1, 3, 5], &[(3, Down)]), replace(3, 4));
+        assert_eq!(step_in("aabbcc", 3, &[1, 3, 5], &[(3, Down), (4, Down)]), replace(3, 2));
+    }
+
+    #[test]
+    fn number_of_voters_is_odd_and_follows_the_replica_count() {
+        let promote = Some(Step::Change(MemberChange::Promote([2, 4])));
+        assert_eq!(step_in("aabbcc", 4, &[1, 3, 5], &[]), promote);
+        assert_eq!(step_in("aabbcc", 5, &[1, 3, 5], &[]), promote);
+        assert_eq!(step_in("aabbcc", 7, &[1, 2, 3, 4, 5], &[]), None);
+        assert_eq!(step_in("aaaa", 5, &[1, 2, 3], &[]), None);
+        assert_eq!(step_in("aaaa", 1, &[1, 2, 3], &[]), None);
+        let demote = |ids| Some(Step::Change(MemberChange::Demote(ids)));
+        assert_eq!(step_in("aabbcc", 3, &[1, 2, 3, 4, 5], &[]), demote([4, 2]));
+        assert_eq!(step_in("aaaaa", 4, &[1, 2, 3, 4, 5], &[(3, Leaving)]), demote([3, 5]));
+        assert_eq!(step_in("aaaaa", 5, &[1, 2, 3, 4, 5], &[(3, Disconnected)]), None);
     }
 
     #[test]

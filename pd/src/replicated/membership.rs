@@ -25,6 +25,8 @@ pub enum MemberChange {
     RemoveLearner(u64),
     /// Makes two learners voters.
     Promote([u64; 2]),
+    /// Makes two voters, neither of them the leader, learners.
+    Demote([u64; 2]),
     /// Exchanges the roles of a voter, which must not be the leader, and a learner.
     Replace {
         /// The voter that becomes a learner.

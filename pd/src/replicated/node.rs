@@ -333,6 +333,7 @@ impl RaftNode {
             MemberChange::AddLearner(id) => vec![(ConfChangeType::AddLearnerNode, id)],
             MemberChange::RemoveLearner(id) => vec![(ConfChangeType::RemoveNode, id)],
             MemberChange::Promote(ids) => ids.map(|id| (ConfChangeType::AddNode, id)).to_vec(),
+            MemberChange::Demote(ids) => ids.map(|id| (ConfChangeType::AddLearnerNode, id)).to_vec(),
             MemberChange::Replace { voter, learner } => {
                 vec![(ConfChangeType::AddNode, learner), (ConfChangeType::AddLearnerNode, voter)]
             }

@@ -1,5 +1,6 @@
 //! The registry of [nodes](crate::nodes): admission, heartbeats, and the leader's loop that changes the voters.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use crate::error::{Error, Result};
 use crate::nodes::{NodeRecord, NodeState, Step, next_step};
 use crate::replicated::command::SystemBatch;
 use crate::schedule::config::{LEADER_AFFINITY, ScheduleConfig};
-use crate::schedule::view::StoreHealth;
+use crate::schedule::placement;
+use crate::schedule::view::{StoreHealth, location_labels};
 
 /// The member list that a node sends in its introduction.
 pub(super) const NODE_MEMBER_LIST: &str = "nodes started with `rutile start`";
@@ -104,6 +106,16 @@ impl LeaderState {
             Some(StoreHealth::Offline) => NodeState::Leaving,
             Some(StoreHealth::Tombstone) => NodeState::Drained,
         }
+    }
+
+    /// Returns the location labels, and the labels of each node that has a store, by node id.
+    fn node_locations(&self, nodes: &[NodeRecord]) -> (Vec<String>, BTreeMap<u64, BTreeMap<String, String>>) {
+        let (config, view) = (self.scheduling.config(), self.cluster.view());
+        let locations = nodes
+            .iter()
+            .filter_map(|node| Some((node.id, view.stores.get(StoreId(node.store_id))?.labels())));
+        let locations = locations.collect();
+        (location_labels(&config, &view.stores), locations)
     }
 
     /// Records that a node has permanently left the cluster.
@@ -378,7 +390,12 @@ impl PdService {
                 && states.contains(&(id, NodeState::Up));
             (can_lead && id != local && !group.is_changing).then_some(Step::TransferLeader(id))
         };
-        match next_step(&states, &group, local).or_else(follow_requests) {
+        let (labels, locations) = leader_state.node_locations(&nodes);
+        let distance = |a: u64, b: u64| {
+            locations.get(&a).zip(locations.get(&b)).map_or(0, |(a, b)| placement::distance(&labels, a, b))
+        };
+        let replicas = leader_state.scheduling.config().max_replicas;
+        match next_step(&states, &group, local, replicas, distance).or_else(follow_requests) {
             Some(Step::Change(change)) => self.store.change_members(group, change).await,
             Some(Step::TransferLeader(id)) => {
                 tracing::info!(node = id, "transferring the leadership");

@@ -1,6 +1,6 @@
 //! Clusters of nodes (`rutile start`): creation, growth, voter replacement, removal, and the placement of leaders.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -324,4 +324,56 @@ async fn leaders_follow_the_load_and_read_hot_regions_split() -> Result<()> {
     ensure!(!reads.is_finished(), "a read failed: {:?}", reads.await);
     reads.abort();
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn six_nodes_survive_the_loss_of_a_zone() -> Result<()> {
+    const ZONES: [&str; 6] = ["zone=a", "zone=a", "zone=b", "zone=b", "zone=c", "zone=c"];
+    let mut cluster = Cluster::of_nodes(6, "")?;
+    for (node, zone) in cluster.nodes.iter_mut().zip(ZONES) {
+        node.args.extend(words(&["--labels", zone]));
+    }
+    // The voters and the replicas start with their majority in zone a.
+    cluster.nodes[..3].iter().try_for_each(ServerProcess::spawn)?;
+    wait_for_voters(&cluster, &[0, 1, 2])?;
+    create_table(&cluster, 0).await?;
+    cluster.nodes[3..].iter().try_for_each(ServerProcess::spawn)?;
+
+    let voters = || -> Result<Vec<u64>> {
+        let voters = node_lines(&cluster)?.into_iter().filter(|line| line.role != "learner");
+        Ok(voters.map(|line| line.store).collect())
+    };
+    let mut zones = BTreeMap::new();
+    for (index, zone) in ZONES.into_iter().enumerate() {
+        wait_until("the node is up", || {
+            let line = node_line(&cluster, index)?;
+            zones.insert(line.store, zone);
+            Ok(line.state == "Up")
+        })?;
+    }
+    let is_spread = |stores: &[u64]| {
+        stores.len() == 3
+            && stores.iter().filter_map(|store| zones.get(store)).collect::<BTreeSet<_>>().len() == 3
+    };
+    let set_replicas = |count: &str| {
+        wait_until("max-replicas is set", || {
+            cluster.ctl(&["config", "set", "max-replicas", count]).map(|_| true)
+        })
+    };
+    wait_until("each zone has a voter", || Ok(is_spread(&voters()?)))?;
+    set_replicas("4")?;
+    wait_until("five nodes vote", || Ok(voters()?.len() == 5))?;
+    set_replicas("3")?;
+    wait_until("each zone has one voter, and one replica of each region", || {
+        Ok(is_spread(&voters()?)
+            && cluster.ctl(&["operators"])?.contains("no running")
+            && cluster.regions()?.iter().all(|region| is_spread(&region.stores)))
+    })?;
+
+    cluster.nodes[..2].iter().for_each(ServerProcess::kill);
+    until_async("the other zones serve writes and reads", async || {
+        let is_written = query(&cluster, 4, "INSERT IGNORE INTO test.t VALUES (0)").await.is_ok();
+        Ok(is_written && matches!(query(&cluster, 4, "SELECT COUNT(*) FROM test.t").await, Ok(Some(1001))))
+    })
+    .await
 }
