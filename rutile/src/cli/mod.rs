@@ -123,6 +123,9 @@ pub struct PlaygroundArgs {
     /// Ignore the values that SET GLOBAL and SET PERSIST have stored, for example to undo one that prevents logins.
     #[arg(long)]
     pub ignore_stored_variables: bool,
+    /// Log in every client on the loopback interface as root, and refuse all others. For resetting a lost root password.
+    #[arg(long)]
+    pub skip_grant_tables: bool,
 }
 
 /// Options of a node.
@@ -165,6 +168,9 @@ pub struct StartArgs {
     /// Ignore the values that SET GLOBAL and SET PERSIST have stored, for example to undo one that prevents logins.
     #[arg(long)]
     pub ignore_stored_variables: bool,
+    /// Log in every client on the loopback interface as root, and refuse all others. For resetting a lost root password.
+    #[arg(long)]
+    pub skip_grant_tables: bool,
 }
 
 /// Options of a placement driver.
@@ -246,6 +252,9 @@ pub struct SqlArgs {
     /// Ignore the values that SET GLOBAL and SET PERSIST have stored, for example to undo one that prevents logins.
     #[arg(long)]
     pub ignore_stored_variables: bool,
+    /// Log in every client on the loopback interface as root, and refuse all others. For resetting a lost root password.
+    #[arg(long)]
+    pub skip_grant_tables: bool,
 }
 
 /// Options of `rutile ctl`.

@@ -88,6 +88,7 @@ impl PlaygroundConfig {
         config.ephemeral |= args.ephemeral;
         set_option(&mut config.sql.root_password_file, &args.root_password_file);
         config.sql.ignore_stored_variables |= args.ignore_stored_variables;
+        config.sql.skip_grant_tables |= args.skip_grant_tables;
         config.validate()?;
         Ok(config)
     }
@@ -193,6 +194,7 @@ impl NodeConfig {
         set(&mut config.log_level, &args.common.log_level);
         set_option(&mut config.sql.root_password_file, &args.root_password_file);
         config.sql.ignore_stored_variables |= args.ignore_stored_variables;
+        config.sql.skip_grant_tables |= args.skip_grant_tables;
         set_labels(&mut config.kv, &args.labels)?;
         let ports = [config.sql_port, config.status_port, config.pd_port, config.kv_port];
         if ports.contains(&0) {
@@ -273,6 +275,7 @@ pub fn load_sql(args: &SqlArgs) -> Result<rutile_engine::config::Config> {
     set_option(&mut config.advertise_status_addr, &args.advertise_status_addr);
     set_option(&mut config.root_password_file, &args.root_password_file);
     config.ignore_stored_variables |= args.ignore_stored_variables;
+    config.skip_grant_tables |= args.skip_grant_tables;
     config.validate().map_err(Error::Config)?;
     Ok(config)
 }

@@ -58,7 +58,7 @@ pub struct Config {
     /// Networks of the load balancers that may pass on a client's address with the PROXY protocol, such as
     /// `["10.42.0.0/24"]`.
     pub proxy_protocol_networks: Vec<Network>,
-    /// Disables authentication: every user is logged in as root. Intended for testing protocol proxies.
+    /// Logs in every client on the loopback interface as root, and refuses all others. For resetting a lost root password.
     pub skip_grant_tables: bool,
     /// Ignores the values that SET GLOBAL and SET PERSIST stored before this start, including `read_only`.
     pub ignore_stored_variables: bool,

@@ -122,6 +122,11 @@ impl Server {
             activated.map_err(|e| StartError(format!("cannot update the stored variables: {e}")))?;
             let statistics = instance.statistics.load(&instance.client).await;
             statistics.map_err(|e| StartError(format!("cannot read the statistics: {e}")))?;
+            if instance.config.skip_grant_tables {
+                tracing::warn!(
+                    "skip-grant-tables is on: every client on the loopback interface is root, and all others are refused"
+                );
+            }
             let is_exposed =
                 !local_addr.ip().to_canonical().is_loopback() && !instance.config.skip_grant_tables;
             let root_password = instance.secure_root(configured_password, is_exposed).await;

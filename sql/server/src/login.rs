@@ -216,7 +216,20 @@ async fn challenge(
     host: &str,
     nonce: Option<[u8; NONCE_BYTES]>,
 ) -> Result<Authenticated, ExchangeError> {
+    let access_denied = |auth_data: &[u8]| Error::AccessDenied {
+        user: response.user.clone(),
+        host: host.to_owned(),
+        using_password: if auth_data.is_empty() || auth_data == [0] { "NO" } else { "YES" },
+    };
     if shared.instance.config.skip_grant_tables {
+        // A password does not help other clients, because this mode checks no privileges either.
+        if host != "localhost" {
+            tracing::warn!(
+                host,
+                "login rejected: skip-grant-tables admits only clients on the loopback interface"
+            );
+            return Err(access_denied(&response.auth).into());
+        }
         return Ok(Authenticated {
             account: Account::root().name,
             password_expired: false,
@@ -234,11 +247,6 @@ async fn challenge(
         );
     }
     let matched = matched.filter(|account| accounts.allows_login_from(account, host));
-    let access_denied = |auth_data: &[u8]| Error::AccessDenied {
-        user: response.user.clone(),
-        host: host.to_owned(),
-        using_password: if auth_data.is_empty() || auth_data == [0] { "NO" } else { "YES" },
-    };
     // An unknown user goes through the same exchange as one with a password and fails only at the end.
     let unknown = || {
         let mut unknown = Account::new(AccountName::new(&response.user, host));

@@ -3,7 +3,7 @@
 //! Every SQL server has a timer for each enabled event. When a run is due, `event_scheduler` is ON and
 //! `super_read_only` is OFF, the servers try to claim it (see [`event_runs`]), and the one that succeeds starts it in
 //! a session of its own. A run is not repeated if its server fails. Of the runs that were missed, only the last can
-//! still start.
+//! still start. A server with `skip-grant-tables` claims no runs, because they would have all privileges there.
 
 mod schedule;
 
@@ -124,6 +124,7 @@ impl Timer {
     async fn start_due_run(&self, now_s: i64) -> Result<Option<i64>> {
         if value_in(&self.instance.globals(), lookup("event_scheduler")?).as_str() != "ON"
             || self.instance.modes().super_read_only
+            || self.instance.config.skip_grant_tables
             || !self.instance.catalog.is_current()
         {
             return Ok(Some(now_s + 1));

@@ -104,6 +104,26 @@ fn only_trusted_proxies_pass_on_the_client_address() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn skip_grant_tables_admits_only_loopback_clients_and_runs_no_events() -> Result<()> {
+    let settings = "[sql]\nskip-grant-tables = true\nproxy-protocol-networks = ['127.0.0.0/8']";
+    let db = Deployment::start_configured(settings)?;
+    for header in [V1, V2] {
+        ensure!(Client::log_in(&db, header, "root")?.1 == 1045);
+    }
+    let (mut client, code) = Client::log_in(&db, b"", "nobody")?;
+    ensure!(code == 0, "error {code}");
+    for sql in [
+        "CREATE TABLE test.t (a INT)",
+        "CREATE EVENT test.e ON SCHEDULE EVERY 1 SECOND DO INSERT INTO test.t VALUES (1)",
+        "DO SLEEP(2)",
+    ] {
+        ensure!(client.run(sql)?[0][0] == 0, "{sql}");
+    }
+    ensure!(client.run("SELECT COUNT(*) FROM test.t")?[2][1..] == *b"0", "the event has run");
+    Ok(())
+}
+
 /// The expected changes are MySQL's, without its `statement_id` and GTIDs.
 #[test]
 fn trackers_report_what_a_router_must_restore() -> Result<()> {

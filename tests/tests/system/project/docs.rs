@@ -34,7 +34,7 @@ const PLAYGROUND_PAGES: &[(&str, &[&str])] = &[
     ("docs/operations/backup.md", &["2\tchocolate"]),
     ("docs/operations/monitoring.md", &["rutile_sql_questions", "SELECT SLEEP(0.6)", "exec_count"]),
     ("docs/operations/schema-changes.md", &["chocolate"]),
-    ("docs/operations/security.md", &["tls.key", "GRANT SELECT, INSERT, UPDATE, DELETE"]),
+    ("docs/operations/security.md", &["tls.key", "GRANT SELECT, INSERT, UPDATE, DELETE", "root@%"]),
     ("docs/operations/tuning.md", &["Bind_sql", "memory-quota-total", "Rutile_memory"]),
     ("docs/operations/variables.md", &["time_zone\t+05:00"]),
 ];
