@@ -1,6 +1,8 @@
 # One image serves every role: docker build -t rutile . && docker run -p 4000:4000 rutile
 # The root password is generated and printed on first start, unless it is set:
 #   docker run -e RUTILE_ROOT_PASSWORD=… -p 4000:4000 rutile
+# By default, only the MySQL port is reachable from outside the container. For the console and the key-value ports, run
+# `playground --data-dir /var/lib/rutile/data --host 0.0.0.0` with --certs or --insecure.
 FROM rust:1.95-bookworm AS build
 RUN apt-get update \
  && apt-get install -y --no-install-recommends build-essential clang libclang-dev pkg-config \
@@ -25,4 +27,4 @@ VOLUME /var/lib/rutile
 EXPOSE 4000 10080 2379 2380 20160 20180
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["rutile"]
-CMD ["playground", "--insecure", "--host", "0.0.0.0", "--data-dir", "/var/lib/rutile/data"]
+CMD ["playground", "--sql-host", "0.0.0.0", "--data-dir", "/var/lib/rutile/data"]

@@ -109,8 +109,12 @@ impl Ports {
         let claim =
             |port: u16, service, flag| Port::claim(&join_host_port(&config.host, port), service, flag);
         let kv_port = |i: usize| if config.kv_port == 0 { 0 } else { config.kv_port + i as u16 };
+        let (sql_host, sql_flag) = match config.sql_host.as_str() {
+            "" => (config.host.as_str(), "--sql-port"),
+            host => (host, "--sql-host or --sql-port"),
+        };
         Ok(Ports {
-            sql: claim(config.sql_port, "MySQL protocol", "--sql-port")?,
+            sql: Port::claim(&join_host_port(sql_host, config.sql_port), "MySQL protocol", sql_flag)?,
             status: claim(config.status_port, "HTTP status", "--status-port")?,
             pd: claim(config.pd_port, "placement driver", "--pd-port")?,
             kv: (0..stores).map(|i| claim(kv_port(i), "store", "--kv-port")).collect::<Result<_>>()?,

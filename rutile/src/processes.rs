@@ -29,6 +29,7 @@ pub async fn playground(args: &PlaygroundArgs) -> Result<()> {
         return config::print(&config);
     }
     logging::init(&config.log_level)?;
+    // `sql_host` needs no certificate, because the MySQL port has its own accounts and TLS.
     security::init_server_tls(&args.common, &[&join_host_port(&config.host, config.sql_port)])?;
     let mut signals = StopSignals::install()?;
     let playground = Playground::start(config).await?;

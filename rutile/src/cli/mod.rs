@@ -102,6 +102,9 @@ pub struct PlaygroundArgs {
     /// Address to listen on [default: 127.0.0.1].
     #[arg(long)]
     pub host: Option<String>,
+    /// Address of the MySQL port alone, if it differs from --host. It needs neither --certs nor --insecure.
+    #[arg(long, value_name = "HOST")]
+    pub sql_host: Option<String>,
     /// MySQL protocol port [default: 4000].
     #[arg(long, value_name = "PORT")]
     pub sql_port: Option<u16>,

@@ -24,6 +24,8 @@ pub struct PlaygroundConfig {
     pub stores: usize,
     /// Address to listen on.
     pub host: String,
+    /// Address on which the MySQL port listens. Defaults to `host` if empty.
+    pub sql_host: String,
     /// Port for the MySQL protocol.
     pub sql_port: u16,
     /// Port for the console and HTTP status.
@@ -50,6 +52,7 @@ impl Default for PlaygroundConfig {
             data_dir: PathBuf::from("./rutile-data"),
             stores: 1,
             host: "127.0.0.1".into(),
+            sql_host: String::new(),
             sql_port: 4000,
             status_port: 10080,
             pd_port: 2379,
@@ -80,6 +83,7 @@ impl PlaygroundConfig {
         set(&mut config.data_dir, &args.data_dir);
         set(&mut config.stores, &args.kv);
         set(&mut config.host, &args.host);
+        set(&mut config.sql_host, &args.sql_host);
         set(&mut config.sql_port, &args.sql_port);
         set(&mut config.status_port, &args.status_port);
         set(&mut config.pd_port, &args.pd_port);
