@@ -26,5 +26,7 @@ VOLUME /var/lib/rutile
 # MySQL protocol, HTTP status, placement driver (clients, members), store (gRPC, HTTP status).
 EXPOSE 4000 10080 2379 2380 20160 20180
 STOPSIGNAL SIGTERM
-ENTRYPOINT ["rutile"]
+# Spill files go to the volume. A killed process leaves some behind, so each start removes them.
+ENV TMPDIR=/var/lib/rutile/tmp
+ENTRYPOINT ["sh", "-c", "rm -rf /var/lib/rutile/tmp; mkdir -p /var/lib/rutile/tmp; exec rutile \"$@\"", "rutile"]
 CMD ["playground", "--sql-host", "0.0.0.0", "--data-dir", "/var/lib/rutile/data"]

@@ -8,6 +8,23 @@
 #   kubectl -n rutile exec node-0 -- rutile doctor --pd node-0.node.rutile.svc:2379
 # To grow the cluster, raise `replicas`. To shrink it, run `rutile ctl node remove --wait` for the last pod first,
 # and delete its volume afterwards.
+#
+# Replicas are spread over zones and hosts. Kubernetes tells a pod its zone from version 1.35; before that, only hosts are
+# told apart.
+#
+# The certificate does not name the pods' IP addresses. Have Prometheus scrape the port `status` of each pod with
+#   tls_config: { ca_file: ca.crt, server_name: sql.rutile.svc }
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: { name: node, namespace: rutile }
+data:
+  rutile.toml: |
+    # See docs/configuration.md. A change applies after `kubectl -n rutile rollout restart statefulset node`.
+    [sql]
+    # These and the preStop delay must leave 20 seconds of terminationGracePeriodSeconds for the rest of the shutdown.
+    shutdown-delay = "5s"
+    graceful-shutdown = "20s"
 ---
 apiVersion: v1
 kind: Service
@@ -58,7 +75,13 @@ spec:
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
           labelSelector: { matchLabels: { app: rutile } }
+        # With nodes in three zones, use DoNotSchedule. It keeps the pods off all nodes that have no zone.
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: { matchLabels: { app: rutile } }
       volumes:
+        - { name: config, configMap: { name: node } }
         - { name: certs, secret: { secretName: node, defaultMode: 288 } }
       containers:
         - name: node
@@ -68,17 +91,30 @@ spec:
             - --host=0.0.0.0
             - --advertise-host=$(POD).node.rutile.svc
             - --join=node-0.node.rutile.svc,node-1.node.rutile.svc,node-2.node.rutile.svc
+            - --config=/etc/rutile-config/rutile.toml
+            - --labels=zone=$(ZONE),host=$(HOST)
+          ports:
+            - { name: mysql, containerPort: 4000 }
+            - { name: status, containerPort: 10080 }
+            - { name: pd, containerPort: 2379 }
+            - { name: store, containerPort: 20160 }
           env:
             - { name: RUTILE_CERTS, value: /etc/rutile }
             - { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            - { name: HOST, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
+            - { name: ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } } }
             - { name: RUTILE_ROOT_PASSWORD, valueFrom: { secretKeyRef: { name: root, key: password } } }
           resources: { requests: { cpu: "2", memory: 12Gi }, limits: { memory: 12Gi } }
           startupProbe: { tcpSocket: { port: 4000 }, periodSeconds: 5, failureThreshold: 360 }
           readinessProbe: { httpGet: { scheme: HTTPS, port: 10080, path: /ready }, periodSeconds: 2, timeoutSeconds: 3 }
           # Not /ready, or the loss of a quorum would restart every node.
           livenessProbe: { httpGet: { scheme: HTTPS, port: 10080, path: /status }, timeoutSeconds: 10, failureThreshold: 6 }
+          # The services stop sending new connections to the pod before it begins to drain.
+          lifecycle: { preStop: { exec: { command: [sleep, "5"] } } }
           volumeMounts:
+            - { name: config, mountPath: /etc/rutile-config, readOnly: true }
             - { name: certs, mountPath: /etc/rutile, readOnly: true }
+            # The image also keeps its spill files here.
             - { name: data, mountPath: /var/lib/rutile }
   volumeClaimTemplates:
     - metadata: { name: data }

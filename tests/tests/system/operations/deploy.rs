@@ -13,14 +13,22 @@ fn kubernetes_manifests_are_valid() -> Result<()> {
     };
     expect_failure(validate("s/readinessProbe/readyProbe/"), "readyProbe")?;
     expect_contains(&validate("")?, "poddisruptionbudget")?;
-    let pods = "(d['spec']['template']['spec'] for d in yaml.safe_load_all(open('all.yaml')) if 'template' in d['spec'])";
-    let lines = shell.run(&format!(
-        "python -c \"import yaml; [print(*pod['containers'][0]['args']) for pod in {pods}]\""
-    ))?;
-    ensure!(lines.starts_with("start "), "{lines}");
-    lines.lines().try_for_each(|line| {
-        shell.run(&format!("rutile {} --print-config", line.replace("$(POD)", "node-0"))).map(drop)
-    })
+    let print = |value: &str, kind: &str| {
+        let objects = "yaml.safe_load_all(open('all.yaml'))";
+        shell.run(&format!(
+            "python -c \"import yaml; [print({value}) for d in {objects} if d['kind'] == '{kind}']\""
+        ))
+    };
+    std::fs::write(shell.path("rutile.toml"), print("d['data']['rutile.toml']", "ConfigMap")?)?;
+    let mut line = print("*d['spec']['template']['spec']['containers'][0]['args']", "StatefulSet")?;
+    ensure!(line.starts_with("start "), "{line}");
+    for (from, to) in [("/etc/rutile-config/", ""), ("$(POD)", "node-0"), ("$(ZONE)", "a"), ("$(HOST)", "h")]
+    {
+        line = line.replace(from, to);
+    }
+    let printed = shell.run(&format!("rutile {line} --print-config"))?;
+    expect_contains(&printed, "zone = \"a\"")?;
+    expect_contains(&printed, "graceful-shutdown = \"20s\"")
 }
 
 #[test]
