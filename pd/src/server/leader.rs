@@ -110,6 +110,8 @@ impl PdService {
         let schedulers =
             supervisor::spawn("pd-schedulers", self.clone().run_schedulers(leader_state.clone()));
         leader_state.tasks.lock().push(schedulers);
+        let zones = supervisor::spawn("pd-zones", self.clone().run_zone_check(leader_state.clone()));
+        leader_state.tasks.lock().push(zones);
         *self.leader_state.write() = Some(leader_state);
         Ok(())
     }

@@ -21,6 +21,7 @@ mod release;
 mod scheduling;
 mod service;
 mod watch;
+mod zones;
 
 use std::fs::File;
 use std::net::SocketAddr;

@@ -2,9 +2,12 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::process::Command;
 
 use anyhow::{Result, ensure};
 use rutile_tests::deployment::Deployment;
+use rutile_tests::tools;
+use rutile_tests::wait::wait_until;
 
 /// CLIENT_PROTOCOL_41, SECURE_CONNECTION, PLUGIN_AUTH, MULTI_RESULTS, SESSION_TRACK, DEPRECATE_EOF.
 const CAPABILITIES: u32 = 0x200 | 0x8000 | 0x8_0000 | 0x2_0000 | 0x80_0000 | 0x100_0000;
@@ -121,7 +124,11 @@ fn skip_grant_tables_admits_only_loopback_clients_and_runs_no_events() -> Result
         ensure!(client.run(sql)?[0][0] == 0, "{sql}");
     }
     ensure!(client.run("SELECT COUNT(*) FROM test.t")?[2][1..] == *b"0", "the event has run");
-    Ok(())
+    let url = format!("http://127.0.0.1:{}/vitals", db.ports.pd);
+    wait_until("the mode is reported", || {
+        Ok(tools::run(Command::new("curl").args(["-fsS", "--noproxy", "*"]).arg(&url))?
+            .contains("skip-grant-tables"))
+    })
 }
 
 /// The expected changes are MySQL's, without its `statement_id` and GTIDs.

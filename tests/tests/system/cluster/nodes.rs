@@ -363,6 +363,11 @@ async fn six_nodes_survive_the_loss_of_a_zone() -> Result<()> {
     wait_until("each zone has a voter", || Ok(is_spread(&voters()?)))?;
     set_replicas("4")?;
     wait_until("five nodes vote", || Ok(voters()?.len() == 5))?;
+    wait_until("PD's leader reports that four replicas do not survive the loss of a zone", || {
+        let urls = cluster.nodes.iter().map(|node| format!("http://{}/vitals", node.address));
+        let vitals = tools::run(Command::new("curl").args(["-fsS", "--noproxy", "*"]).args(urls))?;
+        Ok(vitals.contains("of the regions"))
+    })?;
     set_replicas("3")?;
     wait_until("each zone has one voter, and one replica of each region", || {
         Ok(is_spread(&voters()?)
