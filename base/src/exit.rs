@@ -2,11 +2,16 @@
 #![allow(unsafe_code)]
 
 use std::io::Write;
+use std::time::Duration;
+
+use crate::stderr;
+
+/// Maximum time that an exit waits for the queued log lines.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Prints the reason as the last line of the process, and exits with status 1.
 pub fn with_error(reason: &str) -> ! {
-    // `eprintln!` would panic if the log's disk is full.
-    let _ = std::io::stderr().write_all(format!("rutile: {reason}\n").as_bytes());
+    stderr::close(format!("rutile: {reason}\n").as_bytes());
     now(1)
 }
 
@@ -15,7 +20,8 @@ pub fn with_error(reason: &str) -> ! {
 /// be durable.
 pub fn now(code: u8) -> ! {
     let _ = std::io::stdout().flush();
-    let _ = std::io::stderr().flush();
+    stderr::close(b"");
+    stderr::flush(FLUSH_TIMEOUT);
     // SAFETY: `_exit` takes no pointers, runs no code of this process, and does not return.
     unsafe { libc::_exit(i32::from(code)) }
 }

@@ -7,6 +7,7 @@ pub mod exit;
 pub mod faults;
 mod memory;
 pub mod signals;
+pub mod stderr;
 pub mod supervisor;
 pub mod system_memory;
 pub mod units;

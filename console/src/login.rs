@@ -195,7 +195,14 @@ pub async fn log_in(
     }
     .await;
     let error = session.as_ref().map_or_else(Error::code, |_| 0);
-    console.instance.audit.add(Event { event: "console login", user, host: &host, error, statement: None });
+    let written = console.instance.audit.add(Event {
+        event: "console login",
+        user,
+        host: &host,
+        error,
+        statement: None,
+    });
+    written.await;
     session
 }
 

@@ -36,12 +36,12 @@ fn main() -> ExitCode {
     supervisor::uninstall();
     // Do not wait for remaining tasks, such as a client's query.
     runtime.shutdown_background();
-    if let Err(failure) = &result {
-        eprintln!("rutile: {}", error::one_line(failure));
-    }
     #[cfg(instrumented)]
     write_profile();
-    exit::now(u8::from(result.is_err()))
+    match result {
+        Ok(()) => exit::now(0),
+        Err(failure) => exit::with_error(&error::one_line(&failure)),
+    }
 }
 
 /// Writes the execution counts for profile-guided optimization. [`exit::now`] skips the handler that would do so.

@@ -95,13 +95,14 @@ pub async fn kill(request: PageRequest, Form(kill): Form<KillForm>) -> Response 
     .await;
     let (error, statement) =
         (result.as_ref().map_or_else(Error::code, |()| 0), format!("KILL {}", kill.connection));
-    instance.audit.add(Event {
+    let written = instance.audit.add(Event {
         event: "console",
         user: &user.user,
         host: &user.host,
         error,
         statement: Some(&statement),
     });
+    written.await;
     match result {
         Ok(()) | Err(Error::NoSuchThread { .. }) => Redirect::to("/sessions").into_response(),
         Err(error @ Error::ServerUnreachable { .. }) => {

@@ -4,6 +4,7 @@
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -26,23 +27,35 @@ pub struct Event<'a> {
 }
 
 /// Writes audit events to a file, which may be rotated externally at any time, or else to the server log.
-pub struct AuditLog(Option<Mutex<PathBuf>>);
+pub struct AuditLog(Option<Arc<Mutex<PathBuf>>>);
 
 impl AuditLog {
     pub fn new(file: Option<PathBuf>) -> AuditLog {
-        AuditLog(file.map(Mutex::new))
+        AuditLog(file.map(|file| Arc::new(Mutex::new(file))))
     }
 
-    pub fn add(&self, event: Event<'_>) {
+    /// Records an event, on another thread so that a hung disk blocks no worker. The caller awaits the result before it
+    /// answers the client. The event is recorded even if the future is dropped.
+    pub fn add(&self, event: Event<'_>) -> impl Future<Output = ()> + Send + use<> {
         let user = &event.user[..event.user.floor_char_boundary(USER_BYTES_MAX)];
         let mut line = serde_json::json!(Event { user, ..event });
         line["time"] = chrono::Utc::now().to_rfc3339().into();
-        match self.0.as_ref().map(|file| append(&file.lock(), &format!("{line}\n"))) {
-            Some(Ok(())) => {}
-            Some(Err(error)) => {
-                tracing::error!(target: "audit", %error, "failed to write to audit-log-file: {line}")
+        let writing = match self.0.clone() {
+            Some(file) => Some(tokio::task::spawn_blocking(move || {
+                let appended = append(&file.lock(), &format!("{line}\n"));
+                if let Err(error) = appended {
+                    tracing::error!(target: "audit", %error, "failed to write to audit-log-file: {line}");
+                }
+            })),
+            None => {
+                tracing::info!(target: "audit", "{line}");
+                None
             }
-            None => tracing::info!(target: "audit", "{line}"),
+        };
+        async move {
+            if let Some(writing) = writing {
+                let _ = writing.await;
+            }
         }
     }
 }
@@ -54,4 +67,19 @@ fn append(path: &Path, line: &str) -> std::io::Result<()> {
         std::fs::rename(path, path.with_added_extension("1"))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn stuck_file_does_not_block_the_caller() {
+        let log = AuditLog::new(Some("/dev/null".into()));
+        let written = {
+            let _stuck = log.0.as_ref().unwrap().lock();
+            log.add(Event { event: "login", user: "ada", host: "h", error: 0, statement: None })
+        };
+        written.await;
+    }
 }

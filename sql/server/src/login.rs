@@ -203,7 +203,14 @@ async fn authenticate(
         Err(ExchangeError::Sql(error)) => error.code(),
         Err(ExchangeError::Disconnected) => Error::BadHandshake.code(),
     };
-    shared.instance.audit.add(Event { event: "login", user: &response.user, host, error, statement: None });
+    let written = shared.instance.audit.add(Event {
+        event: "login",
+        user: &response.user,
+        host,
+        error,
+        statement: None,
+    });
+    written.await;
     result
 }
 

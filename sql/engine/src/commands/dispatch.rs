@@ -104,13 +104,14 @@ pub(crate) async fn execute(
     }
     if let Some(text) = audited {
         let state = &caller.frame.state;
-        state.instance.audit.add(audit::Event {
+        let written = state.instance.audit.add(audit::Event {
             event: "statement",
             user: &state.user.read(),
             host: &state.host,
             error: result.as_ref().map_or_else(Error::code, |_| 0),
             statement: Some(&String::from_utf8_lossy(&secrets::redact(&text))),
         });
+        written.await;
     }
     result
 }

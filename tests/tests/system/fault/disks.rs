@@ -60,7 +60,7 @@ async fn store_with_a_full_disk_stays_up_and_catches_up() -> Result<()> {
         }
     }
     ensure!(inserted == 100_000, "only {inserted} rows could be inserted");
-    ensure!(cluster.stores[2].log().contains("disk space is low"));
+    wait_until("the store reports its disk", || Ok(cluster.stores[2].log().contains("disk space is low")))?;
     ensure!(cluster.unexpected_exit().is_none(), "{}", cluster.stores[2].log());
 
     disk.resize("1g")?;

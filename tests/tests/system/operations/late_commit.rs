@@ -90,9 +90,9 @@ async fn late_commit_stops_the_binary_log_and_the_backup() -> Result<()> {
     expect_stopped(replica).await?;
     wait_until("the backup stops", || Ok(run("SHOW BACKUPS")?.contains(MISSING)))?;
     expect_contains(&metrics()?, "rutile_kv_late_commits_total 1\n")?;
-    ensure!(
-        db.log().lines().any(|line| line.contains("ERROR") && line.contains("below a resolved timestamp"))
-    );
+    wait_until("the store logs an error", || {
+        Ok(db.log().lines().any(|line| line.contains("ERROR") && line.contains("below a resolved timestamp")))
+    })?;
 
     // The store forgets the commit, but its consumers do not.
     db.kill()?;

@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use rutile_tests::ports;
+use rutile_tests::wait::wait_until;
 
 use super::machines::{Shell, TlsCluster, expect_contains, expect_failure, sql};
 
@@ -145,6 +146,7 @@ fn audit_log_records_logins_and_grants_without_secrets() -> Result<()> {
         ),
         "1227",
     )?;
+    wait_until("the last event is logged", || Ok(cluster.sql[0].log().contains("s3://b/f")))?;
     let logs: String = cluster.processes().map(|process| process.log()).collect();
     for words in
         ["CREATE USER eve", "GRANT SELECT ON *.* TO eve", "\"error\":1045", "\"error\":1227", "s3://b/f"]

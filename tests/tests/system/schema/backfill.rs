@@ -33,7 +33,9 @@ async fn all_servers_share_index_backfill() -> Result<()> {
     let (cluster, mut conn, _) = start_populated_cluster().await?;
     conn.query_drop("ALTER TABLE t ADD INDEX k (k)").await?;
     conn.query_drop("ALTER TABLE t ADD UNIQUE u (k, twice)").await?;
-    ensure!(cluster.sql[1].log().contains("backfill subtask finished"), "{}", cluster.sql[1].log());
+    rutile_tests::wait::wait_until("the second server has helped", || {
+        Ok(cluster.sql[1].log().contains("backfill subtask finished"))
+    })?;
     // The first and last rows have the same value.
     let error =
         conn.query_drop("ALTER TABLE t ADD UNIQUE twice (twice)").await.err().context("no duplicate")?;
