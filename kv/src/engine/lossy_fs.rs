@@ -22,6 +22,7 @@ type SharedState = Arc<Mutex<LossyState>>;
 struct LossyState {
     /// Whether the machine has crashed, so that all further operations are ignored.
     crashed: bool,
+    fails_next_sync: bool,
     /// The writes to each file since its last sync, as `(offset, length)` in order.
     unsynced: BTreeMap<PathBuf, Vec<(usize, usize)>>,
 }
@@ -31,6 +32,11 @@ struct LossyState {
 pub(crate) struct LossyFs(SharedState);
 
 impl LossyFs {
+    /// Makes the next sync fail. Later ones succeed, as they do on Linux.
+    pub(crate) fn fail_next_sync(&self) {
+        self.0.lock().fails_next_sync = true;
+    }
+
     /// Simulates a power failure. Of a file's `n` unsynced bytes, `surviving(n)` reach the disk, rounded down
     /// to a sector.
     pub(crate) fn crash(&self, mut surviving: impl FnMut(usize) -> usize) -> Result<()> {
@@ -81,6 +87,9 @@ impl Handle for LossyHandle {
 
     fn sync(&self) -> Result<()> {
         let mut state = self.files.lock();
+        if std::mem::take(&mut state.fails_next_sync) {
+            return Err(std::io::Error::other("injected failure"));
+        }
         if !state.crashed {
             state.unsynced.remove(&self.path);
         }

@@ -11,6 +11,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
 use prost::Message as _;
@@ -55,6 +56,7 @@ pub struct RaftLog {
     /// The engine, or `None` once closed.
     engine: Arc<RwLock<Option<Logs>>>,
     dir: Arc<Path>,
+    has_sync_failed: Arc<AtomicBool>,
 }
 
 impl RaftLog {
@@ -89,8 +91,12 @@ impl RaftLog {
             enable_log_recycle: false,
             ..Default::default()
         };
-        match Logs::open_with_file_system(config, Arc::new(ZeroedFs(fs))) {
-            Ok(engine) => Ok(Self { engine: Arc::new(RwLock::new(Some(engine))), dir: Arc::from(dir) }),
+        let has_sync_failed = Arc::new(AtomicBool::new(false));
+        let fs = ZeroedFs { inner: fs, has_sync_failed: Arc::clone(&has_sync_failed) };
+        match Logs::open_with_file_system(config, Arc::new(fs)) {
+            Ok(engine) => {
+                Ok(Self { engine: Arc::new(RwLock::new(Some(engine))), dir: Arc::from(dir), has_sync_failed })
+            }
             Err(raft_engine::Error::Other(e)) if e.to_string().contains("lock") => {
                 Err(Error::Locked { dir: dir.to_owned() })
             }
@@ -139,9 +145,19 @@ impl RaftLog {
     ///
     /// # Errors
     ///
-    /// Fails if the log is closed or the write fails.
+    /// Fails if the log is closed, the write fails, or any sync of the log has ever failed.
     pub fn write(&self, batch: &mut RaftLogBatch, sync: bool) -> Result<()> {
-        self.with_engine(|engine| engine.write(&mut batch.batch, sync)).map(drop)
+        self.check_syncs()?;
+        self.with_engine(|engine| engine.write(&mut batch.batch, sync))?;
+        // Another thread may have synced this batch.
+        self.check_syncs()
+    }
+
+    fn check_syncs(&self) -> Result<()> {
+        if self.has_sync_failed.load(Ordering::SeqCst) {
+            return Err(Error::RaftLog("a sync of the log has failed".to_owned()));
+        }
+        Ok(())
     }
 
     /// Returns the store identity.
@@ -348,5 +364,27 @@ impl RaftLogBatch {
     /// Removes all of a region's entries and state.
     pub fn clean(&mut self, region_id: RegionId) {
         self.batch.add_command(region_id.get(), Command::Clean);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    use super::*;
+
+    #[test]
+    fn nothing_is_acknowledged_after_a_failed_sync() {
+        let (dir, fs) = (tempfile::tempdir().unwrap(), LogFs::default());
+        let log = RaftLog::open_on(dir.path(), &RaftLogConfig::default(), fs.clone()).unwrap();
+        let write = || {
+            let mut batch = log.batch();
+            batch.put_ident(&StoreIdent::default()).unwrap();
+            log.write(&mut batch, true)
+        };
+        write().unwrap();
+        fs.fail_next_sync();
+        assert!(!matches!(catch_unwind(AssertUnwindSafe(&write)), Ok(Ok(()))));
+        assert!(write().is_err());
     }
 }

@@ -3,12 +3,18 @@
 //! The first write to a block changes the file's metadata, even if the block was preallocated, and a sync
 //! must then write that too. Overwriting zeros that are already on disk syncs only the data, in little more
 //! than half the time.
+//!
+//! The wrapper also makes a failed sync final. raft-engine gives the writers of a group their results before it syncs,
+//! and panics if that fails. Unwinding would release them with a success, and the next sync could succeed although the
+//! kernel has dropped the pages.
 
 use std::io::{Result, Seek, SeekFrom, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use raft_engine::env::{FileSystem, Permission, WriteExt};
+use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
+use rutile_base::supervisor;
 
 /// Zeros are written one page at a time, so that a later sync handles no more than a page.
 const PAGE_BYTES: u64 = 4096;
@@ -19,7 +25,45 @@ const AHEAD_BYTES: u64 = 256 << 10;
 const APPEND_BYTES_MAX: usize = 32 << 10;
 
 /// Wraps another file system to zero-fill its files.
-pub(super) struct ZeroedFs<F>(pub F);
+pub(super) struct ZeroedFs<F> {
+    pub inner: F,
+    /// Set when a sync fails, before raft-engine learns of it.
+    pub has_sync_failed: Arc<AtomicBool>,
+}
+
+impl<F: FileSystem> ZeroedFs<F> {
+    fn checked(&self, path: &Path, handle: F::Handle) -> CheckedHandle<F::Handle> {
+        let has_sync_failed = Arc::clone(&self.has_sync_failed);
+        CheckedHandle { inner: Arc::new(handle), path: path.to_owned(), has_sync_failed }
+    }
+}
+
+/// A file whose failure to sync ends the process.
+pub(super) struct CheckedHandle<H> {
+    inner: Arc<H>,
+    path: PathBuf,
+    has_sync_failed: Arc<AtomicBool>,
+}
+
+impl<H: Handle> Handle for CheckedHandle<H> {
+    fn truncate(&self, offset: usize) -> Result<()> {
+        self.inner.truncate(offset)
+    }
+
+    fn file_size(&self) -> Result<usize> {
+        self.inner.file_size()
+    }
+
+    fn sync(&self) -> Result<()> {
+        self.inner.sync().inspect_err(|error| {
+            self.has_sync_failed.store(true, Ordering::SeqCst);
+            let path = self.path.display();
+            supervisor::fail(&format!(
+                "store: cannot sync {path}: {error}; check the disk and the kernel log"
+            ));
+        })
+    }
+}
 
 pub(super) struct ZeroingWriter<W> {
     inner: W,
@@ -82,31 +126,32 @@ impl<W: WriteExt> WriteExt for ZeroingWriter<W> {
 }
 
 impl<F: FileSystem> FileSystem for ZeroedFs<F> {
-    type Handle = F::Handle;
+    type Handle = CheckedHandle<F::Handle>;
     type Reader = F::Reader;
     type Writer = ZeroingWriter<F::Writer>;
 
-    fn create<P: AsRef<Path>>(&self, path: P) -> Result<F::Handle> {
-        self.0.create(path)
+    fn create<P: AsRef<Path>>(&self, path: P) -> Result<Self::Handle> {
+        Ok(self.checked(path.as_ref(), self.inner.create(path.as_ref())?))
     }
 
-    fn open<P: AsRef<Path>>(&self, path: P, permission: Permission) -> Result<F::Handle> {
-        self.0.open(path, permission)
+    fn open<P: AsRef<Path>>(&self, path: P, permission: Permission) -> Result<Self::Handle> {
+        Ok(self.checked(path.as_ref(), self.inner.open(path.as_ref(), permission)?))
     }
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> Result<()> {
-        self.0.delete(path)
+        self.inner.delete(path)
     }
 
     fn rename<P: AsRef<Path>>(&self, from: P, to: P) -> Result<()> {
-        self.0.rename(from, to)
+        self.inner.rename(from, to)
     }
 
-    fn new_reader(&self, handle: Arc<F::Handle>) -> Result<F::Reader> {
-        self.0.new_reader(handle)
+    fn new_reader(&self, handle: Arc<Self::Handle>) -> Result<F::Reader> {
+        self.inner.new_reader(Arc::clone(&handle.inner))
     }
 
-    fn new_writer(&self, handle: Arc<F::Handle>) -> Result<Self::Writer> {
-        Ok(ZeroingWriter { inner: self.0.new_writer(handle)?, offset: 0, zeroed: 0, allocated: 0 })
+    fn new_writer(&self, handle: Arc<Self::Handle>) -> Result<Self::Writer> {
+        let inner = self.inner.new_writer(Arc::clone(&handle.inner))?;
+        Ok(ZeroingWriter { inner, offset: 0, zeroed: 0, allocated: 0 })
     }
 }
