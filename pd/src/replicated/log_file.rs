@@ -7,9 +7,11 @@
 //! zeros) at the end of the file with no valid record after it. It was never acknowledged and is truncated.
 
 use std::fs::{File, OpenOptions};
-use std::io::{Read, Seek, SeekFrom, Write};
+use std::io::Read;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use super::disk::DiskWait;
 use crate::error::{Error, Result};
 
 const MAGIC: &[u8; 8] = b"RTLPDLG1";
@@ -24,24 +26,30 @@ pub struct LogFile {
     path: PathBuf,
     file: File,
     size_bytes: u64,
+    /// The size at the last successful sync.
+    synced_bytes: u64,
     buffer: Vec<u8>,
 }
 
 impl LogFile {
-    /// Creates and syncs a file that contains `records`. The caller syncs the directory.
+    /// Atomically creates or replaces a file with one that contains `records`. The caller syncs the directory.
     ///
     /// # Errors
     ///
     /// Returns `Error::Io` if the file cannot be written.
-    pub fn create(path: &Path, records: &[Vec<u8>]) -> Result<Self> {
-        let file =
-            OpenOptions::new().create(true).write(true).truncate(true).open(path).map_err(Error::io(path))?;
-        let mut log = LogFile { path: path.into(), file, size_bytes: 0, buffer: MAGIC.to_vec() };
+    pub fn create(path: &Path, records: &[Vec<u8>], disk: &DiskWait) -> Result<Self> {
+        let mut content = MAGIC.to_vec();
         for record in records {
-            push_record(&mut log.buffer, record);
+            push_record(&mut content, record);
         }
-        log.write_out(true)?;
-        Ok(log)
+        let temporary = path.with_extension("tmp");
+        let file = disk.write_new(&temporary, &[content.as_slice()])?;
+        disk.rename(&temporary, path)?;
+        Ok(LogFile::new(path, file, content.len() as u64))
+    }
+
+    fn new(path: &Path, file: File, size_bytes: u64) -> Self {
+        LogFile { path: path.into(), file, size_bytes, synced_bytes: size_bytes, buffer: Vec::new() }
     }
 
     /// Opens an existing file, passes every record to `visit` and truncates a torn tail.
@@ -77,34 +85,37 @@ impl LogFile {
                     }
                     tracing::warn!(path = %path.display(), offset, "truncated a torn, unacknowledged log record");
                     file.set_len(offset as u64).map_err(Error::io(path))?;
-                    file.sync_all().map_err(Error::io(path))?;
                     break;
                 }
             }
         }
-        file.seek(SeekFrom::Start(offset as u64)).map_err(Error::io(path))?;
-        Ok(LogFile { path: path.into(), file, size_bytes: offset as u64, buffer: Vec::new() })
+        // A killed process may have left records that were never synced.
+        file.sync_all().map_err(Error::io(path))?;
+        Ok(LogFile::new(path, file, offset as u64))
     }
 
     /// Appends a record. With `sync`, the record is durable when this returns.
     ///
     /// # Errors
     ///
-    /// Returns `Error::Invalid` if the record is too large, and `Error::Io` if the write fails.
-    pub fn append(&mut self, payload: &[u8], sync: bool) -> Result<()> {
+    /// Returns `Error::Invalid` if the record is too large, and `Error::Io` if the write or the sync fails. The
+    /// file must not be used after the latter.
+    pub fn append(&mut self, payload: &[u8], sync: bool, disk: &DiskWait) -> Result<()> {
         if payload.len() > RECORD_SIZE_BYTES_MAX {
             return Err(Error::Invalid(format!("a log record of {} bytes is too large", payload.len())));
         }
-        push_record(&mut self.buffer, payload);
-        self.write_out(sync)
-    }
-
-    fn write_out(&mut self, sync: bool) -> Result<()> {
-        self.file.write_all(&self.buffer).map_err(Error::io(&self.path))?;
-        self.size_bytes += self.buffer.len() as u64;
         self.buffer.clear();
+        push_record(&mut self.buffer, payload);
+        // A repeated write overwrites what the failed one has left.
+        disk.retry(&self.path, || self.file.write_all_at(&self.buffer, self.size_bytes))?;
+        self.size_bytes += self.buffer.len() as u64;
         if sync {
-            self.file.sync_data().map_err(Error::io(&self.path))?;
+            if let Err(error) = self.file.sync_data() {
+                // The next start must not read these records from pages that the kernel will never write.
+                drop(self.file.set_len(self.synced_bytes));
+                return Err(Error::io(&self.path)(error));
+            }
+            self.synced_bytes = self.size_bytes;
         }
         Ok(())
     }
@@ -184,7 +195,7 @@ mod tests {
 
     fn sample(path: &Path) -> (Vec<Vec<u8>>, Vec<u8>) {
         let records: Vec<Vec<u8>> = (1..=3u8).map(|i| vec![i; 40 * usize::from(i)]).collect();
-        LogFile::create(path, &records).unwrap();
+        LogFile::create(path, &records, &DiskWait::default()).unwrap();
         (records, std::fs::read(path).unwrap())
     }
 
@@ -198,7 +209,7 @@ mod tests {
             std::fs::write(&path, &content[..cut]).unwrap();
             assert_eq!(read(&path).unwrap(), records[..2], "cut at {cut}");
             let mut log = LogFile::open(&path, |_| Ok(())).unwrap();
-            log.append(b"after", true).unwrap();
+            log.append(b"after", true, &DiskWait::default()).unwrap();
             assert_eq!(read(&path).unwrap()[2], b"after");
         }
         std::fs::write(&path, [&content[..last], &[0; 4096]].concat()).unwrap();

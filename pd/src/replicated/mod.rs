@@ -5,6 +5,7 @@
 //! of its own term, and continues while it holds the leader lease, which a quorum renews on every heartbeat.
 
 pub mod command;
+mod disk;
 pub mod etcd;
 mod lease;
 mod log_file;
@@ -27,6 +28,7 @@ use rutile_base::{faults, supervisor};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::command::{ApplyResult, CommandOp, LogCommand, SystemBatch};
+use self::disk::DiskWait;
 use self::lease::LeaderLease;
 use self::membership::{MemberChange, Membership};
 use self::node::{RaftNode, RaftRequest};
@@ -154,6 +156,7 @@ pub struct ReplicatedStore {
 }
 
 struct RaftThread {
+    disk: Arc<DiskWait>,
     handle: Mutex<Option<JoinHandle<()>>>,
     requests: mpsc::Sender<RaftRequest>,
 }
@@ -240,8 +243,10 @@ impl ReplicatedStore {
         });
         let longest_timeout = raft_log::record_election_timeout(dir, options.election_timeout)?;
         let no_vote_until = (!is_new).then(|| Instant::now() + longest_timeout);
+        let disk = log.disk().clone();
         let mut node = RaftNode::new(options, log, shared.clone(), no_vote_until)?;
         node.recover()?;
+        disk.set_enabled(true);
         if needs_ticks {
             spawn_ticker(tick, requests.clone())?;
         }
@@ -249,7 +254,7 @@ impl ReplicatedStore {
             .name("pd-raft".into())
             .spawn(move || supervisor::run("pd-raft", || node.run(receiver)))
             .map_err(Error::io(dir))?;
-        let thread = RaftThread { handle: Mutex::new(Some(handle)), requests: requests.clone() };
+        let thread = RaftThread { disk, handle: Mutex::new(Some(handle)), requests: requests.clone() };
         Ok(ReplicatedStore { shared, requests, thread: Arc::new(thread), term: 0 })
     }
 
@@ -414,6 +419,17 @@ impl ReplicatedStore {
         log.install(&snapshot, &hard_state, state.image())
     }
 
+    /// Returns whether a write is waiting because the disk is full.
+    #[must_use]
+    pub fn is_waiting_for_space(&self) -> bool {
+        self.thread.disk.is_waiting()
+    }
+
+    /// Makes a full disk a failure of the log from now on, so that it cannot hold up a shutdown.
+    pub fn stop_waiting_for_space(&self) {
+        self.thread.disk.set_enabled(false);
+    }
+
     /// Responds to all pending proposals and stops the Raft thread.
     pub fn shutdown(&self) {
         self.thread.stop();
@@ -423,6 +439,7 @@ impl ReplicatedStore {
 impl RaftThread {
     fn stop(&self) {
         let Some(thread) = self.handle.lock().take() else { return };
+        self.disk.set_enabled(false);
         // A full queue always drains, because the Raft thread never waits for this thread.
         while let Err(mpsc::error::TrySendError::Full(_)) = self.requests.try_send(RaftRequest::Stop) {
             std::thread::yield_now();

@@ -8,8 +8,8 @@
 //! large one would delay heartbeats.
 
 use std::fs::{self, File};
-use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::command::StateImage;
+use super::disk::DiskWait;
 use super::log_file::LogFile;
 use crate::error::{Error, Result};
 
@@ -58,6 +59,7 @@ struct PendingSnapshot {
 #[derive(Debug)]
 pub struct RaftStorage {
     dir: PathBuf,
+    disk: Arc<DiskWait>,
     log: LogFile,
     hard_state: HardState,
     conf_state: ConfState,
@@ -70,6 +72,7 @@ pub struct RaftStorage {
 
 impl Drop for RaftStorage {
     fn drop(&mut self) {
+        self.disk.set_enabled(false);
         // The next start removes the temporary file.
         drop(self.pending.take().map(|pending| pending.writer.join()));
     }
@@ -123,11 +126,13 @@ impl RaftStorage {
         hard_state.set_term(1);
         hard_state.set_commit(1);
         let conf_state = ConfState::from((voters.to_vec(), vec![]));
-        let log = write_log(dir, 1, &hard_state, &[])?;
+        let disk = DiskWait::default();
+        let log = write_log(dir, 1, &hard_state, &[], &disk)?;
         let image = super::state::StateMachine::default().image();
-        write_snapshot(dir, 1, 1, &conf_state, image.clone())?;
+        write_snapshot(dir, 1, 1, &conf_state, image.clone(), &disk)?;
         let this = RaftStorage {
             dir: dir.into(),
+            disk: Arc::new(disk),
             log,
             hard_state,
             conf_state,
@@ -163,6 +168,7 @@ impl RaftStorage {
         hard_state.set_commit(hard_state.get_commit().max(snapshot.index));
         let this = RaftStorage {
             dir: dir.into(),
+            disk: Arc::default(),
             log,
             hard_state,
             conf_state,
@@ -183,7 +189,7 @@ impl RaftStorage {
         if entries.is_empty() && hard_state.is_none() {
             return Ok(());
         }
-        self.log.append(&encode_record(entries, hard_state), sync)?;
+        self.log.append(&encode_record(entries, hard_state), sync, &self.disk)?;
         for entry in entries {
             push_entry(&mut self.entries, self.snapshot_index, entry.clone()).map_err(Error::Undetermined)?;
         }
@@ -191,6 +197,11 @@ impl RaftStorage {
             self.hard_state = hard_state.clone();
         }
         Ok(())
+    }
+
+    /// Returns what makes the writes wait for space.
+    pub fn disk(&self) -> &Arc<DiskWait> {
+        &self.disk
     }
 
     /// Updates the commit index in memory only.
@@ -225,8 +236,8 @@ impl RaftStorage {
         let term = self
             .term_of(applied)
             .ok_or_else(|| Error::Undetermined("applied entry is not in the log".into()))?;
-        let (dir, conf_state) = (self.dir.clone(), self.conf_state.clone());
-        let write = move || prepare_snapshot(&dir, applied, term, &conf_state, image);
+        let (dir, conf_state, disk) = (self.dir.clone(), self.conf_state.clone(), self.disk.clone());
+        let write = move || prepare_snapshot(&dir, applied, term, &conf_state, image, &disk);
         let writer = std::thread::Builder::new()
             .name("pd-snapshot".into())
             .spawn(write)
@@ -248,8 +259,8 @@ impl RaftStorage {
         };
         writer.join().map_err(|_| Error::Undetermined("writing a snapshot panicked".into()))??;
         let keep = (applied - self.snapshot_index) as usize;
-        let log = write_log(&self.dir, applied, &self.hard_state, &self.entries[keep..])?;
-        publish_snapshot(&self.dir, applied)?;
+        let log = write_log(&self.dir, applied, &self.hard_state, &self.entries[keep..], &self.disk)?;
+        publish_snapshot(&self.dir, applied, &self.disk)?;
         for name in [snapshot_name(self.snapshot_index), log_name(self.snapshot_index)] {
             let path = self.dir.join(name);
             fs::remove_file(&path).map_err(Error::io(&path))?;
@@ -272,9 +283,9 @@ impl RaftStorage {
         assert!(index > self.snapshot_index, "snapshot {index} is not newer than {}", self.snapshot_index);
         let mut hard_state = hard_state.clone();
         hard_state.set_commit(hard_state.get_commit().max(index));
-        let log = write_log(&self.dir, index, &hard_state, &[])?;
+        let log = write_log(&self.dir, index, &hard_state, &[], &self.disk)?;
         let conf_state = snapshot.get_metadata().get_conf_state().clone();
-        write_snapshot(&self.dir, index, term, &conf_state, image)?;
+        write_snapshot(&self.dir, index, term, &conf_state, image, &self.disk)?;
         for name in [snapshot_name(self.snapshot_index), log_name(self.snapshot_index)] {
             let path = self.dir.join(name);
             fs::remove_file(&path).map_err(Error::io(&path))?;
@@ -430,10 +441,14 @@ fn push_entry(
     Ok(())
 }
 
-fn write_log(dir: &Path, index: u64, hard_state: &HardState, entries: &[Entry]) -> Result<LogFile> {
-    let (temporary, path) = (dir.join(format!("{}.tmp", log_name(index))), dir.join(log_name(index)));
-    let log = LogFile::create(&temporary, &[encode_record(entries, Some(hard_state))])?;
-    fs::rename(&temporary, &path).map_err(Error::io(&path))?;
+fn write_log(
+    dir: &Path,
+    index: u64,
+    hard_state: &HardState,
+    entries: &[Entry],
+    disk: &DiskWait,
+) -> Result<LogFile> {
+    let log = LogFile::create(&dir.join(log_name(index)), &[encode_record(entries, Some(hard_state))], disk)?;
     sync_dir(dir)?;
     Ok(log)
 }
@@ -444,9 +459,10 @@ fn write_snapshot(
     term: u64,
     conf_state: &ConfState,
     state: StateImage,
+    disk: &DiskWait,
 ) -> Result<()> {
-    prepare_snapshot(dir, index, term, conf_state, state)?;
-    publish_snapshot(dir, index)
+    prepare_snapshot(dir, index, term, conf_state, state, disk)?;
+    publish_snapshot(dir, index, disk)
 }
 
 /// Writes and syncs the temporary file of a snapshot.
@@ -456,22 +472,19 @@ fn prepare_snapshot(
     term: u64,
     conf_state: &ConfState,
     state: StateImage,
+    disk: &DiskWait,
 ) -> Result<()> {
     let conf_state = conf_state.write_to_bytes().expect("a conf state always encodes");
     let payload = SnapshotFile { index, term, conf_state, state: Some(state) }.encode_to_vec();
     let temporary = dir.join(format!("{}.tmp", snapshot_name(index)));
-    let mut file = File::create(&temporary).map_err(Error::io(&temporary))?;
     let header = [&SNAPSHOT_MAGIC[..], &crc32fast::hash(&payload).to_le_bytes()].concat();
-    file.write_all(&header)
-        .and_then(|()| file.write_all(&payload))
-        .and_then(|()| file.sync_all())
-        .map_err(Error::io(&temporary))
+    disk.write_new(&temporary, &[header.as_slice(), payload.as_slice()]).map(drop)
 }
 
 /// Gives the temporary file of a snapshot its final name.
-fn publish_snapshot(dir: &Path, index: u64) -> Result<()> {
+fn publish_snapshot(dir: &Path, index: u64, disk: &DiskWait) -> Result<()> {
     let path = dir.join(snapshot_name(index));
-    fs::rename(path.with_extension("tmp"), &path).map_err(Error::io(&path))?;
+    disk.rename(&path.with_extension("tmp"), &path)?;
     sync_dir(dir)
 }
 

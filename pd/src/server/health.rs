@@ -20,6 +20,14 @@ pub(super) fn register(service: &Arc<PdService>) -> Registration {
 impl PdService {
     /// Adds the findings of this member. It does no I/O and does not wait for the Raft thread.
     fn report_health(&self, findings: &mut Vec<Finding>) {
+        if self.store.is_waiting_for_space() {
+            let finding =
+                checks::DISK_FULL.finding(Severity::Problem, "the PD member waits, because its disk is full");
+            // Statements cannot free space while PD waits.
+            findings.push(finding.with_advice(
+                "Enlarge the disk, or remove other programs' files. It then resumes by itself.",
+            ));
+        }
         if self.store.leadership().leader == 0 {
             findings.push(checks::NO_QUORUM.finding(Severity::Problem, "the PD member knows no leader"));
         }

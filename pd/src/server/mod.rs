@@ -238,6 +238,7 @@ impl Server {
             return;
         }
         let service = &self.service;
+        service.store.stop_waiting_for_space();
         if let Ok(leader_state) = service.leader_state() {
             leader_state.close().await;
             if let Err(error) = service.tso.close().await {
