@@ -23,8 +23,12 @@ pub enum Error {
         /// The directory.
         path: PathBuf,
     },
-    /// A file is corrupt and must be restored from a copy. PD refuses to start.
-    #[error("{} is corrupt at offset {offset}: {reason}", path.display())]
+    /// A file is damaged or outdated, so the member cannot run.
+    #[error(
+        "{} is corrupt at offset {offset}: {reason}; if most other members are intact, replace this one \
+         (docs/operations/runbooks.md#replace-a-node), and otherwise restore a backup",
+        path.display()
+    )]
     Corrupt {
         /// The corrupt file.
         path: PathBuf,

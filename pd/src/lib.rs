@@ -16,6 +16,7 @@ pub mod nodes;
 pub mod replicated;
 pub mod schedule;
 pub mod server;
+mod state_file;
 pub mod tso;
 
 pub use config::Config;

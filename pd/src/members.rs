@@ -16,9 +16,10 @@ use rutile_proto::pdpeerpb::Introduction;
 use crate::config::{Config, Member, initial_members};
 use crate::error::{Error, Result};
 use crate::replicated::MEMBER_SLOTS;
+use crate::state_file;
 
 /// File in the data directory that identifies its member.
-const IDENTITY_FILE: &str = "member.toml";
+pub(crate) const IDENTITY_FILE: &str = "member.toml";
 /// Key prefix of the replicated records `member/<name>` → [`MemberRecord`].
 pub const RECORD_PREFIX: &[u8] = b"member/";
 
@@ -116,11 +117,7 @@ impl Members {
     pub fn claim(&mut self, dir: &Path) -> Result<()> {
         let path = dir.join(IDENTITY_FILE);
         let members = self.to_initial_cluster();
-        let text = match std::fs::read_to_string(&path) {
-            Ok(text) => text,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return self.create(&path, members),
-            Err(error) => return Err(Error::io(path)(error)),
-        };
+        let Some(text) = state_file::read(&path)? else { return self.create(&path, members) };
         let corrupt = |reason: String| Error::Corrupt { path: path.clone(), offset: 0, reason };
         let identity: Identity = toml::from_str(&text).map_err(|e| corrupt(e.message().into()))?;
         let mismatch = |stored: &str, configured: &str| {
@@ -166,11 +163,7 @@ impl Members {
             joined_cluster_id: Some(self.joined_cluster_id).filter(|id| *id != 0),
         };
         let text = toml::to_string(&identity).map_err(|e| Error::Config(e.to_string()))?;
-        let temporary = path.with_extension("tmp");
-        std::fs::write(&temporary, text)
-            .and_then(|()| std::fs::File::open(&temporary)?.sync_all())
-            .and_then(|()| std::fs::rename(&temporary, path))
-            .map_err(Error::io(path))
+        state_file::write(path, &text)
     }
 
     /// Returns the local member.
@@ -192,7 +185,8 @@ impl Members {
     /// Fails if the identity file is missing or invalid.
     pub fn from_dir(dir: &Path) -> Result<Self> {
         let path = dir.join(IDENTITY_FILE);
-        let text = std::fs::read_to_string(&path).map_err(Error::io(path))?;
+        let text =
+            state_file::read(&path)?.ok_or_else(|| Error::io(path)(std::io::ErrorKind::NotFound.into()))?;
         let Identity { name, members, joined_cluster_id, .. } =
             toml::from_str(&text).map_err(|e| Error::Config(e.to_string()))?;
         let mut members = Members::parse(&Config { name, initial_cluster: members, ..Config::default() })?;

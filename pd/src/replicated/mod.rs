@@ -16,7 +16,7 @@ pub mod state;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -32,6 +32,7 @@ use self::disk::DiskWait;
 use self::lease::LeaderLease;
 use self::membership::{MemberChange, Membership};
 use self::node::{RaftNode, RaftRequest};
+pub(crate) use self::raft_log::ELECTION_TIMEOUT_FILE;
 use self::raft_log::RaftStorage;
 use self::state::StateMachine;
 use crate::error::{Error, Result};
@@ -44,6 +45,8 @@ pub const COMMAND_SIZE_BYTES_MAX: usize = 16 << 20;
 const ELECTION_TICKS: u64 = 20;
 /// Leader heartbeat interval, in ticks.
 const HEARTBEAT_TICKS: u64 = 3;
+/// Interval at which a requested rewrite of the files is checked.
+const REWRITE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Raft ids that are congruent modulo this value share a member slot: the larger id replaces the smaller.
 pub const MEMBER_SLOTS: u64 = 8;
@@ -99,6 +102,8 @@ pub struct GroupStats {
     pub messages_received: AtomicU64,
     /// Snapshots installed.
     pub snapshots_installed: AtomicU64,
+    /// Number of times the snapshot and the log have been replaced.
+    pub rewrites: AtomicU64,
     /// Number of times this member became the leader.
     pub elections_won: AtomicU64,
     /// Number of synced log writes.
@@ -417,6 +422,22 @@ impl ReplicatedStore {
         (metadata.index, metadata.term) = (log.last_entry_index() + 1, hard_state.term);
         metadata.mut_conf_state().voters = vec![raft_id];
         log.install(&snapshot, &hard_state, state.image())
+    }
+
+    /// Replaces the snapshot and the log by new files, which are written from memory.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Stopping` if the member has stopped.
+    pub async fn rewrite_files(&self) -> Result<()> {
+        let rewrites = || self.shared.stats.rewrites.load(Ordering::Acquire);
+        let seen = rewrites();
+        // The request is repeated because a single member has no ticks, and would not finish the compaction.
+        while rewrites() == seen {
+            self.requests.send(RaftRequest::Rewrite(seen)).await.map_err(|_| Error::Stopping)?;
+            tokio::time::sleep(REWRITE_POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Returns whether a write is waiting because the disk is full.

@@ -64,6 +64,8 @@ pub enum RaftRequest {
     SetSuccessors(Vec<u64>),
     /// Proposes a membership change, unless the voters and learners differ from those that it was planned for.
     ChangeMembers(Box<Membership>, MemberChange),
+    /// Replaces the snapshot and the log, unless they have been replaced more often than this.
+    Rewrite(u64),
     /// Responds to all pending proposals and exits.
     Stop,
 }
@@ -99,6 +101,8 @@ pub(super) struct RaftNode {
     /// Replacement members that should become voters.
     successors: Vec<u64>,
     leadership: Leadership,
+    /// An entry that this member has acknowledged to a leader, but no longer has.
+    lost_entry: Option<u64>,
 }
 
 impl RaftNode {
@@ -144,6 +148,7 @@ impl RaftNode {
             lost_leader: None,
             successors: Vec::new(),
             leadership: Leadership::default(),
+            lost_entry: None,
         })
     }
 
@@ -215,6 +220,7 @@ impl RaftNode {
             RaftRequest::TransferLeader(to) => self.transfer_leader(to),
             RaftRequest::SetSuccessors(successors) => self.successors = successors,
             RaftRequest::ChangeMembers(seen, change) => self.propose_member_change(&seen, &change),
+            RaftRequest::Rewrite(seen) => self.raft.store().request_rewrite(seen),
             RaftRequest::Stop => return true,
         }
         false
@@ -242,6 +248,14 @@ impl RaftNode {
         self.shared.stats.messages_received.fetch_add(1, Ordering::Relaxed);
         if message.to != self.raft.raft.id {
             // The message is addressed to the member that this one replaced.
+            return;
+        }
+        // A heartbeat commits only entries that its receiver has acknowledged.
+        if message.get_msg_type() == MessageType::MsgHeartbeat
+            && message.term >= self.raft.raft.term
+            && message.commit > self.raft.raft.raft_log.last_index()
+        {
+            self.lost_entry = Some(message.commit);
             return;
         }
         self.heard_at.insert(message.from, self.ticks);
@@ -403,6 +417,9 @@ impl RaftNode {
     }
 
     fn drive(&mut self) -> Result<()> {
+        if let Some(index) = self.lost_entry {
+            return Err(self.raft.store().lost_entries(index));
+        }
         while self.raft.has_ready() {
             self.handle_ready()?;
         }
@@ -575,6 +592,7 @@ impl RaftNode {
 
     fn maybe_compact(&mut self) -> Result<()> {
         self.raft.mut_store().finish_compaction(false)?;
+        self.shared.stats.rewrites.store(self.raft.store().rewrites(), Ordering::Release);
         if !self.raft.store().needs_compaction(self.log_size_bytes_max) {
             return Ok(());
         }

@@ -5,9 +5,11 @@
 //! snapshot's applied index. Compaction first writes `log-<new>` with the remaining entries and then
 //! `snapshot-<new>`, each by atomic rename. The newest snapshot selects the log, so a crash between the two
 //! steps leaves the old pair in effect. The snapshot's temporary file is written by another thread, because a
-//! large one would delay heartbeats.
+//! large one would delay heartbeats. A compaction that applies no further entry replaces each file by an equivalent one.
 
-use std::fs::{self, File};
+use std::cell::Cell;
+use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -22,8 +24,11 @@ use super::command::StateImage;
 use super::disk::DiskWait;
 use super::log_file::LogFile;
 use crate::error::{Error, Result};
+use crate::state_file::{self, sync_dir};
 
 const SNAPSHOT_MAGIC: &[u8; 8] = b"RTLPDSN1";
+/// File that holds the longest election timeout that the member has had.
+pub(crate) const ELECTION_TIMEOUT_FILE: &str = "election-timeout-ms";
 
 /// One log write: entries, and the hard state if it changed.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -68,6 +73,10 @@ pub struct RaftStorage {
     /// Entries after the snapshot, without gaps.
     entries: Vec<Entry>,
     pending: Option<PendingSnapshot>,
+    /// Whether the files must be replaced even if the log is short.
+    must_rewrite: Cell<bool>,
+    /// Number of times that the files have been replaced.
+    rewrites: u64,
 }
 
 impl Drop for RaftStorage {
@@ -140,6 +149,8 @@ impl RaftStorage {
             snapshot_term: 1,
             entries: Vec::new(),
             pending: None,
+            must_rewrite: Cell::new(false),
+            rewrites: 0,
         };
         Ok((this, image))
     }
@@ -154,7 +165,11 @@ impl RaftStorage {
         })?;
         let mut hard_state = HardState::default();
         let mut entries: Vec<Entry> = Vec::new();
-        let log = LogFile::open(&dir.join(log_name(index)), |record| {
+        let log_path = dir.join(log_name(index));
+        if log_path.try_exists().is_ok_and(|exists| !exists) {
+            return Err(Error::Corrupt { path: log_path, offset: 0, reason: "the file is missing".into() });
+        }
+        let log = LogFile::open(&log_path, |record| {
             let record = LogRecord::decode(record).map_err(|e| e.to_string())?;
             if let Some(bytes) = record.hard_state {
                 hard_state = HardState::parse_from_bytes(&bytes).map_err(|e| e.to_string())?;
@@ -176,8 +191,24 @@ impl RaftStorage {
             snapshot_term: snapshot.term,
             entries,
             pending: None,
+            must_rewrite: Cell::new(false),
+            rewrites: 0,
         };
+        if this.hard_state.get_commit() > this.last() {
+            return Err(this.lost_entries(this.hard_state.get_commit()));
+        }
         Ok((this, snapshot.state.unwrap_or_default()))
+    }
+
+    /// Describes a log that ends before an entry that it once had.
+    pub fn lost_entries(&self, index: u64) -> Error {
+        Error::Corrupt {
+            path: self.dir.join(log_name(self.snapshot_index)),
+            offset: self.log.size_bytes(),
+            reason: format!(
+                "it has lost entry {index}, so it was cut off or the data directory is an old copy"
+            ),
+        }
     }
 
     /// Appends entries and the hard state in one record.
@@ -214,14 +245,26 @@ impl RaftStorage {
         self.log.size_bytes()
     }
 
-    /// Returns whether the log should be compacted: it exceeds `size_bytes_max` and half of the snapshot, so that
-    /// the cost of a compaction is proportional to the writes since the last one.
+    /// Returns how often the snapshot and the log have been replaced since they were opened.
+    pub fn rewrites(&self) -> u64 {
+        self.rewrites
+    }
+
+    /// Asks for a compaction, unless [`RaftStorage::rewrites`] is no longer `seen`.
+    pub fn request_rewrite(&self, seen: u64) {
+        if self.rewrites == seen {
+            self.must_rewrite.set(true);
+        }
+    }
+
+    /// Returns whether the log should be compacted: on request, or if it exceeds `size_bytes_max` and half of the
+    /// snapshot, so that the cost of a compaction is proportional to the writes since the last one.
     pub fn needs_compaction(&self, size_bytes_max: u64) -> bool {
         let snapshot_bytes =
             || fs::metadata(self.dir.join(snapshot_name(self.snapshot_index))).map_or(0, |file| file.len());
-        self.pending.is_none()
-            && self.log_size_bytes() > size_bytes_max
-            && self.log_size_bytes() > snapshot_bytes() / 2
+        let is_large =
+            || self.log_size_bytes() > size_bytes_max && self.log_size_bytes() > snapshot_bytes() / 2;
+        self.pending.is_none() && (self.must_rewrite.get() || is_large())
     }
 
     /// Starts to write a snapshot of the state at `applied`. [`RaftStorage::finish_compaction`] puts it into effect.
@@ -230,7 +273,7 @@ impl RaftStorage {
     ///
     /// Fails if `applied` is not in the log or no thread can be started.
     pub fn start_compaction(&mut self, applied: u64, image: StateImage) -> Result<()> {
-        if applied <= self.snapshot_index || self.pending.is_some() {
+        if (applied <= self.snapshot_index && !self.must_rewrite.get()) || self.pending.is_some() {
             return Ok(());
         }
         let term = self
@@ -261,14 +304,27 @@ impl RaftStorage {
         let keep = (applied - self.snapshot_index) as usize;
         let log = write_log(&self.dir, applied, &self.hard_state, &self.entries[keep..], &self.disk)?;
         publish_snapshot(&self.dir, applied, &self.disk)?;
-        for name in [snapshot_name(self.snapshot_index), log_name(self.snapshot_index)] {
-            let path = self.dir.join(name);
-            fs::remove_file(&path).map_err(Error::io(&path))?;
-        }
-        self.log = log;
         self.entries.drain(..keep);
-        self.snapshot_index = applied;
+        self.switch_files(log, applied, term)
+    }
+
+    /// Continues with a new log and its snapshot, and removes the former files.
+    fn switch_files(&mut self, log: LogFile, index: u64, term: u64) -> Result<()> {
+        let former = std::mem::replace(&mut self.snapshot_index, index);
         self.snapshot_term = term;
+        self.log = log;
+        self.must_rewrite.set(false);
+        self.rewrites += 1;
+        if former == index {
+            return Ok(());
+        }
+        for path in [snapshot_name(former), log_name(former)].map(|name| self.dir.join(name)) {
+            if let Err(error) = fs::remove_file(&path)
+                && error.kind() != ErrorKind::NotFound
+            {
+                return Err(Error::io(path)(error));
+            }
+        }
         Ok(())
     }
 
@@ -286,17 +342,10 @@ impl RaftStorage {
         let log = write_log(&self.dir, index, &hard_state, &[], &self.disk)?;
         let conf_state = snapshot.get_metadata().get_conf_state().clone();
         write_snapshot(&self.dir, index, term, &conf_state, image, &self.disk)?;
-        for name in [snapshot_name(self.snapshot_index), log_name(self.snapshot_index)] {
-            let path = self.dir.join(name);
-            fs::remove_file(&path).map_err(Error::io(&path))?;
-        }
-        self.log = log;
         self.hard_state = hard_state;
         self.conf_state = conf_state;
         self.entries.clear();
-        self.snapshot_index = index;
-        self.snapshot_term = term;
-        Ok(())
+        self.switch_files(log, index, term)
     }
 
     /// Records a membership change applied at index `applied`. It is persisted by taking a snapshot, which
@@ -391,8 +440,17 @@ impl Storage for RaftStorage {
     }
 
     fn snapshot(&self, _request_index: u64, _to: u64) -> raft::Result<Snapshot> {
-        let file = read_snapshot(&self.dir.join(snapshot_name(self.snapshot_index)))
-            .map_err(|e| raft::Error::Store(StorageError::Other(Box::new(e))))?;
+        // Raft asks again after this error, and panics on any other.
+        let unavailable = || raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable);
+        if self.must_rewrite.get() {
+            return Err(unavailable());
+        }
+        let path = self.dir.join(snapshot_name(self.snapshot_index));
+        let Ok(file) = read_snapshot(&path) else {
+            tracing::warn!(path = %path.display(), "replacing a snapshot that cannot be read; check the disk");
+            self.must_rewrite.set(true);
+            return Err(unavailable());
+        };
         let mut snapshot = Snapshot::default();
         snapshot.set_data(file.state.unwrap_or_default().encode_to_vec().into());
         snapshot.mut_metadata().set_index(file.index);
@@ -508,27 +566,17 @@ fn read_snapshot(path: &Path) -> Result<SnapshotFile> {
 ///
 /// Fails if the record cannot be read, parsed or written.
 pub(super) fn record_election_timeout(dir: &Path, timeout: Duration) -> Result<Duration> {
-    let path = dir.join("election-timeout-ms");
-    let longest = match fs::read_to_string(&path) {
-        Ok(text) => Duration::from_millis(text.trim().parse().map_err(|_| Error::Corrupt {
+    let path = dir.join(ELECTION_TIMEOUT_FILE);
+    let longest = match state_file::read(&path)? {
+        Some(text) => Duration::from_millis(text.trim().parse().map_err(|_| Error::Corrupt {
             path: path.clone(),
             offset: 0,
             reason: "not a number of milliseconds".into(),
         })?),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Duration::ZERO,
-        Err(error) => return Err(Error::io(&path)(error)),
+        None => Duration::ZERO,
     };
     if timeout > longest {
-        let temporary = path.with_extension("tmp");
-        fs::write(&temporary, timeout.as_millis().to_string())
-            .and_then(|()| File::open(&temporary)?.sync_all())
-            .and_then(|()| fs::rename(&temporary, &path))
-            .map_err(Error::io(&path))?;
-        sync_dir(dir)?;
+        state_file::write(&path, &timeout.as_millis().to_string())?;
     }
     Ok(longest.max(timeout))
-}
-
-fn sync_dir(dir: &Path) -> Result<()> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(Error::io(dir))
 }

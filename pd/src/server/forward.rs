@@ -62,7 +62,10 @@ fn destination(service: &PdService, request: &Request) -> Option<String> {
     let any_member = path.ends_with("/MemberList") || path.ends_with("Maintenance/Status");
     let etcd = path.starts_with("/etcdserverpb.") && !any_member;
     let http = path.strip_prefix("/pd/api/v1/").is_some_and(|rest| {
-        !matches!(rest, "members" | "leader" | "health" | "version" | "config/self" | "status" | "node")
+        !matches!(
+            rest,
+            "members" | "leader" | "health" | "version" | "config/self" | "status" | "node" | "rewrite-files"
+        )
     });
     if !(etcd || http) || service.leader_state().is_ok() {
         return None;

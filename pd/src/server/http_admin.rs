@@ -13,9 +13,9 @@ use rutile_proto::metapb::StoreState;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::PdService;
 use super::http::NotLeader;
 use super::leader::LeaderState;
+use super::{PdService, files};
 use crate::cluster::region_tree::RegionInfo;
 use crate::error::Error;
 use crate::schedule::config::{SCHEDULERS, ScheduleConfig};
@@ -28,6 +28,7 @@ type Service = State<Arc<PdService>>;
 /// Builds the administrative routes.
 pub fn router() -> Router<Arc<PdService>> {
     Router::new()
+        .route("/pd/api/v1/rewrite-files", post(files::rewrite_on_request))
         .route("/pd/api/v1/operators", get(operators).post(add_operator))
         .route("/pd/api/v1/operators/records", get(operator_records))
         .route("/pd/api/v1/operators/{region}", get(operator).delete(cancel_operator))

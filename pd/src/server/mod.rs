@@ -1,6 +1,7 @@
 //! The PD server: starts its components, serves gRPC and HTTP on one port, and shuts down in reverse order.
 
 mod etcd_api;
+mod files;
 mod forward;
 mod grpc;
 mod header;
@@ -165,12 +166,14 @@ impl Server {
             clock,
         });
         service.check_stores_stopped().await?;
+        files::repair_state_files(service.config.data_dir.clone()).await;
+        let rewrites = supervisor::spawn("pd-files", files::run_rewrites(Arc::downgrade(&service)));
         Ok(Server {
             _findings: health::register(&service),
             service,
             inbox,
             queues: Mutex::new(Some(queues)),
-            tasks: Mutex::default(),
+            tasks: Mutex::new(vec![rewrites]),
             listeners: tokio::sync::Mutex::default(),
             lock: Mutex::new(Some(lock)),
         })

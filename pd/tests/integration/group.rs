@@ -1,6 +1,7 @@
 //! Tests of PD's Raft group, with several members in one process and a network that can drop messages.
 
 use std::collections::{BTreeMap, HashMap};
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -81,6 +82,22 @@ impl Group {
 
     fn path(&self, id: u64) -> PathBuf {
         self.dir.path().join(id.to_string())
+    }
+
+    /// Flips a bit in each of a member's files whose name starts with `prefix`, unless it has just been removed.
+    fn damage(&self, id: u64, prefix: &str) {
+        for entry in std::fs::read_dir(self.path(id)).unwrap().map(Result::unwrap) {
+            let name = entry.file_name().into_string().unwrap();
+            if name.starts_with(prefix)
+                && !name.ends_with(".tmp")
+                && let Ok(file) = std::fs::File::options().read(true).write(true).open(entry.path())
+            {
+                // The checksum of a log's first record, or the start of a snapshot's contents.
+                let mut byte = [0_u8];
+                file.read_exact_at(&mut byte, 16).unwrap();
+                file.write_all_at(&[byte[0] ^ 1], 16).unwrap();
+            }
+        }
     }
 
     fn start_member(&mut self, id: u64) {
@@ -285,6 +302,8 @@ async fn lagging_member_catches_up_by_snapshot() {
     for i in 0..300 {
         assert!(group.put(leader, &format!("k{}", i % 50), &format!("{i:0>200}")).await);
     }
+    // The leader notices the damage when it is about to send the snapshot, and writes a new one.
+    group.damage(leader, "snapshot-");
     group.start_member(lagging);
     wait_until("the member caught up", || group.get(lagging, "k49") == group.get(leader, "k49")).await;
     let installed = &group.store(lagging).stats().snapshots_installed;
@@ -299,6 +318,32 @@ async fn lagging_member_catches_up_by_snapshot() {
         group.get(lagging, "after").is_some() && group.get(lagging, "k0").is_some()
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rewrite_replaces_the_damaged_files_of_a_running_member() {
+    let mut group = Group::start(1, 1 << 20);
+    assert!(group.put(group.leader().await, "k", "v").await);
+    // The second rewrite finds no new entry.
+    for _ in 0..2 {
+        group.damage(1, "snapshot-");
+        group.damage(1, "log-");
+        group.store(1).rewrite_files().await.unwrap();
+    }
+    group.stop_member(1);
+    group.start_member(1);
+    assert_eq!(group.get(1, "k").as_deref(), Some("v"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_stops_if_it_lacks_an_entry_that_it_has_acknowledged() {
+    let group = Group::start(1, 1 << 20);
+    let store = group.store(group.leader().await);
+    let mut heartbeat = Message { from: 2, to: 1, term: 1000, commit: 1000, ..Message::default() };
+    heartbeat.set_msg_type(MessageType::MsgHeartbeat);
+    group.network.lock().inboxes[&1].step(heartbeat);
+    wait_until("the member steps down", || !store.leadership().is_leader).await;
+    assert!(store.rewrite_files().await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -358,6 +358,7 @@ async fn data_directory_is_locked_and_corruption_names_the_file() {
     std::fs::write(&log, content).unwrap();
     let error = Server::start(config).await.err().unwrap().to_string();
     assert!(error.contains(log.file_name().unwrap().to_str().unwrap()), "{error}");
+    assert!(error.contains("runbooks.md#replace-a-node"), "{error}");
 }
 
 /// Spawns a fake store that leads every region and executes split commands.
