@@ -45,9 +45,12 @@ impl Importer {
     /// Writes committed pairs, sorted by key, into one SST file per affected column family. `meta` identifies
     /// the region and the upload. This call blocks, and the files are durable when it returns.
     ///
+    /// An upload that is cut off looks like one that has ended, and the leader may ingest the complete files of the
+    /// other stores under the same name. So no file is kept if there are fewer pairs than `meta.total_kvs`.
+    ///
     /// # Errors
     ///
-    /// Fails on I/O errors, a full disk, unsorted keys, a missing commit timestamp or an invalid id.
+    /// Fails on I/O errors, a full disk, unsorted keys, missing pairs, a missing commit timestamp or an invalid id.
     pub fn write(
         &self,
         meta: &SstMeta,
@@ -153,6 +156,11 @@ impl SstFileSet<'_> {
     }
 
     fn finish(&mut self) -> Result<Vec<SstMeta>, String> {
+        // Every pair has a record in the write column family.
+        let pairs = self.open[1].as_ref().map_or(0, |file| file.meta.total_kvs);
+        if pairs < self.meta.total_kvs {
+            return Err(format!("the upload ended after {pairs} of {} pairs", self.meta.total_kvs));
+        }
         let mut metas = Vec::new();
         for PendingSst { writer, temporary, mut meta } in self.open.iter_mut().filter_map(Option::take) {
             let text = |e: std::io::Error| e.to_string();

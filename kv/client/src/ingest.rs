@@ -138,6 +138,7 @@ impl Client {
             uuid: Bytes::copy_from_slice(&rand::random::<[u8; 16]>()),
             region_id: region.id().get(),
             region_epoch: Some(region.epoch()),
+            total_kvs: pairs.len() as u64,
             ..SstMeta::default()
         };
         let pair = |pair: &KvPair| Pair { key: pair.key.clone(), value: pair.value.clone() };

@@ -105,6 +105,20 @@ async fn ingested_files_survive_crash_before_flush() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn incomplete_upload_leaves_no_file() {
+    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let config = crate::support::config(dir.path());
+    let store = TestStore::start(&config, &pd).await;
+    let announced = SstMeta { total_kvs: 300, ..meta(&store.store.region_by_key(b"").unwrap(), 1) };
+    let upload =
+        |rows: usize| Importer::new(store.store.clone()).write(&announced, pairs(0..rows).into_iter());
+    assert_eq!(upload(200).unwrap_err(), "the upload ended after 200 of 300 pairs");
+    assert_eq!(import_file_count(&config), 0);
+    assert_eq!(upload(300).unwrap().len(), 2);
+    store.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn ingest_is_rejected_after_split() {
     let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
     let store = TestStore::start(&crate::support::config(dir.path()), &pd).await;
