@@ -137,11 +137,11 @@ pub static RAFT_MESSAGES_SENT: LazyLock<IntCounter> =
 pub static RAFT_MESSAGES_RECEIVED: LazyLock<IntCounter> = LazyLock::new(|| {
     counter("rutile_kv_raft_messages_received_total", "Raft messages received from other stores")
 });
-/// Raft messages that could not be sent.
+/// Raft messages that could not be sent or handled.
 pub static RAFT_MESSAGES_DROPPED: LazyLock<IntCounter> = LazyLock::new(|| {
     counter(
         "rutile_kv_raft_messages_dropped_total",
-        "Raft messages dropped: a queue was full or a store was unreachable",
+        "Raft messages dropped: a queue was full, or a store was unreachable or stalled",
     )
 });
 /// Snapshots sent completely.

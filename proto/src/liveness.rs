@@ -14,6 +14,10 @@ use crate::pdpb::{RenewLeaseRequest, RenewLeaseResponse};
 pub const LEASE_DURATION: Duration = Duration::from_millis(2500);
 /// Interval between renewals.
 pub const RENEW_INTERVAL: Duration = Duration::from_millis(250);
+/// Time for which a process must have waited for its disk before it counts as stalled, and others take over its work.
+pub const STALL: Duration = Duration::from_secs(3);
+/// The wait for its disk from which a process takes the precautions that cost little if the disk responds soon.
+pub const STALL_SUSPECTED: Duration = Duration::from_secs(1);
 /// The most that a gap between two requests counts towards the age of the leases. In a longer gap not even the next
 /// caller has reached the keeper, so the keeper was probably unavailable.
 const GAP_MAX: Duration = Duration::from_millis(500);

@@ -6,8 +6,8 @@
 //! - `t`: the truncated state.
 //! - `s`: the snapshot's region metadata, while a snapshot is being applied.
 //!
-//! Region id 0 holds the store identity under `i`. Compaction commands are written only in synced batches, so
-//! a gap in the log is always corruption.
+//! Region id 0 holds the store identity under `i`, and under `p` a byte that is written only to probe the disk.
+//! Compaction commands are written only in synced batches, so a gap in the log is always corruption.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -28,6 +28,7 @@ use crate::config::RaftLogConfig;
 
 const STORE_KEY_SPACE: u64 = 0;
 const IDENT_KEY: &[u8] = b"i";
+const PROBE_KEY: &[u8] = b"p";
 const HARD_STATE_KEY: &[u8] = b"h";
 const TRUNCATED_KEY: &[u8] = b"t";
 const APPLYING_KEY: &[u8] = b"s";
@@ -305,6 +306,15 @@ impl RaftLogBatch {
     /// Fails if raft-engine cannot encode the data or add it to the batch.
     pub fn put_ident(&mut self, ident: &StoreIdent) -> Result<()> {
         Ok(self.batch.put(STORE_KEY_SPACE, IDENT_KEY.to_vec(), ident.encode_to_vec())?)
+    }
+
+    /// Adds a write that nothing reads.
+    ///
+    /// # Errors
+    ///
+    /// Fails if raft-engine cannot encode the data or add it to the batch.
+    pub fn put_probe(&mut self) -> Result<()> {
+        Ok(self.batch.put(STORE_KEY_SPACE, PROBE_KEY.to_vec(), vec![1])?)
     }
 
     /// Appends entries to a region's log, replacing any existing entries from the first new index on.

@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_proto::ids::{RegionId, StoreId, Timestamp};
+use rutile_proto::liveness::STALL;
 use rutile_proto::{errorpb, kvrpcpb, metapb};
 
 use super::RegionSnapshot;
@@ -250,6 +252,21 @@ pub trait RaftKv: Send + Sync + 'static {
 
     /// Returns whether [`RaftKv::write`] currently delays writes. [`RaftKv::write_after`] never does.
     fn is_throttled(&self) -> bool {
+        false
+    }
+
+    /// Returns for how long the store has been waiting for its disk.
+    fn stalled_for(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Returns whether the store has waited for its disk for so long that others take over its work.
+    fn is_stalled(&self) -> bool {
+        self.stalled_for() >= STALL
+    }
+
+    /// Returns whether the store is stalled, or was so recently that transactions may not have renewed their locks yet.
+    fn has_stalled_lately(&self) -> bool {
         false
     }
 

@@ -2,13 +2,15 @@
 //! messages.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use crossbeam_channel::Sender;
 use parking_lot::RwLock;
 use prost::Message as _;
 use rutile_proto::ids::{PeerId, RegionId, StoreId};
+use rutile_proto::liveness::STALL;
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{RaftMessage, RegionLocalState};
 use tokio::sync::mpsc::UnboundedSender;
@@ -135,9 +137,34 @@ pub(crate) struct StoreContext {
     pub(crate) ingested: IngestedFiles,
     /// Start time of each store thread's current round, in clock nanoseconds; 0 between rounds.
     pub(crate) round_started_at: Vec<AtomicU64>,
+    /// The end of the grace period after a stall, in which no TTL expires, in clock nanoseconds.
+    pub(crate) stall_grace_until: AtomicU64,
 }
 
 impl StoreContext {
+    /// Returns for how long a store thread has been in its current round, which on a hung disk never ends.
+    pub(crate) fn thread_stalled_for(&self, thread: usize) -> Duration {
+        match self.round_started_at[thread].load(Ordering::Relaxed) {
+            0 => Duration::ZERO,
+            started_at => self.clock.now().saturating_sub(Duration::from_nanos(started_at)),
+        }
+    }
+
+    /// Returns the longest [`StoreContext::thread_stalled_for`] of all store threads.
+    pub(crate) fn stalled_for(&self) -> Duration {
+        (0..self.stores.len()).map(|thread| self.thread_stalled_for(thread)).max().unwrap_or_default()
+    }
+
+    /// Returns whether the store has waited for its disk for so long that others take over its work.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.stalled_for() >= STALL
+    }
+
+    /// Returns the index of the store thread that drives a region.
+    pub(crate) fn thread_of(&self, region_id: RegionId) -> usize {
+        (region_id.get() % self.stores.len() as u64) as usize
+    }
+
     /// Notifies the observers, then publishes. An observer that registers concurrently sees either the event
     /// or its outcome.
     pub(crate) fn notify_then_publish(&self, event: &RegionEvent, publish: impl FnOnce()) {
@@ -149,7 +176,7 @@ impl StoreContext {
     }
 
     pub(crate) fn store_sender(&self, region_id: RegionId) -> &Sender<StoreMsg> {
-        &self.stores[(region_id.get() % self.stores.len() as u64) as usize]
+        &self.stores[self.thread_of(region_id)]
     }
 
     pub(crate) fn apply_sender(&self, region_id: RegionId) -> &Sender<ApplyMsg> {

@@ -176,6 +176,8 @@ pub(crate) enum StoreMsg {
     WakeUp {
         region_id: RegionId,
     },
+    /// Sync a small write, to find out whether the disk responds.
+    Probe,
     Stop,
 }
 

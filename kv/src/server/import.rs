@@ -40,7 +40,12 @@ impl ImportSst for ImportService {
         loop {
             match chunks.message().await {
                 Ok(Some(WriteRequest { chunk: Some(Chunk::Batch(batch)), .. })) => {
-                    if tx.send(batch).await.is_err() {
+                    let is_queued = tokio::select! {
+                        biased;
+                        sent = tx.send(batch) => sent.is_ok(),
+                        () = self.0.until_stalled() => false,
+                    };
+                    if !is_queued {
                         break;
                     }
                 }

@@ -4,6 +4,7 @@
 //! In-process callers use these methods directly, and the `grpc` module exposes them over the network.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -21,6 +22,9 @@ use crate::pd_client::PdClient;
 use crate::raftstore::RaftKv;
 use crate::raw::{self, RawStore};
 use crate::txn::{self, PdTimestamps, Scheduler, TimestampSource};
+
+/// Interval at which an upload checks whether the store has stalled.
+const STALL_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone)]
 struct Inner {
@@ -160,6 +164,19 @@ impl Service {
 
     fn raft(&self) -> &Arc<dyn RaftKv> {
         self.0.scheduler.raft()
+    }
+
+    /// Returns for how long the store has been waiting for its disk.
+    #[must_use]
+    pub fn stalled_for(&self) -> Duration {
+        self.raft().stalled_for()
+    }
+
+    /// Waits until the store is stalled.
+    pub(super) async fn until_stalled(&self) {
+        while !self.raft().is_stalled() {
+            tokio::time::sleep(STALL_POLL_INTERVAL).await;
+        }
     }
 
     transactional! {
@@ -359,14 +376,22 @@ impl Service {
         let Some(importer) = self.0.importer.clone() else {
             return error_response("SST import is not enabled on this store");
         };
-        let written = match priority {
-            CommandPri::Low => {
-                let write = move || importer.write(&meta, batches.inspect(|_| background::throttle()));
-                background::run(write).await.map_err(|error| error.to_string())
+        let writing = async move {
+            match priority {
+                CommandPri::Low => {
+                    let write = move || importer.write(&meta, batches.inspect(|_| background::throttle()));
+                    background::run(write).await.map_err(|error| error.to_string())
+                }
+                _ => tokio::task::spawn_blocking(move || importer.write(&meta, batches))
+                    .await
+                    .map_err(|error| error.to_string()),
             }
-            _ => tokio::task::spawn_blocking(move || importer.write(&meta, batches))
-                .await
-                .map_err(|error| error.to_string()),
+        };
+        // The client waits for the answers of all replicas, but needs the files on a majority only.
+        let written = tokio::select! {
+            biased;
+            () = self.until_stalled() => Err("the store's disk does not respond".to_owned()),
+            written = writing => written,
         };
         match written {
             Ok(Ok(metas)) => WriteResponse { metas, error: None },
@@ -436,10 +461,11 @@ impl Service {
         GetLockWaitInfoResponse { entries: self.0.scheduler.lock_wait().all_waits(), ..Default::default() }
     }
 
-    /// Reports the store as healthy.
+    /// Reports TiKV's best slow score, or its worst while the store is stalled.
     pub async fn get_health_feedback(&self, _: GetHealthFeedbackRequest) -> GetHealthFeedbackResponse {
         let store_id = self.raft().store_id();
-        let feedback = HealthFeedback { store_id: store_id.get(), feedback_seq_no: 1, slow_score: 1 };
+        let slow_score = if self.raft().is_stalled() { 100 } else { 1 };
+        let feedback = HealthFeedback { store_id: store_id.get(), feedback_seq_no: 1, slow_score };
         GetHealthFeedbackResponse { health_feedback: Some(feedback), ..Default::default() }
     }
 

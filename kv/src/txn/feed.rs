@@ -6,7 +6,7 @@
 //! epoch version of its region, or until a commit arrives below a resolved timestamp.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -30,7 +30,9 @@ use crate::engine::{self, Cf, Engine};
 use crate::mvcc::feed::{data_start_ts, find_versions, read_changes};
 use crate::mvcc::lock::Lock;
 use crate::raftstore::region_error::key_not_in_region;
-use crate::raftstore::{CommitBuffer, KeyFilter, RegionChanges, RegionSnapshot, ResolvedMark, region_error};
+use crate::raftstore::{
+    CommitBuffer, KeyFilter, RaftKv, RegionChanges, RegionSnapshot, ResolvedMark, region_error,
+};
 
 /// Size at which a response is sent before the end of a round.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -75,11 +77,16 @@ impl Scheduler {
                 () = served => {}
             }
         });
-        let next = |mut receiver: mpsc::Receiver<EventFeedResponse>| async move {
+        let next = |(mut receiver, raft): (mpsc::Receiver<EventFeedResponse>, Weak<dyn RaftKv>)| async move {
+            // A stalled store cannot learn that it has been replaced. Its silence makes the client look elsewhere.
+            while raft.upgrade().is_some_and(|raft| raft.is_stalled()) {
+                tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+            }
             let response = timeout(HEARTBEAT_INTERVAL, receiver.recv()).await;
-            Some((response.unwrap_or_else(|_| Some(EventFeedResponse::default()))?, receiver))
+            Some((response.unwrap_or_else(|_| Some(EventFeedResponse::default()))?, (receiver, raft)))
         };
-        futures::stream::unfold(receiver, next).boxed()
+        // The reference is weak, so that a leftover stream does not keep a stopped store's files open.
+        futures::stream::unfold((receiver, Arc::downgrade(self.raft())), next).boxed()
     }
 
     /// Gives the engine's new SST files a timestamp bound until stopped, so that incremental scans can skip them.

@@ -39,6 +39,8 @@ pub struct TestKv {
     pub cache_flow: Arc<FlowCounter>,
     /// Injected fault: every fifth write is hidden from the record observer.
     pub drops_notifications: AtomicBool,
+    /// The result of [`RaftKv::has_stalled_lately`].
+    pub is_after_stall: AtomicBool,
     /// A cache to fill between a write's announcement and its visibility.
     pub cache_to_fill: Mutex<Option<Arc<VersionCache>>>,
     /// While this is locked, taking a snapshot blocks the thread, which simulates a request that computes for long.
@@ -80,6 +82,7 @@ impl TestKv {
             record_observer: Mutex::default(),
             cache_flow: Arc::default(),
             drops_notifications: AtomicBool::new(false),
+            is_after_stall: AtomicBool::new(false),
             cache_to_fill: Mutex::default(),
             changes: Arc::default(),
             skip_change_tracking: AtomicBool::new(false),
@@ -331,6 +334,10 @@ impl RaftKv for TestKv {
     }
 
     fn observe(&self, _: Arc<dyn RegionObserver>) {}
+
+    fn has_stalled_lately(&self) -> bool {
+        self.is_after_stall.load(Ordering::SeqCst)
+    }
 
     fn store_id(&self) -> StoreId {
         StoreId(1)

@@ -95,6 +95,52 @@ async fn leader_survives_a_short_disk_stall() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn hibernating_region_leaves_a_stalled_store() {
+    let cluster = TestCluster::start_with(3, |config| config.raft.hibernate_ticks = 8).await;
+    cluster.replicate(b"").await;
+    let (leader, _) = cluster.wait_leader(b"").await;
+    cluster.store(leader).split(&[b"m"]).await;
+    // The status of a store's peer of the idle region. Unlike a request, this wakes nothing.
+    let status = |i: usize| {
+        let store = &cluster.store(i).store;
+        let region = store.region_by_key(b"a").filter(|region| !region.end_key.is_empty())?;
+        store.peer_status(region.id())
+    };
+    let leads = |i: usize| status(i).is_some_and(|status| status.is_leader);
+    let mut sleeping_leader = None;
+    wait_until("the idle region hibernates", || {
+        let is_asleep = (0..3).all(|i| status(i).is_some_and(|status| status.hibernating));
+        sleeping_leader = (0..3).find(|i| is_asleep && leads(*i));
+        sleeping_leader.is_some()
+    })
+    .await;
+    let stalled = sleeping_leader.unwrap();
+
+    // The transport runs on the store thread, so waiting here stalls it like a hung disk.
+    let (from, is_hung) =
+        (cluster.id(stalled), std::sync::Arc::new(std::sync::atomic::AtomicBool::new(true)));
+    let hangs = std::sync::Arc::clone(&is_hung);
+    cluster.net.filter("hang", move |m| {
+        let is_store_thread = std::thread::current().name().is_some_and(|name| name.starts_with("store-"));
+        while is_store_thread && endpoints(m).0 == from && hangs.load(std::sync::atomic::Ordering::SeqCst) {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        FilterAction::Pass
+    });
+    cluster.put(b"z", b"v").await;
+    wait_until("another store leads the idle region", || (0..3).any(|i| i != stalled && leads(i))).await;
+    wait_until("the store reports its stall", || {
+        let mut findings = Vec::new();
+        cluster.store(stalled).store.report_health(&mut findings);
+        findings.iter().any(|finding| finding.check == "disk-stalled")
+    })
+    .await;
+    is_hung.store(false, std::sync::atomic::Ordering::SeqCst);
+    cluster.wait_value(stalled, b"z", Some(b"v")).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn forged_messages_do_not_crash_stores() {
     let cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;

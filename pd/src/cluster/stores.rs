@@ -16,7 +16,8 @@ pub struct StoreInfo {
     pub stats: Option<StoreStats>,
     /// Time of the last heartbeat, in Unix milliseconds, or 0 if none has arrived since this leader started.
     pub last_heartbeat_ms: u64,
-    /// Time of the last heartbeat, or of registration or loading if there was none, in Unix milliseconds.
+    /// Time of the last heartbeat with a working disk, or of registration or loading if there was none, in Unix
+    /// milliseconds.
     pub last_seen_ms: u64,
 }
 
@@ -130,7 +131,26 @@ impl Stores {
         let info = Arc::make_mut(info);
         info.stats = Some(stats);
         info.last_heartbeat_ms = now_ms;
-        info.last_seen_ms = now_ms;
+        if !stats.is_stalled {
+            info.last_seen_ms = now_ms;
+        }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stalled_store_counts_as_silent() {
+        let mut stores = Stores::default();
+        stores.put(Store { id: 1, ..Default::default() }, 1000);
+        let mut seen_after = |is_stalled: bool, now_ms: u64| {
+            assert!(stores.heartbeat(StoreStats { store_id: 1, is_stalled, ..Default::default() }, now_ms));
+            stores.get(StoreId(1)).unwrap().last_seen_ms
+        };
+        assert_eq!(seen_after(true, 2000), 1000);
+        assert_eq!(seen_after(false, 3000), 3000);
     }
 }

@@ -316,6 +316,7 @@ fn store_json(view: &ClusterState, info: &StoreInfo, now_ms: u64, config: &Sched
             "sending_snap_count": stats.sending_snap_count,
             "receiving_snap_count": stats.receiving_snap_count,
             "is_busy": stats.is_busy,
+            "is_stalled": stats.is_stalled,
             "written_bytes_per_s": stats.bytes_written / interval_s,
             "read_bytes_per_s": stats.bytes_read / interval_s,
             "start_ts": stats.start_time,

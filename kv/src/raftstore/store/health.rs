@@ -10,6 +10,11 @@ impl RaftStore {
     /// Adds the findings of this store. It does no I/O and waits for no thread.
     pub fn report_health(&self, findings: &mut Vec<Finding>) {
         let store_id = self.ctx.store_id;
+        if self.ctx.is_stalled() {
+            let seconds = self.ctx.stalled_for().as_secs();
+            let message = format!("the disk of store {store_id} has not completed a write for {seconds} s");
+            findings.push(checks::DISK_STALLED.finding(Severity::Problem, message));
+        }
         if !self.has_disk_space() {
             let message = format!("the disk of store {store_id} is full, and it rejects writes");
             findings.push(checks::DISK_FULL.finding(Severity::Problem, message));

@@ -8,6 +8,7 @@ pub mod recover;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -17,6 +18,7 @@ use raft::eraftpb::ConfChangeType;
 use rutile_base::supervisor;
 use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::import_sstpb::SstMeta;
+use rutile_proto::liveness::STALL;
 use rutile_proto::raft_serverpb::{IngestCommand, RaftMessage};
 use rutile_proto::{key, kvrpcpb, metapb};
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -41,6 +43,7 @@ use super::write_throttle::WriteThrottle;
 use super::{RegionSnapshot, command, region_error, worker};
 use crate::config::RaftConfig;
 use crate::engine::{Engine, EngineSnapshot, Error, RaftLog, Result};
+use crate::metrics;
 use crate::pd_client::PdClient;
 
 /// Larger proposals take more permits, so that pending proposals are also bounded in bytes.
@@ -146,8 +149,9 @@ impl RaftStore {
             backlog: Backlog::default(),
             ingested: IngestedFiles::default(),
             round_started_at: stores.iter().map(|_| AtomicU64::new(0)).collect(),
+            stall_grace_until: AtomicU64::new(0),
         });
-        worker::disk::refresh(&ctx, std::time::Duration::ZERO);
+        worker::disk::refresh(&ctx, Duration::ZERO);
         let new_loop = |(i, rx)| StoreLoop::new(Arc::clone(&ctx), i, rx);
         let mut loops: Vec<StoreLoop> = store_rxs.into_iter().enumerate().map(new_loop).collect();
         for peer in load_peers(&ctx)? {
@@ -287,8 +291,13 @@ impl RaftStore {
         RaftRouter::new(self.ctx.stores.clone(), &self.ctx.engine)
     }
 
-    /// Delivers a Raft message from another store.
+    /// Delivers a Raft message from another store. It is dropped if its thread is stalled, because that thread's queue
+    /// would grow without a bound.
     pub fn step(&self, message: RaftMessage) {
+        if self.ctx.thread_stalled_for(self.ctx.thread_of(message.region_id())) >= STALL {
+            metrics::RAFT_MESSAGES_DROPPED.inc();
+            return;
+        }
         let _ = self.ctx.store_sender(message.region_id()).send(StoreMsg::Raft(Box::new(message)));
     }
 
@@ -529,6 +538,15 @@ impl RaftKv for RaftStore {
 
     fn is_throttled(&self) -> bool {
         self.ctx.throttle.is_active()
+    }
+
+    fn stalled_for(&self) -> Duration {
+        self.ctx.stalled_for()
+    }
+
+    fn has_stalled_lately(&self) -> bool {
+        let grace_until = Duration::from_nanos(self.ctx.stall_grace_until.load(Ordering::Relaxed));
+        self.ctx.is_stalled() || self.ctx.clock.now() < grace_until
     }
 
     fn write_after(

@@ -207,7 +207,7 @@ impl StoreLoop {
         self.with_stall_tracking(Self::handle_readies)
     }
 
-    /// Runs potentially slow work while recording its start time for the stall heartbeat worker.
+    /// Runs potentially slow work while recording its start time for the stall monitor.
     fn with_stall_tracking(&mut self, work: fn(&mut Self) -> Result<()>) -> Result<()> {
         let started_at = self.ctx.clock.now().as_nanos() as u64;
         self.ctx.round_started_at[self.index].store(started_at.max(1), Ordering::Relaxed);
@@ -401,6 +401,12 @@ impl StoreLoop {
                     peer.wake();
                     self.mark_pending(region_id);
                 }
+            }
+            StoreMsg::Probe => {
+                if let Err(error) = self.batch.put_probe() {
+                    self.ctx.engine.fail(error);
+                }
+                self.sync = true;
             }
             StoreMsg::Stop => return false,
         }

@@ -8,7 +8,7 @@ pub(crate) mod log_gc;
 pub(crate) mod pd;
 pub(crate) mod region;
 mod split_check;
-mod stall_heartbeat;
+mod stall;
 
 use std::sync::Arc;
 
@@ -47,7 +47,7 @@ impl Workers {
             supervisor::spawn("split-check", split_check::run(Arc::clone(ctx), Arc::clone(pd), size_checks)),
             supervisor::spawn("log-gc", log_gc::run(Arc::clone(ctx))),
             supervisor::spawn("disk-monitor", disk::run(Arc::clone(ctx))),
-            supervisor::spawn("stall-heartbeats", stall_heartbeat::run(Arc::clone(ctx))),
+            supervisor::spawn("stall-monitor", stall::run(Arc::clone(ctx))),
             supervisor::spawn("consistency-check", consistency::run(Arc::clone(ctx))),
         ];
         Ok(Self { tasks })

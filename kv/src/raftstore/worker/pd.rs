@@ -22,7 +22,11 @@ use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::{PdEvent, StoreMsg};
 use crate::raftstore::registry::{RegionHandle, data_range};
 
-const RETRY_BACKOFF: Duration = Duration::from_secs(1);
+/// Delay before the region heartbeat stream is opened again. Clients that wait for a stalled leader learn of its
+/// successor through that stream.
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
+/// Interval between the store heartbeats of a stalled store, so that a new PD leader soon knows to move nothing here.
+const STALL_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of region heartbeats queued for PD.
 const QUEUE_MAX: usize = 1024;
 
@@ -30,15 +34,20 @@ fn now_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-/// Sends store heartbeats periodically.
+/// Sends store heartbeats periodically, and more often from the start of a stall to its end.
 pub(super) async fn store_heartbeats(ctx: Arc<StoreContext>, pd: Arc<dyn PdClient>, start_time_s: u32) {
     let mut ticks = tokio::time::interval(ctx.config.store_heartbeat_interval.0);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut last, mut reported) = (now_s(), FlowTotals::default());
+    let mut was_stalled = false;
     loop {
-        ticks.tick().await;
+        let is_due = tokio::time::timeout(STALL_REPORT_INTERVAL, ticks.tick()).await.is_ok();
+        if !is_due && !was_stalled && !ctx.is_stalled() {
+            continue;
+        }
         let (now, totals) = (now_s(), FlowTotals::collect(&ctx));
         let mut stats = store_stats(&ctx, start_time_s, last, now);
+        was_stalled = stats.is_stalled;
         // The totals can decrease when a peer is removed.
         stats.bytes_written = totals.written.0.saturating_sub(reported.written.0);
         stats.keys_written = totals.written.1.saturating_sub(reported.written.1);
@@ -75,11 +84,13 @@ fn store_stats(ctx: &StoreContext, start_time: u32, from: u64, to: u64) -> pdpb:
     let label = [ctx.store_id.to_string()];
     metrics::REGIONS.with_label_values(&label).set(handles.len() as i64);
     metrics::LEADERS.with_label_values(&label).set(leaders as i64);
+    let is_stalled = ctx.is_stalled();
     pdpb::StoreStats {
         store_id: ctx.store_id.get(),
         capacity: fs2::total_space(dir).unwrap_or(0),
         available: ctx.disk.usable_bytes(),
-        is_busy: ctx.disk.is_slow() || !ctx.disk.has_space(false),
+        is_busy: is_stalled || ctx.disk.is_slow() || !ctx.disk.has_space(false),
+        is_stalled,
         region_count: handles.len() as u32,
         start_time,
         used_size: ctx.engine.used_size_bytes() + ctx.raft_log.used_size_bytes(),
@@ -94,11 +105,19 @@ pub(super) async fn region_heartbeats(
     pd: Arc<dyn PdClient>,
     mut events: UnboundedReceiver<PdEvent>,
 ) {
+    let mut is_reported = false;
     loop {
         let (tx, rx) = mpsc::channel(QUEUE_MAX);
         match pd.region_heartbeats(rx).await {
-            Ok(responses) => run_stream(&ctx, &pd, &mut events, tx, responses).await,
-            Err(error) => tracing::warn!(%error, "failed to open the region heartbeat stream"),
+            Ok(responses) => {
+                is_reported = false;
+                run_stream(&ctx, &pd, &mut events, tx, responses).await;
+            }
+            Err(_) if is_reported => {}
+            Err(error) => {
+                is_reported = true;
+                tracing::warn!(%error, "failed to open the region heartbeat stream");
+            }
         }
         if events.is_closed() {
             return;

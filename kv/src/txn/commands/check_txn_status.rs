@@ -16,7 +16,7 @@ impl Scheduler {
     /// Fails with `TxnNotFound` or `PrimaryMismatch`, or on a region error.
     pub async fn check_txn_status(&self, req: &CheckTxnStatusRequest) -> Result<CheckTxnStatusResponse> {
         let ctx = req.context.clone().unwrap_or_default();
-        let request = CheckTxnStatus {
+        let mut request = CheckTxnStatus {
             primary: Key::from_raw(&req.primary_key),
             lock_ts: Timestamp(req.lock_ts),
             caller_start_ts: Timestamp(req.caller_start_ts),
@@ -28,6 +28,10 @@ impl Scheduler {
         };
         for ts in [request.lock_ts, request.caller_start_ts, request.current_ts] {
             self.observe_ts(ts).await?;
+        }
+        // A stall delays heartbeats too, so no TTL expires after it. A forced check does not depend on the TTL.
+        if request.current_ts != Timestamp::MAX && self.raft().has_stalled_lately() {
+            request.current_ts = Timestamp::ZERO;
         }
         let keys = std::slice::from_ref(&request.primary);
         let status = self.run(&ctx, keys, |txn, reader| check_txn_status(txn, reader, &request)).await?;

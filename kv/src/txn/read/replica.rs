@@ -74,6 +74,9 @@ impl Scheduler {
         options: &ReadOptions,
         scope: ReadScope<'_>,
     ) -> Result<RegionSnapshot> {
+        if (ctx.stale_read || ctx.replica_read) && self.raft().is_stalled() {
+            return Err(region_error::server_is_busy("the store's disk does not respond").into());
+        }
         if ctx.stale_read {
             return self.stale_snapshot(ctx, options.ts);
         }

@@ -219,14 +219,20 @@ impl Scheduler {
         reader.memory().check_current().and(checked)
     }
 
+    /// Returns the time against which the TTLs of range locks are checked. It is zero after a stall, which has delayed
+    /// their renewals too.
+    fn expiry_clock_ms(&self) -> u64 {
+        if self.raft().has_stalled_lately() { 0 } else { self.0.pd_clock.now_ms() }
+    }
+
     /// Removes the expired range locks of one region.
     pub(super) fn expire_ranges(&self, view: &RegionView) {
-        self.on_ranges_expired(view.expire_ranges(|| self.0.pd_clock.now_ms()));
+        self.on_ranges_expired(view.expire_ranges(|| self.expiry_clock_ms()));
     }
 
     /// Removes the expired range locks of all regions.
     pub fn sweep_range_locks(&self) {
-        self.on_ranges_expired(self.0.memory_locks.expire_ranges(self.0.pd_clock.now_ms()));
+        self.on_ranges_expired(self.0.memory_locks.expire_ranges(self.expiry_clock_ms()));
     }
 
     /// Sweeps the range locks periodically until it is stopped.

@@ -1,6 +1,8 @@
 //! Tests of resolving abandoned transactions: `CheckTxnStatus`, `CheckSecondaryLocks`, `ResolveLock` and
 //! `TxnHeartBeat`.
 
+use std::sync::atomic::Ordering;
+
 use rutile_proto::kvrpcpb::*;
 
 use super::{TxnHarness, b, lock_request, prewrite_request, put};
@@ -36,6 +38,15 @@ async fn live_and_expired_locks() {
     assert_eq!(s.check(status_request("a", 1, EXPIRED)).await, (0, 0, Action::TtlExpireRollback));
     assert_eq!(s.check(status_request("a", 1, EXPIRED)).await, (0, 0, Action::NoAction));
     assert!(s.prewrite(prewrite_request(START, vec![put("a", "1")])).await.is_err());
+}
+
+#[tokio::test]
+async fn only_a_forced_check_removes_a_lock_after_a_stall() {
+    let s = TxnHarness::new();
+    s.prewrite(prewrite_request(START, vec![put("a", "1")])).await.unwrap();
+    s.kv.is_after_stall.store(true, Ordering::SeqCst);
+    assert_eq!(s.check(status_request("a", 1, EXPIRED)).await, (0, 10, Action::NoAction));
+    assert_eq!(s.check(status_request("a", 1, u64::MAX)).await, (0, 0, Action::TtlExpireRollback));
 }
 
 #[tokio::test]
