@@ -119,6 +119,9 @@ struct Shared {
     lease: LeaderLease,
     revision: watch::Sender<i64>,
     stats: GroupStats,
+    opened_at: Instant,
+    /// Start of the Raft thread's current round, in microseconds after `opened_at`; 0 between rounds.
+    round_started_us: AtomicU64,
 }
 
 /// Handle through which the transport delivers events to the Raft thread.
@@ -245,6 +248,8 @@ impl ReplicatedStore {
             lease: LeaderLease::new(),
             revision,
             stats: GroupStats::default(),
+            opened_at: Instant::now(),
+            round_started_us: AtomicU64::new(0),
         });
         let longest_timeout = raft_log::record_election_timeout(dir, options.election_timeout)?;
         let no_vote_until = (!is_new).then(|| Instant::now() + longest_timeout);
@@ -355,6 +360,16 @@ impl ReplicatedStore {
     #[must_use]
     pub fn holds_lease(&self, term: u64) -> bool {
         self.shared.lease.holds(term)
+    }
+
+    /// Returns for how long the Raft thread has been in its current round, which on a hung disk never ends. The
+    /// [leadership](Self::leadership) is not updated meanwhile.
+    #[must_use]
+    pub fn stalled_for(&self) -> Duration {
+        match self.shared.round_started_us.load(Ordering::Relaxed) {
+            0 => Duration::ZERO,
+            started_us => self.shared.opened_at.elapsed().saturating_sub(Duration::from_micros(started_us)),
+        }
     }
 
     /// Returns the group's statistics.

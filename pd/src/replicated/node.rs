@@ -182,7 +182,11 @@ impl RaftNode {
                 let Ok(request) = requests.try_recv() else { break };
                 stopping |= self.handle_request(request);
             }
-            if let Err(error) = self.drive() {
+            let started_us = self.shared.opened_at.elapsed().as_micros() as u64;
+            self.shared.round_started_us.store(started_us.max(1), Ordering::Relaxed);
+            let driven = self.drive();
+            self.shared.round_started_us.store(0, Ordering::Relaxed);
+            if let Err(error) = driven {
                 tracing::error!(%error, "the PD Raft log has failed");
                 self.publish_step_down();
                 supervisor::fail(&format!("placement driver: {error}"));

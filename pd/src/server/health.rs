@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rutile_net::checks;
 use rutile_net::health::{self, Finding, Registration, Severity};
+use rutile_proto::liveness::STALL;
 
 use super::PdService;
 
@@ -20,6 +21,7 @@ pub(super) fn register(service: &Arc<PdService>) -> Registration {
 impl PdService {
     /// Adds the findings of this member. It does no I/O and does not wait for the Raft thread.
     fn report_health(&self, findings: &mut Vec<Finding>) {
+        let stalled_for = self.stalled_for();
         if self.store.is_waiting_for_space() {
             let finding =
                 checks::DISK_FULL.finding(Severity::Problem, "the PD member waits, because its disk is full");
@@ -27,6 +29,10 @@ impl PdService {
             findings.push(finding.with_advice(
                 "Enlarge the disk, or remove other programs' files. It then resumes by itself.",
             ));
+        } else if stalled_for >= STALL {
+            let seconds = stalled_for.as_secs();
+            let message = format!("the disk of the PD member has not completed a write for {seconds} s");
+            findings.push(checks::DISK_STALLED.finding(Severity::Problem, message));
         }
         if self.store.leadership().leader == 0 {
             findings.push(checks::NO_QUORUM.finding(Severity::Problem, "the PD member knows no leader"));

@@ -13,6 +13,7 @@ use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::keyspacepb::{KeyspaceMeta, KeyspaceState, LoadKeyspaceRequest, LoadKeyspaceResponse};
+use rutile_proto::liveness::STALL_SUSPECTED;
 use rutile_proto::pdpb::{
     self, AdvanceTxnSafePointRequest, AdvanceTxnSafePointResponse, AllocIdRequest, AllocIdResponse,
     BootstrapRequest, BootstrapResponse, ErrorType, GcState, GetAllStoresRequest, GetAllStoresResponse,
@@ -116,6 +117,12 @@ impl PdService {
         self.leader_state.read().as_ref().is_some_and(|state| state.is_valid())
     }
 
+    /// Returns for how long this member has been waiting for its disk.
+    #[must_use]
+    pub fn stalled_for(&self) -> std::time::Duration {
+        self.store.stalled_for()
+    }
+
     pub(super) fn progress_interval(&self) -> std::time::Duration {
         self.config.watch_progress_interval.0
     }
@@ -148,11 +155,15 @@ impl PdService {
     /// Returns the leader, if it is known.
     #[must_use]
     pub fn leader_member(&self) -> Option<Member> {
-        if self.members.is_node {
-            return self.describe_node(self.store.leadership().leader);
+        let leader = self.store.leadership().leader;
+        // A stalled leader cannot learn that it has been replaced, but it does lose its lease.
+        if leader == self.members.raft_id() && self.stalled_for() >= STALL_SUSPECTED && !self.is_leader() {
+            return None;
         }
-        let leader = self.members.by_raft_id(self.store.leadership().leader)?;
-        Some(self.describe(leader))
+        if self.members.is_node {
+            return self.describe_node(leader);
+        }
+        Some(self.describe(self.members.by_raft_id(leader)?))
     }
 
     fn describe(&self, member: &crate::config::Member) -> Member {
@@ -239,6 +250,7 @@ impl PdService {
             tso_allocator_leaders: Default::default(),
             cluster_release: self.release().map(|release| release.to_string()).unwrap_or_default(),
             keeps_leases: true,
+            is_stalled: self.stalled_for() >= STALL_SUSPECTED,
         })
     }
 
