@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use dashmap::DashMap;
@@ -212,5 +213,9 @@ impl Transport for LocalTransport {
         if let Some(remote) = &self.remote {
             remote.transport.invalidate_store(store);
         }
+    }
+
+    fn slow_request_limit(&self) -> Option<Duration> {
+        self.remote.as_ref()?.transport.slow_request_limit()
     }
 }

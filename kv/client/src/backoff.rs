@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use rutile_proto::ids::RegionId;
+
 use crate::error::{Error, Result};
 use crate::random;
 
@@ -66,6 +68,8 @@ pub struct Backoff {
     budget_ms_left: u64,
     attempts: [u32; KINDS],
     maybe_executed: bool,
+    /// The region of the last slow request that was given up, and how many in a row have been for it.
+    abandoned: (RegionId, u32),
 }
 
 impl Backoff {
@@ -77,7 +81,12 @@ impl Backoff {
     /// Creates a backoff whose delays total at most `budget_ms`.
     #[must_use]
     pub fn new(budget_ms: u64) -> Self {
-        Backoff { budget_ms_left: budget_ms, attempts: [0; KINDS], maybe_executed: false }
+        Backoff {
+            budget_ms_left: budget_ms,
+            attempts: [0; KINDS],
+            maybe_executed: false,
+            abandoned: (RegionId::UNSET, 0),
+        }
     }
 
     /// Returns whether a request of this operation may have been executed although its response was lost.
@@ -102,6 +111,16 @@ impl Backoff {
     /// Records that a response was lost.
     pub fn set_maybe_executed(&mut self) {
         self.maybe_executed = true;
+    }
+
+    /// Returns how many slow requests to `region` have been given up in a row.
+    pub(crate) fn abandoned_requests(&self, region: RegionId) -> u32 {
+        if self.abandoned.0 == region { self.abandoned.1 } else { 0 }
+    }
+
+    /// Records that a slow request to `region` was given up.
+    pub(crate) fn count_abandoned_request(&mut self, region: RegionId) {
+        self.abandoned = (region, self.abandoned_requests(region) + 1);
     }
 
     /// Returns the next delay in milliseconds and deducts it from the budget, or `None` if the budget is

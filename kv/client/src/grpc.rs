@@ -44,6 +44,8 @@ const FIRST_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for asking a PD member who the leader is.
 const PD_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const STORE_TIMEOUT: Duration = Duration::from_secs(60);
+/// See [`Transport::slow_request_limit`]. A request that waits for a lock returns within a second.
+const SLOW_REQUEST_LIMIT: Duration = Duration::from_millis(1500);
 const MESSAGE_SIZE_BYTES_MAX: usize = 1 << 30;
 /// CPUs per connection to a store. One task drives each connection, so large machines need several, although
 /// more connections mean smaller batches.
@@ -473,5 +475,9 @@ impl Transport for GrpcTransport {
 
     fn invalidate_store(&self, store: StoreId) {
         self.stores.retain(|(id, _), _| *id != store);
+    }
+
+    fn slow_request_limit(&self) -> Option<Duration> {
+        Some(SLOW_REQUEST_LIMIT)
     }
 }

@@ -21,6 +21,7 @@ use crate::Client;
 use crate::backoff::{Backoff, BackoffKind};
 use crate::error::{Error, Result};
 use crate::region_cache::Region;
+use crate::sender::ReplicaRole;
 use crate::txn::KvPair;
 
 /// Number of pairs per message to a store.
@@ -99,7 +100,11 @@ impl Client {
                         region.id()
                     )));
                 };
-                match self.core.cluster.transport().ingest(store, request).await {
+                let cluster = &self.core.cluster;
+                let call = cluster.transport().ingest(store, request);
+                let result =
+                    cluster.unless_replaced(&region, store, ReplicaRole::Leader, &mut backoff, call).await;
+                match result {
                     Ok(response) if !response.refusal.is_empty() => {
                         return Err(Error::Store { store, message: response.refusal });
                     }
@@ -112,11 +117,11 @@ impl Client {
                             if error.not_leader.is_some() {
                                 uploaded = Some(UploadedFiles { region: Arc::clone(&region), files });
                             }
-                            self.core.cluster.on_region_error(&region, error, &mut backoff).await?;
+                            cluster.on_region_error(&region, error, &mut backoff).await?;
                         }
                     },
                     Err(error) => {
-                        self.core.cluster.on_transport_error(&region, store, error, &mut backoff).await?;
+                        cluster.on_transport_error(&region, store, error, &mut backoff).await?;
                     }
                 }
             }

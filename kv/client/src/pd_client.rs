@@ -56,6 +56,19 @@ impl PdClient {
         Ok(to_region_and_leader(response))
     }
 
+    /// Asks once for the region that contains `pd_key`. Returns `None` if PD does not respond.
+    pub(crate) async fn try_region(&self, pd_key: &Bytes) -> Option<pdpb::GetRegionResponse> {
+        let request = pdpb::GetRegionRequest {
+            header: self.header(),
+            region_key: pd_key.clone(),
+            ..Default::default()
+        };
+        match self.transport.pd(PdRequest::GetRegion(request)).await {
+            Ok(PdResponse::GetRegion(response)) => Some(response),
+            _ => None,
+        }
+    }
+
     /// Returns the left neighbor of the region that contains `pd_key`.
     #[allow(clippy::needless_update)]
     pub async fn prev_region(&self, pd_key: &[u8]) -> Result<Option<RegionAndLeader>> {

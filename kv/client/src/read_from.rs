@@ -63,8 +63,8 @@ impl ReadFrom {
 /// Stores that recently failed to respond.
 #[derive(Default)]
 pub(crate) struct AvoidedStores {
-    since: Mutex<HashMap<StoreId, Instant>>,
-    /// Whether `since` has entries, which lets most requests skip its lock.
+    until: Mutex<HashMap<StoreId, Instant>>,
+    /// Whether `until` has entries, which lets most requests skip its lock.
     has_any: AtomicBool,
 }
 
@@ -74,7 +74,16 @@ impl AvoidedStores {
     }
 
     pub(crate) fn add(&self, store: StoreId) {
-        self.change(|stores| stores.insert(store, Instant::now()));
+        self.add_for(store, AVOID_DURATION);
+    }
+
+    /// Avoids a store for at least `duration`, unless it responds.
+    pub(crate) fn add_for(&self, store: StoreId, duration: Duration) {
+        let until = Instant::now() + duration;
+        self.change(|stores| {
+            let latest = stores.entry(store).or_insert(until);
+            *latest = until.max(*latest);
+        });
     }
 
     pub(crate) fn remove(&self, store: StoreId) {
@@ -84,8 +93,8 @@ impl AvoidedStores {
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut HashMap<StoreId, Instant>) -> T) -> T {
-        let mut stores = self.since.lock();
-        stores.retain(|_, since| since.elapsed() < AVOID_DURATION);
+        let mut stores = self.until.lock();
+        stores.retain(|_, until| Instant::now() < *until);
         let result = change(&mut stores);
         self.has_any.store(!stores.is_empty(), Ordering::Relaxed);
         result

@@ -1,5 +1,8 @@
 //! Region request sender: routes requests to region leaders and handles region errors by updating the cache,
 //! backing off and retrying.
+//!
+//! A store whose disk hangs keeps its connections, but does not respond. A slow request is therefore given up if PD
+//! reports that another store has taken over, and only then: it may just be long, or all disks may hang.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +10,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use rutile_proto::ids::{ClusterId, PeerId, RegionId, StoreId, Timestamp};
 use rutile_proto::kvrpcpb::{Context, GetLockWaitInfoRequest, WaitForEntry};
-use rutile_proto::{errorpb, metapb};
+use rutile_proto::{errorpb, metapb, pdpb};
 
 use crate::backoff::{Backoff, BackoffKind};
 use crate::error::{Error, Result, TransportError};
@@ -21,6 +24,12 @@ use crate::tso::TsoBatcher;
 
 /// Time that a store has to report its lock waits.
 const LOCK_WAITS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval at which a slow request asks PD whether its store has been replaced.
+const REPLACEMENT_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Number of times that the limit of a slow request doubles at most.
+const LIMIT_DOUBLINGS_MAX: u32 = 6;
+/// Time for which a replaced store is skipped. Each region that is still cached with it would cost another slow request.
+const REPLACED_AVOID_DURATION: Duration = Duration::from_secs(30);
 
 /// Access to the cluster for the upper layers: timestamps, the region cache and requests to regions.
 pub struct ClusterHandle {
@@ -128,6 +137,26 @@ fn classify_region_error(error: &mut errorpb::Error) -> RegionErrorAction {
         return RegionErrorAction::Wait { kind: BackoffKind::RegionMiss, hint_ms: 0 };
     }
     RegionErrorAction::Invalidate
+}
+
+/// The role in which a replica receives a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ReplicaRole {
+    Leader,
+    /// Any replica, for a follower read or a stale read.
+    Reader,
+}
+
+/// Returns whether PD reports that the replica on `store` can no longer play `role`.
+fn is_replaced(report: &pdpb::GetRegionResponse, store: StoreId, role: ReplicaRole) -> bool {
+    match role {
+        ReplicaRole::Leader => {
+            report.leader.is_some_and(|leader| leader.id() != PeerId::UNSET && leader.store_id() != store)
+        }
+        ReplicaRole::Reader => {
+            report.down_peers.iter().any(|down| down.peer.is_some_and(|peer| peer.store_id() == store))
+        }
+    }
 }
 
 impl ClusterHandle {
@@ -284,7 +313,11 @@ impl ClusterHandle {
         };
         let mut context = Context { lease_id: self.liveness.own().get(), ..region.context() };
         adjust(&mut context);
-        let failure = match unpack_response::<R>(store, self.send_to_store(store, request, context).await)? {
+        let call = self.send_to_store(store, request, context);
+        let failure = match unpack_response::<R>(
+            store,
+            self.unless_replaced(region, store, ReplicaRole::Leader, backoff, call).await,
+        )? {
             Ok(response) => {
                 self.avoided.remove(store);
                 return Ok(SendOutcome::Response(response));
@@ -306,9 +339,58 @@ impl ClusterHandle {
         store: StoreId,
         mut request: R,
         context: Context,
-    ) -> impl Future<Output = std::result::Result<StoreResponse, TransportError>> {
+    ) -> BoxFuture<'_, std::result::Result<StoreResponse, TransportError>> {
         request.set_context(context);
         self.transport.store(store, request.into_request())
+    }
+
+    /// Awaits `call` to `store`. If it is slow and the store has been replaced, it fails as if its response were lost.
+    pub(crate) async fn unless_replaced<T>(
+        &self,
+        region: &Region,
+        store: StoreId,
+        role: ReplicaRole,
+        backoff: &mut Backoff,
+        call: BoxFuture<'_, std::result::Result<T, TransportError>>,
+    ) -> std::result::Result<T, TransportError> {
+        let Some(limit) = self.transport.slow_request_limit() else { return call.await };
+        // The limit grows, so that a long request completes although PD is out of date.
+        let limit = limit * 2u32.pow(backoff.abandoned_requests(region.id()).min(LIMIT_DOUBLINGS_MAX));
+        // The block delays the allocation and the timer, which a call that is ready at once does not need.
+        let replaced = async { self.until_replaced(region, store, role, limit).await };
+        tokio::select! {
+            biased;
+            result = call => result,
+            () = replaced => {
+                backoff.count_abandoned_request(region.id());
+                self.avoided.add_for(store, REPLACED_AVOID_DURATION);
+                Err(TransportError::unknown("the store does not respond, and has been replaced"))
+            }
+        }
+    }
+
+    /// Waits for `delay`, and then until PD reports that `store` has been replaced. Caches the region's new leader.
+    fn until_replaced<'a>(
+        &'a self,
+        region: &'a Region,
+        store: StoreId,
+        role: ReplicaRole,
+        delay: Duration,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            tokio::time::sleep(delay).await;
+            loop {
+                // The region is looked up by key, because it may have been merged into another.
+                let report = self.pd.try_region(region.start_key()).await.unwrap_or_default();
+                if is_replaced(&report, store, role) {
+                    if let Some(leader) = &report.leader {
+                        region.set_leader(leader);
+                    }
+                    return;
+                }
+                tokio::time::sleep(REPLACEMENT_POLL_INTERVAL).await;
+            }
+        })
     }
 
     /// Sends one read to the replica chosen by `from`, and falls back to the leader with `send` if that
@@ -332,12 +414,14 @@ impl ClusterHandle {
             let mut context = Context { peer: Some(*peer), ..region.context() };
             adjust(&mut context);
             from.set_flags(&mut context);
-            let failure =
-                match unpack_response::<R>(store, self.send_to_store(store, request.clone(), context).await)?
-                {
-                    Ok(response) => return Ok(SendOutcome::Response(response)),
-                    Err(failure) => failure,
-                };
+            let call = self.send_to_store(store, request.clone(), context);
+            let failure = match unpack_response::<R>(
+                store,
+                self.unless_replaced(region, store, ReplicaRole::Reader, backoff, call).await,
+            )? {
+                Ok(response) => return Ok(SendOutcome::Response(response)),
+                Err(failure) => failure,
+            };
             match failure {
                 SendFailure::Region(error) if error.epoch_not_match.is_some() => {
                     self.on_region_error(region, *error, backoff).await?;
@@ -490,7 +574,81 @@ fn to_client_error(region: RegionId, error: &errorpb::Error) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use async_trait::async_trait;
+    use rutile_proto::kvrpcpb::{GetRequest, GetResponse};
+
     use super::*;
+    use crate::transport::{PdRequest, PdResponse};
+
+    fn peer_on(store_id: u64) -> metapb::Peer {
+        metapb::Peer { id: 10 + store_id, store_id, ..Default::default() }
+    }
+
+    /// A cluster in which only store 3 responds. PD names store 1 as the leader twice, and then store 3.
+    #[derive(Default)]
+    struct HungLeader {
+        lookups: AtomicU64,
+    }
+
+    #[async_trait]
+    impl Transport for HungLeader {
+        fn cluster_id(&self) -> ClusterId {
+            ClusterId::new(1).unwrap()
+        }
+
+        async fn tso(&self, _: u32) -> Result<Timestamp, TransportError> {
+            Ok(Timestamp(1))
+        }
+
+        async fn pd(&self, _: PdRequest) -> Result<PdResponse, TransportError> {
+            let region = metapb::Region {
+                id: 1,
+                region_epoch: Some(metapb::RegionEpoch { conf_ver: 1, version: 1 }),
+                peers: (1..=3).map(peer_on).collect(),
+                ..Default::default()
+            };
+            let leader = peer_on(if self.lookups.fetch_add(1, Ordering::SeqCst) < 2 { 1 } else { 3 });
+            let report =
+                pdpb::GetRegionResponse { region: Some(region), leader: Some(leader), ..Default::default() };
+            Ok(PdResponse::GetRegion(report))
+        }
+
+        async fn store(&self, store: StoreId, _: StoreRequest) -> Result<StoreResponse, TransportError> {
+            if store != StoreId(3) {
+                std::future::pending::<()>().await;
+            }
+            Ok(StoreResponse::Get(GetResponse::default()))
+        }
+
+        fn slow_request_limit(&self) -> Option<Duration> {
+            Some(Duration::from_millis(1))
+        }
+    }
+
+    #[tokio::test]
+    async fn slow_request_moves_to_the_new_leader() {
+        let cluster = ClusterHandle::new(Arc::new(HungLeader::default()));
+        let mut backoff = Backoff::new(Backoff::READ_MS);
+        cluster.call(b"k", &GetRequest::default(), |_| (), &mut backoff).await.unwrap();
+        assert!(backoff.maybe_executed());
+        assert_eq!(backoff.abandoned_requests(RegionId(1)), 1);
+    }
+
+    #[test]
+    fn store_is_replaced_only_if_pd_says_so() {
+        let check = |leader: Option<metapb::Peer>, down: u64| {
+            let down_peers = vec![pdpb::PeerStats { peer: Some(peer_on(down)), down_seconds: 3 }];
+            let report = pdpb::GetRegionResponse { leader, down_peers, ..Default::default() };
+            [ReplicaRole::Leader, ReplicaRole::Reader].map(|role| is_replaced(&report, StoreId(1), role))
+        };
+        assert_eq!(check(None, 3), [false, false]);
+        assert_eq!(check(Some(metapb::Peer::default()), 3), [false, false]);
+        assert_eq!(check(Some(peer_on(1)), 3), [false, false]);
+        assert_eq!(check(Some(peer_on(2)), 3), [true, false]);
+        assert_eq!(check(Some(peer_on(2)), 1), [true, true]);
+    }
 
     #[test]
     fn region_errors_are_classified() {

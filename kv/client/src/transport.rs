@@ -4,6 +4,7 @@
 //! The RPC lists are macros, so that implementations can dispatch without repeating them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::stream::BoxStream;
@@ -237,4 +238,10 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Drops the connections to a store, whose address may have changed.
     fn invalidate_store(&self, _store: StoreId) {}
+
+    /// Returns the time without a response after which a client asks PD whether the store has been replaced. Returns
+    /// `None` if the transport soon gives up by itself, or if no other store could take over.
+    fn slow_request_limit(&self) -> Option<Duration> {
+        None
+    }
 }
