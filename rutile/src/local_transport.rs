@@ -83,6 +83,11 @@ impl LocalTransport {
         self.remote.as_ref().filter(|_| !self.pd.is_leader()).map(|remote| &*remote.transport)
     }
 
+    /// Returns the longest time for which a store in this process has been waiting for its disk.
+    fn stores_stalled_for(&self) -> Duration {
+        self.stores.values().map(Service::stalled_for).max().unwrap_or_default()
+    }
+
     fn count(&self, context: Option<&Context>) {
         if let Some(remote) = &self.remote {
             remote.counts.add(context);
@@ -217,5 +222,9 @@ impl Transport for LocalTransport {
 
     fn slow_request_limit(&self) -> Option<Duration> {
         self.remote.as_ref()?.transport.slow_request_limit()
+    }
+
+    fn local_stall(&self) -> Duration {
+        if self.remote.is_some() { self.stores_stalled_for() } else { Duration::ZERO }
     }
 }

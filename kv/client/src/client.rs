@@ -10,6 +10,7 @@ use rutile_proto::kvrpcpb::{
     KeySample, MvccGetByKeyRequest, MvccInfo, MvccWrite, Op, SplitRegionRequest, UnsafeDestroyRangeRequest,
     WaitForEntry,
 };
+use rutile_proto::liveness::STALL_SUSPECTED;
 use rutile_proto::release::Release;
 
 use crate::backoff::Backoff;
@@ -158,6 +159,13 @@ impl Client {
     #[must_use]
     pub fn has_lease_ended(&self, lease: LeaseId) -> bool {
         self.core.cluster.liveness.has_ended(lease)
+    }
+
+    /// Returns whether this node's disk seems to hang. It should then renew no lease, so that other nodes can take over
+    /// its work by the time that they have taken over its regions.
+    #[must_use]
+    pub fn suspects_local_stall(&self) -> bool {
+        self.core.cluster.transport().local_stall() >= STALL_SUSPECTED
     }
 
     /// Returns whether some store is not a Rutile store, as of the last [`Client::refresh_release`]. None of

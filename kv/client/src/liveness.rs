@@ -9,7 +9,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::RwLock;
 use rutile_proto::ids::LeaseId;
-use rutile_proto::liveness::RENEW_INTERVAL;
+use rutile_proto::liveness::{RENEW_INTERVAL, STALL};
 use rutile_proto::pdpb::{RenewLeaseRequest, RenewLeaseResponse, RequestHeader};
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -83,6 +83,8 @@ impl Lease {
     ///
     /// A request to a PD leader that is cut off takes seconds to fail, while the next leader is already counting.
     /// Renewals therefore overlap: if one gets no response, the following ones use new connections.
+    ///
+    /// A node whose disk has stalled sends none, so that the others can take its locks.
     pub async fn keep_alive(self) -> Infallible {
         let connect =
             || self.transport.with_dedicated_connections().unwrap_or_else(|| self.transport.clone());
@@ -102,6 +104,7 @@ impl Lease {
                     }
                 }
                 _ = ticks.tick() => match unanswered_since {
+                    _ if self.transport.local_stall() >= STALL => {}
                     None => {
                         unanswered_since = Some(Instant::now());
                         attempts.push(attempt(Arc::clone(&current)));

@@ -244,4 +244,9 @@ pub trait Transport: Send + Sync + 'static {
     fn slow_request_limit(&self) -> Option<Duration> {
         None
     }
+
+    /// Returns for how long the store in this process has been waiting for its disk, if other nodes could take over.
+    fn local_stall(&self) -> Duration {
+        Duration::ZERO
+    }
 }

@@ -191,7 +191,9 @@ impl Counters {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(RENEW_INTERVAL) => {}
             }
-            if let Err(error) = self.election.renew().await {
+            if !self.client.suspects_local_stall()
+                && let Err(error) = self.election.renew().await
+            {
                 tracing::debug!(%error, "cannot renew the lease of the counter leader");
             }
             if evicted_at.elapsed() > EVICT_INTERVAL {

@@ -57,7 +57,9 @@ impl Catalog {
         let writing = async {
             while self.pause(self.metadata_locks.outdated(), self.is_changing()).await {
                 // A server that cannot follow the others lets its lease expire, so that they stop waiting for it.
+                // So does one whose disk hangs, although it could renew the lease through the new leaders.
                 if self.metadata_locks.view_age() < VIEW_AGE_MAX
+                    && !client.suspects_local_stall()
                     && let Err(error) = catch_panic("lease", self.announce(&client)).await
                 {
                     tracing::warn!(%error, "failed to renew the schema lease");

@@ -1,5 +1,5 @@
 //! Locks end with their owner, and only with it. Sessions on all three nodes hold locks of every kind, while each
-//! node in turn is killed or paused.
+//! node in turn is killed or paused, and finally one node's disk hangs.
 
 use std::net::SocketAddr;
 
@@ -13,6 +13,7 @@ use rutile_proto::kvrpcpb::update_locks_request::Action;
 use rutile_proto::kvrpcpb::{TxnHeartBeatRequest, UpdateLocksRequest};
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 use rutile_tests::cluster::{Cluster, ClusterSpec, NodeId, Role, TablePrefix, sql};
+use rutile_tests::devices::{Devices, Disk};
 use rutile_tests::wait::{TIMEOUT, eventually};
 
 const NODES: usize = 3;
@@ -28,6 +29,7 @@ const XA_WORK: &str = "UPDATE guards SET n = n + 1 WHERE id = 100; \
 enum Failure {
     Kill,
     Pause,
+    HangDisk,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,7 +133,8 @@ struct Scenario {
 
 impl Scenario {
     async fn start() -> Result<Self> {
-        let cluster = Cluster::launch(ClusterSpec { nodes: NODES, ..ClusterSpec::default() }).await;
+        let cluster =
+            Cluster::launch(ClusterSpec { nodes: NODES, devices: true, ..ClusterSpec::default() }).await;
         for name in cluster.ctl(&["scheduler", "list"])?.lines() {
             cluster.ctl(&["scheduler", "off", name])?;
         }
@@ -225,6 +228,7 @@ impl Scenario {
         match failure {
             Failure::Kill => process.kill(),
             Failure::Pause => process.signal(Signal::SIGSTOP)?,
+            Failure::HangDisk => process.set_devices(&Devices { disk: Disk::Hung, ..Devices::default() }),
         }
         let take_over = lost.iter().zip(successors).map(|((lock, _), mut conn)| async move {
             ensure!(lock.acquire(&mut conn, TIMEOUT.as_secs()).await?, "{lock:?} has outlived its owner");
@@ -272,13 +276,14 @@ impl Scenario {
     }
 }
 
-/// PD's leader changes only when its node fails, so it is among the victims of each kind of failure.
+/// PD's leader changes only when its node fails, so it is among the nodes that are killed, and paused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locks_end_with_their_owner_and_survive_other_nodes() {
     let scenario = Scenario::start().await.unwrap();
     let failures = [Failure::Kill, Failure::Pause]
         .into_iter()
-        .flat_map(|failure| (0..NODES).map(move |node| (failure, node)));
+        .flat_map(|failure| (0..NODES).map(move |node| (failure, node)))
+        .chain([(Failure::HangDisk, 0)]);
     for (round, (failure, victim)) in failures.enumerate() {
         println!("{failure:?} of node {victim}");
         scenario.fail_node(victim, failure).await.unwrap();
