@@ -17,6 +17,7 @@ use rutile_pd::PdService;
 use rutile_proto::ids::{ClusterId, RegionId, StoreId, Timestamp};
 use rutile_proto::import_sstpb::{IngestResponse, MultiIngestRequest, SstMeta, WriteBatch, WriteResponse};
 use rutile_proto::kvrpcpb::{CommandPri, Context, GetRequest, GetResponse};
+use rutile_proto::liveness::STALL_SUSPECTED;
 use rutile_proto::{coprocessor, kvrpcpb, pdpb};
 
 /// The number of requests that a node's SQL server has sent to each region.
@@ -226,5 +227,17 @@ impl Transport for LocalTransport {
 
     fn local_stall(&self) -> Duration {
         if self.remote.is_some() { self.stores_stalled_for() } else { Duration::ZERO }
+    }
+
+    fn wait_out_stalls(&self) {
+        if let Some(remote) = &self.remote {
+            remote.transport.wait_out_stalls();
+        }
+    }
+
+    fn is_waiting_for_disks(&self) -> bool {
+        // The only voter of a playground or a single node keeps its lease during a stall, and is never searched for.
+        (self.pd.is_leader() && self.pd.stalled_for().max(self.stores_stalled_for()) >= STALL_SUSPECTED)
+            || self.remote.as_ref().is_some_and(|remote| remote.transport.is_waiting_for_disks())
     }
 }

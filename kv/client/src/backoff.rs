@@ -6,6 +6,7 @@ use rutile_proto::ids::RegionId;
 
 use crate::error::{Error, Result};
 use crate::random;
+use crate::transport::Transport;
 
 /// The reason for a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,19 +40,28 @@ impl BackoffKind {
 }
 
 /// Calls PD until it succeeds, or has failed for longer than an election takes. The delays grow with the time since
-/// the first failure, so that a new leader is noticed quickly.
-pub(crate) async fn retry_pd<T, E, F>(mut call: impl FnMut() -> F) -> std::result::Result<T, E>
+/// the first failure, so that a new leader is noticed quickly. Failures do not count while the cluster waits for its disks.
+pub(crate) async fn retry_pd<T, E, F>(
+    transport: &dyn Transport,
+    mut call: impl FnMut() -> F,
+) -> std::result::Result<T, E>
 where
     F: Future<Output = std::result::Result<T, E>>,
 {
     const ATTEMPTS_MIN: u32 = 12;
     const RETRY_TIME_MIN: Duration = Duration::from_secs(8);
-    let (mut attempts, mut failed_at) = (0, None);
+    const STALL_DELAY: Duration = Duration::from_millis(100);
+    let (mut attempts, mut failed_at) = (0_u32, None::<tokio::time::Instant>);
     loop {
         let error = match call().await {
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
+        if transport.is_waiting_for_disks() {
+            (attempts, failed_at) = (0, None);
+            tokio::time::sleep(STALL_DELAY).await;
+            continue;
+        }
         attempts += 1;
         let elapsed = failed_at.get_or_insert_with(tokio::time::Instant::now).elapsed();
         if attempts >= ATTEMPTS_MIN && elapsed >= RETRY_TIME_MIN {
@@ -106,6 +116,13 @@ impl Backoff {
     pub fn set_deadline(&mut self, deadline: std::time::Instant) {
         self.budget_ms_left =
             deadline.saturating_duration_since(std::time::Instant::now()).as_millis() as u64;
+    }
+
+    /// Raises the remaining budget to that of a new read while the cluster waits for its disks.
+    pub(crate) fn outlast_stall(&mut self, transport: &dyn Transport) {
+        if transport.is_waiting_for_disks() {
+            self.budget_ms_left = self.budget_ms_left.max(Self::READ_MS);
+        }
     }
 
     /// Records that a response was lost.

@@ -1,6 +1,7 @@
 //! The client entry point. A process normally has one per cluster.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -12,6 +13,7 @@ use rutile_proto::kvrpcpb::{
 };
 use rutile_proto::liveness::STALL_SUSPECTED;
 use rutile_proto::release::Release;
+use tokio::time::Instant;
 
 use crate::backoff::Backoff;
 use crate::error::{Error, Result};
@@ -25,6 +27,9 @@ use crate::transport::{StoreRequest, StoreResponse, Transport};
 use crate::txn::{
     KeyRange, PreparedTransaction, PrivateKeys, Snapshot, Transaction, TxnCore, TxnOptions, gc,
 };
+
+/// Interval at which [`Client::timeout`] checks whether the cluster waits for its disks.
+const STALL_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A client of one cluster. Cheap to clone.
 #[derive(Clone)]
@@ -166,6 +171,39 @@ impl Client {
     #[must_use]
     pub fn suspects_local_stall(&self) -> bool {
         self.core.cluster.transport().local_stall() >= STALL_SUSPECTED
+    }
+
+    /// Makes this client and those derived from it wait for as long as the cluster's disks are stalled, instead of
+    /// giving up as in an outage.
+    pub fn wait_out_stalls(&self) {
+        self.core.cluster.transport().wait_out_stalls();
+    }
+
+    /// Returns whether the cluster seems to be unavailable because of stalled disks.
+    #[must_use]
+    pub fn is_waiting_for_disks(&self) -> bool {
+        self.core.cluster.transport().is_waiting_for_disks()
+    }
+
+    /// Awaits `work`, or returns `None` after `limit`. The limit starts again while the cluster waits for its disks.
+    pub async fn timeout<F: Future>(&self, limit: Duration, work: F) -> Option<F::Output> {
+        tokio::select! {
+            biased;
+            output = work => Some(output),
+            () = self.sleep_outside_stalls(limit) => None,
+        }
+    }
+
+    fn sleep_outside_stalls(&self, duration: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut deadline = Instant::now() + duration;
+            while Instant::now() < deadline {
+                tokio::time::sleep_until(deadline.min(Instant::now() + STALL_POLL_INTERVAL)).await;
+                if self.is_waiting_for_disks() {
+                    deadline = Instant::now() + duration;
+                }
+            }
+        })
     }
 
     /// Returns whether some store is not a Rutile store, as of the last [`Client::refresh_release`]. None of

@@ -3,8 +3,8 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use dashmap::DashMap;
@@ -52,6 +52,9 @@ const MESSAGE_SIZE_BYTES_MAX: usize = 1 << 30;
 const CPUS_PER_CONNECTION: usize = 4;
 const CONNECTIONS_PER_STORE_MAX: usize = 8;
 const TSO_QUEUE_MAX: usize = 1024;
+/// Time for which a PD member's report of a stall counts. Members are asked only while no leader is known, so the reports
+/// of a single stalled member end with the election.
+const STALL_REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 
 type TsoWaiter = oneshot::Sender<Result<Timestamp, TransportError>>;
 
@@ -60,6 +63,15 @@ struct StoreConnection {
     client: TikvClient<Channel>,
     imports: ImportSstClient<Channel>,
     stream: BatchStream,
+}
+
+/// What PD's members have reported about their disks.
+#[derive(Default)]
+struct StallReports {
+    /// See [`Transport::wait_out_stalls`].
+    is_enabled: AtomicBool,
+    /// The time of the last report of a stall.
+    last: Mutex<Option<Instant>>,
 }
 
 /// gRPC connections to one cluster.
@@ -72,6 +84,8 @@ pub struct GrpcTransport {
     pool_size: usize,
     next_slot: AtomicUsize,
     tso: Mutex<Option<mpsc::Sender<(u32, TsoWaiter)>>>,
+    /// Shared with the dedicated transports.
+    stalls: Arc<StallReports>,
 }
 
 impl GrpcTransport {
@@ -119,6 +133,7 @@ impl GrpcTransport {
                 .min(CONNECTIONS_PER_STORE_MAX),
             next_slot: AtomicUsize::new(0),
             tso: Mutex::new(None),
+            stalls: Arc::default(),
         }
     }
 
@@ -153,6 +168,9 @@ impl GrpcTransport {
                 continue;
             }
             self.add_endpoints(&members);
+            if members.is_stalled {
+                *self.stalls.last.lock() = Some(Instant::now());
+            }
             let Some(url) = members.leader.and_then(|leader| leader.client_urls.into_iter().next()) else {
                 last_error = TransportError::not_sent("the placement driver has no leader");
                 continue;
@@ -470,7 +488,8 @@ impl Transport for GrpcTransport {
 
     fn with_dedicated_connections(&self) -> Option<Arc<dyn Transport>> {
         let endpoints = self.endpoints.lock().clone();
-        Some(Arc::new(GrpcTransport::unconnected(self.cluster_id, endpoints)))
+        let stalls = Arc::clone(&self.stalls);
+        Some(Arc::new(GrpcTransport { stalls, ..GrpcTransport::unconnected(self.cluster_id, endpoints) }))
     }
 
     fn invalidate_store(&self, store: StoreId) {
@@ -479,5 +498,14 @@ impl Transport for GrpcTransport {
 
     fn slow_request_limit(&self) -> Option<Duration> {
         Some(SLOW_REQUEST_LIMIT)
+    }
+
+    fn wait_out_stalls(&self) {
+        self.stalls.is_enabled.store(true, Ordering::Relaxed);
+    }
+
+    fn is_waiting_for_disks(&self) -> bool {
+        self.stalls.is_enabled.load(Ordering::Relaxed)
+            && self.stalls.last.lock().is_some_and(|at| at.elapsed() < STALL_REPORT_AGE_MAX)
     }
 }

@@ -182,6 +182,7 @@ impl Client {
             return Ok(files);
         }
         if let Some((store, message)) = failure {
+            backoff.outlast_stall(&**transport);
             backoff.wait(BackoffKind::Rpc, Error::Store { store, message }).await?;
         }
         self.core.cluster.regions().invalidate(region);

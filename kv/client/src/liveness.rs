@@ -67,7 +67,9 @@ impl Lease {
             predecessor_id: predecessor.unwrap_or_default().get(),
         };
         let lease = Lease { liveness, transport, request };
-        retry_pd(|| lease.renew(&*lease.transport)).await.map_err(|error| Error::Pd(error.message))?;
+        retry_pd(&*lease.transport, || lease.renew(&*lease.transport))
+            .await
+            .map_err(|error| Error::Pd(error.message))?;
         assert!(lease.liveness.own.set(id).is_ok(), "a client has only one lease");
         Ok(lease)
     }

@@ -153,7 +153,9 @@ impl PdClient {
     }
 
     async fn send(&self, request: PdRequest) -> Result<PdResponse> {
-        retry_pd(|| self.transport.pd(request.clone())).await.map_err(|error| Error::Pd(error.message))
+        retry_pd(&*self.transport, || self.transport.pd(request.clone()))
+            .await
+            .map_err(|error| Error::Pd(error.message))
     }
 }
 

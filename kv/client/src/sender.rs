@@ -494,6 +494,7 @@ impl ClusterHandle {
         backoff: &'a mut Backoff,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
+            backoff.outlast_stall(&*self.transport);
             let failure = to_client_error(region.id(), &error);
             match classify_region_error(&mut error) {
                 RegionErrorAction::SwitchLeader(peer) => {
@@ -546,6 +547,7 @@ impl ClusterHandle {
         }
         self.transport.invalidate_store(store);
         self.avoided.add(store);
+        backoff.outlast_stall(&*self.transport);
         backoff.wait(BackoffKind::Rpc, Error::Store { store, message: error.message }).await?;
         // Another peer may be the leader by now. Occasionally reload the region, because PD may already know.
         if !region.switch_from_store(store) || random::in_range(0..=3) == 0 {

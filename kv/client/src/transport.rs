@@ -249,4 +249,14 @@ pub trait Transport: Send + Sync + 'static {
     fn local_stall(&self) -> Duration {
         Duration::ZERO
     }
+
+    /// Makes this transport and its dedicated ones report [`Transport::is_waiting_for_disks`]. Tools do not call it, so
+    /// they still give up.
+    fn wait_out_stalls(&self) {}
+
+    /// Returns whether the cluster seems to be unavailable because of stalled disks. Its clients' time limits do not run
+    /// meanwhile.
+    fn is_waiting_for_disks(&self) -> bool {
+        false
+    }
 }

@@ -86,7 +86,7 @@ impl TsoBatcher {
     }
 
     async fn call(&self, count: u32) -> Result<Timestamp, TransportError> {
-        retry_pd(|| self.transport.tso(count)).await
+        retry_pd(&*self.transport, || self.transport.tso(count)).await
     }
 }
 

@@ -140,6 +140,7 @@ impl Server {
             {
                 tracing::error!(%error, "cannot enable the binary log: retry with SET GLOBAL rutile_binlog = ON");
             }
+            instance.client.wait_out_stalls();
             let shared = Arc::new(Shared { instance, tls, auth: Arc::default() });
             let connections = TaskTracker::new();
             let acceptor =

@@ -7,6 +7,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::FutureExt;
 use mysql_common::constants::CapabilityFlags;
 use tokio::sync::Semaphore;
 
@@ -70,10 +71,10 @@ pub async fn log_in(
     charset: &mut Charset,
 ) -> Result<LoggedIn, ExchangeError> {
     let login = connection.ended.run_until_cancelled(log_in_untimed(shared, io, connection, peer, charset));
-    match tokio::time::timeout(connect_timeout(shared), login).await {
-        Ok(result) => result.unwrap_or(Err(ExchangeError::Disconnected)),
-        Err(_) if shared.instance.catalog.is_current() => Err(ExchangeError::Disconnected),
-        Err(_) => Err(Error::SchemaOutOfDate.into()),
+    match shared.instance.client.timeout(connect_timeout(shared), login.boxed()).await {
+        Some(result) => result.unwrap_or(Err(ExchangeError::Disconnected)),
+        None if shared.instance.catalog.is_current() => Err(ExchangeError::Disconnected),
+        None => Err(Error::SchemaOutOfDate.into()),
     }
 }
 

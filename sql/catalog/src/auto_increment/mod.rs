@@ -314,7 +314,7 @@ impl Counters {
 
     /// Sends a batch to the leader, and replaces the leader if it fails.
     async fn send(&self, batch: &Batch) -> Result<Answer> {
-        let started = Instant::now();
+        let mut started = Instant::now();
         let (mut leader, mut first_asked) = (self.election.known(), started);
         while started.elapsed() < REQUEST_TIMEOUT {
             let answer = match self.election.with_term(|term| Some(Arc::clone(term))) {
@@ -328,6 +328,9 @@ impl Counters {
                 (leader, first_asked) = (self.election.known(), Instant::now());
             } else {
                 tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            if self.client.is_waiting_for_disks() {
+                started = Instant::now();
             }
         }
         Err(Error::AutoIncrementFailed)

@@ -319,7 +319,7 @@ impl Catalog {
     /// Waits until every live server has loaded this server's catalog version and knows which metadata locks it has
     /// released. A server that cannot be reached loses its lease, and catches up before it is used again.
     pub async fn sync(&self) {
-        let synced = async {
+        let synced: BoxFuture<'_, Result<()>> = Box::pin(async {
             if self.peers().others().is_empty() {
                 // A server that registers after this read loads everything afterwards.
                 self.peers().refresh().await?;
@@ -328,8 +328,8 @@ impl Catalog {
                 self.metadata_locks.await_acknowledgement().await;
             }
             Ok(())
-        };
-        let synced = self.stop.run_until_cancelled(tokio::time::timeout(RENEWAL_WAIT, synced)).await;
+        });
+        let synced = self.stop.run_until_cancelled(self.client.timeout(RENEWAL_WAIT, synced)).await;
         if let Some(Err(error)) = synced.map(|synced| synced.unwrap_or(Err(Error::SchemaOutOfDate))) {
             tracing::warn!(%error, "not all servers have confirmed the catalog change");
         }
@@ -609,8 +609,10 @@ impl Catalog {
     ///
     /// Returns `SchemaOutOfDate` if that takes longer than any ordinary failover.
     pub async fn await_current(&self) -> Result<()> {
-        let current = tokio::time::timeout(CURRENT_TIMEOUT, self.membership.until_current());
-        current.await.map_err(|_| Error::SchemaOutOfDate)
+        self.client
+            .timeout(CURRENT_TIMEOUT, self.membership.until_current())
+            .await
+            .ok_or(Error::SchemaOutOfDate)
     }
 
     /// Returns the IDs of the servers with a valid lease.

@@ -174,11 +174,12 @@ impl Membership {
     /// Returns `SchemaOutOfDate` if the lease is not renewed within `limit`.
     pub async fn await_lease(&self, ts: Timestamp, limit: Duration) -> Result<SchemaLease> {
         let mut lease = self.lease.subscribe();
-        let renewed = lease.wait_for(|lease| ts <= lease.until && self.elapsed_ms() < lease.ends_ms);
-        match tokio::time::timeout(limit, renewed).await {
-            Ok(Ok(lease)) => Ok(*lease),
-            Ok(Err(_)) | Err(_) => Err(Error::SchemaOutOfDate),
-        }
+        let renewed = async {
+            let renewed =
+                lease.wait_for(|lease| ts <= lease.until && self.elapsed_ms() < lease.ends_ms).await;
+            renewed.ok().map(|lease| *lease)
+        };
+        self.client.timeout(limit, renewed).await.flatten().ok_or(Error::SchemaOutOfDate)
     }
 
     /// Waits until the entry is known to exist, unless it was renewed so recently that it cannot have been deleted.
