@@ -1,16 +1,25 @@
-//! Stores whose disk is full or slow.
+//! Stores and nodes whose disk is full, slow or hung.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use futures::future::{join, try_join_all};
+use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
-use rutile_tests::cluster::{Cluster, ClusterSpec, Role};
-use rutile_tests::devices::Devices;
+use rutile_tests::cluster::{Cluster, ClusterSpec, Role, sql};
+use rutile_tests::devices::{Devices, Disk};
 use rutile_tests::tools;
-use rutile_tests::wait::{eventually, wait_until};
+use rutile_tests::wait::{TIMEOUT, eventually, wait_until};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use super::load::WriteLoad;
+
+/// Time after the start of a stall at which PD has used up its window of timestamps.
+const WINDOW_USED_UP: Duration = Duration::from_secs(4);
 
 /// A small file system that is unmounted when dropped.
 struct SmallDisk(PathBuf);
@@ -53,7 +62,7 @@ async fn store_with_a_full_disk_stays_up_and_catches_up() -> Result<()> {
     for _ in 0..2000 {
         match conn.query_drop(&insert).await {
             Ok(()) => inserted += 500,
-            Err(_) => tokio::time::sleep(std::time::Duration::from_millis(50)).await,
+            Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
         if inserted == 100_000 {
             break;
@@ -87,5 +96,94 @@ async fn leaders_leave_a_store_with_a_slow_disk() {
         || async { cluster.stores().await.get(&store).is_some_and(|(leaders, _)| *leaders == 0) };
     eventually("the slow store has no leaders", leads_nothing).await;
     load.check(&cluster).await;
+    cluster.assert_no_crashes();
+}
+
+/// Returns the response to `/ready`, with its status line.
+async fn readiness(address: SocketAddr) -> Result<String> {
+    let (mut stream, mut response) = (TcpStream::connect(address).await?, String::new());
+    stream.write_all(b"GET /ready HTTP/1.0\r\n\r\n").await?;
+    stream.read_to_string(&mut response).await?;
+    Ok(response)
+}
+
+async fn wait_for_readiness(address: SocketAddr, expected: &str) {
+    let has_expected =
+        || async { readiness(address).await.is_ok_and(|response| response.contains(expected)) };
+    eventually(&format!("/ready answers {expected}"), has_expected).await;
+}
+
+/// Hangs the disk of the node that leads PD and every region. The others must serve, and continue the binary log.
+async fn hang_one_disk(cluster: &Cluster) -> Result<()> {
+    for name in cluster.ctl(&["scheduler", "list"])?.lines() {
+        cluster.ctl(&["scheduler", "off", name])?;
+    }
+    cluster.query("SET GLOBAL rutile_binlog = ON").await;
+    let pd_leader = cluster.pd_leader().await;
+    let index = cluster.with_role(Role::Pd).position(|pd| Some(pd) == pd_leader).unwrap_or(0);
+    let victim = cluster.with_role(Role::Kv).nth(index).context("no such node")?;
+    let store = cluster.store_id(victim).await.context("unknown store")?;
+    let mut others = cluster.sql_addresses();
+    others.remove(index);
+    let load = WriteLoad::start(cluster, &others, 0).await;
+    load.throttle();
+    for region in cluster.regions()? {
+        cluster.transfer_leader(region.id, store)?;
+    }
+
+    cluster[victim].set_devices(&Devices { disk: Disk::Hung, ..Devices::default() });
+    let hung_at = Instant::now();
+    wait_for_readiness(cluster.status_address(victim), "503 Service Unavailable").await;
+    load.wait_for_progress(Instant::now()).await;
+    let pause = hung_at.elapsed();
+    println!("writes resumed after {pause:?}; failures: {:?}", load.take_failures());
+    ensure!(
+        pause.as_secs() < tools::env_number("PAUSE_SECONDS_MAX", u64::MAX),
+        "writes paused for {pause:?}"
+    );
+    // The statement returns once the log has reached a new timestamp.
+    let is_log_current = || async {
+        let Ok(mut conn) = sql::connect(others[0], "").await else { return false };
+        conn.query_drop("SHOW BINARY LOG STATUS").await.is_ok()
+    };
+    eventually("the binary log continues", is_log_current).await;
+    wait_for_readiness(cluster.status_address(victim), "disk-stalled").await;
+
+    cluster.heal().await;
+    for node in cluster.with_role(Role::Sql) {
+        wait_for_readiness(cluster.status_address(node), "200 OK").await;
+    }
+    load.check(cluster).await;
+    Ok(())
+}
+
+/// Hangs all disks for longer than a client retries in an outage. A login and a write on each node must outlast that.
+async fn hang_all_disks(cluster: &Cluster) -> Result<()> {
+    cluster.query("CREATE TABLE test.delayed_rows (id INT PRIMARY KEY)").await;
+    for process in cluster.processes() {
+        process.set_devices(&Devices { disk: Disk::Hung, ..Devices::default() });
+    }
+    let inserts = cluster.sql_addresses().into_iter().map(|address| async move {
+        tokio::time::sleep(WINDOW_USED_UP).await;
+        // Unlike the harness's connections, this one has no time limit.
+        let url = format!("mysql://root:{}@{address}/test?prefer_socket=false", sql::PASSWORD);
+        let mut conn = Conn::from_url(url).await?;
+        conn.query_drop(format!("INSERT INTO delayed_rows VALUES ({})", address.port())).await
+    });
+    let inserted = try_join_all(inserts);
+    let heal = async {
+        tokio::time::sleep(Duration::from_secs(tools::env_number("STALL_SECONDS", 13))).await;
+        cluster.heal().await;
+    };
+    let (inserted, ()) = tokio::time::timeout(TIMEOUT * 2, join(inserted, heal)).await?;
+    inserted?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_hung_disk_is_survived_and_three_only_delay() {
+    let cluster = Cluster::launch(ClusterSpec { nodes: 3, devices: true, ..ClusterSpec::default() }).await;
+    hang_one_disk(&cluster).await.unwrap();
+    hang_all_disks(&cluster).await.unwrap();
     cluster.assert_no_crashes();
 }
