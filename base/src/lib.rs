@@ -1,8 +1,9 @@
 //! Resource control for all servers and tools: memory quotas, cancellation, thread priorities, supervision and
-//! process exit, and the units in which limits are configured.
+//! process exit, the units in which limits are configured, and the time.
 
 pub mod background;
 pub mod checkpoint;
+pub mod clock;
 pub mod exit;
 pub mod faults;
 mod memory;

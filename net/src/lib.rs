@@ -15,6 +15,7 @@ pub mod tls;
 mod vitals;
 
 pub use dial::{Dial, endpoint, root_cause, strip_scheme, url};
+pub use rutile_base::clock::{now_ms, now_us};
 pub use serve::{AccessPolicy, RemoteAddr, serve};
 pub use tls::{CertRole, ClientAuth};
-pub use vitals::{Vitals, now_ms};
+pub use vitals::Vitals;

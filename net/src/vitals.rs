@@ -2,10 +2,10 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::routing::get;
 use axum::{Json, Router};
+use rutile_base::clock;
 use rutile_proto::release::Release;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +18,7 @@ static PROCESS_ID: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Vitals {
+    /// The time of the system clock, which may differ from the cluster time.
     pub now_ms: u64,
     pub release: String,
     pub open_files_max: Option<u64>,
@@ -31,12 +32,14 @@ pub struct Vitals {
 impl Vitals {
     /// HTTP path of the endpoint.
     pub const PATH: &str = "/vitals";
+    /// HTTP path that returns only the time of the system clock, in Unix microseconds.
+    pub const CLOCK_PATH: &str = "/clock";
 
     /// Collects the current values for this process.
     #[must_use]
     pub fn current() -> Vitals {
         Vitals {
-            now_ms: now_ms(),
+            now_ms: (clock::system_us() / 1000) as u64,
             release: Release::current().to_string(),
             open_files_max: crate::descriptors::limit(),
             certificate_expires_s: tls::identity().map(|identity| identity.expires_s),
@@ -45,9 +48,11 @@ impl Vitals {
         }
     }
 
-    /// Builds the router for the endpoint.
+    /// Builds the router for the endpoints.
     pub fn router() -> Router {
-        Router::new().route(Vitals::PATH, get(async || Json(Vitals::current())))
+        Router::new()
+            .route(Vitals::PATH, get(async || Json(Vitals::current())))
+            .route(Vitals::CLOCK_PATH, get(async || Json(clock::system_us())))
     }
 
     /// Returns the metrics that every process appends to its `/metrics`.
@@ -58,10 +63,4 @@ impl Vitals {
             .map(|identity| format!("# TYPE {name} gauge\n{name} {}\n", identity.expires_s))
             .unwrap_or_default()
     }
-}
-
-/// Returns the system time in Unix milliseconds.
-#[must_use]
-pub fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }

@@ -27,7 +27,7 @@ pub struct ServiceSafePoint {
     /// Name of the service.
     #[prost(bytes = "bytes", tag = "1")]
     pub service_id: Bytes,
-    /// Expiry time, in Unix seconds.
+    /// Expiry time, in seconds of [running time](crate::tso::Tso::running_ms). It is not a date.
     #[prost(int64, tag = "2")]
     pub expires_at_s: i64,
     /// Snapshots at or above this timestamp must remain readable.

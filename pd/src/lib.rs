@@ -2,8 +2,9 @@
 //! and a small replicated key-value store.
 //!
 //! Each layer imports only the layers to its right:
-//! `server` → `schedule` → `cluster` → `tso`, `id_alloc`, `gc_safe_point`, `lease` → `replicated`.
+//! `server` → `schedule` → `cluster` → `tso`, `id_alloc`, `gc_safe_point`, `lease` → `replicated`, `clock`.
 
+mod clock;
 pub mod cluster;
 pub mod config;
 pub mod error;

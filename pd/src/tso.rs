@@ -1,8 +1,11 @@
 //! Timestamp oracle (TSO). A timestamp is `unix_ms << 18 | logical`.
 //!
+//! The physical part is the [cluster time](rutile_base::clock) plus the lead in the [history](rutile_proto::clock).
+//!
 //! Invariants:
 //!
 //! - Timestamps strictly increase, even across restarts and backward clock jumps.
+//! - Their clock never goes back or stops. A step takes effect only after it is replicated.
 //! - All timestamps of a batch share one millisecond.
 //! - No timestamp reaches the persisted `window_end_ms`, where the next process or leader starts.
 //! - Requests cannot push the timestamps more than about 50 ms ahead of the clock. A batch that does not fit
@@ -14,16 +17,24 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
+use prost::Message as _;
+use rutile_base::clock::{Reading, STEP_US_MIN, SteadyClock};
 use rutile_proto::ids::{LOGICAL_BITS, Timestamp};
+use rutile_proto::pdpb::ClockHistory;
 
+use crate::clock;
 use crate::error::{Error, Result};
 use crate::replicated::ReplicatedStore;
 use crate::replicated::command::{ApplyResult, CommandOp, SystemBatch};
+use crate::replicated::state::StateMachine;
 
 pub(crate) const WINDOW_KEY: &[u8] = b"tso/window_end_ms";
+/// The cluster time at which the window was last extended.
+pub(crate) const SAVED_TIME_KEY: &[u8] = b"tso/clock_ms";
+const HISTORY_KEY: &[u8] = b"tso/clock_history";
 /// Maximum number of timestamps per request, so that a batch fits in one millisecond.
 pub const COUNT_MAX: u32 = (1 << LOGICAL_BITS) - 1;
 
@@ -44,26 +55,13 @@ pub enum Blocked {
     Borrowing(Duration),
 }
 
-/// Source of physical time.
-pub trait WallClock: Send + Sync {
-    /// Returns the current Unix time in milliseconds. It may go backwards.
-    fn now_ms(&self) -> u64;
-}
-
-/// The system clock.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct SystemClock;
-
-impl WallClock for SystemClock {
-    fn now_ms(&self) -> u64 {
-        SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64)
-    }
-}
-
 /// Allocates timestamps while this member is the leader.
 pub struct Tso {
     store: Arc<ReplicatedStore>,
-    clock: Arc<dyn WallClock>,
+    /// The physical time of timestamps.
+    clock: SteadyClock,
+    /// Locked while `clock` makes a step, so that the two are read consistently.
+    history: RwLock<ClockHistory>,
     window_ms: u64,
     /// Raft term in which timestamps are allocated, or 0 if inactive.
     term: AtomicU64,
@@ -72,18 +70,19 @@ pub struct Tso {
     /// Persisted exclusive upper bound on the physical time of allocated timestamps.
     window_end_ms: AtomicU64,
     extending: AtomicBool,
-    /// The time at which all borrowed milliseconds are paid for. It does not depend on `clock`, which may be
-    /// far behind the timestamps after a jump.
+    /// The time at which all borrowed milliseconds are paid for. It does not depend on `clock`, which is
+    /// behind the timestamps after a failover.
     debt_paid_at: Mutex<Instant>,
 }
 
 impl Tso {
     /// Creates an allocator that is inactive until [`Tso::activate`] is called.
     #[must_use]
-    pub fn new(store: Arc<ReplicatedStore>, clock: Arc<dyn WallClock>, window_ms: u64) -> Arc<Self> {
+    pub fn new(store: Arc<ReplicatedStore>, window_ms: u64) -> Arc<Self> {
         Arc::new(Tso {
             store,
-            clock,
+            clock: SteadyClock::default(),
+            history: RwLock::default(),
             window_ms,
             term: AtomicU64::new(0),
             last: AtomicU64::new(0),
@@ -93,35 +92,109 @@ impl Tso {
         })
     }
 
-    /// Creates an allocator and activates it in the current term.
+    /// Creates an allocator and activates it in the current term, at the time of the system clock.
     ///
     /// # Errors
     ///
     /// Fails if this member is not the leader or the window cannot be persisted.
-    pub async fn open(
-        store: Arc<ReplicatedStore>,
-        clock: Arc<dyn WallClock>,
-        window_ms: u64,
-    ) -> Result<Arc<Self>> {
+    pub async fn open(store: Arc<ReplicatedStore>, window_ms: u64) -> Result<Arc<Self>> {
         let term = store.leadership().term;
-        let tso = Self::new(store, clock, window_ms);
-        tso.activate(term).await?;
+        let tso = Self::new(store, window_ms);
+        tso.activate(term, Reading::local()).await?;
         Ok(tso)
     }
 
-    /// Starts allocating as the leader of `term`, above every timestamp of earlier leaders. The local state
-    /// must include all previously acknowledged writes.
+    /// Starts allocating as the leader of `term`, above every timestamp of earlier leaders. `now` is the cluster
+    /// time. The local state must include all previously acknowledged writes.
     ///
     /// # Errors
     ///
     /// Fails if this member is not the leader in `term` or the window cannot be persisted.
-    pub async fn activate(self: &Arc<Self>, term: u64) -> Result<()> {
+    pub async fn activate(self: &Arc<Self>, term: u64, now: Reading) -> Result<()> {
         self.deactivate();
-        let old_end_ms = self.store.system_get_u64(WINDOW_KEY);
+        let mut history = stored_history(&self.store.read());
+        let old_period = history.current();
+        let old_end_ms = self.store.system_get_u64(WINDOW_KEY).max(old_period.start_ms);
+        let (saved_ms, wall_ms) = (self.store.system_get_u64(SAVED_TIME_KEY), (now.unix_us / 1000) as u64);
+        clock::take_over(&mut history, old_end_ms, saved_ms, wall_ms, self.window_ms);
+        let lead_ms = history.current().lead_ms;
+        if lead_ms > old_period.lead_ms {
+            tracing::warn!(
+                lead_ms,
+                "the clocks have been set back; timestamps stay ahead of the cluster time"
+            );
+        }
+        self.clock.set(&Reading { unix_us: now.unix_us + lead_ms as i64 * 1000, ..now });
         let start_ms = self.clock.now_ms().max(old_end_ms).max(self.last().physical_ms() + 1);
         self.last.fetch_max(Timestamp::compose(start_ms, 0).0, Ordering::AcqRel);
+        let end_ms = self.write_history(term, &history, start_ms, wall_ms).await?;
+        *self.history.write() = history;
+        self.raise_window(end_ms);
         self.term.store(term, Ordering::Release);
-        self.extend(start_ms).await
+        Ok(())
+    }
+
+    /// Replicates a history together with a window from `start_ms`, and returns the end of the window.
+    async fn write_history(
+        &self,
+        term: u64,
+        history: &ClockHistory,
+        start_ms: u64,
+        wall_ms: u64,
+    ) -> Result<u64> {
+        let (end_ms, batch) = self.window_batch(start_ms, wall_ms);
+        self.store.in_term(term).write_system(batch.put(HISTORY_KEY, history.encode_to_vec())).await?;
+        Ok(end_ms)
+    }
+
+    /// Returns the cluster time and the clock history.
+    #[must_use]
+    pub fn cluster_time(&self) -> (Reading, ClockHistory) {
+        let history = self.history.read();
+        let now = self.clock.read();
+        (Reading { unix_us: now.unix_us - history.current().lead_ms as i64 * 1000, ..now }, history.clone())
+    }
+
+    fn wall_ms(&self) -> u64 {
+        let history = self.history.read();
+        self.clock.now_ms().saturating_sub(history.current().lead_ms)
+    }
+
+    /// Returns a time that makes no steps, and advances only while PD has a leader.
+    #[must_use]
+    pub fn running_ms(&self) -> u64 {
+        let history = self.history.read();
+        self.clock.now_ms().saturating_sub(history.skipped_ms)
+    }
+
+    /// Moves the cluster time by `error_us`, if this member still leads in `term`. Calls must not overlap.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a step cannot be replicated. It then has no effect in this term.
+    pub async fn correct(&self, term: u64, error_us: i64) -> Result<()> {
+        if self.term.load(Ordering::Acquire) != term {
+            return Err(Error::NotLeader);
+        }
+        if error_us.abs() <= STEP_US_MIN {
+            self.clock.slew(error_us);
+            return Ok(());
+        }
+        let mut history = self.history.read().clone();
+        let (from_ms, step_ms) = (self.clock.now_ms(), error_us / 1000);
+        let wall_ms = from_ms.saturating_sub(history.current().lead_ms).saturating_add_signed(step_ms);
+        let start_ms = history.step(from_ms, wall_ms);
+        let end_ms = self.write_history(term, &history, start_ms, wall_ms).await?;
+        let mut current = self.history.write();
+        if self.term.load(Ordering::Acquire) != term {
+            return Err(Error::NotLeader);
+        }
+        self.raise_window(end_ms);
+        self.clock.step((start_ms - from_ms) as i64 * 1000);
+        *current = history;
+        drop(current);
+        tracing::warn!(step_ms, "a majority of the clocks has made a step; the cluster time follows it");
+        Ok(())
     }
 
     /// Stops allocating, because another member may become the leader.
@@ -208,9 +281,10 @@ impl Tso {
         Timestamp(self.last.load(Ordering::Acquire))
     }
 
-    fn window_batch(&self, from_ms: u64) -> (u64, SystemBatch) {
+    fn window_batch(&self, from_ms: u64, wall_ms: u64) -> (u64, SystemBatch) {
         let end_ms = from_ms + self.window_ms;
-        (end_ms, SystemBatch::default().raise(WINDOW_KEY, end_ms))
+        let batch = SystemBatch::default().raise(WINDOW_KEY, end_ms);
+        (end_ms, batch.put(SAVED_TIME_KEY, wall_ms.to_be_bytes().to_vec()))
     }
 
     async fn extend(&self, from_ms: u64) -> Result<()> {
@@ -219,7 +293,7 @@ impl Tso {
         if term == 0 {
             return Err(Error::NotLeader);
         }
-        let (end_ms, batch) = self.window_batch(from_ms);
+        let (end_ms, batch) = self.window_batch(from_ms, self.wall_ms());
         self.store.in_term(term).write_system(batch).await?;
         self.raise_window(end_ms);
         Ok(())
@@ -230,7 +304,7 @@ impl Tso {
             return;
         }
         let term = self.term.load(Ordering::Acquire);
-        let (end_ms, batch) = self.window_batch(from_ms);
+        let (end_ms, batch) = self.window_batch(from_ms, self.wall_ms());
         let this = self.clone();
         self.store.in_term(term).propose_with(CommandOp::System(batch), move |result| {
             match result {
@@ -267,6 +341,11 @@ impl Tso {
     }
 }
 
+/// Returns the replicated clock history.
+pub(crate) fn stored_history(state: &StateMachine) -> ClockHistory {
+    state.system_get(HISTORY_KEY).and_then(|bytes| ClockHistory::decode(bytes).ok()).unwrap_or_default()
+}
+
 /// Returns the largest of the next `count` timestamps, which all share one millisecond.
 fn next_after(last: Timestamp, now_ms: u64, count: u64) -> Timestamp {
     if now_ms > last.physical_ms() {
@@ -282,13 +361,8 @@ fn next_after(last: Timestamp, now_ms: u64, count: u64) -> Timestamp {
 mod tests {
     use super::*;
 
-    struct FakeClock(AtomicU64);
-
-    impl WallClock for FakeClock {
-        fn now_ms(&self) -> u64 {
-            self.0.load(Ordering::Relaxed)
-        }
-    }
+    const HOUR_US: i64 = 3_600_000_000;
+    const YEAR_US: i64 = 365 * 24 * HOUR_US;
 
     fn open_store(dir: &std::path::Path) -> Arc<ReplicatedStore> {
         Arc::new(ReplicatedStore::open(dir, 1 << 20).unwrap())
@@ -309,29 +383,53 @@ mod tests {
     #[tokio::test]
     async fn monotonic_across_restarts_and_clock_rollback() {
         let dir = tempfile::tempdir().unwrap();
-        let clock = Arc::new(FakeClock(AtomicU64::new(1_000_000)));
-        let mut last = Timestamp::ZERO;
+        let (mut last, mut wall_us) = (Timestamp::ZERO, YEAR_US);
         for restart in 0..6 {
             let store = open_store(dir.path());
-            let tso = Tso::open(store.clone(), clock.clone(), 300).await.unwrap();
+            let tso = Tso::new(store.clone(), 300);
+            tso.activate(store.leadership().term, Reading::at(Instant::now(), wall_us)).await.unwrap();
             for step in 0..400 {
                 let ts = tso.allocate(1 + step % 5).await.unwrap();
                 assert!(ts > last, "restart {restart}: {ts} after {last}");
                 last = ts;
-                clock.0.fetch_add(7, Ordering::Relaxed);
+                tso.clock.step(7000);
             }
             if restart % 2 == 0 {
                 tso.close().await.unwrap();
             }
             store.shutdown();
-            clock.0.fetch_sub(5_000, Ordering::Relaxed);
+            wall_us -= 2_200_000;
         }
+    }
+
+    #[tokio::test]
+    async fn timestamps_keep_their_pace_after_a_step_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open_store(dir.path());
+        let (term, tso) = (store.leadership().term, Tso::open(store.clone(), 3000).await.unwrap());
+        let (before, running_ms) = (tso.allocate(1).await.unwrap(), tso.running_ms());
+        tso.correct(term, YEAR_US).await.unwrap();
+        let ahead = tso.allocate(1).await.unwrap();
+        assert!(ahead.physical_ms() >= before.physical_ms() + YEAR_US as u64 / 1000);
+        tso.correct(term, -YEAR_US).await.unwrap();
+        let after = tso.allocate(1).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        assert!(after > ahead && tso.allocate(1).await.unwrap().physical_ms() > after.physical_ms());
+        let (now, history) = tso.cluster_time();
+        assert!(now.offset_us(&Reading::local()).abs() < HOUR_US);
+        assert!(tso.running_ms().abs_diff(running_ms) < HOUR_US as u64 / 1000);
+        store.shutdown();
+        drop((tso, store));
+
+        let tso = Tso::open(open_store(dir.path()), 3000).await.unwrap();
+        assert_eq!(tso.cluster_time().1.periods, history.periods);
+        assert!(tso.allocate(1).await.unwrap() > after);
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
     async fn concurrent_batches_never_overlap() {
         let dir = tempfile::tempdir().unwrap();
-        let tso = Tso::open(open_store(dir.path()), Arc::new(SystemClock), 200).await.unwrap();
+        let tso = Tso::open(open_store(dir.path()), 200).await.unwrap();
         let mut tasks = Vec::new();
         for task in 0..8u32 {
             let tso = tso.clone();
@@ -359,10 +457,10 @@ mod tests {
     async fn requests_cannot_outrun_real_time() {
         for count in [COUNT_MAX, SMALL_COUNT_MAX as u32] {
             let dir = tempfile::tempdir().unwrap();
-            let stopped_clock = Arc::new(FakeClock(AtomicU64::new(1_000_000)));
-            let tso = Tso::open(open_store(dir.path()), stopped_clock, 3000).await.unwrap();
-            let started_at = Instant::now();
-            while tso.allocate(count).await.unwrap().physical_ms() < 1_000_300 {}
+            let tso = Tso::open(open_store(dir.path()), 3000).await.unwrap();
+            tso.clock.step(-HOUR_US);
+            let (started_at, end_ms) = (Instant::now(), tso.last().physical_ms() + 300);
+            while tso.allocate(count).await.unwrap().physical_ms() < end_ms {}
             assert!(started_at.elapsed() >= BORROW_COST * 300 - DEBT_MAX, "batches of {count}");
         }
     }
@@ -370,8 +468,8 @@ mod tests {
     #[tokio::test]
     async fn large_batches_do_not_delay_small_ones() {
         let dir = tempfile::tempdir().unwrap();
-        let stopped_clock = Arc::new(FakeClock(AtomicU64::new(1_000_000)));
-        let tso = Tso::open(open_store(dir.path()), stopped_clock, 60_000).await.unwrap();
+        let tso = Tso::open(open_store(dir.path()), 60_000).await.unwrap();
+        tso.clock.step(-HOUR_US);
         while tso.try_allocate(COUNT_MAX).unwrap().is_ok() {}
         assert!(tso.try_allocate(1).unwrap().is_ok());
     }
@@ -379,7 +477,7 @@ mod tests {
     #[tokio::test]
     async fn out_of_range_count_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
-        let tso = Tso::open(open_store(dir.path()), Arc::new(SystemClock), 3000).await.unwrap();
+        let tso = Tso::open(open_store(dir.path()), 3000).await.unwrap();
         assert!(tso.allocate(0).await.is_err());
         assert!(tso.allocate(COUNT_MAX + 1).await.is_err());
         assert!(tso.allocate(COUNT_MAX).await.is_ok());

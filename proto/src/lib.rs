@@ -31,6 +31,7 @@ package!(/** PD's meta storage service, used by TiKV. */ meta_storagepb, "meta_s
 package!(/** The subset of the resource manager service that TiKV calls. */ resource_manager, "resource_manager");
 package!(/** Health checks. */ health, "grpc.health.v1");
 
+pub mod clock;
 pub mod codec;
 pub mod export;
 pub mod ids;

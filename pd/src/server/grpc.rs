@@ -103,6 +103,7 @@ impl Pd for Api {
         get_gc_state, get_gc_state, GetGcStateRequest, GetGcStateResponse;
         advance_txn_safe_point, advance_txn_safe_point, AdvanceTxnSafePointRequest, AdvanceTxnSafePointResponse;
         renew_lease, renew_lease, RenewLeaseRequest, RenewLeaseResponse;
+        get_clock, get_clock, GetClockRequest, GetClockResponse;
     }
 
     type TsoStream = ResponseStream<TsoResponse>;

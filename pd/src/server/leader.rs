@@ -78,6 +78,8 @@ impl Drop for LeaderState {
 impl PdService {
     /// Starts serving as the leader of `term`.
     pub(super) async fn become_leader(self: &Arc<Self>, term: u64) -> Result<()> {
+        let now = self.agree_on_time(term).await?;
+        self.clock.set(&now);
         let store = self.store.in_term(term);
         let cluster = RaftCluster::open(store.clone(), self.clock.now_ms()).await?;
         self.record_members(&store).await?;
@@ -100,7 +102,7 @@ impl PdService {
             nodes_lock: Default::default(),
             tasks: Mutex::new(tasks),
         };
-        self.tso.activate(term).await?;
+        self.tso.activate(term, now).await?;
         let leader_state = Arc::new(leader_state);
         if self.members.is_node {
             self.register_first_node(&leader_state).await?;

@@ -72,7 +72,7 @@ fn required_role(path: &str) -> CertRole {
         }
         ("/pdpb.PD", "Bootstrap" | "PutStore" | "StoreHeartbeat" | "RegionHeartbeat" | "RenewLease")
         | ("/pdpb.PD", "AskBatchSplit" | "ReportBatchSplit" | "ReportMinResolvedTS") => CertRole::Node,
-        ("/pdpb.PD", "Tso" | "GetMembers" | "GetClusterInfo" | "IsBootstrapped")
+        ("/pdpb.PD", "Tso" | "GetClock" | "GetMembers" | "GetClusterInfo" | "IsBootstrapped")
         | ("/pdpb.PD", "GetStore" | "GetAllStores" | "GetOperator" | "GetGCSafePoint" | "GetGCState")
         | (
             "/pdpb.PD",

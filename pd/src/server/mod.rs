@@ -1,5 +1,6 @@
 //! The PD server: starts its components, serves gRPC and HTTP on one port, and shuts down in reverse order.
 
+mod clock;
 mod etcd_api;
 mod files;
 mod forward;
@@ -27,11 +28,12 @@ mod zones;
 use std::fs::File;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use fs2::FileExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use rutile_base::clock::{Reading, SteadyClock};
 use rutile_base::supervisor;
 use rutile_net::health::Registration;
 use tokio::net::TcpListener;
@@ -42,7 +44,7 @@ use crate::error::{Error, Result};
 use crate::members::Members;
 use crate::metrics::Metrics;
 use crate::replicated::{GroupOptions, Inbox, ReplicatedStore};
-use crate::tso::{SystemClock, Tso, WallClock};
+use crate::tso::Tso;
 
 pub use self::join::JoinOptions;
 use self::listener::Listener;
@@ -75,22 +77,13 @@ impl Server {
     ///
     /// Fails if the configuration is invalid, the data directory is locked or corrupt, another member
     /// rejects this one, or a member or store runs an incompatible release.
-    pub async fn start(config: Config) -> Result<Self> {
-        Self::start_with_clock(config, Arc::new(SystemClock)).await
-    }
-
-    /// Starts the server like [`Server::start`], with the given clock.
-    ///
-    /// # Errors
-    ///
-    /// Fails in the same cases as [`Server::start`].
-    pub fn start_with_clock(config: Config, clock: Arc<dyn WallClock>) -> BoxFuture<'static, Result<Self>> {
+    pub fn start(config: Config) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             config.validate()?;
             let lock = lock_dir(&config)?;
             let mut members = Members::parse(&config)?;
             members.claim(&config.data_dir)?;
-            let server = Self::open(config, members, lock, clock).await?;
+            let server = Self::open(config, members, lock).await?;
             let service = &server.service;
             if service.members.is_multi_member() {
                 let urls = service.members.peers().map(|member| service.peer_url(member)).collect();
@@ -126,7 +119,7 @@ impl Server {
                 join::join_or_create(&mut members, &options, share_listener()?).await?;
             }
             members.claim(&config.data_dir)?;
-            let server = Self::open(config, members, lock, Arc::new(SystemClock)).await?;
+            let server = Self::open(config, members, lock).await?;
             join::check_cluster(&server.service, &options).await?;
             server.run_group();
             server.serve(share_listener()?).await?;
@@ -135,7 +128,7 @@ impl Server {
     }
 
     /// Opens the log and creates the service, which neither leads nor contacts other members yet.
-    async fn open(config: Config, members: Members, lock: File, clock: Arc<dyn WallClock>) -> Result<Self> {
+    async fn open(config: Config, members: Members, lock: File) -> Result<Self> {
         let (inbox, receiver) = ReplicatedStore::channel();
         let (transport, queues) = peers::GrpcPeerTransport::new(&members, inbox.clone());
         let has_joined = members.joined_cluster_id != 0;
@@ -153,7 +146,7 @@ impl Server {
             .map_err(|e| Error::Undetermined(format!("opening the log: {e}")))??;
         let store = Arc::new(store);
         let service = Arc::new(PdService {
-            tso: Tso::new(store.clone(), clock.clone(), config.tso_window.as_ms()),
+            tso: Tso::new(store.clone(), config.tso_window.as_ms()),
             cluster_id: members.joined_cluster_id.into(),
             config,
             members,
@@ -163,17 +156,19 @@ impl Server {
             introduced: Default::default(),
             channels: Default::default(),
             metrics: Metrics::new().map_err(|e| Error::Config(e.to_string()))?,
-            clock,
+            clock: SteadyClock::default(),
+            clock_floor: Mutex::new(Reading::at(Instant::now(), 0)),
         });
         service.check_stores_stopped().await?;
         files::repair_state_files(service.config.data_dir.clone()).await;
         let rewrites = supervisor::spawn("pd-files", files::run_rewrites(Arc::downgrade(&service)));
+        let polls = supervisor::spawn("pd-clock", service.clone().run_clock());
         Ok(Server {
             _findings: health::register(&service),
             service,
             inbox,
             queues: Mutex::new(Some(queues)),
-            tasks: Mutex::new(vec![rewrites]),
+            tasks: Mutex::new(vec![rewrites, polls]),
             listeners: tokio::sync::Mutex::default(),
             lock: Mutex::new(Some(lock)),
         })
@@ -223,7 +218,8 @@ impl Server {
     pub fn serve_peers(&self, listener: TcpListener) -> BoxFuture<'_, Result<SocketAddr>> {
         Box::pin(async move {
             let address = listener.local_addr().map_err(Error::io("peer address"))?;
-            let router = peers::router(self.service.clone(), self.inbox.clone());
+            let router =
+                peers::router(self.service.clone(), self.inbox.clone()).merge(rutile_net::Vitals::router());
             self.listeners.lock().await.push(Listener::for_members(listener, router));
             Ok(address)
         })

@@ -30,7 +30,8 @@ pub fn recover(dir: &Path, stores: &[StoreId]) -> Result<()> {
         let number = |key| {
             state.system_get(key).and_then(|value| value[..].try_into().ok()).map_or(0, u64::from_be_bytes)
         };
-        let window_end_ms = number(tso::WINDOW_KEY).max(rutile_net::now_ms() + config.tso_window.as_ms());
+        let now_ms = rutile_net::now_ms() + tso::stored_history(state).current().lead_ms;
+        let window_end_ms = number(tso::WINDOW_KEY).max(now_ms + config.tso_window.as_ms());
         let mut batch = SystemBatch::default()
             .put(tso::WINDOW_KEY, window_end_ms.to_be_bytes().to_vec())
             .put(id_alloc::RESERVED_KEY, (number(id_alloc::RESERVED_KEY) + ID_MARGIN).to_be_bytes().to_vec());

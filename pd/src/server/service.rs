@@ -11,6 +11,7 @@ use std::sync::atomic::AtomicU64;
 
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
+use rutile_base::clock::{Reading, SteadyClock};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::keyspacepb::{KeyspaceMeta, KeyspaceState, LoadKeyspaceRequest, LoadKeyspaceResponse};
 use rutile_proto::liveness::STALL_SUSPECTED;
@@ -37,7 +38,7 @@ use crate::error::Result as PdResult;
 use crate::members::{MemberRecord, Members, RECORD_PREFIX};
 use crate::metrics::Metrics;
 use crate::replicated::ReplicatedStore;
-use crate::tso::{Tso, WallClock};
+use crate::tso::Tso;
 
 /// The keyspace that always exists.
 const DEFAULT_KEYSPACE: &str = "DEFAULT";
@@ -62,7 +63,11 @@ pub struct PdService {
     /// Connections to the other members' client ports.
     pub(super) channels: super::forward::Channels,
     pub(super) metrics: Metrics,
-    pub(super) clock: Arc<dyn WallClock>,
+    /// The clock of heartbeats and operators. It starts each term at the cluster time, and makes no step that
+    /// could mark the stores as down.
+    pub(super) clock: SteadyClock,
+    /// The cluster time that was last replicated, as of when this member first saw it.
+    pub(super) clock_floor: Mutex<Reading>,
 }
 
 impl PdService {
@@ -558,8 +563,9 @@ impl PdService {
         Ok(LoadKeyspaceResponse { header: self.ok_header(), keyspace: Some(keyspace) })
     }
 
+    /// Returns the time in which service safe points expire, so that neither a step nor an outage ends one.
     fn now_s(&self) -> i64 {
-        (self.clock.now_ms() / 1000) as i64
+        (self.tso.running_ms() / 1000) as i64
     }
 }
 

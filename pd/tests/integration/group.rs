@@ -11,9 +11,10 @@ use parking_lot::Mutex;
 use raft::eraftpb::{Message, MessageType};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use rutile_base::clock::Reading;
 use rutile_pd::replicated::command::SystemBatch;
 use rutile_pd::replicated::{GroupOptions, Inbox, PeerTransport, ReplicatedStore};
-use rutile_pd::tso::{SystemClock, Tso};
+use rutile_pd::tso::Tso;
 use rutile_proto::ids::Timestamp;
 
 type Filter = Box<dyn FnMut(&Message) -> bool + Send>;
@@ -113,7 +114,7 @@ impl Group {
         };
         let store =
             Arc::new(ReplicatedStore::open_member(&self.path(id), (inbox, receiver), options).unwrap());
-        let tso = Tso::new(store.clone(), Arc::new(SystemClock), 500);
+        let tso = Tso::new(store.clone(), 500);
         self.members.insert(id, Member { store, tso });
     }
 
@@ -208,7 +209,7 @@ async fn isolated_leader_loses_lease_before_new_election() {
     for round in 0..3 {
         let old = &group.members[&isolated];
         let term = old.store.leadership().term;
-        old.tso.activate(term).await.unwrap();
+        old.tso.activate(term, Reading::local()).await.unwrap();
         let ts = old.tso.allocate(1).await.unwrap();
         assert!(ts > last, "round {round}: {ts} after {last}");
         last = ts;
@@ -218,7 +219,7 @@ async fn isolated_leader_loses_lease_before_new_election() {
         assert!(!old.store.holds_lease(term), "two members hold the lease");
         assert!(old.tso.allocate(1).await.is_err(), "the old leader still allocates timestamps");
         let new = &group.members[&next];
-        new.tso.activate(new.store.leadership().term).await.unwrap();
+        new.tso.activate(new.store.leadership().term, Reading::local()).await.unwrap();
         for _ in 0..100 {
             let ts = new.tso.allocate(3).await.unwrap();
             assert!(ts.0 - 2 > last.0, "round {round}: {ts} after {last}");

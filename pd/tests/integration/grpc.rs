@@ -1,10 +1,7 @@
 //! Tests of PD's gRPC and HTTP behavior that TiKV and etcd clients rely on.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use rutile_pd::tso::{SystemClock, WallClock};
 use rutile_pd::{Config, Server};
 use rutile_proto::etcdserverpb::kv_client::KvClient;
 use rutile_proto::etcdserverpb::lease_client::LeaseClient;
@@ -27,25 +24,11 @@ struct TestPd {
     cluster_id: u64,
 }
 
-/// The system clock plus an adjustable offset.
-#[derive(Default)]
-struct OffsetClock(AtomicU64);
-
-impl WallClock for OffsetClock {
-    fn now_ms(&self) -> u64 {
-        SystemClock.now_ms() + self.0.load(Ordering::Relaxed)
-    }
-}
-
 async fn start(dir: &std::path::Path) -> TestPd {
-    start_with_clock(dir, Arc::new(SystemClock)).await
-}
-
-async fn start_with_clock(dir: &std::path::Path, clock: Arc<dyn WallClock>) -> TestPd {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let config = Config { data_dir: dir.into(), client_addr: address.clone(), ..Config::default() };
-    let server = Server::start_with_clock(config, clock).await.unwrap();
+    let server = Server::start(config).await.unwrap();
     server.serve(listener).await.unwrap();
     let channel = rutile_net::endpoint(&address).unwrap().connect().await.unwrap();
     let cluster_id = server.service().cluster_id();
@@ -168,8 +151,7 @@ async fn tso_stream_is_monotonic_across_restarts() {
 #[tokio::test]
 async fn splits_reach_clients_and_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let clock = Arc::new(OffsetClock::default());
-    let pd = start_with_clock(dir.path(), clock.clone()).await;
+    let pd = start(dir.path()).await;
     pd.bootstrap().await;
     let ask =
         AskBatchSplitRequest { header: pd.header(), region: Some(region(2, "", "", 1)), split_count: 2 };
@@ -204,7 +186,7 @@ async fn splits_reach_clients_and_survive_a_restart() {
     while scan_to_end().await < 3 {
         tokio::task::yield_now().await;
     }
-    clock.0.store(11_000, Ordering::Relaxed);
+    pd.server.service().scheduling_clock().step(11_000_000);
     sender.send(again(&halves[1])).await.unwrap();
     let step = steps.message().await.unwrap().unwrap();
     assert_eq!((step.region_id, step.split_region.unwrap().keys.len()), (3, 2));

@@ -13,7 +13,7 @@ use rutile_proto::pdpb::{BootstrapRequest, PutStoreRequest, RegionHeartbeatReque
 const STORES: u64 = 100;
 
 fn store(id: u64) -> Option<Store> {
-    Some(Store { id, address: format!("store{id}:20160"), ..Store::default() })
+    Some(Store { id, address: format!("127.0.1.{id}:1"), ..Store::default() })
 }
 
 /// Returns the heartbeat of region `number` of `count`. In each round, another peer leads.

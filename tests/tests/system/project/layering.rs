@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 const LAYERS: &[(&str, &str)] = &[
     ("base", ""),
     ("proto", ""),
-    ("net", "proto"),
+    ("net", "base proto"),
     ("pd", "base net proto"),
     ("sql/spatial", ""),
     ("sql/error", "base"),
