@@ -83,6 +83,11 @@ impl Recorder {
     async fn tick(&mut self, console: &Console, is_stopping: bool) -> Result<()> {
         let (instance, client) = (&console.instance, &console.instance.client);
         let until_s = if is_stopping { now_ms().div_ceil(1000) } else { now_ms() / 1000 / TICK_S * TICK_S };
+        if until_s < self.until_s {
+            // The cluster time has been set back.
+            (self.until_s, self.swept_s) = (until_s, until_s);
+            return Ok(());
+        }
         let mut sample = HistorySample {
             from_s: std::mem::replace(&mut self.until_s, until_s),
             until_s,

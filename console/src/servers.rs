@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use rutile_catalog::peers::{PeerError, PeerRequest};
-use rutile_client::Timestamp;
+use rutile_client::{Timestamp, clock};
 use rutile_engine::instance::Instance;
-use rutile_net::{Vitals, now_ms};
+use rutile_net::Vitals;
 use serde::{Deserialize, Serialize};
 
 use crate::timeout::TIMEOUT;
@@ -61,7 +61,7 @@ fn active_sessions(instance: &Instance) -> Vec<ActiveSession> {
             user_host: format!("{}@{}", process.user, process.host),
             seconds: process
                 .transaction
-                .map_or(0, |ts| now_ms().saturating_sub(Timestamp(ts).physical_ms()) / 1000)
+                .map_or(0, |ts| clock::age_ms(Timestamp(ts)) / 1000)
                 .max(process.seconds),
             state: process.state.into_owned(),
             statement: process.info.map(|text| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()),

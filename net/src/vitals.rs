@@ -59,8 +59,15 @@ impl Vitals {
     #[must_use]
     pub fn metrics() -> String {
         let name = "rutile_certificate_expiry_timestamp_seconds";
-        tls::identity()
+        let mut text = tls::identity()
             .map(|identity| format!("# TYPE {name} gauge\n{name} {}\n", identity.expires_s))
-            .unwrap_or_default()
+            .unwrap_or_default();
+        if let Some(offset_us) = clock::system_offset_us() {
+            let (name, help) =
+                ("rutile_clock_offset_seconds", "How far the system clock is ahead of the cluster time");
+            text +=
+                &format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name} {}\n", offset_us as f64 / 1e6);
+        }
+        text
     }
 }

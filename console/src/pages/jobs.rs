@@ -68,7 +68,7 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
         @for log in &logs {
             tr {
                 td { (log.subject()) }
-                td.unbroken { (units::time(log.until().physical_ms() / 1000, TIME)) }
+                td.unbroken { (units::time(rutile_client::clock::wall_ms(log.until()) / 1000, TIME)) }
                 td { (log.error.as_deref().unwrap_or("running")) }
             }
         }

@@ -7,7 +7,7 @@
 //! 2. `pd_client`, `tso` (timestamp batching) and `liveness` (leases)
 //! 3. `region_cache`, `read_from`, `sender` (retries on region errors), `batch` and `backoff`
 //! 4. `txn` (transactions, snapshots and lock resolution) and `raw`
-//! 5. `client` (the entry point), `ingest` (bulk load through SST files) and `feed` (change feeds)
+//! 5. `client` (the entry point), `clock` (cluster time), `ingest` (bulk load through SST files) and `feed` (change feeds)
 //!
 //! ```no_run
 //! # async fn example() -> rutile_client::Result<()> {
@@ -24,6 +24,7 @@ pub mod backoff;
 mod batch;
 mod batch_stream;
 pub mod client;
+pub mod clock;
 pub mod error;
 mod feed;
 pub mod grpc;

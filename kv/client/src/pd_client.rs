@@ -113,6 +113,12 @@ impl PdClient {
         Ok(call!(self, GetMembers, GetMembersRequest {}))
     }
 
+    /// Returns the cluster time and the clock history. TiKV's PD has neither.
+    #[allow(clippy::needless_update)]
+    pub async fn clock(&self) -> Result<pdpb::GetClockResponse> {
+        Ok(call!(self, GetClock, GetClockRequest {}))
+    }
+
     /// Returns the GC safe point, below which versions may have been collected.
     #[allow(clippy::needless_update)]
     pub async fn gc_safe_point(&self) -> Result<Timestamp> {

@@ -67,6 +67,7 @@ macro_rules! for_each_pd_rpc {
             (UpdateGcSafePoint, pdpb::UpdateGcSafePointRequest, pdpb::UpdateGcSafePointResponse, update_gc_safe_point),
             (UpdateServiceGcSafePoint, pdpb::UpdateServiceGcSafePointRequest, pdpb::UpdateServiceGcSafePointResponse, update_service_gc_safe_point),
             (RenewLease, pdpb::RenewLeaseRequest, pdpb::RenewLeaseResponse, renew_lease),
+            (GetClock, pdpb::GetClockRequest, pdpb::GetClockResponse, get_clock),
         }
     };
 }

@@ -33,8 +33,7 @@ impl RoutineGrant {
     pub fn add(&mut self, privileges: Privileges, grantor: &AccountName) {
         self.privileges = self.privileges.or(privileges);
         self.grantor = format!("{}@{}", grantor.user, grantor.host);
-        let elapsed = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-        self.at_ms = elapsed.map_or(0, |elapsed| elapsed.as_millis() as i64);
+        self.at_ms = rutile_base::clock::now_us() / 1000;
     }
 }
 

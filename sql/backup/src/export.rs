@@ -16,6 +16,7 @@ use rutile_client::{Client, KeyChange, KeyRange, Snapshot, Timestamp};
 use rutile_proto::export::Writer;
 use serde::{Deserialize, Serialize};
 
+use super::clock::save_history;
 use super::definitions::{self, BackupScope, CATALOG, span_range, table_spans};
 use super::incident::Incident;
 use super::progress::BackupProgress;
@@ -94,7 +95,7 @@ pub fn back_up<'a>(
             let checksum = manifest.values().map(|span| span.sum.checksum).reduce(u64::wrapping_add);
             Ok(BackupSummary {
                 location: storage.location.clone(),
-                ts,
+                as_of_ms: rutile_client::clock::wall_ms(ts),
                 tables: tables.len(),
                 bytes,
                 checksum,
@@ -268,6 +269,7 @@ pub async fn write(
     if let Some(missing) = missing_files.first() {
         return Err(storage.error(format!("is missing {missing}, which this backup wrote earlier")));
     }
+    save_history(client, storage).await?;
     storage.put_record(&segment.name(), &manifest).await?;
     for checkpoint in writer.checkpoint_files().await? {
         storage.discard(&checkpoint).await;

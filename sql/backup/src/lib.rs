@@ -10,6 +10,7 @@
 //! ranges are destroyed only in spans that are no longer in use.
 
 mod bucket;
+mod clock;
 mod definitions;
 mod export;
 mod incident;
@@ -22,6 +23,7 @@ mod target;
 
 use rutile_client::{Client, Timestamp};
 
+pub use self::clock::describe_unclear_time;
 pub use self::export::back_up;
 pub use self::restore::restore;
 use rutile_error::{Error, Result};
@@ -33,7 +35,8 @@ const RESUME_TTL_S: u64 = 3600;
 pub struct BackupSummary {
     /// The backup location, without credentials.
     pub location: String,
-    pub ts: Timestamp,
+    /// The time of the state that was backed up or restored, in Unix milliseconds.
+    pub as_of_ms: u64,
     pub tables: usize,
     /// Size in the backup storage.
     pub bytes: u64,
@@ -46,9 +49,14 @@ fn backup_error(reason: impl std::fmt::Display) -> Error {
     Error::BackupFailed { reason: reason.to_string() }
 }
 
-/// Formats a timestamp as UTC time for messages.
+/// Formats a timestamp of this cluster as UTC time for messages.
 pub fn format_utc(ts: Timestamp) -> String {
-    chrono::DateTime::from_timestamp_millis(ts.physical_ms() as i64).unwrap_or_default().to_string()
+    format_utc_ms(rutile_client::clock::wall_ms(ts))
+}
+
+/// Formats Unix milliseconds as UTC time for messages.
+pub fn format_utc_ms(unix_ms: u64) -> String {
+    chrono::DateTime::from_timestamp_millis(unix_ms as i64).unwrap_or_default().to_string()
 }
 
 fn check_stores(client: &Client) -> Result<()> {

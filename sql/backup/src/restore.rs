@@ -14,15 +14,17 @@ use futures::{StreamExt, TryStreamExt, stream};
 use rutile_client::{Client, KvPair, Timestamp, TxnOptions};
 use rutile_proto::kvrpcpb::export_request::Content;
 use rutile_proto::kvrpcpb::{CommandPri, ExportRequest};
+use rutile_proto::pdpb::ClockHistory;
 use serde::{Deserialize, Serialize};
 
+use super::clock::{describe_unclear_time, load_history};
 use super::definitions::{self, BackupScope, CATALOG, span_range, table_spans};
 use super::incident::Incident;
 use super::progress::BackupProgress;
 use super::segment::{BackupBlock, KvChecksum, Segment, layers};
 use super::storage::BackupStorage;
 use super::target::{Renaming, RestoreTarget};
-use super::{BackupSummary, RESUME_TTL_S, ServiceSafePoint, backup_error, check_stores, format_utc};
+use super::{BackupSummary, RESUME_TTL_S, ServiceSafePoint, backup_error, check_stores, format_utc_ms};
 use rutile_catalog::meta::sequence::{self, Sequence};
 use rutile_catalog::model::{CatalogChange, TableId};
 use rutile_catalog::table::row;
@@ -62,7 +64,7 @@ struct Restorer<'a> {
     key: Vec<u8>,
 }
 
-/// Restores the backup as of `as_of`, or its latest state.
+/// Restores the backup as of the Unix time `as_of_ms`, or its latest state.
 ///
 /// # Errors
 ///
@@ -71,7 +73,7 @@ struct Restorer<'a> {
 pub fn restore<'a>(
     backup: &'a Backup,
     renamed: Option<&'a ObjectName>,
-    as_of: Option<Timestamp>,
+    as_of_ms: Option<u64>,
     backup_dir: Option<&'a Path>,
     ctx: &'a StatementContext,
     catalog: &'a Catalog,
@@ -88,13 +90,14 @@ pub fn restore<'a>(
         let mut segments = Segment::list(&storage).await?;
         let last_snapshot = segments.iter().find(|segment| !segment.is_log).map(|segment| segment.to);
         segments.retain(|segment| !backup.options.without_log || Some(segment.to) <= last_snapshot);
-        let ts = resolve_timestamp(&storage, &segments, as_of, ctx)?;
+        let history = load_history(&storage).await?;
+        let ts = resolve_timestamp(&storage, &segments, &history, as_of_ms, ctx)?;
         // After a disaster, an incomplete backup is better than none.
         for incident in
             Incident::list(&storage).await?.iter().filter(|incident| incident.affects(&segments, ts))
         {
-            ctx.eval
-                .warn(&Error::IncompleteBackupRestored { time: format_utc(Timestamp(incident.commit_ts)) });
+            let time = format_utc_ms(history.wall_ms(Timestamp(incident.commit_ts)));
+            ctx.eval.warn(&Error::IncompleteBackupRestored { time });
         }
         let to = renamed.map(|name| format!(" as {}", name.name)).unwrap_or_default();
         let (subject, progress) = (
@@ -146,7 +149,7 @@ pub fn restore<'a>(
             safe_point.release().await?;
             Ok(BackupSummary {
                 location: restorer.storage.location.clone(),
-                ts,
+                as_of_ms: history.wall_ms(ts),
                 tables: target.tables.len(),
                 bytes,
                 checksum: checksum_segment.map(|_| checksum),
@@ -177,14 +180,20 @@ fn renaming(objects: &BackupObjects, name: &ObjectName, ctx: &StatementContext) 
 fn resolve_timestamp(
     storage: &BackupStorage,
     segments: &[Segment],
-    as_of: Option<Timestamp>,
+    history: &ClockHistory,
+    as_of_ms: Option<u64>,
     ctx: &StatementContext,
 ) -> Result<Timestamp> {
     let (Some(last), Some(first)) = (segments.first(), segments.last()) else {
         return Err(storage.error("has no finished backup"));
     };
     let (first, last) = (Timestamp(first.to), Timestamp(last.to));
-    let Some(as_of) = as_of else { return Ok(last) };
+    let Some(as_of_ms) = as_of_ms else { return Ok(last) };
+    let as_of = history.timestamp_at(as_of_ms).map_err(|reason| {
+        let (time, reason) = (format_utc_ms(as_of_ms), describe_unclear_time(reason));
+        storage.error(format!("cannot be restored as of {time}: {reason}"))
+    })?;
+    let format_utc = |ts: Timestamp| format_utc_ms(history.wall_ms(ts));
     let end_of_ms = Timestamp(Timestamp::compose(as_of.physical_ms() + 1, 0).0 - 1);
     let restorable = segments
         .iter()
@@ -196,7 +205,7 @@ fn resolve_timestamp(
             "covers {} to {}, which does not include {}",
             format_utc(first),
             format_utc(last),
-            format_utc(as_of)
+            format_utc_ms(as_of_ms)
         ))
     })?;
     if restorable < as_of {

@@ -5,6 +5,7 @@
 //! segments/TO-FROM-KIND     a Manifest; written last, so a segment without one is incomplete
 //! data/TO/FILE              sealed blocks, each a sorted file of versions
 //! incidents/COMMIT-FOUND    a transaction that the segments may lack
+//! clock                     the cluster's clock history, if it has one
 //! pending, notes/TO/FILE    the segment in progress, and the ranges that its files cover
 //! ```
 

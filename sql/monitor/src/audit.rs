@@ -39,7 +39,8 @@ impl AuditLog {
     pub fn add(&self, event: Event<'_>) -> impl Future<Output = ()> + Send + use<> {
         let user = &event.user[..event.user.floor_char_boundary(USER_BYTES_MAX)];
         let mut line = serde_json::json!(Event { user, ..event });
-        line["time"] = chrono::Utc::now().to_rfc3339().into();
+        let now = chrono::DateTime::from_timestamp_micros(rutile_net::now_us()).unwrap_or_default();
+        line["time"] = now.to_rfc3339().into();
         let writing = match self.0.clone() {
             Some(file) => Some(tokio::task::spawn_blocking(move || {
                 let appended = append(&file.lock(), &format!("{line}\n"));

@@ -6,7 +6,7 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::{Arc, LazyLock};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
@@ -315,8 +315,7 @@ impl StatementSummaries {
 
 /// Converts an instant to microseconds since the Unix epoch.
 pub fn unix_micros(instant: Instant) -> i64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    now.saturating_sub(instant.elapsed()).as_micros() as i64
+    rutile_net::now_us() - instant.elapsed().as_micros() as i64
 }
 
 #[cfg(test)]

@@ -32,6 +32,7 @@ use std::time::Duration;
 use rutile_base::checkpoint::preemptible;
 use rutile_base::{MemoryTracker, supervisor};
 use rutile_client::Client;
+use rutile_client::clock::ClusterClock;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
@@ -85,7 +86,7 @@ impl Server {
     /// # Errors
     ///
     /// Fails if the TLS or password configuration is invalid, a SQL server of an incompatible release is running,
-    /// or the cluster, catalog or statistics cannot be read.
+    /// or the cluster, its time, the catalog or the statistics cannot be read.
     pub fn start(
         mut config: Config,
         client: Client,
@@ -109,6 +110,10 @@ impl Server {
                     "the stores are not Rutile stores: coprocessor pushdown and bulk load are disabled"
                 );
             }
+            let without_time =
+                |e: rutile_client::Error| StartError(format!("cannot get the cluster time: {e}"));
+            let clock = ClusterClock::open(&client).await.map_err(without_time)?;
+            clock.synchronize().await.map_err(without_time)?;
             rutile_catalog::foreign_data::check(&client).await.map_err(|e| StartError(e.to_string()))?;
             let refused = |e: rutile_error::Error| StartError(e.to_string());
             rutile_catalog::service::release::check_servers_stopped(&client).await.map_err(refused)?;
@@ -146,6 +151,7 @@ impl Server {
             let acceptor =
                 supervisor::spawn("sql-listener", accept(Arc::clone(&shared), listener, connections.clone()));
             let tasks = vec![
+                supervisor::spawn("clock", clock.follow()),
                 supervisor::spawn(
                     "events",
                     rutile_engine::events::run(Arc::clone(&shared.instance), connections.clone()),

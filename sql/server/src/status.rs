@@ -96,7 +96,7 @@ async fn backup_metrics(instance: &Instance) -> Vec<MetricFamily> {
     else {
         return Vec::new();
     };
-    let lag_ms = logs.iter().map(|log| rutile_net::now_ms().saturating_sub(log.until().physical_ms())).max();
+    let lag_ms = logs.iter().map(|log| rutile_client::clock::age_ms(log.until())).max();
     let (lag, stopped) = (lag_ms.unwrap_or(0) / 1000, logs.iter().filter(|log| log.is_stopped()).count());
     [
         gauge("backup_lag_seconds", "Largest lag of a continuous backup", lag as f64),

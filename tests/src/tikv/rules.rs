@@ -12,7 +12,7 @@ use rutile_proto::{codec, errorpb, metapb};
 use serde_json::Value;
 
 /// Methods that TiKV lacks, or that the SQL server could only call with Rutile's formats.
-pub(super) const RUTILE_METHODS: [&str; 9] = [
+pub(super) const RUTILE_METHODS: [&str; 10] = [
     "Coprocessor",
     "EventFeed",
     "Export",
@@ -22,6 +22,7 @@ pub(super) const RUTILE_METHODS: [&str; 9] = [
     "KvLockRead",
     "KvUpdateLocks",
     "RenewLease",
+    "GetClock",
 ];
 
 /// The default of `raftstore.raft-entry-max-size`.

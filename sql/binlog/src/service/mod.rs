@@ -20,7 +20,7 @@ mod tables;
 mod writer;
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
@@ -96,7 +96,7 @@ pub struct BinlogFile {
 pub enum Purge<'a> {
     /// The files before the one with this name.
     To(&'a str),
-    /// The files that were closed before this time, in milliseconds since the Unix epoch.
+    /// The files that were closed before this physical time of a timestamp, in milliseconds.
     Before(u64),
 }
 
@@ -129,8 +129,7 @@ impl Binlog {
     /// Returns the cached state, without I/O. Call [`Binlog::sync`] first for a state that includes all commits.
     pub fn state(&self) -> BinlogState {
         let head = self.cached();
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let lag = now.saturating_sub(Duration::from_millis(Timestamp(head.checkpoint).physical_ms()));
+        let lag = Duration::from_millis(rutile_client::clock::age_ms(Timestamp(head.checkpoint)));
         BinlogState {
             enabled: self.is_enabled(),
             incident: head.incident.clone(),

@@ -9,7 +9,7 @@ use ahash::{AHashSet, RandomState};
 use rutile_catalog::model::{IndexInfo, TableInfo};
 use rutile_catalog::table::row::Handle;
 use rutile_catalog::table::{index_kind, row};
-use rutile_client::Timestamp;
+use rutile_client::{Timestamp, clock};
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
 use rutile_expr::types::Datum;
@@ -35,7 +35,7 @@ impl TransactionRows {
     pub fn new(server_id: u32, commit_ts: Timestamp) -> TransactionRows {
         let spool = |_| {
             let mut events = EventWriter::new(server_id, 0);
-            events.set_time((commit_ts.physical_ms() / 1000) as u32);
+            events.set_time((clock::wall_ms(commit_ts) / 1000) as u32);
             Spool { events, file: None, pieces: Vec::new() }
         };
         TransactionRows {

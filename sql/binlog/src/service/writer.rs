@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::{EventWriter, Gtid, MAGIC, Query};
 use rutile_catalog::meta::binlog::LoggedStatement;
-use rutile_client::Timestamp;
+use rutile_client::{Timestamp, clock};
 use rutile_error::{Error, Result};
 use rutile_expr::types::gtid::GtidSet;
 
@@ -251,7 +251,7 @@ impl<'a> LogWriter<'a> {
         events.gtid(&Gtid {
             source: self.binlog.uuid,
             number,
-            commit_time_micros: commit_ts.physical_ms() * 1000,
+            commit_time_micros: clock::wall_ms(commit_ts) * 1000,
             sequence_number,
             // Each transaction depends on its predecessor, so a replica applies them in order.
             last_committed: sequence_number - 1,
@@ -264,7 +264,7 @@ impl<'a> LogWriter<'a> {
     fn rotate(&mut self, now: Timestamp) {
         let (number, created_ms) = (self.file.number + 1, now.physical_ms());
         let mut events = self.events();
-        events.set_time((created_ms / 1000) as u32);
+        events.set_time((clock::wall_ms(now) / 1000) as u32);
         events.rotate(&file_name(number));
         self.tail.data.extend(events.take());
         let previous_gtid = self.tail.last().gtid;
@@ -273,7 +273,7 @@ impl<'a> LogWriter<'a> {
 
     fn start_file(&mut self, file: FileRecord) {
         let mut events = EventWriter::new(self.server_id(), 0);
-        events.set_time((file.created_ms / 1000) as u32);
+        events.set_time((clock::wall_ms(Timestamp::compose(file.created_ms, 0)) / 1000) as u32);
         events
             .file_header(self.server_version, &GtidSet::from_range(self.binlog.uuid, 1..=file.previous_gtid));
         self.tail.data.extend_from_slice(&events.take()[MAGIC.len()..]);

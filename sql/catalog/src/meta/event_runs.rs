@@ -1,5 +1,5 @@
 //! The last run of each event. A server may start a run only after it has committed the run's scheduled time
-//! here, so each run starts at most once in the cluster.
+//! here, so each run starts at most once in the cluster, unless the cluster time is set back by more than a minute.
 //!
 //! A record is keyed by the event's creation time, which RENAME TO keeps. No two enabled events have the same
 //! creation time.
@@ -7,20 +7,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
-use rutile_client::{Client, KeyRange, ScanOptions, Snapshot, TxnOptions};
+use rutile_client::{Client, KeyRange, ScanOptions, Snapshot, TxnOptions, clock};
 use rutile_error::Result;
 
 use super::{decode, encode, id_key, program_key, programs};
 use crate::model::{ProgramKey, ProgramKind, StoredProgram};
 
 const PREFIX: &[u8] = b"m/e";
+/// A run that is further ahead of the cluster time than this belongs to a time before the clocks were set back.
+pub const AHEAD_S_MAX: i64 = 60;
 
 fn run_key(event: &StoredProgram) -> Vec<u8> {
     id_key(PREFIX, &[event.created_ms])
 }
 
 /// Claims the run of an event that is scheduled for `time_s`. Returns false if this run or a later one has been
-/// claimed, or `event` is no longer the stored definition.
+/// claimed, `time_s` is in the future, or `event` is no longer the stored definition.
 ///
 /// # Errors
 ///
@@ -40,7 +42,10 @@ pub fn claim<'a>(
             stored.map(|value| decode(&definition_key, &value)).transpose()?;
         let last_s = txn.get(run_key.as_slice()).await?;
         let last_s: Option<i64> = last_s.map(|value| decode(&run_key, &value)).transpose()?;
-        if stored.as_ref() != Some(event) || last_s >= Some(time_s) {
+        // All servers judge by PD's time, because their own may not have followed a step yet.
+        let limit_s = (clock::wall_ms(txn.start_ts().await?) / 1000) as i64 + AHEAD_S_MAX;
+        let is_claimed = last_s.is_some_and(|last_s| (time_s..=limit_s).contains(&last_s));
+        if stored.as_ref() != Some(event) || is_claimed || time_s > limit_s {
             txn.rollback().await?;
             return Ok(false);
         }

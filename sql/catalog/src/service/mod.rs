@@ -822,8 +822,7 @@ fn unblocking_changes(schema: &InfoSchema, table_change: TableChange) -> Vec<Cat
     unblocked.collect()
 }
 
-/// Returns the milliseconds since the Unix epoch.
+/// Returns the cluster time in milliseconds since the Unix epoch.
 pub fn now_ms() -> i64 {
-    let elapsed = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    elapsed.map_or(0, |elapsed| elapsed.as_millis() as i64)
+    rutile_base::clock::now_us() / 1000
 }

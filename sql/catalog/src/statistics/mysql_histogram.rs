@@ -22,7 +22,7 @@ pub fn document(
     } else {
         equi_height_buckets(ty, values, buckets_max)
     };
-    let seconds = (sample.ts.physical_ms() / 1000) as i64;
+    let seconds = (rutile_client::clock::wall_ms(sample.ts) / 1000) as i64;
     let updated = chrono::DateTime::from_timestamp(seconds, 0).unwrap_or_default();
     json!({
         "buckets": buckets,

@@ -73,14 +73,14 @@ pub(crate) async fn backup(
     let summary = match &statement.action {
         BackupAction::Create(kind) => rutile_backup::back_up(statement, *kind, backup_dir, ctx).await?,
         BackupAction::Restore { renamed, as_of } => {
-            let as_of = match as_of {
-                Some(time) => Some(stale_read::timestamp_of(caller, time, ctx).await?),
+            let as_of_ms = match as_of {
+                Some(time) => Some(stale_read::wall_ms_of(caller, time, ctx).await?),
                 None => None,
             };
             rutile_backup::restore(
                 statement,
                 renamed.as_ref(),
-                as_of,
+                as_of_ms,
                 backup_dir,
                 ctx,
                 &caller.frame.instance().catalog,

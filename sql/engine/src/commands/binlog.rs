@@ -26,9 +26,9 @@ pub(crate) async fn delete_binlogs(
 ) -> Result<()> {
     let purge = match statement {
         BinlogStatement::PurgeTo(file) => Purge::To(file),
-        BinlogStatement::PurgeBefore(time) => match stale_read::timestamp_of(caller, time, ctx).await {
+        BinlogStatement::PurgeBefore(time) => match stale_read::wall_ms_of(caller, time, ctx).await {
             Err(Error::InvalidAsOfTimestamp { .. }) => return Ok(()),
-            ts => Purge::Before(ts?.physical_ms()),
+            wall_ms => Purge::Before(stale_read::timestamp_at(&ctx.client, wall_ms?).await?.physical_ms()),
         },
         BinlogStatement::Reset { first_number } => {
             let catalog = &caller.frame.instance().catalog;

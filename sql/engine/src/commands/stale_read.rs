@@ -1,6 +1,6 @@
 //! Stale reads: converts an `AS OF TIMESTAMP` expression to a read timestamp.
 
-use rutile_client::Timestamp;
+use rutile_client::{Client, Timestamp};
 use rutile_expr::types::Datum;
 
 use super::Caller;
@@ -13,12 +13,8 @@ fn invalid_as_of(reason: impl std::fmt::Display) -> Error {
     Error::InvalidAsOfTimestamp { reason: reason.to_string() }
 }
 
-/// Converts a datetime in the session's time zone to a timestamp.
-pub(crate) async fn timestamp_of(
-    caller: &mut Caller<'_>,
-    expr: &Expr,
-    ctx: &StatementContext,
-) -> Result<Timestamp> {
+/// Converts a datetime in the session's time zone to Unix milliseconds.
+pub(crate) async fn wall_ms_of(caller: &mut Caller<'_>, expr: &Expr, ctx: &StatementContext) -> Result<u64> {
     // UNIX_TIMESTAMP handles time zones and parses datetime strings.
     let seconds = Function::call("UNIX_TIMESTAMP", vec![expr.clone()]);
     let (datum, _) = caller.evaluate_one(&seconds, ctx).await?;
@@ -32,7 +28,15 @@ pub(crate) async fn timestamp_of(
     if millis == 0 {
         return Err(invalid_as_of("not a date and time"));
     }
-    Ok(Timestamp::compose(millis, 0))
+    Ok(millis)
+}
+
+/// Converts a cluster time to a timestamp. Fails if the cluster's clock has skipped or repeated it.
+pub(crate) async fn timestamp_at(client: &Client, wall_ms: u64) -> Result<Timestamp> {
+    let history = client.clock_history().await?;
+    history
+        .timestamp_at(wall_ms)
+        .map_err(|reason| invalid_as_of(rutile_backup::describe_unclear_time(reason)))
 }
 
 /// Returns the read timestamp for `AS OF TIMESTAMP`, given a datetime in the session's time zone. Fails
@@ -42,8 +46,9 @@ pub(crate) async fn stale_read_timestamp(
     expr: &Expr,
     ctx: &StatementContext,
 ) -> Result<Timestamp> {
-    let ts = timestamp_of(caller, expr, ctx).await?;
+    let wall_ms = wall_ms_of(caller, expr, ctx).await?;
     let client = &caller.frame.client;
+    let ts = timestamp_at(client, wall_ms).await?;
     if ts > client.timestamp().await? {
         return Err(invalid_as_of("cannot set read timestamp to a future time"));
     }

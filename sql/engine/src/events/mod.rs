@@ -116,6 +116,10 @@ impl Timer {
                     () = stop.cancelled() => return,
                     () = tokio::time::sleep(Duration::from_millis(wait_ms)) => {}
                 }
+                if now_ms() / 1000 + event_runs::AHEAD_S_MAX < now_s {
+                    // The cluster time has been set back.
+                    break;
+                }
             }
         }
     }

@@ -19,7 +19,7 @@ mod status;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
@@ -389,8 +389,7 @@ impl Instance {
     }
 }
 
-/// Returns the current time in microseconds since the Unix epoch.
+/// Returns the cluster time in microseconds since the Unix epoch.
 pub fn now_micros() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
+    rutile_base::clock::now_us()
 }

@@ -27,7 +27,10 @@ fn tables(ctx: &StatementContext) -> Vec<(String, Arc<TableInfo>, Arc<TableStats
 fn analyze_time(stats: &TableStats, ctx: &StatementContext) -> Datum {
     match stats.is_pseudo() {
         true => Datum::Null,
-        false => datetime_from_ms(rutile_client::Timestamp(stats.version).physical_ms() as i64, ctx),
+        false => datetime_from_ms(
+            rutile_client::clock::wall_ms(rutile_client::Timestamp(stats.version)) as i64,
+            ctx,
+        ),
     }
 }
 

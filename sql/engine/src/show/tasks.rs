@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use rutile_client::Timestamp;
+use rutile_client::clock;
 use rutile_expr::types::Datum;
 
 use super::result::ShowResult;
 use rutile_backup::log::LogBackup;
-use rutile_backup::{BackupSummary, format_utc};
+use rutile_backup::{BackupSummary, format_utc_ms};
 use rutile_catalog::meta::task::BackgroundTask;
 use rutile_error::Result;
 use rutile_executor::context::{Output, StatementContext};
@@ -24,13 +24,13 @@ pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ShowResu
             Datum::Null,
             Datum::Null,
             Datum::Null,
-            time(log.until()),
+            time(clock::wall_ms(log.until())),
         ]);
     }
     for task in
         BackgroundTask::list(&ctx.client).await?.iter().filter(|task| task.kind.eq_ignore_ascii_case(kind))
     {
-        let [started, updated] = [task.started_ms, task.updated_ms].map(|ms| time(Timestamp::compose(ms, 0)));
+        let [started, updated] = [task.started_ms, task.updated_ms].map(time);
         rows.push(vec![
             string(&task.subject),
             string(task.state()),
@@ -53,7 +53,7 @@ pub fn backup_result(summary: &BackupSummary, elapsed: Duration) -> Result<Outpu
     let checksum = opt_string(summary.checksum.map(|checksum| format!("{checksum:016x}")));
     let row = vec![
         string(&summary.location),
-        time(summary.ts),
+        time(summary.as_of_ms),
         uint(summary.tables as u64),
         uint(summary.bytes),
         checksum,
@@ -64,6 +64,6 @@ pub fn backup_result(summary: &BackupSummary, elapsed: Duration) -> Result<Outpu
         .output()
 }
 
-fn time(ts: Timestamp) -> Datum {
-    string(format_utc(ts).trim_end_matches(" UTC"))
+fn time(unix_ms: u64) -> Datum {
+    string(format_utc_ms(unix_ms).trim_end_matches(" UTC"))
 }

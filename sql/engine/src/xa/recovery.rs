@@ -62,8 +62,8 @@ impl XaManager {
         let records = prepared::branches(self.client()).await?;
         let (waiting, unfinished): (Vec<_>, Vec<_>) =
             records.into_iter().partition(|record| record.state == BranchState::Prepared);
-        let oldest_ms = waiting.iter().map(|record| Timestamp(record.id).physical_ms()).min();
-        let oldest_seconds = oldest_ms.map_or(0, |at_ms| rutile_net::now_ms().saturating_sub(at_ms) / 1000);
+        let oldest = waiting.iter().map(|record| Timestamp(record.id)).min();
+        let oldest_seconds = oldest.map_or(0, rutile_client::clock::age_ms) / 1000;
         *self.backlog.lock() = Backlog { count: waiting.len() as u64, oldest_seconds };
         if unfinished.is_empty() {
             return Ok(());

@@ -16,7 +16,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("kv", "base expr net proto"),
     ("kv/client", "base error net proto"),
     ("sql/parser", "base error expr"),
-    ("sql/auth", "error parser"),
+    ("sql/auth", "base error parser"),
     ("sql/monitor", "expr net parser"),
     ("sql/schema", "auth error expr parser proto spatial"),
     ("sql/catalog", "auth base client error expr net parser proto schema"),

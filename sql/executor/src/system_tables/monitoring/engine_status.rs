@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use rutile_base::clock;
 use rutile_expr::types::{FieldType, format};
 
 use super::locks::{Snapshot, key_owner};
@@ -20,10 +21,6 @@ const DEADLOCK_REPORT_TIMEOUT: Duration = Duration::from_millis(250);
 fn heading(title: &str) -> String {
     let rule = "-".repeat(title.len());
     format!("{rule}\n{title}\n{rule}\n")
-}
-
-fn clock_ms() -> u64 {
-    std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }
 
 /// Formats Unix milliseconds in the session's time zone.
@@ -83,7 +80,7 @@ pub async fn deadlock_report(ctx: &StatementContext) -> Option<DeadlockReport> {
         );
     }
     Some(DeadlockReport {
-        at_ms: clock_ms(),
+        at_ms: clock::now_ms(),
         text: format!("{text}*** WE ROLL BACK TRANSACTION ({})\n", cycle.len()),
     })
 }
@@ -91,7 +88,7 @@ pub async fn deadlock_report(ctx: &StatementContext) -> Option<DeadlockReport> {
 /// Returns the `Status` column of SHOW ENGINE INNODB STATUS.
 pub async fn engine_status(ctx: &StatementContext) -> String {
     let rule = "=".repeat(37);
-    let mut text = format!("\n{rule}\n{} INNODB MONITOR OUTPUT\n{rule}\n", time(clock_ms(), ctx));
+    let mut text = format!("\n{rule}\n{} INNODB MONITOR OUTPUT\n{rule}\n", time(clock::now_ms(), ctx));
     let deadlocks = cluster::ask_all(LastDeadlock, ctx).await;
     if let Some(last) = deadlocks.into_iter().flatten().max_by_key(|deadlock| deadlock.at_ms) {
         text.extend([heading("LATEST DETECTED DEADLOCK"), time(last.at_ms, ctx) + "\n", last.text]);

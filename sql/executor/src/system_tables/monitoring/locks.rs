@@ -184,7 +184,7 @@ impl<'a> Snapshot<'a> {
     }
 
     fn started(&self, txn: u64) -> Datum {
-        datetime_from_ms(Timestamp(txn).physical_ms() as i64, self.ctx)
+        datetime_from_ms(rutile_client::clock::wall_ms(Timestamp(txn)) as i64, self.ctx)
     }
 
     fn wait_started(&self, wait: &WaitForEntry) -> Datum {

@@ -83,9 +83,9 @@ fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// Returns the milliseconds since the physical time of a timestamp.
+/// Returns the milliseconds from the allocation of a timestamp to the start of the statement.
 fn age_ms(timestamp: u64, ctx: &StatementContext) -> u64 {
-    now_ms(ctx).saturating_sub(rutile_client::Timestamp(timestamp).physical_ms())
+    now_ms(ctx).saturating_sub(rutile_client::clock::wall_ms(rutile_client::Timestamp(timestamp)))
 }
 
 /// Returns the start time of the statement in Unix milliseconds.

@@ -6,7 +6,6 @@ pub mod timestamp;
 pub mod unit;
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use arrow::array::{Array, Int64Array, UInt64Array};
 
@@ -223,8 +222,7 @@ fn utc_date(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
 
 /// SYSDATE: returns the time of evaluation rather than the statement's start time.
 fn sysdate(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
-    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Ok(time_in_zone(scope, &scope.ctx.time_zone, elapsed.as_micros() as i64).into())
+    Ok(time_in_zone(scope, &scope.ctx.time_zone, rutile_base::clock::now_us()).into())
 }
 
 pub(super) fn as_time(value: &Datum) -> Time {
