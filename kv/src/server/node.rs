@@ -204,6 +204,8 @@ impl StoreNode {
             let service =
                 Service::new(Arc::clone(&raft) as Arc<dyn RaftKv>, Arc::clone(&pd), ident.cluster_id);
             let scheduler = service.scheduler().clone();
+            // This sets the clock of raw TTLs.
+            scheduler.timestamp().await?;
             scheduler.version_caches().set_bytes_max(config.version_cache_size.bytes() as usize);
             let files = SpillFiles::new(config.data_dir.clone(), config.copr.column_files_size.bytes());
             let columns = ColumnCache::new(config.copr.column_cache_size.bytes() as usize, files);

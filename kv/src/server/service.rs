@@ -95,10 +95,15 @@ fn error_message(error: txn::Error) -> Result<String, errorpb::Error> {
 }
 
 impl Service {
-    /// Creates the service on top of `raft`, with timestamps from PD.
+    /// Creates the service on top of `raft`, with timestamps from PD. Raw TTLs are measured in those timestamps, on
+    /// which all stores agree, so the scheduler must have fetched one before the first raw request.
     #[must_use]
     pub fn new(raft: Arc<dyn RaftKv>, pd: Arc<dyn PdClient>, cluster_id: u64) -> Self {
-        Self::with_timestamps(raft, Arc::new(PdTimestamps(pd)), cluster_id)
+        let mut inner =
+            Arc::unwrap_or_clone(Self::with_timestamps(raft, Arc::new(PdTimestamps(pd)), cluster_id).0);
+        let scheduler = inner.scheduler.clone();
+        inner.raw = inner.raw.with_clock(Arc::new(move || scheduler.pd_now_ms() / 1000));
+        Service(Arc::new(inner))
     }
 
     /// Creates the service with a custom timestamp source.

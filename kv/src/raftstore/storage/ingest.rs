@@ -8,7 +8,9 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
+use ahash::AHashMap;
 use parking_lot::Mutex;
 use rutile_proto::ids::RegionId;
 use rutile_proto::import_sstpb::SstMeta;
@@ -40,18 +42,23 @@ pub(crate) struct IngestRecord {
     pub(crate) files: Vec<(Cf, PathBuf)>,
 }
 
-/// Ingested files whose entries are not yet covered by a flush. Cheap to clone.
+/// The state from which the store decides when to remove its files. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct IngestedFiles(Arc<Mutex<Vec<IngestRecord>>>);
+pub(crate) struct IngestedFiles {
+    /// The ingestions whose entries are not yet covered by a flush.
+    records: Arc<Mutex<Vec<IngestRecord>>>,
+    /// The monotonic time at which each file was first listed. Modification times depend on the system clock.
+    pub(crate) first_seen: Arc<Mutex<AHashMap<String, Duration>>>,
+}
 
 impl IngestedFiles {
     pub(crate) fn add(&self, ingested: IngestRecord) {
-        self.0.lock().push(ingested);
+        self.records.lock().push(ingested);
     }
 
     /// Removes and returns all recorded ingestions.
     pub(crate) fn take(&self) -> Vec<IngestRecord> {
-        std::mem::take(&mut *self.0.lock())
+        std::mem::take(&mut *self.records.lock())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Removes imported SST files that no Raft log entry can need again.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use rutile_proto::ids::RegionId;
 use rutile_proto::import_sstpb::SstMeta;
@@ -11,10 +11,8 @@ use crate::raftstore::command::{self, RaftCommand};
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::storage::ingest::{IngestedFiles, dir, sst_location};
 
-/// Age after which an unreferenced file is deleted.
+/// Time after which an unreferenced file is deleted. A restart resets it, so that the store can catch up first.
 const UNUSED_FILE_TTL: Duration = Duration::from_secs(3600);
-/// Time after startup within which a store is expected to catch up on missed entries.
-const CATCH_UP_PERIOD: Duration = Duration::from_secs(600);
 /// Number of log bytes read at a time.
 const LOG_PAGE_BYTES: usize = 1 << 20;
 
@@ -46,13 +44,15 @@ impl IngestedFiles {
 /// removes only partial uploads, because another store's log may reference the complete ones.
 pub(in crate::raftstore) fn remove_unused(ctx: &StoreContext, at_start: bool) -> Result<()> {
     let Ok(entries) = std::fs::read_dir(dir(&ctx.engine)) else { return Ok(()) };
+    let (now, mut first_seen) = (ctx.clock.now(), ctx.ingested.first_seen.lock());
+    let seen_before = std::mem::take(&mut *first_seen);
     for entry in entries.flatten() {
-        let modified_at = entry.metadata().and_then(|meta| meta.modified()).ok();
-        let age = modified_at.and_then(|at| SystemTime::now().duration_since(at).ok()).unwrap_or_default();
         let name = entry.file_name().to_string_lossy().into_owned();
+        let seen_at = seen_before.get(&name).copied().unwrap_or(now);
+        first_seen.insert(name.clone(), seen_at);
         let is_due = match at_start {
             true => !name.ends_with(".sst"),
-            false => age >= UNUSED_FILE_TTL && ctx.clock.now() >= CATCH_UP_PERIOD,
+            false => now >= seen_at + UNUSED_FILE_TTL,
         };
         if !is_due {
             continue;

@@ -191,6 +191,12 @@ impl Scheduler {
         Ok(ts)
     }
 
+    /// Returns an estimate of the physical time of PD's timestamps, or 0 before the first [`Scheduler::timestamp`].
+    #[must_use]
+    pub fn pd_now_ms(&self) -> u64 {
+        self.0.pd_clock.now_ms()
+    }
+
     /// Updates the estimate of PD's clock from a timestamp allocated elsewhere.
     #[cfg(test)]
     pub fn observe_pd_timestamp(&self, ts: Timestamp) {
