@@ -6,12 +6,15 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use rutile_base::clock;
 use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use tokio_rustls::rustls::time_provider::TimeProvider;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig, crypto::ring};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
@@ -105,6 +108,20 @@ struct CertDir {
     identity: Arc<Identity>,
 }
 
+/// The time at which certificates must be valid. It is the cluster's, so that a wrong clock breaks no connection.
+#[derive(Debug)]
+struct ClusterTime;
+
+impl TimeProvider for ClusterTime {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(now())
+    }
+}
+
+fn now() -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_millis(clock::now_ms()))
+}
+
 type Files = [Vec<u8>; 3];
 
 fn read(dir: &Path) -> Result<Files, String> {
@@ -147,7 +164,7 @@ impl Identity {
 
         let verifier = || WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
         let required = verifier().build()?;
-        let accepted = required.verify_client_cert(&chain[0], &chain[1..], UnixTime::now());
+        let accepted = required.verify_client_cert(&chain[0], &chain[1..], now());
         accepted.map_err(|error| {
             format!("peers that trust {AUTHORITY_FILE} would refuse {CERTIFICATE_FILE} ({error})")
         })?;
@@ -157,6 +174,7 @@ impl Identity {
             builder.with_client_cert_verifier(verifier).with_single_cert(chain.clone(), key.clone_key()).map(
                 |mut config| {
                     config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
+                    config.time_provider = Arc::new(ClusterTime);
                     Arc::new(config)
                 },
             )
@@ -164,6 +182,10 @@ impl Identity {
         let http_server = |verifier| server(verifier, &["h2", "http/1.1"]);
         let client =
             ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
+        let mut client = client
+            .with_root_certificates(roots.clone())
+            .with_client_auth_cert(chain.clone(), key.clone_key())?;
+        client.time_provider = Arc::new(ClusterTime);
         Ok(Identity {
             role: CertRole::from_certificate(&chain[0]),
             expires_s: expires_s(&chain[0]).min(trusted_until_s),
@@ -174,7 +196,7 @@ impl Identity {
                 http_server(verifier().allow_unauthenticated().build()?)?,
                 http_server(WebPkiClientVerifier::no_client_auth())?,
             ],
-            client: Arc::new(client.with_root_certificates(roots).with_client_auth_cert(chain, key)?),
+            client: Arc::new(client),
         })
     }
 }
