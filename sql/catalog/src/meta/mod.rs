@@ -140,6 +140,9 @@ pub struct ServerEntry {
     /// The server's RPC endpoint. Releases up to 0.4 do not write it.
     #[serde(default)]
     pub endpoint: Option<endpoint::PeerEndpoint>,
+    /// Whether the server's system clock is so far off that object stores may refuse its signatures.
+    #[serde(default)]
+    pub has_wrong_clock: bool,
 }
 
 /// A dropped table or index whose data has not been deleted yet.

@@ -17,13 +17,14 @@
 //! particular its DDL jobs.
 //!
 //! The responsive server with the smallest ID is the leader and runs cluster-wide tasks
-//! (`Membership::is_leader`).
+//! (`Membership::is_leader`). Servers with a wrong system clock come last.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
+use rutile_base::clock;
 use rutile_client::{Client, LeaseId, Timestamp, TxnMode, TxnOptions};
 use rutile_expr::{ExecutionStage, StageGuard};
 use rutile_proto::release::Release;
@@ -47,6 +48,8 @@ pub(super) const RENEWAL_WAIT: Duration = Duration::from_secs(50);
 const RENEW_MS: u64 = 1_000;
 /// Age of an entry at which its server counts as unresponsive.
 const UNRESPONSIVE_MS: u64 = 2_000;
+/// Offset of the system clock from which a server leaves the leadership to others.
+const CLOCK_OFFSET_US_MAX: i64 = 60_000_000;
 /// Polling interval while a schema change waits for other servers.
 const WAIT_REMOTE_MS: u64 = 10;
 /// Polling interval while a schema change waits for local statements and transactions.
@@ -223,7 +226,17 @@ impl Membership {
         let release = Some(Release::current().to_string());
         let endpoint = Some(self.peers.endpoint());
         let (liveness, predecessor) = (self.client.lease_id(), self.predecessor);
-        let entry = ServerEntry { until_ms, in_use, release, liveness, predecessor, locks, endpoint };
+        let has_wrong_clock = clock::system_offset_us().is_some_and(|us| us.abs() > CLOCK_OFFSET_US_MAX);
+        let entry = ServerEntry {
+            until_ms,
+            in_use,
+            release,
+            liveness,
+            predecessor,
+            locks,
+            endpoint,
+            has_wrong_clock,
+        };
         let txn = client.begin(optimistic()).await?;
         let (meta, now) = (Meta::new(&txn).await?, txn.start_ts().await?);
         // A deletion starts after the lease, so it conflicts with a renewal that starts within it.
@@ -349,13 +362,17 @@ impl Membership {
     ///
     /// Fails if the registry cannot be read or updated.
     pub async fn responsive(&self) -> Result<Vec<u64>> {
-        let live = self.live().await?;
-        let now_ms = self.client.timestamp().await?.physical_ms();
-        let is_unresponsive = |entry: &ServerEntry| entry.until_ms + UNRESPONSIVE_MS < now_ms + LEASE_MS;
-        let mut ids: Vec<u64> =
-            live.iter().filter(|(_, entry)| !is_unresponsive(entry)).map(|(id, _)| *id).collect();
+        let mut ids: Vec<u64> = self.responsive_entries().await?.into_iter().map(|(id, _)| id).collect();
         ids.sort_unstable();
         Ok(ids)
+    }
+
+    async fn responsive_entries(&self) -> Result<Vec<(u64, ServerEntry)>> {
+        let mut live = self.live().await?;
+        let now_ms = self.client.timestamp().await?.physical_ms();
+        let is_unresponsive = |entry: &ServerEntry| entry.until_ms + UNRESPONSIVE_MS < now_ms + LEASE_MS;
+        live.retain(|(_, entry)| !is_unresponsive(entry));
+        Ok(live)
     }
 
     /// Returns whether this server is the leader. Two servers may briefly both believe so: a new one with a
@@ -365,7 +382,12 @@ impl Membership {
     ///
     /// Fails if the registry cannot be read or updated.
     pub async fn is_leader(&self) -> Result<bool> {
-        Ok(self.has_lease() && self.responsive().await?.first() == Some(&self.id))
+        if !self.has_lease() {
+            return Ok(false);
+        }
+        let servers = self.responsive_entries().await?;
+        let first = servers.iter().min_by_key(|(id, entry)| (entry.has_wrong_clock, *id));
+        Ok(first.is_some_and(|(id, _)| *id == self.id))
     }
 
     /// Waits until no server has one of `users`. Reports the blocker in `stage`.
