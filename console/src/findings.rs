@@ -24,6 +24,7 @@ pub fn check(survey: &Survey) -> Vec<Finding> {
     let mut findings = Findings::default();
     findings.check_cluster(survey);
     survey.topology.stores.iter().for_each(|store| findings.check_store(store));
+    findings.check_clocks(survey);
     survey.processes.iter().for_each(|process| findings.check_process(process, survey.now_ms / 1000));
     findings.add_reported(&survey.processes);
     findings.0.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
@@ -96,7 +97,7 @@ impl Findings {
             );
         }
         for log in &survey.logs {
-            let lag_ms = survey.now_ms.saturating_sub(log.until().physical_ms());
+            let lag_ms = survey.timestamp_ms().saturating_sub(log.until().physical_ms());
             if log.error.is_some() || lag_ms > LOG_LAG_MS_MAX {
                 let message = format!(
                     "the backup of {} is {} behind. {}",
@@ -111,6 +112,44 @@ impl Findings {
                     );
                 }
                 self.0.push(finding);
+            }
+        }
+    }
+
+    fn check_clocks(&mut self, survey: &Survey) {
+        let (mut reported, mut largest_ms) = (BTreeSet::new(), 0);
+        for ProcessStatus { name, vitals, clock_offset_ms, .. } in &survey.processes {
+            let Ok(vitals) = vitals else { continue };
+            let offset_ms = clock_offset_ms.abs();
+            largest_ms = offset_ms.max(largest_ms);
+            // A node has been asked at several addresses.
+            if offset_ms > CLOCK_SKEW_MS_MAX && reported.insert(vitals.process_id) {
+                let offset = units::seconds(offset_ms as f64 / 1e3);
+                let direction = if *clock_offset_ms > 0 { "ahead of" } else { "behind" };
+                let message = format!("the clock of {name} is {offset} {direction} the cluster's time");
+                self.add(checks::CLOCK_OFFSET, Severity::Warning, message);
+            }
+        }
+        let Some(history) = &survey.clock_history else { return };
+        if reported.is_empty() {
+            let message = format!("the largest offset from the cluster's time is {largest_ms} ms");
+            self.add(checks::CLOCK_OFFSET, Severity::Info, message);
+        }
+        let lead_ms = history.current().lead_ms;
+        if let Some([_, period]) = history.periods.windows(2).rfind(|pair| pair[1].lead_ms > pair[0].lead_ms)
+        {
+            let is_recent = survey.timestamp_ms() < period.start_ms + DAY_S * 1000;
+            if is_recent || lead_ms > 0 {
+                let message = format!(
+                    "the cluster's time was set back to {} UTC; timestamps are {} ahead of it",
+                    units::time((period.start_ms - period.lead_ms) / 1000, "%Y-%m-%d %H:%M:%S"),
+                    units::seconds(lead_ms as f64 / 1e3)
+                );
+                self.add(
+                    checks::CLOCK_STEPPED,
+                    if is_recent { Severity::Warning } else { Severity::Info },
+                    message,
+                );
             }
         }
     }
@@ -137,7 +176,7 @@ impl Findings {
     }
 
     fn check_process(&mut self, process: &ProcessStatus, now_s: u64) {
-        let ProcessStatus { name, vitals, clock_offset_ms, .. } = process;
+        let ProcessStatus { name, vitals, .. } = process;
         let vitals = match vitals {
             Ok(vitals) => vitals,
             Err(reason) if reason.contains("ertificate") => {
@@ -154,10 +193,6 @@ impl Findings {
                 );
             }
         };
-        if clock_offset_ms.abs() > CLOCK_SKEW_MS_MAX {
-            let message = format!("the clock of {name} differs by {clock_offset_ms} ms from PD's");
-            self.add(checks::CLOCK_OFFSET, Severity::Warning, message);
-        }
         if let Some(files @ ..OPEN_FILES_MIN) = vitals.open_files_max {
             self.add(
                 checks::OPEN_FILES,

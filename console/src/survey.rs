@@ -5,11 +5,14 @@ use std::time::Instant;
 
 use futures::future::join_all;
 use rutile_backup::log::LogBackup;
+use rutile_base::clock::Reading;
 use rutile_catalog::meta;
 use rutile_catalog::peers::{PeerError, Peers};
 use rutile_client::Client;
+use rutile_client::clock::ClusterClock;
 use rutile_net::{Vitals, http, now_ms, strip_scheme};
 use rutile_proto::ids::StoreId;
+use rutile_proto::pdpb::ClockHistory;
 use rutile_proto::release::Release;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
@@ -124,7 +127,7 @@ pub struct ProcessStatus {
     pub address: String,
     /// The process's vitals, or the reason why it did not respond.
     pub vitals: Result<Vitals, String>,
-    /// Lower bound of the clock offset relative to the PD leader.
+    /// Lower bound of the distance by which its system clock is ahead of the cluster time.
     pub clock_offset_ms: i64,
 }
 
@@ -182,10 +185,28 @@ impl ProcessStatus {
     }
 }
 
+/// Returns how many milliseconds this process's time is behind the cluster's, and the clock history. TiKV has neither.
+async fn read_cluster_clock(client: &Client, topology: &Topology) -> Option<(i64, ClockHistory)> {
+    if topology
+        .stores
+        .iter()
+        .any(|store| Release::from_store_version(&store.store.version) == Release::FOREIGN)
+    {
+        return None;
+    }
+    let clock = with_timeout(ClusterClock::open(client)).await.ok()?;
+    let (now, history) = with_timeout(clock.read()).await.ok()?;
+    let own = Reading::since(Instant::now(), rutile_net::now_us());
+    Some((now.offset_us(&own) / 1000, history))
+}
+
 /// A snapshot of the status of the whole cluster.
 #[derive(Default)]
 pub struct Survey {
+    /// The cluster time.
     pub now_ms: u64,
+    /// The clock history, unless the cluster time is unknown and this process's time is used instead.
+    pub clock_history: Option<ClockHistory>,
     pub topology: Topology,
     pub processes: Vec<ProcessStatus>,
     pub logs: Vec<LogBackup>,
@@ -198,12 +219,19 @@ pub struct Survey {
 }
 
 impl Survey {
+    /// Returns the physical time of the timestamps at the time of the survey.
+    pub(crate) fn timestamp_ms(&self) -> u64 {
+        self.now_ms + self.clock_history.as_ref().map_or(0, |history| history.current().lead_ms)
+    }
+
     /// Surveys the cluster. Takes at most a few seconds.
     pub async fn take(client: &Client, peers: &Peers) -> Survey {
         let topology = match Topology::read(client).await {
             Ok(map) => map,
             Err(reason) => return Survey { pd_error: Some(reason), ..Survey::default() },
         };
+        let (behind_ms, clock_history) = read_cluster_clock(client, &topology).await.unzip();
+        let behind_ms = behind_ms.unwrap_or(0);
         let mut probes: Vec<_> = topology
             .members
             .iter()
@@ -221,13 +249,13 @@ impl Survey {
             with_timeout(rutile_binlog::service::incident(client))
         );
         processes.extend(servers.into_iter().flatten().flatten());
-        let local_clock_offset_ms = -processes[0].clock_offset_ms;
         processes
             .iter_mut()
             .filter(|process| process.vitals.is_ok())
-            .for_each(|process| process.clock_offset_ms += local_clock_offset_ms);
+            .for_each(|process| process.clock_offset_ms -= behind_ms);
         Survey {
-            now_ms: now_ms(),
+            now_ms: now_ms().saturating_add_signed(behind_ms),
+            clock_history,
             topology,
             processes,
             pd_error: None,

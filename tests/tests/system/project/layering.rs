@@ -33,7 +33,7 @@ const LAYERS: &[(&str, &str)] = &[
         "sql/server",
         "auth backup base binlog catalog client ddl engine error executor expr monitor net parser planner",
     ),
-    ("console", "auth backup binlog catalog client engine error monitor net proto server"),
+    ("console", "auth backup base binlog catalog client engine error monitor net proto server"),
     ("tools/import", "base expr monitor net parser"),
     ("rutile", "base catalog client console engine import kv net pd proto server"),
 ];
