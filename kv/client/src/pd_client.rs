@@ -107,6 +107,13 @@ impl PdClient {
         Ok(call!(self, GetAllStores, GetAllStoresRequest { exclude_tombstone_stores: true }).stores)
     }
 
+    /// Returns the ids that the cluster had before its recoveries from the loss of a majority, oldest first.
+    #[allow(clippy::needless_update)]
+    pub async fn former_cluster_ids(&self) -> Result<Vec<u64>> {
+        Ok(call!(self, GetAllStores, GetAllStoresRequest { exclude_tombstone_stores: true })
+            .former_cluster_ids)
+    }
+
     /// Returns PD's members and leader.
     #[allow(clippy::needless_update)]
     pub async fn members(&self) -> Result<pdpb::GetMembersResponse> {

@@ -17,6 +17,8 @@ pub(crate) const REGIONS_MAX: &[u8] = &[LOCAL_PREFIX + 1];
 pub(crate) const STORE_IDENT: &[u8] = &[LOCAL_PREFIX - 1, 0x01];
 /// Key of the ID of the cluster's first region, on the store that created it. The engine uses the next key.
 pub(crate) const FIRST_REGION: &[u8] = &[LOCAL_PREFIX - 1, 0x02];
+/// Key of the cluster's IDs on a recovered store: the former ones and then the current one, each big-endian.
+pub(crate) const CLUSTER_IDS: &[u8] = &[LOCAL_PREFIX - 1, 0x10];
 
 fn local_key(region_id: RegionId, kind: u8) -> [u8; 10] {
     let mut key = [LOCAL_PREFIX; 10];

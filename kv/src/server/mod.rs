@@ -10,6 +10,7 @@ mod key_samples;
 mod load_split;
 pub mod node;
 pub mod raft_client;
+pub mod recover;
 pub mod service;
 pub mod status;
 pub mod store_client;

@@ -54,7 +54,7 @@ use crate::copr::spill::SpillFiles;
 use crate::engine::{self, Engine, RaftLog};
 use crate::import::Importer;
 use crate::pd_client::{self, PdClient};
-use crate::raftstore::store::{bootstrap, recover};
+use crate::raftstore::store::bootstrap;
 use crate::raftstore::{RaftKv, RaftStore, StoreOptions};
 use crate::txn::gc::{GcWorker, gc_rule_for};
 
@@ -85,6 +85,9 @@ pub enum Error {
     /// A PD error.
     #[error(transparent)]
     Pd(#[from] pd_client::Error),
+    /// An offline recovery cannot use the store.
+    #[error("{0}")]
+    Recovery(String),
     /// A listener cannot be used.
     #[error("cannot listen on {addr}: {source}")]
     Listen {
@@ -118,14 +121,14 @@ pub struct StoreNode {
 }
 
 /// The opened on-disk state of a store, before any thread starts.
-struct OpenedStorage {
+pub(super) struct OpenedStorage {
     lock: File,
-    raft_log: RaftLog,
-    engine: Engine,
+    pub(super) raft_log: RaftLog,
+    pub(super) engine: Engine,
 }
 
 impl OpenedStorage {
-    fn open(config: &Config) -> Result<Self, Error> {
+    pub(super) fn open(config: &Config) -> Result<Self, Error> {
         let dir = &config.data_dir;
         std::fs::create_dir_all(dir).map_err(|e| engine::Error::io(dir, &e))?;
         let lock = lock_dir(dir)?;
@@ -138,19 +141,6 @@ impl OpenedStorage {
         }
         Ok(Self { lock, raft_log, engine })
     }
-}
-
-/// Recovers a stopped store after every other store except `survivors` has been lost permanently. See
-/// [`crate::raftstore::recover`].
-///
-/// # Errors
-///
-/// Fails if the directory is locked or unreadable, or the store cannot be recovered.
-pub async fn recover(config: &Config, survivors: &[StoreId]) -> Result<recover::RecoveryReport, Error> {
-    let OpenedStorage { lock: _lock, raft_log, engine } = OpenedStorage::open(config)?;
-    let recovered = recover::recover(&config.raft, &engine, &raft_log, survivors).await?;
-    raft_log.close()?;
-    Ok(recovered)
 }
 
 fn lock_dir(dir: &Path) -> Result<File, engine::Error> {

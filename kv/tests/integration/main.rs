@@ -14,6 +14,7 @@ mod lock_handover;
 mod many_regions;
 mod merge;
 mod raftstore;
+mod recover;
 mod replica_read;
 mod replication;
 mod support;

@@ -23,9 +23,12 @@ use self::stores::{PutStoreError, Stores};
 use crate::error::{Error, Result};
 use crate::replicated::ReplicatedStore;
 use crate::replicated::command::SystemBatch;
+use crate::replicated::state::StateMachine;
 
 /// Key of the replicated record that holds the big-endian cluster id.
 pub const CLUSTER_ID_KEY: &[u8] = b"cluster/id";
+/// Key of the ids that the cluster had before its recoveries: big-endian, oldest first.
+pub(crate) const FORMER_IDS_KEY: &[u8] = b"cluster/former_ids";
 const BOOTSTRAPPED_KEY: &[u8] = b"cluster/bootstrapped";
 pub(crate) const STORE_PREFIX: &[u8] = b"cluster/store/";
 const REGION_PREFIX: &[u8] = b"cluster/region/";
@@ -84,7 +87,7 @@ impl RaftCluster {
     /// Fails if the cluster id cannot be persisted or a stored record cannot be decoded.
     pub async fn open(store: Arc<ReplicatedStore>, now_ms: u64) -> Result<Arc<Self>> {
         if store.system_get(CLUSTER_ID_KEY).is_none() {
-            let id = (rand::random::<u64>() >> 1).max(1);
+            let id = new_cluster_id();
             let batch = SystemBatch::default().when(CLUSTER_ID_KEY, None);
             store.write_system(batch.put(CLUSTER_ID_KEY, id.to_be_bytes().to_vec())).await?;
         }
@@ -103,7 +106,7 @@ impl RaftCluster {
         }))
     }
 
-    /// Returns the cluster id, which is nonzero and never changes.
+    /// Returns the cluster id, which is nonzero and changes only in an offline recovery.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.id
@@ -363,6 +366,36 @@ impl RaftCluster {
             }
         }
     }
+}
+
+/// Generates a cluster id.
+#[must_use]
+pub fn new_cluster_id() -> u64 {
+    (rand::random::<u64>() >> 1).max(1)
+}
+
+/// Returns the ids that the cluster had before its recoveries, oldest first.
+pub(crate) fn former_cluster_ids(state: &StateMachine) -> Vec<u64> {
+    let stored = state.system_get(FORMER_IDS_KEY).unwrap_or_default();
+    stored.as_chunks::<8>().0.iter().map(|id| u64::from_be_bytes(*id)).collect()
+}
+
+/// Adds to `batch` the changes that replace all region records. The first peer of each region is taken to be its
+/// leader until a heartbeat arrives.
+pub(crate) fn replace_regions(
+    state: &StateMachine,
+    mut batch: SystemBatch,
+    regions: &[Region],
+) -> SystemBatch {
+    for (key, _) in state.system_scan(REGION_PREFIX) {
+        batch = batch.delete(key);
+    }
+    for region in regions {
+        let info =
+            RegionInfo { leader: region.peers.first().copied(), meta: region.clone(), ..Default::default() };
+        batch = batch.put(id_key(REGION_PREFIX, region.id), encode_region(&info));
+    }
+    batch
 }
 
 fn id_key(prefix: &[u8], id: u64) -> Vec<u8> {

@@ -411,6 +411,16 @@ impl ReplicatedStore {
         drop(self.requests.send(RaftRequest::ChangeMembers(Box::new(seen), change)).await);
     }
 
+    /// Returns the state of the stopped member in `dir` after its entire log, and the term and index of its last entry.
+    ///
+    /// # Errors
+    ///
+    /// Fails on I/O errors or if the log is corrupt.
+    pub fn read_stopped(dir: &Path, raft_id: u64) -> Result<(StateMachine, (u64, u64))> {
+        let (log, state) = replay(dir, raft_id)?;
+        Ok((state, (log.last_entry_term(), log.last_entry_index())))
+    }
+
     /// Makes the stopped member in `dir` the only voter, for disaster recovery. Its entire log is treated as
     /// committed, and then the batch returned by `change` is applied.
     ///
@@ -422,14 +432,7 @@ impl ReplicatedStore {
         raft_id: u64,
         change: impl FnOnce(&StateMachine) -> SystemBatch,
     ) -> Result<()> {
-        let (mut log, image) = RaftStorage::open(dir, &[raft_id])?;
-        let mut state = StateMachine::from_image(image);
-        for data in log.commands() {
-            state.apply(
-                LogCommand::decode(data)
-                    .map_err(|e| Error::Undetermined(format!("failed to decode a log entry: {e}")))?,
-            );
-        }
+        let (mut log, mut state) = replay(dir, raft_id)?;
         state.apply(LogCommand { op: Some(CommandOp::System(change(&state))) });
         let hard_state = HardState { term: log.hard_state().term + 1, ..HardState::default() };
         let mut snapshot = Snapshot::default();
@@ -490,6 +493,19 @@ impl Drop for RaftThread {
     fn drop(&mut self) {
         self.stop();
     }
+}
+
+/// Opens the log of a stopped member and applies all its entries, committed or not.
+fn replay(dir: &Path, raft_id: u64) -> Result<(RaftStorage, StateMachine)> {
+    let (log, image) = RaftStorage::open(dir, &[raft_id])?;
+    let mut state = StateMachine::from_image(image);
+    for data in log.commands() {
+        state.apply(
+            LogCommand::decode(data)
+                .map_err(|e| Error::Undetermined(format!("failed to decode a log entry: {e}")))?,
+        );
+    }
+    Ok((log, state))
 }
 
 fn spawn_ticker(tick: Duration, requests: mpsc::Sender<RaftRequest>) -> Result<()> {

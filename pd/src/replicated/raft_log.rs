@@ -382,6 +382,11 @@ impl RaftStorage {
         self.last()
     }
 
+    /// Returns the term of the last entry.
+    pub fn last_entry_term(&self) -> u64 {
+        self.entries.last().map_or(self.snapshot_term, Entry::get_term)
+    }
+
     /// Returns the last index covered by the snapshot.
     pub fn snapshot_index(&self) -> u64 {
         self.snapshot_index

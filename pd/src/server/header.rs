@@ -9,7 +9,7 @@ use tonic::Status;
 
 use super::PdService;
 use super::leader::LeaderState;
-use crate::cluster::CLUSTER_ID_KEY;
+use crate::cluster::{self, CLUSTER_ID_KEY};
 
 impl PdService {
     /// Returns the cluster id, or 0 until the first leader has generated it.
@@ -23,6 +23,11 @@ impl PdService {
             }
             id => id,
         }
+    }
+
+    /// Returns the ids that the cluster had before its recoveries, oldest first.
+    pub(super) fn former_cluster_ids(&self) -> Vec<u64> {
+        cluster::former_cluster_ids(&self.store.read())
     }
 
     /// Returns the request header for in-process callers.

@@ -35,7 +35,8 @@ async fn describe(State(service): Service) -> Result<Json<NodeDescription>, ApiE
     require_node(&service)?;
     let leader = service.leader_member().map(|leader| leader.name);
     let identity = Some((service.members.raft_id(), service.config.name.clone()));
-    Ok(Json(NodeDescription::Member { cluster_id: service.cluster_id(), leader, identity }))
+    let (cluster_id, former_cluster_ids) = (service.cluster_id(), service.former_cluster_ids());
+    Ok(Json(NodeDescription::Member { cluster_id, leader, identity, former_cluster_ids }))
 }
 
 async fn admit(

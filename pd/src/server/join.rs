@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::listener::Listener;
-use super::nodes::{Admission, JoinRequest, NODE_MEMBER_LIST, version};
+use super::nodes::{Admission, JoinRequest, NODE_MEMBER_LIST, RECOVERED_WITHOUT_NODE, version};
 use super::{PdService, peers};
 use crate::error::{Error, Result};
 use crate::members::Members;
@@ -67,6 +67,9 @@ pub(super) enum NodeDescription {
         leader: Option<String>,
         /// The node's id and advertised address.
         identity: Option<(u64, String)>,
+        /// The ids that the cluster had before its recoveries.
+        #[serde(default)]
+        former_cluster_ids: Vec<u64>,
     },
 }
 
@@ -246,7 +249,8 @@ async fn request_admission(
 /// # Errors
 ///
 /// Returns `Error::Config` if the data directory is a copy of a running node's, or if `--join` lists a node of
-/// another cluster and none of its own. Returns `Error::Rejected` if this node has been removed.
+/// another cluster and none of its own. Returns `Error::Rejected` if this node has been removed, or the cluster
+/// has been recovered without it.
 pub(super) async fn check_cluster(service: &PdService, options: &JoinOptions) -> Result<()> {
     // A copy must stop before its introductions divert the original's Raft messages.
     let id = service.members.raft_id();
@@ -259,6 +263,11 @@ pub(super) async fn check_cluster(service: &PdService, options: &JoinOptions) ->
     let (own_id, mut same, mut conflicts) = (service.cluster_id(), Vec::new(), Vec::new());
     for (address, probe) in addresses.into_iter().zip(probes) {
         match probe {
+            Ok(NodeDescription::Member { former_cluster_ids, .. })
+                if former_cluster_ids.contains(&own_id) =>
+            {
+                return Err(Error::Rejected(RECOVERED_WITHOUT_NODE.into()));
+            }
             Ok(NodeDescription::Member { cluster_id, .. }) if cluster_id == own_id => same.push(address),
             Ok(NodeDescription::Member { cluster_id, .. }) if cluster_id != 0 => {
                 conflicts.push((address, cluster_id));
@@ -300,7 +309,10 @@ mod tests {
 
     fn member(address: &str, cluster_id: u64, leader: Option<&str>) -> Probe {
         let leader = leader.map(str::to_owned);
-        (address.into(), Ok(NodeDescription::Member { cluster_id, leader, identity: None }))
+        (
+            address.into(),
+            Ok(NodeDescription::Member { cluster_id, leader, identity: None, former_cluster_ids: vec![] }),
+        )
     }
 
     fn failed(address: &str, is_incompatible: bool) -> Probe {

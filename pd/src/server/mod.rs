@@ -17,7 +17,7 @@ mod meta_storage;
 mod nodes;
 mod peers;
 mod presplit;
-mod recover;
+pub mod recover;
 mod regions;
 mod release;
 mod scheduling;
@@ -39,6 +39,7 @@ use rutile_net::health::Registration;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
+use crate::cluster::CLUSTER_ID_KEY;
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::members::Members;
@@ -49,7 +50,6 @@ use crate::tso::Tso;
 pub use self::join::JoinOptions;
 use self::listener::Listener;
 pub use self::nodes::NodeStatus;
-pub use self::recover::recover;
 pub use self::service::PdService;
 
 /// Timeout for the leader transfer during shutdown.
@@ -145,9 +145,14 @@ impl Server {
             .await
             .map_err(|e| Error::Undetermined(format!("opening the log: {e}")))??;
         let store = Arc::new(store);
+        // A recovery changes the id, so the one that the member joined counts only until it has the state.
+        let cluster_id = match store.system_get_u64(CLUSTER_ID_KEY) {
+            0 => members.joined_cluster_id,
+            stored => stored,
+        };
         let service = Arc::new(PdService {
             tso: Tso::new(store.clone(), config.tso_window.as_ms()),
-            cluster_id: members.joined_cluster_id.into(),
+            cluster_id: cluster_id.into(),
             config,
             members,
             store,

@@ -24,6 +24,9 @@ use crate::schedule::view::{StoreHealth, location_labels};
 
 /// The member list that a node sends in its introduction.
 pub(super) const NODE_MEMBER_LIST: &str = "nodes started with `rutile start`";
+/// The reason for refusing a node that has a former id of the cluster.
+pub(super) const RECOVERED_WITHOUT_NODE: &str = "the cluster was recovered without this data directory; if it is in the \
+    recovery plan, run `rutile recover --plan` on it, and otherwise use an empty data directory";
 /// HTTP path of a node's heartbeats.
 pub(super) const HEARTBEAT_PATH: &str = "/pd/api/v1/nodes/heartbeat";
 /// Interval between the leader's checks of the membership.
@@ -277,6 +280,9 @@ impl PdService {
         heartbeat: Heartbeat,
     ) -> Result<Admission> {
         let Heartbeat { cluster_id, id, incarnation, address, version, status } = heartbeat;
+        if self.former_cluster_ids().contains(&cluster_id) {
+            return Ok(Admission::Refused(RECOVERED_WITHOUT_NODE.into()));
+        }
         if cluster_id != self.cluster_id() {
             return Err(Error::Invalid(format!(
                 "{} belongs to cluster {}",

@@ -400,15 +400,16 @@ impl PdService {
     /// Returns all stores.
     pub async fn get_all_stores(&self, request: GetAllStoresRequest) -> Result<GetAllStoresResponse, Status> {
         let leader_state = self.validate_request(request.header.as_ref())?;
+        let former_cluster_ids = self.former_cluster_ids();
         let view = leader_state.cluster.view();
         if !view.bootstrapped {
-            return Ok(GetAllStoresResponse { header: self.not_bootstrapped(), stores: vec![] });
+            return Ok(GetAllStoresResponse { header: self.not_bootstrapped(), ..Default::default() });
         }
         let is_included = |info: &&Arc<crate::cluster::stores::StoreInfo>| {
             !(request.exclude_tombstone_stores && info.is_tombstone())
         };
         let stores = view.stores.iter().filter(is_included).map(|info| info.to_meta()).collect();
-        Ok(GetAllStoresResponse { header: self.ok_header(), stores })
+        Ok(GetAllStoresResponse { header: self.ok_header(), stores, former_cluster_ids })
     }
 
     /// Handles a store heartbeat.

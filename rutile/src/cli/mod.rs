@@ -57,7 +57,7 @@ pub enum Command {
     Cert(CertCommand),
     /// Check a cluster's clocks, disks, limits, versions and certificates, and suggest fixes.
     Doctor(ClusterArgs),
-    /// Recover a machine after most of the others are permanently lost. Data that only they held is lost.
+    /// Recover the survivors after most machines are permanently lost. Data that only they held is lost.
     Recover(RecoverArgs),
     /// Print a shell completion script.
     Completions {

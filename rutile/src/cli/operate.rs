@@ -148,16 +148,39 @@ pub struct IssueArgs {
 /// Options of `rutile recover`. The surviving processes must be stopped.
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
-    /// Data directory of the one node to keep. It stands for both --pd-dir and --kv-dir.
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["pd_dir", "kv_dir"])]
-    pub data_dir: Option<PathBuf>,
-    /// Data directory of the one placement driver to keep, if a majority of members is lost.
-    #[arg(long, value_name = "DIR", required_unless_present_any = ["kv_dir", "data_dir"])]
-    pub pd_dir: Option<PathBuf>,
-    /// Data directory of this machine's store, if regions have lost a majority of their replicas.
+    /// Data directory of a surviving node or playground. It can be repeated, as can the next two flags.
+    #[arg(long, value_name = "DIR", required_unless_present_any = ["pd_dir", "kv_dir", "reports"])]
+    pub data_dir: Vec<PathBuf>,
+    /// Data directory of a surviving placement driver. Without any store, only the placement driver is recovered.
     #[arg(long, value_name = "DIR")]
-    pub kv_dir: Option<PathBuf>,
-    /// Ids of all surviving stores, if there are several. Run the command once for each.
-    #[arg(long, value_name = "ID,…", value_delimiter = ',')]
+    pub pd_dir: Vec<PathBuf>,
+    /// Data directory of a surviving store.
+    #[arg(long, value_name = "DIR")]
+    pub kv_dir: Vec<PathBuf>,
+    /// Show what would be lost, without changing the data directories.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Recreate the key ranges that no survivor has, without their data.
+    #[arg(long)]
+    pub accept_empty_ranges: bool,
+    /// Refuse to make a plan that leaves out one of these stores.
+    #[arg(long, value_name = "ID,…", value_delimiter = ',', conflicts_with_all = ["write_report", "plan"])]
     pub survivors: Vec<StoreId>,
+    /// If several machines survive, first describe the directories of each one in this file.
+    #[arg(long, value_name = "FILE", conflicts_with = "plan")]
+    pub write_report: Option<PathBuf>,
+    /// Second, compare the reports of all surviving machines.
+    #[arg(
+        long,
+        value_name = "FILE,…",
+        value_delimiter = ',',
+        conflicts_with_all = ["data_dir", "pd_dir", "kv_dir", "write_report", "plan"]
+    )]
+    pub reports: Vec<PathBuf>,
+    /// Write the plan that follows from --reports to this file.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["data_dir", "pd_dir", "kv_dir", "dry_run"])]
+    pub write_plan: Option<PathBuf>,
+    /// Third, apply this plan to the directories of each surviving machine.
+    #[arg(long, value_name = "FILE")]
+    pub plan: Option<PathBuf>,
 }

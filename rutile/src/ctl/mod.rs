@@ -1,7 +1,7 @@
 //! `rutile ctl`: inspects and controls a running cluster.
 
 mod admin;
-mod keys;
+pub(crate) mod keys;
 mod nodes;
 mod show;
 

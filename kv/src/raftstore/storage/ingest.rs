@@ -63,7 +63,7 @@ impl IngestedFiles {
 }
 
 /// Checks that the metadata is valid and that the file exists on this store.
-pub(in crate::raftstore) fn check_file(engine: &Engine, meta: &SstMeta) -> std::result::Result<(), Error> {
+pub(crate) fn check_file(engine: &Engine, meta: &SstMeta) -> std::result::Result<(), Error> {
     let file_error = |reason: &str| Error::Rocks(format!("SST file {}: {reason}", hex(&meta.uuid)));
     let (_, path) = sst_location(engine, meta).ok_or_else(|| file_error("invalid file metadata"))?;
     std::fs::metadata(&path).map(drop).map_err(|_| file_error("not found"))

@@ -5,7 +5,7 @@ use rutile_proto::ids::RegionId;
 use rutile_proto::raft_serverpb::{PeerState, RaftApplyState, RegionLocalState, StoreIdent};
 use rutile_proto::{key, metapb};
 
-use crate::engine::{self, Cf, Engine, RaftLog};
+use crate::engine::{self, Cf, Engine, RaftLog, WriteBatch};
 use crate::pd_client::{self, PdClient};
 use crate::raftstore::region::leader_context;
 use crate::raftstore::storage::peer_storage::{INIT_LOG_INDEX, INIT_LOG_TERM};
@@ -16,7 +16,8 @@ use crate::raftstore::{RaftKv, RaftStore, keys};
 pub enum Error {
     /// The data directory belongs to a different cluster.
     #[error(
-        "the data directory {dir} belongs to cluster {actual}, not to cluster {expected}; use another directory"
+        "the data directory {dir} belongs to cluster {actual}, not to cluster {expected}; use another directory, or \
+         complete `rutile recover` if a recovery is under way"
     )]
     ClusterMismatch {
         /// The store's data directory.
@@ -39,7 +40,7 @@ pub enum Error {
     /// The data and the Raft logs come from different stores.
     #[error(
         "the data directory {dir} is inconsistent: its raft logs are from store {logs}, its data is from store {data}; \
-         restore matching files, or use an empty directory"
+         restore matching files, use an empty directory, or complete `rutile recover` if a recovery is under way"
     )]
     IdentMismatch {
         /// The store's data directory.
@@ -156,8 +157,8 @@ fn prepared_region(engine: &Engine) -> Result<Option<metapb::Region>, Error> {
     Ok(state.and_then(|s| RegionLocalState::decode(s).ok()).and_then(|s| s.region))
 }
 
-pub(crate) fn write_first_region(engine: &Engine, region: &metapb::Region) -> Result<(), Error> {
-    let mut batch = engine.batch();
+/// Adds the records of a region that has no log yet.
+pub(crate) fn put_initial_states(batch: &mut WriteBatch, region: &metapb::Region) {
     let state = RegionLocalState {
         state: PeerState::Normal.into(),
         region: Some(region.clone()),
@@ -167,6 +168,11 @@ pub(crate) fn write_first_region(engine: &Engine, region: &metapb::Region) -> Re
     let applied =
         RaftApplyState { applied_index: INIT_LOG_INDEX, commit_term: INIT_LOG_TERM, ..Default::default() };
     batch.put(Cf::Raft, &keys::apply_state(region.id()), &applied.encode_to_vec());
+}
+
+pub(crate) fn write_first_region(engine: &Engine, region: &metapb::Region) -> Result<(), Error> {
+    let mut batch = engine.batch();
+    put_initial_states(&mut batch, region);
     batch.put(Cf::Raft, keys::FIRST_REGION, &region.id.to_be_bytes());
     engine.write(batch)?;
     Ok(engine.flush()?)

@@ -8,7 +8,7 @@ use rutile_proto::ids::RegionId;
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{MergeState, PeerState, RaftApplyState, RegionLocalState};
 
-use crate::engine::{Cf, Error, IterOptions, Result};
+use crate::engine::{Cf, Engine, Error, IterOptions, Result};
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::keys;
 use crate::raftstore::messages::{ClearTask, SnapshotTask};
@@ -28,7 +28,7 @@ pub(super) fn load_peers(ctx: &StoreContext) -> Result<Vec<Peer>> {
     }
     ingest_gc::remove_unused(ctx, true)?;
     let mut peers = Vec::new();
-    for PersistedRegion { region, kind, applied, merge } in load_region_states(ctx)?.into_values() {
+    for PersistedRegion { region, kind, applied, merge } in load_region_states(&ctx.engine)?.into_values() {
         match applied {
             _ if kind == PeerState::Tombstone => remove_log(ctx, region.id())?,
             _ if ctx.local_peer(&region).is_none() => finish_removal(ctx, region)?,
@@ -37,27 +37,28 @@ pub(super) fn load_peers(ctx: &StoreContext) -> Result<Vec<Peer>> {
                 merge.filter(|_| kind == PeerState::Merging).into_iter().for_each(|m| peer.set_merging(m));
                 peers.push(peer);
             }
-            None => return Err(corrupt(ctx, region.id(), "the (missing) apply state")),
+            None => return Err(corrupt(&ctx.engine, region.id(), "the (missing) apply state")),
         }
     }
     Ok(peers)
 }
 
-fn corrupt(ctx: &StoreContext, region_id: RegionId, record: &str) -> Error {
-    let dir = ctx.engine.dir().display();
+fn corrupt(engine: &Engine, region_id: RegionId, record: &str) -> Error {
+    let dir = engine.dir().display();
     Error::Corruption(format!("{dir}: {record} of region {region_id} cannot be decoded"))
 }
 
-struct PersistedRegion {
-    region: metapb::Region,
-    kind: PeerState,
-    applied: Option<u64>,
+/// A region's records in the engine.
+pub(crate) struct PersistedRegion {
+    pub(crate) region: metapb::Region,
+    pub(crate) kind: PeerState,
+    pub(crate) applied: Option<u64>,
     merge: Option<MergeState>,
 }
 
 /// Returns the regions in the engine, with their applied indexes.
-fn load_region_states(ctx: &StoreContext) -> Result<BTreeMap<RegionId, PersistedRegion>> {
-    let snapshot = Arc::new(ctx.engine.snapshot());
+pub(crate) fn load_region_states(engine: &Engine) -> Result<BTreeMap<RegionId, PersistedRegion>> {
+    let snapshot = Arc::new(engine.snapshot());
     let options = IterOptions {
         lower: keys::REGIONS_MIN.to_vec(),
         upper: keys::REGIONS_MAX.to_vec(),
@@ -68,13 +69,14 @@ fn load_region_states(ctx: &StoreContext) -> Result<BTreeMap<RegionId, Persisted
     let mut valid = iter.seek_to_first()?;
     while valid {
         if let Some(id) = keys::decode_region_state_key(iter.key()) {
-            let state = RegionLocalState::decode(iter.value()).map_err(|_| corrupt(ctx, id, "the state"))?;
+            let state =
+                RegionLocalState::decode(iter.value()).map_err(|_| corrupt(engine, id, "the state"))?;
             let kind = state.state();
-            let region = state.region.ok_or_else(|| corrupt(ctx, id, "the (empty) state"))?;
+            let region = state.region.ok_or_else(|| corrupt(engine, id, "the (empty) state"))?;
             let applied = match snapshot.get(Cf::Raft, &keys::apply_state(id))? {
                 Some(applied) => {
                     let applied = RaftApplyState::decode(applied);
-                    Some(applied.map_err(|_| corrupt(ctx, id, "the apply state"))?.applied_index)
+                    Some(applied.map_err(|_| corrupt(engine, id, "the apply state"))?.applied_index)
                 }
                 None => None,
             };
@@ -91,7 +93,8 @@ fn interrupted_snapshots(ctx: &StoreContext) -> Result<Vec<(SnapshotFiles, Snaps
     for region_id in ctx.raft_log.regions()? {
         let Some(data) = ctx.raft_log.applying(region_id)? else { continue };
         let truncated = ctx.raft_log.truncated(region_id)?;
-        let truncated = truncated.ok_or_else(|| corrupt(ctx, region_id, "the (missing) truncated state"))?;
+        let truncated =
+            truncated.ok_or_else(|| corrupt(&ctx.engine, region_id, "the (missing) truncated state"))?;
         let (index, term) = (truncated.index, truncated.term);
         let files = SnapshotFiles::new(&ctx.engine, region_id, index, term);
         snapshots.push((files, SnapshotTask { region_id, data, index, term, old_region: None }));
@@ -102,7 +105,7 @@ fn interrupted_snapshots(ctx: &StoreContext) -> Result<Vec<(SnapshotFiles, Snaps
 /// Reapplies a snapshot that a crash interrupted, unless it had completed.
 fn finish_snapshot(ctx: &StoreContext, mut task: SnapshotTask) -> Result<()> {
     let region_id = task.region_id;
-    let mut states = load_region_states(ctx)?;
+    let mut states = load_region_states(&ctx.engine)?;
     let old = states.remove(&region_id);
     let complete = old.as_ref().is_some_and(|old| {
         old.kind == PeerState::Normal && old.applied.is_some_and(|applied| applied >= task.index)

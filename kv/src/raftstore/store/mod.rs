@@ -2,8 +2,7 @@
 
 pub mod bootstrap;
 mod health;
-mod load;
-pub mod recover;
+pub(crate) mod load;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

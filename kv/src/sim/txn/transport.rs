@@ -121,7 +121,10 @@ impl SimTransport {
             PdRequest::GetAllStores(_) => {
                 let store =
                     metapb::Store { id: 1, version: self.release.store_version(), ..Default::default() };
-                PdResponse::GetAllStores(pdpb::GetAllStoresResponse { stores: vec![store], header: None })
+                PdResponse::GetAllStores(pdpb::GetAllStoresResponse {
+                    stores: vec![store],
+                    ..Default::default()
+                })
             }
             request => panic!("{request:?} is not simulated"),
         }

@@ -91,6 +91,10 @@ impl TestCluster {
         self.slots[i].store.as_ref().expect("the store is running")
     }
 
+    pub fn config(&self, i: usize) -> &Config {
+        &self.slots[i].config
+    }
+
     pub fn id(&self, i: usize) -> u64 {
         self.slots[i].id
     }

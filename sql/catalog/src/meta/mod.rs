@@ -100,6 +100,9 @@ pub const ACCOUNT_PREFIX: &[u8] = rutile_proto::reserved::ACCOUNTS;
 pub const BACKUP_PREFIXES: [&[u8]; 6] =
     [BINDINGS_KEY, DATABASE_PREFIX, SPATIAL_SYSTEMS_KEY, PROGRAM_PREFIX, TABLE_PREFIX, ACCOUNT_PREFIX];
 
+/// Key prefixes of the records of databases and tables.
+pub const DEFINITION_PREFIXES: [&[u8]; 2] = [DATABASE_PREFIX, TABLE_PREFIX];
+
 /// Returns the change that recreates a backed-up record, or `None` for any other key.
 pub fn change_from_record(key: &[u8], value: &[u8]) -> Result<Option<CatalogChange>> {
     Ok(Some(match key.strip_prefix(TABLE_PREFIX).and_then(|mut ids| codec::decode_i64(&mut ids).ok()) {

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::Queryable;
 use rutile_tests::cluster::Cluster;
-use rutile_tests::process::{ServerProcess, binary, connect, words};
+use rutile_tests::process::{ServerProcess, binary, connect};
 use rutile_tests::tools;
 use rutile_tests::wait::{until_async, wait_until};
 
@@ -272,6 +272,11 @@ async fn playground_grows_into_a_cluster() -> Result<()> {
     expect_refusal(&joining(&cluster.nodes[0], &node.address.to_string()), "correct --join or --data-dir")
 }
 
+/// Runs `rutile recover` in the directory that holds the nodes' data directories.
+fn recover(cluster: &Cluster, args: &[&str]) -> Result<String> {
+    tools::run(Command::new(binary()?.canonicalize()?).current_dir(cluster.dir()).arg("recover").args(args))
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn last_node_is_recovered_and_grows_again() -> Result<()> {
     let cluster = Cluster::of_nodes(3, "")?;
@@ -285,13 +290,47 @@ async fn last_node_is_recovered_and_grows_again() -> Result<()> {
     let survivor = survivor.context("the table has no leader")?;
     cluster.nodes.iter().for_each(ServerProcess::kill);
     let dir = |index: usize| cluster.dir().join(&cluster.nodes[index].name);
+    let summary = recover(&cluster, &["--data-dir", &cluster.nodes[survivor].name])?;
+    ensure!(summary.contains("test.t"), "{summary}");
+    cluster.nodes[survivor].spawn()?;
+    expect_table(&cluster, survivor).await?;
+    expect_refusal(&cluster.nodes[(survivor + 1) % 3].args, "was recovered")?;
     (0..3).filter(|index| *index != survivor).try_for_each(|index| std::fs::remove_dir_all(dir(index)))?;
-    let dir = dir(survivor).display().to_string();
-    tools::run(Command::new(binary()?).args(words(&["recover", "--data-dir", &dir])))?;
     cluster.nodes.iter().try_for_each(ServerProcess::spawn)?;
     wait_for_voters(&cluster, &[0, 1, 2])?;
     wait_for_replicas(&cluster, &[0, 1, 2])?;
     expect_table(&cluster, (survivor + 1) % 3).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn survivors_are_compared_before_they_are_recovered() -> Result<()> {
+    let cluster = Cluster::of_nodes(3, "")?;
+    cluster.nodes.iter().try_for_each(ServerProcess::spawn)?;
+    wait_for_voters(&cluster, &[0, 1, 2])?;
+    create_table(&cluster, 0).await?;
+    wait_for_replicas(&cluster, &[0, 1, 2])?;
+    // The survivor with the lower store id misses a write, which the other one must acknowledge.
+    let mut by_store = Vec::new();
+    for index in 0..3 {
+        by_store.push((node_line(&cluster, index)?.store, index));
+    }
+    by_store.sort_unstable();
+    let (behind, current) = (by_store[0].1, by_store[1].1);
+    cluster.nodes[behind].kill();
+    query(&cluster, current, "INSERT IGNORE INTO test.t VALUES (0)").await?;
+    cluster.nodes.iter().for_each(ServerProcess::kill);
+
+    let dirs = [behind, current].map(|index| cluster.nodes[index].name.as_str());
+    recover(&cluster, &["--data-dir", dirs[0], "--write-report", "a.json"])?;
+    recover(&cluster, &["--data-dir", dirs[1], "--write-report", "b.json"])?;
+    recover(&cluster, &["--reports", "a.json,b.json", "--write-plan", "plan.json"])?;
+    for dir in dirs {
+        recover(&cluster, &["--data-dir", dir, "--plan", "plan.json"])?;
+    }
+    cluster.nodes[behind].spawn()?;
+    cluster.nodes[current].spawn()?;
+    ensure!(query(&cluster, behind, "SELECT COUNT(*) FROM test.t").await? == Some(1001));
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

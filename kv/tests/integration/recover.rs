@@ -1,0 +1,133 @@
+//! Offline recovery of the stores that survive the loss of a majority.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use rutile_kv::engine::RaftLog;
+use rutile_kv::pd_client::PdClient;
+use rutile_kv::raftstore::RaftKv;
+use rutile_kv::server::recover::{Plan, StoppedStore};
+use rutile_proto::ids::StoreId;
+use rutile_proto::metapb;
+
+use crate::support::cluster::TestCluster;
+use crate::support::{MemoryPd, TestStore};
+
+const NEW_CLUSTER_ID: u64 = 8;
+
+/// Opens a stopped store. Background work may hold its files for a moment after their last use.
+async fn open(cluster: &TestCluster, i: usize) -> StoppedStore {
+    for _ in 0..3000 {
+        match StoppedStore::open(cluster.config(i)).await {
+            Ok(store) => return store,
+            Err(error) => assert!(error.to_string().contains("in use"), "{error}"),
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    panic!("store {i} is still in use");
+}
+
+async fn make_plan(cluster: &TestCluster, survivors: &[usize]) -> Plan {
+    let mut reports = Vec::new();
+    for &i in survivors {
+        reports.push(open(cluster, i).await.report().clone());
+    }
+    Plan::new(reports, &[cluster.pd.cluster_id], NEW_CLUSTER_ID, 1 << 30)
+}
+
+/// Applies a plan, and starts the survivors with a PD that has the new cluster ID.
+async fn recover(cluster: &mut TestCluster, survivors: &[usize], plan: &Plan) {
+    let pd = MemoryPd::new(NEW_CLUSTER_ID);
+    pd.bootstrap(metapb::Store::default(), metapb::Region::default()).await.unwrap();
+    let old_pd = std::mem::replace(&mut cluster.pd, pd);
+    for &i in survivors {
+        open(cluster, i).await.apply(plan).unwrap();
+        let refusal =
+            TestStore::try_start(cluster.config(i), &old_pd).await.err().expect("the old cluster is refused");
+        assert!(refusal.contains("belongs to cluster"), "{refusal}");
+        cluster.restart(i).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn most_recent_survivor_succeeds_across_a_split() {
+    let mut cluster = TestCluster::start(5).await;
+    cluster.replicate(b"a").await;
+    cluster.stop(0).await;
+    cluster.put(b"a", b"missed").await;
+    while cluster.wait_leader(b"z").await.1.start_key.is_empty() {
+        let (leader, region) = cluster.wait_leader(b"z").await;
+        let store = &cluster.store(leader).store;
+        // An election can interrupt the split.
+        let _ = store.split(&store.context_for(&region), vec![Bytes::from_static(b"m")]).await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    for key in [b"b", b"z"] {
+        cluster.put(key, b"after the split").await;
+        cluster.wait_value(1, key, Some(b"after the split")).await;
+    }
+    for i in 1..5 {
+        cluster.crash(i).await;
+    }
+
+    let plan = make_plan(&cluster, &[0, 1]).await;
+    let stores: Vec<StoreId> = plan.ranges.iter().flat_map(|range| &range.peers).map(|peer| peer.0).collect();
+    assert_eq!(stores, [StoreId(cluster.id(1)); 2]);
+    recover(&mut cluster, &[0, 1], &plan).await;
+    assert_eq!(cluster.get(b"a").await.unwrap(), "missed");
+    assert_eq!(cluster.get(b"b").await.unwrap(), "after the split");
+    assert_eq!(cluster.get_local(0, b"replicated"), None, "the outdated replica is deleted");
+
+    cluster.put(b"z", b"recovered").await;
+    cluster.stop(1).await;
+    open(&cluster, 1).await.apply(&plan).unwrap();
+    cluster.restart(1).await;
+    assert_eq!(cluster.get(b"z").await.unwrap(), "recovered", "a plan takes effect only once");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn entries_that_may_have_been_acknowledged_are_applied() {
+    let mut cluster = TestCluster::start(2).await;
+    cluster.replicate(b"k").await;
+    cluster.put(b"k", b"committed").await;
+    cluster.wait_value(1, b"k", Some(b"committed")).await;
+    let region_id = cluster.store(1).store.region_by_key(b"k").unwrap().id();
+    cluster.stop(1).await;
+    cluster.stop(0).await;
+    // The leader has committed this entry, but the follower has not been told.
+    let config = cluster.config(1);
+    let log = RaftLog::open(&config.data_dir.join("raft"), &config.raft_log).unwrap();
+    let last_index = log.last_index(region_id).unwrap().unwrap();
+    let mut entries = (1..=last_index).rev().map(|index| log.entry(region_id, index).unwrap().unwrap());
+    let mut write = entries.find(|entry| entry.data.ends_with(b"committed")).unwrap();
+    let data = [&write.data[..write.data.len() - b"committed".len()], &b"in flight"[..]].concat();
+    write.data = data.into();
+    write.term = log.hard_state(region_id).unwrap().unwrap().term;
+    write.index = last_index + 1;
+    let mut batch = log.batch();
+    batch.append(region_id, &[write]).unwrap();
+    log.write(&mut batch, true).unwrap();
+    log.close().unwrap();
+
+    let plan = make_plan(&cluster, &[1]).await;
+    recover(&mut cluster, &[1], &plan).await;
+    assert_eq!(cluster.get(b"k").await.unwrap(), "in flight");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn store_that_has_changed_since_its_report_is_refused() {
+    let mut cluster = TestCluster::start(1).await;
+    cluster.put(b"k", b"reported").await;
+    cluster.stop(0).await;
+    let plan = make_plan(&cluster, &[0]).await;
+    cluster.restart(0).await;
+    cluster.put(b"k", b"later").await;
+    cluster.stop(0).await;
+    let error = open(&cluster, 0).await.apply(&plan).unwrap_err().to_string();
+    assert!(error.contains("has changed since its report"), "{error}");
+    cluster.restart(0).await;
+    assert_eq!(cluster.get(b"k").await.unwrap(), "later");
+    cluster.shutdown().await;
+}
