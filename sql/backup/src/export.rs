@@ -21,7 +21,7 @@ use super::definitions::{self, BackupScope, CATALOG, span_range, table_spans};
 use super::incident::Incident;
 use super::progress::BackupProgress;
 use super::segment::{BackupBlock, KvChecksum, Manifest, Segment, SpanBackup, SpanId};
-use super::storage::BackupStorage;
+use super::storage::{BackupMetadata, BackupStorage};
 use super::{BackupSummary, RESUME_TTL_S, ServiceSafePoint, check_stores, format_utc, log};
 use rutile_catalog::change_cursor::ChangeCursor;
 use rutile_error::{Error, Result};
@@ -60,7 +60,9 @@ pub fn back_up<'a>(
             (&ctx.client, &backup.options, BackupScope::from_objects(&backup.objects, ctx)?);
         scope.check(&ctx.schema)?;
         check_stores(client)?;
-        let storage = open_location(backup, backup_dir, &scope, client).await?;
+        let (storage, mut metadata) = open_location(backup, backup_dir, &scope, client).await?;
+        let is_forked = metadata.cluster_id != client.cluster_id().get();
+        metadata.cluster_id = client.cluster_id().get();
         let progress = BackupProgress::new(options, ctx.memory.quota_bytes());
         let tables: Vec<_> = ctx
             .schema
@@ -73,13 +75,18 @@ pub fn back_up<'a>(
         }
         let run = async {
             let safe_point = ServiceSafePoint::new(client, PENDING, &storage.location);
-            let (segment, previous_segment) = choose_segment(&storage, kind, &safe_point, ctx).await?;
+            let (segment, previous_segment) =
+                choose_segment(&storage, kind, is_forked, &safe_point, ctx).await?;
             let manifest = safe_point
                 .hold_while(
                     segment.since(),
                     write(client, &storage, &scope, segment, previous_segment, &progress, &mut None),
                 )
                 .await?;
+            // Only now does the location have a segment of the new timeline, on which later ones can build.
+            if is_forked {
+                storage.put_metadata(&metadata).await?;
+            }
             let (ts, keep_s) =
                 (Timestamp(segment.to), options.keep_hours.unwrap_or(KEEP_HOURS).saturating_mul(3600));
             match kind {
@@ -107,13 +114,14 @@ pub fn back_up<'a>(
     })
 }
 
-/// Opens or initializes the location. A location holds one scope of one cluster.
+/// Opens or initializes the location. A location holds one scope of one cluster, which may have had another ID before a
+/// recovery.
 async fn open_location(
     backup: &Backup,
     backup_dir: Option<&Path>,
     scope: &BackupScope,
     client: &Client,
-) -> Result<BackupStorage> {
+) -> Result<(BackupStorage, BackupMetadata)> {
     let (mut storage, password, cluster_id) = (
         BackupStorage::open(&backup.url, backup_dir)?,
         backup.options.password.as_deref(),
@@ -123,19 +131,23 @@ async fn open_location(
         Some(manifest) => manifest,
         None => storage.create(cluster_id, scope.clone(), password).await?,
     };
-    match (metadata.cluster_id == cluster_id, metadata.scope == *scope) {
+    let is_own = metadata.cluster_id == cluster_id
+        || client.pd().former_cluster_ids().await?.contains(&metadata.cluster_id);
+    match (is_own, metadata.scope == *scope) {
         (false, _) => Err(storage.error("contains backups of another cluster: use another location")),
         (_, false) => {
             Err(storage.error(format!("contains backups of {}: use another location", metadata.scope)))
         }
-        _ => Ok(storage),
+        _ => Ok((storage, metadata)),
     }
 }
 
-/// Chooses the segment to write, possibly an interrupted one, and returns it with its predecessor.
+/// Chooses the segment to write, possibly an interrupted one, and returns it with its predecessor. If the location
+/// `is_forked`, its segments are from before a recovery, and the new one neither builds on them nor overlaps them.
 async fn choose_segment(
     storage: &BackupStorage,
     kind: BackupKind,
+    is_forked: bool,
     safe_point: &ServiceSafePoint<'_>,
     ctx: &StatementContext,
 ) -> Result<(Segment, Option<Segment>)> {
@@ -148,10 +160,19 @@ async fn choose_segment(
     if has_gap && kind != BackupKind::Full {
         ctx.eval.warn(&Error::FullBackupAfterIncident);
     }
-    let wants_full = kind == BackupKind::Full || segments.is_empty() || has_gap;
+    if let Some(last) = segments.first().filter(|_| is_forked) {
+        if ctx.client.timestamp().await?.0 <= last.to {
+            return Err(
+                storage.error("has backups from a later time than the cluster's: use another location")
+            );
+        }
+        ctx.eval.warn(&Error::FullBackupAfterRecovery { time: format_utc(Timestamp(last.to)) });
+    }
+    let wants_full = kind == BackupKind::Full || segments.is_empty() || has_gap || is_forked;
     let pending: Option<(Segment, Option<Segment>)> = storage.record(PENDING).await?;
     if let Some((segment, before)) =
         pending.filter(|(segment, before)| !segments.contains(segment) && before.is_none() == wants_full)
+        && !is_forked
         && incidents.iter().all(|incident| incident.detected_ts <= segment.to)
         && safe_point.hold(segment.since(), RESUME_TTL_S).await?
     {

@@ -6,7 +6,7 @@
 //! point. The backup storage, a store or a server may therefore be unavailable for hours. If two servers both
 //! act as leader, they write overlapping segments, which is harmless.
 //!
-//! A late commit stops a task until a BACKUP statement starts it again from a full backup.
+//! A late commit or a recovery of the cluster stops a task until a BACKUP statement starts it again from a full backup.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -42,6 +42,12 @@ pub struct LogBackup {
     /// The gap that has stopped the task.
     #[serde(default)]
     incident: Option<Incident>,
+    /// The cluster's ID when the task began.
+    #[serde(default)]
+    cluster_id: u64,
+    /// Whether a recovery of the cluster has stopped the task.
+    #[serde(default)]
+    is_forked: bool,
     url: String,
     key: Option<[u8; 32]>,
     scope: BackupScope,
@@ -69,9 +75,9 @@ impl LogBackup {
         Timestamp(self.last.to)
     }
 
-    /// Returns whether a late commit has stopped the task.
+    /// Returns whether a late commit or a recovery of the cluster has stopped the task.
     pub fn is_stopped(&self) -> bool {
-        self.incident.is_some()
+        self.incident.is_some() || self.is_forked
     }
 
     pub fn subject(&self) -> String {
@@ -87,6 +93,9 @@ impl LogBackup {
         if let Some(incident) = self.incident {
             ServiceSafePoint::new(client, "log", &self.location).release().await?;
             return incident.record(storage.as_ref().map_err(Error::clone)?).await;
+        }
+        if self.is_forked {
+            return ServiceSafePoint::new(client, "log", &self.location).release().await;
         }
         let segment = Segment { to: client.timestamp().await?.0, from: self.last.to, is_log: true };
         let error = match storage {
@@ -191,6 +200,8 @@ pub(super) async fn begin(
         location,
         error: None,
         incident: None,
+        cluster_id: client.cluster_id().get(),
+        is_forked: false,
         url: url.to_owned(),
         key: storage.key,
         scope: scope.clone(),
@@ -198,6 +209,26 @@ pub(super) async fn begin(
         keep_s,
     };
     meta::update(client, &key(&log.location), |_| Some(log.clone())).await
+}
+
+/// Stops the tasks that began before the cluster was recovered. Their locations may hold writes that the cluster has
+/// lost, which further segments would hide.
+///
+/// # Errors
+///
+/// Fails if a task cannot be read or written.
+pub async fn enter_timeline(client: &Client) -> Result<()> {
+    let cluster_id = client.cluster_id().get();
+    let error = "stopped: the cluster was recovered. The backup may hold writes that the cluster has lost; restore \
+                 them, then run BACKUP again";
+    let stop = |task: LogBackup| match task.cluster_id == cluster_id {
+        true => task,
+        false => LogBackup { is_forked: true, error: Some(error.to_owned()), ..task },
+    };
+    for task in LogBackup::list(client).await? {
+        meta::update(client, &key(&task.location), |stored: Option<LogBackup>| stored.map(stop)).await?;
+    }
+    Ok(())
 }
 
 /// Executes BACKUP STOP: deletes the location's task and releases its safe points. Returns whether it had a

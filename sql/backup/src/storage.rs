@@ -152,9 +152,18 @@ impl BackupStorage {
             salt: password.map(|_| salt),
             password_check: self.seal(METADATA_FILE, &[]),
         };
-        self.put(METADATA_FILE, serde_json::to_vec(&metadata).map_err(backup_error)?.into()).await?;
+        self.put_metadata(&metadata).await?;
         self.retry_timeout = RETRY_TIMEOUT;
         Ok(metadata)
+    }
+
+    /// Writes the metadata.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the storage cannot be written.
+    pub async fn put_metadata(&self, metadata: &BackupMetadata) -> Result<()> {
+        self.put(METADATA_FILE, serde_json::to_vec(metadata).map_err(backup_error)?.into()).await
     }
 
     /// Returns an error about this location.

@@ -667,6 +667,7 @@ errors! {
     ForeignKeysNotRecovered { count: String, table: String } => 1105u16, "HY000", "{count} foreign keys of table '{table}' were not restored";
     FallbackToFullBackup { time: String } => 1105u16, "HY000", "Taking a full backup: the versions at {time} have been garbage collected (see KEEP_VERSIONS)";
     FullBackupAfterIncident => 1105u16, "HY000", "Taking a full backup: the earlier backups may lack a transaction";
+    FullBackupAfterRecovery { time: String } => 1105u16, "HY000", "Taking a full backup: the cluster was recovered. The earlier timeline can be restored AS OF any time up to {time}";
     IncompleteBackupRestored { time: String } => 1105u16, "HY000", "The backup may lack a transaction that committed at {time}; earlier times are complete";
     /// A change feed has a gap, so its consumer must not continue.
     LateCommit { commit_ts: u64, resolved_ts: u64 } => 1105u16, "HY000", "A transaction is missing from the change feed: it committed at timestamp {commit_ts} after {resolved_ts} was resolved";

@@ -22,6 +22,7 @@ mod run;
 pub mod status;
 pub mod status_port;
 mod text;
+mod timeline;
 mod tls;
 
 use std::collections::HashMap;
@@ -117,6 +118,8 @@ impl Server {
             rutile_catalog::foreign_data::check(&client).await.map_err(|e| StartError(e.to_string()))?;
             let refused = |e: rutile_error::Error| StartError(e.to_string());
             rutile_catalog::service::release::check_servers_stopped(&client).await.map_err(refused)?;
+            let entered = timeline::enter(&client).await;
+            entered.map_err(|e| StartError(format!("cannot start the recovered cluster's timeline: {e}")))?;
             peers.claim_number().await.map_err(|e| StartError(format!("cannot read the catalog: {e}")))?;
             let catalog = Catalog::start(client.clone(), config.lease_file.as_deref(), peers).await;
             let catalog = catalog.map_err(|e| StartError(format!("cannot read the catalog: {e}")))?;

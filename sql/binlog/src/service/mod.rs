@@ -460,6 +460,21 @@ pub async fn incident(client: &Client) -> Result<Option<String>> {
     Ok(storage::head(&client.snapshot(client.timestamp().await?)).await?.incident)
 }
 
+/// Makes the log continue in the timeline of a recovered cluster, unless it does. This applies to a log that is off
+/// too, because it may have been on in the period that was lost.
+///
+/// # Errors
+///
+/// Fails if the head cannot be read or written.
+pub async fn enter_timeline(client: &Client) -> Result<()> {
+    let (cluster_id, now) = (client.cluster_id().get(), client.timestamp().await?);
+    let enter = |head: &mut Head| {
+        head.enter_timeline(cluster_id, now);
+        Ok(())
+    };
+    storage::update(client, &[], enter).await.map(drop)
+}
+
 fn file_name(number: u32) -> String {
     format!("{BASE_NAME}.{number:06}")
 }

@@ -73,6 +73,11 @@ impl Binlog {
                 ));
             }
             let address = file.start + offset - FIRST_OFFSET;
+            if head.timeline_start.is_some_and(|start| file.start <= start && address > start) {
+                return Err(read_error(
+                    "The position is from before the cluster was recovered; provision the replica again",
+                ));
+            }
             if address == end {
                 let file = storage::file_at(&snapshot, &head, address).await?;
                 return self.open(&snapshot, &head, file, address).await;
@@ -259,8 +264,8 @@ impl Cursor {
         if let Some(number) = event.gtid_number() {
             self.is_skipping = self.excluded.iter().any(|interval| interval.contains(&number));
         } else if event.kind() == kind::ROTATE {
-            (self.file_number, self.file_start, self.is_skipping) =
-                (self.file_number + 1, self.address, false);
+            let number = next_file_number(event).unwrap_or(self.file_number + 1);
+            (self.file_number, self.file_start, self.is_skipping) = (number, self.address, false);
         }
         Some(self.buffer.split_to(length).freeze())
     }
@@ -280,6 +285,12 @@ impl Cursor {
         }
         (!events.is_empty()).then_some(EventBatch { file, offset, events })
     }
+}
+
+/// Returns the number of the file that a ROTATE event names.
+fn next_file_number(rotate: Event<'_>) -> Option<u32> {
+    let name = std::str::from_utf8(rotate.body().get(size_of::<u64>()..)?).ok()?;
+    name.rsplit_once('.')?.1.parse().ok()
 }
 
 /// Returns the smallest GTID number that is in none of the intervals.
@@ -318,6 +329,17 @@ mod tests {
             .collect();
         assert_eq!(batches, ["binlog.000001 4 2", "binlog.000001 204 1", "binlog.000002 4 1"]);
         assert_eq!(cursor.position(), ("binlog.000002".to_owned(), 54));
+    }
+
+    #[test]
+    fn file_numbers_follow_the_rotate_event() {
+        let mut cursor =
+            Cursor::new(FileRecord { number: 2, start: 10, previous_gtid: 0, created_ms: 0 }, 10);
+        let mut events = crate::EventWriter::new(1, FIRST_OFFSET);
+        events.rotate("binlog.100002");
+        cursor.buffer.extend_from_slice(&events.take());
+        assert!(cursor.next_event().is_some());
+        assert_eq!(cursor.position(), ("binlog.100002".to_owned(), FIRST_OFFSET));
     }
 
     #[test]

@@ -134,6 +134,12 @@ pub struct Head {
     pub since: u64,
     /// Whether the sequencer has yet to open a file for the transactions after `since`.
     pub is_restarting: bool,
+    /// The cluster's ID after its last recovery, or 0 if there was none.
+    pub cluster_id: u64,
+    /// The end of the log at that recovery. The events before it have another UUID, and may have holes.
+    pub timeline_start: Option<u64>,
+    /// Whether the sequencer has yet to report that recovery with an INCIDENT event.
+    pub is_forked: bool,
     /// The log contains all transactions that committed at or before this timestamp, and no others.
     pub checkpoint: u64,
     /// A request to store the checkpoint promptly until it has reached this timestamp.
@@ -164,7 +170,8 @@ impl Head {
 
     /// Returns the number of the last purged GTID.
     pub fn purged_gtid(&self) -> u64 {
-        self.first.map_or(0, |first| first.previous_gtid)
+        let first = self.first.filter(|first| first.start >= self.timeline_start.unwrap_or(0));
+        first.map_or(0, |first| first.previous_gtid)
     }
 
     /// Returns whether the log is on and has a file for new transactions.
@@ -205,11 +212,21 @@ impl Head {
         self.epoch += 1;
     }
 
+    /// Continues at `ts` with the GTIDs of a new cluster ID, unless the log has that ID.
+    pub fn enter_timeline(&mut self, cluster_id: u64, ts: Timestamp) {
+        if self.cluster_id != cluster_id {
+            self.restart_at(ts);
+            (self.cluster_id, self.timeline_start, self.is_forked) = (cluster_id, Some(self.end), true);
+            self.last = Mark::default();
+        }
+    }
+
     /// Removes all files and GTIDs.
     pub fn reset(&mut self, first_number: u32, ts: Timestamp) {
         self.restart_at(ts);
         (self.first, self.current, self.last, self.first_number) =
             (None, None, Mark::default(), first_number);
+        (self.timeline_start, self.is_forked) = (None, false);
         // Skipping an address also invalidates the readers that are at the very end.
         self.end += 1;
     }
@@ -401,7 +418,8 @@ pub async fn first_transaction(
     if !condition(&head.last) {
         return Ok(None);
     }
-    let (mut low, mut high, mut found) = (head.start(), head.end, head.last);
+    let (mut low, mut high, mut found) =
+        (head.start().max(head.timeline_start.unwrap_or(0)), head.end, head.last);
     // Most searches are for a recent transaction.
     let mut probe = high.saturating_sub(1);
     while low < high {
@@ -477,6 +495,21 @@ mod tests {
         };
         assert_eq!([0, 9, 7, 1].map(|seconds| first("binlog_expire_logs_seconds", seconds)), [1, 1, 2, 3]);
         assert_eq!([0, 250, 249, 1].map(|bytes| first("rutile_binlog_max_total_size", bytes)), [1, 1, 2, 3]);
+    }
+
+    #[test]
+    fn new_timeline_starts_once_and_has_no_gtids() {
+        let last = Mark { commit_ts: 5, gtid: 3, start: 220 };
+        let mut head =
+            Head { first: Some(file(1)), current: Some(file(2)), end: 250, last, ..Head::default() };
+        assert_eq!(head.purged_gtid(), 1);
+        head.enter_timeline(8, Timestamp(9));
+        assert_eq!((head.purged_gtid(), head.last.gtid, head.timeline_start), (0, 0, Some(250)));
+        let entered = head.clone();
+        head.enter_timeline(8, Timestamp(10));
+        assert_eq!(head, entered);
+        head.first = Some(file(3));
+        assert_eq!(head.purged_gtid(), 3);
     }
 
     #[test]

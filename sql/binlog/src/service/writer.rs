@@ -19,6 +19,8 @@ use super::{Binlog, file_name};
 const APPEND_CHUNKS_MAX: usize = 4;
 /// Size of the unpublished events from which the sequencer publishes them without waiting for a resolved timestamp.
 const PUBLISH_BYTES: u64 = 1 << 20;
+/// Increase of the file number at a recovery, so that no name of a lost file is used again.
+const TIMELINE_FILE_STEP: u32 = 100_000;
 
 /// The end of the stream, which has not been stored yet.
 struct Tail {
@@ -103,11 +105,17 @@ impl<'a> LogWriter<'a> {
             head,
         };
         if writer.head.is_restarting {
-            if writer.head.current.is_some() {
-                writer.incident(checkpoint, "changes are missing because the binary log was off");
-                writer.rotate(checkpoint);
-            } else {
+            if writer.head.current.is_none() {
                 writer.start_file(first_file);
+            }
+            if writer.head.is_forked {
+                // The file has no GTID of the new timeline before it.
+                writer.file.previous_gtid = 0;
+                writer.incident(checkpoint, "changes may be missing because the cluster was recovered");
+                writer.rotate(checkpoint, TIMELINE_FILE_STEP);
+            } else if writer.head.current.is_some() {
+                writer.incident(checkpoint, "changes are missing because the binary log was off");
+                writer.rotate(checkpoint, 1);
             }
             writer.publish(checkpoint).await?;
         }
@@ -194,7 +202,7 @@ impl<'a> LogWriter<'a> {
     pub fn rotate_if_due(&mut self, now: Timestamp) {
         let is_full = self.file.offset_of(self.tail.end()) >= self.binlog.settings.read().file_bytes_max();
         if is_full || self.file.start < self.head.rotate_before {
-            self.rotate(now);
+            self.rotate(now, 1);
         }
     }
 
@@ -229,7 +237,7 @@ impl<'a> LogWriter<'a> {
                 (head.current, head.last, head.end) = (Some(file), last, end);
                 head.first = head.first.or(first_new_file);
                 head.checkpoint = head.checkpoint.max(checkpoint.0);
-                head.is_restarting = false;
+                (head.is_restarting, head.is_forked) = (false, false);
             }
             Ok(())
         };
@@ -261,8 +269,9 @@ impl<'a> LogWriter<'a> {
         events
     }
 
-    fn rotate(&mut self, now: Timestamp) {
-        let (number, created_ms) = (self.file.number + 1, now.physical_ms());
+    /// Closes the file, and starts one whose number is larger by `step`.
+    fn rotate(&mut self, now: Timestamp, step: u32) {
+        let (number, created_ms) = (self.file.number.saturating_add(step), now.physical_ms());
         let mut events = self.events();
         events.set_time((clock::wall_ms(now) / 1000) as u32);
         events.rotate(&file_name(number));

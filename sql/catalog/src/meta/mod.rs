@@ -25,6 +25,7 @@
 //! m/h job_id                Subtasks as JSON: backfill work assigned to other servers
 //! m/g table_id              DroppedTable as JSON: data awaiting deletion
 //! m/i                       the leader of the AUTO_INCREMENT counters as JSON; see `auto_increment`
+//! m/C                       the cluster ID whose timeline has been entered, decimal; see `timeline`
 //! m/o, m/u                  whether the binary log is enabled; unlogged transactions; see `binlog`
 //! m/x, m/y, m/z             prepared XA transactions; see `prepared`
 //! ```
@@ -43,6 +44,7 @@ pub mod prepared;
 pub(crate) mod schema_diff;
 pub mod sequence;
 pub mod task;
+pub mod timeline;
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

@@ -11,6 +11,7 @@ mod machines;
 mod maintenance;
 mod port_fuzz;
 mod readiness;
+mod recover;
 mod releases;
 mod reserved_keys;
 mod rolling_upgrade;
