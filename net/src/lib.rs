@@ -9,6 +9,7 @@ pub mod descriptors;
 mod dial;
 pub mod health;
 pub mod http;
+pub mod progress;
 pub mod release;
 mod serve;
 pub mod tls;

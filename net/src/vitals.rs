@@ -2,15 +2,21 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
+use std::time::Duration;
 
-use axum::routing::get;
+use axum::routing::{get, post};
 use axum::{Json, Router};
+use futures::future::join_all;
 use rutile_base::clock;
 use rutile_proto::release::Release;
 use serde::{Deserialize, Serialize};
 
 use crate::health::{self, Finding};
-use crate::tls;
+use crate::{http, tls};
+
+/// Maximum number of addresses that one request for `/links` tries.
+const LINKS_MAX: usize = 1024;
+const LINK_TIMEOUT: Duration = Duration::from_secs(2);
 
 static PROCESS_ID: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0u8));
 
@@ -34,6 +40,8 @@ impl Vitals {
     pub const PATH: &str = "/vitals";
     /// HTTP path that returns only the time of the system clock, in Unix microseconds.
     pub const CLOCK_PATH: &str = "/clock";
+    /// HTTP path to which a list of addresses is posted. The process returns those that it cannot reach.
+    pub const LINKS_PATH: &str = "/links";
 
     /// Collects the current values for this process.
     #[must_use]
@@ -53,6 +61,7 @@ impl Vitals {
         Router::new()
             .route(Vitals::PATH, get(async || Json(Vitals::current())))
             .route(Vitals::CLOCK_PATH, get(async || Json(clock::system_us())))
+            .route(Vitals::LINKS_PATH, post(broken_links))
     }
 
     /// Returns the metrics that every process appends to its `/metrics`.
@@ -70,4 +79,15 @@ impl Vitals {
         }
         text
     }
+}
+
+async fn broken_links(Json(addresses): Json<Vec<String>>) -> Json<Vec<String>> {
+    let attempts: Vec<_> = addresses.into_iter().take(LINKS_MAX).map(if_unreachable).collect();
+    let results = join_all(attempts).await;
+    Json(results.into_iter().flatten().collect())
+}
+
+async fn if_unreachable(address: String) -> Option<String> {
+    let answer = tokio::time::timeout(LINK_TIMEOUT, http::call(&address, "GET", Vitals::PATH, None)).await;
+    matches!(answer, Err(_) | Ok(Err(http::Error::Unreachable { .. }))).then_some(address)
 }

@@ -7,6 +7,7 @@ use raft::eraftpb::{ConfChangeType, ConfChangeV2, Message};
 use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::raft_serverpb::{MergeState, RaftMessage, RaftSnapshotData};
 use rutile_proto::{errorpb, metapb};
+use tokio::sync::oneshot;
 
 use super::api::{FailureFlag, RegionResult, WriteCallback};
 use super::command::CommitMergeCommand;
@@ -172,6 +173,10 @@ pub(crate) enum StoreMsg {
         index: u64,
         hash: u64,
     },
+    /// Report the progress of the loaded peers that vote, without waking any.
+    Progress {
+        reply: oneshot::Sender<Vec<(RegionId, PeerProgress)>>,
+    },
     /// Wake a peer that may be hibernating.
     WakeUp {
         region_id: RegionId,
@@ -179,6 +184,18 @@ pub(crate) enum StoreMsg {
     /// Sync a small write, to find out whether the disk responds.
     Probe,
     Stop,
+}
+
+/// The position of a peer in its region's log.
+#[derive(Clone)]
+pub(crate) struct PeerProgress {
+    pub(crate) is_leader: bool,
+    pub(crate) has_leader: bool,
+    pub(crate) last_index: u64,
+    pub(crate) committed: u64,
+    pub(crate) applied: u64,
+    /// On a leader, the last index that each other voter has persisted.
+    pub(crate) matched: Vec<(StoreId, u64)>,
 }
 
 /// The result of applying an entry, to be handled by the store thread.

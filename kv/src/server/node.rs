@@ -27,6 +27,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rutile_base::supervisor;
 use rutile_net::health::Registration;
+use rutile_net::progress::StoreProgress;
 use rutile_net::{AccessPolicy, Vitals};
 use rutile_proto::deadlock::deadlock_server::DeadlockServer;
 use rutile_proto::health::health_server::HealthServer;
@@ -304,10 +305,12 @@ impl StoreNode {
             .add_service(GrpcService::import_server(self.service.clone()))
             .add_service(self.deadlocks.clone())
             .add_service(HealthServer::new(self.health.clone()));
+        let raft = Arc::clone(&self.raft);
+        let progress = axum::routing::get(move || async move { axum::Json(raft.progress().await) });
         self.serve(
             listener,
             &self.config.addr,
-            routes.prepare().into_axum_router().merge(Vitals::router()),
+            routes.prepare().into_axum_router().merge(Vitals::router()).route(StoreProgress::PATH, progress),
             super::grpc::ACCESS_POLICY,
         )
     }

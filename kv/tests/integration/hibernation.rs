@@ -1,4 +1,4 @@
-//! Tests that a hibernating region keeps serving stale reads without being woken.
+//! Tests that a hibernating region keeps serving stale reads, and reports its progress, without being woken.
 
 use std::time::{Duration, Instant};
 
@@ -49,6 +49,10 @@ async fn read_from_hibernating_region() {
             };
             assert_eq!(value(&response), Some("v".into()), "node {i}");
         }
+    }
+    for node in &nodes.nodes {
+        let progress = node.raft().progress().await;
+        assert!(progress.behind.is_empty() && progress.leaderless == 0, "{progress:?}");
     }
     assert_eq!(metrics::RAFT_MESSAGES_SENT.get(), sent, "the region was woken");
     // The region still accepts writes.

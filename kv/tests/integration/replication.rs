@@ -37,6 +37,37 @@ async fn new_leader_has_all_acknowledged_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn follower_that_drops_entries_is_reported_as_behind() {
+    let cluster = TestCluster::start(3).await;
+    cluster.replicate(b"").await;
+    let deaf = cluster.id((cluster.wait_leader(b"").await.0 + 1) % 3);
+    cluster.net.filter("appends", move |message| {
+        match endpoints(message).1 == deaf && kind(message) == MessageType::MsgAppend {
+            true => FilterAction::Drop,
+            false => FilterAction::Pass,
+        }
+    });
+    let deadline = Instant::now() + Duration::from_secs(120);
+    let wait_for_behind = async |expected: &[u64]| loop {
+        cluster.put(b"k", b"v").await;
+        let (leader, _) = cluster.wait_leader(b"").await;
+        let progress = cluster.store(leader).store.progress().await;
+        let behind: Vec<u64> = progress.behind.iter().map(|behind| behind.store_id.get()).collect();
+        if behind == expected && progress.voter_sets.iter().any(|set| set.voters.len() == 3) {
+            break;
+        }
+        assert!(Instant::now() < deadline, "{progress:?}");
+        if cluster.id(leader) == deaf {
+            cluster.transfer_leader(b"", (leader + 1) % 3).await;
+        }
+    };
+    wait_for_behind(&[deaf]).await;
+    cluster.net.heal();
+    wait_for_behind(&[]).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn minority_serves_neither_writes_nor_reads() {
     let cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;

@@ -428,6 +428,8 @@ impl RaftNode {
             self.handle_ready()?;
         }
         *self.shared.membership.write() = self.membership();
+        *self.shared.stats.matched.lock() =
+            self.raft.raft.prs().iter().map(|(id, progress)| (*id, progress.matched)).collect();
         self.publish_leadership();
         self.maybe_compact()
     }

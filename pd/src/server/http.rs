@@ -8,12 +8,13 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use rutile_net::progress::PdProgress;
 use rutile_proto::ids::{RegionId, StoreId};
-use rutile_proto::metapb::Peer;
+use rutile_proto::metapb::{Peer, PeerRole};
 use rutile_proto::pdpb::Member;
 use serde_json::{Value, json};
 
-use super::{PdService, http_admin, http_nodes};
+use super::{PdService, http_admin, http_nodes, progress};
 use crate::cluster::ClusterState;
 use crate::cluster::region_tree::RegionInfo;
 use crate::cluster::stores::StoreInfo;
@@ -37,6 +38,7 @@ pub fn router(service: Arc<PdService>) -> Router {
         .route("/pd/api/v1/leader", get(leader))
         .route("/pd/api/v1/health", get(health))
         .route("/pd/api/v1/cluster", get(cluster))
+        .route(PdProgress::PATH, get(progress::observe))
         .route("/pd/api/v1/version", get(|| async { Json(json!({ "version": env!("CARGO_PKG_VERSION") })) }))
         .route("/health", get(etcd_health))
         .route("/status", get(status))
@@ -160,16 +162,19 @@ async fn cluster(State(service): Service) -> Result<Json<Value>, NotLeader> {
     })))
 }
 
-/// Counts the regions that have fewer replicas on live stores than the target.
+/// Counts the regions that have fewer working voters than the target, also if there are too few stores to reach it.
 fn under_replicated_count(view: &ClusterState, config: &ScheduleConfig, now_ms: u64) -> usize {
-    let target =
-        view.stores.iter().filter(|store| !store.is_tombstone()).count().min(config.max_replicas as usize);
-    let is_live = |peer: &&Peer| {
-        view.stores.get(peer.store_id()).is_some_and(|store| {
+    let is_working = |region: &RegionInfo, peer: &Peer| {
+        let is_live = view.stores.get(peer.store_id()).is_some_and(|store| {
             matches!(StoreHealth::from_store(store, config, now_ms), StoreHealth::Up | StoreHealth::Offline)
-        })
+        });
+        let down = region.down_peers.iter().filter_map(|down| down.peer.as_ref());
+        let lags = down.chain(&region.pending_peers).any(|other| other.id == peer.id);
+        is_live && !lags && peer.role() != PeerRole::Learner
     };
-    view.regions.iter().filter(|region| region.meta.peers.iter().filter(is_live).count() < target).count()
+    let working =
+        |region: &RegionInfo| region.meta.peers.iter().filter(|peer| is_working(region, peer)).count();
+    view.regions.iter().filter(|region| working(region) < config.max_replicas as usize).count()
 }
 
 async fn hot_write(State(service): Service) -> Result<Json<Value>, NotLeader> {

@@ -17,6 +17,7 @@ mod meta_storage;
 mod nodes;
 mod peers;
 mod presplit;
+mod progress;
 pub mod recover;
 mod regions;
 mod release;

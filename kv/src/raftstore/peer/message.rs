@@ -10,7 +10,7 @@ use rutile_proto::raft_serverpb::{ExtraMessageType, RaftMessage};
 
 use super::{Peer, validate};
 use crate::raftstore::context::StoreContext;
-use crate::raftstore::messages::PdEvent;
+use crate::raftstore::messages::{PdEvent, PeerProgress};
 use crate::raftstore::registry::FollowerHealth;
 
 /// Maximum number of cached non-member senders.
@@ -244,6 +244,24 @@ impl Peer {
             // Report at once: PD may be waiting for a member to catch up, or need to replace it.
             ctx.heartbeat(self.region.id());
         }
+    }
+
+    /// Returns the peer's position in the log, unless it has no vote or other stores have merged its region.
+    pub(crate) fn progress(&self) -> Option<PeerProgress> {
+        let voters = || self.region.peers.iter().filter(|p| p.role() != metapb::PeerRole::Learner);
+        if voters().all(|p| p.id != self.peer.id) || self.handle.merged.lock().is_some() {
+            return None;
+        }
+        let raft = &self.raft.raft;
+        let followers = voters().filter(|p| self.is_leader && p.id != self.peer.id);
+        Some(PeerProgress {
+            is_leader: self.is_leader,
+            has_leader: raft.leader_id != INVALID_ID,
+            last_index: raft.raft_log.last_index(),
+            committed: raft.raft_log.committed,
+            applied: self.handle.applied_index(),
+            matched: followers.filter_map(|p| Some((p.store_id(), raft.prs().get(p.id)?.matched))).collect(),
+        })
     }
 
     /// After a long time without a leader, asks PD and the other members whether this peer is still a member.

@@ -3,6 +3,7 @@
 pub mod bootstrap;
 mod health;
 pub(crate) mod load;
+mod progress;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -396,6 +396,7 @@ impl StoreLoop {
                     self.mark_pending(region_id);
                 }
             }
+            StoreMsg::Progress { reply } => drop(reply.send(self.peers.progress())),
             StoreMsg::WakeUp { region_id } => {
                 if let Some(peer) = self.peers.get(region_id) {
                     peer.wake();

@@ -6,6 +6,7 @@ use ahash::AHashMap;
 use rutile_proto::ids::{RegionId, StoreId};
 
 use crate::raftstore::context::StoreContext;
+use crate::raftstore::messages::PeerProgress;
 use crate::raftstore::peer::{Peer, UnloadedPeer};
 
 /// Peers by region ID. An unloaded peer is reloaded on access.
@@ -38,6 +39,11 @@ impl Peers {
     pub(super) fn remove(&mut self, region_id: RegionId) -> Option<Box<Peer>> {
         self.get(region_id)?;
         self.active.remove(&region_id)
+    }
+
+    /// Returns the progress of the active peers that vote.
+    pub(super) fn progress(&self) -> Vec<(RegionId, PeerProgress)> {
+        self.active.iter().filter_map(|(region_id, peer)| Some((*region_id, peer.progress()?))).collect()
     }
 
     /// Unloads a peer if it is idle.
