@@ -2,9 +2,12 @@
 //!
 //! - `recorder` writes this server's activity to the `history` that is stored in the cluster.
 //! - [`survey`] collects the status of all processes, and [`findings`] derives problems and advice from it.
+//! - [`progress`] observes the voters, and [`redundancy`] decides from that which processes can be stopped.
+//! - [`assessment`] combines these for the console, the metrics and `rutile doctor`.
 //! - `login` authenticates accounts.
 //! - `pages` renders the results.
 
+pub mod assessment;
 mod charts;
 pub mod findings;
 mod heat;
@@ -13,47 +16,57 @@ mod key_samples;
 mod keys;
 mod login;
 mod pages;
+pub mod progress;
 mod recorder;
+pub mod redundancy;
 mod servers;
 pub mod survey;
 mod timeout;
 mod units;
 
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rutile_engine::instance::Instance;
-use rutile_server::status;
+use rutile_server::status::{self, ExtraMetrics};
 use rutile_server::status_port::StatusPort;
 
 /// State shared by the pages and the recorder.
 struct Console {
     instance: Arc<Instance>,
-    /// The latest survey, which remains available when the cluster is not.
-    survey: Mutex<Option<Arc<survey::Survey>>>,
+    started_at: Instant,
+    /// The latest periodic assessment, which remains available when the cluster is not.
+    assessment: Mutex<Option<Arc<assessment::Assessment>>>,
     /// Key that signs login sessions. All servers use the same key.
     secret: OnceLock<ring::hmac::Key>,
     ended_sessions: Mutex<login::EndedSessions>,
 }
 
-/// Serves the pages of the status port, and records history until the server stops.
+/// Serves the pages of the status port, and records history and assesses the cluster until the server stops.
 pub fn serve(
     instance: Arc<Instance>,
     port: StatusPort,
-    extra_metrics: fn() -> String,
+    extra_metrics: ExtraMetrics,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let console = Arc::new(Console {
             instance: Arc::clone(&instance),
-            survey: Mutex::default(),
+            started_at: Instant::now(),
+            assessment: Mutex::default(),
             secret: OnceLock::new(),
             ended_sessions: Mutex::default(),
         });
+        let assessed = Arc::clone(&console);
+        let metrics: ExtraMetrics = Arc::new(move || extra_metrics() + &assessed.health_metrics());
         let router =
-            status::router(Arc::clone(&instance), extra_metrics).merge(pages::router(Arc::clone(&console)));
+            status::router(Arc::clone(&instance), metrics).merge(pages::router(Arc::clone(&console)));
         servers::register_handler(&instance);
         port.serve(router);
-        recorder::run(&console).await;
+        tokio::join!(
+            recorder::run(&console),
+            instance.shutdown.run_until_cancelled(console.run_assessments())
+        );
     })
 }

@@ -15,6 +15,7 @@ use rutile_net::now_ms;
 use serde::{Deserialize, Serialize};
 
 use crate::Console;
+use crate::assessment::Depth;
 use crate::history::{HistorySample, PERIODS, StatementTotals};
 use crate::key_samples::Spot;
 use crate::survey::Survey;
@@ -96,11 +97,11 @@ impl Recorder {
         self.add_statements(&mut sample, instance.statements.list());
         let mut is_leader = false;
         if !is_stopping {
-            let survey = console.refresh_survey().await;
             crate::login::secret(console).await?;
             is_leader = instance.catalog.is_leader().await?;
             if is_leader {
-                add_stores(&mut sample, &survey, client).await;
+                let assessment = console.recent_assessment(Depth::Light).await;
+                add_stores(&mut sample, &assessment.survey, client).await;
             }
         }
         sample.compact();

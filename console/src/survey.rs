@@ -1,6 +1,5 @@
 //! Collects the status of all processes in a cluster, tolerating those that do not respond.
 
-use std::sync::Arc;
 use std::time::Instant;
 
 use futures::future::join_all;
@@ -17,7 +16,6 @@ use rutile_proto::release::Release;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 
-use crate::Console;
 use crate::servers::GetStatus;
 use crate::timeout::{TIMEOUT, with_timeout};
 
@@ -90,7 +88,12 @@ pub struct Topology {
 }
 
 impl Topology {
-    pub(crate) async fn read(client: &Client) -> Result<Topology, String> {
+    /// Asks PD.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the reason if it has no leader or does not answer in time.
+    pub async fn read(client: &Client) -> Result<Topology, String> {
         #[derive(Deserialize)]
         struct Stores {
             stores: Vec<Store>,
@@ -264,22 +267,10 @@ impl Survey {
             binlog_incident: binlog_incident.unwrap_or_default(),
         }
     }
-}
 
-impl Console {
-    pub(crate) async fn refresh_survey(&self) -> Arc<Survey> {
-        let survey = Arc::new(Survey::take(&self.instance.client, self.instance.catalog.peers()).await);
-        self.survey.lock().insert(survey).clone()
-    }
-
-    /// Returns the latest survey, or takes a new one if the recorder has fallen behind.
-    pub(crate) async fn recent_survey(&self) -> Arc<Survey> {
-        const AGE_MS_MAX: u64 = 12_000;
-        let cached = self.survey.lock().clone().filter(|survey| survey.now_ms + AGE_MS_MAX > now_ms());
-        match cached {
-            Some(survey) => survey,
-            None => self.refresh_survey().await,
-        }
+    /// Returns the vitals of the process at an address, if it has answered.
+    pub(crate) fn vitals(&self, address: &str) -> Option<&Vitals> {
+        self.processes.iter().find(|process| process.address == address)?.vitals.as_ref().ok()
     }
 }
 

@@ -1,13 +1,17 @@
 //! All health checks. Each has a section of the same name in `docs/operations/runbooks.md`.
 
-use crate::health::Check;
+use crate::health::{Check, Finding, Severity};
 
 /// Every check.
 pub const ALL: &[Check] = &[
     NO_QUORUM,
     UNREACHABLE,
+    LINK_BROKEN,
     UNAVAILABLE,
     DRAINING,
+    NO_REDUNDANCY,
+    CATCHING_UP,
+    REPLICAS_BEHIND,
     REPLICAS_MISSING,
     REPLICAS_DIFFER,
     ZONES,
@@ -56,6 +60,10 @@ pub const NO_QUORUM: Check = Check::new(
 /// A process does not answer, or a store sends PD no heartbeats.
 pub const UNREACHABLE: Check = Check::new("unreachable", "processes", "Restart it or check the network.");
 
+/// A process cannot reach another, although both are up.
+pub const LINK_BROKEN: Check =
+    Check::new("link-broken", "processes", "Check the network, firewall and name resolution between them.");
+
 /// A SQL server has no schema lease or no current catalog.
 pub const UNAVAILABLE: Check =
     Check::new("unavailable", "processes", "Check its connections to the other nodes, and its log.")
@@ -69,6 +77,25 @@ pub const DRAINING: Check = Check::new(
 )
 .failing_ready()
 .disqualifying();
+
+/// Stopping one process of three or more would interrupt the service.
+pub const NO_REDUNDANCY: Check = Check::new(
+    "no-redundancy",
+    "replicas",
+    "Do not stop these. Follow the other findings, and ask rutile ctl node can-stop.",
+);
+
+/// A node has not caught up since it started.
+pub const CATCHING_UP: Check =
+    Check::new("catching-up", "replicas", "Wait until it is ready before you stop another node.")
+        .failing_ready();
+
+/// A store or PD member lacks entries that its leaders have.
+pub const REPLICAS_BEHIND: Check = Check::new(
+    "replicas-behind",
+    "replicas",
+    "It catches up by itself. If this lasts, check its log, disk and network.",
+);
 
 /// Regions have fewer replicas than configured.
 pub const REPLICAS_MISSING: Check = Check::new(
@@ -187,6 +214,22 @@ pub const BINLOG_STOPPED: Check = Check::new(
     "binlog",
     "Set rutile_binlog to OFF and then to ON, and provision its replicas and other consumers again.",
 );
+
+/// Returns the gauge that counts the warnings and the problems of each check, in the Prometheus text format.
+#[must_use]
+pub fn metrics(findings: &[Finding]) -> String {
+    let mut text = "# TYPE rutile_health_findings gauge\n".to_owned();
+    for name in ALL.iter().map(|check| check.name) {
+        for (severity, label) in [(Severity::Warning, "warning"), (Severity::Problem, "problem")] {
+            let count = findings
+                .iter()
+                .filter(|finding| finding.check == name && finding.severity == severity)
+                .count();
+            text += &format!("rutile_health_findings{{check=\"{name}\",severity=\"{label}\"}} {count}\n");
+        }
+    }
+    text
+}
 
 #[cfg(test)]
 mod tests {

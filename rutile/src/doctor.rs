@@ -2,8 +2,7 @@
 
 use rutile_catalog::peers::Peers;
 use rutile_client::Client;
-use rutile_console::findings;
-use rutile_console::survey::Survey;
+use rutile_console::assessment::Assessment;
 use rutile_net::checks::{self, TOPICS};
 use rutile_net::health::{Finding, Severity};
 
@@ -26,8 +25,8 @@ pub async fn run(args: &ClusterArgs) -> Result<()> {
     };
     // This process only makes calls, so it needs no address.
     let peers = Peers::new(client.clone(), String::new());
-    let survey = Survey::take(&client, &peers).await;
-    let all_findings = findings::check(&survey);
+    let assessment = Assessment::settled(&client, &peers).await;
+    let (survey, all_findings) = (&assessment.survey, &assessment.findings);
     say!(
         "cluster {}, release {}, {} processes checked",
         client.cluster_id(),
@@ -41,6 +40,7 @@ pub async fn run(args: &ClusterArgs) -> Result<()> {
                 "backups" if survey.logs.is_empty() => {
                     say!("-        backups: no continuous backup is running")
                 }
+                "replicas" if assessment.is_on_tikv() => say!("-        replicas: not checked on TiKV"),
                 // Most clusters have no binary log.
                 "binlog" => {}
                 _ => say!("ok       {topic}"),

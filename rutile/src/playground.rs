@@ -12,6 +12,7 @@ use rutile_base::supervisor;
 use rutile_catalog::peers::Peers;
 use rutile_client::Client;
 use rutile_kv::server::node::{self, StoreNode};
+use rutile_server::status::ExtraMetrics;
 use rutile_server::status_port::StatusPort;
 use tokio::net::TcpListener;
 
@@ -51,7 +52,7 @@ impl SqlServer {
         client: Client,
         port: TcpListener,
         status: TcpListener,
-        extra_metrics: fn() -> String,
+        extra_metrics: ExtraMetrics,
     ) -> Result<SqlServer> {
         let status_addr = dial_address(status.local_addr().unwrap_or(config.status_addr)).to_string();
         let console_url = rutile_net::url(&status_addr);
@@ -80,6 +81,12 @@ impl SqlServer {
         );
         self.console.abort();
     }
+}
+
+/// Returns the metrics that the status port adds in a process that also runs PD and stores.
+pub fn store_and_pd_metrics(pd: &rutile_pd::Server) -> ExtraMetrics {
+    let service = pd.service();
+    Arc::new(move || rutile_kv::metrics::render() + &rutile_pd::server::render_metrics(&service))
 }
 
 /// The addresses that a playground listens on.
@@ -159,7 +166,7 @@ impl Playground {
         };
         let (sql_port, status_port) = (ports.sql.listen()?, ports.status.listen()?);
         let sql =
-            SqlServer::start(sql_config, client.clone(), sql_port, status_port, rutile_kv::metrics::render)
+            SqlServer::start(sql_config, client.clone(), sql_port, status_port, store_and_pd_metrics(&pd))
                 .await?;
         Ok(Playground { pd, stores, sql, client, addresses, data_dir, _temporary: temporary })
     }

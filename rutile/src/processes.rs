@@ -169,7 +169,8 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     let advertised = || advertised_status_addr(args.status_addr.as_deref(), status_addr, &endpoints);
     config.advertise_status_addr.get_or_insert_with(advertised);
     let server =
-        SqlServer::start(config, client, port.listen()?, ports::register(status)?, String::new).await?;
+        SqlServer::start(config, client, port.listen()?, ports::register(status)?, Arc::new(String::new))
+            .await?;
     if let Some(password) = server.sql.root_password() {
         println!("{}", root_password_notice(password));
     }

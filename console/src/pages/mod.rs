@@ -4,6 +4,7 @@ mod cluster;
 mod heat;
 mod jobs;
 mod overview;
+mod runbook;
 mod sessions;
 mod statements;
 
@@ -35,7 +36,9 @@ const PAGES: [(&str, &str); 6] = [
     ("/sessions", "Sessions"),
     ("/jobs", "Jobs"),
 ];
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// The page that only findings link to.
+const RUNBOOK: (&str, &str) = ("/runbook", "Runbook");
+const TIMEOUT: Duration = Duration::from_secs(15);
 const FORM_BYTES_MAX: usize = 1024;
 const CONTENT_SECURITY_POLICY: &str =
     "default-src 'none'; style-src 'self'; img-src data:; form-action 'self'; frame-ancestors 'none'";
@@ -55,6 +58,7 @@ pub fn router(console: Arc<Console>) -> Router {
                 .post(sessions::kill),
         )
         .route("/jobs", get(async |request: PageRequest| request.page(jobs::page(&request)).await))
+        .route(RUNBOOK.0, get(async |request: PageRequest| request.page(runbook::page(&request)).await))
         .route("/login", get(async || login_page(None)).post(log_in))
         .route("/logout", post(log_out))
         .route("/style.css", get(async || ([(header::CONTENT_TYPE, "text/css")], include_str!("style.css"))))
@@ -174,7 +178,11 @@ impl PageRequest {
             .map_err(|_| "The cluster is not responding.".to_owned())
             .and_then(|result| result.map_err(|error| error.to_string()));
         let status = if content.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-        let title = PAGES.iter().find(|(path, _)| *path == self.path).map_or("", |(_, title)| title);
+        let title = PAGES
+            .into_iter()
+            .chain([RUNBOOK])
+            .find(|(path, _)| *path == self.path)
+            .map_or("", |(_, title)| title);
         let is_live = !self.query.live.is_empty();
         let toggled = PageQuery { live: if is_live { "" } else { "on" }.to_owned(), ..self.query.clone() };
         let body = html! {

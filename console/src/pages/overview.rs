@@ -5,9 +5,10 @@ use rutile_error::Result;
 use rutile_net::health::Severity;
 
 use super::PageRequest;
+use crate::assessment::Depth;
 use crate::history::HistorySample;
 use crate::timeout::with_timeout;
-use crate::{charts, findings, units};
+use crate::{charts, units};
 
 const CHARTS: [(&str, fn(&HistorySample) -> Option<f64>, fn(f64) -> String); 6] = [
     ("Statements per second", |sample| Some(sample.per_second(sample.all.count)), units::count),
@@ -26,8 +27,10 @@ const FINDINGS_MAX: usize = 30;
 /// Currently never fails: errors are shown as findings.
 pub async fn page(request: &PageRequest) -> Result<Markup> {
     // Show the findings even if the history cannot be read.
-    let (survey, history) = tokio::join!(request.console.recent_survey(), with_timeout(request.history()));
-    let (findings, stores) = (findings::check(&survey), &survey.topology.stores);
+    let (assessment, history) =
+        tokio::join!(request.console.recent_assessment(Depth::Full), with_timeout(request.history()));
+    let (survey, findings) = (&assessment.survey, &assessment.findings);
+    let stores = &survey.topology.stores;
     let (class, verdict) = match findings.first().map(|worst| worst.severity) {
         None | Some(Severity::Info) => ("well", "Healthy"),
         Some(Severity::Warning) => ("warning", "Needs attention"),
@@ -44,7 +47,7 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
             }
             @for finding in findings.iter().take(FINDINGS_MAX) {
                 @if finding.severity == Severity::Info { p.quiet { (finding.message) } } @else {
-                    p { b { (finding.message) } br; (finding.advice) }
+                    p { b { (finding.message) } br; (finding.advice) " " a href={ "/runbook?show=" (finding.check) } { "Runbook" } }
                 }
             }
         }

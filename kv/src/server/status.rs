@@ -6,7 +6,7 @@ use axum::Router;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use axum::routing::get;
-use rutile_net::{AccessPolicy, CertRole, ClientAuth, Vitals};
+use rutile_net::{AccessPolicy, CertRole, ClientAuth, Vitals, checks, health};
 use rutile_proto::ids::StoreId;
 use serde::Serialize;
 
@@ -55,7 +55,10 @@ pub(super) fn router(config: Config, cluster_id: u64, raft: Arc<RaftStore>) -> R
     Router::new()
         .route(
             "/metrics",
-            get(move || async move { (text, metrics::render() + &Vitals::metrics()).into_response() }),
+            get(move || async move {
+                (text, metrics::render() + &Vitals::metrics() + &checks::metrics(&health::local_findings()))
+                    .into_response()
+            }),
         )
         .route("/status", get(status))
         .route("/config", get(move || async move { axum::Json((*config).clone()) }))

@@ -195,6 +195,13 @@ fn hot_regions_json(service: &PdService, kind: LoadKind) -> Result<Json<Value>, 
 }
 
 async fn metrics(State(service): Service) -> String {
+    let findings = rutile_net::checks::metrics(&rutile_net::health::local_findings());
+    render_metrics(&service) + &rutile_net::Vitals::metrics() + &findings
+}
+
+/// Returns PD's own metrics in the Prometheus text format, without those that every process has.
+#[must_use]
+pub fn render_metrics(service: &PdService) -> String {
     // Only the leader has these values.
     service.metrics.store_states.reset();
     service.metrics.store_bytes.reset();
@@ -248,7 +255,7 @@ async fn metrics(State(service): Service) -> String {
     ] {
         service.metrics.raft.with_label_values(&[name]).set(value);
     }
-    service.metrics.encode_text() + &rutile_net::Vitals::metrics()
+    service.metrics.encode_text()
 }
 
 fn json_or_not_found(value: Option<Value>, missing: &str) -> Response {

@@ -48,6 +48,7 @@ use crate::metrics::Metrics;
 use crate::replicated::{GroupOptions, Inbox, ReplicatedStore};
 use crate::tso::Tso;
 
+pub use self::http::render_metrics;
 pub use self::join::JoinOptions;
 use self::listener::Listener;
 pub use self::nodes::NodeStatus;

@@ -334,6 +334,14 @@ pub enum CtlCommand {
 /// Subcommands of `rutile ctl node`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum NodeCommand {
+    /// Check whether a node can be stopped now without interrupting the service. Exits with status 1 if not.
+    CanStop {
+        /// The node's id, host or PD address. With separate roles, the host or address of a store or PD member.
+        node: String,
+        /// Wait until it can.
+        #[arg(long)]
+        wait: bool,
+    },
     /// Move all regions and the PD vote off a node and remove it permanently. A running node then exits.
     Remove {
         /// The node's id, host or PD address.

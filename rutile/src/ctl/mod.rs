@@ -72,6 +72,9 @@ async fn run_on_leader(args: &CtlArgs) -> Result<()> {
     match &args.command {
         CtlCommand::Nodes => pd.nodes().await,
         CtlCommand::Node { command: NodeCommand::Remove { node, wait } } => pd.remove_node(node, *wait).await,
+        CtlCommand::Node { command: NodeCommand::CanStop { node, wait } } => {
+            nodes::can_stop(&args.cluster.pd, node, *wait).await
+        }
         CtlCommand::Members => pd.members().await,
         CtlCommand::Stores => pd.stores().await,
         CtlCommand::Store { command } => pd.store(command).await,

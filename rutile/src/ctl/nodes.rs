@@ -1,7 +1,10 @@
-//! The `ctl` commands that list and remove nodes.
+//! The `ctl` commands that list and remove nodes, and check whether one can be stopped.
 
 use std::time::Instant;
 
+use rutile_catalog::peers::Peers;
+use rutile_client::Client;
+use rutile_console::assessment::Assessment;
 use rutile_proto::ids::StoreId;
 use serde::Deserialize;
 
@@ -72,6 +75,42 @@ impl Pd {
             }
             tokio::time::sleep(PROGRESS_INTERVAL).await;
         }
+    }
+}
+
+/// Checks whether a node can be stopped, and prints the reasons if not. With `wait`, repeats that until it can.
+pub(super) async fn can_stop(endpoints: &[String], name: &str, wait: bool) -> Result<()> {
+    // A member has just answered, so only its leader can be missing.
+    let client = Client::connect(endpoints).await.map_err(|_| Error::NoPdLeader)?;
+    // This process only makes calls, so it needs no address.
+    let peers = Peers::new(client.clone(), String::new());
+    let mut printed: Vec<String> = Vec::new();
+    loop {
+        let assessment = Assessment::settled(&client, &peers).await;
+        if assessment.is_on_tikv() {
+            return Err(Error::Ctl("the replicas of a TiKV cluster cannot be checked".to_owned()));
+        }
+        let (subject, obstacles) = match assessment.redundancy() {
+            Ok(redundancy) => {
+                let unknown = || Error::Ctl(format!("no node matches \"{name}\"; see `rutile ctl nodes`"));
+                let target = redundancy.target(name).ok_or_else(unknown)?;
+                let obstacles = redundancy.obstacles(&target);
+                (target.name, obstacles)
+            }
+            Err(reason) => (name.to_owned(), vec![reason]),
+        };
+        if obstacles.is_empty() {
+            say!("It is safe to stop {subject} now.");
+            return Ok(());
+        }
+        if obstacles != printed {
+            say!("{}", obstacles.join("\n"));
+            printed = obstacles;
+        }
+        if !wait {
+            return Err(Error::Ctl(format!("stopping {subject} now would interrupt the service")));
+        }
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
     }
 }
 

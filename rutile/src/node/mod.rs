@@ -132,7 +132,8 @@ impl Node {
             return Ok(None);
         };
         let (sql_port, status) = (sql_port.listen()?, ports::register(status)?);
-        let sql = SqlServer::start(sql_config, client, sql_port, status, rutile_kv::metrics::render).await?;
+        let metrics = playground::store_and_pd_metrics(&pd);
+        let sql = SqlServer::start(sql_config, client, sql_port, status, metrics).await?;
         print_banner(config, addresses, &pd.service(), &sql);
         Ok(Some(Node { pd, store, sql, heartbeats }))
     }

@@ -31,9 +31,11 @@ const BINLOG_LAG_MAX: Duration = Duration::from_secs(60);
 /// Age of a prepared XA transaction from which it is reported.
 const XA_PREPARED_SECONDS_MAX: u64 = 300;
 
-/// Returns the router for `/status`, `/ready` and `/metrics`. `extra_metrics` supplies the metrics of other
-/// components in the process.
-pub fn router(instance: Arc<Instance>, extra_metrics: fn() -> String) -> Router {
+/// Renders the metrics of the other components in the process.
+pub type ExtraMetrics = Arc<dyn Fn() -> String + Send + Sync>;
+
+/// Returns the router for `/status`, `/ready` and `/metrics`.
+pub fn router(instance: Arc<Instance>, extra_metrics: ExtraMetrics) -> Router {
     let weak = Arc::downgrade(&instance);
     let registration = health::register(move |findings| {
         if let Some(instance) = weak.upgrade() {
@@ -170,7 +172,7 @@ async fn status(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
     }))
 }
 
-async fn metrics(State(instance): State<Arc<Instance>>, extra_metrics: fn() -> String) -> impl IntoResponse {
+async fn metrics(State(instance): State<Arc<Instance>>, extra_metrics: ExtraMetrics) -> impl IntoResponse {
     let backups = backup_metrics(&instance).await;
     let (binlog, errors) = (instance.binlog.state(), instance.counters.errors.load(Ordering::Relaxed));
     let mut families = [

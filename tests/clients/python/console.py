@@ -140,6 +140,7 @@ def afterwards(page):
     log_in(page, "watcher", "w")
     shows(page, "heat?show=writes&period=7d", "at id 14242")
     shows(page, "", "Unhealthy", r"store \d+ at \S+ is unreachable")
+    shows(page, "runbook?show=unreachable", "^Runbookunreachable", "rutile ctl")
 
 
 with sync_playwright() as playwright:

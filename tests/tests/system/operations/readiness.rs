@@ -150,6 +150,8 @@ async fn rolling_restart_behind_haproxy_goes_unnoticed() -> Result<()> {
     let client = |id| tokio::spawn(run_pooled_client(port, id, Arc::clone(&commits), Arc::clone(&stop)));
     let clients: Vec<_> = (0..CLIENTS).map(client).collect();
     for node in &cluster.nodes {
+        let can_stop = || cluster.ctl(&["node", "can-stop", &node.address.to_string()]).map(|_| true);
+        wait_until("the node can be stopped", can_stop)?;
         restart_during_transaction(node).await?;
         wait_for_haproxy(&shell)?;
     }

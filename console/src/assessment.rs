@@ -1,0 +1,155 @@
+//! An assessment of the cluster's health: a survey, the progress of the voters, and the findings that follow from both.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rutile_catalog::peers::Peers;
+use rutile_client::Client;
+use rutile_error::panic::catch_panic;
+use rutile_net::checks;
+use rutile_net::health::{self, Finding, Severity};
+use rutile_proto::release::Release;
+
+use crate::progress::Progress;
+use crate::redundancy::Redundancy;
+use crate::survey::Survey;
+use crate::timeout::with_timeout;
+use crate::{Console, findings};
+
+/// Pause between the assessments of a SQL server.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// Age up to which the latest assessment is used again.
+const AGE_MAX: Duration = Duration::from_secs(12);
+/// Pause before a lag is checked again.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// How much an assessment asks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Depth {
+    /// Only the survey.
+    Light,
+    /// Also the progress and the links, whose number grows with the square of the number of processes.
+    Full,
+}
+
+/// The health of the cluster at one moment.
+pub struct Assessment {
+    pub survey: Survey,
+    /// Most severe first.
+    pub findings: Vec<Finding>,
+    /// The progress, or why it is not known.
+    progress: Result<Progress, String>,
+    depth: Depth,
+    finished_at: Instant,
+}
+
+impl Assessment {
+    async fn take(client: &Client, peers: &Peers, depth: Depth) -> Assessment {
+        let survey = Survey::take(client, peers).await;
+        let mut findings = findings::check(&survey);
+        let progress = if let Some(reason) = &survey.pd_error {
+            Err(format!("PD has no leader: {reason}"))
+        } else if depth == Depth::Light || is_on_tikv(&survey) {
+            Err("the replicas are not checked".to_owned())
+        } else {
+            let progress = Progress::after(&survey).await;
+            let progress = progress.map_err(|reason| format!("PD cannot report its progress: {reason}"));
+            match &progress {
+                Ok(progress) => findings.extend(Redundancy::new(&survey, progress).findings()),
+                Err(reason) => {
+                    findings.push(checks::REPLICAS_BEHIND.finding(Severity::Warning, reason.as_str()))
+                }
+            }
+            progress
+        };
+        findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+        Assessment { survey, findings, progress, depth, finished_at: Instant::now() }
+    }
+
+    /// Assesses the cluster fully. A lag without a known cause may be due to a leader transfer or a busy moment, so the
+    /// assessment is then repeated once. Takes up to about 15 seconds.
+    pub async fn settled(client: &Client, peers: &Peers) -> Assessment {
+        let first = Assessment::take(client, peers, Depth::Full).await;
+        if !first.may_pass_soon() {
+            return first;
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+        Assessment::take(client, peers, Depth::Full).await
+    }
+
+    fn may_pass_soon(&self) -> bool {
+        let transient = [checks::REPLICAS_BEHIND.name, checks::LINK_BROKEN.name, checks::NO_REDUNDANCY.name];
+        let has_cause = |finding: &Finding| finding.disqualifies || finding.check == checks::UNREACHABLE.name;
+        self.findings.iter().any(|finding| transient.contains(&finding.check.as_str()))
+            && !self.findings.iter().any(has_cause)
+    }
+
+    /// Returns whether the stores are TiKV's, whose progress cannot be observed.
+    #[must_use]
+    pub fn is_on_tikv(&self) -> bool {
+        is_on_tikv(&self.survey)
+    }
+
+    /// Returns the state of all voters.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the reason if their progress is not known.
+    pub fn redundancy(&self) -> Result<Redundancy<'_>, String> {
+        self.progress.as_ref().map(|progress| Redundancy::new(&self.survey, progress)).map_err(String::clone)
+    }
+}
+
+fn is_on_tikv(survey: &Survey) -> bool {
+    survey
+        .topology
+        .stores
+        .iter()
+        .any(|store| Release::from_store_version(&store.store.version) == Release::FOREIGN)
+}
+
+impl Console {
+    async fn assess(&self, depth: Depth) -> Arc<Assessment> {
+        Arc::new(Assessment::take(&self.instance.client, self.instance.catalog.peers(), depth).await)
+    }
+
+    /// Assesses the cluster periodically, for the metrics. While the SQL servers have a leader, only that goes to full
+    /// depth. Runs until dropped.
+    pub(crate) async fn run_assessments(&self) {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            // A panic is logged, and shows in the age of the latest assessment.
+            let _ = catch_panic("health checks", self.refresh_assessment()).await;
+        }
+    }
+
+    async fn refresh_assessment(&self) -> rutile_error::Result<()> {
+        let is_leader = with_timeout(self.instance.catalog.is_leader()).await;
+        let assessment = self.assess(if is_leader == Ok(false) { Depth::Light } else { Depth::Full }).await;
+        *self.assessment.lock() = Some(assessment);
+        Ok(())
+    }
+
+    /// Returns the latest periodic assessment if it is recent and deep enough, and otherwise a new one.
+    pub(crate) async fn recent_assessment(&self, depth: Depth) -> Arc<Assessment> {
+        let latest = self.assessment.lock().clone();
+        match latest.filter(|latest| latest.depth >= depth && latest.finished_at.elapsed() < AGE_MAX) {
+            Some(latest) => latest,
+            None => self.assess(depth).await,
+        }
+    }
+
+    /// Returns the health metrics: the findings of the latest periodic assessment, and any newer ones of this process.
+    pub(crate) fn health_metrics(&self) -> String {
+        let latest = self.assessment.lock().clone();
+        let age_s = latest.as_ref().map_or(self.started_at, |latest| latest.finished_at).elapsed().as_secs();
+        let mut findings = latest.map(|latest| latest.findings.clone()).unwrap_or_default();
+        let mut local = health::local_findings();
+        local.retain(|own| {
+            !findings.iter().any(|known| known.check == own.check && known.severity == own.severity)
+        });
+        findings.append(&mut local);
+        let name = "rutile_health_survey_age_seconds";
+        format!("{}# TYPE {name} gauge\n{name} {age_s}\n", checks::metrics(&findings))
+    }
+}
