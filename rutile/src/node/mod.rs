@@ -6,6 +6,7 @@
 //! The data directory has the layout of a playground's with one store.
 
 mod address;
+mod catch_up;
 mod pd_client;
 
 use std::sync::Arc;
@@ -62,6 +63,8 @@ struct Node {
     sql: SqlServer,
     /// Ends with the reason when the node has been removed from the cluster.
     heartbeats: JoinHandle<rutile_pd::Error>,
+    /// Ends when the node has caught up.
+    catch_up: JoinHandle<()>,
 }
 
 impl Node {
@@ -132,10 +135,12 @@ impl Node {
             return Ok(None);
         };
         let (sql_port, status) = (sql_port.listen()?, ports::register(status)?);
+        let catch_up =
+            catch_up::start(client.clone(), store.store_id(), addresses.advertised(config.pd_port));
         let metrics = playground::store_and_pd_metrics(&pd);
         let sql = SqlServer::start(sql_config, client, sql_port, status, metrics).await?;
         print_banner(config, addresses, &pd.service(), &sql);
-        Ok(Some(Node { pd, store, sql, heartbeats }))
+        Ok(Some(Node { pd, store, sql, heartbeats, catch_up }))
     }
 
     /// Runs until a stop signal, a failure of the store or the node's removal, and then shuts down.
@@ -152,6 +157,7 @@ impl Node {
         self.heartbeats.abort();
         let stopping = async {
             self.sql.shutdown(mode).await;
+            self.catch_up.abort();
             if failure.is_none() {
                 self.store.transfer_leaders().await;
             }

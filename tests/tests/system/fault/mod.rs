@@ -1,6 +1,7 @@
 //! Fault injection tests: real cluster processes are killed, paused, partitioned and slowed down under a
 //! client workload.
 
+mod catch_up;
 mod clocks;
 mod dead_parts;
 mod disks;
