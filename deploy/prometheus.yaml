@@ -6,7 +6,6 @@ scrape_configs:
     scheme: https
     tls_config: { ca_file: ca.crt }
     static_configs:
-      # Port 10080 of a node also has the metrics of its store. A separate store serves them on its --status-addr.
-      - targets: ["10.42.0.1:2379", "10.42.0.1:10080"]
-      - targets: ["10.42.0.2:2379", "10.42.0.2:10080"]
-      - targets: ["10.42.0.3:2379", "10.42.0.3:10080"]
+      # Port 10080 has all metrics of a node. With separate roles, add each store's --status-addr and each PD
+      # member's --client-addr.
+      - targets: ["10.42.0.1:10080", "10.42.0.2:10080", "10.42.0.3:10080"]

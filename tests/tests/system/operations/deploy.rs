@@ -52,6 +52,13 @@ fn dashboard_and_alerts_use_existing_metrics() -> Result<()> {
 }
 
 #[test]
+fn alert_rules_pass_promtool() -> Result<()> {
+    let checks = "promtool check rules alerts.yaml; promtool check config --syntax-only prometheus.yaml";
+    let line = format!("cd {}; {checks}; promtool test rules alerts.test.yaml", source("deploy").display());
+    Shell::new()?.run(&line).map(drop)
+}
+
+#[test]
 fn archive_has_the_executable_a_unit_and_completions() -> Result<()> {
     let shell = Shell::new()?;
     shell.run(&format!(
