@@ -15,6 +15,7 @@ mod recover;
 mod releases;
 mod reserved_keys;
 mod rolling_upgrade;
+mod runbooks;
 mod security;
 mod stop_all_upgrade;
 mod tikv_compat;
