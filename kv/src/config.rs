@@ -185,8 +185,12 @@ pub struct RaftConfig {
     pub store_heartbeat_interval: ReadableDuration,
     /// Interval between heartbeats of an unchanged region.
     pub region_heartbeat_interval: ReadableDuration,
-    /// Free disk space below which writes are rejected, and followers stop replicating.
-    pub disk_reserve: ByteSize,
+    /// Free disk space below which writes are rejected, and followers stop replicating. Defaults to a twentieth of the
+    /// space that the store can use when it starts, between 128 MiB and 4 GiB.
+    pub disk_reserve: Option<ByteSize>,
+    /// Space that the store may use including its reserve, if it shares its disk. Compactions and snapshots can exceed
+    /// it temporarily.
+    pub disk_capacity: Option<ByteSize>,
     /// Whether to split a new cluster at the boundaries of the `DEFAULT` keyspace.
     pub split_at_bootstrap: bool,
 }
@@ -267,9 +271,19 @@ impl Default for RaftConfig {
             consistency_check_interval: ReadableDuration::ms(6 * 3_600_000),
             store_heartbeat_interval: ReadableDuration::ms(10_000),
             region_heartbeat_interval: ReadableDuration::ms(60_000),
-            disk_reserve: ByteSize::mib(128),
+            disk_reserve: None,
+            disk_capacity: None,
             split_at_bootstrap: true,
         }
+    }
+}
+
+impl RaftConfig {
+    /// Returns the reserve of a store whose files and free space add up to `space_bytes`. Other programs' files do not
+    /// count, so that a store on a large but well-filled disk still accepts writes.
+    pub(crate) fn reserve_bytes(&self, space_bytes: u64) -> u64 {
+        // The upper limit holds the largest compaction several times.
+        self.disk_reserve.map_or((space_bytes / 20).clamp(128 << 20, 4 << 30), ByteSize::bytes)
     }
 }
 
@@ -328,6 +342,15 @@ mod tests {
     fn default_round_trips_through_toml() {
         let text = toml::to_string(&Config::default()).unwrap();
         assert_eq!(from_toml(&text).unwrap(), Config::default());
+    }
+
+    #[test]
+    fn reserve_grows_with_the_disk() {
+        let reserve_mib = |config: &RaftConfig, mib: u64| config.reserve_bytes(mib << 20) >> 20;
+        let config = RaftConfig::default();
+        assert_eq!([0, 600, 20_000, 1 << 20].map(|mib| reserve_mib(&config, mib)), [128, 128, 1000, 4096]);
+        let config = RaftConfig { disk_reserve: Some(ByteSize::mib(7)), ..config };
+        assert_eq!(reserve_mib(&config, 20_000), 7);
     }
 
     #[test]

@@ -256,7 +256,7 @@ async fn full_disk_rejects_writes_and_serves_reads() {
     let store = TestStore::start(&config, &pd).await;
     store.put(b"k", b"v").await;
     store.close().await;
-    config.raft.disk_reserve = ByteSize(u64::MAX);
+    config.raft.disk_reserve = Some(ByteSize(u64::MAX));
     let store = TestStore::start(&config, &pd).await;
     let put = WriteData::new(vec![Modify::Put(Cf::Default, "k".into(), "w".into())]);
     let error = store.store.write(&store.ctx(b"k"), put).await.unwrap_err();
@@ -264,7 +264,7 @@ async fn full_disk_rejects_writes_and_serves_reads() {
     assert_eq!(store.get(b"k").await.unwrap(), "v");
     store.close().await;
     // Writes that free space may use the reserve.
-    config.raft.disk_reserve = ByteSize(fs2::available_space(dir.path()).unwrap() * 2);
+    config.raft.disk_reserve = Some(ByteSize(fs2::available_space(dir.path()).unwrap() * 2));
     let store = TestStore::start(&config, &pd).await;
     let put = WriteData::new(vec![Modify::Put(Cf::Default, "k".into(), "w".into())]);
     assert!(store.store.write(&store.ctx(b"k"), put).await.is_err());

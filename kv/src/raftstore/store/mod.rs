@@ -131,7 +131,7 @@ impl RaftStore {
         transport.start(RaftRouter::new(stores.clone(), &engine));
         let ctx = Arc::new(StoreContext {
             store_id,
-            disk: DiskState::new(config.disk_reserve.bytes()),
+            disk: DiskState::new(worker::disk::reserve_bytes(&config, &engine, &raft_log)),
             config,
             engine: engine.clone(),
             raft_log,

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::config::RaftConfig;
+use crate::engine::{Engine, RaftLog};
 use crate::raftstore::context::StoreContext;
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -25,9 +27,32 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
     }
 }
 
+/// Returns the size of the disk, or `raft.disk-capacity` if that is smaller.
+pub(super) fn capacity_bytes(ctx: &StoreContext) -> u64 {
+    let total = fs2::total_space(ctx.engine.dir()).unwrap_or(0);
+    ctx.config.disk_capacity.map_or(total, |capacity| total.min(capacity.bytes()))
+}
+
+fn used_bytes(engine: &Engine, raft_log: &RaftLog) -> u64 {
+    engine.used_size_bytes() + raft_log.used_size_bytes()
+}
+
+/// Returns the free space of the disk, or what is left of `raft.disk-capacity` if that is less.
+fn free_bytes(config: &RaftConfig, engine: &Engine, raft_log: &RaftLog) -> Option<u64> {
+    let free = fs2::available_space(engine.dir()).ok()?;
+    let Some(capacity) = config.disk_capacity else { return Some(free) };
+    Some(free.min(capacity.bytes().saturating_sub(used_bytes(engine, raft_log))))
+}
+
+/// Returns the reserve of a store that is starting.
+pub(in crate::raftstore) fn reserve_bytes(config: &RaftConfig, engine: &Engine, raft_log: &RaftLog) -> u64 {
+    let free = free_bytes(config, engine, raft_log).unwrap_or(0);
+    config.reserve_bytes(free.saturating_add(used_bytes(engine, raft_log)))
+}
+
 /// Refreshes the state, `elapsed` after the last time.
 pub(in crate::raftstore) fn refresh(ctx: &StoreContext, elapsed: Duration) {
-    let Ok(free) = fs2::available_space(ctx.engine.dir()) else { return };
+    let Some(free) = free_bytes(&ctx.config, &ctx.engine, &ctx.raft_log) else { return };
     let (store_id, had_space, was_slow) = (ctx.store_id, ctx.disk.has_space(false), ctx.disk.is_slow());
     let available = free.saturating_sub(ctx.engine.memtable_bytes() + ctx.backlog.bytes() as u64);
     ctx.disk.refresh(available, elapsed);

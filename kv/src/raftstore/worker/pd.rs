@@ -13,7 +13,7 @@ use rutile_proto::raft_serverpb::RaftMessage;
 use rutile_proto::{metapb, pdpb};
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 
-use super::split_check;
+use super::{disk, split_check};
 use crate::metrics;
 use crate::pd_client::PdClient;
 use crate::raftstore::admin::{handover, split};
@@ -78,7 +78,6 @@ impl FlowTotals {
 }
 
 fn store_stats(ctx: &StoreContext, start_time: u32, from: u64, to: u64) -> pdpb::StoreStats {
-    let dir = ctx.engine.dir();
     let handles = ctx.registry.all();
     let leaders = handles.iter().filter(|h| h.delegate().is_leader).count();
     let label = [ctx.store_id.to_string()];
@@ -87,7 +86,7 @@ fn store_stats(ctx: &StoreContext, start_time: u32, from: u64, to: u64) -> pdpb:
     let is_stalled = ctx.is_stalled();
     pdpb::StoreStats {
         store_id: ctx.store_id.get(),
-        capacity: fs2::total_space(dir).unwrap_or(0),
+        capacity: disk::capacity_bytes(ctx),
         available: ctx.disk.usable_bytes(),
         is_busy: is_stalled || ctx.disk.is_slow() || !ctx.disk.has_space(false),
         is_stalled,

@@ -564,13 +564,6 @@ async fn reset_releases_session_bindings() -> Result<()> {
     db.stop()
 }
 
-/// Returns the free space of the file system that holds `dir`, in MiB.
-fn free_mib(dir: &std::path::Path) -> Result<u64> {
-    let output = std::process::Command::new("df").args(["-m", "--output=avail"]).arg(dir).output()?;
-    let text = String::from_utf8(output.stdout)?;
-    Ok(text.lines().last().unwrap_or_default().trim().parse()?)
-}
-
 /// A nearly full disk rejects writes that would fill it but accepts those that free space, also after a
 /// restart.
 #[tokio::test(flavor = "multi_thread")]
@@ -582,11 +575,10 @@ async fn full_disk_still_accepts_deletes() -> Result<()> {
     conn.query_drop("INSERT INTO t VALUES (1), (2), (3); INSERT INTO u VALUES (1)").await?;
     drop(conn);
     db.stop()?;
-    // Reserve more space than is free. Writes that free space may use three quarters of the reserve.
-    let reserve = free_mib(db.data_dir())? * 3 / 2;
+    // Reserve more space than is free. Writes that free space may use a part of the reserve.
     std::fs::write(
         db.data_dir().with_file_name("rutile.toml"),
-        format!("[kv.raft]\ndisk-reserve = '{reserve}MiB'\n"),
+        "[kv.raft]\ndisk-capacity = '240MiB'\ndisk-reserve = '256MiB'\n",
     )?;
     db.spawn()?;
     let mut conn = db.connect("b").await?;
